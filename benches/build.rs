@@ -1,5 +1,5 @@
-//! Gives a program `CORELOG_VERSION`, for `--version`, and `CORELOG_COMMIT` if the commit is known.
-//! The broker and the inspector link to this file.
+//! Sets `CORELOG_VERSION`, for `--version`, and `CORELOG_COMMIT` if the commit is known. The build
+//! scripts of the broker and the inspector are symbolic links to this file.
 
 use std::process::Command;
 use std::{env, fs};

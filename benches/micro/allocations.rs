@@ -1,6 +1,8 @@
-//! Allocations of a steady append: on the shard's thread, on the caller's, and whose code made them.
+//! Counts the allocations per append in a steady state, on the shard's thread and on the caller's,
+//! and finds the code that makes them.
 //!
-//! Counts are exact; whose they are is told by the backtrace of every allocation of a shorter phase.
+//! The counts are exact. The call sites come from a shorter phase that records a backtrace for
+//! every allocation.
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;
@@ -16,7 +18,7 @@ pub(crate) fn main() -> ExitCode {
     micro::main::<Options>("allocations", env!("CARGO_TARGET_TMPDIR"), measure)
 }
 
-/// A way to append.
+/// One append configuration to measure.
 #[derive(Clone, Copy)]
 struct Case {
     label: &'static str,
@@ -27,7 +29,7 @@ struct Case {
     topic: u32,
 }
 
-/// Topic 0 has no `enforce_fsync`, topic 1 has.
+/// Topic 1 has `enforce_fsync`; topic 0 does not.
 const CASES: [Case; 6] = [
     case("on the shard, 1 x 100 B, appended", true, 1, Ack::Appended, 0),
     case("on the shard, 1 x 100 B, written", true, 1, Ack::Written, 0),
@@ -41,10 +43,11 @@ const fn case(label: &'static str, on_shard: bool, messages: u32, ack: Ack, topi
     Case { label, on_shard, messages, payload: 100, ack, topic }
 }
 
-/// An author below this, in allocations an append, is not named: it worked for something else.
+/// Call sites with fewer allocations per append than this are not reported: they belong to
+/// unrelated work.
 const REPORT_THRESHOLD: f64 = 0.1;
 
-/// Allocations by author.
+/// The number of allocations per call site.
 type AllocationsBySite = BTreeMap<Blamed, u64>;
 
 fn measure(run: &Run<'_>, _: &Options) -> Result<Vec<Table>, Failed> {
@@ -95,8 +98,8 @@ struct AppendLoad<'a> {
 }
 
 impl AppendLoad<'_> {
-    /// `count` appends, one at a time; answers the allocations of the shard's thread and of the
-    /// caller's. Those on the shard are all that its thread makes, whatever for.
+    /// Makes `count` appends, one at a time. Returns the number of allocations on the shard's
+    /// thread and on the caller's. The shard's count includes allocations for unrelated work.
     fn count_allocations(&self, count: u32, trace: bool) -> Result<(u64, u64), Failed> {
         let Case { on_shard, ack, topic, .. } = self.case;
         let (to, batch) = (partition(topic, 0), self.batch.clone());
@@ -128,7 +131,8 @@ impl AppendLoad<'_> {
         Ok((at_shard()? - before, caller))
     }
 
-    /// Whose the allocations of the shard's thread are.
+    /// Makes `count` traced appends, and attributes the allocations on the shard's thread to call
+    /// sites.
     fn allocations_by_site(&self, count: u32) -> Result<AllocationsBySite, Failed> {
         self.count_allocations(count, true)?;
         let traces = self.engine.on_shard(|_| async { Ok(traced(false)) })?;

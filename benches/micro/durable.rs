@@ -1,5 +1,6 @@
-//! Durable append of small batches: one producer, 64 on one partition, 64 on a partition each, beside
-//! the raw ring's synced writes; and what the two ways of syncing cost.
+//! Measures durable appends of small batches against synced writes on a raw ring: with one
+//! producer, with 64 on one partition, and with 64 on a partition each. Also compares O_DSYNC
+//! writes with write + fdatasync.
 
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -12,26 +13,28 @@ use corelog_bench::micro::{
     self, Cpu, Failed, OneShard, Options, Ratio, Row, Run, Sample, Table, Unit, partition,
 };
 
-/// Payload bytes of the one message in a batch.
+/// The payload size of the single message in each batch.
 const PAYLOAD_BYTES: usize = 100;
-/// Producers of the crowded rows.
+/// The number of producers in the concurrent rows.
 const PRODUCERS: u32 = 64;
 
-/// How long the shard of the spinning rows looks out for work.
+/// How long the shard busy-polls for work in the rows that test spinning.
 const SPIN: Duration = Duration::from_micros(100);
 
-/// Every append synced through its handle. One producer has partition 0, many have partition 1.
+/// The topic with `enforce_fsync`, whose writes use O_DSYNC. A single producer uses partition 0,
+/// and concurrent producers share partition 1.
 const SYNCED_TOPIC: u32 = 0;
-/// `Ack::Durable` asked of a topic without `enforce_fsync`: write, then fdatasync. Partitions as there.
+/// The topic without `enforce_fsync`, where `Ack::Durable` costs a write and then an fdatasync. Its
+/// partitions are used like those of `SYNCED_TOPIC`.
 const PLAIN_TOPIC: u32 = 1;
-/// As `SYNCED`, with a partition for each of many producers.
+/// Like `SYNCED_TOPIC`, but with one partition per producer.
 const SPREAD_TOPIC: u32 = 2;
 
 pub(crate) fn main() -> ExitCode {
     micro::main::<Options>("durable", env!("CARGO_TARGET_TMPDIR"), measure)
 }
 
-/// The shortest phase; also the longest that a quick run goes on.
+/// The duration of a warm-up phase, and of every phase in a quick run.
 const PHASE_TIME_MIN: Duration = Duration::from_millis(20);
 
 fn measure(run: &Run<'_>, _: &Options) -> Result<Vec<Table>, Failed> {
@@ -69,18 +72,19 @@ struct Bench<'a> {
     phase_time: Duration,
 }
 
-/// Durable appends for a while.
+/// The measurements of one timed phase of durable appends.
 struct PhaseResult {
     latency: Latency,
     appends_per_s: f64,
-    /// Bytes written, zeros included, over bytes appended, since the engine was opened: zeros are
-    /// written in large steps.
+    /// Bytes written, including zero-fill, per byte appended. It is counted since the engine was
+    /// opened, because zeros are written in large steps.
     write_amplification: f64,
     cpu: Cpu,
 }
 
 impl Bench<'_> {
-    /// One producer, on the shard and on another thread, beside one synced write at a time.
+    /// Compares one producer, on the shard and on another thread, with one raw synced write at a
+    /// time.
     fn measure_one_producer(&self, round: u32, table: &mut Table) -> Result<PhaseResult, Failed> {
         let ring = || Ok(self.run.ceiling.synced_once(u32::MAX, self.phase_time)?);
         let (synced, single) =
@@ -103,7 +107,7 @@ impl Bench<'_> {
         Ok(single)
     }
 
-    /// One producer on a shard that spins, in an engine of its own.
+    /// Measures one producer on a shard that busy-polls, in a separate engine.
     fn measure_spinning_shard(&self, round: u32, table: &mut Table) -> Result<(), Failed> {
         let dir = self.run.fresh_dir(1)?;
         let interrupt = &self.run.interrupt;
@@ -131,7 +135,8 @@ impl Bench<'_> {
         engine.close()
     }
 
-    /// 64 producers, on one partition beside one producer, on 64 beside 64 synced writes.
+    /// Compares 64 producers on one partition with a single producer, and 64 producers on 64
+    /// partitions with 64 raw synced writes in flight.
     fn measure_many_producers(
         &self,
         round: u32,
@@ -166,7 +171,7 @@ impl Bench<'_> {
         Ok(concurrent)
     }
 
-    /// The same appends to a topic without `enforce_fsync`.
+    /// Repeats the appends on a topic without `enforce_fsync`, and compares the results.
     fn compare_with_fdatasync(
         &self,
         single: &PhaseResult,
@@ -210,8 +215,8 @@ impl Bench<'_> {
         Ok(())
     }
 
-    /// Producers that run on the shard, each with one append at a time. On `SPREAD` each has a
-    /// partition.
+    /// Runs producers on the shard, each with one append in flight. On `SPREAD_TOPIC` each has its
+    /// own partition.
     fn produce_on_shard(&self, topic: u32, producers: u32) -> Result<PhaseResult, Failed> {
         let first = partition(topic, u32::from(topic != SPREAD_TOPIC && producers > 1));
         self.measure_phase(first, |window| {
@@ -223,7 +228,7 @@ impl Bench<'_> {
         })
     }
 
-    /// One producer on this thread.
+    /// Runs one producer on the calling thread.
     fn produce_on_this_thread(&self, topic: u32) -> Result<PhaseResult, Failed> {
         let to = partition(topic, 0);
         self.measure_phase(to, |window| {
@@ -237,7 +242,8 @@ impl Bench<'_> {
         })
     }
 
-    /// What `producers` do meanwhile; the bytes are those of partition `of`.
+    /// Runs `producers` for one measurement window. The write amplification is that of partition
+    /// `of`.
     fn measure_phase(
         &self,
         of: PartitionId,
@@ -258,7 +264,8 @@ impl Bench<'_> {
     }
 }
 
-/// When appends count: all producers are there, and none has left.
+/// The period in which appends are counted. It starts after all producers have started, and ends
+/// before any of them stops.
 #[derive(Clone, Copy)]
 struct MeasurementWindow {
     start: Instant,
@@ -271,13 +278,13 @@ impl MeasurementWindow {
         MeasurementWindow { start, end: start + time }
     }
 
-    /// When the next append begins, None when there is to be none.
+    /// Returns the start time of the next append, or `None` once the window has ended.
     fn next_start(&self) -> Option<Instant> {
         let now = Instant::now();
         (now < self.end).then_some(now)
     }
 
-    /// An append that began `since` and ended now.
+    /// Records the latency of an append that began at `since`, if it completed within the window.
     fn record(&self, since: Instant, latencies: &mut Latency) {
         let now = Instant::now();
         if (self.start..self.end).contains(&now) {
@@ -286,7 +293,7 @@ impl MeasurementWindow {
     }
 }
 
-/// One durable append after the other, on the shard.
+/// Makes one durable append after another on the shard, until the window ends.
 async fn produce(
     shard: ShardContext,
     to: PartitionId,

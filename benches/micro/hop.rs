@@ -1,8 +1,8 @@
-//! A request that crosses from one shard to another and its answer back, with both shards asleep and
-//! with both busy with the appends of their own partitions.
+//! Measures the round trip of a cross-shard request, with both shards idle and with both busy
+//! appending to their own partitions.
 //!
-//! The request asks for watermarks: the owner answers it from its head, so that what is measured is
-//! the way. Two shards on two CPUs; this thread only waits.
+//! The request is for watermarks, which the owning shard returns from memory, so only the round
+//! trip is measured. Two shards run on two CPUs, and this thread only waits.
 
 use std::process::ExitCode;
 use std::rc::Rc;
@@ -15,19 +15,19 @@ use corelog::{Ack, PartitionId, ShardContext, TopicConfig};
 use corelog_bench::latency::Latency;
 use corelog_bench::micro::{self, Failed, Options, Row, Run, Sample, Table, Unit, partition};
 
-/// Producers on each busy shard, one append at a time each.
+/// The number of producers on each busy shard. Each has one append in flight.
 const PRODUCERS: usize = 8;
 
 pub(crate) fn main() -> ExitCode {
     micro::main::<Options>("hop", env!("CARGO_TARGET_TMPDIR"), measure)
 }
 
-/// What the shards do beside the hop.
+/// What the shards do while the cross-shard requests are measured.
 #[derive(Clone, Copy)]
 struct Scenario {
     label: &'static str,
     goal: &'static str,
-    /// When the appends of each shard are answered; `None` where there are none.
+    /// The acknowledgement level of each shard's background appends, or `None` for idle shards.
     background_ack: Option<Ack>,
     spin: Duration,
 }
@@ -80,12 +80,12 @@ struct RoundTripStats {
     appends_per_s: f64,
 }
 
-/// Hops for a while, from shard 0 to shard 1.
+/// Sends requests from shard 0 to shard 1 for a fixed time, in a new engine.
 fn measure_scenario(run: &Run<'_>, scenario: Scenario) -> Result<RoundTripStats, Failed> {
     let engine = micro::engine(&run.fresh_dir(0)?).shards(2).spin(scenario.spin).open()?;
     let catalog = engine.client().catalog();
     catalog.create_stream("bench").wait()?;
-    // Neighbours have owners in turn, so each shard gets the same number.
+    // Partitions are assigned to shards round-robin, so each shard gets the same number.
     let config = TopicConfig { partitions: 2 * PRODUCERS as u32, ..TopicConfig::default() };
     catalog.create_topic(0, "busy", config).wait()?;
     let (stop, appends_per_s) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
@@ -114,7 +114,7 @@ fn measure_scenario(run: &Run<'_>, scenario: Scenario) -> Result<RoundTripStats,
     })
 }
 
-/// The partitions of the topic that `shard` owns, or does not.
+/// Returns the partitions that `shard` owns if `own` is true, and the other partitions otherwise.
 fn partitions(shard: &ShardContext, own: bool) -> impl Iterator<Item = PartitionId> {
     let all = (0..2 * PRODUCERS as u32).map(|number| partition(0, number));
     all.filter(move |id| shard.owns(*id) == own)
@@ -143,14 +143,15 @@ fn start_producers(
     }
 }
 
-/// One hop after the other, and how long each took.
+/// Sends one cross-shard request after another for `time`. Returns their latencies and the elapsed
+/// time.
 async fn time_round_trips(
     shard: ShardContext,
     time: Duration,
 ) -> Result<(Latency, Duration), Failed> {
     let others = Rc::new(partitions(&shard, false).collect::<Vec<_>>());
     let mut latency = Latency::default();
-    // The producers are under way, code is warm.
+    // Warm up, and give the producers time to start.
     for to in others.iter().cycle().take(200) {
         shard.watermarks(*to).await?;
     }

@@ -1,9 +1,10 @@
-//! The shared journal against its goals: small batches over many partitions, loads that bypass it, the
-//! first request after SIGKILL, and 100,000 partitions. The process may have 4,096 files open.
+//! Measures the shared journal against its goals: small batches over many partitions, loads that
+//! bypass it, the first request after SIGKILL, and 100,000 partitions. The process is limited to
+//! 4,096 open files.
 //!
-//! A load that uses the journal runs without a pause for five laps, since a pause lets drains catch up.
-//! Its baseline runs for a fixed time before and after it. Loads that bypass the journal alternate with
-//! their baseline in short pairs.
+//! A lap is one pass through the journal's capacity. A load that uses the journal runs without a
+//! pause for five laps, since a pause lets drains catch up. Its baseline runs for a fixed time
+//! before and after it. Loads that bypass the journal alternate with their baseline in short pairs.
 
 use std::cell::Cell;
 use std::path::{Path, PathBuf};
@@ -21,19 +22,21 @@ use corelog_bench::micro::{
 };
 
 const OPEN_FILES_MAX: u64 = 4096;
-/// Producers of the `durable` rows.
+/// The number of producers in the `durable` rows.
 const PRODUCERS: u32 = 64;
-/// Batches of 1 KB that fill a partition.
+/// The number of 1 KB batches that each partition is filled with.
 const BATCHES_PER_PARTITION: u32 = 10;
-/// Partitions of the `large` row: enough that only the size of the batches keeps them out of the journal.
+/// The number of partitions in the `large` row. There are enough to enable the journal, so only
+/// their size keeps the batches out of it.
 const LARGE_PARTITIONS: u32 = 16;
 /// Disk space that a partition takes beyond its batches.
 const PARTITION_BYTES: u64 = 128 << 10;
-/// After this time, a load that mostly bypasses the journal is an error: it would never make its laps.
+/// After this time, a load that mostly bypasses the journal is an error, because it would never
+/// fill the journal often enough to finish.
 const BYPASS_TIMEOUT: Duration = Duration::from_secs(10);
 /// The longest wait for the background recovery.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(300);
-/// The baseline of most rows.
+/// The label of the baseline that most rows are compared with.
 const NO_JOURNAL_LABEL: &str = "without the journal";
 
 #[derive(Debug, Clone, Parser)]
@@ -140,7 +143,8 @@ pub(crate) fn main() -> ExitCode {
     if has_failed.get() { ExitCode::FAILURE } else { code }
 }
 
-/// A row that fails is reported and does not end the run, which takes minutes.
+/// Measures the selected rows. A row that fails is reported but does not end the run, which takes
+/// minutes.
 fn measure(run: &Run<'_>, args: &Args, has_failed: &Cell<bool>) -> Result<Vec<Table>, Failed> {
     process::limit_descriptors(OPEN_FILES_MAX)?;
     let args = Args {
@@ -178,7 +182,7 @@ fn measure(run: &Run<'_>, args: &Args, has_failed: &Cell<bool>) -> Result<Vec<Ta
     Ok(vec![table])
 }
 
-/// One round.
+/// The context of one round of measurements.
 struct Bench<'a> {
     run: &'a Run<'a>,
     args: &'a Args,
@@ -186,18 +190,19 @@ struct Bench<'a> {
     table: &'a mut Table,
 }
 
-/// How long a load runs.
+/// When a load stops: after a fixed time, or after the journal has wrapped around `STEADY_LAPS`
+/// times.
 #[derive(Clone, Copy)]
 enum StopAfter {
     Time(Duration),
     JournalLaps,
 }
 
-/// What a load did.
+/// The measurements of one load.
 struct LoadResult {
     batches: u64,
     elapsed: Duration,
-    /// None unless it ran for laps.
+    /// The journal's activity. `None` if the load ran for a fixed time.
     journal: Option<JournalUse>,
 }
 
@@ -232,8 +237,8 @@ impl Bench<'_> {
         )
     }
 
-    /// In a new engine, producers on the shard with one durable append in flight each, to the partitions
-    /// in turn.
+    /// Opens a new engine and runs producers on its shard. Each keeps one durable append in flight,
+    /// and cycles through the partitions.
     fn produce(
         &self,
         has_journal: bool,
@@ -280,7 +285,8 @@ impl Bench<'_> {
         })
     }
 
-    /// Both sides use one directory, which is reopened with and without the journal.
+    /// The measurement and its baseline use one directory, which is reopened with and without the
+    /// journal.
     fn measure_scattered(&mut self) -> Result<(), Failed> {
         let (dir, partitions) = (self.run.fresh_dir(0)?, self.args.partitions);
         let batch = micro::batches(1, 1000)?.remove(0);
@@ -386,7 +392,8 @@ impl Bench<'_> {
         Ok(())
     }
 
-    /// A load that the journal must not slow down. Each pair is a sample, so one round has an interval.
+    /// Measures a load that the journal must not slow down. Each pair of runs, with and without the
+    /// journal, is a sample, so a single round yields a confidence interval.
     fn measure_bypassing_load(
         &mut self,
         label: &str,
@@ -403,7 +410,7 @@ impl Bench<'_> {
         Ok(())
     }
 
-    /// A new engine of one shard, whose partitions have their directories.
+    /// Opens a new single-shard engine, and creates its partitions and their directories.
     fn open_one_shard(
         &self,
         has_journal: bool,
@@ -470,7 +477,7 @@ impl Bench<'_> {
         child::observe(program)
     }
 
-    /// Adds a sample, and prints it at once because the table comes only at the end.
+    /// Adds a sample, and prints it at once because the table is printed only at the end.
     fn add_sample(&mut self, label: &str, new: impl FnOnce(Row) -> Row, engine: f64, beside: f64) {
         eprintln!("{label}: {engine:.0} against {beside:.0}");
         self.table.row(label, new).add(Sample { engine, beside: Some(beside), cpu: None });
@@ -491,7 +498,8 @@ impl Bench<'_> {
     }
 }
 
-/// The mean of the baseline before and after `measured`, and its result.
+/// Runs `baseline` before and after `measured`. Returns the mean of the two baselines, and the
+/// result of `measured`.
 fn with_baseline_around<T>(
     baseline: impl Fn() -> Result<f64, Failed>,
     measured: impl FnOnce() -> Result<T, Failed>,
@@ -510,7 +518,7 @@ fn reported_value(reported: &child::Told, name: &str) -> Result<f64, Failed> {
         .ok_or_else(|| format!("the measured process reported no {name}"))?)
 }
 
-/// Counts the journals' work from one moment on.
+/// Counts the journals' activity from a starting point.
 struct JournalLaps<'a> {
     client: &'a Client,
     began: Instant,
@@ -531,7 +539,8 @@ impl<'a> JournalLaps<'a> {
         Ok(JournalUse::of(&journal_stats(client)?).ok_or(failure)?)
     }
 
-    /// Their work since then, in which time `batches` were appended.
+    /// Returns the journals' activity since the start. `batches` is the number appended in that
+    /// time; it is an error if most of them keep bypassing the journal.
     fn usage_since_start(&self, batches: u64) -> Result<JournalUse, Failed> {
         let journal = Self::total_usage(self.client)?.since(self.usage_at_start);
         if self.began.elapsed() > BYPASS_TIMEOUT && journal.batches < batches / 10 {
@@ -550,7 +559,7 @@ fn journal_stats(client: &Client) -> Result<Vec<JournalStats>, Failed> {
     Ok(client.totals_blocking()?.shards.iter().filter_map(|shard| shard.journal).collect())
 }
 
-/// The measured process.
+/// The entry point of the measured child process.
 fn child_main(args: &Args, dir: &Path) -> Result<(), Failed> {
     let (step, partitions) = (args.step, args.partitions);
     process::limit_descriptors(OPEN_FILES_MAX)?;
@@ -608,7 +617,8 @@ fn fill_journals(many: Many<'_>, batch: &Bytes) -> Result<(), Failed> {
         let journal = laps.usage_since_start(u64::from(turns) * u64::from(many.partitions))?;
         let used: u64 = journal_stats(many.client)?.iter().map(|journal| journal.used_bytes).sum();
         let fill = used as f64 / journal.capacity_bytes as f64;
-        // Drains may keep the fill lower, so less is accepted with each further lap.
+        // Drains may keep the journals from getting this full, so the threshold drops each time
+        // they wrap around.
         if fill >= 0.9 - 0.15 * (journal.laps - 1.0).max(0.0) {
             child::say("batches", f64::from(BATCHES_PER_PARTITION + turns));
             child::say("fill", fill);

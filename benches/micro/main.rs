@@ -31,7 +31,7 @@ const BENCHMARKS: [(&str, EntryPoint); 7] = [
     ("waits", waits::main),
 ];
 
-/// Names the benchmark of a child process, and of that one's children.
+/// The environment variable that selects the benchmark in a child process and in its descendants.
 const CHILD_ENV_VAR: &str = "CORELOG_MICRO";
 
 fn main() -> ExitCode {

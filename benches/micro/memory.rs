@@ -1,4 +1,4 @@
-//! Poll of the memory tail: 64 KiB that nobody copies, a second and a core.
+//! Measures how many zero-copy polls of 64 KiB per second one core serves from the tail buffer.
 
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -9,12 +9,13 @@ use corelog_bench::micro::{
 };
 use corelog_bench::outstanding::Outstanding;
 
-/// Most bytes of a poll; a batch of 15 messages of 4 KiB is a little less.
+/// The byte limit of a poll. A batch of 15 messages of 4 KiB is slightly smaller.
 const POLL_BYTES: usize = 64 << 10;
 const MESSAGES_PER_BATCH: u32 = 15;
-/// Batches in the tail that are polled in turns: 4 MiB, far below what is kept in memory.
+/// The number of batches, which are polled round-robin. They total 4 MiB, far less than the engine
+/// keeps in memory.
 const BATCHES: u64 = 64;
-/// Polls that another thread has outstanding.
+/// The number of polls that a thread outside the shard keeps in flight.
 const POLLS_IN_FLIGHT: usize = 32;
 
 pub(crate) fn main() -> ExitCode {
@@ -57,12 +58,12 @@ fn measure(run: &Run<'_>, _: &Options) -> Result<Vec<Table>, Failed> {
     Ok(vec![table])
 }
 
-/// The `number`-th poll.
+/// Returns the request for poll number `number`.
 fn nth_poll(number: u64) -> Poll {
     Poll::offset(number % BATCHES * u64::from(MESSAGES_PER_BATCH)).max_bytes(POLL_BYTES)
 }
 
-/// What was asked for.
+/// Checks that a poll returned exactly one batch's messages.
 fn check_message_count(records: &Records) -> Result<(), Failed> {
     match records.messages() {
         MESSAGES_PER_BATCH => Ok(()),
@@ -70,7 +71,7 @@ fn check_message_count(records: &Records) -> Result<(), Failed> {
     }
 }
 
-/// One poll after the other, on the shard. Looks up now and then, as code on a shard must.
+/// Makes one poll after another on the shard. Yields regularly, as code on a shard must.
 fn poll_on_shard(engine: &OneShard, time: Duration) -> Result<(f64, Cpu), Failed> {
     engine.metered(|| {
         engine.on_shard(move |shard| async move {
@@ -89,7 +90,7 @@ fn poll_on_shard(engine: &OneShard, time: Duration) -> Result<(f64, Cpu), Failed
     })
 }
 
-/// `outstanding` polls at a time from this thread.
+/// Polls from the calling thread, with `outstanding` polls in flight.
 fn poll_from_this_thread(
     run: &Run<'_>,
     engine: &OneShard,

@@ -1,7 +1,8 @@
-//! 10,000 partitions in a process that may have 4,096 files open: to create, to open after a clean
-//! close and after SIGKILL, to keep while nothing happens, and to append to, beside 8 partitions.
+//! Measures 10,000 partitions in a process that is limited to 4,096 open files: creating them,
+//! opening them after a clean close and after SIGKILL, keeping them idle, and appending to them
+//! compared with 8 partitions.
 //!
-//! Each engine runs in a process of its own, with the shards and limits that it has by default.
+//! Each engine runs in its own process, with the default shards and limits.
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -18,19 +19,20 @@ use corelog_bench::micro::{
     process,
 };
 
-/// Files that the measured process may have open.
+/// The open file limit of the measured process.
 const OPEN_FILES_MAX: u64 = 4096;
-/// Partitions that the others are compared with; they are a topic of their own.
+/// The number of partitions in the small topic that the large topic is compared with.
 const FEW_PARTITIONS: u32 = 8;
-/// Batches of one message of 1 KB that a partition gets when it is filled.
+/// The number of batches, each with one 1 KB message, that a partition is filled with.
 const BATCHES_PER_PARTITION: u32 = 10;
-/// Messages of a large batch, 1 KB each.
+/// The number of 1 KB messages in a large batch.
 const LARGE_BATCH_MESSAGES: u32 = 100;
-/// Messages of a batch of the append benchmark, 1 KB each.
+/// The number of 1 KB messages in a batch of the default benchmark workload.
 const STANDARD_BATCH_MESSAGES: u32 = 1000;
-/// Partitions that get one of those in a pair: those that gave up their handles longest ago.
+/// The maximum number of standard batches per measurement. They go to the partitions whose files
+/// were closed longest ago, one to each.
 const STANDARD_BATCHES_MAX: u32 = 2000;
-/// Files that the raw rings write to: they fit the usual limit of 1,024 descriptors.
+/// The number of files that the raw rings write to. It fits the usual limit of 1,024 descriptors.
 const RAW_FILES: usize = 800;
 
 #[derive(Debug, Parser)]
@@ -115,7 +117,8 @@ fn measure(run: &Run<'_>, args: &Args) -> Result<Vec<Table>, Failed> {
     Ok(vec![table])
 }
 
-/// The most that a write for each visit allows: a raw ring for each shard, writes a second.
+/// Measures raw scattered writes per second, with one ring per shard. This is the upper bound when
+/// every batch needs its own write.
 fn raw_writes_per_s(run: &Run<'_>) -> Result<f64, Failed> {
     let rings = thread::available_parallelism()?.get();
     run.place.settle()?;
@@ -123,7 +126,8 @@ fn raw_writes_per_s(run: &Run<'_>) -> Result<f64, Failed> {
     Ok(run.ceiling.scattered(files, Shape { block: 12 << 10, depth: 128, rings })?)
 }
 
-/// Puts what a process told into its rows: each row's figure, and what stands beside it.
+/// Adds the values that a child process reported to their rows, each with the small topic's value
+/// if there is one.
 fn add_rows(table: &mut Table, reported: &child::Told) {
     let find = |name: &str| child::find(reported, name);
     for (name, unit, label, goal) in ROWS {
@@ -137,7 +141,7 @@ fn add_rows(table: &mut Table, reported: &child::Told) {
     }
 }
 
-/// A row: what the measured process calls it, its unit, its name, what it is to reach.
+/// For each row: the key that the measured process reports, the unit, the label and the goal.
 const ROWS: [(&str, Unit, &str, &str); 18] = [
     ("create", Unit::Ms, "created, by requests of 1,000", ""),
     ("create_longest", Unit::Ms, "the longest of those requests", ""),
@@ -164,7 +168,7 @@ const ROWS: [(&str, Unit, &str, &str); 18] = [
     ),
 ];
 
-/// The measured process.
+/// The entry point of the measured child process.
 fn child_main(args: &Args) -> Result<(), Failed> {
     let (step, partitions) = (args.step, args.partitions);
     let dir = args.open.as_deref().ok_or("no directory was given")?;
@@ -224,7 +228,8 @@ fn child_main(args: &Args) -> Result<(), Failed> {
     Ok(())
 }
 
-/// Does nothing for a while, and tells how much of a core the process used in the later half.
+/// Sleeps, and returns the fraction of a core that the process used in the second half of the
+/// sleep.
 fn measure_idle_cpu() -> Result<f64, Failed> {
     let half = Duration::from_millis(if cfg!(debug_assertions) { 50 } else { 1500 });
     thread::sleep(half);
@@ -233,7 +238,8 @@ fn measure_idle_cpu() -> Result<f64, Failed> {
     Ok((process::cpu_time() - before).as_secs_f64() / half.as_secs_f64())
 }
 
-/// Topic 0 with all partitions, a thousand a request, and topic 1 with the few.
+/// Creates topic 0 with `partitions` partitions, 1,000 per request, and topic 1 with
+/// `FEW_PARTITIONS`.
 fn create_topics(client: &Client, partitions: u32) -> Result<(), Failed> {
     let start = Instant::now();
     let longest = Many { client, topic: 0, partitions }.create(&TopicConfig::default())?;
@@ -243,8 +249,9 @@ fn create_topics(client: &Client, partitions: u32) -> Result<(), Failed> {
     Ok(())
 }
 
-/// Appends to all and to the few, in pairs of both orders: small batches, ten in a row to a
-/// partition and one to each in turn, and large ones. Only `rows`, where some are named.
+/// Reports the append rates of the large and the small topic for several batch sizes and access
+/// patterns. Each pair is measured in both orders. If `rows` is not empty, only those rows are
+/// measured.
 fn compare_append_rates(client: &Client, partitions: u32, rows: &[String]) -> Result<(), Failed> {
     let small = partitions * BATCHES_PER_PARTITION;
     let cases = [
@@ -254,7 +261,8 @@ fn compare_append_rates(client: &Client, partitions: u32, rows: &[String]) -> Re
         ("large", LARGE_BATCH_MESSAGES, 1, partitions),
         ("standard", STANDARD_BATCH_MESSAGES, 1, partitions.min(STANDARD_BATCHES_MAX)),
     ];
-    // The opened ones' first appends allocate their segments, which is no part of any row.
+    // The first append after startup allocates a partition's segment. Keep that out of the
+    // measurements.
     let first = micro::batches(1, 1000)?.remove(0);
     for partition_count in [partitions, FEW_PARTITIONS] {
         append(client, partition_count, 0..partition_count, 1, &first)?;
@@ -264,7 +272,8 @@ fn compare_append_rates(client: &Client, partitions: u32, rows: &[String]) -> Re
         let batch = micro::batches(messages, 1000)?.remove(0);
         let mut rates = [0.0, 0.0];
         for pair in 0..2 {
-            // The second time not the same partitions, where not all of them have their turn.
+            // If one pass does not reach every partition, the second pass continues with the next
+            // ones.
             let visits = pair as u32 * count..(pair as u32 + 1) * count;
             for side in [pair, 1 - pair] {
                 let partition_count = if side == 0 { partitions } else { FEW_PARTITIONS };
@@ -277,8 +286,8 @@ fn compare_append_rates(client: &Client, partitions: u32, rows: &[String]) -> Re
     Ok(())
 }
 
-/// Appends the batches `numbers` to the first `over` partitions in turn, `run` of them in a row to one,
-/// and waits until all are written: batches a second.
+/// Appends the batches `numbers` round-robin to `partition_count` partitions, `run` consecutive
+/// batches to each, and waits until all are written. Returns batches per second.
 fn append(
     client: &Client,
     partition_count: u32,
@@ -294,7 +303,7 @@ fn append(
     .append(numbers, run, batch)
 }
 
-/// Runs one measured process on `dir`: what it told.
+/// Runs one measured process on `dir`, and returns the values that it reported.
 fn run_child(
     run: &Run<'_>,
     args: &Args,

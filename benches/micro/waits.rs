@@ -1,4 +1,5 @@
-//! Polls that wait for messages: what a thousand of them cost while none come, and how they are woken.
+//! Measures long polls: the CPU that 1,000 of them use while no message arrives, and the cost of
+//! waking them.
 
 use std::process::ExitCode;
 use std::thread;
@@ -12,9 +13,9 @@ use corelog_bench::micro::{
     self, Failed, Options, Ratio, Row, Run, Sample, Table, Unit, partition, process,
 };
 
-/// Polls that wait.
+/// The number of waiting polls.
 const POLLS: u32 = 1000;
-/// Longer than the benchmark takes.
+/// The polls' timeout, which is longer than the benchmark takes.
 const MAX_WAIT: Duration = Duration::from_secs(3600);
 
 pub(crate) fn main() -> ExitCode {
@@ -60,7 +61,7 @@ fn measure(run: &Run<'_>, _: &Options) -> Result<Vec<Table>, Failed> {
     Ok(vec![table])
 }
 
-/// CPU of the process while nothing is asked of it, % of one core.
+/// Returns the CPU usage of the idle process over `window`, in percent of one core.
 fn idle_cpu_percent(window: Duration) -> f64 {
     thread::sleep(window / 10);
     let before = process::cpu_time();
@@ -70,7 +71,7 @@ fn idle_cpu_percent(window: Duration) -> f64 {
 
 type WaitingPolls = Vec<Call<Records, PollError>>;
 
-/// Asks for what comes behind offset `end`, `polls` times, over the partitions in turn.
+/// Starts `polls` polls that wait at offset `end`, spread round-robin over the partitions.
 fn start_waiting_polls(
     client: &Client,
     topic: u32,
@@ -89,8 +90,8 @@ fn start_waiting_polls(
     }
 }
 
-/// Appends one batch to each partition and waits for all polls: milliseconds, and microseconds of
-/// CPU.
+/// Appends one batch to each partition and waits for all polls. Returns the elapsed milliseconds
+/// and the microseconds of CPU time.
 fn wake_all(
     client: &Client,
     topic: u32,

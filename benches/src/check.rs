@@ -1,9 +1,10 @@
-//! Every byte that comes back is compared with what was sent; the first difference is named.
+//! Compares every byte that is read back with the bytes that were sent, and reports the first
+//! difference.
 //!
-//! A checker follows one partition from offset 0. It takes views as they come: cut anywhere,
-//! batches whole or sliced by a poll's limits. From the layout it knows which batch must be next,
-//! from the id in its first frame which producer sent it; a producer's batches must come in its
-//! order, each once. All bytes are checked: header, frames, and both checksums with them.
+//! A checker verifies one partition, by default from offset 0. Its input may be split at any byte,
+//! and batches may be whole or sliced by a poll's limits. The id in a batch's first frame
+//! identifies the batch and its producer. Each producer's batches must arrive in order, and exactly
+//! once. All bytes are checked: the header, the frames and both checksums.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -13,45 +14,45 @@ use corelog_format::{BATCH_HEADER_LEN, BatchHeader, FRAME_HEADER_LEN};
 
 use crate::content::{BatchId, Content};
 
-/// Bytes that differ from what was sent.
+/// A difference between the data read back and the data sent.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Mismatch {
     pub(crate) partition: u32,
-    /// Offset of the message that was next.
+    /// The offset of the next expected message.
     pub(crate) offset: u64,
     pub(crate) kind: MismatchKind,
-    /// Where the batch stands, when it was read from a file.
+    /// The location of the batch, if it was read from a file.
     pub(crate) location: Option<BatchLocation>,
 }
 
-/// A batch's place in a segment file.
+/// The location of a batch in a segment file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct BatchLocation {
     pub(crate) path: PathBuf,
-    /// Of the batch's first byte.
+    /// The file position of the batch's first byte.
     pub(crate) position: u64,
 }
 
-/// What is wrong there.
+/// The way in which the data differs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum MismatchKind {
-    /// No batch header, or one that this batch cannot have.
+    /// The batch header is invalid, or is not the one expected for this batch.
     WrongHeader { expected: String, found: String },
-    /// The first frame belongs to another batch than any that could come here.
+    /// The id in the first frame is not that of any batch sent to this partition in this round.
     UnknownBatch { found: u128 },
-    /// A producer's batches came twice, out of order, or with one left out.
+    /// A producer's batch was duplicated, reordered or skipped.
     OutOfOrder { producer: u16, expected: u32, found: u32 },
-    /// A byte of a frame, counted from the batch's first frame.
+    /// A byte of a frame differs. `position` counts from the start of the batch's first frame.
     WrongFrameByte { position: usize, expected: u8, found: u8 },
-    /// Fewer messages than were appended.
+    /// The log has fewer messages than were appended.
     MissingMessages { appended: u64 },
-    /// An acknowledged batch of a producer is not there: its batches end before.
+    /// The log ends before one of a producer's acknowledged batches.
     LostBatch { producer: u16, acked: u32, found: u32 },
-    /// A checksum, or what else a batch must hold by itself.
+    /// The batch fails its checksum or another self-contained validity check.
     InvalidBatch { error: String },
-    /// The reply ended inside of a batch.
+    /// The reply ends in the middle of a batch.
     TruncatedReply,
-    /// The reply says another next offset than its messages do.
+    /// The reply's next offset does not match the messages that it contains.
     WrongNextOffset { reported: u64 },
 }
 
@@ -94,48 +95,52 @@ impl fmt::Display for Mismatch {
     }
 }
 
-/// Follows one partition.
+/// Verifies the data of one partition, in order.
 #[derive(Debug)]
 pub(crate) struct Checker<'a> {
     content: &'a Content,
     round: u32,
     partition: u32,
-    /// Offset of the next message; the whole place in the log follows from it.
+    /// The offset of the next expected message.
     next_offset: u64,
-    /// Messages that have come.
+    /// The number of messages verified so far.
     messages_checked: u64,
-    /// False until the first batch said where the log begins: its older part may be deleted.
+    /// False until the first batch shows where the log begins, if retention may have deleted its
+    /// start.
     knows_start: bool,
-    /// Whether old messages may be deleted while the log is read: the next batch may be a later one.
+    /// Whether retention may delete messages while the log is read, so that the next batch may
+    /// start at a later offset.
     allows_gaps: bool,
-    /// Sequence of the next batch of each producer; None until its first one, where that is not
-    /// known.
+    /// The sequence number of each producer's next batch. `None` if it is unknown until a batch of
+    /// that producer arrives.
     next_sequence: Vec<Option<u32>>,
-    /// The batch that `next_offset` stands in, once its first frame was seen.
+    /// The batch that contains `next_offset`, once its first frame has been read.
     current_batch: Option<BatchId>,
-    /// Messages of it that have come.
+    /// The number of messages of the current batch that have been verified.
     checked_in_batch: u32,
     state: ParseState,
-    /// Batches that have come whole, when somebody wants to know.
+    /// The fully verified batches, if the caller has enabled recording them.
     completed_batches: Option<Vec<BatchId>>,
 }
 
 #[derive(Debug)]
 enum ParseState {
-    /// Gathers a header, and the first frame's header behind it where the batch's first frame
-    /// comes.
+    /// Collecting a batch header. At the start of a batch, the first frame's header is collected
+    /// too.
     Header { bytes: Vec<u8> },
-    /// Compares frames: bytes of the batch's frames from `at` up to `end`, `count` messages.
+    /// Comparing bytes `at..end` of the batch's frames. `count` is the number of messages in this
+    /// slice of the batch.
     Frames { at: usize, end: usize, count: u32 },
 }
 
 impl<'a> Checker<'a> {
-    /// A checker of `partition` in `round` from its first message on, for `producers` producers.
+    /// Creates a checker that starts at the first message of `partition` in `round`.
     pub(crate) fn new(content: &'a Content, round: u32, partition: u32, producers: u16) -> Self {
         Checker::starting_at(content, round, partition, 0, &vec![0; usize::from(producers)])
     }
 
-    /// One from `offset` on, where a batch begins and each producer's next one has this sequence.
+    /// Creates a checker that starts at `offset`, which must be a batch boundary. `sequences` holds
+    /// the sequence number of each producer's next batch.
     pub(crate) fn starting_at(
         content: &'a Content,
         round: u32,
@@ -159,7 +164,8 @@ impl<'a> Checker<'a> {
         }
     }
 
-    /// One of a log whose older part may have been deleted: it begins wherever the first batch says.
+    /// Creates a checker for a log whose start may have been deleted. It starts at the offset of
+    /// the first batch that it is fed.
     pub(crate) fn with_unknown_start(
         content: &'a Content,
         round: u32,
@@ -172,40 +178,41 @@ impl<'a> Checker<'a> {
         checker
     }
 
-    /// The same checker for a log whose oldest messages are deleted while it is read: where the next
-    /// batch begins at a later offset than is due, it goes on there.
+    /// Allows for old messages being deleted while the log is read. If the next batch begins at a
+    /// later offset than expected, checking continues there.
     pub(crate) fn allowing_gaps(mut self) -> Self {
         self.allows_gaps = true;
         self
     }
 
-    /// The same checker, which keeps the batches that have come whole for [`Checker::take_whole`].
+    /// Makes the checker record the fully verified batches, for
+    /// [`Checker::take_completed_batches`].
     pub(crate) fn recording_batches(mut self) -> Self {
         self.completed_batches = Some(Vec::new());
         self
     }
 
-    /// The batches that have come whole since the last call.
+    /// Returns the batches that were fully verified since the last call.
     pub(crate) fn take_completed_batches(&mut self) -> Vec<BatchId> {
         self.completed_batches.as_mut().map(std::mem::take).unwrap_or_default()
     }
 
-    /// Messages that have come.
+    /// Returns the number of messages verified so far.
     pub(crate) fn messages_checked(&self) -> u64 {
         self.messages_checked
     }
 
-    /// Sequence of each producer's next batch; 0 for one that is not known.
+    /// Returns the sequence number of each producer's next batch, or 0 where it is unknown.
     pub(crate) fn sequences(&self) -> Vec<u32> {
         self.next_sequence.iter().map(|next| next.unwrap_or(0)).collect()
     }
 
-    /// Offset of the next message that has to come.
+    /// Returns the offset of the next expected message.
     pub(crate) fn next_offset(&self) -> u64 {
         self.next_offset
     }
 
-    /// Takes the next bytes of a reply.
+    /// Verifies the next bytes of a reply.
     pub(crate) fn feed(&mut self, mut bytes: &[u8]) -> Result<(), Mismatch> {
         while !bytes.is_empty() {
             bytes = match self.state {
@@ -216,7 +223,8 @@ impl<'a> Checker<'a> {
         Ok(())
     }
 
-    /// A reply has ended, not inside of a batch, and `said` is the offset it named as the next.
+    /// Checks that a reply ended at a batch boundary, and that `reported`, its next offset, is
+    /// correct.
     pub(crate) fn check_reply_end(&self, reported: u64) -> Result<(), Mismatch> {
         match &self.state {
             ParseState::Header { bytes } if !bytes.is_empty() => {
@@ -230,12 +238,14 @@ impl<'a> Checker<'a> {
         }
     }
 
-    /// The log has ended, and each producer had appended this many batches.
+    /// Checks at the end of the log that no batch is missing. `appended` holds each producer's
+    /// number of batches.
     pub(crate) fn check_log_end(&self, appended: &[u32]) -> Result<(), Mismatch> {
         let all = self.next_sequence.iter().zip(appended);
         let is_there = |next: &Option<u32>, appended: &u32| match next {
             Some(next) => next == appended,
-            // All that it appended may have been deleted, once something was.
+            // No batch of this producer was read. Retention may have deleted all of them, unless
+            // the log returned no batch at all.
             None => *appended == 0 || self.knows_start,
         };
         if all.clone().all(|(next, appended)| is_there(next, appended)) {
@@ -249,7 +259,7 @@ impl<'a> Checker<'a> {
         Err(self.mismatch(MismatchKind::MissingMessages { appended: appended.sum() }))
     }
 
-    /// The log has ended after a crash: what each producer was answered for is there.
+    /// Checks at the end of a log that survived a crash that every acknowledged batch is present.
     pub(crate) fn check_log_end_after_crash(&self, acked: &[u32]) -> Result<(), Mismatch> {
         for (producer, (found, acked)) in (0..).zip(self.sequences().into_iter().zip(acked)) {
             if found < *acked {
@@ -265,7 +275,7 @@ impl<'a> Checker<'a> {
 
     fn feed_header<'b>(&mut self, bytes: &'b [u8]) -> Result<&'b [u8], Mismatch> {
         let first = self.checked_in_batch;
-        // The first frame says which batch it is, and the header is checked against that.
+        // The first frame identifies the batch, which determines the expected header.
         let needed = BATCH_HEADER_LEN + if first == 0 { FRAME_HEADER_LEN } else { 0 };
         let ParseState::Header { bytes: head } = &mut self.state else {
             unreachable!("asked by feed")
@@ -291,7 +301,8 @@ impl<'a> Checker<'a> {
         Ok(rest)
     }
 
-    /// Goes on at the batch with this header, where what was due before it may have been deleted.
+    /// Advances to the batch with this header, if gaps are allowed and the batch starts after the
+    /// expected offset.
     fn skip_gap(&mut self, header: &[u8]) {
         let Ok(BatchHeader { base_offset, .. }) = BatchHeader::parse(header) else { return };
         if self.allows_gaps && base_offset > self.next_offset {
@@ -300,7 +311,7 @@ impl<'a> Checker<'a> {
         }
     }
 
-    /// Learns from a batch's first frame which batch it is.
+    /// Identifies the batch from its first frame, and checks that it is its producer's next batch.
     fn identify_batch(&mut self, frame: &[u8]) -> Result<(), Mismatch> {
         let id = frame[frame_header::ID.at..frame_header::ID.end()].try_into();
         let id = u128::from_le_bytes(id.expect("an id has 16 bytes"));
@@ -374,7 +385,7 @@ impl<'a> Checker<'a> {
         Ok(rest)
     }
 
-    /// Lets go of the batch once all of its messages have come.
+    /// Resets the per-batch state once all messages of the current batch have been verified.
     fn finish_batch_if_complete(&mut self) {
         let id = self.current_batch.expect("the first frame of this batch was met");
         if self.checked_in_batch == self.content.message_count(id) {
@@ -386,7 +397,7 @@ impl<'a> Checker<'a> {
         }
     }
 
-    /// `bytes` are those at `at` of this batch's frames.
+    /// Compares `bytes` with the current batch's expected frames, starting at byte `at`.
     fn compare_frames(&self, bytes: &[u8], at: usize) -> Result<(), Mismatch> {
         let id = self.current_batch.expect("the first frame of this batch was met");
         let frame_len = self.content.first_frame(id).len();
@@ -423,7 +434,7 @@ impl<'a> Checker<'a> {
         })
     }
 
-    /// What is wrong at the place where the checker stands.
+    /// Returns a mismatch at the checker's current offset.
     pub(crate) fn mismatch(&self, kind: MismatchKind) -> Mismatch {
         Mismatch { partition: self.partition, offset: self.next_offset, kind, location: None }
     }

@@ -1,4 +1,5 @@
-//! Ctrl-C as a flag: phases look at it between operations, and files are removed on the way out.
+//! Turns Ctrl-C into a flag. Phases check it between operations, so that files can be removed
+//! before the process exits.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -9,13 +10,13 @@ use std::{fs, io};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::flag;
 
-/// A stop that takes longer is explained.
+/// If stopping takes longer than this, the user gets a message.
 const SLOW_STOP_THRESHOLD: Duration = Duration::from_secs(2);
 
-/// How often it is looked whether there is one.
+/// How often the watcher thread checks the interrupt flag.
 const STOP_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Whether the user asked to stop. Clones share one flag.
+/// A flag that is raised when the user requests a stop. Clones share one flag.
 #[derive(Debug, Clone, Default)]
 pub struct Interrupt(Arc<AtomicBool>);
 
@@ -25,7 +26,8 @@ impl Interrupt {
     pub fn on_signals() -> io::Result<Interrupt> {
         let raised = Arc::new(AtomicBool::new(false));
         for signal in [SIGINT, SIGTERM] {
-            // First registered, first run: it looks at the flag before the next line raises it.
+            // Handlers run in the order of registration, so this one reads the flag before the next
+            // one sets it.
             flag::register_conditional_shutdown(signal, 130, Arc::clone(&raised))?;
             flag::register(signal, Arc::clone(&raised))?;
         }
@@ -35,8 +37,9 @@ impl Interrupt {
         Ok(Interrupt(raised))
     }
 
-    /// Until the answer is dropped: where a stop takes long, calls `tell` once. What an engine is
-    /// doing, as opening a thousand partitions, cannot be broken off; the user can.
+    /// Calls `notify` once if stopping takes long, unless the returned guard is dropped first. Some
+    /// engine work, such as opening a thousand partitions, cannot be cancelled, but the user can
+    /// end the process with a second signal.
     pub(crate) fn on_slow_stop(&self, notify: impl FnOnce() + Send + 'static) -> SlowStopGuard {
         let over = Arc::new(AtomicBool::new(false));
         let (raised, is_over) = (self.clone(), Arc::clone(&over));
@@ -55,17 +58,17 @@ impl Interrupt {
         SlowStopGuard(over)
     }
 
-    /// True once the user asked to stop.
+    /// Whether the user has requested a stop.
     pub fn is_raised(&self) -> bool {
         self.0.load(Ordering::Relaxed)
     }
 
-    /// Ends a phase once the user asked to stop.
+    /// Returns an error if the user has requested a stop.
     pub fn check(&self) -> Result<(), Interrupted> {
         if self.is_raised() { Err(Interrupted) } else { Ok(()) }
     }
 
-    /// Raises the flag by hand.
+    /// Raises the flag without a signal.
     #[cfg(test)]
     pub fn raise(&self) {
         self.0.store(true, Ordering::Relaxed);
@@ -80,7 +83,7 @@ fn ignores_hangup() -> bool {
     mask.is_some_and(|mask| mask & (1 << (SIGHUP - 1)) != 0)
 }
 
-/// Somebody looks whether a stop takes long.
+/// Ends the thread that watches for a slow stop when dropped.
 #[derive(Debug)]
 pub(crate) struct SlowStopGuard(Arc<AtomicBool>);
 
@@ -90,7 +93,7 @@ impl Drop for SlowStopGuard {
     }
 }
 
-/// The user asked to stop; not a fault.
+/// The user requested a stop. This is not a failure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("stopped")]
 pub struct Interrupted;
@@ -113,7 +116,7 @@ mod tests {
         let _slow = interrupt.on_slow_stop(move || notify.send("slow").unwrap());
         let raised = Instant::now();
         interrupt.raise();
-        // Both senders are gone once both threads have ended.
+        // The iterator ends when both watcher threads have exited and dropped their senders.
         assert_eq!(notifications.iter().collect::<Vec<_>>(), ["slow"]);
         assert!(raised.elapsed() > SLOW_STOP_THRESHOLD, "it was not slow yet");
     }

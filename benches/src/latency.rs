@@ -1,13 +1,13 @@
-//! Latencies: histograms that are merged, never averaged, with nothing cut off at either end.
+//! Latency histograms. They are merged, never averaged, and they drop no outliers.
 
 use std::time::Duration;
 
 use hdrhistogram::Histogram;
 
-/// Decimal digits that every recorded value keeps: percentiles are within 0.1 %.
+/// The precision of recorded values, which keeps percentiles within 0.1 %.
 const SIGNIFICANT_DIGITS: u8 = 3;
 
-/// How long operations took. Grows with the values it meets; the maximum is exact.
+/// A histogram of operation latencies. Its range grows as needed, and its maximum is exact.
 #[derive(Debug, Clone)]
 pub struct Latency {
     nanos: Histogram<u64>,
@@ -20,43 +20,45 @@ impl Default for Latency {
     }
 }
 
-/// A histogram of nanoseconds without a sample, of the same precision as all others.
+/// Returns an empty histogram for nanoseconds, with the precision that all latency histograms use.
 pub(crate) fn empty_histogram() -> Histogram<u64> {
     Histogram::new(SIGNIFICANT_DIGITS).expect("3 digits are within the crate's limits")
 }
 
 impl Latency {
-    /// Adds one operation.
+    /// Records the latency of one operation.
     pub fn record(&mut self, took: Duration) {
         let nanos = u64::try_from(took.as_nanos()).unwrap_or(u64::MAX);
-        // Not `saturating_record`: that one clamps to the range met so far instead of growing it.
+        // `saturating_record` would clamp the value to the current range instead of growing the
+        // histogram.
         self.nanos.record(nanos.max(1)).expect("a resizing histogram takes every value");
         self.max_nanos = self.max_nanos.max(nanos);
     }
 
-    /// Adds all operations of another one.
+    /// Adds all samples of `other`.
     pub fn merge(&mut self, other: &Latency) {
         self.nanos.add(&other.nanos).expect("a resizing histogram takes every value");
         self.max_nanos = self.max_nanos.max(other.max_nanos);
     }
 
-    /// Operations recorded.
+    /// Returns the number of operations recorded.
     pub fn count(&self) -> u64 {
         self.nanos.len()
     }
 
-    /// The value in microseconds below or at which `percent` of the operations lie; 0 when empty.
+    /// Returns the latency at percentile `percent`, in microseconds, or 0 if there are no samples.
     pub fn percentile_us(&self, percent: f64) -> f64 {
         let nanos = self.nanos.value_at_percentile(percent).min(self.max_nanos);
         nanos as f64 / 1000.0
     }
 
-    /// The histogram, in nanoseconds, for those who serialise it. Its own maximum is rounded up.
+    /// Returns the underlying histogram, in nanoseconds, for serialisation. Its maximum is rounded
+    /// up.
     pub(crate) fn nanos(&self) -> &Histogram<u64> {
         &self.nanos
     }
 
-    /// The longest operation in microseconds, exact; 0 when empty.
+    /// Returns the exact maximum latency in microseconds, or 0 if there are no samples.
     pub fn max_us(&self) -> f64 {
         self.max_nanos as f64 / 1000.0
     }
@@ -89,7 +91,8 @@ mod tests {
         let mut all = Latency::default();
         let mut merged = Latency::default();
         let mut rng = Rng::new(3);
-        // Two workers, one far slower and with far fewer samples: averaging percentiles would lie.
+        // One of the two workers is far slower and has far fewer samples, so averaged percentiles
+        // would be wrong.
         for (samples, scale) in [(10_000, 1_000), (100, 1_000_000)] {
             let mut one = Latency::default();
             for _ in 0..samples {

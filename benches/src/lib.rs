@@ -8,9 +8,9 @@
 //! | `place` | The working directory |
 //! | `content` | Reproducible message contents |
 //! | `run` | Settings and rounds |
-//! | `phases`, `subject` | Engine workloads, and the engine interface that they drive |
+//! | `phases`, `engine_adapter` | Engine workloads, and the engine interface that they drive |
 //! | `ceiling` | The raw I/O baseline |
-//! | `account`, `machine` | Resource usage and the machine description |
+//! | `usage`, `machine` | Resource usage and the machine description |
 //! | `check`, `crash` | Data verification, also after a process is killed |
 //! | `stats`, `latency` | Medians, confidence intervals and histograms |
 //! | `units`, `size` | Formatting of numbers, times and sizes |

@@ -1,5 +1,5 @@
-//! What is moving right now, for the line on a terminal. Results are made of what each phase counts
-//! for itself (`phases::moved`), never of this.
+//! The current throughput, for the progress line. Results never use these counters: each phase
+//! counts its own traffic.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -7,10 +7,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-/// Over which time "now" is taken.
+/// The period over which the current throughput is averaged.
 const WINDOW: Duration = Duration::from_secs(1);
 
-/// Counters that only grow. Clones share them; adding costs two uncontended instructions a batch.
+/// Running totals of bytes and messages, shared by all clones. An update costs two uncontended
+/// instructions per batch.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct LiveCounters(Arc<Totals>);
 
@@ -21,28 +22,31 @@ struct Totals {
 }
 
 impl LiveCounters {
-    /// So much was answered; the ring, which knows no messages, says 0 of them.
+    /// Counts completed work. The raw I/O baseline has no messages, and passes 0 for them.
     pub(crate) fn add(&self, bytes: u64, messages: u64) {
-        // Relaxed: nobody concludes anything from the two together.
+        // Relaxed ordering suffices, because the two counters need not be consistent with each
+        // other.
         self.0.bytes.fetch_add(bytes, Ordering::Relaxed);
         self.0.messages.fetch_add(messages, Ordering::Relaxed);
     }
 
-    /// Bytes and messages until now.
+    /// Returns the total bytes and messages so far.
     pub(crate) fn total(&self) -> (u64, u64) {
         (self.0.bytes.load(Ordering::Relaxed), self.0.messages.load(Ordering::Relaxed))
     }
 }
 
-/// How fast it was over the last second: looked at some times a second, it forgets what is older.
+/// The throughput over the last second. It is sampled several times per second, and discards older
+/// samples.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct RecentThroughput {
-    /// Times and totals, the oldest at least a second before the newest, if there is one.
+    /// Samples of time, total bytes and total messages. Only the oldest can be a second or more
+    /// older than the newest.
     samples: VecDeque<(Instant, u64, u64)>,
 }
 
 impl RecentThroughput {
-    /// The totals stand so at `now`.
+    /// Records the totals at time `now`.
     pub(crate) fn add_sample(&mut self, now: Instant, (bytes, messages): (u64, u64)) {
         self.samples.push_back((now, bytes, messages));
         while self.samples.get(1).is_some_and(|second| now.duration_since(second.0) >= WINDOW) {
@@ -50,7 +54,8 @@ impl RecentThroughput {
         }
     }
 
-    /// Bytes and messages a second; None where nothing moved, or nobody looked twice.
+    /// Returns bytes and messages per second, or `None` if no bytes were transferred or there are
+    /// fewer than two samples.
     fn per_s(&self) -> Option<(f64, f64)> {
         let (first, last) = (self.samples.front()?, self.samples.back()?);
         let seconds = last.0.duration_since(first.0).as_secs_f64();
@@ -60,7 +65,7 @@ impl RecentThroughput {
     }
 }
 
-/// `, 812 MB/s, 790 k messages/s`, or nothing.
+/// Writes text such as `, 812 MB/s, 790 k messages/s`, or nothing if there is no throughput.
 impl fmt::Display for RecentThroughput {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Some((bytes, messages)) = self.per_s() else { return Ok(()) };
@@ -93,7 +98,7 @@ mod tests {
         assert_eq!(sample(250, 0, 0), "");
         assert_eq!(sample(500, 100_000_000, 0), ", 200 MB/s (raw)");
         assert_eq!(sample(1000, 400_000_000, 5_000), ", 500 MB/s, 5000 messages/s");
-        // The start is more than a second ago: from 500 ms on.
+        // The first samples are now more than a second old, so the window starts at 500 ms.
         assert_eq!(sample(1500, 100_000_000, 1_000_000), ", 500 MB/s, 1005 k messages/s");
         assert_eq!(sample(2500, 2_500_000, 20_000_000), ", 2.5 MB/s, 20.0 M messages/s");
         assert_eq!(sample(3500, 0, 0), "");

@@ -1,10 +1,11 @@
-//! The binary `corelog-bench`; everything is in the library, which the micro benchmarks share.
+//! The `corelog-bench` binary. All logic is in the library, which the micro-benchmarks share.
 
 use std::process::ExitCode;
 
 use corelog::machine::HugePageAlloc;
 
-/// The engine's buffers on 2 MiB pages from the start: the device then gets a request in one piece.
+/// Puts the engine's buffers on 2 MiB pages from the start, so that the device gets each request as
+/// contiguous memory.
 #[global_allocator]
 static ALLOCATOR: HugePageAlloc = HugePageAlloc;
 

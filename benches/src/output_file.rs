@@ -1,5 +1,5 @@
-//! Checks and writes output files. None may replace an input, another output or stored data, under
-//! any of their names.
+//! Checks and writes output files. An output must not replace an input, another output or stored
+//! data, even through a link or a different path.
 
 use std::ffi::OsStr;
 use std::fs::{self, File};
@@ -11,10 +11,11 @@ use corelog_format::parse_file_name;
 
 use crate::place;
 
-/// The directories of a data directory. Even a new file in them can do harm.
+/// The subdirectories of a data directory. Even a new file in them can do harm.
 const ENGINE_DIRS: [&str; 4] = ["streams", "journal", "cluster", "trash"];
 
-/// Files of a data directory or a partition that may not exist yet.
+/// File names that are reserved in a data directory or a partition, even if the file does not exist
+/// yet.
 const DATA_FILE_NAMES: &str = "catalog.redb users root-password clock control.sock cluster-node manifest \
                             consumer_offsets accept-loss tier-manifest tier-owner tier-claim \
                             tier-confirm tier-discard";
@@ -25,7 +26,7 @@ const RESULT_EXTENSIONS: [&str; 5] = ["json", "html", "csv", "hlog", "hdr"];
 /// The kernel's limit on symbolic links in a path.
 const LINKS_MAX: usize = 40;
 
-/// What two names of the same file have in common.
+/// Identifies a file regardless of the path that refers to it.
 #[derive(Debug, PartialEq, Eq)]
 enum FileIdentity {
     /// The device and inode of a regular file.
@@ -83,7 +84,7 @@ pub(crate) fn is_stdout(path: &Path) -> bool {
     matches!(stdout, FileIdentity::File(..)) && stdout == FileIdentity::of(path)
 }
 
-/// Describes the directory to whose data the resolved path `file` belongs, if any.
+/// Describes the benchmark, data or log directory that the resolved path `file` belongs to, if any.
 fn protected_owner(file: &Path, working_dir: Option<&Path>) -> Option<String> {
     if working_dir.is_some_and(|dir| dir.starts_with(file)) {
         return Some("the path of --dir".to_owned());
@@ -116,7 +117,7 @@ fn has_data_file_name(file: &Path) -> bool {
         || parse_file_name(name).is_some()
 }
 
-/// A directory whose catalog was lost counts too.
+/// Whether `dir` is an engine's data directory, even one whose catalog was lost.
 fn is_data_dir(dir: &Path) -> bool {
     dir.join("catalog.redb").exists() || (dir.join("LOCK").exists() && dir.join("streams").is_dir())
 }

@@ -1,4 +1,4 @@
-//! Futures in flight on a plain thread: start many, wait for whichever ends first.
+//! Drives futures on a plain thread: start many, then wait for the first to complete.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use crate::interrupt::{Interrupt, Interrupted};
 
-/// How long a wait goes on before it looks whether the user stopped it.
+/// How often a wait checks whether the user has requested a stop.
 const INTERRUPT_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 struct ThreadWaker(Thread);
@@ -20,26 +20,27 @@ impl Wake for ThreadWaker {
     }
 }
 
-/// Futures that were started and have not ended, each with the time it was started.
+/// A set of futures in flight, each with its start time.
 pub struct Outstanding<F> {
     futures: Vec<(Instant, Pin<Box<F>>)>,
     waker: Waker,
 }
 
 impl<F: Future> Outstanding<F> {
-    /// None in flight; waits happen on the calling thread only.
+    /// Creates an empty set. Only the calling thread may wait on it.
     pub fn on_this_thread() -> Outstanding<F> {
         let waker = Waker::from(Arc::new(ThreadWaker(thread::current())));
         Outstanding { futures: Vec::new(), waker }
     }
 
-    /// How many are in flight.
+    /// Returns the number of futures in flight.
     pub fn in_flight(&self) -> usize {
         self.futures.len()
     }
 
-    /// Adds a future whose operation was begun at `since`, and polls it once, so that its engine
-    /// works while this thread does something else.
+    /// Adds a future whose operation began at `since`, and polls it once, so that the engine can
+    /// work while this thread does something else. Returns the output and the latency if the future
+    /// is already complete.
     pub fn push(&mut self, since: Instant, future: F) -> Option<(F::Output, Duration)> {
         let mut future = Box::pin(future);
         match future.as_mut().poll(&mut Context::from_waker(&self.waker)) {
@@ -51,9 +52,9 @@ impl<F: Future> Outstanding<F> {
         }
     }
 
-    /// Waits until one has ended: its output, and how long it took from its start until it was seen
-    /// here. None when none is in flight. The user may stop the wait: an engine that does not
-    /// answer must not keep the command.
+    /// Waits until a future completes, and returns its output and the time since its start. Returns
+    /// `None` if no future is in flight. The wait can be interrupted, so that an unresponsive
+    /// engine cannot hang the command.
     pub fn wait_any(
         &mut self,
         interrupt: &Interrupt,
@@ -62,14 +63,15 @@ impl<F: Future> Outstanding<F> {
             if let Some(ended) = self.poll_all() {
                 return Ok(Some(ended));
             }
-            // A wake between the polls and here leaves its token: then this returns at once.
+            // A wake-up since the last poll leaves an unpark token, which makes this return at
+            // once.
             thread::park_timeout(INTERRUPT_CHECK_INTERVAL);
             interrupt.check()?;
         }
         Ok(None)
     }
 
-    /// Waits until one has ended, but not beyond `deadline`: None then, or when none is in flight.
+    /// Waits until a future completes. Returns `None` at `deadline`, or if no future is in flight.
     pub fn wait_until(&mut self, deadline: Instant) -> Option<(F::Output, Duration)> {
         loop {
             if let Some(ended) = self.poll_all() {
@@ -89,7 +91,8 @@ impl<F: Future> Outstanding<F> {
             let (since, future) = &mut self.futures[at];
             if let Poll::Ready(output) = future.as_mut().poll(&mut context) {
                 let took = since.elapsed();
-                // In order, the oldest first: most likely the next to end.
+                // `remove` keeps the oldest futures first, and they are the most likely to complete
+                // next.
                 drop(self.futures.remove(at));
                 return Some((output, took));
             }
@@ -104,7 +107,7 @@ mod tests {
 
     use super::*;
 
-    /// A future that another thread ends, and its other end.
+    /// A future that is completed by hand through a clone, possibly on another thread.
     #[derive(Clone, Default)]
     struct ManualFuture(Arc<Mutex<(Option<u32>, Option<Waker>)>>);
 

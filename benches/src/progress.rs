@@ -1,5 +1,5 @@
-//! How far a run is, on a terminal. Nothing in pipes and logs, and no colour anywhere, so there is
-//! nothing for NO_COLOR to take away.
+//! The progress line on a terminal. Nothing is drawn into pipes or logs. No colour is used, so
+//! NO_COLOR needs no handling.
 
 use std::fmt;
 use std::time::{Duration, Instant};
@@ -9,24 +9,24 @@ use indicatif::{HumanDuration, ProgressBar, ProgressDrawTarget, ProgressState, P
 
 use crate::live::{LiveCounters, RecentThroughput};
 
-/// How often the clock on the line moves.
+/// How often the line and its elapsed time are redrawn.
 const TICK: Duration = Duration::from_millis(250);
 
 const TEMPLATE: &str = "{wide_bar} {msg}{speed}, {elapsed} elapsed{left}";
 
-/// A line that is redrawn in place, on stderr. Dropping it removes it.
+/// A progress line on stderr that is redrawn in place, and cleared on drop.
 #[derive(Debug)]
 pub(crate) struct Progress {
     bar: ProgressBar,
-    /// What is counted: "round".
+    /// The name of the items that are counted, such as "round".
     item_name: &'static str,
     item_count: u64,
-    /// Of each of them.
     steps_per_item: u64,
 }
 
 impl Progress {
-    /// For so many of something; `quiet` draws nothing. Neither does a stderr that is no terminal.
+    /// Creates a progress line for `count` items. Nothing is drawn if `quiet` is set or stderr is
+    /// not a terminal.
     pub(crate) fn new(item_name: &'static str, item_count: u32, quiet: bool) -> Progress {
         let target = if quiet {
             ProgressDrawTarget::hidden()
@@ -39,26 +39,26 @@ impl Progress {
         Progress { bar, item_name, item_count, steps_per_item: 1 }
     }
 
-    /// The same with the speed of what is counted there.
+    /// Also shows the throughput that `live` counts.
     pub(crate) fn with_speed_of(self, live: &LiveCounters) -> Progress {
         self.bar.set_style(style(live.clone()));
         self
     }
 
-    /// The same where each of them has so many steps, at least 1.
+    /// Divides each item into `steps` steps, at least 1.
     pub(crate) fn with_steps(mut self, steps: usize) -> Progress {
         self.steps_per_item = steps as u64;
         self.bar.set_length(self.item_count * self.steps_per_item);
         self
     }
 
-    /// The next one begins, numbered from 0.
+    /// Shows that item `number` has begun. Items are numbered from 0.
     pub(crate) fn begin(&self, number: u32) {
         let (item_name, count) = (self.item_name, self.item_count);
         self.update(number, 0, format!("{item_name} {} of {count}", u64::from(number) + 1));
     }
 
-    /// A step of it begins, numbered from 0, with its name.
+    /// Shows that the step `name` of item `number` has begun. Steps are numbered from 0.
     pub(crate) fn begin_step(&self, number: u32, step: usize, name: &str) {
         let (item_name, count) = (self.item_name, self.item_count);
         self.update(
@@ -76,7 +76,7 @@ impl Progress {
         }
     }
 
-    /// Prints something else meanwhile, without the line in its way.
+    /// Hides the progress line while `print` runs.
     pub(crate) fn suspend<T>(&self, print: impl FnOnce() -> T) -> T {
         self.bar.suspend(print)
     }
@@ -88,14 +88,14 @@ fn style(live: LiveCounters) -> ProgressStyle {
     style.with_key("speed", ThroughputTracker { live, speed: RecentThroughput::default() })
 }
 
-/// How long it will still take; nothing before the first step has ended, which would be no time.
+/// Writes the estimated time remaining. There is no estimate until the first step has finished.
 fn write_time_left(state: &ProgressState, to: &mut dyn fmt::Write) {
     if state.pos() > 0 {
         let _ = write!(to, ", about {:#} left", HumanDuration(state.eta()));
     }
 }
 
-/// The speed on the line, looked at whenever its clock moves.
+/// Shows the throughput on the progress line, and samples it on every tick.
 #[derive(Debug, Clone)]
 struct ThroughputTracker {
     live: LiveCounters,
@@ -116,7 +116,7 @@ impl ProgressTracker for ThroughputTracker {
     }
 
     fn write(&self, _: &ProgressState, to: &mut dyn fmt::Write) {
-        // There is nobody to tell of a buffer in memory that takes no more.
+        // Writing to an in-memory buffer does not fail, and an error could not be reported anyway.
         let _ = write!(to, "{}", self.speed);
     }
 }
@@ -133,7 +133,7 @@ mod tests {
 
     #[test]
     fn progress_counts_rounds_and_steps_and_is_hidden_when_quiet() {
-        // Tests have no terminal, so both are hidden.
+        // Tests have no terminal, so the line is hidden in both cases.
         for quiet in [true, false] {
             let progress = Progress::new("round", 3, quiet);
             progress.begin(1);

@@ -1,7 +1,9 @@
-//! What a run measured, in memory: phases, their rounds, and what each is held against.
+//! The measurements of a run: its phases, their rounds, and the baselines that they are compared
+//! with.
 //!
-//! Filled by `run` and `phases`, told by `report`. Nothing is averaged here: a round keeps its own
-//! histograms and its own pair, merging and medians are made of those.
+//! `run` and `phases` fill these types, and `report` prints them. Nothing is stored as an average:
+//! each round keeps its own histograms and its own engine and baseline values, from which merged
+//! histograms and medians are computed.
 
 use std::time::{Duration, Instant};
 
@@ -10,51 +12,52 @@ use crate::stats::seconds::PerSecondLatencies;
 use crate::stats::{median, median_interval};
 use crate::usage::{JournalUse, ResourceUsage};
 
-/// Length of an interval of a [`Series`].
+/// The length of one interval of a [`ThroughputSeries`].
 pub(crate) const INTERVAL: Duration = Duration::from_millis(100);
 
-/// A shorter round of a phase is start-up and noise.
+/// A phase that is shorter than this in a round measures only startup and noise.
 pub(crate) const PHASE_MIN: Duration = Duration::from_millis(50);
 
 /// One phase of the workload, over all rounds.
 #[derive(Debug, Clone)]
 pub(crate) struct Phase {
-    /// Its word in every output; a JSON key.
+    /// The phase's name in all outputs, which is also its JSON key.
     pub(crate) name: &'static str,
-    /// What one operation is and what its answer promised, for people: "batch, acknowledged when
-    /// written".
+    /// A human-readable description of one operation and its guarantee, such as "batch,
+    /// acknowledged when written".
     pub(crate) operation: &'static str,
-    /// The promise alone, for scripts: "written". Empty for reads.
+    /// The acknowledgement level for scripts, such as "written". Empty for reads.
     pub(crate) ack_level: &'static str,
-    /// Who decides when the next operation is sent.
+    /// Whether operations are sent in a closed loop or on a schedule.
     pub(crate) pacing: Pacing,
-    /// What is compared with the ceiling, and in which unit.
+    /// The metric that is compared with the raw I/O baseline.
     pub(crate) metric: PhaseMetric,
-    /// The ceiling it is held against: "sequential write".
+    /// The name of the raw I/O baseline that the phase is compared with, such as "sequential
+    /// write".
     pub(crate) baseline_name: &'static str,
-    /// In the order they were run; the last one may have been cut short by the user.
+    /// The rounds in the order they ran. The user may have interrupted the last one.
     pub(crate) rounds: Vec<PhaseRound>,
 }
 
-/// Who decides when the next operation is sent.
+/// How the load generator decides when to send the next operation.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) enum Pacing {
-    /// The answers do: so many operations are outstanding at any time. Latencies are service times
-    /// and say nothing about what a stream of requests at a given rate would feel.
+    /// A fixed number of operations is in flight, and each completion starts the next. Latencies
+    /// are service times, which do not predict the latency at a given request rate.
     ClosedLoop {
-        /// Of all producers or consumers together.
+        /// The operations in flight, over all producers or consumers.
         outstanding: usize,
     },
-    /// A schedule does: so many operations a second, whatever the answers. Latencies run from the
-    /// intended start.
+    /// Operations are sent at a fixed rate, regardless of completions. Latencies are measured from
+    /// the scheduled start.
     OpenLoop {
-        /// Of all producers together.
+        /// The total rate of all producers.
         operations_per_s: f64,
     },
 }
 
 impl Pacing {
-    /// The word for it in JSON.
+    /// Returns the name used in JSON.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Pacing::ClosedLoop { .. } => "closed",
@@ -63,12 +66,12 @@ impl Pacing {
     }
 }
 
-/// What is compared.
+/// The metric by which a phase is compared with its baseline.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum PhaseMetric {
     /// Throughput in MB/s.
     MbPerS,
-    /// Operations a second.
+    /// Operations per second.
     OperationsPerS,
     /// Median service time in microseconds; lower is better.
     P50Us,
@@ -87,7 +90,7 @@ impl PhaseMetric {
         }
     }
 
-    /// Whether a smaller figure is the better one.
+    /// Whether a smaller value is better.
     pub(crate) fn lower_is_better(self) -> bool {
         matches!(self, PhaseMetric::P50Us | PhaseMetric::Ms)
     }
@@ -96,29 +99,33 @@ impl PhaseMetric {
 /// One phase in one round.
 #[derive(Debug, Clone)]
 pub(crate) struct PhaseRound {
-    /// When it began, since the run began.
+    /// The time from the start of the run to the start of this phase.
     pub(crate) started_after: Duration,
     /// Measured time, never 0.
     pub(crate) elapsed: Duration,
-    /// Bytes of batches moved in it.
+    /// The bytes of the batches that were appended or read.
     pub(crate) bytes: u64,
-    /// Messages in them.
+    /// The number of messages in those batches.
     pub(crate) messages: u64,
-    /// From an operation's real start to its answer; one sample an operation.
+    /// The time from each operation's actual start to its completion.
     pub(crate) service_time: Latency,
-    /// From an operation's intended start to its answer; None in a closed loop, which has none.
+    /// The time from each operation's scheduled start to its completion. `None` in a closed loop,
+    /// which has no schedule.
     pub(crate) response_time: Option<Latency>,
-    /// What was answered when.
+    /// The work completed in each interval.
     pub(crate) series: ThroughputSeries,
-    /// What users feel, by second: response times where there are any, else service times.
+    /// The latency that users see, per second: response times in an open loop, otherwise service
+    /// times.
     pub(crate) latency_by_second: PerSecondLatencies,
-    /// CPU and the like, used by the whole process meanwhile.
+    /// The CPU and other resources that the whole process used during the phase.
     pub(crate) usage: ResourceUsage,
-    /// The engine's figure.
+    /// The engine's value of the phase's metric.
     pub(crate) engine_value: f64,
-    /// The ceiling's, measured next to it; None when the user stopped the run before.
+    /// The raw I/O baseline's value in the same round. `None` if the user stopped the run before it
+    /// was measured.
     pub(crate) baseline_value: Option<f64>,
-    /// MB/s of the matched baseline, if the phase has one.
+    /// The throughput of the matched baseline (raw I/O plus copying and checksums), if the phase
+    /// has one.
     pub(crate) matched_mb_per_s: Option<f64>,
     /// MB/s of the engine and of the raw baseline, each including its final sync.
     pub(crate) synced_mb_per_s: Option<(f64, f64)>,
@@ -132,14 +139,15 @@ pub(crate) struct EqualSyncBaseline {
     pub(crate) ceiling_mb_per_s: f64,
     pub(crate) ceiling_syncs: u64,
     pub(crate) ceiling_bytes: u64,
-    /// None if the engine synced every write.
+    /// `None` if the engine synced every write.
     pub(crate) engine_syncs: Option<u64>,
     pub(crate) engine_bytes: u64,
-    /// True if the baseline synced every request, which may still be less often than the engine.
+    /// True if the baseline reached its limit of one sync per request, and so may have synced less
+    /// often than the engine.
     pub(crate) capped: bool,
 }
 
-/// Appends including their final sync, as medians over the rounds.
+/// Append throughput including the final sync, as medians over the rounds.
 #[derive(Debug, serde::Serialize)]
 pub(crate) struct SyncedThroughput {
     pub(crate) mb_per_s: f64,
@@ -151,14 +159,14 @@ pub(crate) struct SyncedThroughput {
 /// A phase compared with the matched baseline, as medians over the rounds.
 #[derive(Debug, serde::Serialize)]
 pub(crate) struct MatchedComparison {
-    /// Of the baseline.
+    /// The matched baseline's throughput.
     pub(crate) mb_per_s: f64,
     pub(crate) ratio: f64,
     pub(crate) ratio_interval_95: Option<(f64, f64)>,
 }
 
 impl Phase {
-    /// None if no round has a matched baseline.
+    /// Compares the engine with the matched baseline. `None` if no round has one.
     pub(crate) fn matched_comparison(&self) -> Option<MatchedComparison> {
         let pair = |round: &PhaseRound| {
             round.matched_mb_per_s.map(|rate| (rate, round.engine_value / rate))
@@ -183,7 +191,7 @@ impl Phase {
         })
     }
 
-    /// The median rate and the total counts of the rounds.
+    /// Combines the rounds' equal-sync baselines into their median rate and total counts.
     pub(crate) fn equal_syncs(&self) -> Option<EqualSyncBaseline> {
         let rounds = || self.rounds.iter().filter_map(|round| round.equal_syncs);
         let rates: Vec<_> = rounds().map(|round| round.ceiling_mb_per_s).collect();
@@ -197,7 +205,8 @@ impl Phase {
         })
     }
 
-    /// The 95 % interval of the engine's rate over that of the baseline that syncs as often.
+    /// Returns the 95 % confidence interval for the ratio of the engine's rate to the equal-sync
+    /// baseline's rate.
     pub(crate) fn equal_syncs_interval(&self) -> Option<(f64, f64)> {
         let ratio = |round: &PhaseRound| {
             Some(round.synced_mb_per_s?.0 / round.equal_syncs?.ceiling_mb_per_s)
@@ -205,12 +214,12 @@ impl Phase {
         median_interval(&self.rounds.iter().filter_map(ratio).collect::<Vec<_>>())
     }
 
-    /// Whether the average round is long enough to tell what limited it.
+    /// Whether the average round is long enough to identify its bottleneck.
     pub(crate) fn is_long_enough(&self) -> bool {
         self.elapsed() > PHASE_MIN * self.rounds.len() as u32
     }
 
-    /// Engine and ceiling of each round that has both.
+    /// Returns the engine and baseline values of each round that has both.
     pub(crate) fn value_pairs(&self) -> Vec<(f64, f64)> {
         self.rounds
             .iter()
@@ -218,28 +227,29 @@ impl Phase {
             .collect()
     }
 
-    /// Median of the engine's figures; None when nothing was measured.
+    /// Returns the median of the engine's values, or `None` if nothing was measured.
     pub(crate) fn engine_median(&self) -> Option<f64> {
         median(&self.rounds.iter().map(|round| round.engine_value).collect::<Vec<_>>())
     }
 
-    /// Median of the ceiling's figures.
+    /// Returns the median of the raw I/O baseline's values.
     pub(crate) fn baseline_median(&self) -> Option<f64> {
         median(&self.value_pairs().iter().map(|pair| pair.1).collect::<Vec<_>>())
     }
 
-    /// Engine over ceiling: the median of the pairs' ratios.
+    /// Returns the median of the per-round ratios of engine to baseline.
     pub(crate) fn ratio(&self) -> Option<f64> {
         median(&self.ratios())
     }
 
-    /// An interval that holds the true ratio with at least 95 %; None below 6 pairs.
+    /// Returns a confidence interval of at least 95 % for the ratio, or `None` with fewer than 6
+    /// rounds.
     pub(crate) fn ratio_interval(&self) -> Option<(f64, f64)> {
         median_interval(&self.ratios())
     }
 
-    /// How much of the ceiling is reached, as a fraction: 1 is all of it, whichever way the figure
-    /// is better.
+    /// Returns the fraction of the baseline's performance that the engine reaches, where 1 means
+    /// equal. The ratio is inverted if lower values are better.
     pub(crate) fn fraction_of_baseline(&self) -> Option<f64> {
         let ratio = self.ratio()?;
         Some(if self.metric.lower_is_better() { ratio.recip() } else { ratio })
@@ -264,7 +274,8 @@ impl Phase {
         self.rounds.iter().map(|round| round.elapsed).sum()
     }
 
-    /// What the journal did over all rounds; None without one, and for a phase that only reads.
+    /// Returns the journal's activity over all rounds. `None` without a journal, and for a phase
+    /// that only reads.
     pub(crate) fn journal(&self) -> Option<JournalUse> {
         let used = ResourceUsage::merged(self.rounds.iter().map(|round| &round.usage))?;
         used.journal.filter(|_| !self.ack_level.is_empty())
@@ -281,7 +292,8 @@ impl Phase {
         matches!(self.pacing, Pacing::OpenLoop { .. }).then(|| merge_latencies(rounds))
     }
 
-    /// What users feel: response times where there are any, service times in a closed loop.
+    /// Returns the latency that users see: response times in an open loop, service times in a
+    /// closed loop.
     pub(crate) fn latency(&self) -> Latency {
         self.response_time().unwrap_or_else(|| self.service_time())
     }
@@ -294,14 +306,14 @@ fn merge_latencies<'a>(all: impl Iterator<Item = &'a Latency>) -> Latency {
     })
 }
 
-/// Bytes and operations by the time they were answered, in intervals of [`INTERVAL`] from `start`.
+/// Bytes, messages and operations by completion time, in intervals of [`INTERVAL`] from `start`.
 #[derive(Debug, Clone)]
 pub(crate) struct ThroughputSeries {
     start: Instant,
     buckets: Vec<IntervalTotals>,
 }
 
-/// One interval.
+/// The work completed in one interval.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct IntervalTotals {
     pub(crate) bytes: u64,
@@ -310,13 +322,13 @@ pub(crate) struct IntervalTotals {
 }
 
 impl ThroughputSeries {
-    /// None yet; the phase's clock starts at `start`.
+    /// Creates an empty series for a phase that starts at `start`.
     pub(crate) fn new(start: Instant) -> ThroughputSeries {
         ThroughputSeries { start, buckets: Vec::new() }
     }
 
-    /// Counts an operation that was answered at `at`. One from before the start is the first
-    /// interval's.
+    /// Counts an operation that completed at `at`. A time before the start counts towards the first
+    /// interval.
     pub(crate) fn record(&mut self, at: Instant, bytes: u64, messages: u64) {
         let since = at.saturating_duration_since(self.start);
         let index = usize::try_from(since.as_millis() / INTERVAL.as_millis()).unwrap_or(0);
@@ -336,7 +348,7 @@ impl ThroughputSeries {
         self.buckets.resize(len.max(self.buckets.len()), IntervalTotals::default());
     }
 
-    /// Adds another thread's, with the same start (asserted).
+    /// Adds another thread's series, which must have the same start.
     pub(crate) fn merge(&mut self, other: &ThroughputSeries) {
         assert_eq!(self.start, other.start, "series of one phase have one start");
         if self.buckets.len() < other.buckets.len() {
@@ -349,8 +361,8 @@ impl ThroughputSeries {
         }
     }
 
-    /// Each interval: when it begins, its true length, and what was answered in it. The last one
-    /// ends with the phase, so a rate is work over the time that it really took.
+    /// Returns the start, the actual length and the totals of each interval. The last interval ends
+    /// with the phase, so that its rate is not understated.
     pub(crate) fn intervals(
         &self,
         elapsed: Duration,

@@ -1,4 +1,4 @@
-//! Why a run could not be finished, and what its exit status says about it.
+//! The errors that end a run early.
 
 use std::error::Error;
 use std::io;
@@ -14,7 +14,7 @@ use crate::interrupt::Interrupted;
 use crate::place::PlaceError;
 use crate::stats::format_significant;
 
-/// A run that could not be finished.
+/// The reason why a run could not be finished.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RunError {
     /// The messages cannot be made into batches.
@@ -27,26 +27,26 @@ pub(crate) enum RunError {
         format_significant(*.interval_s)
     )]
     RateTooLow { interval_s: f64, lower: &'static str },
-    /// The directory.
+    /// The working directory could not be used.
     #[error("{0}")]
     WorkDir(PlaceError),
-    /// The raw ring.
+    /// The raw I/O baseline failed or was interrupted.
     #[error("raw I/O baseline: {0}{advice}", advice = limit_advice(.0))]
     Baseline(CeilingError),
-    /// The engine refused or failed.
+    /// An engine operation was rejected or failed.
     // `r#source` keeps the cause out of `Error::source`: the message already includes it.
     #[error("{doing}: {}{}", user_message(.source.as_ref()), limit_advice(.source.as_ref()))]
     Engine { doing: String, r#source: EngineError },
-    /// The bytes that came back are not the ones that were sent.
+    /// The data read back differs from the data sent.
     #[error("data mismatch: {0}")]
     Mismatch(Mismatch),
-    /// The user stopped it.
+    /// The user stopped the run.
     #[error("stopped")]
     Interrupted,
 }
 
 impl RunError {
-    /// The engine could not be opened, or the user stopped that.
+    /// Wraps an error from opening the engine. An interrupt by the user stays an interrupt.
     pub(crate) fn open_failed(dir: &Path, source: EngineError) -> RunError {
         if source.is::<Interrupted>() {
             return RunError::Interrupted;
@@ -54,7 +54,7 @@ impl RunError {
         RunError::Engine { doing: format!("opening the engine in {}", dir.display()), source }
     }
 
-    /// True when the user ended it: not a fault.
+    /// Whether the user stopped the run, which is not a failure.
     pub(crate) fn is_interrupt(&self) -> bool {
         match self {
             RunError::Interrupted => true,
@@ -70,7 +70,8 @@ pub(crate) fn user_message(error: &dyn Error) -> String {
     error.to_string().replace(for_embedders, " with --dir")
 }
 
-/// What to do about a limit of this process, which the engine may meet at any file.
+/// Returns advice if the cause is the open file limit or a full disk, which any file operation can
+/// hit.
 fn limit_advice(error: &(dyn Error + 'static)) -> &'static str {
     let mut cause = Some(error);
     let mut errno = None;

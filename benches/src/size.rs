@@ -1,4 +1,5 @@
-//! SIZE on the command line: bytes with decimal (K, M, G, T) or binary (KiB or Ki, ..) units.
+//! Parses and formats sizes in bytes, with decimal (K, M, G, T) or binary (KiB or Ki, and so on)
+//! units.
 
 use std::str::FromStr;
 
@@ -44,7 +45,7 @@ pub fn journal_bytes(text: &str) -> Result<usize, String> {
 
 const EXAMPLES: &str = "use a value such as 4096, 64KiB (powers of 1024) or 2G (powers of 1000)";
 
-/// Bytes for people: the largest unit of three digits before the point, decimal.
+/// Formats a size in the largest decimal unit that does not exceed it, such as `1.05 MB`.
 pub(crate) fn format_bytes(bytes: u64) -> String {
     const UNITS: [(&str, u64); 4] =
         [("TB", 1_000_000_000_000), ("GB", 1_000_000_000), ("MB", 1_000_000), ("KB", 1000)];
@@ -54,7 +55,7 @@ pub(crate) fn format_bytes(bytes: u64) -> String {
     }
 }
 
-/// A block size for people: binary where it is whole, as block sizes are.
+/// Formats a block size in the largest binary unit that divides it, such as `4 KiB`.
 pub(crate) fn format_block_size(bytes: u64) -> String {
     const UNITS: [(&str, u64); 3] = [("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)];
     match UNITS.iter().find(|(_, unit)| bytes >= *unit && bytes.is_multiple_of(*unit)) {

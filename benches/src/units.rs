@@ -2,7 +2,8 @@
 
 use crate::stats::format_significant;
 
-/// A number with thousands separators and, unless it is whole, at least three significant digits.
+/// Formats a number with thousands separators and, unless it is whole, at least three significant
+/// digits.
 pub(crate) fn format_number(value: f64) -> String {
     if !value.is_finite() {
         return "\u{2013}".to_owned();

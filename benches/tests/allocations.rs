@@ -1,5 +1,6 @@
-//! In steady state our own append path allocates nothing: counted over real appends, by whose code
-//! asked. What glommio allocates for its timers, requests and tasks is outside of the promise.
+//! Checks that Corelog's append path does not allocate in steady state. Allocations during real
+//! appends are attributed to their callers by backtrace. Glommio's allocations for its timers,
+//! requests and tasks are exempt.
 
 use std::backtrace::Backtrace;
 use std::collections::BTreeMap;
@@ -13,16 +14,16 @@ use corelog_bench::micro::{self, BenchAlloc, Blamed, Failed, OneShard, blame, pa
 #[global_allocator]
 static ALLOCATOR: BenchAlloc = BenchAlloc;
 
-/// Appends whose allocations are looked into.
+/// The number of appends in one window of traced allocations.
 const APPENDS_PER_WINDOW: u32 = 100;
 
-/// So many times so many appends are looked at until they allocate nothing. A list whose length
-/// hangs on how fast the device answers may grow once more after any warm-up; what allocates for an
-/// append does it every time.
+/// The maximum number of windows that are traced to find one without allocations. A list whose
+/// length depends on the device's latency may still grow after any warm-up, whereas a per-append
+/// allocation appears in every window.
 const WINDOWS_MAX: u32 = 12;
 
-/// The files of tasks that run on a timer, so that on a slow machine every window has them. Their
-/// allocations count only if there is one per append.
+/// The source files of tasks that run on a timer, which on a slow machine happens in every window.
+/// Their allocations count only if there is one per append.
 const PERIODIC_TASK_FILES: [&str; 4] = [
     "src/partition/checkpoint.rs:",
     "src/partition/timed_sync.rs:",
@@ -30,24 +31,25 @@ const PERIODIC_TASK_FILES: [&str; 4] = [
     "src/worker/file_checks.rs:",
 ];
 
-/// A way to append, on a topic of its own.
+/// One combination of append options, which is tested on its own topic.
 struct Case {
     description: &'static str,
     enforce_fsync: bool,
     ack: Ack,
     messages: u32,
     on_shard: bool,
-    /// Until every list and pool has the size that it keeps. Most of it is the cache of dispatched
-    /// tail buffers, which holds 4,096 of one block.
+    /// The number of appends after which every list and pool has reached its final size. Most are
+    /// needed to fill the cache of dispatched tail buffers, which holds 4,096 single-block buffers.
     warm_up_appends: u32,
 }
 
-/// Those that are written come first, as they fill the cache for all.
+/// A case with `Ack::Written` comes first, because it fills the cache for all the others.
 const CASES: [Case; 5] = [
     case("one message, written", Ack::Written, 1, 10_000),
     case("one message, appended", Ack::Appended, 1, 10_000),
     Case { enforce_fsync: true, ..case("one message, durable", Ack::Durable, 1, 10_000) },
-    // Each has an entry in the index, whose list doubles at 1,024.
+    // Each of these batches adds an index entry, and the list of entries doubles its capacity at
+    // 1,024.
     case("a thousand messages, written", Ack::Written, 1_000, 1_100),
     Case { on_shard: false, ..case("from another thread, written", Ack::Written, 1, 10_000) },
 ];
@@ -56,7 +58,7 @@ const fn case(description: &'static str, ack: Ack, messages: u32, warm_up_append
     Case { description, enforce_fsync: false, ack, messages, on_shard: true, warm_up_appends }
 }
 
-/// A directory that goes with the test.
+/// A directory that is removed on drop.
 struct TempDir(PathBuf);
 
 impl Drop for TempDir {
@@ -65,7 +67,8 @@ impl Drop for TempDir {
     }
 }
 
-/// `count` appends, one behind the other's answer; traced on the shard's thread, or not.
+/// Makes `count` appends, each after the previous one is acknowledged. If `trace` is set,
+/// allocations on the shard's thread are traced.
 fn append(
     engine: &OneShard,
     interrupt: &Interrupt,
@@ -94,7 +97,8 @@ fn append(
     Ok(())
 }
 
-/// Who of ours allocated on the shard's thread while so many appends were made, and how often.
+/// Makes `count` appends, and returns the number of allocations on the shard's thread per Corelog
+/// call site.
 fn count_own_allocations(
     engine: &OneShard,
     interrupt: &Interrupt,
@@ -113,11 +117,12 @@ fn count_own_allocations(
     Ok(ours)
 }
 
-/// How many of these allocations each line of our code made.
+/// Counts these allocations per call site in Corelog's code.
 fn count_by_call_site(traces: &[&Backtrace]) -> BTreeMap<Blamed, u32> {
     let mut ours = BTreeMap::new();
     for call_site in traces.iter().copied().filter_map(blame) {
-        // Space for 64 MiB of log at a time is asked of the file threads, off the append's path.
+        // Exempt the requests to the file threads that preallocate 64 MiB of log at a time, which
+        // are not on the append path.
         if call_site.is_ours() && !call_site.place.starts_with("fs/file_threads.rs:") {
             *ours.entry(call_site).or_default() += 1;
         }
@@ -137,7 +142,8 @@ fn appends_in_steady_state_do_not_allocate_in_corelog_code() -> Result<(), Faile
         let config = TopicConfig { enforce_fsync: *enforce_fsync, ..TopicConfig::default() };
         engine.topic(topic, config)?;
         append(&engine, &interrupt, case, *warm_up_appends, false)?;
-        // What it costs to bring code to the shard, which shows that authors are found.
+        // With no appends, this counts the overhead of submitting a task to the shard. It also
+        // proves that allocations are attributed.
         let overhead = count_own_allocations(&engine, &interrupt, case, 0)?;
         assert!(!overhead.is_empty(), "{description}: nobody is blamed");
         let mut found = BTreeMap::new();

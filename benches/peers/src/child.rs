@@ -1,4 +1,5 @@
-//! One log, once: opened, appended to by all producers, synced, closed, and read back.
+//! The child process, which measures one log once: it opens the log, runs all producers, syncs,
+//! closes, and reads the data back.
 
 use std::sync::Barrier;
 use std::thread;
@@ -17,7 +18,7 @@ use crate::workload::{Checker, Workload};
 
 /// Runs the child and prints what it measured.
 pub(crate) fn run(args: &ChildArgs) -> Result<(), BoxError> {
-    // Whoever started this must not leave it behind.
+    // Do not outlive the parent process.
     let _ = set_parent_process_death_signal(Some(Signal::KILL));
     let workload = args.class.workload(args.size);
     std::fs::create_dir_all(&args.dir)?;

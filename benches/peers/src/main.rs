@@ -1,8 +1,10 @@
-//! Other embedded logs and Corelog: the same bytes, the same promise, in turns, a process each.
+//! Compares Corelog with other embedded logs. All get the same data and give the same durability
+//! guarantee, and they run one after another, each in its own process.
 //!
-//! `peers run` starts a child for each log in each round (`rounds`), the child appends, reads all of
-//! it back and compares it (`child`), and the medians become one table a class (`table`). Classes
-//! (`work`) are never mixed: what an answer promised decides what it cost.
+//! `peers run` starts a child process for each log in each round (`rounds`). The child appends,
+//! reads everything back and verifies it (`child`). The medians become one table per class
+//! (`table`). Classes (`workload`) are never mixed, because the guarantee of an acknowledgement
+//! determines its cost.
 
 mod args;
 mod child;
@@ -19,7 +21,7 @@ use std::process::ExitCode;
 
 use clap::Parser;
 
-/// Any failure; printed, never matched.
+/// Any error. It is only printed, never matched on.
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 fn main() -> ExitCode {

@@ -1,5 +1,6 @@
-//! Starts a child for each log in each round, the first one changing, so that a disk that drifts
-//! drifts for all; two more of each, which only append, are counted by `perf`.
+//! Starts a child process for each log in each round. The order rotates, so that drift in the
+//! disk's speed affects all logs alike. Two more children per log only append, while `perf` counts
+//! their system calls.
 
 use std::fs;
 use std::path::Path;
@@ -15,7 +16,7 @@ use crate::table::{self, Row};
 use crate::usage::has_ext4_journal;
 use crate::workload::{Class, Size};
 
-/// Measures and prints.
+/// Measures the selected classes and logs, and prints the tables.
 pub(crate) fn run(args: &RunArgs) -> Result<(), BoxError> {
     if args.dir.exists() && fs::read_dir(&args.dir)?.next().is_some() {
         return Err(format!("{} is not empty: name another --dir", args.dir.display()).into());
@@ -54,7 +55,7 @@ pub(crate) fn run(args: &RunArgs) -> Result<(), BoxError> {
     Ok(())
 }
 
-/// Those that were asked for, or all.
+/// Returns the selected values, or all values if none is selected.
 fn selected_or_all<T: ValueEnum + Clone>(selected: &[T]) -> Vec<T> {
     if selected.is_empty() { T::value_variants().to_vec() } else { selected.to_vec() }
 }
@@ -74,7 +75,8 @@ fn measure(args: &RunArgs, class: Class, logs: &[Kind]) -> Result<Vec<Row>, BoxE
     Ok(rows)
 }
 
-/// Runs one child on a directory of its own and a flushed file system: what it printed.
+/// Flushes the file system, runs one child in a new directory, and returns the JSON that it
+/// printed.
 fn run_child(
     args: &RunArgs,
     class: Class,
@@ -124,8 +126,8 @@ fn run_and_clean_up(command: &mut Command, dir: &Path, log: Kind) -> Result<Stri
     Ok(String::from_utf8(output.stdout)?)
 }
 
-/// System calls of a batch, by `perf`: those of a child that only appends, without those of one
-/// that appends next to nothing. None without `perf`.
+/// Returns the system calls per batch, or `None` without `perf`. The count of a child that appends
+/// almost nothing is subtracted, to exclude startup and shutdown.
 fn syscalls_per_batch(args: &RunArgs, class: Class, log: Kind) -> Result<Option<f64>, BoxError> {
     let least = RunArgs { size: Size { scale: 1, ..args.size }, ..args.clone() };
     let (all, minimal) = (count_syscalls(args, class, log)?, count_syscalls(&least, class, log)?);
@@ -135,7 +137,7 @@ fn syscalls_per_batch(args: &RunArgs, class: Class, log: Kind) -> Result<Option<
     }))
 }
 
-/// System calls and batches of a child.
+/// Runs an append-only child under `perf`, and returns its numbers of system calls and batches.
 fn count_syscalls(args: &RunArgs, class: Class, log: Kind) -> Result<Option<(f64, f64)>, BoxError> {
     let (dir, perf_output) = (args.dir.join("log"), args.dir.join("perf"));
     let mut command = Command::new("perf");
@@ -154,7 +156,7 @@ fn count_syscalls(args: &RunArgs, class: Class, log: Kind) -> Result<Option<(f64
     Ok(calls.zip(batches))
 }
 
-/// The machine in a few words.
+/// Returns a short description of the machine.
 fn describe_machine(dir: &Path) -> Value {
     let read = |path| fs::read_to_string(path).ok().map(|text| text.trim().to_owned());
     let cpu = read("/proc/cpuinfo").and_then(|text| {

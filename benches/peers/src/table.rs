@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use crate::logs::Kind;
 use crate::workload::{Class, Workload};
 
-/// The figures of a round whose medians are shown, by their keys.
+/// The JSON keys of the metrics whose medians are shown.
 const METRIC_KEYS: [&str; 8] = [
     "mb_per_s",
     "mb_per_s_until_durable",
@@ -19,12 +19,12 @@ const METRIC_KEYS: [&str; 8] = [
     "peak_memory_bytes",
 ];
 
-/// A log in a class: all its rounds.
+/// The results of all rounds for one log in one class.
 #[derive(Debug)]
 pub(crate) struct Row {
     pub(crate) log: Kind,
     rounds: Vec<Value>,
-    /// None where nobody counted.
+    /// `None` if the system calls could not be counted.
     pub(crate) syscalls_per_batch: Option<f64>,
 }
 
@@ -33,12 +33,12 @@ impl Row {
         Row { log, rounds: Vec::new(), syscalls_per_batch: None }
     }
 
-    /// Takes what a child printed.
+    /// Adds the JSON that a child printed.
     pub(crate) fn add_round(&mut self, round: Value) {
         self.rounds.push(round);
     }
 
-    /// The median of a figure; None where no round has it.
+    /// Returns the median of a metric, or `None` if no round has it.
     fn median(&self, key: &str) -> Option<f64> {
         let mut all: Vec<f64> =
             self.rounds.iter().filter_map(|round| round[key].as_f64()).collect();
@@ -51,8 +51,8 @@ impl Row {
         }
     }
 
-    /// Payload bytes that were read back and compared, in each round the same; None where a round
-    /// compared none, or others.
+    /// Returns the payload bytes that each round read back and verified. `None` if a round verified
+    /// nothing, or if the rounds disagree.
     fn compared_bytes(&self) -> Option<u64> {
         let mut all = self.rounds.iter().map(|round| round["compared_bytes"].as_u64());
         let first = all.next()??;
@@ -70,7 +70,7 @@ impl Row {
     }
 }
 
-/// One table, with what everybody was given above it.
+/// Renders one class as a Markdown table, preceded by a description of its workload.
 pub(crate) fn markdown(class: Class, workload: Workload, rows: &[Row]) -> String {
     let mut table = format!(
         "\n### {}\n\n{} batches of {} x {} B from each of {} producers.\n\n",
@@ -118,7 +118,8 @@ pub(crate) fn markdown(class: Class, workload: Workload, rows: &[Row]) -> String
     table
 }
 
-/// Three digits that mean something.
+/// Formats a value with at least three digits and with thousands separators, or as `-` if it is
+/// missing.
 fn format_number(value: Option<f64>) -> String {
     match value {
         None => "-".to_owned(),

@@ -1,4 +1,4 @@
-//! Every log is given the same bytes and gives them back; what differs is seen.
+//! Tests that every log returns the bytes that it was given, and that differences are detected.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -13,7 +13,7 @@ use crate::workload::{Checker, Class, RECORD_BYTES, Size, Workload, fill_record}
 const WORKLOAD: Workload = Workload::new(2, 3, 4);
 const FULL_SIZE: Size = Size { scale: 1000, partitions: None, journal_mib: 256 };
 
-/// An empty directory on the build's disk.
+/// Creates an empty directory under the target directory.
 fn empty_dir(name: &str) -> PathBuf {
     let binary = std::env::current_exe().unwrap();
     let target = binary.ancestors().nth(3).expect("target/PROFILE/deps/BINARY");
@@ -29,7 +29,7 @@ fn record(producer: u32, number: u64) -> Vec<u8> {
     record
 }
 
-/// Appends all of it, producer after producer.
+/// Appends the whole workload, one producer after another.
 fn append_workload(kind: Kind, class: Class, workload: Workload, dir: &Path) {
     let log = logs::open(kind, class, workload, dir).unwrap();
     for producer in 0..workload.producers {
@@ -48,7 +48,8 @@ fn append_workload(kind: Kind, class: Class, workload: Workload, dir: &Path) {
     log.close().unwrap();
 }
 
-/// walrus reads its directory from the environment, so it is held to this by the run itself.
+/// All logs except walrus, which reads its directory from the environment. Only the benchmark
+/// itself verifies walrus.
 fn testable_kinds() -> impl Iterator<Item = Kind> {
     Kind::value_variants().iter().copied().filter(|kind| *kind != Kind::Walrus)
 }
@@ -70,7 +71,8 @@ fn every_log_returns_the_records_that_were_appended() {
 #[test]
 fn spread_workload_reads_back_and_missing_records_are_detected() {
     let class = Class::DurableSpread;
-    // Six producers have two lanes, and these get different numbers of batches.
+    // With 70 lanes and 64 producers, six producers have two lanes, which get different numbers of
+    // batches.
     let workload = Workload {
         batches_per_producer: 3,
         ..class.workload(Size { partitions: Some(70), journal_mib: 1, ..FULL_SIZE })

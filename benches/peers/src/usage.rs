@@ -1,4 +1,4 @@
-//! What a log cost its process and the disk.
+//! Measures the CPU time, memory and disk space that a log uses.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -8,24 +8,24 @@ use nix::sys::resource::{UsageWho, getrusage};
 use nix::sys::time::TimeValLike;
 use rustix::fs::{major, minor};
 
-/// Counters at one moment.
+/// The process and disk counters at one moment.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct UsageSnapshot {
     cpu_us: i64,
-    /// Of the whole disk; None where it is not known.
+    /// The bytes written to the whole disk, or `None` if unknown.
     device_written: Option<u64>,
 }
 
-/// What was used between two moments.
+/// The resources used between two snapshots.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ResourceUsage {
     pub(crate) cpu_s: f64,
-    /// Bytes that the disk took, by whomever; None where it is not known.
+    /// The bytes that all processes wrote to the disk, or `None` if unknown.
     pub(crate) device_written: Option<u64>,
 }
 
 impl UsageSnapshot {
-    /// Of this process, and of the disk below `dir`.
+    /// Reads the counters of this process and of the disk that holds `dir`.
     pub(crate) fn now(dir: &Path) -> UsageSnapshot {
         let usage = getrusage(UsageWho::RUSAGE_SELF);
         let cpu_us = usage.map_or(0, |usage| {
@@ -61,7 +61,7 @@ fn device_written(dir: &Path) -> Option<u64> {
     Some(sectors * 512)
 }
 
-/// The most memory that this process had, in bytes: `VmHWM`.
+/// Returns the peak resident memory of this process (`VmHWM`), in bytes.
 pub(crate) fn peak_memory() -> Option<u64> {
     let text = fs::read_to_string("/proc/self/status").ok()?;
     let line = text.lines().find(|line| line.starts_with("VmHWM:"))?;
@@ -69,7 +69,7 @@ pub(crate) fn peak_memory() -> Option<u64> {
     Some(kib * 1024)
 }
 
-/// Bytes of the blocks that the files below `dir` have; holes are none.
+/// Returns the disk space allocated to the files under `dir`. Holes do not count.
 pub(crate) fn allocated_bytes(dir: &Path) -> u64 {
     let entries = fs::read_dir(dir).into_iter().flatten().flatten();
     let one = |entry: fs::DirEntry| match entry.metadata() {

@@ -1,4 +1,5 @@
-//! What every log is given, and what must come back: content follows from lane and number.
+//! The workload that every log is given, and the check of the data read back. A lane is an ordered
+//! sequence of records. A record's content is derived from its lane and its number in the lane.
 
 use std::fmt;
 
@@ -10,13 +11,15 @@ use crate::BoxError;
 /// Payload bytes of a record, except in the classes of small records.
 pub(crate) const RECORD_BYTES: usize = 1000;
 
-/// Producers of [`Class::DurableSpread`].
+/// The number of producers in [`Class::DurableSpread`].
 const SPREAD_PRODUCERS: u32 = 64;
 /// Payload bytes of a small record.
 const SMALL_RECORD_BYTES: usize = 100;
-/// Bytes that such a record takes in Corelog's journal: batch, frame and record headers come on top.
+/// The bytes that a small record takes in Corelog's journal, including the batch, frame and journal
+/// record headers.
 const JOURNALED_BYTES: u64 = 256 + 48 + 48 + SMALL_RECORD_BYTES as u64;
-/// Laps of the journal in that class. Fewer would leave out much of the cost of draining it.
+/// How many times the spread class fills the journal. Fewer would leave out much of the cost of
+/// draining it.
 const JOURNAL_LAPS: u64 = 5;
 
 /// The flags that say how much is appended, and where.
@@ -36,7 +39,7 @@ pub(crate) struct Size {
     pub(crate) journal_mib: u32,
 }
 
-/// Bytes of a record that say which one it is: lane and number.
+/// The length of the prefix that identifies a record: its lane and its number.
 const RECORD_HEADER_BYTES: usize = 16;
 
 /// What an answer promises, and how many ask for it at once. Figures of different classes are never
@@ -62,7 +65,7 @@ pub(crate) enum Class {
 }
 
 impl Class {
-    /// What it is called in a heading.
+    /// Returns the heading of this class's table.
     pub(crate) fn title(self) -> &'static str {
         match self {
             Class::Written => "Answered when written, one producer",
@@ -87,7 +90,7 @@ impl Class {
         matches!(self, Class::AppendedSmall | Class::PipelinedSmall | Class::DurableSmall)
     }
 
-    /// How much of it.
+    /// Returns the workload of this class at the given size.
     pub(crate) fn workload(self, size: Size) -> Workload {
         let journal_bytes = u64::from(size.journal_mib) << 20;
         let (producers, batches, records) = match self {
@@ -127,23 +130,23 @@ impl fmt::Display for Class {
     }
 }
 
-/// Who appends how much.
+/// The number of producers, and the data that each appends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Workload {
     pub(crate) producers: u32,
-    /// Of each producer; the first one is not timed.
+    /// The first batch of each producer is not timed.
     pub(crate) batches_per_producer: u64,
-    /// Of each batch.
     pub(crate) records_per_batch: u64,
     pub(crate) record_bytes: usize,
-    /// Sequences of records, at least one per producer. A producer appends to its own in turn.
+    /// The number of ordered record sequences, at least one per producer. A producer appends to its
+    /// own lanes round-robin.
     pub(crate) lanes: u32,
     /// With a journal of this size, Corelog gives each lane a partition. Otherwise all share one.
     pub(crate) journal_bytes: Option<usize>,
 }
 
 impl Workload {
-    /// Records of [`RECORD_BYTES`], and a lane per producer.
+    /// Creates a workload with records of [`RECORD_BYTES`] and one lane per producer.
     pub(crate) const fn new(
         producers: u32,
         batches_per_producer: u64,
@@ -164,30 +167,30 @@ impl Workload {
         (self.lanes - producer).div_ceil(self.producers).into()
     }
 
-    /// The lane of a producer's batch, and the number that its first record has there.
+    /// Returns the lane of a producer's batch, and the number of the batch's first record in that
+    /// lane.
     pub(crate) fn locate_batch(self, producer: u32, batch: u64) -> (u32, u64) {
         let lanes = self.lanes_of_producer(producer);
         (producer + (batch % lanes) as u32 * self.producers, batch / lanes * self.records_per_batch)
     }
 
-    /// Records that a lane gets.
+    /// Returns the number of records that `lane` receives.
     fn records_in_lane(self, lane: u32) -> u64 {
         let (producer, turn) = (lane % self.producers, u64::from(lane / self.producers));
         self.batches_per_producer.saturating_sub(turn).div_ceil(self.lanes_of_producer(producer))
             * self.records_per_batch
     }
 
-    /// Records of each producer.
     pub(crate) fn records_per_producer(self) -> u64 {
         self.batches_per_producer * self.records_per_batch
     }
 
-    /// Payload bytes of all that is appended.
+    /// Returns the payload bytes of the whole workload.
     pub(crate) fn payload_bytes(self) -> u64 {
         u64::from(self.producers) * self.records_per_producer() * self.record_bytes as u64
     }
 
-    /// The same without each producer's first batch.
+    /// Returns the payload bytes without each producer's first batch, which is not timed.
     pub(crate) fn timed_bytes(self) -> u64 {
         self.payload_bytes() / self.batches_per_producer * (self.batches_per_producer - 1)
     }
@@ -197,15 +200,16 @@ impl Workload {
 pub(crate) fn fill_record(record: &mut [u8], lane: u32, number: u64) {
     record[..8].copy_from_slice(&u64::from(lane).to_le_bytes());
     record[8..RECORD_HEADER_BYTES].copy_from_slice(&number.to_le_bytes());
-    // Not compressible, and another one for each record.
+    // The content is incompressible, and different for each record.
     Rng::new(number ^ (u64::from(lane) << 40)).fill(&mut record[RECORD_HEADER_BYTES..]);
 }
 
-/// Holds what is read back to what was appended: each record once, each lane's in order.
+/// Checks the data read back against the workload: each record must appear once, and in order
+/// within its lane.
 #[derive(Debug)]
 pub(crate) struct Checker {
     workload: Workload,
-    /// The next number of each lane.
+    /// The next expected record number of each lane.
     next_numbers: Vec<u64>,
     expected: Vec<u8>,
     verified_bytes: u64,
@@ -222,7 +226,7 @@ impl Checker {
         }
     }
 
-    /// Takes the next record in the order of the log.
+    /// Checks the next record, in log order.
     pub(crate) fn feed(&mut self, record: &[u8]) -> Result<(), BoxError> {
         let number = |at: usize| record.get(at..at + 8)?.try_into().ok().map(u64::from_le_bytes);
         let (Some(lane), Some(found)) = (number(0), number(8)) else {
@@ -245,7 +249,7 @@ impl Checker {
         Ok(())
     }
 
-    /// All of it must have come. The payload bytes that were compared.
+    /// Checks that no record is missing, and returns the number of payload bytes verified.
     pub(crate) fn finish(self) -> Result<u64, BoxError> {
         match (0..)
             .zip(self.next_numbers)

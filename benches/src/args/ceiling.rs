@@ -62,7 +62,7 @@ fn parse_depth(text: &str) -> Result<u16, &'static str> {
 }
 
 impl CeilingArgs {
-    /// What clap cannot see.
+    /// Checks the constraints that clap does not.
     pub(crate) fn check(&self) -> Result<(), String> {
         if self.total.0 == 0 {
             return Err("--total must be greater than 0".to_owned());
@@ -70,8 +70,8 @@ impl CeilingArgs {
         Ok(())
     }
 
-    /// Synced writes of every block size at every depth by every method, in the order they are
-    /// shown; one file for all that are in flight.
+    /// Returns every combination of block size, depth and sync method for concurrent synced writes,
+    /// in report order. All writes in flight share one file.
     pub(crate) fn synced_cases(&self) -> Vec<Many> {
         if self.synced_time.0.is_zero() {
             return Vec::new();
@@ -87,7 +87,7 @@ impl CeilingArgs {
         all
     }
 
-    /// Every block size at every depth, in the order they are shown.
+    /// Returns every combination of block size and depth, in report order.
     pub(crate) fn shapes(&self) -> Vec<Shape> {
         let rings = usize::from(self.rings);
         let depths = || self.depths.iter().map(|depth| usize::from(*depth));

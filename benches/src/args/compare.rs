@@ -1,4 +1,5 @@
-//! The flags of `compare`, `doctor`, `report` and `schema`: what works on results and machines.
+//! The flags of the commands that examine results or the machine: `compare`, `moved`, `doctor`,
+//! `report` and `schema`.
 
 use std::path::PathBuf;
 use std::str::FromStr;
@@ -61,7 +62,7 @@ pub(crate) struct MovedArgs {
     pub(crate) json: bool,
 }
 
-/// Names of files with commas in between.
+/// A comma-separated list of file names.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct FileList(pub(crate) Vec<PathBuf>);
 

@@ -79,7 +79,7 @@ pub(crate) struct CrashArgs {
     #[arg(long, value_name = "N", default_value_t = 1)]
     seed: u64,
 
-    // Last: a heading is for all that follows.
+    // These come last, because a help heading applies to all flags that follow it.
     #[command(flatten)]
     journal: JournalArgs,
 
@@ -88,7 +88,7 @@ pub(crate) struct CrashArgs {
 }
 
 impl CrashArgs {
-    /// What is asked for, on a machine of `cpus` CPUs.
+    /// Returns the settings that the flags select on a machine with `cpus` CPUs.
     pub(crate) fn settings(&self, cpus: usize) -> Result<Settings, String> {
         let log = self.log.options();
         if self.ack == Ack::Appended && !log.enforce_fsync {

@@ -12,10 +12,11 @@ use crate::engine_adapter::Ack;
 use crate::run::Settings;
 use crate::run::preset::Step;
 
-/// Options separated by spaces, whether they lack their effect, and why, with the remedy.
+/// A space-separated list of options, whether they are ineffective in this invocation, and the
+/// warning that gives the reason and the remedy.
 type Rule<'a> = (&'a str, bool, &'a str);
 
-/// Options that take effect or are refused in every combination.
+/// Returns a rule for options that never cause a warning: they always take effect or are rejected.
 const fn always_effective(options: &str) -> Rule<'_> {
     (options, false, "")
 }

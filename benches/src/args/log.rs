@@ -1,4 +1,4 @@
-//! The flags that say how the topic's logs are kept.
+//! The flags that configure the topic's storage.
 
 use clap::Args;
 
@@ -48,7 +48,7 @@ pub(crate) struct LogArgs {
 }
 
 impl LogArgs {
-    /// What is asked for.
+    /// Returns the topic options that the flags select.
     pub(super) fn options(&self) -> LogOptions {
         LogOptions {
             enforce_fsync: self.enforce_fsync,

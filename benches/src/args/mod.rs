@@ -1,5 +1,5 @@
-//! The command line, a file a command. Scripts rely on these names; what the flags contradict is
-//! refused here.
+//! The command line, with one file per command. Scripts rely on the flag names. Contradictory flags
+//! are rejected here.
 
 mod block;
 mod ceiling;

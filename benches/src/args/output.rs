@@ -1,4 +1,4 @@
-//! The flags that say in which further forms a run's results are written.
+//! The flags that select additional output formats for a run's results.
 
 use std::path::PathBuf;
 

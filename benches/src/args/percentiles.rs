@@ -1,15 +1,15 @@
-//! Which percentiles the text tells.
+//! The percentiles that the text report shows.
 
 use std::str::FromStr;
 
 use crate::latency::Latency;
 use crate::units::time;
 
-/// Most of them: they stand on one line.
+/// The maximum number of percentiles, which must fit on one line.
 const COUNT_MAX: usize = 12;
 
-/// Percentiles in rising order, each from 0 up to, but not including, 100: that one is the maximum,
-/// which is always told.
+/// Percentiles in ascending order, each at least 0 and below 100. The 100th is the maximum, which
+/// is always shown.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Percentiles(Vec<f64>);
 
@@ -39,7 +39,7 @@ impl FromStr for Percentiles {
 }
 
 impl Percentiles {
-    /// `p50 120 us, p99 480 us, max 1.20 ms`.
+    /// Formats a line such as `p50 120 us, p99 480 us, max 1.20 ms`.
     pub(crate) fn format_line(&self, latency: &Latency) -> String {
         let one = |percent: &f64| format!("p{percent} {}, ", time(latency.percentile_us(*percent)));
         let all: String = self.0.iter().map(one).collect();

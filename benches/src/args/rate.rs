@@ -57,7 +57,7 @@ fn check_unambiguous(text: &str, amount: &str) -> Result<(), String> {
     Ok(())
 }
 
-/// `text` without one of the suffixes, in any case, and without the spaces before it.
+/// Removes one of `suffixes` from `text`, ignoring case, along with any spaces before it.
 fn strip_any_suffix<'a>(text: &'a str, suffixes: &[&str]) -> Option<&'a str> {
     suffixes.iter().find_map(|suffix| {
         let (rest, end) = text.split_at_checked(text.len().checked_sub(suffix.len())?)?;

@@ -1,4 +1,4 @@
-//! The flags of `run`: a workload by name, and what it is made of.
+//! The flags of `run`: a workload preset, and overrides for its settings.
 
 use std::time::Duration;
 
@@ -18,7 +18,8 @@ use crate::run::preset::{Preset, Step};
 use crate::run::{Rate, Settings};
 use crate::size::Size;
 
-/// Bytes of a user header: two kinds, two lengths, a key like `key-10`, and a number.
+/// The encoded size of a user header: a kind and a length for both key and value, a key such as
+/// `key-10`, and a 64-bit value.
 const USER_HEADER_BYTES: u64 = 2 * 5 + 9 + 8;
 
 #[derive(Debug, Clone, Args)]
@@ -174,7 +175,7 @@ pub(crate) struct RunArgs {
     #[arg(long, value_name = "N", default_value_t = 1)]
     pub(crate) seed: u64,
 
-    // Last: a heading is for all that follows.
+    // These come last, because a help heading applies to all flags that follow it.
     #[command(flatten)]
     pub(crate) journal: JournalArgs,
 
@@ -182,31 +183,32 @@ pub(crate) struct RunArgs {
     pub(crate) log: LogArgs,
 }
 
-/// Rounds unless given: enough for an interval, few enough for a minute.
+/// Enough rounds for a confidence interval, and few enough to finish within a minute.
 const DEFAULT_ROUNDS: u32 = 9;
 
 /// Shards per CPU that are accepted on any machine.
 const SHARDS_PER_CPU: usize = 16;
 
-/// Shards per CPU that are accepted if the memory suffices. Hundreds do not start in time.
+/// Shards per CPU that are accepted if there is enough memory. With hundreds per CPU, startup times
+/// out.
 const SHARDS_PER_CPU_MAX: usize = 64;
 
 /// Memory for a shard whose buffers the engine has scaled down, and for its baseline ring.
 const SHARD_BYTES_MIN: usize = 32 << 20;
 
-/// Partitions that consumers beside producers have at most: with 5,000 of them their waits took the
-/// CPU, and the appends came to 1 MB/s.
+/// The maximum number of partitions with `--tail` or `--catch-up`. With 5,000, the consumers'
+/// waiting polls used up the CPU, and appends fell to 1 MB/s.
 const PARTITIONS_WITH_CONSUMERS_MAX: u32 = 1000;
 
-/// Counts of four bytes that the producers keep together at most: 1 GB of them.
+/// The maximum number of 4-byte batch counters that all producers keep together, which is 1 GB.
 const PRODUCER_COUNTERS_MAX: u64 = 250_000_000;
 
-/// Longest that a run goes on whose length the user did not say.
+/// The time limit of a run whose length the user did not specify.
 const TIME_LIMIT: Duration = Duration::from_secs(50);
 
 impl RunArgs {
-    /// The run that is asked for, on a machine of `cpus` CPUs; refuses what clap cannot see: sizes
-    /// that contradict each other or the format.
+    /// Returns the settings that the flags select on a machine with `cpus` CPUs. Rejects what clap
+    /// cannot check: contradictory flags, and sizes that exceed the format's limits.
     pub(crate) fn settings(&self, cpus: usize) -> Result<Settings, String> {
         let workload = self.preset.workload();
         let total = self.total.map_or(workload.total_bytes, |total| total.0);
@@ -271,14 +273,14 @@ impl RunArgs {
         if self.durable_samples == 0 {
             steps.retain(|step| *step != Step::Durable);
         }
-        // The engine is closed then: at the end.
+        // Verification comes last, when the engine is closed.
         if self.verify && steps.contains(&Step::Append) && !steps.contains(&Step::Verify) {
             steps.push(Step::Verify);
         }
         steps
     }
 
-    /// Sizes of batches and messages; a batch can hold as many as are asked for.
+    /// Returns the batch and message sizes, or an error if they exceed the batch limit.
     fn sizes(&self) -> Result<Sizes, String> {
         let workload = self.preset.workload();
         let messages = self.batch_messages.clone().map_or(workload.batch_messages, |span| span.0);
@@ -300,7 +302,7 @@ fn parse_skew(text: &str) -> Result<f64, String> {
     exponent.ok_or_else(|| "expected a number from 0 to 10".to_owned())
 }
 
-/// Sizes that a batch can have; refuses others.
+/// Checks that the largest possible batch is within the format's limit, and returns the sizes.
 pub(super) fn sizes(
     messages: std::ops::Range<u32>,
     payload: std::ops::Range<u64>,
@@ -327,7 +329,7 @@ pub(super) fn sizes(
     }
 }
 
-/// Half of the CPUs: the producers have the others.
+/// Returns half of the CPUs, which leaves the other half to the producers.
 pub(super) fn default_shards(cpus: usize) -> u16 {
     u16::try_from(cpus / 2).unwrap_or(u16::MAX).clamp(1, 1024)
 }
@@ -342,7 +344,7 @@ fn check_shards(shards: u16, cpus: usize, memory_bytes: usize) -> Result<(), Str
     Err(format!("{cpus} CPUs and {memory} of memory allow at most {most} shards; lower --shards"))
 }
 
-/// Refuses what contradicts itself.
+/// Rejects combinations of settings that cannot work together.
 fn check_flag_combinations(settings: &Settings) -> Result<(), String> {
     let Settings { preset, steps, log, ack, .. } = settings;
     if steps.is_empty() {
@@ -520,7 +522,7 @@ mod tests {
 
     #[test]
     fn the_largest_batch_is_allowed() {
-        // One message that fills the 64 MiB to the byte, and one byte more.
+        // One message that fills the 64 MiB batch limit exactly, then one that is a byte larger.
         assert!(parse_run("--batch-messages 1 --message-size 67108560").is_ok());
         assert!(parse_run("--batch-messages 1 --message-size 67108561").is_err());
     }

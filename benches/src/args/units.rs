@@ -1,4 +1,4 @@
-//! Ranges and times as a user writes them.
+//! Parses ranges and durations on the command line.
 
 use std::ops::Range;
 use std::str::FromStr;
@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::size::Size;
 
-/// `A..B`, half-open, or `A` alone, which is that one value.
+/// A half-open range `A..B`, or a single value `A`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct RangeArg<T>(pub(crate) Range<T>);
 
@@ -50,7 +50,7 @@ fn parse_range<T: PartialOrd + Copy>(
     Err(format!("the range {text} is empty: A..B includes A and excludes B"))
 }
 
-/// A time: `250ms`, `10s`, `2m`, `1h`, `30us`.
+/// A duration such as `250ms`, `10s`, `2m`, `1h` or `30us`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct DurationArg(pub(crate) Duration);
 

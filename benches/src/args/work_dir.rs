@@ -1,4 +1,4 @@
-//! The flags that say where to work and where the results go.
+//! The flags that select the working directory and the destination of the results.
 
 use std::path::PathBuf;
 

@@ -1,8 +1,9 @@
-//! The probe's memory: slots of equal size on 2 MiB pages, so that a request is few segments.
+//! The baseline's I/O buffers: slots of equal size on 2 MiB pages, so that a request needs few
+//! scatter-gather segments.
 //!
-//! With 4 KiB pages a 1 MiB request is 256 descriptors for the device and the result a lottery;
-//! on 2 MiB pages it is one or two. Reserved huge pages (`MAP_HUGETLB`) are taken where the machine
-//! has them, transparent ones are asked for otherwise, and what was got is said in the report.
+//! With 4 KiB pages, a 1 MiB request needs up to 256 segments and results vary widely. With 2 MiB
+//! pages it needs one or two. Reserved huge pages (`MAP_HUGETLB`) are used if the machine has them,
+//! and otherwise transparent ones are requested. The report states which kind was obtained.
 #![expect(unsafe_code, reason = "maps memory and lends it by slot; contracts in docs/unsafe.md")]
 
 use std::fs;
@@ -14,22 +15,22 @@ use rustix::mm::{Advice, MapFlags, ProtFlags, madvise, mmap_anonymous, munmap};
 /// Length of a huge page on x86-64, in bytes.
 const HUGE_PAGE_BYTES: usize = 2 << 20;
 
-/// Alignment that O_DIRECT asks of memory, positions and lengths here, in bytes.
+/// The alignment of memory, file positions and lengths for O_DIRECT, in bytes.
 pub(crate) const BLOCK_BYTES: usize = 4096;
 
-/// What kind of pages the slots stand on.
+/// The kind of pages that back the buffers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Pages {
     /// Reserved 2 MiB pages.
     Reserved,
-    /// Transparent 2 MiB pages, as the kernel says for the whole region.
+    /// Transparent 2 MiB pages, which the kernel has confirmed for the whole region.
     Transparent,
-    /// 4 KiB pages, at least in part: the kernel had no 2 MiB page to give.
+    /// 4 KiB pages, at least in part, because the kernel could not provide enough 2 MiB pages.
     Small,
 }
 
 impl Pages {
-    /// The word for it in reports.
+    /// Returns the name used in reports.
     pub fn name(self) -> &'static str {
         match self {
             Pages::Reserved => "2 MiB reserved",
@@ -39,10 +40,10 @@ impl Pages {
     }
 }
 
-/// `count` slots of `slot_bytes` each, mapped once, touched, and unmapped on drop.
+/// `count` buffers of `slot_bytes` each, in one pre-faulted mapping that is unmapped on drop.
 ///
-/// A slot's bytes are reached through `unsafe` only: the kernel reads and writes them while a
-/// request is in flight, and only the owner (`Ring`) knows which slots those are.
+/// Access to a slot's bytes is `unsafe`: the kernel reads and writes them while a request is in
+/// flight, and only the owner (`Ring`) knows which slots are in use.
 #[derive(Debug)]
 pub(crate) struct BufferSlots {
     map: *mut u8,
@@ -54,7 +55,7 @@ pub(crate) struct BufferSlots {
 }
 
 impl BufferSlots {
-    /// Maps and touches the slots.
+    /// Maps the slots and faults their pages in.
     ///
     /// `slot_bytes` is a positive multiple of [`BLOCK_BYTES`] and `count` at least 1 (asserted).
     pub(crate) fn new(count: usize, slot_bytes: usize) -> io::Result<BufferSlots> {
@@ -71,7 +72,7 @@ impl BufferSlots {
             return Ok(BufferSlots { map, map_bytes: bytes, base: map, slot_bytes, count, pages });
         }
 
-        // One page more than needed, so that an aligned start lies inside.
+        // Map one extra huge page, so that the mapping contains an aligned region of `bytes`.
         let map_bytes = bytes + HUGE_PAGE_BYTES;
         let map = map(map_bytes, MapFlags::empty())?;
         let skip = map.align_offset(HUGE_PAGE_BYTES);
@@ -79,8 +80,8 @@ impl BufferSlots {
         let base = unsafe { map.add(skip) };
         let mut slots =
             BufferSlots { map, map_bytes, base, slot_bytes, count, pages: Pages::Transparent };
-        // SAFETY: the range is inside of the map, which nobody else knows yet.
-        // Advice is only that: a kernel without huge pages refuses it, and `huge_bytes` tells.
+        // SAFETY: the range is within the mapping, which nothing else refers to yet. A kernel
+        // without huge pages rejects the advice, which `huge_page_bytes_at` detects below.
         let _ = unsafe { madvise(base.cast(), bytes, Advice::LinuxHugepage) };
         populate(base, bytes)?;
         if huge_page_bytes_at(base as usize).is_none_or(|huge| huge < bytes) {
@@ -89,17 +90,17 @@ impl BufferSlots {
         Ok(slots)
     }
 
-    /// How many slots there are.
+    /// Returns the number of slots.
     pub(crate) fn count(&self) -> usize {
         self.count
     }
 
-    /// Bytes of one slot.
+    /// Returns the size of one slot.
     pub(crate) fn slot_bytes(&self) -> usize {
         self.slot_bytes
     }
 
-    /// What the slots stand on.
+    /// Returns the kind of pages that back the slots.
     pub(crate) fn pages(&self) -> Pages {
         self.pages
     }
@@ -109,7 +110,7 @@ impl BufferSlots {
         (self.base, self.count * self.slot_bytes)
     }
 
-    /// Where slot `slot` starts; it is aligned to [`BLOCK_BYTES`] and stays where it is.
+    /// Returns the address of slot `slot`. It is aligned to [`BLOCK_BYTES`] and never changes.
     pub(crate) fn pointer(&self, slot: usize) -> *mut u8 {
         assert!(slot < self.count, "slot {slot} of {}", self.count);
         // SAFETY: slot < count, so the result is inside of the mapped region.
@@ -121,16 +122,17 @@ impl BufferSlots {
     /// # Safety
     /// No request at all on this slot's memory is in flight.
     pub(crate) unsafe fn bytes_mut(&mut self, slot: usize) -> &mut [u8] {
-        // SAFETY: mapped, touched (so initialised: anonymous memory is zero), by the caller's word
-        // not the kernel's, and `&mut self` rules out other references.
+        // SAFETY: the memory is mapped and initialised (anonymous memory is zero). The caller
+        // guarantees that the kernel is not using it, and `&mut self` rules out other references.
         unsafe { std::slice::from_raw_parts_mut(self.pointer(slot), self.slot_bytes) }
     }
 }
 
 impl Drop for BufferSlots {
     fn drop(&mut self) {
-        // SAFETY: ours since `new`, unmapped once. The owner has drained its requests, or forgets
-        // the slots instead of dropping them. An error could only mean a wrong range: leaked then.
+        // SAFETY: `self` owns the mapping and unmaps it only here. The owner has drained its
+        // requests, or leaks the slots instead of dropping them. An error could only mean a wrong
+        // range, which would leak the memory.
         let _ = unsafe { munmap(self.map.cast(), self.map_bytes) };
     }
 }
@@ -144,7 +146,8 @@ fn map(bytes: usize, flags: MapFlags) -> io::Result<*mut u8> {
 
 /// Faults every page in, so that no measurement pays for it.
 fn populate(base: *mut u8, bytes: usize) -> io::Result<()> {
-    // SAFETY: the range is one mapping of ours; populating does not change contents.
+    // SAFETY: the range is within a mapping that we own, and populating does not change its
+    // contents.
     match unsafe { madvise(base.cast(), bytes, Advice::LinuxPopulateWrite) } {
         Ok(()) => return Ok(()),
         // Before Linux 5.14 there is no such advice; touch the pages by hand.
@@ -152,18 +155,19 @@ fn populate(base: *mut u8, bytes: usize) -> io::Result<()> {
         Err(error) => return Err(error.into()),
     }
     for at in (0..bytes).step_by(BLOCK_BYTES) {
-        // SAFETY: inside of the mapping; nobody else knows it yet.
+        // SAFETY: the address is within the mapping, which nothing else refers to yet.
         unsafe { base.add(at).write_volatile(0) };
     }
     Ok(())
 }
 
-/// Bytes on transparent huge pages in the mapping that holds `address`; None when unknown.
+/// Returns how many bytes of the mapping that contains `address` are on transparent huge pages, or
+/// `None` if unknown.
 fn huge_page_bytes_at(address: usize) -> Option<usize> {
     parse_huge_page_bytes(&fs::read_to_string("/proc/self/smaps").ok()?, address)
 }
 
-/// The same, from the text of an `smaps` file.
+/// Implements `huge_page_bytes_at` on the text of an `smaps` file.
 fn parse_huge_page_bytes(smaps: &str, address: usize) -> Option<usize> {
     let mut inside = false;
     for line in smaps.lines() {

@@ -1,4 +1,4 @@
-//! The probe's files: O_DIRECT, allocated as the engine allocates its segments.
+//! The baseline's files, which use O_DIRECT and are preallocated like the engine's segments.
 
 use std::fs::{self, File};
 use std::io;
@@ -9,14 +9,15 @@ use rustix::io::Errno;
 
 use super::{CeilingError, Step};
 
-/// A new file of `bytes` bytes: allocated but never written, its allocation synced.
+/// Creates a file of `bytes` bytes that is allocated but not written, and syncs the allocation.
 ///
-/// A file that stood there is removed first, so that every measurement meets a fresh layout.
+/// An existing file is removed first, so that every measurement gets a fresh layout.
 pub(super) fn create(path: &Path, bytes: u64) -> Result<File, CeilingError> {
     remove(path)?;
     let file = open_with(path, OFlags::RDWR | OFlags::CREATE | OFlags::EXCL)?;
     allocate(&file, path, bytes)?;
-    // Pays for the journal, and for what the removal may discard, before the clock starts.
+    // Pay for the file system's journal commit, and for discarding the removed file's blocks,
+    // before timing starts.
     file.sync_all().map_err(|error| CeilingError::new(Step::Sync, path, error))?;
     Ok(file)
 }
@@ -30,7 +31,7 @@ pub(super) fn allocate(file: &File, path: &Path, bytes: u64) -> Result<(), Ceili
         .map_err(|error| CeilingError::new(Step::Allocate, path, error.into()))
 }
 
-/// An existing file to read and write.
+/// Opens an existing file for reading and writing.
 pub(super) fn reopen(path: &Path) -> Result<File, CeilingError> {
     open_with(path, OFlags::RDWR)
 }

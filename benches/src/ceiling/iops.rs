@@ -9,11 +9,12 @@ use super::ring::{Ring, WriteSync};
 use super::{BLOCK_BYTES, BufferSlots, Ceiling, CeilingError, Shape, Step, file, parallel};
 
 const DEPTH: usize = 32;
-/// Blocks in each ring's file.
+/// The number of blocks in each ring's file.
 const BLOCKS: usize = 2048;
-/// Visits every block, and keeps requests in flight apart so that the kernel cannot merge them.
+/// The distance in blocks between consecutive requests. It visits every block, and keeps requests
+/// in flight apart so that the kernel cannot merge them.
 const STRIDE: usize = 37;
-/// Not counted: a throttled volume allows a short burst.
+/// This initial period is not counted, because a throttled volume allows a short burst.
 const WARM_UP: Duration = Duration::from_millis(200);
 const MEASURED_TIME: Duration = Duration::from_millis(300);
 
@@ -25,7 +26,8 @@ pub(crate) struct Iops {
 }
 
 impl Iops {
-    /// Replaces the files of the sequential baseline, and removes them.
+    /// Measures read and write IOPS. This overwrites the sequential baseline's files, and then
+    /// removes them.
     pub(crate) fn measure(ceiling: &Ceiling, rings: usize) -> Result<Iops, CeilingError> {
         let bytes = (rings * BLOCKS * BLOCK_BYTES) as u64;
         ceiling.write_once(bytes, Shape { block: 1 << 20, depth: 2, rings })?;

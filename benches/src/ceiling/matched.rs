@@ -17,16 +17,16 @@ use super::ring::{Ring, WriteSync};
 use super::{Ceiling, CeilingError, Shape, Step, file, parallel};
 use crate::stats::mb_per_s;
 
-/// Fits into the descriptors that an open engine leaves to the rest of the process.
+/// Few enough files to fit the descriptors that an open engine leaves to the rest of the process.
 const FILES_MAX: usize = 64;
 const BLOCK_MAX: usize = 1 << 20;
 /// Requests in flight per ring.
 const DEPTH: usize = 8;
 /// Buffers per ring: those in flight, and the one that is being verified.
 const BUFFERS: usize = DEPTH + 1;
-/// A stored message with 1,000 bytes of payload.
+/// The stored size of a message with 1,000 bytes of payload.
 const FRAME_BYTES: usize = 1048;
-/// A block starts with its number, and each frame after that with its checksum.
+/// The size of the block number that starts each block, and of the checksum that starts each frame.
 const PREFIX_BYTES: usize = 8;
 
 /// The dimensions of the matched baseline.
@@ -39,8 +39,8 @@ pub(crate) struct MatchedBaseline {
 }
 
 impl MatchedBaseline {
-    /// For `bytes` over `partitions`, beside a raw baseline of this shape. Like a shard, a ring
-    /// without a partition does nothing.
+    /// Sizes the baseline for `bytes` spread over `partitions`, based on the raw baseline's shape.
+    /// Like a shard, a ring without a partition does nothing.
     pub(crate) fn new(bytes: u64, partitions: u32, raw: Shape) -> MatchedBaseline {
         let block = raw.block.min(BLOCK_MAX);
         let blocks = bytes.div_ceil(block as u64).max(1) as usize;
@@ -105,13 +105,13 @@ fn is_intact(block: &[u8], number: usize) -> bool {
         && block[PREFIX_BYTES..].chunks(FRAME_BYTES).all(is_valid)
 }
 
-/// One ring's share. Its blocks go to its files in turn.
+/// One ring's share of the work. Its blocks go to its files round-robin.
 struct MatchedJob<'a> {
     ceiling: &'a Ceiling,
     paths: Vec<PathBuf>,
     block: usize,
     blocks: usize,
-    /// The block to copy from; None to read.
+    /// The block to copy into each write, or `None` if the job reads.
     source: Option<&'a [u8]>,
 }
 

@@ -1,9 +1,10 @@
 //! The raw I/O baseline: io_uring on the same disk in the same run, without any engine code.
 //!
-//! O_DIRECT, a registered file and registered buffers on 2 MiB pages, the completion path the
-//! kernel offers cheapest. Files are laid out as the engine's: fresh, allocated, not yet written.
-//! Every call measures once and touches its files only; the caller interleaves the calls with the
-//! engine's phases, so that a device that drifts drifts for both.
+//! It uses O_DIRECT, registered files, registered buffers on 2 MiB pages, and the cheapest
+//! completion mode that the kernel offers. Like the engine's files, its files are new and
+//! preallocated but not yet written. Every call measures once and touches only the baseline's
+//! files. The caller interleaves the calls with the engine's phases, so that drift in the device's
+//! speed affects both alike.
 
 mod buffers;
 mod file;
@@ -40,40 +41,45 @@ pub(crate) use sync_schedule::SyncPlan;
 pub use synced::{Method, Synced};
 pub use synced_many::{Layout, Many, ManySynced};
 
-/// How a sequential phase asks the device.
+/// The request size, queue depth and parallelism of a sequential measurement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Shape {
-    /// Bytes of one request, a positive multiple of 4096, at most 1 GiB.
+    /// The size of one request in bytes: a positive multiple of 4096, at most 1 GiB.
     pub block: usize,
     /// Requests in flight on each ring, at least 1.
     pub depth: usize,
-    /// Rings, each on a thread and a file of its own; the engine's counterpart is its shards.
+    /// The number of rings, each with its own thread and file. Rings correspond to the engine's
+    /// shards.
     pub rings: usize,
 }
 
-/// What an engine does beside its writes, and the ceiling does not; by default nothing.
+/// Extra work that an engine does around its writes, which the baseline can imitate. The default is
+/// none.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Chores {
-    /// Bytes of buffers that take turns; never fewer buffers than are in flight.
+    /// The total size of the buffers, which are used round-robin. There is always at least one
+    /// buffer per request in flight.
     pub memory: usize,
-    /// Each block is copied into its buffer first, from so many different ones in turn.
+    /// The number of source blocks. Unless it is 0, each write first copies the next source block
+    /// into its buffer.
     pub sources: usize,
-    /// The file is allocated on the clock, so many bytes at a time: a multiple of the block.
+    /// If set, the file is allocated during the measurement, in steps of this many bytes. Must be a
+    /// multiple of the block size.
     pub allocation_step: Option<u64>,
 }
 
-/// One sequential phase, measured.
+/// The result of one sequential measurement.
 #[derive(Debug, Clone, Copy)]
 pub struct Measured {
-    /// Bytes moved by all rings.
+    /// The bytes transferred by all rings.
     pub bytes: u64,
     /// From the first ring's first request to the last ring's last completion.
     pub elapsed: Duration,
-    /// What the kernel granted the rings.
+    /// The kernel features that the rings could use.
     pub granted: Granted,
 }
 
-/// The probe, in a directory of its own.
+/// Measures the raw I/O baseline, in its own directory.
 #[derive(Debug)]
 pub struct Ceiling {
     dir: PathBuf,
@@ -82,23 +88,24 @@ pub struct Ceiling {
 }
 
 impl Ceiling {
-    /// A probe that keeps its files in `dir`, which exists.
+    /// Creates a baseline that keeps its files in `dir`, which must exist.
     pub fn new(dir: PathBuf, interrupt: Interrupt) -> Ceiling {
         Ceiling { dir, interrupt, live: LiveCounters::default() }
     }
 
-    /// The same, telling `live` of each block that the sequential phases move.
+    /// Makes the sequential measurements count each transferred block in `live`.
     pub(crate) fn with_live_counters(self, live: &LiveCounters) -> Ceiling {
         Ceiling { live: live.clone(), ..self }
     }
 
-    /// Sequential write of `bytes` (rounded up to whole requests) to fresh, allocated files.
-    /// Written, not durable: the engine's `Ack::Written` promises the same. Synced off the clock.
+    /// Measures a sequential write of `bytes`, rounded up to whole requests, to new, preallocated
+    /// files. The final sync is not timed, which matches the engine's `Ack::Written`.
     pub fn write_once(&self, bytes: u64, shape: Shape) -> Result<Measured, CeilingError> {
         self.write_with(bytes, shape, Chores::default())
     }
 
-    /// `write_once` with some of an engine's work: what that costs without any engine.
+    /// Like `write_once`, but also does `chores`, to show what that part of an engine's work costs
+    /// by itself.
     pub fn write_with(
         &self,
         bytes: u64,
@@ -108,12 +115,13 @@ impl Ceiling {
         Ok(sequential::write(self, bytes, shape, chores)?.0)
     }
 
-    /// `write_once` with its one sync on the clock: what the device sustains behind its cache.
+    /// Like `write_once`, but the final sync is timed, so the device's cache does not inflate the
+    /// result.
     pub fn write_durably(&self, bytes: u64, shape: Shape) -> Result<Measured, CeilingError> {
         Ok(self.write_and_sync(bytes, shape)?.1)
     }
 
-    /// One write, measured without its final sync and with it.
+    /// Writes once, and returns the measurement without the final sync and with it.
     pub(crate) fn write_and_sync(
         &self,
         bytes: u64,
@@ -123,7 +131,8 @@ impl Ceiling {
         Ok((written, Measured { elapsed: written.elapsed + sync, ..written }))
     }
 
-    /// `write_durably` with further syncs during the write. Also returns how many of those it made.
+    /// Like `write_durably`, with additional syncs during the write. Also returns the number of
+    /// those syncs.
     pub(crate) fn write_with_periodic_syncs(
         &self,
         bytes: u64,
@@ -133,21 +142,20 @@ impl Ceiling {
         sequential::write_syncing(self, bytes, shape, cadence)
     }
 
-    /// Writes a second where each ring appends to `files` fresh, allocated files (at least 1) in turn,
-    /// one request at a time to each.
+    /// Returns the writes per second when each ring appends round-robin to `files` new,
+    /// preallocated files (at least 1). Each file has at most one request in flight.
     pub fn scattered(&self, files: usize, shape: Shape) -> Result<f64, CeilingError> {
         scattered::measure(self, files, shape)
     }
 
-    /// Cold sequential read of what `write_once` with the same arguments wrote.
-    /// O_DIRECT, so no page cache of this machine answers; each request's first bytes are checked.
+    /// Measures a cold sequential read of the files that `write_once` wrote with the same
+    /// arguments. O_DIRECT bypasses the page cache. The first bytes of each read are verified.
     pub fn read_once(&self, bytes: u64, shape: Shape) -> Result<Measured, CeilingError> {
         sequential::read(self, bytes, shape, shape.depth)
     }
 
-    /// `read_once` into buffers of `memory` bytes a ring that take turns, the one that was filled
-    /// longest ago next: what the device gives to a reader that keeps so much of what it has read.
-    /// Never fewer buffers than are in flight.
+    /// Like `read_once`, but each ring cycles through `memory` bytes of buffers, as a reader with a
+    /// cache of that size would. There is always at least one buffer per request in flight.
     pub fn read_round(
         &self,
         bytes: u64,
@@ -157,8 +165,8 @@ impl Ceiling {
         sequential::read(self, bytes, shape, (memory / shape.block).max(shape.depth))
     }
 
-    /// `write_once` beside a cold sequential read of files that were written before: the figures of
-    /// both while they share the device.
+    /// Runs `write_once` concurrently with a cold sequential read of previously written files.
+    /// Returns both measurements, taken while they share the device.
     pub fn mixed_once(
         &self,
         bytes: u64,
@@ -167,18 +175,19 @@ impl Ceiling {
         sequential::mixed(self, bytes, shape)
     }
 
-    /// The methods that are known to sync here. The first needs the fewest requests.
+    /// Returns the sync methods that are known to be durable on this file system. The first needs
+    /// the fewest requests.
     pub fn sync_methods(&self) -> &'static [Method] {
         Method::safe_at(&self.dir)
     }
 
-    /// Small synced writes, one at a time, to blocks already written: latencies of each safe method.
-    /// Stops at `samples` a method, or once `budget` has passed.
+    /// Measures the latency of small synced overwrites, one at a time, with each safe method. Stops
+    /// after `samples` writes per method, or once `budget` has passed.
     pub fn synced_once(&self, samples: u32, budget: Duration) -> Result<Synced, CeilingError> {
         synced::measure(self, samples, budget)
     }
 
-    /// Small synced writes, many in flight for `time`, to blocks already written.
+    /// Measures small synced overwrites for `time`, with many in flight.
     pub fn synced_many(&self, many: Many, time: Duration) -> Result<ManySynced, CeilingError> {
         synced_many::measure(self, many, time)
     }
@@ -195,7 +204,7 @@ impl Ceiling {
         self.dir.join(format!("sequential-{ring}"))
     }
 
-    /// The file that is read while the other one is written.
+    /// Returns the path of the file that `mixed_once` reads while it writes another.
     fn mixed_read_path(&self, ring: usize) -> PathBuf {
         self.dir.join(format!("beside-{ring}"))
     }
@@ -213,7 +222,7 @@ impl Ceiling {
     }
 }
 
-/// What the probe was doing.
+/// The operation during which the baseline failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Step {
     /// Opening a file with O_DIRECT.
@@ -226,30 +235,30 @@ pub enum Step {
     Ring,
     /// Writing.
     Write {
-        /// Where in the file.
+        /// The byte position in the file.
         position: u64,
     },
     /// Reading.
     Read {
-        /// Where in the file.
+        /// The byte position in the file.
         position: u64,
     },
     /// Syncing a file.
     Sync,
     /// Removing a file.
     Remove,
-    /// The user asked to stop; not a fault.
+    /// The user requested a stop. This is not a failure.
     Interrupted,
 }
 
-/// The probe could not measure.
+/// An error while measuring the raw I/O baseline.
 #[derive(Debug, thiserror::Error)]
 pub struct CeilingError {
-    /// What failed.
+    /// The operation that failed.
     pub step: Step,
-    /// At which file.
+    /// The file concerned.
     pub path: PathBuf,
-    /// Why.
+    /// The underlying I/O error.
     pub source: io::Error,
 }
 

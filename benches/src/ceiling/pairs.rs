@@ -1,11 +1,13 @@
-//! A pair: the ceiling's phase and the engine's, neighbours in time.
+//! Runs a phase of the raw I/O baseline and a phase of the engine back to back.
 //!
-//! Who goes first changes from round to round, so that neither always finds the device rested, and
-//! the file system is flushed before each. A ratio of two neighbours leaves out what drifts.
+//! The order alternates between rounds, so that neither always starts on an idle device, and the
+//! file system is flushed before each. The ratio of two adjacent measurements cancels out drift in
+//! the device's speed.
 
 use crate::place::{Place, PlaceError};
 
-/// Runs both, the ceiling first in even rounds, each on a flushed file system.
+/// Runs the baseline and the engine, each after flushing the file system. The baseline runs first
+/// in even rounds.
 pub(crate) fn run_pair<C, E, F: From<PlaceError>>(
     work_dir: &Place,
     round: u32,
@@ -23,7 +25,7 @@ pub(crate) fn run_pair<C, E, F: From<PlaceError>>(
     Ok((ceiling()?, measured))
 }
 
-/// The ceiling before the engine's phase and after it, each on a flushed file system.
+/// Runs the baseline before and after the engine's phase, and flushes the file system before each.
 pub(crate) fn run_baseline_around<C, E, F: From<PlaceError>>(
     work_dir: &Place,
     ceiling: impl Fn() -> Result<C, F>,

@@ -1,4 +1,4 @@
-//! Rings that work at the same time: a pinned thread each, one start, one span of time.
+//! Runs several rings in parallel, each on its own pinned thread, with a common start.
 
 use std::sync::Barrier;
 use std::thread;
@@ -9,15 +9,15 @@ use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 use super::CeilingError;
 use super::ring::{Granted, Ring};
 
-/// What one ring did.
+/// The start and end time of one ring's work, and the features that the kernel granted to the ring.
 pub(super) struct RingTiming {
     start: Instant,
     end: Instant,
     pub(super) granted: Granted,
 }
 
-/// Prepares a ring for each job off the clock, then has all of them work. The spans are in the
-/// order of the jobs.
+/// Prepares a ring for each job, untimed, then runs all jobs concurrently. Returns the timings in
+/// job order.
 pub(super) fn run<J: Sync>(
     jobs: &[J],
     prepare: impl Fn(&J) -> Result<Ring, CeilingError> + Sync,
@@ -27,7 +27,8 @@ pub(super) fn run<J: Sync>(
     let one = &|number, job| {
         pin_to_cpu(number);
         let ready = prepare(job);
-        // All rings pass, also one that failed to prepare: the others must not wait for ever.
+        // A thread whose preparation failed must also reach the barrier, or the others would wait
+        // for ever.
         barrier.wait();
         let (mut ring, start) = (ready?, Instant::now());
         work(job, &mut ring)?;
@@ -40,15 +41,15 @@ pub(super) fn run<J: Sync>(
     })
 }
 
-/// From the first start to the last end; never zero.
+/// Returns the time from the earliest start to the latest end, which is never zero.
 pub(super) fn elapsed(spans: &[RingTiming]) -> Duration {
     let start = spans.iter().map(|span| span.start).min().expect("at least one ring");
     let end = spans.iter().map(|span| span.end).max().expect("at least one ring");
     end.duration_since(start).max(Duration::from_nanos(1))
 }
 
-/// Pins this thread to the `index`-th CPU it may use, as the engine pins its shards; more rings
-/// than CPUs share. A refusal is no error: the figure is then an unpinned thread's.
+/// Pins this thread to its `index`-th allowed CPU, as the engine pins its shards. If there are more
+/// rings than CPUs, they share CPUs. If pinning fails, the thread runs unpinned.
 fn pin_to_cpu(index: usize) {
     let Ok(allowed) = sched_getaffinity(None) else { return };
     let cpus: Vec<usize> = (0..CpuSet::MAX_CPU).filter(|cpu| allowed.is_set(*cpu)).collect();

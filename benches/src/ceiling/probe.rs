@@ -1,24 +1,25 @@
-//! What the kernel's io_uring can do, asked of a ring of its own; nothing is read or written.
+//! Queries the kernel's io_uring capabilities through a temporary ring, without any I/O.
 
 use std::io;
 
 use corelog::machine::URING_OPERATIONS;
 use io_uring::{IoUring, Probe};
 
-/// A ring's abilities.
+/// The io_uring features and operations that the kernel supports.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct UringCapabilities {
     /// `IORING_FEAT_*`, in lower case, as the kernel reports them at setup.
     pub(crate) features: Vec<&'static str>,
-    /// Of the operations that the engine needs, and the ceiling with it, those that it has not.
+    /// The operations that the engine and the baseline need but the kernel lacks.
     pub(crate) missing_operations: Vec<&'static str>,
-    /// How many are needed.
+    /// The total number of operations needed.
     pub(crate) needed_operations: usize,
-    /// SINGLE_ISSUER and DEFER_TASKRUN (Linux 6.1): the cheapest way to learn of completions.
+    /// Whether SINGLE_ISSUER and DEFER_TASKRUN (Linux 6.1) are available. They are the cheapest way
+    /// to receive completions.
     pub(crate) deferred_taskrun: bool,
 }
 
-/// Asks the kernel. The error is its refusal to make a ring at all.
+/// Queries the kernel. Fails if it refuses to create or probe a ring.
 pub(crate) fn uring_capabilities() -> io::Result<UringCapabilities> {
     let ring = IoUring::new(8)?;
     let mut probe = Probe::new();

@@ -1,8 +1,8 @@
-//! A raw ring over its files: what the kernel can do when nothing stands in between.
+//! A thin wrapper around io_uring, which measures the kernel with no other layer in between.
 //!
-//! Registered files, one registered region of slots, one thread. Slots take the files in turns. A
-//! slot has at most one request in flight, and its bytes are lent only while it has none: that is
-//! the whole safety argument.
+//! One thread uses registered files and one registered region of buffer slots. Slots are assigned
+//! to files round-robin. Safety rests on one rule: a slot has at most one request in flight, and
+//! its bytes can be borrowed only while it has none.
 #![expect(unsafe_code, reason = "hands memory to the kernel; contracts in docs/unsafe.md")]
 
 use std::fs::File;
@@ -17,39 +17,40 @@ use io_uring::{IoUring, opcode, types};
 use super::buffers::{BufferSlots, Pages};
 use super::threads::{self, BlockingIoPool, Request};
 
-/// Set in `user_data` for the sync half of a linked pair; the rest is the slot.
+/// Set in `user_data` for the fdatasync of a linked write and sync. The remaining bits are the slot
+/// number.
 const SYNC_BIT: u64 = 1 << 32;
 
 /// How a write becomes durable, if at all.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum WriteSync {
-    /// Not: written only.
+    /// The write is not synced.
     Unsynced,
     /// RWF_DSYNC on the write itself.
     Dsync,
-    /// A second request, linked: fdatasync of the file after the write.
+    /// A linked second request runs fdatasync on the file after the write.
     LinkedFdatasync,
 }
 
-/// What this kernel granted, for the report.
+/// The kernel features that a ring could use, for the report.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Granted {
-    /// SINGLE_ISSUER and DEFER_TASKRUN (Linux 6.1).
+    /// Whether SINGLE_ISSUER and DEFER_TASKRUN (Linux 6.1) are in use.
     pub deferred_taskrun: bool,
-    /// The slots are registered; false when the memlock limit forbids it.
+    /// Whether the buffers are registered. False if the memlock limit forbids it.
     pub registered_buffers: bool,
-    /// What the slots stand on.
+    /// The kind of pages that back the buffers.
     pub pages: Pages,
 }
 
-/// A request that ended.
+/// A completed request.
 #[derive(Debug)]
 pub(crate) struct IoCompletion {
-    /// The slot it was about.
+    /// The buffer slot that the request used.
     pub(crate) slot: usize,
-    /// True for the sync half of a linked pair.
+    /// True for the fdatasync of a linked write and sync.
     pub(crate) is_sync: bool,
-    /// Bytes moved (0 for a sync), or the kernel's error.
+    /// The bytes transferred (0 for a sync), or the kernel's error.
     pub(crate) result: io::Result<u32>,
 }
 
@@ -58,7 +59,7 @@ enum Backend {
     Threads(BlockingIoPool),
 }
 
-/// A ring, its file and its slots; stays on the thread that made it.
+/// An I/O ring with its files and buffer slots. It must stay on the thread that created it.
 pub(crate) struct Ring {
     backend: Backend,
     files: Vec<File>,
@@ -72,17 +73,18 @@ pub(crate) struct Ring {
 }
 
 impl Ring {
-    /// A ring over `file` with these slots. Errors say which step the kernel refused.
+    /// Creates a ring for one file. An error names the step that the kernel refused.
     pub(crate) fn new(file: File, slots: BufferSlots) -> io::Result<Ring> {
         Ring::with_options(vec![file], slots, true)
     }
 
-    /// The same over several files (at least one): slot `n` belongs to file `n` modulo their count.
+    /// Creates a ring for one or more files. Slot `n` uses file `n` modulo the number of files.
     pub(crate) fn with_files(files: Vec<File>, slots: BufferSlots) -> io::Result<Ring> {
         Ring::with_options(files, slots, true)
     }
 
-    /// The same; without `register_buffers` as under a memlock limit that forbids it.
+    /// Creates a ring. Tests clear `register_buffers` to simulate a memlock limit that forbids
+    /// registration.
     fn with_options(
         files: Vec<File>,
         slots: BufferSlots,
@@ -91,7 +93,7 @@ impl Ring {
         if threads::is_fallback() {
             return Ring::with_thread_pool(files, slots);
         }
-        // Twice the slots: a linked pair is two entries.
+        // Two entries per slot, because a write with a linked sync needs two.
         let entries = (slots.count() * 2).next_power_of_two() as u32;
         let (ring, deferred_taskrun) = build_uring(entries)?;
         let fds: Vec<_> = files.iter().map(AsRawFd::as_raw_fd).collect();
@@ -100,8 +102,8 @@ impl Ring {
             .map_err(|error| error_with_hint("registering files with io_uring", &error))?;
         let (base, bytes) = slots.region();
         let region = [libc::iovec { iov_base: base.cast(), iov_len: bytes }];
-        // SAFETY: the region stays mapped as long as the ring: `Ring` owns both, and unmaps only
-        // after every request has ended (`Drop`). The kernel pins the pages on top of that.
+        // SAFETY: the region stays mapped as long as the ring exists: `Ring` owns both, and unmaps
+        // only after every request has completed (`Drop`). The kernel also pins the pages.
         let registered_buffers =
             register_buffers && unsafe { ring.submitter().register_buffers(&region) }.is_ok();
         let granted = Granted { deferred_taskrun, registered_buffers, pages: slots.pages() };
@@ -134,31 +136,30 @@ impl Ring {
         }
     }
 
-    /// What the kernel granted.
+    /// Returns the kernel features that this ring uses.
     pub(crate) fn granted(&self) -> Granted {
         self.granted
     }
 
-    /// The files beneath.
     pub(crate) fn files(&self) -> &[File] {
         &self.files
     }
 
-    /// How many slots there are: as many requests can be in flight.
+    /// Returns the number of slots, which is the maximum number of reads and writes in flight.
     pub(crate) fn slots(&self) -> usize {
         self.slots.count()
     }
 
-    /// Requests that have not ended yet.
+    /// Returns the number of requests that have not completed.
     pub(crate) fn in_flight(&self) -> usize {
         self.in_flight
     }
 
-    /// The bytes of an idle slot (asserted), to read or change.
+    /// Returns the bytes of a slot. Panics if the slot has a request in flight.
     pub(crate) fn idle_slot(&mut self, slot: usize) -> &mut [u8] {
         assert!(!self.busy[slot], "slot {slot} is the kernel's while a request is in flight");
-        // SAFETY: no request on this slot is in flight: `busy` is set by every push below and
-        // cleared only when its last completion was seen.
+        // SAFETY: no request on this slot is in flight: `push` sets `busy`, which is cleared only
+        // when the read or write has completed.
         unsafe { self.slots.bytes_mut(slot) }
     }
 
@@ -177,7 +178,7 @@ impl Ring {
         self.push(slot, position, None);
     }
 
-    /// Sends what is queued and waits until at least `ended` requests have ended.
+    /// Submits the queued requests, and waits for at least `min_completions` completions.
     pub(crate) fn submit(&mut self, min_completions: usize) -> io::Result<()> {
         let ring = match &mut self.backend {
             Backend::Uring(ring) => ring,
@@ -195,8 +196,8 @@ impl Ring {
         }
     }
 
-    /// The next request that has ended, if one has. Its slot is idle again once both halves of a
-    /// linked pair were seen (the write's completion comes first).
+    /// Returns the next completion, if there is one. A slot becomes idle when its read or write
+    /// completes, which is before a linked sync does.
     pub(crate) fn next_completion(&mut self) -> Option<IoCompletion> {
         let done = match &mut self.backend {
             Backend::Uring(ring) => ring.completion().next().map(|completion| IoCompletion {
@@ -208,9 +209,9 @@ impl Ring {
             Backend::Threads(threads) => threads.completion(),
         }?;
         let IoCompletion { slot, is_sync, .. } = done;
-        // Counted before anything can panic: `Drop` waits until none is left.
+        // Decrement before anything can panic, because `Drop` waits until the count is zero.
         self.in_flight = self.in_flight.checked_sub(1).expect("a completion of no request");
-        // The sync half does not touch the slot, so the data half alone sets it free.
+        // A linked sync does not use the slot's memory, so only the read or write frees the slot.
         if !is_sync {
             assert!(self.busy[slot], "a completion for slot {slot}, which has no request");
             self.busy[slot] = false;
@@ -281,7 +282,8 @@ impl Drop for Ring {
     }
 }
 
-/// A ring with the cheapest completion path this kernel has, and whether it is that.
+/// Creates an io_uring with DEFER_TASKRUN, the cheapest completion mode, or without it on older
+/// kernels. Also returns whether it is enabled.
 fn build_uring(entries: u32) -> io::Result<(IoUring, bool)> {
     let deferred = IoUring::builder().setup_single_issuer().setup_defer_taskrun().build(entries);
     match deferred {
@@ -318,7 +320,8 @@ mod tests {
     use crate::ceiling::file;
     use crate::place::tests::test_dir;
 
-    /// A ring of two slots over a fresh file of 16 blocks, and the place that holds the file.
+    /// Returns a ring with two slots on a new file of 16 blocks, and the directory that holds the
+    /// file.
     fn test_ring(name: &str, register_buffers: bool) -> (Ring, crate::place::Place) {
         let dir = test_dir(name);
         let path = dir.ceiling_dir().unwrap().join("file");
@@ -340,7 +343,8 @@ mod tests {
     #[test]
     fn writes_read_back_with_every_sync_mode_and_buffer_type() {
         for register_buffers in [true, false] {
-            // Without root, concurrent tests share one budget of locked memory: wait for a turn.
+            // Without root, concurrent tests share one limit on locked memory, so retry until
+            // registration succeeds.
             let attempt = || test_ring(&format!("ring-{register_buffers}"), register_buffers);
             let is_granted =
                 |(ring, _): &(Ring, _)| ring.granted().registered_buffers == register_buffers;
@@ -395,7 +399,7 @@ mod tests {
     #[test]
     fn a_failed_write_reports_its_slot_and_cancels_the_linked_sync() {
         let (mut ring, _dir) = test_ring("ring-error", true);
-        // Not aligned: O_DIRECT refuses it.
+        // O_DIRECT rejects this unaligned position.
         ring.write(1, 1, WriteSync::LinkedFdatasync);
         ring.submit(2).unwrap();
         let write = ring.next_completion().unwrap();

@@ -1,6 +1,7 @@
-//! Small writes to many files in turn: the ceiling of appends that visit one partition after the other.
+//! Small round-robin writes to many files: the raw I/O baseline for appends that are spread over
+//! many partitions.
 //!
-//! It flatters what an engine can do: the files stay open, and nothing is verified or copied.
+//! It is an optimistic bound for an engine: the files stay open, and nothing is verified or copied.
 
 use std::collections::VecDeque;
 use std::path::PathBuf;
@@ -11,10 +12,9 @@ use super::buffers::BufferSlots;
 use super::ring::{Ring, WriteSync};
 use super::{Ceiling, CeilingError, Shape, Step, file, parallel};
 
-/// Writes that each file gets.
 const WRITES_PER_FILE: usize = 16;
 
-/// Writes a second of all rings together, each over `files` files of its own.
+/// Returns the total writes per second of all rings. Each ring writes to its own `files` files.
 pub(super) fn measure(ceiling: &Ceiling, files: usize, shape: Shape) -> Result<f64, CeilingError> {
     let path = |number| ceiling.dir.join(format!("scattered-{number}"));
     let paths: Vec<PathBuf> = (0..files * shape.rings).map(path).collect();
@@ -27,7 +27,7 @@ pub(super) fn measure(ceiling: &Ceiling, files: usize, shape: Shape) -> Result<f
     Ok((paths.len() * WRITES_PER_FILE) as f64 / parallel::elapsed(&spans?).as_secs_f64())
 }
 
-/// Fresh, allocated files, a slot for each.
+/// Creates preallocated files and a ring with one buffer slot per file.
 fn prepare(paths: &[PathBuf], block: usize) -> Result<Ring, CeilingError> {
     let failed = |step| move |error| CeilingError::new(step, &paths[0], error);
     let files = paths.iter().map(|path| file::create(path, (block * WRITES_PER_FILE) as u64));

@@ -1,4 +1,5 @@
-//! Sequential write and read at a block size and depth: rings that are never empty.
+//! Sequential writes and reads at a given block size and queue depth. The rings are kept full
+//! throughout.
 
 use std::collections::VecDeque;
 use std::io;
@@ -14,14 +15,14 @@ use super::ring::{Ring, WriteSync};
 use super::sync_schedule::{SyncPlan, SyncSchedule};
 use super::{Ceiling, CeilingError, Chores, Measured, Shape, Step, file};
 
-/// Which way the bytes go.
+/// The direction of a transfer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Direction {
     Write,
     Read,
 }
 
-/// The writes, and how long the sync behind them took.
+/// Measures sequential writes. Also returns the duration of the final sync.
 pub(super) fn write(
     ceiling: &Ceiling,
     bytes: u64,
@@ -37,19 +38,20 @@ pub(super) fn write(
     }
     let measured = measured(bytes, shape, &run(ceiling, bytes, shape, &jobs)?);
     let written = Instant::now();
-    // Always: the next phase must not wait for what the device still holds back.
+    // Always sync, so that the next phase does not wait for data that the device still caches.
     sync(&jobs)?;
     Ok((measured, written.elapsed()))
 }
 
-/// The writes including all their syncs, and the number of syncs before the final one.
+/// Measures sequential writes including all their syncs. Also returns the number of syncs before
+/// the final one.
 pub(super) fn write_syncing(
     ceiling: &Ceiling,
     bytes: u64,
     shape: Shape,
     cadence: SyncPlan,
 ) -> Result<(Measured, u64), CeilingError> {
-    // A ring has one entry for a sync per slot.
+    // A ring has capacity for one sync per slot.
     let cadence =
         SyncPlan { in_flight_max: cadence.in_flight_max.min(shape.depth as u64), ..cadence };
     let mut jobs = jobs(shape, Direction::Write, |ring| ceiling.sequential_path(ring));
@@ -74,7 +76,8 @@ pub(super) fn read(
     Ok(measured(bytes, shape, &run(ceiling, bytes, shape, &jobs)?))
 }
 
-/// Writes files beside those that are read meanwhile: the write's figure, and the read's.
+/// Writes one set of files while reading another. Returns the write measurement and the read
+/// measurement.
 pub(super) fn mixed(
     ceiling: &Ceiling,
     bytes: u64,
@@ -90,13 +93,14 @@ pub(super) fn mixed(
     Ok((measured(bytes, shape, wrote), measured(bytes, shape, read)))
 }
 
-/// What a ring does.
+/// The work of one ring: a file to write or read.
 struct RingJob {
     path: PathBuf,
     direction: Direction,
-    /// Buffers that take turns; more than are in flight make a ring that goes round in them.
+    /// The number of buffers, which are used round-robin. It may exceed the queue depth.
     slots: usize,
-    /// Blocks that are copied into the buffers in turn; without any, nothing is.
+    /// Blocks that are copied round-robin into the buffers before each write. If empty, nothing is
+    /// copied.
     source_blocks: Vec<u8>,
     /// See [`Chores::allocation_step`].
     allocation_step: Option<u64>,
@@ -124,7 +128,8 @@ fn sync(jobs: &[RingJob]) -> Result<(), CeilingError> {
     })
 }
 
-/// Does all jobs at once, a thread and a ring each; their spans are in the order of the jobs.
+/// Runs all jobs concurrently, each with its own thread and ring. Returns their time spans in job
+/// order.
 fn run(
     ceiling: &Ceiling,
     bytes: u64,
@@ -148,7 +153,7 @@ fn blocks_per_ring(bytes: u64, shape: Shape) -> u64 {
     bytes.div_ceil(shape.rings as u64).div_ceil(shape.block as u64)
 }
 
-/// The figure of rings that moved `bytes` together.
+/// Combines the time spans of rings that transferred `bytes` in total into one measurement.
 fn measured(bytes: u64, shape: Shape, spans: &[RingTiming]) -> Measured {
     Measured {
         bytes: blocks_per_ring(bytes, shape) * shape.block as u64 * shape.rings as u64,
@@ -157,7 +162,7 @@ fn measured(bytes: u64, shape: Shape, spans: &[RingTiming]) -> Measured {
     }
 }
 
-/// Everything that costs time and is not the device's: file, memory, contents, ring.
+/// Sets up the file, the buffers, their contents and the ring, so that this work is not timed.
 fn prepare(job: &RingJob, blocks: u64, shape: Shape) -> Result<Ring, CeilingError> {
     let path = &job.path;
     let bytes = blocks * shape.block as u64;
@@ -170,7 +175,8 @@ fn prepare(job: &RingJob, blocks: u64, shape: Shape) -> Result<Ring, CeilingErro
         .map_err(|error| CeilingError::new(Step::Map, path, error))?;
     let mut ring =
         Ring::new(file, slots).map_err(|error| CeilingError::new(Step::Ring, path, error))?;
-    // Random contents, as the engine's: a device that compresses must not be flattered.
+    // Random contents, as in the engine's benchmark, so that a compressing device gains no
+    // advantage.
     for slot in 0..count {
         Rng::new(slot as u64).fill(ring.idle_slot(slot));
     }
@@ -182,15 +188,15 @@ struct JobRunner<'a> {
     job: &'a RingJob,
     ring: &'a mut Ring,
     block: u64,
-    /// Blocks that were copied into their buffers.
+    /// The number of source blocks copied into buffers so far.
     copied_blocks: u64,
 }
 
 impl JobRunner<'_> {
-    /// Keeps `depth` requests in flight until `blocks` blocks have been moved.
+    /// Keeps `depth` requests in flight until `blocks` blocks have been transferred.
     fn transfer_all(&mut self, blocks: u64, depth: usize) -> Result<(), CeilingError> {
         let mut positions = vec![0; self.ring.slots()];
-        // The one that has been idle longest is next.
+        // The slot that has been idle longest is used next.
         let mut idle: VecDeque<usize> = (0..positions.len()).collect();
         let (mut next, mut syncs) = (0, self.job.syncs);
         loop {
@@ -211,7 +217,7 @@ impl JobRunner<'_> {
                 return Ok(());
             }
             if !self.job.source_blocks.is_empty() {
-                // As the engine does it: the next blocks are copied while the device works.
+                // Like the engine, copy the next blocks while the device is busy.
                 self.ring.submit(0).map_err(|error| self.transfer_error(positions[0], error))?;
                 (next..blocks)
                     .zip(&idle)
@@ -235,7 +241,7 @@ impl JobRunner<'_> {
         }
     }
 
-    /// Allocates the step that begins at `position`, where one does.
+    /// Extends the file by one allocation step if `position` is at a step boundary.
     fn allocate(&self, position: u64) -> Result<(), CeilingError> {
         match self.job.allocation_step {
             Some(step) if position.is_multiple_of(step) => {
@@ -245,7 +251,7 @@ impl JobRunner<'_> {
         }
     }
 
-    /// Fills `slot` for the block of this `number`, unless that is done.
+    /// Copies the source data of block `number` into `slot`, unless it has been copied already.
     fn copy_source_block(&mut self, number: u64, slot: usize) {
         let source = &self.job.source_blocks;
         if number == self.copied_blocks && !source.is_empty() {
@@ -265,7 +271,8 @@ impl JobRunner<'_> {
         }
     }
 
-    /// A whole block was moved and, read back, is the one that was written there.
+    /// Checks that a whole block was transferred and, for a read, that the block has the expected
+    /// position stamp.
     fn check_transfer(
         &mut self,
         slot: usize,
@@ -297,7 +304,7 @@ impl JobRunner<'_> {
     }
 }
 
-/// The first eight bytes of a block: its position in the file.
+/// Returns the first eight bytes of a block, which store its position in the file.
 fn position_stamp(block: &mut [u8]) -> &mut [u8; 8] {
     block.first_chunk_mut().expect("a block is at least 4096 bytes")
 }
@@ -379,7 +386,7 @@ mod tests {
         let shape = Shape { block: 8 * KIB, depth: 3, rings: 2 };
         let (wrote, read) = ceiling.mixed_once(200_000, shape).unwrap();
         assert_eq!((wrote.bytes, read.bytes), (212_992, 212_992));
-        // What was written meanwhile is what a sequential read finds.
+        // The files that the mixed phase wrote pass a sequential read.
         assert_eq!(ceiling.read_once(200_000, shape).unwrap().bytes, 212_992);
         ceiling.remove_files(2).unwrap();
         assert_eq!(fs::read_dir(dir.ceiling_dir().unwrap()).unwrap().count(), 0);

@@ -1,4 +1,5 @@
-//! The `ceiling` command: the disk alone, by block size and depth, rounds interleaved.
+//! The `ceiling` command: measures the raw I/O baseline by block size and queue depth, in
+//! interleaved rounds.
 
 use std::io::{self, Write};
 use std::time::Duration;
@@ -16,26 +17,28 @@ use crate::size;
 use crate::stats::{mb_per_s, median};
 use crate::units::{format_number, time};
 
-/// Requests of one measurement at most: small blocks need fewer bytes for a steady figure.
+/// The maximum number of requests per ring in one measurement. Small blocks need fewer bytes for a
+/// stable result.
 const REQUESTS_MAX: u64 = 16_384;
 
-/// Longest that the synced writes of a round go on.
+/// The time limit for the one-at-a-time synced writes of a round.
 const SYNCED_WRITES_TIME_LIMIT: Duration = Duration::from_secs(2);
 
-/// All figures of a sweep.
+/// The results of a sweep over all block sizes and queue depths.
 #[derive(Debug)]
 pub(crate) struct Sweep {
     pub(crate) sequential_cells: Vec<SequentialCell>,
     pub(crate) synced: Synced,
     concurrent_cells: Vec<ConcurrentWriteCell>,
-    /// None when not one measurement was whole.
+    /// The io_uring and memory features that the kernel granted. `None` if no measurement
+    /// completed.
     pub(crate) granted: Option<Granted>,
-    /// Rounds that are whole.
+    /// The number of completed rounds.
     rounds: u32,
     pub(crate) ended: RunEndReason,
 }
 
-/// Synced writes of one size at one depth by one method.
+/// The results of concurrent synced writes for one block size, queue depth and sync method.
 #[derive(Debug, Clone)]
 struct ConcurrentWriteCell {
     workload: Many,
@@ -43,7 +46,7 @@ struct ConcurrentWriteCell {
     latency: Latency,
 }
 
-/// One block size at one depth.
+/// The sequential throughput of each round for one block size and queue depth.
 #[derive(Debug, Clone)]
 pub(crate) struct SequentialCell {
     shape: Shape,
@@ -52,23 +55,23 @@ pub(crate) struct SequentialCell {
     read_mb_per_s: Vec<f64>,
 }
 
-/// Bytes that one measurement of this shape moves.
+/// Returns the number of bytes that one measurement with this `shape` transfers.
 pub(crate) fn measurement_bytes(shape: Shape, total: u64) -> u64 {
     total.min(REQUESTS_MAX * shape.block as u64 * shape.rings as u64)
 }
 
-/// The most that a sweep has on disk at once.
+/// Returns the peak disk space that a sweep uses.
 pub(crate) fn space_needed(args: &CeilingArgs) -> u64 {
     let block_max = args.blocks.iter().map(|block| block.bytes as u64).max().unwrap_or(0);
-    // Rounded up to a whole block on each ring, and the file of the synced writes.
-    // They stay from round to round; those of one size and depth share a file.
+    // The sequential files are rounded up to a whole block per ring. The files of the synced writes
+    // are kept between rounds, and the methods of one size and depth share a file.
     let synced: u64 = args.synced_cases().iter().map(|many| many.bytes()).sum();
     let sequential = args.total.0.saturating_add(block_max * u64::from(args.rings));
     sequential.saturating_add(synced).saturating_add(16 << 20)
 }
 
-/// Measures every cell once a round, so that a device that drifts drifts for all of them. `note` is
-/// called as each round begins, with its number from 0.
+/// Measures every combination once per round, so that drift in the device's speed affects all of
+/// them equally. Calls `on_round` with the zero-based number of each round as it begins.
 pub(crate) fn measure(
     ceiling: &Ceiling,
     args: &CeilingArgs,
@@ -101,7 +104,7 @@ pub(crate) fn measure(
         on_round(round);
         match sweep.measure_round(ceiling, args) {
             Ok(()) => sweep.rounds += 1,
-            // What was measured until then counts.
+            // Keep the results measured before the interrupt.
             Err(error) if error.step == Step::Interrupted => {
                 sweep.ended = RunEndReason::Interrupted;
                 break;
@@ -113,7 +116,7 @@ pub(crate) fn measure(
 }
 
 impl Sweep {
-    /// Measures every cell once.
+    /// Measures every combination of block size, depth and method once.
     fn measure_round(&mut self, ceiling: &Ceiling, args: &CeilingArgs) -> Result<(), CeilingError> {
         for cell in &mut self.sequential_cells {
             let wrote = ceiling.write_once(cell.bytes, cell.shape)?;
@@ -139,7 +142,7 @@ impl Sweep {
         self.granted.is_none()
     }
 
-    /// The table for people.
+    /// Prints the results as text tables.
     pub(crate) fn print(&self, machine: &Machine, out: &mut dyn Write) -> io::Result<()> {
         writeln!(out, "{}", machine.summary_line())?;
         writeln!(
@@ -208,7 +211,7 @@ impl Sweep {
         Ok(())
     }
 
-    /// The same as JSON.
+    /// Returns the results as JSON.
     pub(crate) fn to_json(&self, machine: &Machine) -> Value {
         let cell = |cell: &SequentialCell| {
             json!({
@@ -252,7 +255,8 @@ impl Sweep {
     }
 }
 
-/// Says why fio's figures can be lower: some devices take much longer for a request in many small pages.
+/// Explains why fio may report lower results: some devices are much slower if a request consists of
+/// many small pages.
 pub(crate) fn write_fio_hint(out: &mut dyn Write, granted: Granted) -> io::Result<()> {
     if granted.pages == super::Pages::Small {
         return Ok(());
@@ -263,7 +267,7 @@ pub(crate) fn write_fio_hint(out: &mut dyn Write, granted: Granted) -> io::Resul
     )
 }
 
-/// What the kernel granted, for people.
+/// Describes the io_uring and memory features that the kernel granted.
 pub(crate) fn describe_granted(granted: Granted) -> String {
     let Granted { deferred_taskrun, registered_buffers, pages } = granted;
     if is_fallback() {
@@ -277,7 +281,7 @@ pub(crate) fn describe_granted(granted: Granted) -> String {
     )
 }
 
-/// What the kernel granted, as JSON.
+/// Returns the io_uring and memory features that the kernel granted, as JSON.
 pub(crate) fn granted_json(granted: Granted) -> Value {
     let mut json = json!({
         "deferred_taskrun": granted.deferred_taskrun,

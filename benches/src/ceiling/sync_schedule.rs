@@ -2,12 +2,14 @@
 
 use super::ring::WriteSync;
 
-/// Syncs during a sequential write, apart from the final one. Writes continue during a sync.
+/// The syncs to make during a sequential write, apart from the final one. Writes continue during a
+/// sync.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct SyncPlan {
-    /// For all rings together. A write is followed by at most one.
+    /// The total number of syncs for all rings. Each write is followed by at most one sync.
     pub(crate) syncs: u64,
-    /// The most that a ring has in flight. Without a bound, they would merge into one flush.
+    /// The maximum number of syncs in flight per ring. Without a limit, they would merge into one
+    /// flush.
     pub(crate) in_flight_max: u64,
 }
 
@@ -26,7 +28,8 @@ impl SyncSchedule {
         SyncSchedule { ring_plan, started: 0, completed: 0 }
     }
 
-    /// How to write block `number` of `blocks`; None if an earlier sync must complete first.
+    /// Returns how to sync block `number` of `blocks`, or `None` if an earlier sync must complete
+    /// first.
     pub(super) fn sync_for_block(&mut self, number: u64, blocks: u64) -> Option<WriteSync> {
         let SyncPlan { syncs, in_flight_max } = self.ring_plan;
         if self.started == syncs || (number + 1) * (syncs + 1) < (self.started + 1) * blocks {

@@ -1,9 +1,9 @@
-//! Small synced writes, one at a time: the floor of a durable append's latency.
+//! Small synced writes, one at a time: the lower bound on the latency of a durable append.
 //!
-//! Two ways to make 4 KiB durable: the write with RWF_DSYNC, and a write with fdatasync linked
-//! after it. Which is faster depends on the device (with FUA the first is one command), so both
-//! are measured in turns, and the better one is the baseline. RWF_DSYNC is left out on file systems
-//! that may ignore it.
+//! There are two ways to make 4 KiB durable: a write with RWF_DSYNC, and a write with fdatasync
+//! linked after it. Which is faster depends on the device (with FUA the first is one command), so
+//! both are measured alternately, and the better one is the baseline. RWF_DSYNC is left out on file
+//! systems that may ignore it.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -16,13 +16,14 @@ use super::ring::{Ring, WriteSync};
 use super::{Ceiling, CeilingError, Step, file};
 use crate::latency::Latency;
 
-/// Blocks of the file; writes go round in it.
+/// The file's size in blocks. Writes wrap around at its end.
 const FILE_BLOCKS: u64 = 2048;
 
-/// Samples of one method before the other has its turn, so that drift meets both.
+/// The number of samples taken before switching methods, so that drift affects both methods
+/// equally.
 const SAMPLES_PER_TURN: u32 = 25;
 
-/// Samples a method gets whatever the budget.
+/// The minimum number of samples per method, even if the time budget is exceeded.
 const SAMPLES_MIN: u32 = 20;
 
 /// How a small write is made durable.
@@ -30,12 +31,13 @@ const SAMPLES_MIN: u32 = 20;
 pub enum Method {
     /// `RWF_DSYNC` on the write.
     Dsync,
-    /// The write, and `fdatasync` linked behind it.
+    /// A write followed by a linked `fdatasync`.
     LinkedFdatasync,
 }
 
 impl Method {
-    /// The methods that are known to sync on the file system of `dir`. The first needs the fewest requests.
+    /// Returns the methods that are known to sync on the file system of `dir`. The first needs the
+    /// fewest requests.
     pub(super) fn safe_at(dir: &Path) -> &'static [Method] {
         match SyncMethod::safe_at(dir).contains(&SyncMethod::Dsync) {
             true => &[Method::Dsync, Method::LinkedFdatasync],
@@ -43,7 +45,7 @@ impl Method {
         }
     }
 
-    /// The word for it in reports.
+    /// Returns the method's name in reports.
     pub fn name(self) -> &'static str {
         match self {
             Method::Dsync => "RWF_DSYNC",
@@ -59,12 +61,12 @@ impl Method {
     }
 }
 
-/// Latencies from before the request is queued until its last completion was seen.
+/// The latencies of synced writes by method, from queueing a request until its last completion.
 #[derive(Debug, Clone, Default)]
 pub struct Synced {
-    /// Of `RWF_DSYNC` writes.
+    /// The latencies of `RWF_DSYNC` writes.
     pub dsync: Latency,
-    /// Of linked pairs.
+    /// The latencies of writes with a linked `fdatasync`.
     pub linked: Latency,
 }
 
@@ -119,7 +121,8 @@ pub(super) fn measure(
     Ok(synced)
 }
 
-/// The file with all blocks written and synced, made once a run, under a ring of depth 1.
+/// Opens the file with a ring of depth 1. On first use, creates the file and writes and syncs all
+/// its blocks.
 fn prepare(path: &Path) -> Result<Ring, CeilingError> {
     let is_new = !path.exists();
     let file = if is_new {
@@ -147,7 +150,7 @@ fn write_durably(ring: &mut Ring, position: u64, method: Method) -> std::io::Res
     write_and_wait(ring, position, method.sync())
 }
 
-/// One request (or linked pair), alone on the ring, to its end.
+/// Submits one write, with its linked sync if any, to an idle ring and waits for completion.
 fn write_and_wait(ring: &mut Ring, position: u64, sync: WriteSync) -> std::io::Result<()> {
     ring.idle_slot(0)[..8].copy_from_slice(&position.to_le_bytes());
     ring.write(0, position, sync);

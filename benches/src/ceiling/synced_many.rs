@@ -1,8 +1,8 @@
-//! Small synced writes, many in flight: the ceiling of durable appends to many partitions.
+//! Many small synced writes in flight: the raw I/O baseline for durable appends to many partitions.
 //!
-//! One ring, one synced write a slot at any time. Whether the slots share a file or have one
-//! each is the file system's business to make fast or slow, so both are measured, and the better one
-//! is the ceiling.
+//! One ring keeps one synced write in flight per slot. The file system determines whether a shared
+//! file or one file per slot is faster, so both layouts are measured and the faster one is the
+//! baseline.
 
 use std::fs::File;
 use std::path::Path;
@@ -16,24 +16,24 @@ use super::synced::Method;
 use super::{Ceiling, CeilingError, Step, file};
 use crate::latency::Latency;
 
-/// Bytes a slot goes round in, about.
+/// The approximate size of the region that each slot overwrites cyclically.
 const TARGET_BYTES_PER_SLOT: u64 = 512 << 10;
 
-/// Blocks a slot goes round in.
+/// The bounds on the number of blocks in a slot's region.
 const BLOCKS_PER_SLOT_MIN: u64 = 8;
 const BLOCKS_PER_SLOT_MAX: u64 = 128;
 
-/// Where the slots write.
+/// How the concurrent writers (slots) are mapped to files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Layout {
-    /// Each slot has a file.
+    /// Each slot has its own file.
     Files,
-    /// Each slot has a region of the one file.
+    /// Each slot has its own region of one shared file.
     Regions,
 }
 
 impl Layout {
-    /// The word for it in reports.
+    /// Returns the layout's name in reports.
     pub fn name(self) -> &'static str {
         match self {
             Layout::Files => "a file each",
@@ -49,29 +49,29 @@ impl Layout {
     }
 }
 
-/// What is asked of the device.
+/// The parameters of a measurement of concurrent synced writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Many {
-    /// Where the slots write.
+    /// Whether the writes go to one shared file or to separate files.
     pub layout: Layout,
     /// How each write becomes durable.
     pub method: Method,
-    /// Bytes of one write, a positive multiple of 4096.
+    /// The size of one write in bytes, a positive multiple of 4096.
     pub block: usize,
-    /// Writes in flight, at least 1.
+    /// The number of writes in flight, at least 1.
     pub depth: usize,
 }
 
-/// What it did.
+/// The result of a measurement of concurrent synced writes.
 #[derive(Debug, Clone, Default)]
 pub struct ManySynced {
-    /// Synced writes that ended, a second.
+    /// The number of synced writes completed per second.
     pub per_s: f64,
-    /// From sending one until it was durable.
+    /// The time from submitting a write until it is durable.
     pub latency: Latency,
 }
 
-/// Synced writes, `many.depth` in flight for `time`.
+/// Keeps `many.depth` synced writes in flight for `time`.
 pub(super) fn measure(
     ceiling: &Ceiling,
     many: Many,
@@ -114,12 +114,12 @@ pub(super) fn measure(
     Ok(ManySynced { per_s: latency.count() as f64 / start.elapsed().as_secs_f64(), latency })
 }
 
-/// A slot's write that is in flight.
+/// The state of a slot and its in-flight write.
 #[derive(Debug, Clone, Copy)]
 struct SlotState {
     completed_writes: u64,
     sent_at: Instant,
-    /// Completions that have to come: a linked sync is one of its own.
+    /// The number of completions still expected. A linked sync has its own completion.
     pending_completions: u32,
 }
 
@@ -135,13 +135,13 @@ impl SlotState {
 }
 
 impl Many {
-    /// Blocks a slot goes round in: enough that no block is written again at once, and not more of
-    /// large ones than a disk has room for.
+    /// Returns the number of blocks that each slot overwrites cyclically: enough that no block is
+    /// rewritten immediately, and fewer for large blocks to save disk space.
     fn blocks_per_slot(self) -> u64 {
         (TARGET_BYTES_PER_SLOT / self.block as u64).clamp(BLOCKS_PER_SLOT_MIN, BLOCKS_PER_SLOT_MAX)
     }
 
-    /// Where `slot` writes its `turn`-th block.
+    /// Returns the file position of write `write_number` of `slot`.
     fn position(self, slot: usize, write_number: u64) -> u64 {
         let region = match self.layout {
             Layout::Files => 0,
@@ -150,13 +150,14 @@ impl Many {
         (region + write_number % self.blocks_per_slot()) * self.block as u64
     }
 
-    /// Bytes of all its files together.
+    /// Returns the total size of the measurement's files.
     pub(crate) fn bytes(self) -> u64 {
         self.blocks_per_slot() * self.block as u64 * self.depth as u64
     }
 }
 
-/// The files with all blocks written and synced, made once a run.
+/// Opens or creates the files, then writes and syncs all their blocks, so that the timed writes are
+/// overwrites.
 fn prepare(ceiling: &Ceiling, many: Many) -> Result<Ring, CeilingError> {
     let Many { layout, block, depth, .. } = many;
     let count = layout.file_count(depth);
@@ -190,7 +191,7 @@ fn prepare(ceiling: &Ceiling, many: Many) -> Result<Ring, CeilingError> {
     Ok(ring)
 }
 
-/// Each slot's block of this turn, not synced.
+/// Writes block `write_number` of every slot without syncing, and waits for completion.
 fn write_block_per_slot(
     ring: &mut Ring,
     many: Many,
@@ -234,7 +235,7 @@ mod tests {
         }
     }
 
-    /// Each slot's own bytes stand in its own blocks.
+    /// Asserts that each slot's blocks contain that slot's data.
     fn check_blocks(ceiling: &Ceiling, many: Many) {
         let Many { layout, block, depth, .. } = many;
         let each = many.bytes() as usize / depth;

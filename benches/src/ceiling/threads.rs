@@ -12,7 +12,7 @@ use corelog::machine::Runtime;
 
 use super::ring::{IoCompletion, WriteSync};
 
-/// Deeper queues share these threads.
+/// The maximum number of threads. With a deeper queue, slots share threads.
 const THREADS_MAX: usize = 256;
 
 /// True if io_uring is denied or missing, so that the baseline uses threads.
@@ -27,7 +27,7 @@ pub(super) struct Request {
     pub(super) fd: RawFd,
     pub(super) memory: libc::iovec,
     pub(super) position: u64,
-    /// `None` for a read.
+    /// The sync mode of a write, or `None` for a read.
     pub(super) write: Option<WriteSync>,
 }
 
@@ -35,11 +35,11 @@ pub(super) struct Request {
 unsafe impl Send for Request {}
 
 impl Request {
-    /// Reports the completions that io_uring would.
+    /// Makes the blocking calls and sends the same completions as io_uring would produce.
     ///
     /// # Safety
     ///
-    /// As for [`Threads::push`].
+    /// As for [`BlockingIoPool::push`].
     unsafe fn perform(self, done: &Sender<IoCompletion>) {
         let Request { slot, fd, memory, position, write } = self;
         let checked = |result: isize| u32::try_from(result).map_err(|_| io::Error::last_os_error());
@@ -59,9 +59,10 @@ impl Request {
     }
 }
 
-/// The threads end when this is dropped.
+/// A pool of threads that perform blocking I/O. The threads exit when the pool is dropped.
 pub(super) struct BlockingIoPool {
-    /// Empty for a single slot, whose calls the caller makes itself.
+    /// Each thread's request channel. Empty if there is only one slot: the caller then makes the
+    /// blocking calls itself.
     threads: Vec<Sender<Request>>,
     queued: Vec<Request>,
     completion_channel: (Sender<IoCompletion>, Receiver<IoCompletion>),

@@ -1,4 +1,4 @@
-//! A log made by hand, cut, damaged and reordered.
+//! Tests of the checker against a hand-built log that is split, damaged and reordered.
 
 use corelog_format::{UnverifiedBatch, admit};
 
@@ -8,7 +8,7 @@ use crate::content::{Outbox, Sizes};
 const ROUND: u32 = 2;
 const PARTITION: u32 = 5;
 
-/// A batch as the log stores it.
+/// Returns a batch in the form in which the log stores it.
 fn stored_batch(content: &Content, producer: u16, sequence: u32, base_offset: u64) -> Vec<u8> {
     let id = BatchId { round: ROUND, producer, partition: PARTITION, sequence };
     let batch = Outbox::new(content).batch(id);
@@ -21,7 +21,7 @@ fn message_count(batch: &[u8]) -> u32 {
     BatchHeader::parse(batch).unwrap().message_count
 }
 
-/// Three batches of two producers, back to back.
+/// Returns three consecutive batches from two producers.
 fn sample_log(content: &Content) -> Vec<u8> {
     let order = [(0, 0), (1, 0), (0, 1)];
     let mut base_offset = 0;
@@ -88,21 +88,22 @@ fn a_trimmed_log_passes_whichever_batch_it_starts_with() {
         checker.check_log_end(&[2, 1]).unwrap();
         assert!(checker.check_log_end(&[3, 1]).is_err());
     }
-    // From the second batch on, one is left out in the middle.
+    // A batch that is missing from the middle is an error.
     let mut checker = Checker::with_unknown_start(&content, ROUND, PARTITION, 2);
     checker.feed(&log[..batch]).unwrap();
     assert!(checker.feed(&log[2 * batch..]).is_err());
-    // Unless it was deleted while the log was read; what comes then must still be right.
+    // A gap is allowed if retention may delete during the read, but the batches after it are still
+    // checked.
     let mut checker = Checker::with_unknown_start(&content, ROUND, PARTITION, 2).allowing_gaps();
     checker.feed(&log[..batch]).unwrap();
     checker.feed(&log[2 * batch..]).unwrap();
     checker.check_log_end(&[2, 1]).unwrap();
     let mut checker = Checker::with_unknown_start(&content, ROUND, PARTITION, 2).allowing_gaps();
     checker.feed(&log[..batch]).unwrap();
-    // The producer's second batch in the place of its first one is no deletion.
+    // A skipped sequence number without a gap in the offsets cannot be explained by deletion.
     let early = stored_batch(&content, 0, 2, 2);
     assert!(matches!(checker.feed(&early).unwrap_err().kind, MismatchKind::OutOfOrder { .. }));
-    // An empty log is right only where nothing was appended.
+    // An empty log is valid only if nothing was appended.
     let checker = Checker::with_unknown_start(&content, ROUND, PARTITION, 1);
     assert!(checker.check_log_end(&[0]).is_ok() && checker.check_log_end(&[1]).is_err());
 }
@@ -116,7 +117,7 @@ fn after_a_crash_extra_batches_are_allowed_but_lost_ones_are_not() {
     assert_eq!(checker.check_log_end_after_crash(&[2, 0]), Ok(()));
     let lost = checker.check_log_end_after_crash(&[2, 2]).unwrap_err();
     assert_eq!(lost.kind, MismatchKind::LostBatch { producer: 1, acked: 2, found: 1 });
-    // The next life goes on behind what was found.
+    // The next process continues after the recovered batches.
     let (offset, sequences) = (checker.next_offset(), checker.sequences());
     let mut resumed = Checker::starting_at(&content, ROUND, PARTITION, offset, &sequences);
     resumed.feed(&stored_batch(&content, 1, 1, 6)).unwrap();
@@ -138,7 +139,7 @@ fn a_flipped_bit_in_any_byte_is_detected() {
 
 #[test]
 fn sliced_batches_must_continue_where_the_previous_poll_ended() {
-    // Frames of different lengths: a slice in the middle has a length of its own.
+    // The frames differ in length, so a slice's length depends on which frames it contains.
     let sizes = Sizes { payload: 0..60, ..Sizes::fixed(5, 1) };
     let content = Content::of(1, &sizes).unwrap();
     let batch = stored_batch(&content, 0, 0, 0);
@@ -156,7 +157,7 @@ fn sliced_batches_must_continue_where_the_previous_poll_ended() {
         checker.check_log_end(&[1]).map(|()| checker.next_offset())
     };
     assert_eq!(run(&[slice(0..2), slice(2..3), slice(3..5)]), Ok(5));
-    // A slice that repeats or leaves out a message is not what comes next.
+    // A slice that repeats or skips a message is an error.
     for wrong in [1..3, 3..4, 0..2] {
         let error = run(&[slice(0..2), slice(wrong.clone())]).unwrap_err();
         assert_eq!(error.offset, 2, "{wrong:?}: {error}");
@@ -174,10 +175,10 @@ fn repeated_skipped_and_foreign_batches_are_reported() {
         assert_eq!(error.kind, MismatchKind::OutOfOrder { producer: 0, expected: 1, found });
         assert_eq!(error.offset, 2);
     }
-    // Another round's batch at the right place: a file that was not new.
+    // A batch from another round at the expected offset, as if an old file had been reused.
     let mut checker = Checker::new(&content, ROUND + 1, PARTITION, 2);
     assert!(matches!(checker.feed(&first).unwrap_err().kind, MismatchKind::UnknownBatch { .. }));
-    // A producer that is not there.
+    // A batch from an unknown producer.
     let mut checker = Checker::new(&content, ROUND, PARTITION, 0);
     assert!(matches!(checker.feed(&first).unwrap_err().kind, MismatchKind::UnknownBatch { .. }));
 }
@@ -206,7 +207,7 @@ fn a_mismatch_reports_the_first_differing_byte() {
     let at = stored_batch(&content, 0, 0, 0).len() + BATCH_HEADER_LEN + 70;
     let expected = log[at];
     log[at] = !expected;
-    // Others behind it, in the same frame and in the next batch, are not the first.
+    // Later differences, in the same frame and in the next batch, must not be the ones reported.
     for later in [at + 1, at + 20, at + BATCH_HEADER_LEN + 60] {
         log[later] ^= 1;
     }

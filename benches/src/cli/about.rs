@@ -20,7 +20,7 @@ pub(super) fn completions(shell: Shell) -> Result<ExitCode, Box<dyn Error>> {
     let visible = all.get_subcommands().filter(|command| !command.is_hide_set()).cloned();
     let mut program =
         clap::Command::new("corelog-bench").version(env!("CORELOG_VERSION")).subcommands(visible);
-    // They panic on a write error, so they write to memory.
+    // The generators panic on a write error, so they write to memory first.
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut program, all.get_name(), &mut script);
     to_stdout(&String::from_utf8_lossy(&script))?;

@@ -36,17 +36,17 @@ use crate::run::{self, RunEndReason};
 use crate::run_error::RunError;
 use crate::usage;
 
-/// Bytes that came back differ from those that were sent.
+/// The data read back differs from the data that was sent.
 const EXIT_MISMATCH: u8 = 1;
-/// Wrong usage, or I/O that failed.
+/// A usage error or an I/O error.
 const EXIT_FAILED: u8 = 2;
 /// Stopped by SIGINT, SIGTERM or SIGHUP.
 const EXIT_INTERRUPTED: u8 = 130;
 
-/// Where there is nothing to report.
+/// The notice that replaces an empty report.
 const NOTHING_MEASURED: &str = "interrupted before anything was measured";
 
-/// Runs what the command line asks for.
+/// Parses the command line and runs the selected command.
 pub fn main() -> ExitCode {
     let (cli, given) = Cli::parse_with_hints();
     let done = match cli.command {
@@ -98,7 +98,7 @@ fn run_engine(args: &RunArgs, given: &GivenOptions) -> Result<ExitCode, Box<dyn 
     notify_warnings(given.run_warnings(args, slice::from_ref(&settings), quiet));
     adapt_to_machine(settings.runtime, settings.shards, quiet);
     usage::open_hardware_counters();
-    // Longer than the place, whose files go at its end.
+    // Declared first so that it outlives the working directory, whose removal on drop can be slow.
     let _slow = notify_on_slow_stop(&interrupt);
     let mut work_dir = acquire_work_dir(&args.place)?;
     let machine = Machine { load: Load::sample(), ..Machine::detect(work_dir.path()) };
@@ -195,12 +195,13 @@ fn run_series<R: SeriesRow>(
     Ok(exit_status_for(ended))
 }
 
-/// Names the rounds that measured no append, even with `--quiet`.
+/// Reports the rounds that measured no append, even with `--quiet`.
 fn report_rounds_without_appends(outcome: &run::RunResults) {
     outcome.notes.iter().filter(|note| note.contains(run::NO_APPEND_NOTE)).for_each(notify);
 }
 
-/// Takes the working directory, reports the files of earlier runs, and warns if it is not on a disk.
+/// Acquires the working directory, reports the files of earlier runs, and warns if it is not on a
+/// disk.
 fn acquire_work_dir(args: &PlaceArgs) -> Result<Place, PlaceError> {
     let work_dir = Place::take(args.dir.as_deref(), args.keep)?;
     work_dir.leftover_notices().iter().filter(|_| !args.quiet).for_each(notify_unwrapped);
@@ -218,7 +219,8 @@ fn warn(args: &PlaceArgs, warning: Option<&str>) {
     }
 }
 
-/// Raises the soft limits, and reports that, a fallback runtime and defaults that are scaled down.
+/// Raises the soft resource limits. Reports the raised limits, any fallback runtime, and any
+/// defaults that were scaled down.
 fn adapt_to_machine(runtime: Runtime, shards: u16, quiet: bool) {
     if let Some(notice) = runtime.fallback_notice().filter(|_| !quiet) {
         notify(notice);
@@ -241,7 +243,7 @@ fn run_crash_test(args: &CrashArgs, given: &GivenOptions) -> Result<ExitCode, Bo
     let outputs = Outputs::check(&args.place, &OutputArgs::default())?;
     notify_warnings(given.crash_warnings(&settings));
     adapt_to_machine(settings.runtime, settings.shards, outputs.is_quiet());
-    // Longer than the place, whose files go at its end.
+    // Declared first so that it outlives the working directory, whose removal on drop can be slow.
     let _slow = notify_on_slow_stop(&interrupt);
     let mut work_dir = acquire_work_dir(&args.place)?;
     let quiet = outputs.is_quiet();
@@ -325,7 +327,7 @@ fn measure_baseline(args: &CeilingArgs, given: &GivenOptions) -> Result<ExitCode
     Ok(exit_status_for(sweep.ended))
 }
 
-/// The exit status. An interruption is reported even with `--quiet`.
+/// Returns the exit status. An interruption is reported even with `--quiet`.
 fn exit_status_for(ended: RunEndReason) -> ExitCode {
     match ended {
         RunEndReason::Interrupted => {
@@ -336,7 +338,7 @@ fn exit_status_for(ended: RunEndReason) -> ExitCode {
     }
 }
 
-/// Says what can be done where a stop takes long.
+/// Arranges for a notice that explains how to exit immediately if stopping takes a long time.
 fn notify_on_slow_stop(interrupt: &Interrupt) -> SlowStopGuard {
     interrupt.on_slow_stop(|| {
         notify(
@@ -346,7 +348,7 @@ fn notify_on_slow_stop(interrupt: &Interrupt) -> SlowStopGuard {
     })
 }
 
-/// What was answered; where bytes differ their files stay.
+/// Returns `ran` unchanged. After a data mismatch, keeps the files for inspection.
 fn keep_files_on_mismatch<T>(
     ran: Result<T, RunError>,
     work_dir: &mut Place,

@@ -1,4 +1,4 @@
-//! The commands that measure nothing: they compare results, judge a machine, and render.
+//! The commands that run no benchmark: they compare results, check a machine or render a report.
 
 use std::error::Error;
 use std::fs;
@@ -19,10 +19,11 @@ use crate::place::Place;
 use crate::report::{html, with_summaries};
 use crate::run_error::RunError;
 
-/// A condition holds, or the machine is not fit.
+/// A `--fail-if` condition holds, `moved` found a regression, or `doctor` found the machine
+/// unsuitable.
 const EXIT_CHECK_FAILED: u8 = 1;
 
-/// `compare`.
+/// Runs the `compare` command.
 pub(crate) fn compare(args: &CompareArgs) -> Result<ExitCode, Box<dyn Error>> {
     check_inputs(args.a.0.iter().chain(&args.b.0))?;
     let (a, b) = (load_side(&args.a)?, load_side(&args.b)?);
@@ -50,7 +51,7 @@ pub(crate) fn compare(args: &CompareArgs) -> Result<ExitCode, Box<dyn Error>> {
     Ok(if fails { ExitCode::from(EXIT_CHECK_FAILED) } else { ExitCode::SUCCESS })
 }
 
-/// Refuses to print into an input.
+/// Fails if standard output is redirected to one of the input files.
 fn check_inputs<'a>(inputs: impl Iterator<Item = &'a PathBuf>) -> Result<(), String> {
     output_file::check(&[], &inputs.map(PathBuf::as_path).collect::<Vec<_>>(), None)
 }
@@ -63,7 +64,7 @@ fn load_side(FileList(paths): &FileList) -> Result<ResultSet, String> {
     Ok(ResultSet { names: paths.iter().map(|path| path.display().to_string()).collect(), runs })
 }
 
-/// Accepts only a result of `run`. That of another command would look like a run without figures.
+/// Accepts only a result of `run`. Another command's result would look like a run without metrics.
 fn check_run(path: &Path, json: Value) -> Result<Value, String> {
     let run = check_schema(path, json)?;
     match run["phases"].is_array() {
@@ -72,7 +73,7 @@ fn check_run(path: &Path, json: Value) -> Result<Value, String> {
     }
 }
 
-/// `moved`.
+/// Runs the `moved` command, which compares micro-benchmark results.
 pub(crate) fn moved(args: &MovedArgs, given: &GivenOptions) -> Result<ExitCode, Box<dyn Error>> {
     let read = |files: &FileList| -> Result<Vec<Value>, String> {
         let paths = json_files(files)?;
@@ -89,7 +90,7 @@ pub(crate) fn moved(args: &MovedArgs, given: &GivenOptions) -> Result<ExitCode, 
     Ok(if moved.has_regression() { ExitCode::from(EXIT_CHECK_FAILED) } else { ExitCode::SUCCESS })
 }
 
-/// The files themselves, and those in directories among them whose names end with `.json`.
+/// Returns the given paths, with each directory replaced by the `.json` files in it.
 fn json_files(FileList(paths): &FileList) -> Result<Vec<PathBuf>, String> {
     let mut files = Vec::new();
     for path in paths.iter() {
@@ -111,7 +112,7 @@ fn json_files(FileList(paths): &FileList) -> Result<Vec<PathBuf>, String> {
     Ok(files)
 }
 
-/// `doctor`.
+/// Runs the `doctor` command.
 pub(crate) fn doctor(args: &DoctorArgs) -> Result<ExitCode, Box<dyn Error>> {
     if !args.dir.is_dir() {
         let dir = args.dir.display();
@@ -131,7 +132,7 @@ pub(crate) fn doctor(args: &DoctorArgs) -> Result<ExitCode, Box<dyn Error>> {
     Ok(if diagnosis.is_suitable() { ExitCode::SUCCESS } else { ExitCode::from(EXIT_CHECK_FAILED) })
 }
 
-/// `report`.
+/// Runs the `report` command.
 pub(crate) fn report(args: &ReportArgs) -> Result<ExitCode, Box<dyn Error>> {
     let page = match parse_json(&args.result)? {
         Value::Array(points) => {

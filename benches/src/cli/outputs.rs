@@ -1,5 +1,5 @@
-//! Where results go: text or JSON on stdout, and files, which are checked before a run and written
-//! after it.
+//! Writes results: text or JSON to stdout, and output files, which are checked before a run and
+//! written after it.
 
 use std::fmt::Display;
 use std::fs;
@@ -15,10 +15,10 @@ use crate::output_file::{self, is_stdout, write};
 use crate::report::{Report, html};
 use crate::run::preset::Preset;
 
-/// As the name of a file: standard output.
+/// The file name that stands for standard output.
 const STDOUT: &str = "-";
 
-/// The files that a command was asked for.
+/// The output files requested on the command line.
 #[derive(Debug)]
 pub(crate) struct Outputs {
     json: Option<PathBuf>,
@@ -29,7 +29,8 @@ pub(crate) struct Outputs {
 }
 
 impl Outputs {
-    /// Checks before the run that the files can be written, and that they harm nothing.
+    /// Checks before the run that the output files can be written and would not overwrite anything
+    /// important.
     pub(crate) fn check(args: &PlaceArgs, others: &OutputArgs) -> Result<Outputs, String> {
         let OutputArgs { hdr, csv, html } = others.clone();
         let mut outputs = Outputs { json: args.json.clone(), hdr, csv, html, is_quiet: false };
@@ -54,7 +55,8 @@ impl Outputs {
         Ok(outputs)
     }
 
-    /// Whether the text report is omitted: on request, or because standard output is taken.
+    /// Whether the text report is omitted, either on request or because another output uses
+    /// standard output.
     pub(crate) fn is_quiet(&self) -> bool {
         self.is_quiet
     }
@@ -63,7 +65,7 @@ impl Outputs {
         self.json.as_ref().is_some_and(|path| path.as_os_str() == STDOUT)
     }
 
-    /// Writes the JSON.
+    /// Writes `value` to the `--json` destination, if there is one.
     pub(crate) fn write_json(&self, value: &Value) -> Result<(), String> {
         let Some(path) = &self.json else { return Ok(()) };
         if self.json_to_stdout() {
@@ -73,14 +75,15 @@ impl Outputs {
         write(path, |out| writeln!(out, "{value:#}"))
     }
 
-    /// Writes the JSON and the page of a series of runs.
+    /// Writes the JSON and the HTML page of a series of runs.
     pub(crate) fn write_series(&self, preset: Preset, points: &[Value]) -> Result<(), String> {
         self.write_json(&serde_json::json!(points))?;
         let Some(path) = &self.html else { return Ok(()) };
         write(path, |out| out.write_all(html::series::page(preset, points).as_bytes()))
     }
 
-    /// Writes everything that a run was asked for, JSON first: it has all the others need.
+    /// Writes all requested outputs of a run. The JSON is written first, because it contains the
+    /// data of all the others.
     pub(crate) fn write(&self, report: &Report<'_>) -> Result<(), String> {
         let json = report.to_json();
         self.write_json(&json)?;
@@ -108,7 +111,7 @@ pub(crate) fn print_json(value: &Value) -> io::Result<()> {
     to_stdout(&format!("{value:#}\n"))
 }
 
-/// A reader that has gone away is not an error.
+/// Writes `text` to standard output. A closed pipe or a terminal that has hung up is not an error.
 pub(super) fn to_stdout(text: &str) -> io::Result<()> {
     match io::stdout().write_all(text.as_bytes()) {
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),

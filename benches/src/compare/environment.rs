@@ -1,8 +1,8 @@
-//! Where two results were measured under different conditions.
+//! Finds the differences between the environments in which two results were measured.
 
 use serde_json::{Map, Value};
 
-/// What is expected to change from run to run, so it explains nothing.
+/// Keys that are expected to vary between runs, and are therefore ignored.
 const VOLATILE_KEYS: [&str; 6] = [
     "machine.free_bytes",
     "machine.used_percent",
@@ -12,7 +12,7 @@ const VOLATILE_KEYS: [&str; 6] = [
     "machine.device.name",
 ];
 
-/// A fact that is not the same on both sides.
+/// A machine property or setting that differs between the two sides.
 #[derive(Debug, Clone, PartialEq, serde::Serialize)]
 pub(crate) struct Difference {
     pub(crate) key: String,
@@ -20,8 +20,8 @@ pub(crate) struct Difference {
     pub(crate) b: Value,
 }
 
-/// Facts about machine and workload that differ between any two of the runs, the first of each side
-/// standing for it. A fact that one side does not have counts as null there.
+/// Returns the machine properties and settings that differ between the first run of each side. A
+/// key that one side lacks counts as null.
 pub(super) fn differences(a: &[Value], b: &[Value]) -> Vec<Difference> {
     let (Some(first_a), Some(first_b)) = (a.first(), b.first()) else { return Vec::new() };
     let mut found = Vec::new();
@@ -29,7 +29,7 @@ pub(super) fn differences(a: &[Value], b: &[Value]) -> Vec<Difference> {
         collect_differences(area, &first_a[area], &first_b[area], &mut found);
     }
     found.retain(|difference: &Difference| !VOLATILE_KEYS.contains(&difference.key.as_str()));
-    // Results from before the flag ran without the journal.
+    // Results that predate `--journal` ran without the journal, so null equals false.
     found.retain(|one| one.key != "settings.journal" || one.a == true || one.b == true);
     // Older results do not record ext4's journal, and the note only repeats that fact.
     found.retain(|one| match one.key.as_str() {

@@ -8,7 +8,7 @@ use super::{Comparison, Row};
 /// The prefix of a condition on the second result's value.
 const VALUE_PREFIX: &str = "value:";
 
-/// A condition on the change of a figure, such as `append.mb_per_s<-5%`, or on its value.
+/// A `--fail-if` condition on a metric's change, such as `append.mb_per_s<-5%`, or on its value.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Gate {
     text: String,
@@ -93,7 +93,7 @@ impl FromStr for Gate {
     }
 }
 
-/// What became of a condition for one figure.
+/// The result of evaluating a condition for one metric.
 #[derive(Debug, Clone, PartialEq, serde::Serialize)]
 pub(crate) struct GateResult {
     pub(crate) expression: String,
@@ -101,7 +101,7 @@ pub(crate) struct GateResult {
     pub(crate) holds: bool,
     /// The condition does not hold, but the interval does not rule it out.
     pub(crate) inconclusive: bool,
-    /// In words.
+    /// A human-readable explanation.
     pub(crate) why: String,
 }
 
@@ -115,7 +115,7 @@ impl GateResult {
     }
 }
 
-/// A condition that cannot be decided.
+/// The error for a condition that cannot be evaluated.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub(crate) struct GateError(String);
@@ -132,8 +132,8 @@ impl Gate {
         })
     }
 
-    /// Decides the condition for each figure that it names: one by its whole key, or all whose key
-    /// ends with it (`p99` means every phase's).
+    /// Evaluates the condition for each metric whose key equals or ends with the condition's key.
+    /// For example, `p99` matches the p99 of every phase.
     pub(crate) fn evaluate(&self, comparison: &Comparison) -> Result<Vec<GateResult>, GateError> {
         let rows: Vec<&Row> =
             comparison.rows.iter().filter(|row| self.matches_key(&row.key)).collect();
@@ -153,7 +153,8 @@ impl Gate {
     fn matches_key(&self, key: &str) -> bool {
         let short = key.replace(".latency_us.", ".");
         let ends = |key: &str| key == self.key || key.ends_with(&format!(".{}", self.key));
-        // Older results lack the figures with the final sync, so a condition must ask for them.
+        // Older results lack the metrics that include the final sync, so those match only if the
+        // condition names them explicitly.
         (ends(key) || ends(&short))
             && FINAL_SYNC_KEY_PARTS.iter().all(|part| key.contains(part) == self.key.contains(part))
     }
@@ -189,7 +190,7 @@ impl Gate {
             ))
         })?;
         let is_beyond = self.operator.holds(change, self.limit);
-        // Where there is an interval, a change that may be none is not one.
+        // A change counts as noise if its interval includes zero change.
         let is_noise = row.interval.is_some_and(|(low, high)| low <= 1.0 && 1.0 <= high);
         let holds = is_beyond && !is_noise;
         let reaches_limit = |ratio: f64| {

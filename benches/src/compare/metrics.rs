@@ -1,58 +1,62 @@
-//! Which figures are compared, and where their values and their repeats stand in a result.
+//! The metrics that are compared, and where their values and per-round samples are stored in a
+//! result.
 
 use serde_json::Value;
 
 use crate::stats::{fraction_of_baseline, median};
 
-/// Relative difference up to which two figures are the same one, rounded.
+/// The relative difference up to which two values count as equal apart from rounding.
 const ROUNDING_TOLERANCE: f64 = 1e-6;
 
-/// The key of a figure that includes the final sync contains one of these.
+/// The key of a metric that includes the final sync contains one of these strings.
 pub(super) const FINAL_SYNC_KEY_PARTS: [&str; 2] = ["with_sync", "equal_syncs"];
 
-/// A figure of both sides.
+/// A metric to compare.
 #[derive(Debug, Clone)]
 pub(super) struct Metric {
     pub(super) key: String,
     pub(super) lower_is_better: bool,
-    /// The phase whose rounds repeat it.
+    /// The phase whose rounds provide the samples.
     phase: String,
     sample_source: SampleSource,
 }
 
-/// What a round says about a figure.
+/// How a metric's sample is read from a round, and how the run's value relates to the samples.
 #[derive(Debug, Clone)]
 enum SampleSource {
-    /// A key of the round; the figure is the median of the rounds.
+    /// The sample is this key of the round. The run's value is the median of the samples.
     Median(&'static str),
-    /// A percentile of the round; the figure is that of all samples, so it lies between the lowest
-    /// and the highest of the rounds.
+    /// The sample is this latency percentile of the round. The run's percentile covers all rounds,
+    /// so it is between the lowest and the highest sample.
     Percentile(&'static str),
-    /// A key of the round whose figure is neither: a total over a total.
+    /// The sample is this key of the round. The run's value is a quotient of totals over all
+    /// rounds.
     Total(&'static str),
-    /// Engine over ceiling.
+    /// The sample is the engine's value divided by the raw I/O baseline.
     Ratio,
-    /// The share of the raw baseline. The run's share is not a function of the rounds' shares.
-    /// It has the round's keys for the engine and for the baseline.
+    /// The sample is the fraction of the raw I/O baseline that the engine reached. The fields are
+    /// the round's keys for the engine and the baseline. The run's value cannot be derived from the
+    /// samples.
     Share(&'static str, &'static str),
 }
 
-/// The value of one side.
+/// A metric's value and samples on one side.
 #[derive(Debug, Default)]
 pub(super) struct MetricSamples {
     pub(super) value: Option<f64>,
     pub(super) samples: Vec<f64>,
-    /// The repeats cannot have given the value.
+    /// Whether the value cannot have been computed from the samples.
     pub(super) is_inconsistent: bool,
 }
 
-/// Every figure that a phase of either side has, phase by phase.
+/// Returns every metric that either side has.
 pub(super) fn metrics(a: &[Value], b: &[Value]) -> Vec<Metric> {
     let mut names: Vec<&str> = vec!["append", "poll", "durable"];
     for run in a.iter().chain(b) {
         let phases = run["phases"].as_array().into_iter().flatten().filter_map(Value::as_str);
         for name in phases {
-            // Names end up on terminals, and dots part the keys.
+            // Accept only plain names: they are printed to terminals, and a dot would split the
+            // key.
             let is_ours = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_';
             let is_name = !name.is_empty() && name.chars().all(|c| is_ours(c) || c == '-');
             if is_name && !names.contains(&name) {
@@ -142,13 +146,14 @@ fn phase_metrics(name: &str) -> Vec<Metric> {
 }
 
 impl Metric {
-    /// The figure of one run.
+    /// Returns the metric's value in one run.
     fn value(&self, run: &Value) -> Option<f64> {
         let value = self.key.split('.').try_fold(run, |value, key| value.get(key))?;
         value.as_f64().filter(|value| value.is_finite())
     }
 
-    /// The figure and its repeats on one side: the runs' own values, or those of all their rounds.
+    /// Returns the metric's value and samples on one side. The samples are the runs' values if
+    /// `are_runs`, and otherwise the values of all their rounds.
     pub(super) fn samples_in(&self, runs: &[Value], are_runs: bool) -> MetricSamples {
         let values: Vec<f64> = runs.iter().filter_map(|run| self.value(run)).collect();
         let Some(value) = median(&values) else { return MetricSamples::default() };

@@ -1,8 +1,9 @@
-//! `compare`: what changed from one result to another, and what is only noise.
+//! The `compare` command: separates real changes between two results from noise.
 //!
-//! Repeats are a run's rounds, or whole runs where each side has at least four. Two runs have no
-//! rounds in common, so they are not paired: `shift` says how the interval is made. A figure whose
-//! repeats contradict it (somebody edited the file) is compared without them.
+//! The samples are the rounds of the runs, or whole runs if each side has at least four. Two runs
+//! have no rounds in common, so the samples are unpaired; `shift` describes how the interval is
+//! computed. A metric that is inconsistent with its samples, as in an edited file, is compared
+//! without them.
 
 mod environment;
 mod gate;
@@ -25,18 +26,19 @@ pub(crate) use environment::Difference;
 pub(crate) use gate::{Gate, GateResult};
 pub(crate) use moved::compare_micro_results;
 
-/// Results of a side from which the runs themselves are the repeats.
+/// If both sides have at least this many runs, whole runs are the samples instead of rounds.
 const MIN_RUNS_AS_SAMPLES: usize = 4;
 
-/// "No difference" needs an interval that rules out any larger change than this share.
+/// The verdict "no difference" requires an interval that rules out any relative change larger than
+/// this.
 const NO_DIFFERENCE_MARGIN: f64 = 0.1;
 
-/// One side of a comparison: a result, or several of the same thing.
+/// One side of a comparison: one or more results of the same benchmark.
 #[derive(Debug)]
 pub(crate) struct ResultSet {
-    /// The file of each run.
+    /// The file name of each run.
     pub(crate) names: Vec<String>,
-    /// At least one.
+    /// The JSON result of each run. Never empty.
     pub(crate) runs: Vec<Value>,
 }
 
@@ -46,16 +48,16 @@ impl ResultSet {
     }
 }
 
-/// What became of a figure.
+/// How a metric changed from A to B.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Verdict {
     Better,
     Worse,
-    /// The interval allows no change, and rules out a large one.
+    /// The interval includes zero change and rules out a large change.
     NoDifference,
-    /// The interval allows both no change and a large one.
+    /// The interval includes both zero change and a large change.
     Noisy,
-    /// Too few repeats for an interval.
+    /// There are too few samples for an interval.
     NotKnown,
 }
 
@@ -70,21 +72,23 @@ impl Verdict {
         }
     }
 
-    /// The schema has no value for noise, so the key `noisy` marks it.
+    /// Returns the label for JSON. The schema has no verdict for noise, so the separate key `noisy`
+    /// marks it.
     fn json_label(self) -> &'static str {
         if self == Verdict::Noisy { Verdict::NotKnown.label() } else { self.label() }
     }
 }
 
-/// One figure of both sides.
+/// The comparison of one metric.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Row {
-    /// Where it stands in the JSON, and what `--fail-if` calls it: `append.mb_per_s`.
+    /// The metric's path in the JSON result, which is also its name for `--fail-if`, such as
+    /// `append.mb_per_s`.
     pub(crate) key: String,
-    /// None where it was not measured.
+    /// The value on side A, or `None` if it was not measured.
     pub(crate) a: Option<f64>,
     pub(crate) b: Option<f64>,
-    /// Bounds of `b` over `a`.
+    /// The confidence interval of `b / a`.
     pub(crate) interval: Option<(f64, f64)>,
     pub(crate) verdict: Verdict,
 }
@@ -99,32 +103,32 @@ impl Row {
         }
     }
 
-    /// `b` over `a`.
+    /// Returns `b / a`.
     pub(crate) fn ratio(&self) -> Option<f64> {
         let ratio = self.b? / self.a?;
         ratio.is_finite().then_some(ratio)
     }
 
-    /// From `a` to `b`, in percent.
+    /// Returns the change from `a` to `b` in percent.
     pub(crate) fn change_percent(&self) -> Option<f64> {
         Some((self.ratio()? - 1.0) * 100.0)
     }
 }
 
-/// Everything that a comparison found.
+/// The result of a comparison.
 #[derive(Debug)]
 pub(crate) struct Comparison {
     a: String,
     b: String,
     confidence: f64,
-    /// What was repeated: "rounds" or "runs".
+    /// What the samples are: "rounds" or "runs".
     sample_kind: &'static str,
     pub(crate) rows: Vec<Row>,
     pub(crate) differences: Vec<Difference>,
     pub(crate) warnings: Vec<String>,
 }
 
-/// Compares all figures that at least one side has.
+/// Compares all metrics that at least one side has.
 pub(crate) fn compare(a: &ResultSet, b: &ResultSet, confidence: f64) -> Comparison {
     let are_runs = a.runs.len().min(b.runs.len()) >= MIN_RUNS_AS_SAMPLES;
     let mut warnings = Vec::new();
@@ -198,7 +202,7 @@ fn stored_warnings(sides: [&ResultSet; 2]) -> Vec<String> {
     files.into_iter().map(line).collect()
 }
 
-/// Whether the interval of a ratio rules out a change of more than the share `margin`.
+/// Whether the interval of a ratio rules out a relative change larger than `margin`.
 fn is_within((low, high): (f64, f64), margin: f64) -> bool {
     1.0 - margin <= low && high <= 1.0 + margin
 }
@@ -213,7 +217,7 @@ fn verdict(interval: Option<(f64, f64)>, lower_is_better: bool, margin: f64) -> 
     }
 }
 
-/// Why a side's results with the journal do not stand for it.
+/// Returns a warning if a side's results with the journal are not representative.
 fn journal_warning(side: &ResultSet) -> Option<String> {
     let journaled = side.runs.iter().filter(|run| run["settings"]["journal"] == true).count();
     if (1..side.runs.len()).contains(&journaled) {
@@ -232,7 +236,8 @@ fn journal_warning(side: &ResultSet) -> Option<String> {
     })
 }
 
-/// The ceiling has no engine in it: what differs there is the disk.
+/// Returns a warning if the raw I/O baseline changed. The baseline does not involve the engine, so
+/// the disk is the cause.
 fn baseline_change_warning(rows: &[Row]) -> Option<String> {
     let changed: Vec<&str> = rows
         .iter()
@@ -249,7 +254,7 @@ fn baseline_change_warning(rows: &[Row]) -> Option<String> {
 }
 
 impl Comparison {
-    /// The comparison for scripts, with what `--fail-if` came to.
+    /// Returns the comparison as JSON, including the results of the `--fail-if` conditions.
     pub(crate) fn to_json(&self, gates: &[GateResult]) -> Value {
         let row = |row: &Row| {
             json!({

@@ -1,8 +1,9 @@
-//! `moved`: which rows of the benchmarks in `benches/micro` are not what they were.
+//! The `moved` command: reports which rows of the benchmarks in `benches/micro` changed between two
+//! results.
 //!
-//! A row's repeats are its rounds: engine over what stands beside it where the two are compared, so
-//! that a disk that drifted drifts out, else the engine's own figure. Rounds of two results do not
-//! belong together; [`shift`] bounds the change without pairing them.
+//! A row has one sample per round. If the row has a baseline, the sample is the ratio of engine to
+//! baseline, which cancels out drift in the disk's speed. Otherwise it is the engine's value. The
+//! rounds of two results are independent, so [`shift`] bounds the change without pairing them.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,24 +17,24 @@ use crate::report::SCHEMA_VERSION;
 use crate::stats::shift::estimate_ratio;
 use crate::stats::{median, widen_to_include};
 
-/// Rows by their name: bench, table, what, allocator, runtime.
+/// The samples by row name. A name consists of the benchmark, table, case, allocator and runtime.
 type SamplesByRow = BTreeMap<String, RowSamples>;
 
-/// What one side knows of a row.
+/// The samples of one row on one side.
 #[derive(Debug, Clone)]
 struct RowSamples {
     samples: Vec<f64>,
     lower_is_better: bool,
 }
 
-/// A row of both sides, or of one.
+/// The comparison of one row, which may be missing on one side.
 #[derive(Debug, Clone, PartialEq)]
 struct Row {
     name: String,
-    /// Medians of the repeats; None where a side has none.
+    /// The median of the samples of each side, or `None` if that side has none.
     a: Option<f64>,
     b: Option<f64>,
-    /// Of `b` over `a`: the estimate and its bounds.
+    /// The estimated ratio of `b` to `a`. `interval` holds its bounds.
     change: Option<f64>,
     interval: Option<(f64, f64)>,
     verdict: Verdict,
@@ -46,20 +47,20 @@ impl Row {
     }
 }
 
-/// What is different.
+/// The result of comparing two sets of micro-benchmark results.
 #[derive(Debug)]
 pub(crate) struct MicroComparison {
     rows: Vec<Row>,
     differences: Vec<Difference>,
     confidence: f64,
-    /// Changes below this share are none, however sure they are.
+    /// Relative changes smaller than this are ignored, even if they are statistically significant.
     min_change: f64,
-    /// About inputs that were not used.
+    /// Warnings about inputs that were not used.
     pub(crate) warnings: Vec<String>,
 }
 
-/// Compares the results of benchmarks, each side a document a benchmark; the error says what is no
-/// result of one.
+/// Compares micro-benchmark results. Each side has one JSON document per benchmark. Fails if a
+/// document is not such a result or comes from a `--quick` run.
 pub(crate) fn compare_micro_results(
     a: &[Value],
     b: &[Value],
@@ -102,7 +103,8 @@ fn compare_row(
             let is_narrow = interval.is_some_and(|interval| is_within(interval, margin));
             if is_narrow { Verdict::NoDifference } else { Verdict::Noisy }
         }
-        // A figure that is 0, as allocations are, has no quotient.
+        // A value of 0, which is common for allocation counts, has no ratio, so compare the medians
+        // directly.
         Some((a, _)) if before == Some(0.0) || after == Some(0.0) => {
             match before.partial_cmp(&after) {
                 Some(Ordering::Equal) => Verdict::NoDifference,
@@ -154,7 +156,7 @@ fn rows(
     Ok(rows)
 }
 
-/// Names end up on terminals.
+/// Removes control characters, because names are printed to terminals.
 fn printable(name: &str) -> String {
     name.chars().filter(|c| !c.is_control()).collect()
 }
@@ -165,7 +167,7 @@ fn row_samples(row: &Value) -> RowSamples {
         all.filter_map(Value::as_f64).collect()
     };
     let (engine, beside) = (figures("engine"), figures("beside"));
-    // A row whose figures only stand beside each other has no ratio.
+    // A row that shows its baseline only for information has no ratio.
     let is_compared = row["ratio"].is_number() && engine.len() == beside.len();
     let samples = match is_compared {
         true => engine.iter().zip(&beside).map(|(engine, beside)| engine / beside).collect(),
@@ -176,12 +178,12 @@ fn row_samples(row: &Value) -> RowSamples {
 }
 
 impl MicroComparison {
-    /// Rows that are worse, or that are gone.
+    /// Whether any row got worse or is missing from the second result.
     pub(crate) fn has_regression(&self) -> bool {
         self.rows.iter().any(|row| row.verdict == Verdict::Worse || row.b.is_none())
     }
 
-    /// For people: what moved, then how many did not.
+    /// Prints the rows that changed, then the number of unchanged rows.
     pub(crate) fn print(&self, out: &mut dyn Write) -> io::Result<()> {
         for Difference { key, a, b } in &self.differences {
             writeln!(out, "warning: {key} was {a} and is {b}")?;
@@ -224,7 +226,7 @@ impl MicroComparison {
         )
     }
 
-    /// The same for scripts.
+    /// Returns the comparison as JSON.
     pub(crate) fn to_json(&self) -> Value {
         let row = |row: &Row| {
             json!({
@@ -259,8 +261,8 @@ mod tests {
 
     use super::*;
 
-    /// A result of one row, nine rounds around `middle`; where it is compared, beside 2,000 that
-    /// swing by a third.
+    /// Returns a result with one row of nine rounds around `middle`. The baseline is 2,000 and
+    /// varies by a third. If `is_compared`, the engine's values vary with it.
     fn result(what: &str, unit: &str, middle: f64, is_compared: bool) -> Value {
         let swing = |n: i32| 1.0 + f64::from(n - 4) / 12.0;
         let noise = |n: i32| 1.0 + f64::from(n % 3 - 1) / 200.0;
@@ -294,7 +296,7 @@ mod tests {
         );
         let (worse, text) = compare_and_print(&old, &result("1 KB", "MB/s", 1100.0, true));
         assert!(!worse && text.starts_with("better  append: t: 1 KB (own, ring)"), "{text}");
-        // Sure, and too small to matter.
+        // The change is statistically significant, but below the minimum.
         let (worse, text) = compare_and_print(&old, &result("1 KB", "MB/s", 980.0, true));
         assert!(!worse && text.contains("1 unchanged"), "{text}");
     }

@@ -1,10 +1,11 @@
-//! Constructed results: a known difference is found, none is invented, and gates do what they say.
+//! Tests with synthetic results: real differences are detected, false ones are not, and `--fail-if`
+//! conditions work.
 
 use corelog_io::sim::Rng;
 
 use super::*;
 
-/// A result with these rounds of appends in MB/s, beside a ceiling of 2000.
+/// Returns a result with these per-round append rates in MB/s and a raw I/O baseline of 2000.
 fn result(rounds: &[f64], p99: &[f64]) -> Value {
     let each: Vec<Value> = rounds
         .iter()
@@ -69,7 +70,7 @@ fn noise_is_rarely_reported_as_a_difference() {
     let (mut rows, mut invented, mut failed) = (0, 0, 0);
     let gate: Gate = "append.mb_per_s<-5%".parse().unwrap();
     for _ in 0..500 {
-        // Rounds that swing by a fifth, as a shared disk does.
+        // The rounds vary by 20 %, as on a shared disk.
         let mut draw = |middle| noisy_samples(&mut rng, 9, middle, 0.2);
         let a = result(&draw(1800.0), &draw(500.0));
         let b = result(&draw(1800.0), &draw(500.0));
@@ -96,7 +97,7 @@ fn with_too_few_rounds_gates_use_the_change_without_an_interval() {
     let evaluate = |text: &str| text.parse::<Gate>().unwrap().evaluate(&comparison).unwrap();
     assert!(evaluate("append.mb_per_s<-5%")[0].holds);
     assert!(!evaluate("append.mb_per_s<-15%")[0].holds);
-    // A change that is the limit itself.
+    // A change that is exactly equal to the limit.
     let a = comparison.rows[0].a.unwrap();
     let change = comparison.rows[0].b.unwrap() - a;
     for (sign, holds) in [("<", false), ("<=", true), (">", false), (">=", true)] {
@@ -139,7 +140,7 @@ fn with_enough_runs_per_side_whole_runs_are_the_samples() {
     let comparison = compare(&a, &b, 0.99);
     assert_eq!(comparison.sample_kind, "runs");
     assert_eq!(row(&comparison, "append.mb_per_s").verdict, Verdict::Better);
-    // Fewer runs than that: all their rounds together.
+    // With too few runs, the rounds of all runs are pooled instead.
     let few = |side: &ResultSet| ResultSet {
         names: side.names[..2].to_vec(),
         runs: side.runs[..2].to_vec(),
@@ -204,9 +205,9 @@ fn valid_conditions_are_evaluated_and_invalid_ones_are_rejected() {
     };
     assert!(holds("append.mb_per_s<-5%") && holds("append.mb_per_s <= -9.9 %"));
     assert!(!holds("append.mb_per_s<-11%") && !holds("append.mb_per_s>5%"));
-    // Shorter names, and every phase's.
+    // Abbreviated keys, including one that matches every phase.
     assert!(holds("append.latency_us.p99>10%") && holds("append.p99>10%") && holds("p99>=10%"));
-    // In the figure's own unit.
+    // Limits in the metric's own unit.
     assert!(holds("append.mb_per_s<-99") && !holds("append.mb_per_s<-101"));
     assert!(holds("ratio.append<-0.04"));
     for (text, word) in [
@@ -221,7 +222,7 @@ fn valid_conditions_are_evaluated_and_invalid_ones_are_rejected() {
         let error = text.parse::<Gate>().unwrap_err();
         assert!(error.contains(word) && error.contains("use the form"), "{text}: {error}");
     }
-    // What cannot be decided is no pass.
+    // A condition that cannot be evaluated is an error, not a pass.
     for (text, word) in
         [("append.mb<5%", "neither result has"), ("mb_per<5%", "available metrics: append")]
     {

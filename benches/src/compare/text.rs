@@ -1,4 +1,4 @@
-//! The comparison for people.
+//! The text output of a comparison.
 
 use std::io::{self, Write};
 
@@ -7,14 +7,14 @@ use serde_json::Value;
 use super::metrics::share_key;
 use super::{Comparison, GateResult, Row};
 
-/// Differences of the environment that are listed; more are counted.
+/// The maximum number of environment differences that are listed. The rest are only counted.
 const DIFFERENCES_SHOWN: usize = 12;
 
 const BURST_NOTE: &str =
     "Only `with_sync` and `equal_syncs` include the final sync. Other append rates are bursts.";
 
 impl Comparison {
-    /// A table, warnings above it, conditions below.
+    /// Prints the warnings, the table, and the results of the `--fail-if` conditions.
     pub(crate) fn print(&self, gates: &[GateResult], out: &mut dyn Write) -> io::Result<()> {
         let percent = self.confidence * 100.0;
         writeln!(out, "A  {}\nB  {}", self.a, self.b)?;
@@ -65,7 +65,8 @@ impl Comparison {
         Ok(())
     }
 
-    /// A phase's share replaces its `ratio`, which no report shows, unless a condition names that.
+    /// Whether to print `row`. A phase's `ratio` row is hidden if the phase has a `share` row,
+    /// unless a condition refers to the ratio.
     fn is_row_shown(&self, row: &Row, gates: &[GateResult]) -> bool {
         let Some(phase) = row.key.strip_prefix("ratio.") else { return true };
         let share = share_key(phase.trim_end_matches("_p50"));
@@ -89,7 +90,7 @@ fn print_row(out: &mut dyn Write, row: &Row, width: usize) -> io::Result<()> {
     )
 }
 
-/// A fact on one line, without what a terminal would act on.
+/// Formats a JSON value on one line, without control characters.
 fn display_value(value: &Value) -> String {
     match value {
         Value::Null => "unknown".to_owned(),

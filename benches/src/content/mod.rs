@@ -1,8 +1,10 @@
-//! What the messages hold: seeded, different for every batch, and known again when read back.
+//! Message contents: generated from a seed, different for every batch, and verifiable when read
+//! back.
 //!
-//! A few templates are built once with the producers' own builder. A batch is a template whose
-//! first frame got an id that says who sent it, where to, and as which batch; that costs one
-//! frame's checksum, so that a producer spends its time on appending. `check` is the way back.
+//! A few template batches are built once with the producers' batch builder. Each batch is a
+//! template whose first frame has an id that encodes the producer, partition and sequence number.
+//! That costs only one frame's checksum, so a producer spends its time on appending. The `check`
+//! module verifies the batches that are read back.
 
 mod outbox;
 mod template;
@@ -15,33 +17,34 @@ use corelog_io::sim::Rng;
 pub use self::outbox::Outbox;
 use self::template::Template;
 
-/// Templates of a run whose batches are of one size. Their frames shift against the file's blocks
-/// from batch to batch, so a block that lands in the wrong place differs even where the template is
-/// the same.
+/// The number of templates if all batches have the same size. Frames shift relative to the file's
+/// blocks from batch to batch, so a misplaced block is detected even if the template is the same.
 const FIXED_SIZE_TEMPLATES: usize = 4;
 
-/// Templates of a run whose sizes are drawn: enough that their mean is near the range's, while they
-/// fit into [`TEMPLATES_BYTES`].
+/// The number of templates if sizes are random: enough for their mean size to be near the range's
+/// mean. Fewer are built if they exceed [`TEMPLATE_BYTES_LIMIT`].
 const RANDOM_SIZE_TEMPLATES: usize = 64;
 
-/// Bytes of all templates, about, beyond the first [`TEMPLATES`].
+/// The approximate limit on the total size of the templates. The first [`FIXED_SIZE_TEMPLATES`] are
+/// always built.
 const TEMPLATE_BYTES_LIMIT: usize = 64 << 20;
 
 /// How many messages a batch has and how large they are. Ranges are half-open and not empty.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Sizes {
-    /// Messages of a batch, at least 1.
+    /// The number of messages per batch, at least 1.
     pub messages: Range<u32>,
-    /// Payload bytes of a message.
+    /// The payload size of a message in bytes.
     pub payload: Range<usize>,
-    /// User headers of a message: a key of a few bytes and a number each.
+    /// The number of user headers per message. Each has a short key and an integer value.
     pub headers: u16,
-    /// How much of a payload is random, up to 100; the rest is zeros, which compress to nothing.
+    /// The percentage of a payload that is random, up to 100. The rest is zeros, which are highly
+    /// compressible.
     pub entropy_percent: u8,
 }
 
 impl Sizes {
-    /// Always the same.
+    /// Returns sizes with a fixed message count and payload size.
     pub fn fixed(messages: u32, payload_bytes: usize) -> Sizes {
         Sizes {
             messages: messages..messages + 1,
@@ -56,21 +59,22 @@ impl Sizes {
     }
 }
 
-/// Who sent a batch, where to, and as which one: the id of its first message.
+/// Identifies a batch by round, producer, partition and sequence number. It is stored as the id of
+/// the first message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct BatchId {
-    /// The round.
+    /// The number of the benchmark round.
     pub round: u32,
     /// The producer's number.
     pub producer: u16,
     /// The partition's number.
     pub partition: u32,
-    /// Counts the producer's batches to this partition from 0.
+    /// The zero-based number of this batch among the producer's batches to this partition.
     pub sequence: u32,
 }
 
 impl BatchId {
-    /// The message id.
+    /// Encodes this as a message id.
     pub fn encode(self) -> u128 {
         u128::from(self.round) << 96
             | u128::from(self.producer) << 64
@@ -78,32 +82,34 @@ impl BatchId {
             | u128::from(self.sequence)
     }
 
-    /// What a message id says; None for an id that `encode` never gives.
+    /// Decodes a message id. Returns `None` for an id that `encode` cannot produce.
     pub fn decode(id: u128) -> Option<BatchId> {
         let word = |shift: u32| (id >> shift) as u32;
         let producer = u16::try_from(word(64)).ok()?;
         Some(BatchId { round: word(96), producer, partition: word(32), sequence: word(0) })
     }
 
-    /// Which of `count` templates it is made from: the next one for the next batch.
+    /// Returns which of `count` templates this batch uses. Consecutive batches use consecutive
+    /// templates.
     fn template_index(self, count: usize) -> usize {
         (self.sequence as usize + self.partition as usize + usize::from(self.producer)) % count
     }
 }
 
-/// All batches of a run, by their ids.
+/// The contents of all batches of a run, looked up by batch id.
 #[derive(Debug)]
 pub struct Content {
     templates: Vec<Template>,
 }
 
 impl Content {
-    /// Batches of `messages` messages (at least 1) with `payload_bytes` random bytes each.
+    /// Creates content for batches of `messages` messages (at least 1) with `payload_bytes` random
+    /// bytes each.
     pub fn new(seed: u64, messages: u32, payload_bytes: usize) -> Result<Content, BuildError> {
         Content::of(seed, &Sizes::fixed(messages, payload_bytes))
     }
 
-    /// Batches of these sizes.
+    /// Creates content for batches of the given `sizes`.
     pub fn of(seed: u64, sizes: &Sizes) -> Result<Content, BuildError> {
         let count = if sizes.is_fixed() { FIXED_SIZE_TEMPLATES } else { RANDOM_SIZE_TEMPLATES };
         let mut templates = Vec::with_capacity(count);
@@ -119,12 +125,13 @@ impl Content {
         Ok(Content { templates })
     }
 
-    /// Messages of batch `id`.
+    /// Returns the number of messages in batch `id`.
     pub fn message_count(&self, id: BatchId) -> u32 {
         self.template(id).message_count()
     }
 
-    /// Messages of the first `batches` batches of `first`'s producer to its partition.
+    /// Returns the number of messages in the first `batches` batches with the producer and
+    /// partition of `first`.
     pub fn messages_of(&self, first: BatchId, batches: u32) -> u64 {
         let count = self.templates.len() as u32;
         let messages = |sequence| u64::from(self.message_count(BatchId { sequence, ..first }));
@@ -132,36 +139,36 @@ impl Content {
         all * u64::from(batches / count) + (0..batches % count).map(messages).sum::<u64>()
     }
 
-    /// Bytes of batch `id`.
+    /// Returns the length of batch `id` in bytes.
     pub fn batch_len(&self, id: BatchId) -> usize {
         self.template(id).bytes().len()
     }
 
-    /// Bytes of the longest batch.
+    /// Returns the length of the longest batch in bytes.
     pub fn batch_len_max(&self) -> usize {
         self.templates.iter().map(|template| template.bytes().len()).max().unwrap_or(0)
     }
 
-    /// Bytes of a batch, the mean of all.
+    /// Returns the mean length of a batch in bytes.
     pub fn batch_len_mean(&self) -> u64 {
         let bytes: usize = self.templates.iter().map(|template| template.bytes().len()).sum();
         (bytes / self.templates.len()) as u64
     }
 
-    /// Messages of a batch, the mean of all.
+    /// Returns the mean number of messages per batch.
     pub fn messages_mean(&self) -> f64 {
         let messages = self.templates.iter().map(|one| f64::from(one.message_count()));
         messages.sum::<f64>() / self.templates.len() as f64
     }
 
-    /// The frames of batch `id` from index 1 on: those that it shares with its template.
+    /// Returns all frames of batch `id` except the first. They are identical to the template's.
     pub fn shared_frames(&self, id: BatchId) -> &[u8] {
         let template = self.template(id);
         &template.frames()[template.first_frame_len()..]
     }
 
-    /// Where frame `index` of batch `id` begins, counted from its first frame's start; for the
-    /// number of its messages, where the last one ends.
+    /// Returns the position of frame `index` of batch `id`, relative to the first frame. If `index`
+    /// is the message count, returns the end of the last frame.
     pub fn frame_start(&self, id: BatchId, index: u32) -> usize {
         self.template(id).frame_start(index)
     }
@@ -177,8 +184,9 @@ impl Content {
         &template.frames()[..template.first_frame_len()]
     }
 
-    /// The header that frames `first..first + count` of batch `id` must have behind `stamped`, a
-    /// header from storage: the three fields that storage stamps are believed, nothing else is.
+    /// Returns the expected stored header for frames `first..first + count` of batch `id`. Only the
+    /// three fields that storage assigns (partition id, base offset and base timestamp) are taken
+    /// from `stamped`.
     pub fn stored_header(
         &self,
         id: BatchId,
@@ -230,7 +238,8 @@ mod tests {
             let batch = Outbox::new(&content).batch(id(0));
             batch.iter().filter(|byte| **byte == 0).count()
         };
-        // Besides the headers, which have zeros of their own, and one random byte of 256.
+        // Subtract the zeros in the headers and those that occur by chance (one random byte in
+        // 256).
         let none = zeros(100);
         assert!((zeros(75) - none).abs_diff(750) < 50, "{none}, {}", zeros(75));
         assert!((zeros(0) - none).abs_diff(3000) < 50, "{none}, {}", zeros(0));

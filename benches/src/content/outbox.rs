@@ -1,4 +1,5 @@
-//! A producer's buffers: a batch costs one frame's checksum, not a copy.
+//! A producer's reusable batch buffers. Making a batch costs one frame's checksum instead of a
+//! copy.
 
 use std::collections::VecDeque;
 
@@ -9,16 +10,16 @@ use corelog_format::layout::batch_header;
 use super::template::put_id;
 use super::{BatchId, Content};
 
-/// A producer's buffers: batches that the engine has let go of are made into the next ones.
+/// A producer's buffer pool. A batch's buffer is reused once the engine has released it.
 #[derive(Debug)]
 pub struct Outbox<'a> {
     content: &'a Content,
-    /// For each template, batches handed out, the oldest first.
+    /// For each template, the batches that were handed out, oldest first.
     sent: Vec<VecDeque<Bytes>>,
 }
 
 impl<'a> Outbox<'a> {
-    /// An outbox without buffers.
+    /// Creates an outbox without buffers.
     pub fn new(content: &'a Content) -> Outbox<'a> {
         Outbox { content, sent: vec![VecDeque::new(); content.templates.len()] }
     }
@@ -31,14 +32,14 @@ impl<'a> Outbox<'a> {
         }
     }
 
-    /// The batch `id`, ready to append.
+    /// Returns batch `id`, ready to append.
     pub fn batch(&mut self, id: BatchId) -> Bytes {
         let template = self.content.template(id);
         let sent = &mut self.sent[self.content.template_index(id)];
         let reused = sent.pop_front().map(Bytes::try_into_mut);
         let mut bytes = match reused {
             Some(Ok(bytes)) => bytes,
-            // The engine still has the oldest one: another buffer joins.
+            // The engine still holds the oldest buffer, so allocate another.
             Some(Err(busy)) => {
                 sent.push_front(busy);
                 template.bytes().into()

@@ -1,4 +1,4 @@
-//! A template: one producer's batch, and what its checksum is made of.
+//! Template batches, and the computation of the checksums of batches derived from them.
 
 use corelog_format::layout::frame_header;
 use corelog_format::{
@@ -9,26 +9,27 @@ use corelog_io::sim::Rng;
 
 use super::{BatchId, Sizes, draw_in};
 
-/// Bytes of the header fields at the front of what a batch's checksum covers.
+/// The total length of the header fields that a batch's checksum covers.
 const CHECKSUMMED_HEADER_LEN: usize = 44;
 
-/// The producer's clock of the first message, in microseconds; a constant, so that a seed gives
-/// the same bytes on every day.
+/// The origin timestamp of the first message, in microseconds. It is constant so that a seed always
+/// produces the same bytes.
 const ORIGIN_TIMESTAMP_US: u64 = 1_750_000_000_000_000;
 
-/// A producer's batch.
+/// A prebuilt batch from which a producer's batches are derived.
 #[derive(Debug)]
 pub(super) struct Template {
     bytes: Vec<u8>,
     header: BatchHeader,
     /// The checksums of its frames, eight bytes each.
     frame_checksums: Vec<u8>,
-    /// Where each frame ends, counted from the first one's start.
+    /// The end position of each frame, relative to the start of the first frame.
     frame_ends: Vec<usize>,
 }
 
 impl Template {
-    /// A batch as large as the sizes allow and the stream draws, of random bytes and zeros.
+    /// Builds a batch with random sizes within `sizes`. Each payload is random bytes followed by
+    /// zeros.
     pub(super) fn new(rng: &mut Rng, sizes: &Sizes) -> Result<Template, BuildError> {
         let count = draw_in(rng, u64::from(sizes.messages.start), u64::from(sizes.messages.end));
         let mut builder = BatchBuilder::new();
@@ -63,45 +64,45 @@ impl Template {
         Ok(Template { bytes, header, frame_checksums, frame_ends })
     }
 
-    /// The whole batch.
+    /// Returns the whole encoded batch.
     pub(super) fn bytes(&self) -> &[u8] {
         &self.bytes
     }
 
-    /// Its header, as the producer made it.
+    /// Returns the batch header as the producer built it.
     pub(super) fn header(&self) -> &BatchHeader {
         &self.header
     }
 
-    /// Messages in it.
     pub(super) fn message_count(&self) -> u32 {
         self.header.message_count
     }
 
-    /// Its frames, back to back.
+    /// Returns the encoded frames, without the batch header.
     pub(super) fn frames(&self) -> &[u8] {
         &self.bytes[BATCH_HEADER_LEN..]
     }
 
-    /// Bytes of its first frame.
+    /// Returns the length of the first frame in bytes.
     pub(super) fn first_frame_len(&self) -> usize {
         self.frame_ends[0]
     }
 
-    /// Where frame `index` begins, or the last one ends, counted from the first one's start.
+    /// Returns the position of frame `index`, relative to the first frame. If `index` is the
+    /// message count, returns the end of the last frame.
     pub(super) fn frame_start(&self, index: u32) -> usize {
         if index == 0 { 0 } else { self.frame_ends[index as usize - 1] }
     }
 
-    /// The header of its first frame as the one of batch `id`.
+    /// Returns the header that the first frame has in batch `id`.
     pub(super) fn first_frame_header(&self, id: BatchId) -> [u8; FRAME_HEADER_LEN] {
         let mut frame = self.frames()[..self.first_frame_len()].to_vec();
         put_id(&mut frame, id);
         *frame.first_chunk().expect("a frame begins with its header")
     }
 
-    /// The header that frames `first..first + count` of batch `id`, made from this template, must
-    /// have behind `stamped`.
+    /// Returns the expected stored header for frames `first..first + count` of batch `id`. The
+    /// fields that storage assigns are taken from `stamped`.
     pub(super) fn stored_header(
         &self,
         id: BatchId,
@@ -128,14 +129,15 @@ impl Template {
     }
 }
 
-/// Writes `id` and the checksum that goes with it into a frame.
+/// Writes `id` into a frame and updates the frame's checksum.
 pub(super) fn put_id(frame: &mut [u8], id: BatchId) {
     frame[frame_header::ID.at..frame_header::ID.end()].copy_from_slice(&id.encode().to_le_bytes());
     let sum = checksum::xxh3(&frame[frame_header::CHECKSUM.end()..]);
     frame[..frame_header::CHECKSUM.end()].copy_from_slice(&sum.to_le_bytes());
 }
 
-/// The batch checksum: six header fields, then the frames' checksums (message-batches, offset 40).
+/// Computes the batch checksum over six header fields and the frames' checksums (see
+/// `docs/format.md`).
 fn batch_checksum(header: &BatchHeader, sums: &[u8]) -> u64 {
     let mut summed = Vec::with_capacity(CHECKSUMMED_HEADER_LEN + sums.len());
     for number in [

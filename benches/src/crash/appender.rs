@@ -16,30 +16,31 @@ use crate::phases::plan::SentCounts;
 use crate::run::Settings;
 use crate::run_error::RunError;
 
-/// How often the answers are counted.
+/// How often the number of acknowledgements is checked.
 const ACK_CHECK_INTERVAL: Duration = Duration::from_micros(200);
 
-/// A process that appends to an engine's data directory, which is closed and has the topics.
+/// The parameters of a child process that appends to a data directory. The directory must not be
+/// open, and must already contain the topics.
 #[derive(Debug)]
 pub(crate) struct WriterProcess<'a> {
     pub(crate) settings: &'a Settings,
     pub(crate) data: &'a Path,
     pub(crate) round: u32,
-    /// How many it sends if it lives so long.
+    /// The number of batches that the process sends unless it is killed first.
     pub(crate) batches: u64,
-    /// It is killed once so many were answered.
+    /// The process is killed after this many acknowledgements.
     pub(crate) kill_after: u64,
 }
 
-/// What is known of a process that was killed.
+/// The acknowledgements received from a killed process.
 #[derive(Debug)]
 pub(crate) struct KilledProcess {
-    /// What was there before, and what it was answered for.
+    /// The counts of previously stored batches plus the batches acknowledged to this process.
     pub(crate) acked: SentCounts,
 }
 
 impl WriterProcess<'_> {
-    /// Starts it behind what was `sent` before, and kills it.
+    /// Starts the process, which continues after the batches in `sent`, and kills it.
     pub(crate) fn run_and_kill(
         &self,
         sent: &SentCounts,
@@ -54,7 +55,8 @@ impl WriterProcess<'_> {
             .args(self.args().to_command_line())
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
-            // Ctrl-C is for this process, which then ends the other one.
+            // A separate process group, so that Ctrl-C reaches only the parent, which then kills
+            // the child.
             .process_group(0)
             .spawn()
             .map_err(failed)?;
@@ -66,7 +68,7 @@ impl WriterProcess<'_> {
             let listener = scope.spawn(|| read_acks(&mut stdout, sent.clone(), &ack_count));
             let ended =
                 counts_written.and_then(|()| self.wait_and_kill(&mut child, &ack_count, interrupt));
-            // Whatever happened: the listener waits for the end of the pipe.
+            // Always kill the child, because the listener runs until the pipe is closed.
             let _ = child.kill();
             let _ = child.wait();
             (ended, listener.join().expect("the listener panicked"))
@@ -135,7 +137,7 @@ enum ChildExit {
     ExitedEarly(String),
 }
 
-/// Takes answers until the pipe ends. The last one may have been cut off by the kill.
+/// Reads acknowledgements until the pipe is closed. The kill may have truncated the last one.
 fn read_acks(
     from: &mut impl Read,
     mut acked: SentCounts,
@@ -152,7 +154,8 @@ fn read_acks(
         let producer = u16::from_le_bytes([p0, p1]);
         let partition = u32::from_le_bytes([a, b, c, d]);
         let sequence = u32::from_le_bytes([e, f, g, h]);
-        // A log keeps the order: with this one all before it of the same producer are there.
+        // The log preserves order, so this acknowledgement covers all the producer's earlier
+        // batches in the partition.
         acked.raise_to(producer, partition, sequence + 1);
         ack_count.fetch_add(1, Ordering::Relaxed);
     }

@@ -1,4 +1,4 @@
-//! What a killed process left, read to its end.
+//! Reads back and verifies all data that a killed process left.
 
 use std::time::{Duration, Instant};
 
@@ -9,18 +9,17 @@ use crate::phases::RoundContext;
 use crate::phases::plan::SentCounts;
 use crate::run_error::RunError;
 
-/// What is there.
+/// The amount of data found after a kill.
 #[derive(Debug)]
 pub(crate) struct RecoveredData {
-    /// Batches, by partition and producer: at least those that were acknowledged.
+    /// The batch counts by partition and producer, which are at least the acknowledged counts.
     pub(crate) sent: SentCounts,
     pub(crate) messages: u64,
     pub(crate) bytes: u64,
 }
 
-/// Reads every partition from its first message to its end: every byte is one that was sent, each
-/// producer's batches are there from its first one on without a gap, and none that was answered
-/// (`acked`) is missing.
+/// Reads every partition in full. Checks that every byte matches what was sent, that each
+/// producer's batches have no gaps, and that no batch in `acked` is missing.
 pub(crate) fn check<E: Engine>(
     engine: &E,
     context: RoundContext<'_>,

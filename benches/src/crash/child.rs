@@ -1,4 +1,4 @@
-//! The process that is killed: appends, and says what was answered.
+//! The child process of the crash test. It appends and reports acknowledgements until it is killed.
 
 use std::io::{self, Read, Write};
 use std::ops::Range;
@@ -21,7 +21,8 @@ use crate::phases::plan::{Plan, SentCounts};
 use crate::phases::produce::{self, ProducerLoad, StartBarrier};
 use crate::run_error::RunError;
 
-/// Bytes of a line of the child: producer, partition, sequence.
+/// The length of the record that the child writes for each acknowledgement: producer, partition and
+/// sequence number.
 pub(super) const ACK_RECORD_LEN: usize = 2 + 4 + 4;
 
 /// What the child is told. How many batches are there already comes on its standard input.
@@ -66,7 +67,7 @@ pub(crate) struct ChildArgs {
 }
 
 impl ChildArgs {
-    /// The words that parse to these.
+    /// Returns the command-line arguments that parse to `self`.
     pub(super) fn to_command_line(&self) -> Vec<String> {
         let mut words = vec![format!("--data={}", self.data.display())];
         let mut number = |name: &str, value: u64| words.push(format!("--{name}={value}"));
@@ -97,9 +98,10 @@ impl ChildArgs {
     }
 }
 
-/// Appends what it is told, says what was answered, and waits for its end.
+/// Appends as `args` specifies, reports each acknowledgement on standard output, and then waits to
+/// be killed.
 pub(crate) fn append_until_killed(args: &ChildArgs) -> Result<(), RunError> {
-    // Whoever started this must not leave it behind.
+    // Die with the parent, so that no orphan is left running.
     let _ = set_parent_process_death_signal(Some(Signal::KILL));
     let content = Content::of(args.seed, &args.sizes())?;
     let sent = read_sent(args, &mut io::stdin().lock()).map_err(read_counts_error)?;
@@ -110,7 +112,7 @@ pub(crate) fn append_until_killed(args: &ChildArgs) -> Result<(), RunError> {
         partitions: args.partitions,
         durable_partitions: 1,
         ack: args.ack,
-        // The topics are there; these decide nothing.
+        // The topics already exist, so these options have no effect.
         log: LogOptions::default(),
         journal: args.journal.then_some(JournalOptions { bytes: args.journal_bytes }),
         appends_in_flight: in_flight,
@@ -129,7 +131,7 @@ pub(crate) fn append_until_killed(args: &ChildArgs) -> Result<(), RunError> {
         record[2..6].copy_from_slice(&id.partition.to_le_bytes());
         record[6..].copy_from_slice(&id.sequence.to_le_bytes());
         let mut out = io::stdout().lock();
-        // Where nobody listens any more there is nobody to tell.
+        // Ignore errors: if the pipe is closed, the parent no longer needs acknowledgements.
         let _ = out.write_all(&record).and_then(|()| out.flush());
     };
     let load = ProducerLoad {
@@ -162,7 +164,7 @@ fn read_counts_error(source: io::Error) -> RunError {
     RunError::Engine { doing, source: source.into() }
 }
 
-/// Batches that are there, by partition and producer.
+/// Reads the counts of the batches that are already stored, by partition and producer.
 fn read_sent(args: &ChildArgs, from: &mut impl Read) -> io::Result<SentCounts> {
     let mut sent = SentCounts::empty(args.producers, args.partitions);
     for partition in 0..args.partitions {
@@ -175,7 +177,7 @@ fn read_sent(args: &ChildArgs, from: &mut impl Read) -> io::Result<SentCounts> {
     Ok(sent)
 }
 
-/// The same, written.
+/// Writes the batch counts in the format that `read_sent` reads.
 pub(super) fn write_sent(
     sent: &SentCounts,
     partitions: u32,

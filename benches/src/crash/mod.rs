@@ -1,9 +1,11 @@
-//! Another process appends and is killed: what it was answered for must be there.
+//! The crash test: a child process appends and is killed, and every acknowledged batch must
+//! survive.
 //!
-//! The child (`child`) says on its standard output which batches were answered; this process kills
-//! it (`appender`), opens what it left, and reads every byte of it (`check`). Contents come from the
-//! seed, so the child need not say what it sent. A kill takes what was in memory; it does not take
-//! what the device was given, so this is about `written`. Power cuts are `corelog-powercut`'s.
+//! The child (`child`) reports the acknowledged batches on its standard output. This process kills
+//! it (`appender`), reopens the data directory and verifies every byte (`check`). Contents are
+//! generated from the seed, so the child need not report them. A kill loses data in memory, but not
+//! data already passed to the device, so this tests the `written` guarantee. `corelog-powercut`
+//! tests power cuts.
 
 mod appender;
 mod check;
@@ -32,27 +34,28 @@ pub(crate) use self::appender::{KilledProcess, WriterProcess};
 pub(crate) use self::check::check;
 pub(crate) use self::child::{ChildArgs, append_until_killed};
 
-/// What the killed processes left.
+/// The totals of a crash test.
 #[derive(Debug)]
 pub(crate) struct CrashOutcome {
-    /// Processes that were killed and whose data was checked.
+    /// The number of processes that were killed and whose data was verified.
     pub(crate) killed_processes: u32,
-    /// Batches that were answered, of all of them.
+    /// The number of acknowledged batches, over all processes.
     pub(crate) acked: u64,
-    /// Batches that are there and were not answered: they may be.
+    /// The number of batches that survived without having been acknowledged, which is allowed.
     pub(crate) unacked_survivors: u64,
     /// Batches that were copied from journals to segments after the kills.
     pub(crate) replayed: u64,
-    /// All that was read and compared.
+    /// The total number of messages, and of bytes, that were read back and verified.
     pub(crate) messages: u64,
     pub(crate) bytes: u64,
-    /// Opening after each kill.
+    /// The time taken to open the engine after each kill.
     pub(crate) recovery_latency: Latency,
     pub(crate) ended: RunEndReason,
 }
 
-/// Kills `lives` processes that append up to `batches` batches each, and checks after each kill.
-/// `note` is called as each begins, with its number from 0.
+/// Starts and kills `processes` processes that append up to `batches` batches each, and verifies
+/// the data after each kill. Calls `on_process` with the zero-based number of each process as it
+/// starts.
 pub(crate) fn run(
     settings: &Settings,
     processes: u32,
@@ -95,7 +98,7 @@ pub(crate) fn run(
         let after = draw_in(&mut rng, 1, batches.max(1) + 1);
         let appender = WriterProcess { settings, data: &dir, round: 0, batches, kill_after: after };
         match kill_and_verify(&appender, &demand, context, &sent, &mut outcome) {
-            // What was checked until then counts.
+            // Keep the results verified before the interrupt.
             Err(error) if error.is_interrupt() => {
                 outcome.ended = RunEndReason::Interrupted;
                 break;
@@ -111,7 +114,8 @@ pub(crate) fn run(
     Ok(outcome)
 }
 
-/// One process: runs it behind what was `sent`, kills it, and reads what it left. What is there now.
+/// Runs one process that continues after the batches in `sent`, kills it, and verifies its data.
+/// Returns the counts of the batches that are now stored.
 fn kill_and_verify(
     appender: &WriterProcess<'_>,
     demand: &EngineRequirements,

@@ -1,4 +1,4 @@
-//! What `crash` says.
+//! The report of the `crash` command.
 
 use std::io::{self, Write};
 
@@ -11,7 +11,7 @@ use crate::size;
 use crate::units::time;
 
 impl CrashOutcome {
-    /// For people.
+    /// Prints the outcome as text.
     pub(crate) fn print(&self, settings: &Settings, out: &mut dyn Write) -> io::Result<()> {
         writeln!(
             out,
@@ -36,7 +36,7 @@ impl CrashOutcome {
         )
     }
 
-    /// For scripts.
+    /// Returns the outcome as JSON.
     pub(crate) fn to_json(&self, settings: &Settings) -> Value {
         json!({
             "schema": SCHEMA_VERSION,

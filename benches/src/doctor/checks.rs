@@ -1,4 +1,4 @@
-//! The judgements: what the facts mean for a log, and what to do.
+//! The checks: they evaluate the collected facts and give advice.
 
 use super::trial::RawIoResult;
 use super::{Check, CheckStatus, Observations};
@@ -8,9 +8,9 @@ use crate::units::time;
 
 /// Locked memory below which the glommio runtime does not start. The ring runtime still does.
 const MEMLOCK_MIN: u64 = 512 * 1024;
-/// Locked memory with which the ceiling's buffers can be registered as well.
+/// Enough locked memory to also register the buffers of the raw I/O baseline.
 const MEMLOCK_RECOMMENDED: u64 = 8 << 20;
-/// Open files with which thousands of partitions still work at full speed.
+/// An open-file limit at which thousands of partitions still work at full speed.
 const OPEN_FILES_RECOMMENDED: u64 = 4096;
 /// Free space for the catalog and one partition's largest allocation step.
 const SPACE_MIN: u64 = 64 << 20;
@@ -18,14 +18,14 @@ const SPACE_MIN: u64 = 64 << 20;
 const SPACE_RECOMMENDED: u64 = 2 << 30;
 /// Above this, SSDs and file systems slow down.
 const USED_PERCENT_WARNING: f64 = 90.0;
-/// Memory below which a default engine is short of buffers.
+/// Below this much memory, an engine with default settings is short of buffers.
 const MEMORY_RECOMMENDED: u64 = 1 << 30;
 /// A synced write to a real device takes longer than this.
 const SYNC_SUSPICIOUS_US: f64 = 8.0;
-/// The largest alignment that the engine's blocks keep.
+/// The largest O_DIRECT alignment that the engine's blocks satisfy.
 const BLOCK_BYTES: u64 = 4096;
 
-/// All checks, in the order in which they are shown.
+/// Runs all checks, and returns the results in display order.
 pub(super) fn checks(facts: &Observations) -> Vec<Check> {
     let machine = &facts.machine;
     let mut checks = vec![
@@ -222,7 +222,7 @@ fn check_engine(facts: &Observations) -> Check {
     }
 }
 
-/// A runtime that fails is only a warning: `engine` fails if it is the default one.
+/// A failing runtime is only a warning. If it is the default runtime, the "engine" check fails too.
 fn check_runtime(name: &'static str, trial: Option<&Result<(), String>>, advice: &str) -> Check {
     match trial {
         Some(Ok(())) => check(name, CheckStatus::Fit, "works"),

@@ -1,7 +1,8 @@
-//! `doctor`: whether this machine and this directory are fit, and what to do where they are not.
+//! The `doctor` command: checks whether this machine and directory are suitable, and advises on any
+//! problems.
 //!
-//! Facts first (`machine`, and a `trial` on the disk itself), then judgements: a pure function of
-//! the facts, so that tests can inject any machine.
+//! It first collects facts (`machine`, and a `trial` on the disk itself). The checks are a pure
+//! function of those facts, so tests can simulate any machine.
 
 mod checks;
 mod trial;
@@ -19,7 +20,7 @@ use crate::report::SCHEMA_VERSION;
 use checks::checks;
 use trial::DiskTrial;
 
-/// Everything that is judged.
+/// The facts about the machine and the disk that the checks evaluate.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Observations {
     machine: Machine,
@@ -27,14 +28,14 @@ pub(crate) struct Observations {
     lacks_fallocate: bool,
 }
 
-/// How a thing stands.
+/// The status of one check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum CheckStatus {
-    /// As it should be.
+    /// No problem was found.
     Fit,
-    /// The kernel does not say.
+    /// The kernel does not report the information, or the test was not run.
     Unknown,
-    /// It works, but figures or throughput suffer.
+    /// The engine works, but measurements or throughput suffer.
     Poor,
     /// The engine cannot work like this.
     Unfit,
@@ -51,18 +52,18 @@ impl CheckStatus {
     }
 }
 
-/// One thing that was looked at.
+/// The result of one check.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Check {
     pub(crate) name: &'static str,
     pub(crate) status: CheckStatus,
-    /// What was found.
+    /// A description of what the check observed.
     pub(crate) finding: String,
-    /// What to do about it; None where nothing is to be done.
+    /// The recommended action, if any.
     pub(crate) advice: Option<String>,
 }
 
-/// What the doctor says.
+/// The results of all checks.
 #[derive(Debug)]
 pub(crate) struct Diagnosis {
     dir: String,
@@ -70,7 +71,8 @@ pub(crate) struct Diagnosis {
     machine: Machine,
 }
 
-/// Examines the machine, and tests the disk of `dir` in `place`, a temporary directory inside it.
+/// Examines the machine, and tests the disk of `dir` in `work_dir`, a temporary directory inside
+/// it.
 pub(crate) fn examine(dir: &Path, work_dir: &Place, interrupt: &Interrupt) -> Diagnosis {
     let machine = Machine { load: Load::sample(), ..Machine::detect(work_dir.path()) };
     let trial = DiskTrial::run(work_dir, interrupt);
@@ -80,12 +82,12 @@ pub(crate) fn examine(dir: &Path, work_dir: &Place, interrupt: &Interrupt) -> Di
 }
 
 impl Diagnosis {
-    /// False where the engine cannot work, or could not be tried.
+    /// Returns false if any check found a problem that prevents the engine from working.
     pub(crate) fn is_suitable(&self) -> bool {
         self.checks.iter().all(|check| check.status != CheckStatus::Unfit)
     }
 
-    /// One screen for people: a line for each thing, and below it what to do.
+    /// Prints one line per check, each followed by its advice, and then the verdict.
     pub(crate) fn print(&self, out: &mut dyn Write) -> io::Result<()> {
         for Check { name, status, finding, advice } in &self.checks {
             writeln!(out, "{:<8} {name:<20} {finding}", status.label())?;
@@ -104,7 +106,7 @@ impl Diagnosis {
         writeln!(out, "\n{} is {verdict}.", self.dir)
     }
 
-    /// The same for scripts.
+    /// Returns the diagnosis as JSON.
     pub(crate) fn to_json(&self) -> Value {
         let check = |check: &Check| {
             json!({

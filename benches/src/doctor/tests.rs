@@ -1,4 +1,4 @@
-//! Any machine, injected: what is said about it.
+//! Tests of the checks against simulated machines.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use super::*;
 use crate::ceiling::UringCapabilities;
 use crate::machine::{Alignment, Cgroup, Cpu, Device, Limit, Memory, Mount, Space, UringSupport};
 
-/// A machine on which everything is as it should be.
+/// Returns the facts of a machine that passes every check.
 fn suitable_machine() -> Observations {
     let machine = Machine {
         cpu: Cpu { cpus: Some(8), governor: Some("performance".into()), ..Cpu::default() },
@@ -103,7 +103,8 @@ fn checks_without_information_are_unknown_rather_than_failed() {
     }
 }
 
-/// One thing changed on a fit machine: that one is named, with its advice, and no other.
+/// Each case injects one fault into a suitable machine. Only the corresponding check must report
+/// it, with advice.
 #[test]
 fn each_fault_is_reported_only_by_its_own_check() {
     type InjectFault = fn(&mut Observations);
@@ -165,7 +166,7 @@ fn each_fault_is_reported_only_by_its_own_check() {
         assert_eq!(found.status, status, "case {number}: {found:?}");
         assert!(found.advice.as_ref().unwrap().contains(advice), "case {number}: {found:?}");
         for other in results.values().filter(|other| other.name != name) {
-            // What a trial could not find out is unknown then.
+            // Other checks may become unknown if the fault prevents the trial from running.
             let may = [CheckStatus::Fit, CheckStatus::Unknown].contains(&other.status);
             assert!(may, "case {number}: {other:?}");
         }
@@ -226,7 +227,8 @@ fn the_text_and_json_diagnoses_agree() {
     assert_eq!(find("CPUs")["advice"], Value::Null);
 }
 
-/// The whole of it on the disk of the build, which the tests of the engine need to be fit anyway.
+/// Runs the whole diagnosis on the build directory's disk, which must be suitable for the engine's
+/// tests anyway.
 #[test]
 fn the_build_disk_passes_and_no_files_are_left_behind() {
     let dir = crate::place::tests::test_dir("doctor");

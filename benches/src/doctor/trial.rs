@@ -1,4 +1,5 @@
-//! The disk itself, tried: a raw ring's synced writes, and the engine's whole way of a batch.
+//! Tests the disk itself with raw synced writes, and by appending a batch through the engine and
+//! reading it back.
 
 use std::time::{Duration, Instant};
 
@@ -17,25 +18,26 @@ use crate::outstanding::Outstanding;
 use crate::place::Place;
 use crate::run_error::user_message;
 
-/// Synced writes of the trial, by each method.
+/// The number of raw synced writes per sync method.
 const SYNCED_WRITES: u32 = 50;
 const TIME_LIMIT: Duration = Duration::from_secs(1);
 
-/// How the trial ended.
+/// The results of testing the disk.
 #[derive(Debug, Clone, Default)]
 pub(super) struct DiskTrial {
     pub(super) raw_io: RawIoResult,
     /// Whether the engine, on its default runtime, could store a durable batch and read it back.
     pub(super) engine: Option<Result<(), String>>,
-    /// The same on the ring runtime.
+    /// The result of the engine test on the ring runtime.
     pub(super) ring_runtime: Option<Result<(), String>>,
-    /// The same on the glommio runtime.
+    /// The result of the engine test on the glommio runtime.
     pub(super) glommio_runtime: Option<Result<(), String>>,
-    /// The median of a small durable append by each method that is safe here, in microseconds.
+    /// The median latency of a small durable append, in microseconds, for each sync method that is
+    /// safe on this file system.
     pub(super) sync_methods: Vec<(SyncMethod, Result<f64, String>)>,
 }
 
-/// What a raw ring could do.
+/// The result of the raw I/O test, which does not use the engine.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(super) enum RawIoResult {
     #[default]
@@ -44,13 +46,14 @@ pub(super) enum RawIoResult {
     NoDirectIo(String),
     /// Something else went wrong.
     Failed(String),
-    /// It works, and a small write is durable in so many microseconds, by the better method.
+    /// Raw I/O works. `synced_p50_us` is the median latency of a small synced write with the faster
+    /// method.
     Works { synced_p50_us: f64, registered_buffers: bool },
 }
 
 impl DiskTrial {
-    /// Tries out the place. The engine is left out where the ring failed already: its error would
-    /// be the same one in longer words.
+    /// Tests the disk of `work_dir`. Skips the engine if raw I/O already failed, because it would
+    /// only repeat that error.
     pub(super) fn run(work_dir: &Place, interrupt: &Interrupt) -> DiskTrial {
         let raw_io = match try_raw_io(work_dir, interrupt) {
             Ok(works) => works,

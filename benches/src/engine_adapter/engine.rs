@@ -1,4 +1,4 @@
-//! The engine under `run`: its public API and nothing else.
+//! Implements the benchmark's engine interface, using only Corelog's public API.
 
 use std::future::Future;
 use std::ops::Range;
@@ -19,25 +19,25 @@ use crate::usage::JournalUse;
 /// The stream that holds both topics.
 const STREAM: u32 = 0;
 
-/// Partitions that one request creates.
+/// The maximum number of partitions that one catalog request creates.
 const PARTITIONS_PER_REQUEST: u32 = 50;
 
-/// The pause before a call that was refused as busy is repeated.
+/// The delay before a call that was refused as busy is retried.
 const BUSY_RETRY_DELAY: Duration = Duration::from_micros(200);
 
-/// Opens Corelog.
+/// Opens the real Corelog engine.
 pub(crate) struct CorelogOpener;
 
 /// An open engine and the client that producers and consumers share.
 pub(crate) struct CorelogEngine {
     engine: corelog::Engine,
     client: Client,
-    /// Of [`Topic::Written`].
+    /// The acknowledgement level for appends to [`Topic::Written`].
     ack: corelog::Ack,
 }
 
 impl CorelogEngine {
-    /// Batches that opening copied from journals to segments.
+    /// Returns the number of batches that recovery copied from journals to segments.
     pub(crate) fn replayed_batches(&self) -> u64 {
         let reports = self.engine.opened().not_clean.iter();
         reports.filter_map(|(_, report)| Some(report.as_ref().ok()?.replayed_batches)).sum()
@@ -54,7 +54,8 @@ impl EngineOpener for CorelogOpener {
         interrupt: &Interrupt,
     ) -> Result<CorelogEngine, EngineError> {
         let is_new = !dir.exists();
-        // Each round has a new engine, whose first page faults would count as I/O time.
+        // Prefault the buffers: each round has a new engine, whose first page faults would count as
+        // I/O time.
         let builder =
             corelog::Engine::builder(dir).runtime(requirements.runtime).pin(true).prefault(true);
         let mut builder =
@@ -81,7 +82,7 @@ impl EngineOpener for CorelogOpener {
         }
         if is_new {
             client.catalog().create_stream("bench").wait()?;
-            // In the order of their numbers, which are the ids that they get.
+            // Topic IDs are assigned in creation order, which must match `topic_id`.
             for topic in [Topic::Written, Topic::Durable] {
                 create_topic(&client, topic, &requirements, interrupt)?;
             }
@@ -95,8 +96,8 @@ impl EngineOpener for CorelogOpener {
     }
 }
 
-/// Creates a topic, its partitions some at a time: each is files and syncs, and the user may stop it
-/// in between.
+/// Creates a topic, adding its partitions in groups. Each partition needs files and syncs, so this
+/// lets the user interrupt between groups.
 fn create_topic(
     client: &Client,
     topic: Topic,
@@ -104,7 +105,8 @@ fn create_topic(
     interrupt: &Interrupt,
 ) -> Result<(), EngineError> {
     let (catalog, config) = (client.catalog(), topic_config(topic, requirements));
-    // With the journal a partition gets its directory on first use, which must not be timed.
+    // With the journal, a partition's directory is created on first use. Trigger that now, so that
+    // it is not measured.
     let touch = |partitions: Range<u32>| {
         let flush = |partition| client.flush(partition_id(topic, partition), corelog::Ack::Written);
         let calls: Vec<_> =
@@ -151,7 +153,7 @@ fn topic_config(topic: Topic, requirements: &EngineRequirements) -> TopicConfig 
     }
 }
 
-/// The defaults, raised where the run has more in flight.
+/// Returns the default limits, raised where the run needs more requests or bytes in flight.
 fn engine_limits(requirements: &EngineRequirements) -> Limits {
     let Limits {
         mailbox_requests,
@@ -167,7 +169,7 @@ fn engine_limits(requirements: &EngineRequirements) -> Limits {
         mailbox_requests: mailbox_requests.max(requirements.appends_in_flight),
         appends_in_flight: appends_in_flight.max(requirements.appends_in_flight),
         append_bytes_in_flight: append_bytes_in_flight.max(requirements.bytes_in_flight),
-        // Consumers beside producers wait at every partition.
+        // Consumers that run during the appends have a waiting poll on every partition.
         polls_in_flight: polls_in_flight.max(requirements.appends_in_flight),
         poll_bytes: poll_bytes.max(requirements.poll_bytes),
         client_requests_in_flight: client_requests_in_flight.max(requirements.appends_in_flight),
@@ -176,9 +178,9 @@ fn engine_limits(requirements: &EngineRequirements) -> Limits {
     }
 }
 
-/// Repeats a call until the engine has room for it. Blocking keeps the caller's appends in order.
-/// It cannot deadlock: `limits` provides a reply slot for every outstanding call, and the engine
-/// frees all other room when it answers.
+/// Retries a call until the engine no longer refuses it as busy. Blocking keeps the caller's
+/// appends in order. It cannot deadlock: `engine_limits` provides a reply slot for every
+/// outstanding call, and the engine releases all other capacity when it replies.
 fn retry_while_busy<C>(call: impl Fn() -> C, is_busy: impl Fn(&C) -> bool) -> C {
     loop {
         let call = call();
@@ -202,7 +204,7 @@ impl Engine for CorelogEngine {
             Topic::Written => self.ack,
             Topic::Durable => corelog::Ack::Durable,
         };
-        // The call takes the place in the order; only the answer is awaited.
+        // The call itself fixes the batch's order. The future only waits for the acknowledgement.
         let call = retry_while_busy(
             || self.client.append(partition_id(topic, partition), batch.clone(), ack),
             |call| matches!(call.refusal(), Some(AppendError::Busy)),
@@ -311,7 +313,7 @@ mod tests {
         let requirements = Settings::sample().engine_requirements(&content, 1);
         create_topic(&open.client, Topic::Written, &requirements, &interrupt).unwrap();
         let id = BatchId { round: 0, producer: 0, partition: 0, sequence: 0 };
-        // A poll of an empty partition holds the only place until its wait ends.
+        // A poll of an empty partition occupies the only request slot until it times out.
         let holder = open.poll(Topic::Written, 1, 0, 4096, Duration::from_millis(50));
         let append = open.append(Topic::Written, 0, Outbox::new(&content).batch(id));
         let poll = open.poll(Topic::Written, 0, 0, 4096, Duration::ZERO);

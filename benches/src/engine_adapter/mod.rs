@@ -13,41 +13,43 @@ use corelog::machine::Runtime;
 use crate::interrupt::Interrupt;
 use crate::usage::JournalUse;
 
-/// Any failure of the engine; printed, never matched.
+/// Any error of the engine. It is only printed, never matched on.
 pub(crate) type EngineError = Box<dyn Error + Send + Sync>;
 
 /// The two topics of a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Topic {
-    /// Answered as the run says, when written unless it says otherwise.
+    /// The main topic. Its appends are acknowledged at the level that `--ack` selects, by default
+    /// when written.
     Written,
-    /// `enforce_fsync = true`: durable before the answer.
+    /// The topic with `enforce_fsync = true`, whose appends are acknowledged when durable.
     Durable,
 }
 
-/// What a run will ask of an engine, known before it is opened.
+/// The configuration and capacity that a run needs from the engine.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct EngineRequirements {
     pub(crate) runtime: Runtime,
     pub(crate) shards: u16,
-    /// Of [`Topic::Written`].
+    /// The number of partitions of [`Topic::Written`].
     pub(crate) partitions: u32,
-    /// Of [`Topic::Durable`].
+    /// The number of partitions of [`Topic::Durable`].
     pub(crate) durable_partitions: u32,
-    /// When appends to [`Topic::Written`] are answered.
+    /// When appends to [`Topic::Written`] are acknowledged.
     pub(crate) ack: Ack,
-    /// How the log of [`Topic::Written`] is kept.
+    /// The storage options of [`Topic::Written`].
     pub(crate) log: LogOptions,
     /// None without a journal.
     pub(crate) journal: Option<JournalOptions>,
-    /// Appends of all producers that are outstanding at once. Limits must have room for them: an
-    /// append refused as busy would measure the limit.
+    /// The maximum number of outstanding appends of all producers. The engine's limits must allow
+    /// this many, or the benchmark would measure the limits.
     pub(crate) appends_in_flight: usize,
-    /// Bytes of them.
+    /// The maximum total size of the outstanding appends.
     pub(crate) bytes_in_flight: usize,
-    /// Most bytes of a poll's reply.
+    /// The maximum size of a poll's reply.
     pub(crate) poll_bytes: usize,
-    /// The process that had it open may have been killed: what opening finds is then no error.
+    /// Whether the previous process may have been killed. If so, it is not an error if a partition
+    /// needs recovery.
     pub(crate) after_kill: bool,
 }
 
@@ -63,7 +65,7 @@ pub(crate) enum Ack {
 }
 
 impl Ack {
-    /// The word for it in every output.
+    /// Returns the name that all reports use.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Ack::Appended => "appended",
@@ -73,7 +75,7 @@ impl Ack {
     }
 }
 
-/// How a topic's logs are kept; None is the engine's default.
+/// The storage options of a topic. None selects the engine's default.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct LogOptions {
     pub(crate) enforce_fsync: bool,
@@ -82,7 +84,7 @@ pub(crate) struct LogOptions {
     pub(crate) messages_required_to_save: Option<u32>,
     pub(crate) size_of_messages_required_to_save: Option<u64>,
     pub(crate) flush_after: Option<Duration>,
-    /// Bytes of the topic beyond which the oldest sealed segments are deleted.
+    /// The topic size in bytes above which the oldest sealed segments are deleted.
     pub(crate) max_topic_size: Option<u64>,
     /// Age beyond which sealed segments are deleted.
     pub(crate) message_expiry: Option<Duration>,
@@ -90,25 +92,26 @@ pub(crate) struct LogOptions {
 }
 
 impl LogOptions {
-    /// Whether anything is ever deleted.
+    /// Whether old segments are deleted, by size or by age.
     pub(crate) fn has_retention(&self) -> bool {
         self.max_topic_size.is_some() || self.message_expiry.is_some()
     }
 }
 
-/// The journal of each shard.
+/// The options of each shard's journal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct JournalOptions {
-    /// None is the engine's default.
+    /// The journal's size. None selects the engine's default.
     pub(crate) bytes: Option<usize>,
 }
 
-/// Opens engines; the partitions of both topics are there when it returns.
+/// Opens an engine in which the partitions of both topics exist.
 pub(crate) trait EngineOpener: Sync {
     type Engine: Engine;
 
-    /// Opens the data directory `dir` and creates it and the topics if absent. A directory that is
-    /// not as a clean close left it is an error; `Interrupted` is one where the user stopped it.
+    /// Opens the data directory `dir`, creating it and the topics if it is absent. Fails if the
+    /// directory was not closed cleanly, unless `after_kill` is set. Fails with `Interrupted` if
+    /// the user interrupts the run.
     fn open(
         &self,
         dir: &Path,
@@ -122,9 +125,9 @@ pub(crate) trait Engine: Sync {
     /// A reply to a poll.
     type Records: Records;
 
-    /// Appends a producer's batch. It takes its place in the partition's order now, not when the
-    /// future is first polled; the future ends when the topic's promise holds. Like `poll`, the call
-    /// blocks while the engine has no room.
+    /// Appends a batch. Its order within the partition is fixed by this call, not when the future
+    /// is first polled. The future completes when the batch is acknowledged at the topic's level.
+    /// Like `poll`, the call blocks while the engine is busy.
     fn append(
         &self,
         topic: Topic,
@@ -132,8 +135,8 @@ pub(crate) trait Engine: Sync {
         batch: Bytes,
     ) -> impl Future<Output = Result<(), EngineError>> + Send;
 
-    /// Reads from `offset` on, at most `bytes_max` bytes, but at least one message if there is one;
-    /// waits so long for messages where there are none.
+    /// Reads at most `bytes_max` bytes starting at `offset`, but at least one message if any is
+    /// available. If none is, waits up to `wait` for new messages.
     fn poll(
         &self,
         topic: Topic,
@@ -146,23 +149,25 @@ pub(crate) trait Engine: Sync {
     /// Makes the first `partitions` partitions of [`Topic::Written`] durable.
     fn sync(&self, partitions: u32) -> Result<(), EngineError>;
 
-    /// Syncs of log files and journals begun since it was opened; None where it does not tell.
+    /// Returns the number of segment and journal syncs that were started since the engine was
+    /// opened, or None if it is unknown.
     fn sync_count(&self) -> Option<u64>;
 
-    /// What its journals did since it was opened; None without them.
+    /// Returns the journal statistics since the engine was opened, or None without a journal.
     fn journal_usage(&self) -> Option<JournalUse> {
         None
     }
 
-    /// Ends it cleanly; nothing it opened stays open.
+    /// Shuts the engine down cleanly and closes all its files.
     fn close(self) -> Result<(), EngineError>;
 }
 
-/// Batches back to back in views that may be cut anywhere; empty when there is nothing to read.
+/// Consecutive batches, split into slices at arbitrary positions. Empty if there was nothing to
+/// read.
 pub(crate) trait Records: Send {
-    /// The views, in order.
+    /// Returns the slices in order.
     fn slices(&self) -> &[Bytes];
 
-    /// The offset to poll next: one past the last message in the views.
+    /// Returns the offset to poll next, which follows the last returned message.
     fn next_offset(&self) -> u64;
 }

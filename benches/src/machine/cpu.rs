@@ -1,4 +1,4 @@
-//! Processors, memory and kernel.
+//! Facts about the processors and memory.
 
 use std::fs;
 use std::path::Path;
@@ -8,19 +8,19 @@ use serde_json::{Map, Value, json};
 
 use super::text::{Limit, field, limit_json, parse_kib, read, read_number, selected_option};
 
-/// What computes, and how fast it may.
+/// The processors and their frequency settings.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Cpu {
     pub(crate) model: Option<String>,
     /// CPUs this process may use.
     pub(crate) cpus: Option<u64>,
     pub(crate) governor: Option<String>,
-    /// May clock above its nominal rate.
+    /// Whether the CPU may run above its nominal frequency.
     pub(crate) turbo: Option<bool>,
     pub(crate) idle_driver: Option<String>,
     pub(crate) smt: Option<bool>,
     pub(crate) numa_nodes: Option<u64>,
-    /// A hypervisor says it is there; None where the CPU has no flag for it.
+    /// Whether the CPU reports a hypervisor. `None` if `/proc/cpuinfo` lists no flags.
     pub(crate) is_virtual: Option<bool>,
 }
 
@@ -38,7 +38,7 @@ impl Cpu {
         }
     }
 
-    /// What sysfs has about all CPUs.
+    /// Reads the CPU settings from the sysfs directory `system`.
     fn from_sysfs(system: &Path) -> Cpu {
         let cpu = system.join("cpu");
         Cpu {
@@ -74,7 +74,7 @@ impl Cpu {
     }
 }
 
-/// Memory, and what the kernel does with pages.
+/// The memory size, the huge page settings and the process's resource limits.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Memory {
     pub(crate) total_bytes: Option<u64>,

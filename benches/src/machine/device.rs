@@ -1,4 +1,4 @@
-//! The block device under a file system, as far as sysfs tells.
+//! The block device under a file system, as described by sysfs.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -8,10 +8,10 @@ use serde_json::{Value, json};
 
 use super::text::{read, read_number, selected_option};
 
-/// Sysfs counts device sizes in these, whatever the device's sectors are.
+/// Sysfs reports device sizes in 512-byte units, regardless of the device's sector size.
 const SECTOR_BYTES: u64 = 512;
 
-/// A block device. All None where the file system has none: in memory, over a network.
+/// A block device. All fields are `None` if the file system has no device, such as tmpfs or NFS.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Device {
     pub(crate) name: Option<String>,
@@ -29,14 +29,16 @@ pub(crate) struct Device {
     pub(crate) request_bytes_max: Option<u64>,
     pub(crate) read_ahead_bytes: Option<u64>,
     pub(crate) discard: Option<bool>,
-    /// Largest write that is whole or not at all after a power loss.
+    /// The largest write that is atomic across a power loss.
     pub(crate) atomic_write_bytes_max: Option<u64>,
-    /// What it stands on itself: the members of a RAID, the disk below an encrypted one.
+    /// The devices below this one, such as the members of a RAID or the disk under an encrypted
+    /// volume.
     pub(crate) underlying_devices: Option<Vec<String>>,
     pub(crate) temperature_celsius: Option<f64>,
 }
 
-/// The directory in sysfs of the whole disk that holds `dir`. None for memory and networks.
+/// Returns the sysfs directory of the whole disk that holds `dir`, or `None` for in-memory and
+/// network file systems.
 pub(crate) fn device_dir(dir: &Path) -> Option<PathBuf> {
     let stat = rustix::fs::statx(
         CWD,
@@ -47,7 +49,8 @@ pub(crate) fn device_dir(dir: &Path) -> Option<PathBuf> {
     .ok()?;
     let number = (stat.stx_dev_major, stat.stx_dev_minor);
     whole_disk_dir(number).or_else(|| {
-        // btrfs and overlays have device numbers of no device: what is mounted has one.
+        // btrfs and overlayfs report anonymous device numbers, so use the mount's source device
+        // instead.
         let source = super::Mount::of(dir)?.source;
         let device = source.starts_with("/dev/").then(|| stat_device(&source)).flatten()?;
         whole_disk_dir(device)
@@ -59,7 +62,8 @@ fn stat_device(path: &str) -> Option<(u32, u32)> {
     Some((rustix::fs::major(number), rustix::fs::minor(number)))
 }
 
-/// A partition has its disk's queue and counters.
+/// Returns the sysfs directory of device `number`. For a partition, returns that of its disk, which
+/// has the queue and counters.
 fn whole_disk_dir(number: (u32, u32)) -> Option<PathBuf> {
     let own = fs::canonicalize(format!("/sys/dev/block/{}:{}", number.0, number.1)).ok()?;
     let is_partition = own.join("partition").exists();
@@ -127,7 +131,8 @@ fn underlying_devices(slaves: &Path) -> Option<Vec<String>> {
     Some(names)
 }
 
-/// The first sensor of the drive; NVMe drives and, with the module `drivetemp`, SATA ones have one.
+/// Reads the drive's first temperature sensor. NVMe drives have one, as do SATA drives with the
+/// `drivetemp` module.
 fn temperature(disk: &Path) -> Option<f64> {
     let sensors = ["device", "device/hwmon"].map(|dir| disk.join(dir));
     let found = sensors.iter().filter_map(|dir| fs::read_dir(dir).ok()).flatten();

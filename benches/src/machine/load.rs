@@ -22,7 +22,8 @@ pub(crate) struct Load {
 impl Load {
     pub(crate) const ADVICE: &str = "stop other programs, or measure when the machine is idle";
 
-    /// Watches the machine for a moment, and once more if it seems busy, to ignore a short spike.
+    /// Samples the load briefly. If the machine seems busy, samples once more to ignore a short
+    /// spike.
     pub(crate) fn sample() -> Option<Load> {
         Load::sample_once().filter(|load| !load.is_busy()).or_else(Load::sample_once)
     }
@@ -74,7 +75,8 @@ impl fmt::Display for Load {
 fn parse_cpu_ticks(line: &str) -> Option<(usize, u64, u64)> {
     let mut fields = line.split_whitespace();
     let cpu = fields.next()?.strip_prefix("cpu")?.parse().ok()?;
-    // Later fields repeat guest time, which the first two include.
+    // Skip the later fields: they count virtual machine guest time, which the first two already
+    // include.
     let ticks: Vec<u64> = fields.take(8).map(str::parse).collect::<Result<_, _>>().ok()?;
     let (all, idle, iowait) = (ticks.iter().sum::<u64>(), ticks.get(3)?, ticks.get(4)?);
     Some((cpu, all - idle - iowait, all))

@@ -1,4 +1,5 @@
-//! The machine that was measured: a figure without it cannot be compared. Unknown is null.
+//! Describes the measured machine, without which results cannot be compared. Unknown values are
+//! null.
 
 mod cgroup;
 mod cpu;
@@ -35,22 +36,24 @@ pub(crate) struct Machine {
     pub(crate) space: Option<Space>,
     pub(crate) direct_io: Option<Alignment>,
     pub(crate) device: Option<Device>,
-    /// Sampling takes time, so `look` leaves it to the commands that warn about it.
+    /// Sampling the load takes time, so `detect` leaves this `None`. Commands that warn about load
+    /// fill it in.
     pub(crate) load: Option<Load>,
 }
 
-/// What is known of io_uring here.
+/// The kernel's support for io_uring.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct UringSupport {
-    /// `kernel.io_uring_disabled`: 0 allowed, 1 for a group only, 2 for nobody.
+    /// `kernel.io_uring_disabled`: 0 allows io_uring, 1 allows it for one group only, and 2
+    /// disables it.
     pub(crate) disabled: Option<u64>,
-    /// None when the kernel refused a ring; then the next field says how.
+    /// `None` if the kernel refused to create a ring. `setup_error` then holds the reason.
     pub(crate) abilities: Option<UringCapabilities>,
     pub(crate) setup_error: Option<String>,
 }
 
 impl Machine {
-    /// Looks at the machine and at what is below `dir`.
+    /// Collects the facts about the machine, and about the file system and device that hold `dir`.
     pub(crate) fn detect(dir: &Path) -> Machine {
         Machine {
             cpu: Cpu::detect(),
@@ -68,7 +71,7 @@ impl Machine {
         }
     }
 
-    /// How the file system favours the results, if it is known to.
+    /// Returns a note if the file system is known to improve the results artificially.
     pub(crate) fn file_system_note(&self) -> Option<&'static str> {
         (self.ext4_journal == Some(false)).then_some(
             "this ext4 has no journal, which makes metadata updates cheap for the engine and the \
@@ -76,7 +79,7 @@ impl Machine {
         )
     }
 
-    /// The facts as JSON; every key is there, unknown ones null.
+    /// Returns the facts as JSON. Every key is present, and unknown values are null.
     pub(crate) fn to_json(&self) -> Value {
         let mount = self.file_system.as_ref();
         let mut facts = Map::new();
@@ -105,7 +108,7 @@ impl Machine {
         Value::Object(facts)
     }
 
-    /// The facts on one line, for people.
+    /// Returns a one-line summary of the facts.
     pub(crate) fn summary_line(&self) -> String {
         fn or_unknown<T: ToString>(fact: Option<T>) -> String {
             fact.map_or_else(|| "unknown".to_owned(), |fact| fact.to_string())

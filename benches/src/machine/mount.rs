@@ -1,4 +1,4 @@
-//! The file system under a directory: what is mounted, how, how full, what O_DIRECT asks of it.
+//! The file system that holds a directory: its mount, options, free space and O_DIRECT alignment.
 
 use std::fs;
 use std::path::Path;
@@ -10,11 +10,11 @@ use super::text::read;
 /// The mount that holds a directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Mount {
-    /// `ext4`, `xfs`, ..
+    /// The file system type, such as `ext4` or `xfs`.
     pub(crate) kind: String,
-    /// As the kernel lists them: the mount's, then the file system's.
+    /// The mount options and then the file system's options, as the kernel lists them.
     pub(crate) options: String,
-    /// What is mounted, e.g. `/dev/vda`.
+    /// The mounted device or other source, such as `/dev/vda`.
     pub(crate) source: String,
 }
 
@@ -39,28 +39,28 @@ impl Mount {
     }
 }
 
-/// How much a file system holds.
+/// The capacity and free space of a file system.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Space {
     pub(crate) total_bytes: u64,
-    /// For users without privileges.
+    /// The free space available to unprivileged users.
     pub(crate) available_bytes: u64,
 }
 
 impl Space {
-    /// Percent of the whole that is not available.
+    /// Returns the percentage of the capacity that is not available.
     pub(crate) fn used_percent(&self) -> f64 {
         let used = self.total_bytes.saturating_sub(self.available_bytes);
         if self.total_bytes == 0 { 0.0 } else { used as f64 / self.total_bytes as f64 * 100.0 }
     }
 }
 
-/// What O_DIRECT asks for, in bytes.
+/// The alignment that O_DIRECT requires, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Alignment {
-    /// Of positions and lengths.
+    /// The alignment of file positions and lengths.
     pub(crate) offset: u64,
-    /// Of memory.
+    /// The alignment of buffer addresses.
     pub(crate) memory: u64,
 }
 
@@ -108,7 +108,8 @@ pub(super) fn space(dir: &Path) -> Option<Space> {
     })
 }
 
-/// What O_DIRECT asks for here: known of files only, so a file of ours in `dir` is asked.
+/// Returns the O_DIRECT alignment. `statx` reports it only for files, so this queries an existing
+/// file in `dir`.
 pub(super) fn alignment(dir: &Path) -> Option<Alignment> {
     let mut entries = fs::read_dir(dir).ok()?.filter_map(Result::ok);
     let file = entries.find(|entry| entry.file_type().is_ok_and(|kind| kind.is_file()))?;
@@ -136,10 +137,10 @@ mod tests {
         let root = find((254, 0), "/srv/x");
         assert_eq!((root.kind.as_str(), root.source.as_str()), ("ext4", "/dev/vda"));
         assert_eq!(root.options, "rw,relatime;rw,discard");
-        // btrfs: the directory's device number is on no line.
+        // On btrfs, the directory's device number does not appear in mountinfo.
         assert_eq!(find((0, 41), "/data/x").kind, "btrfs");
         assert_eq!(find((259, 3), "/data/with space/x").kind, "xfs");
-        // A name that only begins like a mount point is not below it.
+        // `/database` shares a prefix with the mount point `/data`, but is not below it.
         assert_eq!(find((254, 0), "/database").kind, "ext4");
         assert_eq!(super::find_mount("", (1, 2), Path::new("/")), None);
     }

@@ -1,4 +1,4 @@
-//! Small kernel files: reading them, and the shapes their texts have.
+//! Helpers that read and parse small procfs and sysfs files.
 
 use std::fs;
 use std::path::Path;
@@ -12,7 +12,7 @@ pub(super) fn read(path: impl AsRef<Path>) -> Option<String> {
     (!text.is_empty()).then_some(text)
 }
 
-/// The same as a number.
+/// Reads a small kernel file that contains a number.
 pub(super) fn read_number(path: impl AsRef<Path>) -> Option<u64> {
     read(path)?.parse().ok()
 }
@@ -25,7 +25,7 @@ pub(super) fn field(text: &str, name: &str) -> Option<String> {
     })
 }
 
-/// Bytes of `123 kB`, which the kernel means as KiB.
+/// Converts a text such as `123 kB` to bytes. The kernel's "kB" means KiB.
 pub(super) fn parse_kib(text: &str) -> Option<u64> {
     text.strip_suffix(" kB")?.parse::<u64>().ok()?.checked_mul(1024)
 }
@@ -36,7 +36,7 @@ pub(super) fn selected_option(text: &str) -> Option<String> {
     Some(rest.split_once(']')?.0.to_owned())
 }
 
-/// A number, or `"max"`.
+/// Converts a limit to JSON: a number, or `"max"`.
 pub(super) fn limit_json<T: Into<Value>>(limit: Limit<T>) -> Value {
     match limit {
         Limit::At(at) => at.into(),

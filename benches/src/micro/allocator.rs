@@ -1,7 +1,7 @@
-//! The global allocator of the micro benchmarks: counts, remembers who asked, and can do without
-//! huge pages.
+//! The global allocator of the micro-benchmarks. It counts allocations, can record their
+//! backtraces, and can disable huge pages.
 //!
-//! Counting is per thread, so that a shard's allocations are told from those of its callers.
+//! Counting is per thread, which separates a shard's allocations from its callers'.
 #![expect(unsafe_code, reason = "a global allocator is unsafe by its trait")]
 
 use std::alloc::{GlobalAlloc, Layout, System};
@@ -12,7 +12,7 @@ use std::sync::{Mutex, PoisonError};
 
 use corelog::machine::HugePageAlloc;
 
-/// Install it in a benchmark:
+/// The counting allocator. Install it in a benchmark:
 ///
 /// ```
 /// #[global_allocator]
@@ -20,7 +20,8 @@ use corelog::machine::HugePageAlloc;
 /// ```
 pub struct BenchAlloc;
 
-/// Which allocator serves large aligned memory; decided once, by the first who asks.
+/// Which allocator serves page-aligned allocations. It is fixed by `--system-alloc` or by the first
+/// such allocation.
 static POOL_ALLOCATOR: AtomicU8 = AtomicU8::new(UNDECIDED);
 const UNDECIDED: u8 = 0;
 const HUGE: u8 = 1;
@@ -31,23 +32,24 @@ thread_local! {
     static IS_TRACED: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Where traced allocations were made. Not thread-local: that would need a destructor.
+/// The backtraces of traced allocations. Not thread-local, because that would need a destructor.
 static TRACES: Mutex<Vec<Backtrace>> = Mutex::new(Vec::new());
 
-/// Lets the system's allocator serve everything. Called before any pool is made (asserted).
+/// Makes the system allocator serve all allocations. Panics if a buffer pool was already allocated.
 pub(super) fn use_system_allocator_only() {
     let decided =
         POOL_ALLOCATOR.compare_exchange(UNDECIDED, SYSTEM, Ordering::Relaxed, Ordering::Relaxed);
     assert!(decided != Err(HUGE), "a pool was made before the flags were read");
 }
 
-/// Allocations that the calling thread has made since it began, growing ones included.
+/// Returns the number of allocations, including reallocations, that the calling thread has made.
 pub fn counted() -> u64 {
     ALLOCATION_COUNT.get()
 }
 
-/// Remembers where the calling thread allocates from now on, or, with false, does no longer and
-/// answers what was remembered. Slow: nothing is timed meanwhile.
+/// With `true`, starts recording a backtrace for each allocation of the calling thread. With
+/// `false`, stops and returns the backtraces. Tracing is slow, so do not time anything while it is
+/// on.
 pub fn traced(on: bool) -> Vec<Backtrace> {
     IS_TRACED.set(on);
     match on {
@@ -59,7 +61,7 @@ pub fn traced(on: bool) -> Vec<Backtrace> {
 fn record_allocation() {
     ALLOCATION_COUNT.set(ALLOCATION_COUNT.get() + 1);
     if IS_TRACED.get() {
-        // What this allocates itself is not of interest.
+        // Do not trace the allocations made by tracing itself.
         IS_TRACED.set(false);
         let trace = Backtrace::force_capture();
         TRACES.lock().unwrap_or_else(PoisonError::into_inner).push(trace);
@@ -67,8 +69,8 @@ fn record_allocation() {
     }
 }
 
-/// True where `HugePageAlloc` serves. Never changes between the first allocation that asks and the
-/// end of the process, so that memory is freed by the allocator that gave it.
+/// Whether `HugePageAlloc` serves page-aligned allocations. The result never changes after the
+/// first call, so memory is always freed by the allocator that provided it.
 fn uses_huge_pages() -> bool {
     match POOL_ALLOCATOR.load(Ordering::Relaxed) {
         UNDECIDED => {
@@ -84,7 +86,8 @@ fn uses_huge_pages() -> bool {
     }
 }
 
-/// What `HugePageAlloc` treats differently from the system's allocator lies above both.
+/// Whether `layout` may be an I/O buffer pool. `HugePageAlloc` treats all other layouts as the
+/// system allocator does.
 fn may_be_pool(layout: Layout) -> bool {
     layout.align() >= 4096
 }
@@ -92,7 +95,7 @@ fn may_be_pool(layout: Layout) -> bool {
 // SAFETY: each call goes unchanged to `System` or to `HugePageAlloc`. Which one depends on the
 // layout's alignment alone, which is the same when memory is grown or freed, and on a choice that
 // is made once before the first such allocation. The counters are thread-locals without destructor
-// or lazy start, so touching them cannot allocate or run after they are gone.
+// or lazy initialisation, so touching them cannot allocate or run after they are gone.
 unsafe impl GlobalAlloc for BenchAlloc {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         record_allocation();
@@ -138,7 +141,7 @@ unsafe impl GlobalAlloc for BenchAlloc {
 mod tests {
     use super::*;
 
-    // The library's tests have the system's allocator, so the trait is called by hand.
+    // Unit tests run with the system allocator, so they call the `GlobalAlloc` methods directly.
     #[test]
     fn each_allocation_method_counts_once_and_realloc_preserves_contents() {
         let small = Layout::from_size_align(4096, 4096).expect("valid");

@@ -1,17 +1,18 @@
-//! Whose code made an allocation: the innermost frame whose file is neither the standard library's
-//! nor the benchmark's.
+//! Attributes an allocation to the innermost stack frame whose file belongs to neither the standard
+//! library nor the benchmark.
 //!
-//! By file and not by name: optimised code has names without paths for what was inlined.
+//! Frames are identified by file, because inlined functions in optimised code have names without
+//! module paths.
 
 use std::backtrace::Backtrace;
 
-/// An allocation's author.
+/// The code that an allocation is attributed to.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Blamed {
-    /// The package: `corelog-storage`, `glommio`.
+    /// The package name, such as `corelog-storage` or `glommio`.
     pub owner: String,
-    /// The line that allocated and, where it is not the engine's, the engine's line that it worked
-    /// for.
+    /// The file and line that allocated. If that is outside the engine, the engine's calling line
+    /// is appended.
     pub place: String,
 }
 
@@ -22,12 +23,14 @@ impl Blamed {
     }
 }
 
-/// The author of the allocation with this backtrace; None where no line is known.
+/// Attributes the allocation with this backtrace. Returns `None` if no frame has a usable source
+/// line.
 pub fn blame(trace: &Backtrace) -> Option<Blamed> {
     blame_from_text(&trace.to_string())
 }
 
-/// The same, from a backtrace's text: each frame has a line `at FILE:LINE:COLUMN`.
+/// Like `blame`, but takes the backtrace's text, in which each frame has a line
+/// `at FILE:LINE:COLUMN`.
 fn blame_from_text(text: &str) -> Option<Blamed> {
     let locations = text.lines().filter_map(|line| line.trim().strip_prefix("at "));
     let mut owned = locations.filter_map(|location| {
@@ -44,13 +47,14 @@ fn blame_from_text(text: &str) -> Option<Blamed> {
     Some(blamed)
 }
 
-/// The package of a file, and its path in there. None for the standard library, the benchmark and C.
+/// Returns a file's package and its path within the package. Returns `None` for the standard
+/// library, the benchmark and C code.
 fn owner(path: &str) -> Option<(String, &str)> {
     if path.starts_with("/rustc/") || path.contains("/rustlib/") {
         return None;
     }
     let (before, inside) = path.split_once("/src/")?;
-    // Registries have a folder `src` of their own above the packages.
+    // A registry path has an extra `src` directory above the packages.
     let (before, inside) = match inside.split_once("/src/") {
         Some((package, inside)) => (package, inside),
         None => (before, inside),
@@ -59,7 +63,8 @@ fn owner(path: &str) -> Option<(String, &str)> {
     if before.rsplit('/').nth(1) == Some("crates") {
         return Some((format!("corelog-{folder}"), inside));
     }
-    // `glommio-0.9.0`; without a version it is a folder of ours that is no crate of the engine.
+    // A dependency's directory has a version, as in `glommio-0.9.0`. Any other directory is not a
+    // crate of the engine or a dependency.
     let (name, version) = folder.rsplit_once('-')?;
     version.starts_with(|c: char| c.is_ascii_digit()).then(|| (name.to_owned(), inside))
 }

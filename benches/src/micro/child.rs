@@ -1,8 +1,9 @@
-//! A measured process: an engine that lives in a process of its own, as one does that is opened
-//! after a crash, has its own limits, or is killed.
+//! Runs an engine in a child process, for measurements that need a kill, crash recovery or separate
+//! resource limits.
 //!
-//! It is the benchmark's own program with other flags. What it measured it tells on its standard
-//! output, a line `NAME VALUE` each; where it may be killed it says so and waits.
+//! The child is the benchmark's own executable with different flags. It reports each measurement as
+//! a line `NAME VALUE` on its standard output. When it is ready to be killed, it reports that and
+//! waits.
 
 use std::fmt::Display;
 use std::io::{self, BufRead, BufReader, Write};
@@ -10,13 +11,13 @@ use std::process::{Child, Command, ExitCode, Stdio};
 
 use super::{Failed, Options, apply_global_options};
 
-/// The line with which a measured process waits to be killed.
+/// The line that the child prints when it is ready to be killed.
 const READY_LINE: &str = "ready";
 
-/// What a measured process told, in its order.
+/// The named values that a child process reported, in order.
 pub type Told = Vec<(String, f64)>;
 
-/// The `main` of a measured process; `what` says in an error what it was to do.
+/// The `main` of a measured child process. `what` describes its task in error messages.
 pub fn be_measured(
     options: &Options,
     what: impl Display,
@@ -32,17 +33,17 @@ pub fn be_measured(
     }
 }
 
-/// Tells a figure.
+/// Reports a named value to the parent process.
 pub fn say(name: &str, value: f64) {
     println!("{name} {value}");
 }
 
-/// The figure `name`, if the process reported it.
+/// Returns the value named `name`, if the child reported it.
 pub fn find(told: &Told, name: &str) -> Option<f64> {
     told.iter().find(|(told, _)| told == name).map(|(_, value)| *value)
 }
 
-/// Waits to be killed; returns where the benchmark itself has died instead.
+/// Waits to be killed. Returns only if the parent process has died.
 pub fn await_kill() -> Result<(), Failed> {
     println!("{READY_LINE}");
     io::stdout().flush()?;
@@ -50,7 +51,7 @@ pub fn await_kill() -> Result<(), Failed> {
     Ok(())
 }
 
-/// This program once more, on the same runtime and allocator.
+/// Returns a command that runs this executable again with the same runtime and allocator.
 pub fn program(options: &Options) -> io::Result<Command> {
     let mut command = Command::new(std::env::current_exe()?);
     command.arg("--runtime").arg(options.runtime.name());
@@ -60,8 +61,8 @@ pub fn program(options: &Options) -> io::Result<Command> {
     Ok(command)
 }
 
-/// Runs a measured process to its end, and kills it where it waits for that: what it told. One that
-/// is not killed must end well.
+/// Runs a child process and returns the values that it reported. Kills the child if it waits to be
+/// killed; otherwise it must exit successfully.
 pub fn observe(mut command: Command) -> Result<Told, Failed> {
     let child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
     let mut child = KillOnDrop(child);
@@ -87,7 +88,7 @@ pub fn observe(mut command: Command) -> Result<Told, Failed> {
     }
 }
 
-/// A process that ends with this value at the latest: one that is left behind holds its files.
+/// Kills the child on drop, because an orphan would keep its files open.
 struct KillOnDrop(Child);
 
 impl Drop for KillOnDrop {

@@ -1,18 +1,18 @@
-//! What a phase cost in CPU time: of the shard's thread, and of the whole process.
+//! The CPU usage of a phase, for the shard's thread and for the whole process.
 //!
-//! The process has more threads than the shard: the benchmark's own, and the kernel's workers that
-//! finish what io_uring could not do at once.
+//! The process also includes the benchmark's own threads, and the kernel workers that complete the
+//! requests that io_uring could not do immediately.
 
 use std::time::{Duration, Instant};
 
 use rustix::time::{ClockId, clock_gettime};
 
-/// Shares of one CPU over a phase.
+/// The CPU usage during a phase, as fractions of one CPU.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Cpu {
-    /// The shard's thread, 0 to 1.
+    /// The usage of the shard's thread, from 0 to 1.
     pub shard: f64,
-    /// All threads of the process together.
+    /// The total usage of all threads of the process.
     pub process: f64,
 }
 
@@ -21,7 +21,7 @@ pub(super) fn thread_time() -> Duration {
     read_clock(ClockId::ThreadCPUTime)
 }
 
-/// When a phase began, by all three clocks.
+/// A reading of the wall clock and of the CPU clocks of the process and the shard.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct ClockSnapshot {
     wall: Instant,
@@ -30,12 +30,12 @@ pub(super) struct ClockSnapshot {
 }
 
 impl ClockSnapshot {
-    /// Now; `shard` is what `of_thread` said on the shard.
+    /// Reads the clocks. `shard` is the result of `thread_time` on the shard's thread.
     pub(super) fn now(shard: Duration) -> ClockSnapshot {
         ClockSnapshot { wall: Instant::now(), process: read_clock(ClockId::ProcessCPUTime), shard }
     }
 
-    /// The shares since then.
+    /// Returns the CPU usage between this snapshot and `end`.
     pub(super) fn usage_until(&self, end: &ClockSnapshot) -> Cpu {
         let wall = end.wall.duration_since(self.wall).as_secs_f64().max(1e-9);
         let share = |begin: Duration, end: Duration| end.saturating_sub(begin).as_secs_f64() / wall;

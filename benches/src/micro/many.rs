@@ -1,4 +1,4 @@
-//! A topic with many partitions, and one producer that appends to them in turn.
+//! A topic with many partitions, and one producer that appends to them round-robin.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -11,16 +11,16 @@ use corelog::{Ack, Client, TopicConfig};
 
 use super::{Failed, partition};
 
-/// Partitions that one request creates.
+/// The number of partitions that one request creates.
 const PARTITIONS_PER_REQUEST: u32 = 1000;
-/// Calls that the producer has outstanding, and their bytes.
+/// The limits on the number and total size of the producer's in-flight calls.
 const IN_FLIGHT_CALLS_MAX: usize = 512;
 const IN_FLIGHT_BYTES_MAX: usize = 64 << 20;
 
-/// The partitions of one topic.
+/// A topic with many partitions.
 #[derive(Clone, Copy)]
 pub struct Many<'a> {
-    /// Makes the calls.
+    /// The client that makes the calls.
     pub client: &'a Client,
     /// The topic's id. Topics are created in the order of their ids.
     pub topic: u32,
@@ -29,8 +29,8 @@ pub struct Many<'a> {
 }
 
 impl Many<'_> {
-    /// Creates the topic, a thousand partitions per request, and before topic 0 the stream. Returns the
-    /// time of the longest request.
+    /// Creates the topic, with a thousand partitions per request. For topic 0, creates the stream
+    /// first. Returns the duration of the longest request.
     pub fn create(&self, config: &TopicConfig) -> Result<Duration, Failed> {
         let catalog = self.client.catalog();
         if self.topic == 0 {
@@ -50,8 +50,8 @@ impl Many<'_> {
         Ok(longest)
     }
 
-    /// Appends the batches `numbers` to the partitions in turn, `run` of them in a row to each, and waits
-    /// until all are written. Returns batches per second.
+    /// Appends the batches `numbers` round-robin, with `run` consecutive batches per partition, and
+    /// waits until all are written. Returns batches per second.
     pub fn append(&self, numbers: Range<u32>, run: u32, batch: &Bytes) -> Result<f64, Failed> {
         let start = Instant::now();
         self.send(numbers.clone(), run, batch, Ack::Appended)?;
@@ -72,7 +72,8 @@ impl Many<'_> {
         wait_for_all(calls, (IN_FLIGHT_BYTES_MAX / batch.len()).clamp(1, IN_FLIGHT_CALLS_MAX))
     }
 
-    /// Flushes the partitions of these turns, each once. This also opens those that are not open yet.
+    /// Flushes the partitions at the round-robin positions `turns`, each at most once. This also
+    /// opens any that are not open yet.
     pub fn flush(&self, turns: Range<u32>) -> Result<(), Failed> {
         let to = |turn: u32| partition(self.topic, turn % self.partitions);
         let turns = turns.take(self.partitions as usize);

@@ -1,6 +1,8 @@
-//! What the benchmarks in `benches/micro` share: options, rounds, an engine on one shard, the table.
+//! The harness of the benchmarks in `benches/micro`: options, rounds, a single-shard engine and
+//! result tables.
 //!
-//! A benchmark is a function that fills a [`Table`], in rounds, engine and ceiling in turns:
+//! A benchmark is a function that fills a [`Table`], in rounds that alternate between the engine
+//! and the raw I/O baseline:
 //!
 //! ```sh
 //! cargo bench -p corelog-bench --bench micro -- durable --rounds 15
@@ -8,18 +10,18 @@
 //!
 //! | file | holds |
 //! | --- | --- |
-//! | `options` | the flags that all have |
+//! | `options` | the flags common to all benchmarks |
 //! | `one_shard` | the engine under measurement, and work that runs on its shard |
-//! | `many` | a topic with many partitions, appended to in turn |
-//! | `cpu` | what a phase cost: the shard's thread and the whole process |
-//! | `allocator` | the global allocator of the benchmarks: counts, and can do without huge pages |
-//! | `child` | an engine in a process of its own, which tells what it measured |
-//! | `process` | what the process holds: memory, descriptors |
-//! | `blame` | whose code made an allocation |
+//! | `many` | a topic with many partitions, appended to round-robin |
+//! | `cpu` | the CPU usage of the shard's thread and of the whole process |
+//! | `allocator` | the global allocator, which counts allocations and can disable huge pages |
+//! | `child` | an engine in a child process that reports its measurements |
+//! | `process` | the process's memory and file descriptors |
+//! | `blame` | attribution of allocations to crates |
 //! | `table` | medians with intervals, as Markdown and as JSON |
 //!
-//! With `--quick`, and in every build with debug assertions, a benchmark runs once on little data and
-//! its figures mean nothing. `cargo test` runs the benchmarks this way.
+//! With `--quick`, and in every build with debug assertions, a benchmark runs once on little data
+//! and its results are meaningless. `cargo test` runs the benchmarks this way.
 
 mod allocator;
 mod blame;
@@ -59,24 +61,24 @@ pub use one_shard::{OneShard, engine, partition};
 pub use options::{HasOptions, Options};
 pub use table::{Ratio, Row, Sample, Table, Unit};
 
-/// Any failure of a benchmark; printed, never matched.
+/// A benchmark's error. It is only printed, never matched on.
 pub type Failed = Box<dyn Error + Send + Sync>;
 
-/// What a benchmark runs with.
+/// The context that is passed to a benchmark.
 pub struct Run<'a> {
     /// The flags that all benchmarks have.
     pub options: &'a Options,
-    /// Where its files go.
+    /// The working directory.
     pub place: Place,
-    /// The raw ring, in the same place.
+    /// The raw I/O baseline, which uses the same working directory.
     pub ceiling: Ceiling,
     /// Raised by Ctrl-C.
     pub interrupt: Interrupt,
     name: &'static str,
 }
 
-/// The `main` of a benchmark: reads the flags, calls `bench`, prints its tables. `target` is where
-/// the build keeps temporary files, which is on a real disk: `env!("CARGO_TARGET_TMPDIR")`.
+/// The `main` of a benchmark: reads the flags, calls `bench`, prints its tables. `target` is the
+/// build's temporary directory, which is on a real disk: `env!("CARGO_TARGET_TMPDIR")`.
 pub fn main<O: HasOptions>(
     name: &'static str,
     target: &str,
@@ -94,7 +96,7 @@ pub fn main<O: HasOptions>(
     }
 }
 
-/// Obeys `--system-alloc` and `--runtime`.
+/// Applies `--system-alloc` and `--runtime`.
 fn apply_global_options(options: &Options) {
     if options.system_alloc {
         allocator::use_system_allocator_only();
@@ -159,19 +161,20 @@ fn print_report(
 }
 
 impl Run<'_> {
-    /// The numbers of the rounds, each told on stderr as it begins.
+    /// Iterates over the round numbers, and reports each round on stderr as it begins.
     pub fn rounds(&self) -> impl Iterator<Item = u32> + use<> {
         let rounds = self.options.rounds();
         let progress = Progress::new("round", rounds, false);
         (0..rounds).inspect(move |round| progress.begin(*round))
     }
 
-    /// `usual`, or `quick` where nothing is measured.
+    /// Returns `quick` in a `--quick` run, and `usual` otherwise.
     pub fn pick<T>(&self, usual: T, quick: T) -> T {
         if self.options.quick { quick } else { usual }
     }
 
-    /// The ceiling's phase and the engine's, neighbours in time, in an order that changes.
+    /// Runs the raw I/O baseline's phase and the engine's back to back, in an order that varies by
+    /// round.
     pub fn pair<C, E>(
         &self,
         round: u32,
@@ -181,7 +184,7 @@ impl Run<'_> {
         crate::ceiling::pairs::run_pair(&self.place, round, ceiling, engine)
     }
 
-    /// The data directory number `number`, emptied.
+    /// Returns the path of data directory `number`, after removing any previous contents.
     pub fn fresh_dir(&self, number: u32) -> Result<PathBuf, PlaceError> {
         let path = self.place.round_dir(number);
         if path.exists() {
@@ -201,7 +204,8 @@ pub fn mib(bytes: u64) -> f64 {
     bytes as f64 / f64::from(1 << 20)
 }
 
-/// Different batches of `messages` messages with `payload` random bytes each, ready to append.
+/// Returns several distinct batches of `messages` messages with `payload` random bytes each, ready
+/// to append.
 pub fn batches(messages: u32, payload: usize) -> Result<Vec<Bytes>, BuildError> {
     const DISTINCT_BATCHES: u32 = 4;
     let content = Content::new(1, messages, payload)?;

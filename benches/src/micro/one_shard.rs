@@ -14,7 +14,7 @@ use super::cpu::{self, ClockSnapshot, Cpu};
 use crate::interrupt::Interrupt;
 use crate::outstanding::Outstanding;
 
-/// The stream of all topics.
+/// The id of the stream that contains all topics.
 const STREAM: u32 = 0;
 
 /// Partition `partition` of topic `topic`.
@@ -22,16 +22,16 @@ pub fn partition(topic: u32, partition: u32) -> PartitionId {
     PartitionId::new(STREAM, topic, partition)
 }
 
-/// What the engines of this process run on; the default until it is chosen.
+/// The runtime of all engines in this process. The default runtime is used while this is unset.
 static RUNTIME: OnceLock<Runtime> = OnceLock::new();
 
-/// All engines from here on run on `runtime`.
+/// Selects the runtime for all engines opened from now on.
 pub(super) fn set_runtime(runtime: Runtime) {
-    // A process has one: the second choice of a test that measures twice is the first.
+    // The runtime is set once per process. If a test measures twice, the first choice remains.
     let _ = RUNTIME.set(runtime);
 }
 
-/// An engine on the runtime of the flags.
+/// Returns an engine builder that uses the runtime selected by `--runtime`.
 pub fn engine(dir: &Path) -> EngineBuilder {
     Engine::builder(dir).pin(true).runtime(RUNTIME.get().copied().unwrap_or_default())
 }
@@ -49,7 +49,7 @@ impl OneShard {
         Self::open_spinning(dir, limits, Duration::ZERO, interrupt)
     }
 
-    /// As [`OneShard::open`], with a shard that looks out for work for `spin` before it sleeps.
+    /// Like [`OneShard::open`], but the shard busy-polls for `spin` before it sleeps.
     pub fn open_spinning(
         dir: &Path,
         limits: Limits,
@@ -59,14 +59,14 @@ impl OneShard {
         Self::open_with(engine(dir).limits(limits).spin(spin), interrupt)
     }
 
-    /// Opens what `builder` describes, with one shard.
+    /// Opens the engine that `builder` describes, with one shard.
     pub fn open_with(builder: EngineBuilder, interrupt: &Interrupt) -> Result<OneShard, Failed> {
         let engine = builder.shards(1).open()?;
         let client = engine.client();
         Ok(OneShard { engine, client, interrupt: interrupt.clone() })
     }
 
-    /// The client of all other threads.
+    /// Returns the client for calls from outside the shard's thread.
     pub fn client(&self) -> &Client {
         &self.client
     }
@@ -82,7 +82,7 @@ impl OneShard {
         Ok(())
     }
 
-    /// Runs `code` on the shard to its end.
+    /// Runs `code` on the shard and waits for its result.
     pub fn on_shard<T, F>(
         &self,
         code: impl FnOnce(ShardContext) -> F + Send + 'static,
@@ -94,7 +94,7 @@ impl OneShard {
         self.interrupt.awaited(self.engine.run_on_shard(0, code))??
     }
 
-    /// Runs `count` jobs side by side on the shard, each made by `code` from its number.
+    /// Runs `count` jobs concurrently on the shard. `code` creates each job from its number.
     pub fn on_shard_each<T, F>(
         &self,
         count: u32,
@@ -114,14 +114,14 @@ impl OneShard {
         while let Some((ended, _)) = jobs.wait_any(&self.interrupt).map_err(|_| "stopped")? {
             results.push(ended??);
         }
-        // A job that was refused at once is not among them.
+        // A job that was rejected immediately has no entry in `results`.
         if results.len() != count as usize {
             return Err(format!("{} of {count} jobs ran on the shard", results.len()).into());
         }
         Ok(results)
     }
 
-    /// Runs `phase`, and says what it cost.
+    /// Runs `phase` and returns its result and its CPU usage.
     pub fn metered<T>(
         &self,
         phase: impl FnOnce() -> Result<T, Failed>,
@@ -145,13 +145,13 @@ impl OneShard {
         found.ok_or_else(|| format!("{partition} is not open").into())
     }
 
-    /// How often bytes were copied out for want of leases.
+    /// Returns how often data was copied because no lease was available.
     pub fn copied(&self) -> Result<u64, Failed> {
         let stats = self.client.stats_blocking()?;
         Ok(stats.memory.iter().map(|memory| memory.copied).sum())
     }
 
-    /// Ends it cleanly.
+    /// Shuts the engine down cleanly.
     pub fn close(self) -> Result<(), Failed> {
         Ok(self.engine.close_blocking()?)
     }

@@ -44,7 +44,7 @@ fn default_runtime() -> Runtime {
 }
 
 impl Options {
-    /// How many rounds.
+    /// Returns the number of rounds, which is 1 with `--quick`.
     pub fn rounds(&self) -> u32 {
         if self.quick { 1 } else { self.rounds }
     }
@@ -55,15 +55,15 @@ impl Options {
     }
 }
 
-/// Flags that hold the common ones.
+/// A benchmark's flags, which include the common [`Options`].
 pub trait HasOptions: Parser {
-    /// The common ones.
+    /// Returns the common flags.
     fn options(&self) -> &Options;
 
-    /// The common ones, to change.
+    /// Returns the common flags mutably.
     fn options_mut(&mut self) -> &mut Options;
 
-    /// The flags of this process. A build with debug assertions always makes a quick run.
+    /// Parses the command line. A build with debug assertions always makes a quick run.
     fn read() -> Self {
         let mut flags = Self::parse();
         flags.options_mut().quick |= cfg!(debug_assertions);

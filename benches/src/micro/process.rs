@@ -1,4 +1,5 @@
-//! What this process holds and uses: memory, descriptors, CPU; and its limit of descriptors.
+//! The resource usage of this process (memory, file descriptors and CPU time), and its descriptor
+//! limit.
 
 use std::fs;
 use std::io;
@@ -10,12 +11,12 @@ use rustix::time::ClockId;
 use super::Failed;
 use super::cpu;
 
-/// Resident memory of this process, bytes.
+/// Returns the resident memory of this process in bytes.
 pub fn resident_bytes() -> Result<u64, Failed> {
     status_bytes("VmRSS:")
 }
 
-/// The most resident memory that this process has had, bytes.
+/// Returns the peak resident memory of this process in bytes.
 pub fn peak_resident_bytes() -> Result<u64, Failed> {
     status_bytes("VmHWM:")
 }
@@ -28,7 +29,7 @@ fn status_bytes(key: &str) -> Result<u64, Failed> {
     Ok(kib << 10)
 }
 
-/// Descriptors that this process has open, the one that counts them left out.
+/// Returns the number of open file descriptors, excluding the one used to count them.
 pub fn open_descriptors() -> io::Result<usize> {
     Ok(fs::read_dir("/proc/self/fd")?.count() - 1)
 }
@@ -38,7 +39,7 @@ pub fn cpu_time() -> Duration {
     cpu::read_clock(ClockId::ProcessCPUTime)
 }
 
-/// Lets this process open `descriptors` files and not more.
+/// Sets the soft limit on open files to `descriptors`, capped at the hard limit.
 pub fn limit_descriptors(descriptors: u64) -> Result<(), Failed> {
     let maximum = getrlimit(Resource::Nofile).maximum;
     let current = Some(descriptors.min(maximum.unwrap_or(u64::MAX)));

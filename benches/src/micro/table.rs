@@ -1,4 +1,4 @@
-//! Results: one row a measured thing, medians over the rounds, as Markdown and as JSON.
+//! Result tables in Markdown and JSON, with one row per measured case and medians over the rounds.
 
 use std::io::{self, Write};
 
@@ -8,12 +8,12 @@ use super::Cpu;
 use crate::stats::{median, median_interval, widen_to_include};
 use crate::units::{format_number, quantity, time};
 
-/// What a row's figures count.
+/// The unit of a row's values.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Unit {
-    /// 10^6 bytes a second.
+    /// 10^6 bytes per second.
     MbPerS,
-    /// Operations a second.
+    /// Operations per second.
     PerS,
     /// Microseconds.
     Us,
@@ -25,42 +25,42 @@ pub enum Unit {
     Number,
 }
 
-/// How a row's figure stands to the one beside it.
+/// How the engine's value is compared with the baseline.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Ratio {
-    /// In percent of it.
+    /// As a percentage of the baseline.
     Percent,
-    /// So many times it.
+    /// As a multiple of the baseline.
     Times,
-    /// Not at all: it only stands there.
+    /// No ratio: the baseline is shown only for information.
     None,
 }
 
-/// One round of a row.
+/// The measurements of one round for one row.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Sample {
-    /// The engine's figure.
+    /// The engine's value.
     pub engine: f64,
-    /// The figure beside it, of the same round: the ceiling's, or what the row's name says.
+    /// The baseline of the same round: the raw I/O baseline, or the reference that the row names.
     pub beside: Option<f64>,
-    /// What the engine's phase cost.
+    /// The CPU usage of the engine's phase.
     pub cpu: Option<Cpu>,
 }
 
-/// A measured thing.
+/// One measured case and its samples.
 #[derive(Debug, Clone)]
 pub struct Row {
     name: String,
     unit: Unit,
     ratio: Ratio,
-    /// What stands beside the engine; empty for nothing.
+    /// The name of the baseline, or empty if there is none.
     beside: &'static str,
-    /// What the design asks for; empty for nothing.
+    /// The design target, or empty if there is none.
     reach: &'static str,
     samples: Vec<Sample>,
 }
 
-/// Rows under a title.
+/// A titled table of results.
 #[derive(Debug, Clone)]
 pub struct Table {
     title: String,
@@ -70,12 +70,13 @@ pub struct Table {
 }
 
 impl Table {
-    /// An empty one.
+    /// Creates an empty table.
     pub fn new(title: impl Into<String>) -> Table {
         Table { title: title.into(), rows: Vec::new(), notes: Vec::new() }
     }
 
-    /// The row `what`, to add a sample to; `new` describes it when it is met first.
+    /// Returns the row named `what`. If it does not exist yet, it is created and configured by
+    /// `new`.
     pub fn row(&mut self, what: &str, new: impl FnOnce(Row) -> Row) -> &mut Row {
         let at = self.rows.iter().position(|row| row.name == what).unwrap_or_else(|| {
             self.rows.push(new(Row {
@@ -96,7 +97,7 @@ impl Table {
         self.notes.push(note.into());
     }
 
-    /// As Markdown.
+    /// Prints the table as Markdown.
     pub(super) fn print(&self, allocator: &str, out: &mut dyn Write) -> io::Result<()> {
         writeln!(out, "\n**{}** ({allocator})\n", self.title)?;
         writeln!(
@@ -117,7 +118,7 @@ impl Table {
         Ok(())
     }
 
-    /// As JSON, all samples included.
+    /// Returns the table as JSON, including all samples.
     pub(super) fn to_json(&self) -> Value {
         json!({
             "title": self.title,
@@ -128,25 +129,25 @@ impl Table {
 }
 
 impl Row {
-    /// Counted in `unit`.
+    /// Sets the unit of the row's values.
     #[must_use]
     pub fn unit(self, unit: Unit) -> Row {
         Row { unit, ..self }
     }
 
-    /// With `beside` standing beside the engine, compared by `ratio`.
+    /// Sets the name of the row's baseline, and how the engine is compared with it.
     #[must_use]
     pub fn beside(self, beside: &'static str, ratio: Ratio) -> Row {
         Row { beside, ratio, ..self }
     }
 
-    /// With what the design asks for.
+    /// Sets the design target, which is shown in the "target" column.
     #[must_use]
     pub fn reach(self, reach: &'static str) -> Row {
         Row { reach, ..self }
     }
 
-    /// Adds a round.
+    /// Adds the sample of one round.
     pub fn add(&mut self, sample: Sample) {
         self.samples.push(sample);
     }
@@ -155,7 +156,7 @@ impl Row {
         self.samples.iter().filter_map(figure).collect()
     }
 
-    /// Engine over what stands beside it, a round each.
+    /// Returns the ratio of engine to baseline for each round.
     fn ratios(&self) -> Vec<f64> {
         if self.ratio == Ratio::None {
             return Vec::new();

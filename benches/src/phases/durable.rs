@@ -1,5 +1,5 @@
-//! Small batches that are durable before each answer, one producer alone or many at once; and what
-//! they left, read back by itself so that it is on nobody's account.
+//! Small durable appends from one producer or from many. The data is read back in a separate step,
+//! so that verification does not affect any measurement.
 
 use std::time::{Duration, Instant};
 
@@ -14,12 +14,12 @@ use crate::outstanding::Outstanding;
 use crate::phases::plan::{Plan, SentCounts};
 use crate::run_error::RunError;
 
-/// Appends that are made whatever the budget.
+/// The minimum number of appends, even if the time budget is exceeded.
 const SAMPLES_MIN: u32 = 20;
 
-/// Appends up to `samples` batches (at least 1) to partition 0 of [`Topic::Durable`], less once
-/// `budget` has passed. The stage's content is the small batch. Also what was sent.
-/// `begin` is called when answers begin to count.
+/// Appends up to `samples` batches (at least 1) from the context's content to partition 0 of
+/// [`Topic::Durable`]. Stops early once `budget` has passed. Calls `begin` when measurement starts.
+/// Returns the statistics and the counts of sent batches.
 pub(crate) fn run<E: Engine>(
     engine: &E,
     context: RoundContext<'_>,
@@ -28,7 +28,7 @@ pub(crate) fn run<E: Engine>(
     begin: &(dyn Fn() + Sync),
 ) -> Result<(PhaseStats, SentCounts), RunError> {
     let mut outbox = Outbox::new(context.content);
-    // Opens the file and writes its first blocks, off the clock.
+    // An untimed first append opens the file and writes its first blocks.
     append(engine, context, &mut outbox, 0)?;
     begin();
     let start = Instant::now();
@@ -48,9 +48,9 @@ pub(crate) fn run<E: Engine>(
     Ok((stats, sent))
 }
 
-/// Producers that append to partitions `first_partition` and up of [`Topic::Durable`] for `time`, one
-/// batch each at a time; their plan's lanes say who appends where. Also what they sent.
-/// `begin` is called when answers begin to count.
+/// Runs producers that append for `time` to the partitions of [`Topic::Durable`] from
+/// `first_partition` on, each with one batch in flight. `plan` assigns producers to partitions.
+/// Calls `begin` when measurement starts. Returns the statistics and the counts of sent batches.
 pub(crate) fn run_concurrent<E: Engine>(
     engine: &E,
     context: RoundContext<'_>,
@@ -75,8 +75,8 @@ pub(crate) fn run_concurrent<E: Engine>(
     Ok((stats, sent))
 }
 
-/// Reads back what was `sent` to partitions `first_partition` and up of [`Topic::Durable`]: every
-/// batch is there, byte by byte.
+/// Reads back the partitions of [`Topic::Durable`] from `first_partition` on, and verifies every
+/// byte of the batches in `sent`.
 pub(crate) fn verify<E: Engine>(
     engine: &E,
     context: RoundContext<'_>,
@@ -96,7 +96,7 @@ pub(crate) fn verify<E: Engine>(
     Ok(())
 }
 
-/// One append, alone, to its answer.
+/// Appends one batch and waits for its acknowledgement.
 fn append<E: Engine>(
     engine: &E,
     context: RoundContext<'_>,

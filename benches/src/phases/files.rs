@@ -1,7 +1,9 @@
-//! The segment files read back without the engine: every byte compared, both layers of checksums.
+//! Reads the segment files back without the engine, comparing every byte and verifying batch and
+//! frame checksums.
 //!
-//! The page cache is told to let go of each file, and O_DIRECT passes it by in any case, so the
-//! bytes come from the device. The raw ring of the ceiling reads them; no engine code is shared.
+//! Each file is evicted from the page cache and opened with O_DIRECT, so the bytes come from the
+//! device. The files are read with the raw I/O baseline's ring, which shares no code with the
+//! engine.
 
 use std::fs::{self, File};
 use std::io;
@@ -19,32 +21,32 @@ use crate::check::{BatchLocation, Checker, Mismatch, MismatchKind};
 use crate::phases::plan::SentCounts;
 use crate::run_error::RunError;
 
-/// Bytes of one read.
+/// The size of one read.
 const READ_BYTES: usize = 1 << 20;
 
-/// Reads in flight of one reader.
+/// The number of reads in flight per reader.
 const QUEUE_DEPTH: usize = 4;
 
-/// What is read back.
+/// The stored topic to read back, and its expected contents.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct StoredTopic<'a> {
     /// The directory that holds a directory for each partition.
     pub(crate) dir: &'a Path,
     pub(crate) partitions: u32,
     pub(crate) readers: u32,
-    /// What was sent; None where that is not known, as after a crash.
+    /// The counts of sent batches, or `None` if they are unknown, as after a crash.
     pub(crate) sent: Option<&'a SentCounts>,
     pub(crate) producers: u16,
-    /// What is old may have been deleted.
+    /// Whether retention may have deleted old segments.
     pub(crate) has_retention: bool,
 }
 
-/// Where the engine keeps the partitions of a topic, below its data directory.
+/// Returns the directory under `data` in which the engine stores a topic's partitions.
 pub(crate) fn topic_dir(data: &Path, stream: u32, topic: u32) -> PathBuf {
     data.join(format!("streams/{stream}/topics/{topic}/partitions"))
 }
 
-/// Reads all partitions, each by one of the readers.
+/// Reads and verifies all partitions, which are divided among the reader threads.
 pub(crate) fn run(
     context: RoundContext<'_>,
     topic: StoredTopic<'_>,
@@ -72,7 +74,7 @@ pub(crate) fn run(
     Ok(all)
 }
 
-/// False when the user stopped it.
+/// Verifies all segments of one partition. Returns false if interrupted.
 fn read_partition(
     context: RoundContext<'_>,
     topic: StoredTopic<'_>,
@@ -103,7 +105,8 @@ fn read_partition(
     Ok(true)
 }
 
-/// The logs of a partition, oldest first: their names are their first offsets.
+/// Returns a partition's `.log` files, oldest first. They are named after their first offsets, so
+/// they sort by name.
 fn segment_paths(dir: &Path) -> io::Result<Vec<PathBuf>> {
     let mut logs = Vec::new();
     for entry in fs::read_dir(dir)? {
@@ -120,7 +123,7 @@ fn read_back_error(path: &Path, source: io::Error) -> RunError {
     RunError::Engine { doing: format!("reading back {}", path.display()), source: source.into() }
 }
 
-/// What a file's reader meets.
+/// An error from reading back a segment file.
 enum ReadError {
     Io(io::Error),
     Mismatch(Mismatch),
@@ -135,18 +138,18 @@ impl ReadError {
     }
 }
 
-/// Puts batches together from blocks and checks each.
+/// Reassembles batches from the blocks of a file and checks each batch.
 struct SegmentReader<'a> {
     checker: Checker<'a>,
     path: PathBuf,
-    /// Of the first byte of `batch`, in the file.
+    /// The file position of the first byte of `batch`.
     position: u64,
-    /// Bytes of a batch that has not come whole.
+    /// The bytes read so far of the current, incomplete batch.
     batch: Vec<u8>,
 }
 
 impl SegmentReader<'_> {
-    /// False when the user stopped it.
+    /// Reads and checks the file at `self.path`. Returns false if interrupted.
     fn read_file(
         &mut self,
         context: RoundContext<'_>,
@@ -192,7 +195,7 @@ impl SegmentReader<'_> {
         Ok(true)
     }
 
-    /// Takes the file's next bytes; the file has `file_len`.
+    /// Consumes the next bytes of the file, whose total length is `file_len`.
     fn feed(&mut self, mut bytes: &[u8], file_len: u64) -> Result<(), ReadError> {
         loop {
             let needed = self.needed_len(file_len)?;
@@ -208,7 +211,8 @@ impl SegmentReader<'_> {
         }
     }
 
-    /// Bytes that `batch` has to hold: a header, then all that the header says.
+    /// Returns how many bytes `batch` must hold next: first a header, then the batch length from
+    /// that header.
     fn needed_len(&mut self, file_len: u64) -> Result<usize, ReadError> {
         if self.batch.len() < BATCH_HEADER_LEN {
             return Ok(BATCH_HEADER_LEN);
@@ -230,14 +234,14 @@ impl SegmentReader<'_> {
         }
     }
 
-    /// The batch has come whole: its content, then its checksums.
+    /// Checks a complete batch: first its content, then its checksums.
     fn check_batch(&mut self) -> Result<(), ReadError> {
         let batch = std::mem::take(&mut self.batch);
         self.checker.feed(&batch).map_err(|mismatch| self.with_file_position(mismatch))?;
         let end = self.checker.next_offset();
         self.checker.check_reply_end(end).map_err(|mismatch| self.with_file_position(mismatch))?;
-        // Equal bytes have equal checksums; that the checksums are those of the bytes is the other
-        // half of the promise.
+        // The checker compared the bytes with the expected ones. Also verify that the stored
+        // checksums match those bytes.
         UnverifiedBatch::new(&batch).and_then(UnverifiedBatch::verify).map_err(|error| {
             self.mismatch(MismatchKind::InvalidBatch { error: error.to_string() })
         })?;
@@ -257,7 +261,7 @@ impl SegmentReader<'_> {
     }
 }
 
-/// Waits for the read of `slot`: when it was sent and how many bytes came.
+/// Waits for the read of `slot`. Returns its submission time and the number of bytes read.
 fn wait_for_read(
     ring: &mut Ring,
     slots: &mut [(Instant, Option<usize>)],
@@ -274,7 +278,7 @@ fn wait_for_read(
     }
 }
 
-/// Opens a file whose pages are not in the cache any more, and will not be.
+/// Opens a file with O_DIRECT and evicts its pages from the page cache.
 fn open_uncached(path: &Path) -> io::Result<File> {
     let file = open(path, OFlags::RDONLY | OFlags::DIRECT | OFlags::CLOEXEC, Mode::empty())?;
     let file = File::from(file);

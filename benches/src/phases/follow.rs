@@ -1,4 +1,4 @@
-//! Consumers of what is being appended, while it is: at the end of the log, or catching up with it.
+//! Consumers that run while producers append. They either tail the log or catch up from its start.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
@@ -14,36 +14,36 @@ use crate::outstanding::Outstanding;
 use crate::phases::plan::SentCounts;
 use crate::run_error::RunError;
 
-/// How long a poll waits for messages where there are none.
+/// How long a poll waits if no messages are available.
 const POLL_WAIT: Duration = Duration::from_millis(20);
 
 /// Where consumers begin, and what they measure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum StartPosition {
-    /// Behind what was sent before the phase. An operation is a batch: from its append until it is
-    /// in the consumer's hands.
+    /// Start after the batches sent before the phase. Latency is measured per batch, from its
+    /// append until the consumer receives it.
     End,
-    /// At the first message, which is on the disk, until they have read what was sent before the
-    /// phase. An operation is a poll.
+    /// Start at the first message, which is on disk, and read everything that was sent before the
+    /// phase. Latency is measured per poll.
     Start,
 }
 
-/// What the consumers of a phase share.
+/// The settings and state that the consumers of a phase share.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ConsumerSetup<'a> {
     pub(crate) start_position: StartPosition,
     pub(crate) consumers: u32,
     pub(crate) partitions: u32,
-    /// What was sent before the phase.
+    /// The counts of the batches sent before the phase.
     pub(crate) sent_before: &'a SentCounts,
     pub(crate) start_barrier: &'a StartBarrier,
     pub(crate) send_times: &'a SendTimes,
-    /// Raised when the producers have all their answers.
+    /// Set when the producers have received all their acknowledgements.
     pub(crate) producers_done: &'a AtomicBool,
 }
 
-/// Consumers, each a thread with its share of the partitions; every byte is checked. None when the
-/// producers never started.
+/// Runs the consumers, each a thread with its share of the partitions, and checks every byte.
+/// Returns `None` if the producers never started.
 pub(crate) fn run<E: Engine>(
     engine: &E,
     context: RoundContext<'_>,
@@ -66,11 +66,11 @@ pub(crate) fn run<E: Engine>(
     Ok(all)
 }
 
-/// One partition of a consumer.
+/// A consumer's progress in one partition.
 struct PartitionCursor<'a> {
     partition: u32,
     checker: Checker<'a>,
-    /// Where catching up ends.
+    /// The offset at which the consumer has caught up.
     catch_up_offset: u64,
 }
 
@@ -81,8 +81,8 @@ struct Consumer<'a, E: Engine> {
     cursors: Vec<PartitionCursor<'a>>,
 }
 
-/// A poll that was answered: of which place, sent when, whether nothing more could be appended
-/// then, and its reply.
+/// A completed poll: the cursor's index, the send time, whether the producers had finished by then,
+/// and the result.
 type PollReply<R> = (usize, Instant, bool, Result<R, EngineError>);
 type PendingPoll<'a, R> = std::pin::Pin<Box<dyn Future<Output = PollReply<R>> + Send + 'a>>;
 
@@ -156,7 +156,8 @@ impl<'a, E: Engine> Consumer<'a, E> {
         Box::pin(async move { (number, sent, is_last, call.await) })
     }
 
-    /// Checks a reply and counts it; the place, unless it is done.
+    /// Checks and records a reply. Returns the cursor's index if its partition must be polled
+    /// again.
     fn handle_reply(
         &mut self,
         (number, sent_at, is_last, records): PollReply<E::Records>,
@@ -197,10 +198,10 @@ impl<'a, E: Engine> Consumer<'a, E> {
         }
     }
 
-    /// Counts a batch that reached its consumer.
+    /// Records the end-to-end latency of a batch that reached its consumer.
     fn record_delivery(&self, id: BatchId, received_at: Instant, stats: &mut PhaseStats) {
         let Some((scheduled_at, sent_at)) = self.setup.send_times.take(id) else { return };
-        // Warm-up.
+        // Ignore batches that were sent during the warm-up.
         if sent_at < stats.start() {
             return;
         }

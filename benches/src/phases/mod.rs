@@ -1,17 +1,18 @@
-//! The engine's phases: each is driven through the engine's public API and returns what it moved.
+//! The benchmark's phases. Each drives the engine through its public API and returns its
+//! statistics.
 //!
 //! | file | holds |
 //! | --- | --- |
 //! | `plan` | which producer appends what to which partition |
 //! | `produce` | producers, in a closed loop or on a schedule |
 //! | `schedule` | when appends are due: evenly, at random, in bursts |
-//! | `follow` | consumers of what is being appended: at the end of the log, or catching up with it |
-//! | `poll` | cold consumers, every byte checked |
-//! | `durable` | one producer whose small batches are durable before the answer |
+//! | `follow` | consumers that run during appends, tailing the log or catching up |
+//! | `poll` | consumers that read from disk and check every byte |
+//! | `durable` | producers whose small batches are durable before they are acknowledged |
 //! | `files` | the segment files read back without the engine: `--verify` |
-//! | `moved` | what a phase moved |
+//! | `phase_stats` | the throughput and latency statistics of a phase |
 //!
-//! A phase that the user stops returns what it has moved until then.
+//! An interrupted phase returns the statistics collected so far.
 
 pub(crate) mod durable;
 pub(crate) mod files;
@@ -28,22 +29,23 @@ use crate::content::Content;
 use crate::interrupt::Interrupt;
 use crate::live::LiveCounters;
 
-/// What the phases of a round share.
+/// The state that all phases of a round share.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct RoundContext<'a> {
     pub(crate) content: &'a Content,
     pub(crate) round: u32,
-    /// Most bytes of a poll's reply.
+    /// The maximum size of a poll's reply in bytes.
     pub(crate) poll_bytes: usize,
     pub(crate) interrupt: &'a Interrupt,
-    /// What was answered, told at once. Consumers beside producers tell nothing: it is one figure.
+    /// The live progress counters, updated on each completion. There is only one rate, so consumers
+    /// that run alongside producers do not update it.
     pub(crate) live: &'a LiveCounters,
 }
 
-/// How long a stopped phase waits for the answers that are still out.
+/// How long an interrupted phase waits for outstanding replies.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long a wait goes on before it looks whether the user stopped it.
+/// How often a waiting thread checks for an interrupt.
 const INTERRUPT_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 #[cfg(test)]

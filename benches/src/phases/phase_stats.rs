@@ -1,4 +1,4 @@
-//! What a phase moved, and when: each thread fills one, and they are merged at the end.
+//! The statistics of a phase. Each thread collects its own, and they are merged at the end.
 
 use std::time::{Duration, Instant};
 
@@ -9,34 +9,37 @@ use crate::stats::seconds::PerSecondLatencies;
 /// An operation that was sent.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Operation {
-    /// When the schedule wanted it sent; None in a closed loop.
+    /// The scheduled send time, or `None` in a closed loop.
     pub(crate) scheduled_at: Option<Instant>,
-    /// When it was sent.
+    /// The actual send time.
     pub(crate) sent_at: Instant,
     pub(crate) bytes: u64,
     pub(crate) messages: u64,
 }
 
-/// Everything that was answered in a phase.
+/// The throughput and latency of the operations that completed in a phase.
 #[derive(Debug, Clone)]
 pub(crate) struct PhaseStats {
     start: Instant,
     end: Instant,
     pub(crate) bytes: u64,
     pub(crate) messages: u64,
-    /// From sending to the answer.
+    /// The time from sending an operation until its completion.
     pub(crate) service_time: Latency,
-    /// From the intended start to the answer; None until an operation had one.
+    /// The time from the scheduled start until completion. `None` until a scheduled operation is
+    /// recorded.
     pub(crate) response_time: Option<Latency>,
     pub(crate) series: ThroughputSeries,
-    /// What users feel, by second: response times where there are any, else service times.
+    /// The user-visible latency for each second: the response time of scheduled operations, and
+    /// otherwise the service time.
     pub(crate) latency_by_second: PerSecondLatencies,
-    /// A producer sent all batches of its plan.
+    /// Whether a producer sent all batches of its plan.
     pub(crate) exhausted_plan: bool,
 }
 
 impl PhaseStats {
-    /// Nothing yet. The clock starts at `start`: what is answered before is warm-up and not counted.
+    /// Creates empty statistics. Operations that complete before `start` are warm-up and are not
+    /// counted.
     pub(crate) fn new(start: Instant) -> PhaseStats {
         PhaseStats {
             start,
@@ -51,7 +54,7 @@ impl PhaseStats {
         }
     }
 
-    /// Counts an operation that was answered at `answered`.
+    /// Records an operation that completed at `completed_at`.
     pub(crate) fn record(&mut self, operation: Operation, completed_at: Instant) {
         if completed_at < self.start {
             return;
@@ -70,7 +73,7 @@ impl PhaseStats {
         self.latency_by_second.record(completed_at, user_latency);
     }
 
-    /// Counts a phase that is one operation, from its start to `answered`.
+    /// Records the whole phase as one operation that lasted from the start until `completed_at`.
     pub(crate) fn record_single_operation(&mut self, bytes: u64, completed_at: Instant) {
         let operation = Operation { scheduled_at: None, sent_at: self.start, bytes, messages: 0 };
         self.record(operation, completed_at);
@@ -82,7 +85,7 @@ impl PhaseStats {
         self.series.extend_to(end);
     }
 
-    /// Adds another thread's of the same phase.
+    /// Merges another thread's statistics for the same phase.
     pub(crate) fn merge(&mut self, other: &PhaseStats) {
         self.end = self.end.max(other.end);
         self.exhausted_plan |= other.exhausted_plan;
@@ -96,12 +99,13 @@ impl PhaseStats {
         self.latency_by_second.merge(&other.latency_by_second);
     }
 
-    /// From the start to the last response or the end of the schedule, never 0.
+    /// Returns the time from the start to the last response or the end of the schedule. It is never
+    /// zero.
     pub(crate) fn elapsed(&self) -> Duration {
         self.end.duration_since(self.start).max(Duration::from_nanos(1))
     }
 
-    /// When the clock started.
+    /// Returns the time at which measurement started.
     pub(crate) fn start(&self) -> Instant {
         self.start
     }
@@ -123,7 +127,7 @@ mod tests {
         stats.record(operation(Some(at(50)), at(150)), at(160));
         assert_eq!(stats.service_time.max_us(), 10_000.0);
         assert_eq!(stats.response_time.as_ref().unwrap().max_us(), 110_000.0);
-        // By second as well it is the time that users feel.
+        // The per-second histograms also contain the response time.
         let seconds = stats.latency_by_second.histograms(stats.elapsed());
         let user_latency = stats.response_time.as_ref().unwrap().nanos();
         assert_eq!(seconds.iter().map(|one| &one.2).collect::<Vec<_>>(), [user_latency]);

@@ -1,29 +1,30 @@
-//! Who appends what to which partition: every byte of a run is decided before the first one moves.
+//! The plan of which producer appends how many batches to which partition. All data is determined
+//! before the run starts.
 
 use corelog_io::sim::Rng;
 
 use crate::content::{BatchId, Content, draw_in};
 
-/// Batches that one producer appends to one partition.
+/// The batches that one producer appends to one partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Assignment {
     pub(crate) producer: u16,
     pub(crate) partition: u32,
-    /// The first of them is sent before the clock starts: it opens files and fills caches.
+    /// The number of batches. The first is an untimed warm-up that opens files and fills caches.
     pub(crate) batches: u32,
 }
 
-/// In which order a producer's lanes have their turns.
+/// The order in which a producer sends to its partitions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum SendOrder {
-    /// One after the other, so that all of a producer's partitions grow alike.
+    /// Round-robin, so that all of a producer's partitions grow evenly.
     RoundRobin,
-    /// Drawn from this seed, each by how many batches it has left: every batch crosses to another
-    /// shard than the one before, or not.
+    /// A random order from this seed, weighted by each partition's remaining batches. Consecutive
+    /// batches may or may not go to the same shard.
     Shuffled(u64),
 }
 
-/// The lanes of a phase.
+/// The assignment of batches to producers and partitions for one phase.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Plan {
     pub(crate) producers: u16,
@@ -33,7 +34,8 @@ pub(crate) struct Plan {
 }
 
 impl Plan {
-    /// Shares `batches` among the lanes, at least one each, and adds each lane's warm-up batch.
+    /// Divides `batches` among producer-partition pairs, at least one each, and adds one warm-up
+    /// batch per pair.
     ///
     /// With more partitions than producers each producer has several partitions; with fewer,
     /// several producers share one.
@@ -45,13 +47,14 @@ impl Plan {
         Plan::from_pairs(producers, partitions, SendOrder::RoundRobin, pairs, batches, |_| 1.0)
     }
 
-    /// The same where every producer appends to every partition, in an order drawn from `seed`.
+    /// Like `new`, but every producer appends to every partition, in a random order derived from
+    /// `seed`.
     pub(crate) fn shuffled(producers: u16, partitions: u32, batches: u64, seed: u64) -> Plan {
         Plan::skewed(producers, partitions, batches, seed, 0.0)
     }
 
-    /// The same where partitions are not alike: number `n` gets a share in proportion to
-    /// `(n + 1)^-skew`, as a few hot keys make it (Zipf; 0 is even).
+    /// Like `shuffled`, but with a Zipf distribution, as caused by hot keys: partition `n` gets a
+    /// share proportional to `(n + 1)^-skew`. A skew of 0 is uniform.
     pub(crate) fn skewed(
         producers: u16,
         partitions: u32,
@@ -83,7 +86,7 @@ impl Plan {
         let (mut weighed, mut shared) = (0.0, 0);
         let assignment = |(producer, partition): (u16, u32)| {
             weighed += weight(partition);
-            // Up to here: so the shares of all lanes are all batches, whatever is rounded.
+            // Round the cumulative total, so that the shares add up to `batches` despite rounding.
             let until = (batches as f64 * (weighed / all)).round() as u64;
             let timed = (until - shared).clamp(1, u64::from(u32::MAX - 1));
             shared = until;
@@ -93,14 +96,14 @@ impl Plan {
         Plan { producers, partitions, order, assignments }
     }
 
-    /// The same lanes without an end: who uses them stops at a time.
+    /// Removes the limit on the number of batches, for phases that stop after a given time.
     pub(crate) fn endless(mut self) -> Plan {
         self.assignments.iter_mut().for_each(|assignment| assignment.batches = u32::MAX);
         self
     }
 
-    /// A producer's batches in their order, as pairs of partition and sequence: each lane's first
-    /// one for the warm-up, then the others. Sequences go on behind what was `sent` before.
+    /// Returns a cursor over a producer's batches, as pairs of partition and sequence number.
+    /// Sequence numbers continue after the batches in `sent`.
     pub(crate) fn cursor_for(&self, producer: u16, sent: &SentCounts) -> PlanCursor {
         let assignments =
             self.assignments.iter().filter(|assignment| assignment.producer == producer);
@@ -119,28 +122,28 @@ impl Plan {
         PlanCursor { assignments: assignments.map(assignment).collect(), next_index: 0, rng }
     }
 
-    /// All batches, warm-up included.
+    /// Returns the total number of batches, including the warm-up.
     pub(crate) fn batches(&self) -> u64 {
         self.assignments.iter().map(|assignment| u64::from(assignment.batches)).sum()
     }
 
-    /// The batches that are timed.
+    /// Returns the number of batches, excluding the warm-up.
     pub(crate) fn timed_batches(&self) -> u64 {
         self.batches() - self.assignments.len() as u64
     }
 
-    /// How many lanes there are, which is how many batches warm up.
+    /// Returns the number of producer-partition pairs, which is also the number of warm-up batches.
     pub(crate) fn assignment_count(&self) -> u64 {
         self.assignments.len() as u64
     }
 }
 
-/// A producer's lanes while it sends.
+/// A producer's progress through its part of the plan.
 #[derive(Debug)]
 pub(crate) struct PlanCursor {
     assignments: Vec<SequenceRange>,
     next_index: usize,
-    /// Draws the next lane; in turns without one.
+    /// Picks the next partition at random. If `None`, the order is round-robin.
     rng: Option<Rng>,
 }
 
@@ -152,12 +155,12 @@ struct SequenceRange {
 }
 
 impl PlanCursor {
-    /// Each lane's next batch, once: the warm-up.
+    /// Takes one batch for each partition, as the warm-up.
     pub(crate) fn take_warm_up_batches(&mut self) -> Vec<(u32, u32)> {
         self.assignments.iter_mut().filter_map(SequenceRange::take).collect()
     }
 
-    /// The next batch's partition and sequence; None when all were dealt.
+    /// Returns the next batch's partition and sequence number, or `None` if no batch remains.
     pub(crate) fn next(&mut self) -> Option<(u32, u32)> {
         while !self.assignments.is_empty() {
             self.next_index = match &mut self.rng {
@@ -168,14 +171,15 @@ impl PlanCursor {
                 self.next_index += 1;
                 return Some(batch);
             }
-            // In order, so that the turns of the others stay as they are.
+            // `remove` preserves the round-robin order of the remaining partitions.
             self.assignments.remove(self.next_index);
         }
         None
     }
 }
 
-/// A lane, each by how many batches it has left; any of them where none has.
+/// Picks a random index, weighted by the number of remaining batches. Returns 0 if no batches
+/// remain.
 fn pick_weighted(assignments: &[SequenceRange], rng: &mut Rng) -> usize {
     let left = |assignment: &SequenceRange| u64::from(assignment.end - assignment.next);
     let all: u64 = assignments.iter().map(left).sum();
@@ -210,12 +214,13 @@ pub(crate) struct SentCounts {
 }
 
 impl SentCounts {
-    /// Nothing yet.
+    /// Creates counts that are all zero.
     pub(crate) fn empty(producers: u16, partitions: u32) -> SentCounts {
         SentCounts { by_partition: vec![vec![0; usize::from(producers)]; partitions as usize] }
     }
 
-    /// By partition and producer; None when the rows differ in length or there is none.
+    /// Creates counts from one row per partition and one column per producer. Returns `None` if the
+    /// rows are empty or differ in length.
     pub(crate) fn from_rows(by_partition: Vec<Vec<u32>>) -> Option<SentCounts> {
         let producers = by_partition.first()?.len();
         let is_even = by_partition.iter().all(|row| row.len() == producers);
@@ -223,17 +228,17 @@ impl SentCounts {
             .then_some(SentCounts { by_partition })
     }
 
-    /// How many partitions there are.
+    /// Returns the number of partitions.
     pub(crate) fn partitions(&self) -> u32 {
         self.by_partition.len() as u32
     }
 
-    /// How many producers there are.
+    /// Returns the number of producers.
     pub(crate) fn producers(&self) -> u16 {
         self.by_partition.first().map_or(0, |row| row.len() as u16)
     }
 
-    /// By producer.
+    /// Returns the batch counts of `partition`, indexed by producer.
     pub(crate) fn batches(&self, partition: u32) -> &[u32] {
         &self.by_partition[partition as usize]
     }
@@ -243,18 +248,18 @@ impl SentCounts {
         self.by_partition[partition as usize][usize::from(producer)] += 1;
     }
 
-    /// Counts up to the `batches`-th batch of a producer, where fewer were counted.
+    /// Raises the count of a producer and partition to at least `batches`.
     pub(crate) fn raise_to(&mut self, producer: u16, partition: u32, batches: u32) {
         let mine = &mut self.by_partition[partition as usize][usize::from(producer)];
         *mine = batches.max(*mine);
     }
 
-    /// Batches of all producers to all partitions.
+    /// Returns the total number of batches over all producers and partitions.
     pub(crate) fn total(&self) -> u64 {
         self.by_partition.iter().flatten().map(|batches| u64::from(*batches)).sum()
     }
 
-    /// Adds what another producer's count has more than `base`, which both began with.
+    /// Adds the batches that `other` has counted since it was copied from `base`.
     pub(crate) fn add_difference(&mut self, base: &SentCounts, other: &SentCounts) {
         let rows = self.by_partition.iter_mut().zip(&base.by_partition).zip(&other.by_partition);
         for ((mine, base), other) in rows {
@@ -264,7 +269,7 @@ impl SentCounts {
         }
     }
 
-    /// The offset behind everything that was sent to `partition`.
+    /// Returns the offset after the last message sent to `partition`.
     pub(crate) fn end_offset(&self, partition: u32, content: &Content, round: u32) -> u64 {
         let messages = |(producer, batches): (u16, &u32)| {
             content.messages_of(BatchId { round, producer, partition, sequence: 0 }, *batches)
@@ -279,7 +284,7 @@ mod tests {
 
     use super::*;
 
-    /// All batches of a plan, and what was sent then.
+    /// Takes all batches of a plan. Returns them and the resulting counts.
     fn send_all(plan: &Plan, before: &SentCounts) -> (HashSet<(u16, u32, u32)>, SentCounts) {
         let (mut seen, mut sent) = (HashSet::new(), before.clone());
         for producer in 0..plan.producers {
@@ -287,7 +292,7 @@ mod tests {
             let mut batches = cursor.take_warm_up_batches();
             batches.extend(std::iter::from_fn(|| cursor.next()));
             for (partition, sequence) in batches {
-                // In the order of their sequences: that is the order of the log.
+                // Batches come in sequence order, which is also their order in the log.
                 assert_eq!(sequence, sent.batches(partition)[usize::from(producer)]);
                 sent.add(producer, partition);
                 assert!(seen.insert((producer, partition, sequence)));
@@ -351,7 +356,7 @@ mod tests {
         assert_eq!(plan.timed_batches(), 8000);
         let (_, sent) = send_all(&plan, &SentCounts::empty(2, 8));
         let of = |partition| sent.batches(partition).iter().sum::<u32>();
-        // 1/1 of 1/1 + 1/2 + .. + 1/8 is 36.8 %, and half of that is the second one's.
+        // Partition 0 gets 1 / (1 + 1/2 + .. + 1/8) = 36.8 %, and partition 1 gets half of that.
         assert!((2930..2960).contains(&of(0)) && (1465..1485).contains(&of(1)), "{sent:?}");
         assert!((1..8).all(|partition| of(partition) < of(partition - 1)), "{sent:?}");
         let mut cursor = plan.cursor_for(0, &SentCounts::empty(2, 8));
@@ -360,7 +365,7 @@ mod tests {
             let hot = part.iter().filter(|partition| **partition == 0).count();
             assert!((300..450).contains(&hot), "{hot} of {}", part.len());
         }
-        // A share of nothing is still a batch: every partition is written.
+        // A share that rounds to zero still gets one batch, so every partition is written.
         let steep = Plan::skewed(1, 100, 100, 5, 4.0);
         let (_, sent) = send_all(&steep, &SentCounts::empty(1, 100));
         assert!((0..100).all(|partition| sent.batches(partition)[0] >= 2));

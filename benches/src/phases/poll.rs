@@ -1,8 +1,8 @@
 //! Consumers read partitions from their beginning and check every byte.
 //!
-//! The engine was closed and opened since the append, so nothing is answered from its memory, and
-//! O_DIRECT leaves the page cache out. A consumer asks for the next records before it checks the
-//! ones it got, as a consumer that works on them would.
+//! The engine was reopened after the appends, so nothing is served from its memory, and O_DIRECT
+//! bypasses the page cache. Like a real pipelined consumer, each one requests the next records
+//! before it checks the current ones.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -15,11 +15,11 @@ use crate::outstanding::Outstanding;
 use crate::phases::plan::SentCounts;
 use crate::run_error::RunError;
 
-/// Reads all partitions of [`Topic::Written`], several at a time, each by one of the consumers.
-/// Where `is_retained`, what is old may have been deleted meanwhile.
+/// Reads all partitions of [`Topic::Written`], divided among the consumer threads. If
+/// `is_retained`, retention may have deleted old segments.
 ///
-/// A poll's time runs from the call until the consumer came back for the reply; the check of the
-/// reply before lies in between.
+/// A poll's latency runs from the call until the consumer collects the reply, so it includes
+/// checking the previous reply.
 pub(crate) fn run<E: Engine>(
     engine: &E,
     context: RoundContext<'_>,
@@ -62,16 +62,16 @@ pub(crate) fn run<E: Engine>(
     Ok(all)
 }
 
-/// A log to read.
+/// A partition to read, and the offset at which to stop.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct PartitionRange {
     pub(crate) topic: Topic,
     pub(crate) partition: u32,
-    /// The offset behind its last message.
+    /// The offset after the last message.
     pub(crate) end_offset: u64,
 }
 
-/// Reads a log from where the checker stands to its end; None when the user stopped it before.
+/// Reads a partition from the checker's next offset to the end. Returns `None` if interrupted.
 pub(crate) fn read_log<'a, E: Engine>(
     engine: &E,
     context: RoundContext<'_>,

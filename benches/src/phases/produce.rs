@@ -1,9 +1,9 @@
-//! Producers append through the public API, each a thread with several appends outstanding.
+//! Producers that append through the public API. Each is a thread with several appends in flight.
 //!
-//! In a closed loop the next append is sent when an answer comes: a slow log is sent less, so
-//! latencies are service times, not what an open stream of requests would feel. On a schedule each
-//! append has an intended start that does not move when answers are late, and its response time runs
-//! from there: what a stall holds up is counted for every append that it held up.
+//! In a closed loop, the next append is sent when an acknowledgement arrives. A slow log then
+//! receives less load, so the latencies are service times, not what an open-loop client would see.
+//! On a schedule, each append has a fixed start time, from which its response time is measured. A
+//! stall therefore counts for every append that it delayed, which avoids coordinated omission.
 
 use std::collections::HashMap;
 use std::num::NonZeroU64;
@@ -23,32 +23,32 @@ use crate::outstanding::Outstanding;
 use crate::phases::plan::{Plan, PlanCursor, SentCounts};
 use crate::run_error::RunError;
 
-/// What producers do, and until when.
+/// The workload of the producers, and when it ends.
 #[derive(Clone, Copy)]
 pub(crate) struct ProducerLoad<'a> {
     pub(crate) topic: Topic,
-    /// Partition 0 of the plan is this one of the topic.
+    /// The topic's partition that corresponds to partition 0 of the plan.
     pub(crate) first_partition: u32,
     pub(crate) plan: &'a Plan,
-    /// Appends a producer has outstanding at most.
+    /// The maximum number of appends in flight per producer.
     pub(crate) in_flight: usize,
     /// When appends are due; None in a closed loop.
     pub(crate) schedule: Option<Schedule>,
-    /// Stops sending after this long, warm-up included; None: when the plan's batches are sent.
+    /// How long to send, including the warm-up. If `None`, sending stops at the end of the plan.
     pub(crate) duration: Option<Duration>,
-    /// What is answered so long after the start does not count.
+    /// Appends that complete within this time of the start are not counted.
     pub(crate) warm_up: Duration,
-    /// Called once, when answers begin to count: for those who count something else beside.
+    /// Called once when measurement starts, so that the caller can start its own counters.
     pub(crate) on_begin: Option<&'a (dyn Fn() + Sync)>,
-    /// Told of every batch that is answered, before anybody else knows.
+    /// Called for every acknowledged batch.
     pub(crate) on_ack: Option<&'a (dyn Fn(BatchId) + Sync)>,
 }
 
-/// When each batch was sent, for consumers that want to know how long it took to reach them.
+/// The send time of each batch, from which consumers compute end-to-end latency.
 #[derive(Debug, Default)]
 pub(crate) struct SendTimes(Mutex<SendTimeMap>);
 
-/// By producer, partition and sequence: intended and real start.
+/// The scheduled and actual send times, keyed by producer, partition and sequence number.
 type SendTimeMap = HashMap<(u16, u32, u32), (Option<Instant>, Instant)>;
 
 impl SendTimes {
@@ -56,8 +56,7 @@ impl SendTimes {
         self.lock().insert((id.producer, id.partition, id.sequence), (intended, sent));
     }
 
-    /// Intended and real start of a batch, which is forgotten then; None for one that was not
-    /// noted.
+    /// Removes and returns a batch's scheduled and actual send times, if they were recorded.
     pub(super) fn take(&self, id: BatchId) -> Option<(Option<Instant>, Instant)> {
         self.lock().remove(&(id.producer, id.partition, id.sequence))
     }
@@ -67,7 +66,7 @@ impl SendTimes {
     }
 }
 
-/// The start that all threads of a phase share.
+/// Gives all threads of a phase a common start time.
 #[derive(Debug)]
 pub(crate) struct StartBarrier {
     warm_up_barrier: Barrier,
@@ -76,22 +75,23 @@ pub(crate) struct StartBarrier {
 }
 
 impl StartBarrier {
-    /// For the producers of a load.
+    /// Creates a barrier for the producers of `load`.
     pub(crate) fn new(load: &ProducerLoad<'_>) -> StartBarrier {
         let warm_up_barrier = Barrier::new(usize::from(load.plan.producers));
         StartBarrier { warm_up_barrier, start: OnceLock::new(), warm_up: load.warm_up }
     }
 
-    /// From when on answers count; None while the producers send their first batches.
+    /// Returns the time at which measurement starts, or `None` while the producers are sending
+    /// their warm-up batches.
     pub(super) fn measurement_start(&self) -> Option<Instant> {
         self.start.get().map(|start| *start + self.warm_up)
     }
 
     fn start(&self, load: &ProducerLoad<'_>) -> Instant {
-        // All producers pass, also one that failed: the others must not wait for ever.
+        // A producer that failed must also reach the barrier, or the others would wait for ever.
         self.warm_up_barrier.wait();
         *self.start.get_or_init(|| {
-            // All others wait meanwhile.
+            // The other producers block until this initialiser returns.
             if let Some(begin) = load.on_begin.filter(|_| self.warm_up.is_zero()) {
                 begin();
             }
@@ -100,8 +100,9 @@ impl StartBarrier {
     }
 }
 
-/// Appends as the load says, a lane's first batch before the clock starts. Adds what was sent to
-/// `sent`, where sequences go on. `times` is told of every batch, where somebody wants to know.
+/// Runs the producers of `load`. Each one's first batch to each partition is an untimed warm-up.
+/// Sequence numbers continue from `sent`, which is updated. If `times` is given, it records every
+/// batch's send time.
 pub(crate) fn run<E: Engine>(
     engine: &E,
     context: RoundContext<'_>,
@@ -156,10 +157,10 @@ pub(crate) fn run<E: Engine>(
     Ok(all)
 }
 
-/// The answer of an append, with what was sent.
+/// The future of an append.
 type PendingAppend<'a> = Pin<Box<dyn Future<Output = CompletedAppend> + Send + 'a>>;
 
-/// An append that was answered.
+/// A completed append: its batch id, its timing and size, and its result.
 type CompletedAppend = (BatchId, Operation, Result<(), EngineError>);
 
 struct Producer<'a, E> {
@@ -170,8 +171,8 @@ struct Producer<'a, E> {
     send_times: Option<&'a SendTimes>,
     sent: SentCounts,
     outstanding: Outstanding<PendingAppend<'a>>,
-    /// When this producer has to say that answers begin to count: one of them, behind a warm-up
-    /// that is a time.
+    /// When this producer must call `on_begin`. Set only for producer 0, and only if the warm-up
+    /// has a duration.
     on_begin_at: Option<Instant>,
 }
 
@@ -182,7 +183,8 @@ impl<'a, E: Engine> Producer<'a, E> {
         start_barrier: &StartBarrier,
     ) -> Result<(PhaseStats, SentCounts), RunError> {
         if self.load.schedule.is_some() {
-            // Wakes at the intended start and not up to 50 us later; a kernel may refuse.
+            // Minimise timer slack, which otherwise delays wake-ups by up to 50 us. The kernel may
+            // refuse.
             let _ = set_current_timer_slack(NonZeroU64::new(1));
         }
         let mut outbox = Outbox::new(self.context.content);
@@ -263,7 +265,7 @@ impl<'a, E: Engine> Producer<'a, E> {
             times.record(id, scheduled_at, sent_at);
         }
         let operation = Operation { scheduled_at, sent_at, bytes, messages };
-        // The call takes the place in the order; only the answer is awaited.
+        // The call itself fixes the append's order. The future only waits for the acknowledgement.
         let call = self.engine.append(self.load.topic, of_topic, batch);
         self.sent.add(self.number, partition);
         let completion: PendingAppend<'a> = Box::pin(async move { (id, operation, call.await) });
@@ -299,7 +301,7 @@ impl<'a, E: Engine> Producer<'a, E> {
         Ok(())
     }
 
-    /// Takes answers until `wanted` has come, or the user stops the run.
+    /// Processes acknowledgements until the time `wanted`, or until the run is interrupted.
     fn wait_until(&mut self, wanted: Instant, stats: &mut PhaseStats) -> Result<(), RunError> {
         while !self.context.interrupt.is_raised() {
             self.call_on_begin_if_due();
@@ -320,7 +322,7 @@ impl<'a, E: Engine> Producer<'a, E> {
         Ok(())
     }
 
-    /// Says that answers begin to count, where this producer has to and the time has come.
+    /// Calls `on_begin` if this producer is responsible for it and the warm-up has ended.
     fn call_on_begin_if_due(&mut self) {
         if self.on_begin_at.take_if(|begins| *begins <= Instant::now()).is_some()
             && let Some(begin) = self.load.on_begin
@@ -329,7 +331,8 @@ impl<'a, E: Engine> Producer<'a, E> {
         }
     }
 
-    /// Takes the answers that are still out; where the user stopped the run, not for ever.
+    /// Waits for all outstanding acknowledgements. After an interrupt, gives up after
+    /// `DRAIN_TIMEOUT`.
     fn drain(&mut self, stats: &mut PhaseStats) -> Result<(), RunError> {
         let mut stopped = None;
         while self.outstanding.in_flight() > 0 {

@@ -1,4 +1,4 @@
-//! When appends are due on a schedule, whatever the answers.
+//! Open-loop schedules: when appends are due, independently of acknowledgements.
 
 use std::time::{Duration, Instant};
 
@@ -15,7 +15,7 @@ pub(crate) enum Arrivals {
 }
 
 impl Arrivals {
-    /// The word for it in every output.
+    /// Returns the name used in all outputs.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Arrivals::Even => "even",
@@ -27,21 +27,21 @@ impl Arrivals {
 /// The schedule of all producers together.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) struct Schedule {
-    /// Appends a second of all producers, more than 0.
+    /// The total append rate of all producers. Must be positive.
     pub(crate) appends_per_s: f64,
     pub(crate) arrivals: Arrivals,
-    /// Appends of a producer that are due at the same moment, at least 1.
+    /// The number of a producer's appends that are due at the same moment, at least 1.
     pub(crate) burst: u32,
-    /// Draws the gaps.
+    /// The seed for random intervals.
     pub(crate) seed: u64,
-    /// What was due in the time of a phase is sent up to so long after its end: a log that only
-    /// stalled is asked for all of it, and one that is too slow not for ever.
+    /// How long after the end of the phase overdue appends are still sent. This lets a stalled log
+    /// receive all of them, while bounding the phase for a log that is too slow.
     pub(crate) grace_period: Duration,
 }
 
 impl Schedule {
-    /// When the appends of producer `number` of `producers` are due, from `start` on, without an
-    /// end.
+    /// Returns the endless sequence of start times for producer `number` of `producers`, beginning
+    /// at `start`.
     pub(super) fn start_times(&self, start: Instant, number: u16, producers: u16) -> StartTimes {
         let gap_s = f64::from(producers) * f64::from(self.burst) / self.appends_per_s;
         let rng = match self.arrivals {
@@ -55,7 +55,7 @@ impl Schedule {
             burst: self.burst,
             left_in_burst: self.burst,
         };
-        // Producers take turns: their schedules are shifted against each other.
+        // Stagger the producers' schedules, so that they do not all send at once.
         let first = match self.arrivals {
             Arrivals::Even => {
                 Duration::from_secs_f64(gap_s * f64::from(number) / f64::from(producers))
@@ -67,16 +67,16 @@ impl Schedule {
     }
 }
 
-/// The intended starts of one producer's appends, in order.
+/// The scheduled start times of one producer's appends, in order.
 #[derive(Debug)]
 pub(super) struct StartTimes {
     burst_start: Instant,
     /// Mean time from one burst to the next, in seconds.
     gap_s: f64,
-    /// Draws the gaps; even without one.
+    /// Generates random intervals. If `None`, the intervals are fixed.
     rng: Option<Rng>,
     burst: u32,
-    /// Of the burst at `at`.
+    /// The number of appends that remain in the current burst.
     left_in_burst: u32,
 }
 
@@ -94,7 +94,8 @@ impl StartTimes {
     fn next_gap(&mut self) -> Duration {
         let factor = match &mut self.rng {
             None => 1.0,
-            // 53 random bits are a number in 0..1, without the 1 whose logarithm has no end.
+            // 53 random bits give a uniform number in [0, 1). Excluding 1 keeps the logarithm
+            // finite.
             Some(rng) => -(1.0 - (rng.next_u64() >> 11) as f64 / (1_u64 << 53) as f64).ln(),
         };
         Duration::from_secs_f64(self.gap_s * factor)
@@ -125,7 +126,8 @@ mod tests {
 
     #[test]
     fn the_schedules_of_producers_are_evenly_staggered() {
-        // 100 a second by four: each every 40 ms, 10 ms behind the one before.
+        // 100 per second from four producers: each sends every 40 ms, 10 ms after the previous
+        // producer.
         for number in 0..4 {
             for (nth, at) in starts(EVEN, number, 4, 5).into_iter().enumerate() {
                 assert!(is_near(at, 0.01 * f64::from(number) + 0.04 * nth as f64), "{at}");

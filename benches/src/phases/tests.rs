@@ -1,4 +1,5 @@
-//! Producers against a log that stalls: what the histograms must show of it.
+//! Tests of the producers against a fake engine that stalls, and of how the stall appears in the
+//! histograms.
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -19,10 +20,11 @@ use crate::run_error::RunError;
 
 const STALL_DURATION: Duration = Duration::from_millis(400);
 
-/// Answers at once, but for one append, which blocks for [`STALL`].
+/// A fake engine that acknowledges immediately, except for one append, which blocks for
+/// [`STALL_DURATION`].
 #[derive(Default)]
 struct StallingEngine {
-    /// The number of that append, counted from 0 with those of the warm-up.
+    /// The zero-based number of the append that stalls, counting the warm-up appends.
     stall_at: Option<u32>,
     appends: AtomicU32,
     fails: bool,
@@ -107,7 +109,7 @@ fn closed_loop_load(plan: &Plan) -> ProducerLoad<'_> {
     }
 }
 
-/// A start every so many milliseconds.
+/// Returns a schedule with one append every `ms` milliseconds.
 fn every_ms(ms: u32) -> Schedule {
     let grace_period = Duration::from_secs(60);
     Schedule {
@@ -119,7 +121,7 @@ fn every_ms(ms: u32) -> Schedule {
     }
 }
 
-/// 1000 appends a second for a second, with a stall in the middle.
+/// Sends 1000 appends, of which number 300 stalls.
 fn run_with_stall(schedule: Option<Schedule>) -> PhaseStats {
     let plan = Plan::new(1, 1, 1000);
     let engine = StallingEngine { stall_at: Some(300), ..StallingEngine::default() };
@@ -128,7 +130,8 @@ fn run_with_stall(schedule: Option<Schedule>) -> PhaseStats {
 
 #[test]
 fn a_stall_raises_the_response_time_of_every_delayed_append() {
-    // BEN-1. 400 of 1000 intended starts lie in the stall; each waited until it was over.
+    // Coordinated omission (BEN-1 in `known-failures.md`). 400 of the 1000 scheduled starts fall
+    // within the stall, and each waits until it ends.
     let stats = run_with_stall(Some(every_ms(1)));
     assert_eq!((stats.messages, stats.service_time.count()), (1000, 1000));
     let response = stats.response_time.as_ref().unwrap();
@@ -136,9 +139,9 @@ fn a_stall_raises_the_response_time_of_every_delayed_append() {
     assert!(response.max_us() >= 395_000.0, "{}", response.max_us());
     assert!(response.percentile_us(99.0) >= 300_000.0, "{}", response.percentile_us(99.0));
     assert!(response.percentile_us(80.0) >= 100_000.0, "{}", response.percentile_us(80.0));
-    // The rate that was reached is told as it was: all of them, in a second and not in less.
+    // The achieved rate is not overstated: the 1000 appends take the whole second.
     assert!(stats.elapsed() >= Duration::from_millis(950), "{:?}", stats.elapsed());
-    // From the real start the same stall is one append's: that is what is omitted elsewhere.
+    // In the service times, the stall affects only one append. That is the coordinated omission.
     assert!(stats.service_time.max_us() >= 395_000.0);
     assert!(stats.service_time.percentile_us(80.0) < response.percentile_us(80.0));
 }
@@ -210,7 +213,7 @@ fn an_interrupt_stops_the_warm_up() {
 
 #[test]
 fn overdue_appends_are_sent_only_within_the_grace_period() {
-    // 20 starts of 5 ms lie in 100 ms, and the first of them is stalled for longer than that.
+    // 100 ms contain 20 starts at 5 ms intervals, and the first append stalls for longer than that.
     let acked_count = |grace_period| {
         let plan = Plan::new(1, 1, 1).endless();
         let engine = StallingEngine { stall_at: Some(1), ..StallingEngine::default() };
@@ -222,7 +225,7 @@ fn overdue_appends_are_sent_only_within_the_grace_period() {
         run_producers(&engine, &plan, load).unwrap().0.response_time.unwrap().count()
     };
     assert_eq!(acked_count(Duration::from_secs(60)), 20);
-    // A log that is far too slow is not asked for ever.
+    // With a short grace period, the overdue appends are dropped.
     assert_eq!(acked_count(Duration::from_millis(1)), 1);
 }
 

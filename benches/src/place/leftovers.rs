@@ -1,4 +1,5 @@
-//! Finds the generated directories of earlier runs, and removes those of runs that were killed.
+//! Finds the automatically named directories of earlier runs, and removes the ones left by killed
+//! runs.
 
 use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt;
@@ -16,7 +17,7 @@ pub(super) fn unique_dir_name() -> String {
     format!("corelog-bench-{}-{}.tmp", std::process::id(), now.as_nanos())
 }
 
-/// Whether `name` comes from `fresh_name`, or from `doctor` before 0.1.4.
+/// Whether `name` comes from `unique_dir_name`, or from `doctor` before 0.1.4.
 fn is_generated_name(name: &str) -> bool {
     let numbers = name.strip_prefix("corelog-bench-").and_then(|rest| rest.strip_suffix(".tmp"));
     let numbers = numbers.or_else(|| name.strip_prefix("corelog-doctor-"));
@@ -34,7 +35,8 @@ pub(super) fn clean(parent: &Path) -> Vec<String> {
 
 fn remove_if_abandoned(dir: &Path) -> Option<String> {
     let owner = fs::symlink_metadata(dir).ok().filter(fs::Metadata::is_dir)?.uid();
-    // A starting run writes its marker after it has locked it, so this cannot take its lock away.
+    // A starting run locks its marker before it writes the text. Checking the text first therefore
+    // ensures that this function never takes the lock from a starting run.
     read_marker(dir)?;
     let marker = File::open(dir.join(MARKER)).ok()?;
     flock(&marker, FlockOperation::NonBlockingLockExclusive).ok()?;

@@ -1,7 +1,8 @@
 //! The working directory of a run: identified by a marker file, locked, and cleaned up afterwards.
 //!
-//! A benchmark that is pointed at the wrong directory must not hurt it: DIR has to be absent, empty
-//! or marked by an earlier run, and only entries with our names are ever removed from it.
+//! A benchmark that is pointed at the wrong directory must not damage it. The directory must
+//! therefore be absent, empty or marked by an earlier run, and only entries with names that the
+//! benchmark uses are ever removed from it.
 
 mod leftovers;
 mod removal;
@@ -16,10 +17,10 @@ use rustix::fs::{FallocateFlags, FlockOperation, fallocate, flock, fstatvfs};
 
 use self::removal::remove_tree;
 
-/// The file that makes a directory ours.
+/// The name of the file that marks a directory as belonging to the benchmark.
 const MARKER: &str = "corelog-bench.marker";
 
-/// What it holds.
+/// The first line of the marker file.
 const MARKER_TEXT: &str = "This directory belongs to corelog-bench, which removes what it finds.\n";
 
 /// Follows `MARKER_TEXT` unless the files are to be kept. In an unlocked marker, it shows that the
@@ -29,11 +30,11 @@ const TEMPORARY_TEXT: &str = "The files are temporary.\n";
 /// Directories that a file system creates itself; a mount point with only these is empty.
 const FILE_SYSTEM_DIRS: [&str; 4] = ["lost+found", ".snapshot", ".snapshots", ".zfs"];
 
-/// A directory to work in. Dropping it removes what the run left there, unless it is to be kept.
+/// The working directory of a run. Dropping it removes the run's files, unless they are to be kept.
 #[derive(Debug)]
 pub struct Place {
     path: PathBuf,
-    /// Holds the lock.
+    /// The open marker file, which holds the lock on the directory.
     marker: File,
     created_directory: bool,
     keep: bool,
@@ -41,7 +42,8 @@ pub struct Place {
 }
 
 impl Place {
-    /// Takes `dir`, or a fresh directory under the working directory when None.
+    /// Locks and clears `dir` for a run. If `dir` is None, creates a new directory in the current
+    /// one.
     pub fn take(dir: Option<&Path>, keep: bool) -> Result<Place, PlaceError> {
         let Some(dir) = dir else { return Place::create_in(Path::new("."), keep) };
         let path = std::path::absolute(dir)
@@ -72,7 +74,8 @@ impl Place {
         lock_and_mark(path, created_directory, keep)?.prepare_for_run(leftovers)
     }
 
-    /// Takes a new directory in `parent`, after removing those that killed runs left there.
+    /// Creates and locks a new directory in `parent`, after removing any directories that killed
+    /// runs left there.
     pub(crate) fn create_in(parent: &Path, keep: bool) -> Result<Place, PlaceError> {
         let leftovers = leftovers::clean(parent);
         let dir = parent.join(leftovers::unique_dir_name());
@@ -112,7 +115,7 @@ impl Place {
             .map_err(|source| PlaceError::new(&self.path, FailureReason::CleanUp(source)))
     }
 
-    /// Takes a directory that an earlier run kept, and leaves everything in it as it is.
+    /// Locks a directory that an earlier run kept, without changing its contents.
     pub fn revisit(dir: &Path) -> Result<Place, PlaceError> {
         let path = std::path::absolute(dir)
             .map_err(|source| PlaceError::new(dir, FailureReason::Read(source)))?;
@@ -122,7 +125,7 @@ impl Place {
         lock_and_mark(path, false, true)
     }
 
-    /// The directory that says what the kept files hold, made on first use.
+    /// Returns the directory for the records that describe the kept files. Creates it if needed.
     pub fn contents_dir(&self) -> Result<PathBuf, PlaceError> {
         let path = self.path.join("contents");
         fs::create_dir_all(&path)
@@ -130,17 +133,17 @@ impl Place {
         Ok(path)
     }
 
-    /// Where it is, absolute.
+    /// The absolute path of the directory.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Whether the files stay.
+    /// Whether the files are kept after the run.
     pub fn keeps(&self) -> bool {
         self.keep
     }
 
-    /// Keeps the files after all: bytes in them are wrong, and somebody will want to look.
+    /// Keeps the files even without `--keep`, so that a data mismatch can be investigated.
     pub fn keep_evidence(&mut self) {
         self.keep = true;
         if let Err(error) = self.record_keep_in_marker() {
@@ -148,7 +151,7 @@ impl Place {
         }
     }
 
-    /// The probe's directory, made on first use.
+    /// Returns the directory for the files of the raw I/O baseline. Creates it if needed.
     pub fn ceiling_dir(&self) -> Result<PathBuf, PlaceError> {
         let path = self.path.join("ceiling");
         fs::create_dir_all(&path)
@@ -156,7 +159,7 @@ impl Place {
         Ok(path)
     }
 
-    /// The engine's data directory of a round; the engine makes it.
+    /// Returns the path of a round's data directory, which the engine creates.
     pub fn round_dir(&self, round: u32) -> PathBuf {
         self.path.join(format!("round-{round}"))
     }
@@ -170,15 +173,15 @@ impl Place {
         remove_tree(&path).map_err(|source| PlaceError::new(&path, FailureReason::CleanUp(source)))
     }
 
-    /// Flushes the file system, so that the next phase starts from a quiet device: what the last
-    /// one left to write back, journal or discard is paid off the clock.
+    /// Syncs the file system, so that the next phase starts on an idle device. The previous phase's
+    /// pending write-back, journalling and discards then do not count towards any measurement.
     pub fn settle(&self) -> Result<(), PlaceError> {
         rustix::fs::syncfs(&self.marker)
             .map_err(|error| PlaceError::new(&self.path, FailureReason::Flush(error.into())))
     }
 
-    /// Refuses when the file system has less than `bytes` available. `lower` names the flag that
-    /// asks for less, where there is one.
+    /// Fails if the file system has less than `bytes` available. `lower` is the flag, if any, that
+    /// the error message suggests lowering.
     pub fn need_space(
         &self,
         bytes: u64,
@@ -214,7 +217,7 @@ impl Drop for Place {
         if let Err(error) = remove_run_dirs_and_marker(&self.path) {
             eprintln!("corelog-bench: cannot clean up {}: {error}", self.path.display());
         } else if self.created_directory {
-            // Not empty when somebody put something beside our files: theirs, so it stays.
+            // This fails if the directory also contains the user's files, which must stay.
             let _ = fs::remove_dir(&self.path);
         }
     }
@@ -259,7 +262,7 @@ fn lock_and_mark(path: PathBuf, created_directory: bool, keep: bool) -> Result<P
     Ok(Place { path, marker, created_directory, keep, leftover_notices: Vec::new() })
 }
 
-/// True for the name of a directory that a run creates.
+/// Whether `name` is the name of a subdirectory that a run creates.
 fn is_run_dir_name(name: &str) -> bool {
     matches!(name, "ceiling" | "contents")
         || name.strip_prefix("round-").is_some_and(|round| round.parse::<u64>().is_ok())
@@ -280,14 +283,14 @@ fn is_file_system_dir(entry: &fs::DirEntry) -> bool {
         && entry.file_type().is_ok_and(|kind| kind.is_dir())
 }
 
-/// What a marker records about the files next to it.
+/// Whether the files in a marked directory may be removed, according to its marker.
 enum MarkerState {
     Temporary,
     /// Releases before 0.1.4 mark all their files like this.
     Kept,
 }
 
-/// None if `dir` has no valid marker.
+/// Reads the marker in `dir`. Returns None if there is no valid marker.
 fn read_marker(dir: &Path) -> Option<MarkerState> {
     let path = dir.join(MARKER);
     fs::symlink_metadata(&path).ok().filter(fs::Metadata::is_file)?;
@@ -300,7 +303,7 @@ fn read_marker(dir: &Path) -> Option<MarkerState> {
     }
 }
 
-/// The directory cannot be worked in.
+/// The working directory cannot be used.
 #[derive(Debug)]
 pub struct PlaceError {
     path: PathBuf,
@@ -383,7 +386,8 @@ impl std::error::Error for PlaceError {
 pub(crate) mod tests {
     use super::*;
 
-    /// A place under the build's own directory: a real file system that supports O_DIRECT.
+    /// Creates a working directory under `target`, which is on a real file system that supports
+    /// O_DIRECT.
     pub(crate) fn test_dir(name: &str) -> Place {
         Place::take(Some(&empty_dir(name).join("place")), false).unwrap()
     }
@@ -406,7 +410,7 @@ pub(crate) mod tests {
         names
     }
 
-    /// What a run leaves in its place.
+    /// Creates files and directories like those of a run.
     fn create_run_files(work_dir: &Place) {
         fs::write(work_dir.ceiling_dir().unwrap().join("sequential-0"), "x").unwrap();
         fs::create_dir_all(work_dir.round_dir(3).join("streams")).unwrap();
@@ -442,7 +446,7 @@ pub(crate) mod tests {
         );
         assert_eq!(sorted_entry_names(&path), ["round-1"]);
 
-        // A file with the marker's name and other words in it is no marker.
+        // A file with the marker's name but different contents is not a valid marker.
         fs::write(path.join(MARKER), "mine").unwrap();
         assert!(matches!(
             Place::take(Some(&path), false).unwrap_err().reason,

@@ -1,8 +1,8 @@
-//! Removing what a run wrote, many files at a time.
+//! Removes a directory tree with several threads.
 //!
-//! A file system that is mounted with `discard` may wait for the device at every file: a thousand
-//! partitions, one file after the other, took 12 s on a virtual disk, and a run that was stopped took
-//! as long to end. The waits are the device's, so they are done side by side.
+//! A file system that is mounted with `discard` may wait for the device for each removed file.
+//! Removing a thousand partitions sequentially took 12 s on a virtual disk, which also delayed the
+//! exit of an interrupted run. Removing files in parallel overlaps these waits.
 
 use std::fs;
 use std::io;
@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 
-/// Files that are removed at a time.
+/// The number of files that are removed concurrently.
 const REMOVAL_THREADS: usize = 16;
 
 /// Removes a directory and everything below it; links are removed, not followed.
@@ -20,7 +20,7 @@ pub(crate) fn remove_tree(path: &Path) -> io::Result<()> {
     let next = AtomicUsize::new(0);
     let remove = || {
         while let Some(file) = files.get(next.fetch_add(1, Ordering::Relaxed)) {
-            // What cannot be removed, the end meets again, and tells.
+            // If this fails, the final `remove_dir_all` tries again and reports the error.
             let _ = fs::remove_file(file);
         }
     };
@@ -33,10 +33,11 @@ pub(crate) fn remove_tree(path: &Path) -> io::Result<()> {
     fs::remove_dir_all(path)
 }
 
-/// What can be seen of them: the end meets the rest again.
+/// Adds all files below `dir` to `files`. Skips unreadable directories, for which the final
+/// `remove_dir_all` reports the error.
 fn collect_files(dir: &Path, files: &mut Vec<PathBuf>) {
     for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
-        // Of the entry itself, not of what a link leads to.
+        // `file_type` does not follow symbolic links.
         match entry.file_type() {
             Ok(kind) if kind.is_dir() => collect_files(&entry.path(), files),
             _ => files.push(entry.path()),

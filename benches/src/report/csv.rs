@@ -1,4 +1,5 @@
-//! The time series as CSV: one row an interval of a phase of a round. Units stand in the names.
+//! Writes the time series as CSV, with one row per phase, round and interval. Column names include
+//! their units.
 
 use std::io::{self, Write};
 

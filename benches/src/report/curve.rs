@@ -1,16 +1,17 @@
-//! A histogram as a few points: how long the fastest so-many percent took.
+//! Reduces a latency histogram to a few percentiles.
 
 use serde_json::{Value, json};
 
 use crate::latency::Latency;
 
-/// Percentiles of a curve; each is given only where the samples reach it.
+/// The percentiles of a latency curve. A percentile is omitted if there are too few samples for it.
 const CURVE_PERCENTILES: [f64; 20] = [
     0.0, 10.0, 20.0, 30.0, 40.0, 50.0, 60.0, 70.0, 80.0, 90.0, 95.0, 97.5, 99.0, 99.5, 99.9, 99.95,
     99.99, 99.995, 99.999, 99.9999,
 ];
 
-/// The percentiles that reports have, in microseconds; all null without a sample.
+/// Returns the standard percentiles as JSON, in microseconds. They are null if there are no
+/// samples.
 pub(crate) fn percentiles(latency: &Latency) -> Value {
     let known = latency.count() > 0;
     let at = |percent| known.then(|| latency.percentile_us(percent));
@@ -24,10 +25,10 @@ pub(crate) fn percentiles(latency: &Latency) -> Value {
     })
 }
 
-/// Pairs of percent and microseconds, up to the maximum at 100.
+/// Returns the latency curve as (percentile, microseconds) pairs, ending with the maximum at 100.
 ///
-/// With 300 samples there is no 99.9th percentile that differs from the maximum: one sample in a
-/// thousand does not exist. Points end where fewer than one sample lies above.
+/// A percentile is included only if at least one sample is above it. With 300 samples, for example,
+/// the 99.9th percentile would just repeat the maximum.
 pub(super) fn curve_points(latency: &Latency) -> Vec<(f64, f64)> {
     let count = latency.count() as f64;
     if count == 0.0 {
@@ -56,7 +57,7 @@ mod tests {
         assert!(percentiles(&latency)["p50"].is_null() && percentiles(&latency)["max"].is_null());
         (1..=300).for_each(|us| latency.record(Duration::from_micros(us)));
         let points = curve_points(&latency);
-        // One of 300 is a third of a percent: the 99.5th percentile lies above it, the 99th below.
+        // Of 300 samples, 1.5 are above the 99.5th percentile, but only 0.3 above the 99.9th.
         let percents: Vec<f64> = points.iter().rev().take(3).map(|point| point.0).collect();
         assert_eq!(percents, [100.0, 99.5, 99.0]);
         assert_eq!(points.last().unwrap().1, 300.0);

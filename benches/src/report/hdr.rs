@@ -1,8 +1,10 @@
-//! The histograms as a log of HdrHistogram, version 2, which its tools in all languages read.
+//! Writes the latency histograms as an HdrHistogram interval log (V2 encoding), which the
+//! HdrHistogram tools of all languages can read.
 //!
-//! One line a second of a phase of a round, tagged with the phase's name: `append`. In an open loop
-//! that is the response time, and the service time stands beside it as `append.service`, one line a
-//! round. Values are nanoseconds; the column for people, the interval's maximum, is in milliseconds.
+//! There is one line per phase, round and second, tagged with the phase's name, such as `append`.
+//! In an open loop these lines contain response times, and an additional `append.service` line per
+//! round contains the service times. Values are in nanoseconds, except for the human-readable
+//! interval maximum, which is in milliseconds.
 
 use std::io::{self, Write};
 use std::time::{Duration, SystemTime};
@@ -16,10 +18,10 @@ use hdrhistogram::serialization::interval_log::{
 use super::Report;
 use crate::run::RunEndReason;
 
-/// Nanoseconds of the unit of the interval's maximum.
+/// Converts an interval's maximum from nanoseconds to milliseconds.
 const MAX_DIVISOR: f64 = 1e6;
 
-/// A histogram and where it belongs.
+/// One line of the log: a histogram with its tag and time range.
 struct Interval {
     tag: String,
     start: Duration,

@@ -1,5 +1,5 @@
-//! The report for scripts: one document that has all of it. `docs/benchmarking.md` explains the
-//! keys, `benches/schema/run-1.json` is their JSON Schema.
+//! The JSON report. `docs/benchmarking.md` explains its keys, and `benches/schema/run-1.json` is
+//! its JSON Schema.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -14,7 +14,7 @@ use crate::stats::{mb_per_s, median};
 use crate::usage::ResourceUsage;
 
 impl Report<'_> {
-    /// The keys that describe where and how the run took place, and its warnings.
+    /// Returns the JSON keys that describe the run's machine, settings and warnings.
     pub(crate) fn conditions_json(&self) -> Map<String, Value> {
         let Report { settings, machine, outcome, started, .. } = self;
         let mut json = Map::new();
@@ -31,13 +31,14 @@ impl Report<'_> {
         json
     }
 
-    /// The report for scripts.
+    /// Returns the complete JSON report.
     pub(crate) fn to_json(&self) -> Value {
         let (outcome, mut json) = (self.outcome, self.conditions_json());
         let mut put = |key: &str, value: Value| json.insert(key.to_owned(), value);
         let names: Vec<_> = outcome.phases.iter().map(|phase| phase.name).collect();
         put("phases", json!(names));
-        // Scripts rely on these three, also where the workload does not have them.
+        // Scripts rely on these three keys, so they are present even if the workload lacks the
+        // phases.
         for name in ["append", "poll", "durable"] {
             put(name, Value::Null);
         }
@@ -57,7 +58,8 @@ impl Report<'_> {
         with_summaries(Value::Object(json))
     }
 
-    /// A value for each phase; for the latency of durable appends the key names the percentile.
+    /// Returns an object with the value of `of` for each phase. The key of the durable phase is
+    /// `durable_p50`.
     fn per_phase_json(&self, of: impl Fn(&Phase) -> Value) -> Value {
         let mut values = Map::new();
         for name in ["append", "poll", "durable"] {
@@ -69,7 +71,8 @@ impl Report<'_> {
         Value::Object(values)
     }
 
-    /// Engine and ceiling of the three phases in one round: a table of the run at a glance.
+    /// Returns the engine's and the raw I/O baseline's results for the three standard phases of one
+    /// round.
     fn round_overview_json(&self, number: usize) -> Value {
         let keys = [
             ("append", "append_mb_per_s", "ceiling_write_mb_per_s"),
@@ -112,7 +115,7 @@ impl Report<'_> {
     }
 }
 
-/// What was built from what.
+/// Returns the program's name, version, commit and build profile as JSON.
 pub(crate) fn program_json() -> Value {
     json!({
         "name": "corelog-bench",
@@ -126,7 +129,7 @@ pub(super) fn ratio_key(phase: &str) -> String {
     if phase == "durable" { "durable_p50".to_owned() } else { phase.to_owned() }
 }
 
-/// What `of` says of each round: the middle one.
+/// Returns the median of `of` over the phase's rounds.
 fn median_over_rounds(phase: &Phase, of: impl Fn(&PhaseRound) -> f64) -> Option<f64> {
     median(&phase.rounds.iter().map(of).collect::<Vec<_>>())
 }
@@ -143,7 +146,7 @@ fn phase_json(phase: &Phase) -> Value {
     json!({
         "operation": phase.operation,
         "answered_when": is_append.then_some(phase.ack_level),
-        // The engine refuses to open without it, and reopens before it reads.
+        // Always true: the engine cannot open without direct I/O, and is reopened before reads.
         "direct_io": true,
         "page_cache": "bypassed",
         "loop": phase.pacing.name(),
@@ -217,7 +220,8 @@ fn operations_per_s_of(round: &PhaseRound) -> f64 {
     round.service_time.count() as f64 / round.elapsed.as_secs_f64()
 }
 
-/// Columns, since a run of an hour has 36,000 rows.
+/// Returns the time series as one array per column, which keeps it compact: an hour has 36,000
+/// rows.
 fn series_json(series: &ThroughputSeries, elapsed: Duration) -> Value {
     let slots: Vec<_> = series.intervals(elapsed).collect();
     let column = |of: fn(&crate::results::IntervalTotals) -> u64| -> Vec<u64> {
@@ -236,7 +240,7 @@ fn interval_json(interval: Option<(f64, f64)>) -> Value {
     interval.map_or(Value::Null, |(low, high)| json!([low, high]))
 }
 
-/// How a run ended, as scripts know it.
+/// Returns the value of the JSON key `ended`.
 pub(crate) fn end_reason_name(ended: RunEndReason) -> &'static str {
     match ended {
         RunEndReason::Complete => "complete",

@@ -1,4 +1,5 @@
-//! Which resource limited a phase: its use of each, divided by what the run found available.
+//! Determines which resource limited a phase, by dividing the use of each resource by its measured
+//! capacity.
 
 use serde_json::{Value, json};
 
@@ -7,16 +8,17 @@ use crate::results::{Pacing, Phase};
 use crate::units::percent;
 use crate::usage::ResourceUsage;
 
-/// A resource counts as the limit from this share on.
+/// The utilisation at or above which a resource counts as the limit.
 const SATURATION_THRESHOLD: f64 = 0.8;
 
-/// The used share of each resource; None if unknown.
+/// The fraction of each resource that was used; None if unknown.
 #[derive(Debug, Default)]
 pub(super) struct Utilisation {
     iops: Option<f64>,
     bandwidth: Option<f64>,
     cpu: Option<f64>,
-    /// The shard polls while it waits for each request, so its CPU time shows no limit.
+    /// Whether the shard busy-polls while it waits for each request. High CPU use then does not
+    /// indicate a limit.
     busy_polls: bool,
 }
 
@@ -46,7 +48,7 @@ impl Report<'_> {
         }
     }
 
-    /// The raw bandwidth for the phase's mix of reads and writes.
+    /// Returns the bandwidth of the raw I/O baseline for the phase's mix of reads and writes.
     fn raw_mb_per_s(&self, phase: &Phase) -> Option<f64> {
         let raw = |name| self.phase(name).and_then(Phase::baseline_median);
         match phase.name {
@@ -62,7 +64,8 @@ impl Utilisation {
         [("IOPS", self.iops), ("bandwidth", self.bandwidth), ("CPU", self.cpu)]
     }
 
-    /// A saturated device takes precedence, because more CPU would not help then.
+    /// Returns the name of the saturated resource, if any. A saturated device takes precedence,
+    /// because more CPU would not help then.
     fn limiting_resource(&self) -> Option<&'static str> {
         let [iops, bandwidth, cpu] = self.named_fractions();
         let device = if iops.1 > bandwidth.1 { iops } else { bandwidth };

@@ -1,7 +1,7 @@
-//! What a run says: a few lines for people, and files for scripts, tools and browsers.
+//! The reports of a run: a text summary, and JSON, CSV, HdrHistogram and HTML files.
 //!
 //! JSON keys include their units, and a value that was not measured is null. Percentiles come from
-//! merged histograms, and the main figures of every report come from `summary`. The HTML page is
+//! merged histograms, and the main metrics of every report come from `summary`. The HTML page is
 //! rendered from the JSON, so it shows nothing that scripts cannot read.
 
 mod csv;
@@ -27,18 +27,19 @@ use crate::machine::Machine;
 use crate::results::Phase;
 use crate::run::{RunResults, Settings};
 
-/// Version of the JSON: raised when a key changes its meaning or goes; new keys do not count.
+/// The version of the JSON format. It is incremented when a key is removed or changes its meaning,
+/// but not when a key is added.
 pub(crate) const SCHEMA_VERSION: u32 = 1;
 
-/// A run, ready to be told.
+/// The data from which all reports of a run are generated.
 #[derive(Debug)]
 pub(crate) struct Report<'a> {
     pub(crate) settings: &'a Settings,
     pub(crate) machine: &'a Machine,
     pub(crate) outcome: &'a RunResults,
-    /// When the run began, by the clock on the wall.
+    /// The wall-clock time at which the run started.
     pub(crate) started: SystemTime,
-    /// Those that the text tells; files have their own.
+    /// The percentiles that the text report shows. The file formats use a fixed set.
     pub(crate) percentiles: Percentiles,
 }
 

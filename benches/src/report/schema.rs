@@ -1,9 +1,9 @@
-//! The JSON Schemas of what the commands print for scripts, and the check that holds them to it.
+//! The JSON Schemas of the commands' `--json` output, and tests that the output conforms to them.
 
 use clap::ValueEnum;
 use serde_json::{Value, json};
 
-/// Draft 2020-12.
+/// The schema of `run`, in JSON Schema draft 2020-12.
 const RUN_SCHEMA: &str = include_str!("../../schema/run-1.json");
 
 /// A document that a command writes with `--json`.
@@ -19,7 +19,8 @@ pub(crate) enum Document {
 }
 
 impl Document {
-    /// Its schema, whole: what it shares with that of a run is defined there only.
+    /// Returns the document's complete schema. Shared definitions are copied in from the schema of
+    /// `run`.
     pub(crate) fn schema(self) -> Value {
         let own = match self {
             Document::Run => RUN_SCHEMA,
@@ -72,7 +73,7 @@ mod tests {
     #[test]
     fn the_golden_report_conforms_to_the_schema() {
         let golden: Value = serde_json::from_str(include_str!("golden.json")).unwrap();
-        // What the tests of the report take out of it, since it is the build's.
+        // Fill in the values that the golden file omits, such as the build-dependent ones.
         let mut whole = golden;
         whole["program"]["version"] = json!("0.1.0");
         whole["program"]["optimised"] = json!(true);
@@ -82,8 +83,8 @@ mod tests {
         assert_eq!(violations(&schema, &whole, ""), [""; 0]);
     }
 
-    /// Every phase that there is, on the real engine and disk: no key that the schema does not
-    /// know, none that it misses, and what was run is not null.
+    /// Runs the append, poll, durable and verify phases on the real engine and disk. The JSON must
+    /// have no unknown or missing keys, and every phase that ran must have results.
     #[test]
     fn reports_of_real_runs_conform_to_the_schema() {
         let small = "--total 1MiB --rounds 2 --shards 1 --batch-messages 10 --message-size 300 \
@@ -110,7 +111,7 @@ mod tests {
         assert_eq!(phases, [&all[..], &["verify"]].concat());
     }
 
-    /// The JSON of a run with this command line, in a directory of its own.
+    /// Runs this command line in a temporary directory and returns the JSON report.
     fn run_to_json(command_line: &str) -> Value {
         let cli = Cli::try_parse_from(command_line.split_whitespace()).unwrap();
         let Command::Run(args) = cli.command else { panic!("{command_line}") };
@@ -163,7 +164,6 @@ mod tests {
         }
     }
 
-    /// Every reference of every schema leads somewhere in it.
     #[test]
     fn every_schema_reference_resolves_within_its_document() {
         fn collect_references(value: &Value, found: &mut Vec<String>) {

@@ -1,6 +1,7 @@
-//! The main figures of a phase. The text, the page, `compare` and the JSON all take them from here.
+//! The main metrics of a phase, shared by the text, HTML and JSON reports and by `compare`.
 //!
-//! They are derived from keys that every release writes, so older results have them too.
+//! They are derived from keys that every release writes, so they are also available for older
+//! results.
 
 use serde::Serialize;
 use serde_json::Value;
@@ -12,7 +13,8 @@ use crate::stats::{fraction_of_baseline, widen_to_include};
 /// A phase's result, compared with each baseline that was measured.
 #[derive(Debug, Serialize)]
 pub(super) struct Summary {
-    /// In the unit of `figure.unit`. A time is the p50 of all samples.
+    /// The engine's result, in the unit given by `figure.unit`. For a time, it is the p50 of all
+    /// samples.
     pub(super) engine: Option<f64>,
     pub(super) raw: Option<BaselineComparison>,
     pub(super) matched: Option<BaselineComparison>,
@@ -25,7 +27,8 @@ pub(super) struct Summary {
 pub(super) struct BaselineComparison {
     pub(super) engine: f64,
     pub(super) baseline: f64,
-    /// The quotient of the two, so that a reader can check it. Higher is better.
+    /// The fraction of the baseline's speed that the engine reached. It is computed from the two
+    /// fields above, so that a reader can check it. Higher is better.
     #[serde(rename = "share")]
     pub(super) fraction: f64,
     pub(super) interval_95: Option<(f64, f64)>,
@@ -72,7 +75,8 @@ impl Summary {
         }
     }
 
-    /// The share and the name of the baseline that syncs as it writes, if it ran in `phase`.
+    /// Returns the comparison with the baseline that syncs periodically, and its label, if that
+    /// baseline ran in `phase`.
     pub(super) fn equal_syncs_comparison(
         &self,
         phase: &Value,
@@ -86,7 +90,8 @@ impl Summary {
     }
 }
 
-/// A line on how often each side synced, given the JSON of a phase.
+/// Returns a line that states how often the engine and the baseline synced, given the JSON of a
+/// phase.
 pub(super) fn sync_counts_line(phase: &Value) -> Option<String> {
     let count = |key: &str| phase["equal_syncs"][key].as_u64();
     let side = |syncs, bytes| Some(format!("{} in {}", count(syncs)?, format_bytes(count(bytes)?)));
@@ -95,7 +100,8 @@ pub(super) fn sync_counts_line(phase: &Value) -> Option<String> {
     Some(format!("earlier syncs: engine {engine}, raw {raw}"))
 }
 
-/// The prefix of a phase's plain rate. That of appends excludes the final sync, so it is a burst.
+/// Returns the label prefix for a phase's rate. The append rate excludes the final sync, so it is
+/// labelled as a burst.
 pub(super) fn burst_prefix(phase: &str) -> &'static str {
     if phase == "append" { "burst: " } else { "" }
 }

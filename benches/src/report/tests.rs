@@ -1,4 +1,4 @@
-//! Known samples in, known text and JSON out: a report nobody checks ends up printing ranks.
+//! Tests that check the text and JSON reports of known samples against the expected output.
 
 use std::io;
 use std::time::{Duration, Instant, UNIX_EPOCH};
@@ -18,19 +18,21 @@ use crate::run::RunEndReason;
 use crate::stats::seconds::PerSecondLatencies;
 use crate::usage::ResourceUsage;
 
-/// 1 to 1000 milliseconds, one sample each.
+/// Returns a histogram with one sample for each millisecond from 1 to 1000.
 fn sample_latency() -> Latency {
     let mut latency = Latency::default();
     (1..=1000).for_each(|ms| latency.record(Duration::from_millis(ms)));
     latency
 }
 
-/// Fills a phase: three rounds with these pairs, bytes and messages shared among them.
+/// Adds three rounds to `phase`, one per (engine, baseline) pair. The bytes and messages are
+/// divided evenly among them.
 fn add_sample_rounds(phase: &mut Phase, bytes: u64, messages: u64, pairs: [(f64, f64); 3]) {
     let start = Instant::now();
     for (number, (engine_value, ceiling)) in pairs.into_iter().enumerate() {
         let mut series = ThroughputSeries::new(start);
-        // In two intervals of three; the last one ends with the phase.
+        // Record in the first and third of the three intervals. The third is shortened by the end
+        // of the round.
         for ms in [50, 240] {
             series.record(start + Duration::from_millis(ms), bytes / 6, messages / 6);
         }
@@ -43,7 +45,7 @@ fn add_sample_rounds(phase: &mut Phase, bytes: u64, messages: u64, pairs: [(f64,
             elapsed: Duration::from_millis(250),
             bytes: bytes / 3,
             messages: messages / 3,
-            // All samples in the first round: merged, they are those of one histogram.
+            // Only the first round has samples, so the merged histogram equals `sample_latency()`.
             service_time: if number == 0 { sample_latency() } else { Latency::default() },
             response_time: None,
             series,
@@ -60,7 +62,8 @@ fn add_sample_rounds(phase: &mut Phase, bytes: u64, messages: u64, pairs: [(f64,
 
 fn sample_results() -> RunResults {
     let mut phases = Settings::sample().phases(None);
-    // The medians of the ratios belong to different rounds.
+    // The median ratio of `append` and `poll` is in the second round, and that of `durable` in the
+    // third.
     let ring = |figures: [f64; 3], ceiling| figures.map(|figure| (figure, ceiling));
     add_sample_rounds(
         &mut phases[0],
@@ -114,10 +117,10 @@ fn render_to_string(
 #[test]
 fn the_json_report_matches_the_golden_file() {
     let mut json = with_report(&sample_results(), |report| report.to_json());
-    // These are the build's, not the report's.
+    // These values depend on the build.
     assert!(json["program"]["version"].take().is_string());
     assert!(json["program"]["optimised"].take().is_boolean());
-    // Told by the settings themselves.
+    // The settings come directly from `Settings::to_json`.
     assert_eq!(json["settings"].take(), Settings::sample().to_json(1_048_256));
     json["program"]["commit"].take();
     json["machine"]["architecture"].take();
@@ -148,7 +151,8 @@ fn the_csv_time_series_matches_the_golden_file() {
     assert_eq!(text, include_str!("golden.csv"), "\n{text}");
 }
 
-/// What HdrHistogram's own reader makes of a log: tag, begin, length and histogram of each line.
+/// Parses a log with HdrHistogram's own reader. Returns the tag, start, length and histogram of
+/// each line.
 fn parse_hdr_log(text: &str) -> Vec<(String, Duration, Duration, Histogram<u64>)> {
     let mut intervals = Vec::new();
     for entry in IntervalLogIterator::new(text.as_bytes()) {
@@ -165,7 +169,7 @@ fn parse_hdr_log(text: &str) -> Vec<(String, Duration, Duration, Histogram<u64>)
 fn the_histogram_log_is_readable_by_the_hdrhistogram_parser() {
     let mut outcome = sample_results();
     let round = &mut outcome.phases[0].rounds[1];
-    // A round of two seconds and a half that was slow in its last half.
+    // A round of 2.5 s that is slow in its last half second.
     let start = Instant::now();
     let at = |ms| start + Duration::from_millis(ms);
     (round.started_after, round.elapsed) = (Duration::from_secs(10), Duration::from_millis(2500));
@@ -184,7 +188,7 @@ fn the_histogram_log_is_readable_by_the_hdrhistogram_parser() {
             "#[MaxValueDivisor: 1000000.000]",
         ]
     );
-    // Version 2, compressed: what the readers of all languages know.
+    // This prefix marks the compressed V2 encoding, which the readers of all languages support.
     assert!(text.lines().nth(5).unwrap().contains(",HISTFAAA"), "{text}");
     let intervals = parse_hdr_log(&text);
     let time_ranges: Vec<_> = intervals
@@ -211,7 +215,7 @@ fn an_open_loop_reports_response_time_as_latency_alongside_service_time() {
     let mut outcome = sample_results();
     let phase = &mut outcome.phases[0];
     phase.pacing = crate::results::Pacing::OpenLoop { operations_per_s: 1000.0 };
-    // The generator stood still for a second: each of its operations began late.
+    // The load generator stalled for a second, so every operation started late.
     for round in &mut phase.rounds {
         let mut late = Latency::default();
         (1..=1000).for_each(|ms| late.record(Duration::from_millis(1000 + ms)));
@@ -287,7 +291,6 @@ fn a_baseline_that_varies_between_rounds_causes_a_warning() {
     assert!(warnings([1000.0, 900.0, 1100.0, 1000.0, 100.0]).is_empty());
 }
 
-/// BEN-7: durable answers, and the device was never told to flush a cache that loses its bytes.
 #[test]
 fn throughput_that_drifts_during_a_round_causes_a_warning() {
     let paced = |pacing, mb_per_s: [u64; 3], seconds: u64| {
@@ -317,7 +320,7 @@ fn throughput_that_drifts_during_a_round_causes_a_warning() {
 
 #[test]
 fn falling_behind_the_schedule_causes_a_warning() {
-    // 1000 answers in 750 ms: 1333 a second.
+    // 1000 acknowledgements in 750 ms are 1333 per second.
     let warnings = |operations_per_s| {
         let mut outcome = sample_results();
         outcome.phases[0].pacing = Pacing::OpenLoop { operations_per_s };
@@ -352,14 +355,15 @@ fn durable_appends_without_a_device_flush_cause_a_warning() {
     };
     let reported = warnings(Some("write back"), Some(0), 0);
     assert!(reported.len() == 1 && reported[0].contains("was not durable"), "{reported:?}");
-    // A flush, a cache that needs none, a device that syncs write by write, nothing known.
+    // No warning if there was a flush, the cache is write-through, the device supports FUA, or its
+    // properties are unknown.
     assert!(warnings(Some("write back"), Some(0), 1).is_empty());
     assert!(warnings(Some("write through"), Some(0), 0).is_empty());
     assert!(warnings(Some("write back"), Some(1), 0).is_empty());
     assert!(warnings(None, None, 0).is_empty());
 }
 
-/// Scripts rely on these. A key that goes or changes its place breaks them.
+/// Removing or moving one of these keys would break users' scripts.
 #[test]
 fn the_json_has_the_keys_that_scripts_rely_on() {
     let json = with_report(&sample_results(), |report| report.to_json());
@@ -379,7 +383,7 @@ fn the_json_has_the_keys_that_scripts_rely_on() {
     for key in ["append", "poll", "durable_p50"] {
         assert!(json["ratio"][key].is_number(), "ratio.{key}");
     }
-    // Fractions, engine over ceiling; for latency lower is better.
+    // A ratio is the engine's result divided by the baseline's, so lower is better for latency.
     assert_eq!(
         (&json["ratio"]["append"], &json["ratio"]["durable_p50"]),
         (&json!(0.9), &json!(1.4))
@@ -449,7 +453,7 @@ fn json_numbers_are_non_negative_and_time_keys_include_a_unit() {
 
 #[test]
 fn the_saturated_resource_is_reported_as_the_limit() {
-    // Rounds of 1.5 s on a disk of 360 writes and 2,000 MB per second.
+    // Rounds of 1.5 s on a disk that can do 360 writes and 2,000 MB per second.
     for (writes, mb, thread_ms, elapsed_ms, expected) in [
         (500, 100, 100, 1500, "iops"),
         (400, 2990, 1500, 1500, "bandwidth"),
@@ -501,7 +505,7 @@ fn a_printed_percentage_is_the_quotient_of_the_printed_rates() {
     assert_eq!(with_report(&outcome, |report| report.to_json())["ratio"]["append"], 0.5);
 }
 
-/// The text and the page, with ordinary spaces.
+/// Returns the text report and the HTML page, with non-breaking spaces replaced by ordinary ones.
 fn text_and_page(report: &Report<'_>) -> [String; 2] {
     let mut text = Vec::new();
     report.print(&mut text).unwrap();

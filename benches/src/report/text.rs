@@ -1,4 +1,4 @@
-//! The report for people: a few lines per phase.
+//! The text report, with a few lines per phase.
 
 use std::io::{self, Write};
 
@@ -15,7 +15,7 @@ use crate::units::{format_number, percent, quantity, time};
 use crate::usage::ResourceUsage;
 
 impl Report<'_> {
-    /// The report for people.
+    /// Writes the text report.
     pub(crate) fn print(&self, out: &mut dyn Write) -> io::Result<()> {
         let Report { settings, machine, outcome, .. } = self;
         writeln!(out, "{}", machine.summary_line())?;
@@ -105,7 +105,7 @@ impl Report<'_> {
 }
 
 impl Report<'_> {
-    /// What a phase is held against; for the synced write, by which method.
+    /// Describes a phase's raw I/O baseline. For synced writes, this includes the sync method.
     fn describe_baseline(&self, phase: &Phase) -> String {
         let (method, synced) = self.outcome.synced_write_latencies.best();
         if phase.name == "durable" && synced.count() > 0 {
@@ -114,11 +114,11 @@ impl Report<'_> {
         phase.baseline_name.to_owned()
     }
 
-    /// How long operations took, and what an answer meant.
+    /// Prints the latency percentiles and a description of the measured operation.
     fn print_latency(&self, out: &mut dyn Write, phase: &Phase) -> io::Result<()> {
         let line = |out: &mut dyn Write, latency: &Latency, what: &str| {
             let (line, count) = (self.percentiles.format_line(latency), latency.count());
-            // The count is how much a percentile is worth.
+            // The sample count shows how reliable the percentiles are.
             writeln!(out, "{:<8} {line} per {what} ({count} samples)", "")
         };
         let Some(response) = phase.response_time() else {
@@ -129,7 +129,7 @@ impl Report<'_> {
     }
 }
 
-/// What the phase cost, as far as it is known.
+/// Prints the phase's resource usage, omitting unknown values.
 fn print_usage(out: &mut dyn Write, phase: &Phase) -> io::Result<()> {
     let Some(used) = ResourceUsage::merged(phase.rounds.iter().map(|round| &round.usage)) else {
         return Ok(());

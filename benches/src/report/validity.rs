@@ -1,4 +1,4 @@
-//! What speaks against a run's own figures. A report that knows better must say so.
+//! Warnings about conditions that make a run's results unreliable.
 
 use std::time::Duration;
 
@@ -10,29 +10,32 @@ use crate::stats::{mb_per_s, median};
 use crate::units::{format_number, time};
 use crate::usage::{ResourceUsage, STEADY_LAPS};
 
-/// How far half of the rounds' ceilings may lie from their median, as a share of it.
+/// The largest median deviation of the rounds' raw I/O baselines that causes no warning, as a
+/// fraction of their median.
 const BASELINE_SPREAD_MAX: f64 = 0.3;
 
-/// Rounds from which a spread is told.
+/// The minimum number of rounds for checking the spread of the baseline.
 const SPREAD_CHECK_ROUNDS_MIN: usize = 4;
 
-/// A round from this length on has a beginning and an end that can be told apart.
+/// The minimum length of a round for comparing its throughput at the start and at the end.
 const STEADINESS_CHECK_DURATION_MIN: Duration = Duration::from_secs(3);
 
-/// How far the last third of a steady round may lie from its first one, as a share of the larger.
+/// The largest difference in throughput between the first and last third of a steady round, as a
+/// fraction of the larger value.
 const THROUGHPUT_DRIFT_MAX: f64 = 0.25;
 
-/// Share of a schedule from which on it was kept.
+/// The fraction of the scheduled operations that a phase must complete to count as on schedule.
 const ON_SCHEDULE_FRACTION: f64 = 0.95;
 
 impl Report<'_> {
-    /// One sentence each, none when all is well.
+    /// Returns one message per problem found.
     pub(crate) fn validity_warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
         warnings.extend(self.machine.file_system.as_ref().and_then(Mount::memory_warning));
         warnings.extend(self.machine.load.and_then(Load::warning));
         warnings.extend(self.shared_cpus_warning());
-        // Rounds share --total, so more rounds alone are shorter rounds.
+        // `--total` is divided among the rounds, so raising only `--rounds` makes each round
+        // shorter.
         let (length, more_rounds) = match self.settings.duration {
             Some(duration) if self.ran_out_of_space(duration) => ("the free space", "--rounds"),
             Some(_) => ("--duration", "--rounds"),
@@ -86,7 +89,8 @@ impl Report<'_> {
         })
     }
 
-    /// `length` is the flag that makes a round longer.
+    /// Warns if a round was too short to measure throughput. `length` is the flag that makes a
+    /// round longer.
     fn short_round_warning(&self, length: &str) -> Option<String> {
         let throughput =
             self.outcome.phases.iter().filter(|phase| phase.metric == PhaseMetric::MbPerS);
@@ -101,7 +105,8 @@ impl Report<'_> {
         })
     }
 
-    /// Durable answers without a flush of a cache that needs one: something below lies.
+    /// Warns if durable appends were acknowledged although the device's write-back cache was never
+    /// flushed. A lower layer is then ignoring syncs.
     fn missing_flush_warning(&self) -> Option<String> {
         let device = self.machine.device.as_ref()?;
         let needs_flush = device.write_cache.as_deref() == Some("write back")
@@ -119,8 +124,8 @@ impl Report<'_> {
     }
 }
 
-/// A journal absorbs a burst and drains it after the clock has stopped. `length` is the flag that
-/// makes the append phase longer.
+/// Warns if the journal wrapped around too few times. It can absorb a short burst and drain it
+/// after the measurement has ended. `length` is the flag that makes the append phase longer.
 fn few_journal_laps_warning(phase: &Phase, length: &str) -> Option<String> {
     let journal = phase.journal().filter(|journal| journal.batches > 0)?;
     let length = if phase.name == "append" { length } else { "--durable-time" };
@@ -134,10 +139,10 @@ fn few_journal_laps_warning(phase: &Phase, length: &str) -> Option<String> {
     })
 }
 
-/// A figure over all of a phase that changes on its way is that of no time in it.
+/// Warns if the throughput changed during a round, which makes its average unrepresentative.
 fn unsteady_throughput_warning(phase: &Phase, length: &str) -> Option<String> {
     let longest = phase.rounds.iter().max_by_key(|round| round.elapsed)?;
-    // In an open loop it is the schedule's throughput; see `fallen_behind`.
+    // In an open loop the schedule determines the throughput; see `behind_schedule_warning`.
     let is_closed = matches!(phase.pacing, Pacing::ClosedLoop { .. });
     if !is_closed
         || phase.metric != PhaseMetric::MbPerS
@@ -167,7 +172,8 @@ fn unsteady_throughput_warning(phase: &Phase, length: &str) -> Option<String> {
     })
 }
 
-/// Where a schedule is not kept, latencies are as long as the run.
+/// Warns if an open loop fell behind its schedule, because latencies then grow with the length of
+/// the run.
 fn behind_schedule_warning(phase: &Phase, burst: f64) -> Option<String> {
     let Pacing::OpenLoop { operations_per_s } = phase.pacing else { return None };
     let elapsed = phase.elapsed().as_secs_f64();
@@ -175,7 +181,8 @@ fn behind_schedule_warning(phase: &Phase, burst: f64) -> Option<String> {
         return None;
     }
     let (due, count) = (operations_per_s * elapsed, phase.service_time().count() as f64);
-    // Random arrivals scatter by the root of their number, and bursts are as many at once.
+    // Allow three standard deviations. For random arrivals the deviation is the square root of
+    // their number, and bursts multiply the variance by the burst size.
     let is_behind = count < ON_SCHEDULE_FRACTION * due - 3.0 * (due * burst).sqrt();
     let acked_per_s = count / elapsed;
     is_behind.then(|| {
@@ -188,7 +195,7 @@ fn behind_schedule_warning(phase: &Phase, burst: f64) -> Option<String> {
     })
 }
 
-/// A ratio to a ceiling that moves like this is hard to read.
+/// Warns if the raw I/O baseline varied so much between rounds that ratios to it are unreliable.
 fn unsteady_baseline_warning(phase: &Phase, more_rounds: &str) -> Option<String> {
     let baselines: Vec<f64> =
         phase.rounds.iter().filter_map(|round| round.baseline_value).collect();

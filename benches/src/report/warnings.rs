@@ -11,7 +11,7 @@ pub(crate) fn is_interrupted(run: &Value) -> bool {
     run["ended"] == "interrupted"
 }
 
-/// The rows of a series without the last one, if that was interrupted.
+/// Returns the rows of a series, without the last row if its run was interrupted.
 pub(super) fn complete_rows(points: &[Value]) -> &[Value] {
     &points[..points.len() - usize::from(points.last().is_some_and(is_interrupted))]
 }
@@ -25,8 +25,8 @@ pub(crate) fn run_warnings(run: &Value) -> impl Iterator<Item = &str> {
         .chain((run["ended"] == "time_limit").then_some(TIME_LIMIT_WARNING))
 }
 
-/// The warnings of `scale` or `sweep`. Those that all runs share come first and appear once; each
-/// of the others names its run.
+/// Returns the warnings of `scale` or `sweep`. Warnings common to all runs come first and appear
+/// once. Each other warning is labelled with its run.
 pub(crate) fn series_warnings(all: &[Value]) -> Vec<String> {
     let points = complete_rows(all);
     let mut counts = BTreeMap::new();

@@ -10,18 +10,21 @@ use crate::place::Place;
 use crate::run_error::RunError;
 use crate::size::format_bytes;
 
-/// Seconds for all transfers at raw speed. The rest of the minute is for the other work.
+/// The time budget in seconds for all transfers, at raw disk speed. A default run aims at one
+/// minute, which leaves the rest for other work.
 const TRANSFER_BUDGET_S: f64 = 33.0;
-/// The size is only ever halved, so that runs on one disk tend to get the same size.
+/// The maximum number of times that the size is halved. Using only halvings makes repeated runs on
+/// one disk likely to get the same size.
 const HALVINGS_MAX: u32 = 6;
-/// Rounds on a disk that is too slow for a quarter of the size. A throttled volume allows a burst
-/// after each pause, which would distort many short rounds.
+/// The number of rounds on a disk that is too slow for even a quarter of the default size. A
+/// throttled volume allows a burst after each pause, which would distort many short rounds.
 const SLOW_DISK_ROUNDS: u32 = 3;
-/// Trial writes grow until one takes this long.
+/// The trial writes grow in size until one of them takes at least this long.
 const TRIAL_TIME: Duration = Duration::from_millis(250);
 const TRIAL_BYTES: [u64; 4] = [4 << 20, 16 << 20, 64 << 20, 256 << 20];
 
-/// Lowers the total unless the user chose the run's length. Returns a note if it did.
+/// Reduces the total bytes to suit the disk, unless the user chose the run's length. Returns a note
+/// if the total was reduced.
 pub(crate) fn fit_to_disk(
     settings: &mut Settings,
     work_dir: &Place,
@@ -34,7 +37,7 @@ pub(crate) fn fit_to_disk(
     let free = work_dir.available()?.saturating_sub(settings.fixed_space(kept_rounds));
     let usable_bytes = settings.data_capacity(free);
     if free < 2 * TRIAL_BYTES[0] {
-        // The run reports how much space it needs.
+        // Too little space for a trial. The run itself will report how much space it needs.
         return Ok(None);
     }
     let ceiling = Ceiling::new(work_dir.ceiling_dir()?, interrupt.clone());
@@ -59,7 +62,7 @@ pub(crate) fn fit_to_disk(
     }))
 }
 
-/// Bytes per second.
+/// Estimates the disk's write speed in bytes per second, with trial writes of at most `bytes_max`.
 fn measure_write_speed(ceiling: &Ceiling, bytes_max: u64) -> Result<f64, CeilingError> {
     let shape = Shape { block: 1 << 20, depth: 4, rings: 1 };
     let mut speed = 0.0;
@@ -74,7 +77,7 @@ fn measure_write_speed(ceiling: &Ceiling, bytes_max: u64) -> Result<f64, Ceiling
     Ok(speed)
 }
 
-/// Total bytes and rounds.
+/// Returns the total bytes and the number of rounds that suit the disk's speed and free space.
 fn choose_total_and_rounds(
     settings: &Settings,
     bytes_per_s: f64,

@@ -1,5 +1,5 @@
-//! What the files of a kept round hold, written down beside them, and read back by `verify`: minutes
-//! or a power cut later, without the engine.
+//! Records what the files of a round contain when they are kept with `--keep`. The `verify` command
+//! uses these records to check the files later without the engine, for example after a power cut.
 
 use std::fs;
 use std::io::{self, Write};
@@ -22,7 +22,7 @@ use crate::run_error::RunError;
 use crate::size;
 use crate::stats::mb_per_s;
 
-/// What one round's files hold.
+/// The expected contents of one kept round's files.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct KeptRoundRecord {
     pub(crate) round: u32,
@@ -32,11 +32,11 @@ pub(crate) struct KeptRoundRecord {
     pub(crate) sent: SentCounts,
 }
 
-/// Version of the file.
+/// The version of the record's file format.
 const RECORD_VERSION: u64 = 1;
 
 impl KeptRoundRecord {
-    /// Writes it down; durable, since it is wanted after a power cut.
+    /// Writes the record and syncs it, because it must survive a power cut.
     pub(crate) fn save(&self, work_dir: &Place) -> Result<(), RunError> {
         let path = work_dir.contents_dir()?.join(format!("round-{}.json", self.round));
         let failed = |source| file_error("writing", &path, source);
@@ -45,7 +45,7 @@ impl KeptRoundRecord {
         Ok(work_dir.settle()?)
     }
 
-    /// All rounds that were kept in a directory, in order.
+    /// Loads the records of all rounds that were kept in a directory, ordered by round.
     pub(crate) fn load_all(work_dir: &Place) -> Result<Vec<KeptRoundRecord>, RunError> {
         let dir = work_dir.path().join("contents");
         let mut all = Vec::new();
@@ -64,7 +64,7 @@ impl KeptRoundRecord {
         Ok(all)
     }
 
-    /// Reads the round's files back with so many readers and compares every byte.
+    /// Reads the round's files with `readers` threads, and checks every byte.
     pub(crate) fn verify(
         &self,
         work_dir: &Place,
@@ -102,7 +102,7 @@ impl KeptRoundRecord {
         })
     }
 
-    /// None for a file that is not such a one.
+    /// Returns None if `json` is not a valid record of the current version.
     fn from_json(json: &Value) -> Option<KeptRoundRecord> {
         let number = |pointer: &str| json.pointer(pointer).and_then(Value::as_u64);
         if number("/schema")? != RECORD_VERSION {
@@ -135,7 +135,7 @@ impl KeptRoundRecord {
     }
 }
 
-/// A round whose files were read back whole: all of it is as it was sent.
+/// A round whose files were read completely and matched the data that was sent.
 #[derive(Debug, Clone)]
 pub(crate) struct VerifiedRound {
     round: u32,
@@ -145,7 +145,7 @@ pub(crate) struct VerifiedRound {
 }
 
 impl VerifiedRound {
-    /// For people.
+    /// Writes a one-line summary.
     pub(crate) fn print(&self, out: &mut dyn Write) -> io::Result<()> {
         let VerifiedRound { round, messages, bytes, elapsed } = self;
         writeln!(
@@ -158,7 +158,7 @@ impl VerifiedRound {
     }
 }
 
-/// What `verify` has read back.
+/// The results of the `verify` command.
 #[derive(Debug)]
 pub(crate) struct VerifyResults {
     rounds: Vec<VerifiedRound>,
@@ -166,19 +166,18 @@ pub(crate) struct VerifyResults {
 }
 
 impl VerifyResults {
-    /// Nothing yet.
     pub(crate) fn empty() -> VerifyResults {
         VerifyResults { rounds: Vec::new(), end_reason: RunEndReason::Complete }
     }
 
-    /// Adds a round, and answers it.
+    /// Adds a verified round and returns its entry.
     pub(crate) fn add(&mut self, round: u32, moved: &PhaseStats) -> &VerifiedRound {
         let PhaseStats { messages, bytes, .. } = *moved;
         self.rounds.push(VerifiedRound { round, messages, bytes, elapsed: moved.elapsed() });
         self.rounds.last().expect("one was added")
     }
 
-    /// For scripts.
+    /// Returns the `--json` output of `verify`.
     pub(crate) fn to_json(&self) -> Value {
         let round = |one: &VerifiedRound| {
             json!({
@@ -195,7 +194,7 @@ impl VerifyResults {
             "program": program_json(),
             "ended": end_reason_name(self.end_reason),
             "rounds": self.rounds.iter().map(round).collect::<Vec<_>>(),
-            // A difference ends the command, and there is no result.
+            // Always 0, because a mismatch makes the command fail without a result.
             "differing_bytes": 0,
             "checked_messages": sum(|one| one.messages),
             "checked_bytes": sum(|one| one.bytes),

@@ -1,8 +1,8 @@
-//! The rounds of a run: each phase of the engine beside the same of the raw ring, in turns.
+//! Runs the rounds of a benchmark, alternating each engine phase with its raw I/O baseline.
 //!
-//! A round's ratio compares neighbours in time (`pairs`); the run's ratio is the median of the
-//! rounds', so that a device that drifts drifts out of it. `preset` and `settings` say what a round
-//! does, `round` does it.
+//! A round's ratio compares two measurements that are adjacent in time (see `pairs`), and the run's
+//! ratio is the median of the rounds' ratios. Gradual changes in the device's speed therefore
+//! cancel out. `preset` and `settings` define what a round does, and `round` executes it.
 
 mod fit;
 pub(crate) mod kept_rounds;
@@ -31,57 +31,61 @@ use crate::place::Place;
 use crate::results::Phase;
 use crate::run_error::RunError;
 
-/// Part of the note on a round that measured no append.
+/// Part of the note that is reported when a round measured no append.
 pub(crate) const NO_APPEND_NOTE: &str = "no append was acknowledged after the warm-up";
 
-/// Payload bytes of the one message in a durable append's batch.
+/// The payload size of the single message in each batch of the durable phases.
 pub(crate) const DURABLE_PAYLOAD_BYTES: usize = 100;
 
-/// How long the many producers of durable appends go on by default, and the synced writes beside them.
+/// The default duration of the durable phases with many producers, and of their baselines.
 const DEFAULT_DURABLE_TIME: Duration = Duration::from_secs(1);
 
-/// Most bytes that the baseline moves before and after a phase with `--duration`.
+/// With `--duration`, the maximum number of bytes that the baseline transfers before a phase, and
+/// again after it.
 const BASELINE_BYTES_MAX: u64 = 1_000_000_000;
 
-/// Fewest such bytes.
+/// With `--duration`, the minimum number of bytes that the baseline transfers, if the disk has
+/// space.
 const BASELINE_BYTES_MIN: u64 = 64_000_000;
 
-/// Such bytes per second of `--duration`, so that a short run does not mostly wait for its baseline.
+/// The bytes that the baseline transfers per second of `--duration`. Scaling keeps a short run from
+/// spending most of its time on the baseline.
 const BASELINE_BYTES_PER_S: f64 = 250e6;
 
-/// All that a run measured.
+/// All measurements of a run.
 #[derive(Debug)]
 pub(crate) struct RunResults {
-    /// The workload's phases, in their order; one that was never reached has no rounds.
+    /// The workload's phases, in order. A phase that was never reached has no rounds.
     pub(crate) phases: Vec<Phase>,
     pub(crate) synced_write_latencies: Synced,
     pub(crate) granted_features: Option<Granted>,
-    /// Files of the matched baseline; None without it.
+    /// The number of files that the matched baseline used; None if it did not run.
     pub(crate) matched_files: Option<usize>,
-    /// None if the run was interrupted or too short to need it.
+    /// The device's measured IOPS. None if the probe was skipped, as in an interrupted or very
+    /// short run.
     pub(crate) iops: Option<Iops>,
-    /// The mean of the batches.
+    /// The mean size of a batch.
     pub(crate) batch_bytes: u64,
-    /// Rounds that are whole.
+    /// The number of completed rounds.
     pub(crate) rounds: u32,
     pub(crate) end_reason: RunEndReason,
-    /// What a reader of the figures has to know, a sentence each.
+    /// Notes that help to interpret the results.
     pub(crate) notes: Vec<String>,
 }
 
-/// Why there are no more rounds.
+/// The reason why a run ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RunEndReason {
-    /// All were done.
+    /// All rounds were completed.
     Complete,
-    /// The next one would have gone over the time limit.
+    /// The next round would have exceeded the time limit.
     TimeLimit,
-    /// The user stopped it; what was measured until then counts.
+    /// The user interrupted the run. The measurements up to that point are still reported.
     Interrupted,
 }
 
 impl RunResults {
-    /// The phase with this name; None when the workload does not have it.
+    /// Returns the phase with this name, or None if the workload does not have it.
     pub(crate) fn phase(&self, name: &str) -> Option<&Phase> {
         self.phases.iter().find(|phase| phase.name == name)
     }
@@ -92,8 +96,8 @@ impl RunResults {
     }
 }
 
-/// Runs all rounds. `live` is told of everything that moves; `note` is called as each of the steps
-/// begins: the numbers of the round and of the step from 0, and the step's name.
+/// Runs all rounds, and reports the progress of all transfers to `live`. Calls `note` at the start
+/// of each step, with the zero-based round and step numbers and the step's name.
 pub(crate) fn run<O: EngineOpener>(
     opener: &O,
     settings: &Settings,
@@ -189,14 +193,14 @@ pub(crate) fn run<O: EngineOpener>(
     Ok(outcome)
 }
 
-/// How much a round moves.
+/// The amount of data that the engine and the baselines transfer in a round.
 struct RoundSize {
     plan: Plan,
     baseline_bytes: u64,
     has_space_for_matched: bool,
 }
 
-/// Decides how much a round moves, and refuses a disk that has no room for it.
+/// Decides how much data a round transfers. Fails if the disk has too little free space.
 fn choose_round_size(
     settings: &Settings,
     work_dir: &Place,
@@ -218,7 +222,8 @@ fn choose_round_size(
             has_space_for_matched: true,
         });
     }
-    // What consumers catch up with is appended before, by the engine and by the ceiling.
+    // Catch-up consumers need a backlog, which doubles the data of both the engine and the
+    // baseline.
     let times = if settings.catch_up_consumers > 0 { 2 } else { 1 };
     // The process that `recovery` kills appends up to as much again.
     let logs = times + u64::from(settings.has_step(Step::Startup));
@@ -227,7 +232,8 @@ fn choose_round_size(
         let scaled = (duration.as_secs_f64() * BASELINE_BYTES_PER_S) as u64;
         let fitting = (free / (4 * times)).max(settings.baseline_shape.block as u64);
         let baseline_bytes = scaled.clamp(BASELINE_BYTES_MIN, BASELINE_BYTES_MAX).min(fitting);
-        // As much as the disk has room for; old segments that are deleted make room themselves.
+        // Plan as many batches as fit on the disk. With size-based retention there is no limit,
+        // because old segments are deleted.
         let space = free.saturating_sub(times * baseline_bytes);
         let has_space_for_matched = space >= 2 * baseline_bytes + settings.headroom(0);
         let space = if has_space_for_matched { space - baseline_bytes } else { space };
@@ -246,7 +252,7 @@ fn choose_round_size(
     let plan = plan(round_bytes.div_ceil(batch_bytes));
     let bytes = plan.batches() * batch_bytes;
     let baseline_bytes = plan.timed_batches() * batch_bytes;
-    // The engine's rounds, and the baseline's files beside the last of them.
+    // The engine's data of all kept rounds, plus the baseline's files of one round.
     let data = bytes.saturating_mul(kept_rounds).saturating_add(baseline_bytes);
     let lower =
         if settings.log.preallocate_segments { "--segment-size, --total" } else { "--total" };

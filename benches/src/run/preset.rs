@@ -1,4 +1,4 @@
-//! Workloads with a name: what a preset says where the user says nothing.
+//! Named workloads, which supply the defaults for flags that the user omits.
 
 use std::ops::Range;
 
@@ -28,27 +28,27 @@ pub(crate) enum Preset {
     Scale,
 }
 
-/// What a round does, in this order.
+/// One step of a round. A workload lists its steps in execution order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Step {
-    /// Producers, and consumers that follow them.
+    /// Appends, with any tailing and catch-up consumers running concurrently.
     Append,
-    /// Cold consumers.
+    /// Polls after a restart of the engine, so that all data comes from the disk.
     Poll,
-    /// One producer of durable appends.
+    /// Durable appends from a single producer.
     Durable,
-    /// Many producers of durable appends, on one partition.
+    /// Durable appends from many producers to one partition.
     DurableShared,
-    /// Many producers of durable appends, each with a partition.
+    /// Durable appends from many producers, each to its own partition.
     DurableSpread,
-    /// Opening after a clean close and after a kill.
+    /// Engine startup after a clean close and after a kill.
     Startup,
-    /// The files read back without the engine.
+    /// Verification of the segment files without the engine.
     Verify,
 }
 
 impl Step {
-    /// The name of it, for people who wait.
+    /// Returns the name that the progress display shows.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Step::Append => "append",
@@ -62,7 +62,7 @@ impl Step {
     }
 }
 
-/// What a workload is made of, before the user's flags.
+/// The default parameters of a preset, which the user's flags override.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Workload {
     pub(crate) steps: &'static [Step],
@@ -78,7 +78,7 @@ pub(crate) struct Workload {
 }
 
 impl Preset {
-    /// The name of it, as on the command line.
+    /// Returns the preset's name on the command line.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Preset::Standard => "standard",
@@ -94,12 +94,12 @@ impl Preset {
         }
     }
 
-    /// Whether it consists of several runs.
+    /// Whether the preset consists of several runs.
     pub(crate) fn is_series(self) -> bool {
         matches!(self, Preset::Sweep | Preset::Scale)
     }
 
-    /// What it is made of.
+    /// Returns the preset's steps and default parameters.
     pub(crate) fn workload(self) -> Workload {
         use Step::{Append, Durable, DurableShared, DurableSpread, Poll, Startup, Verify};
         let standard = Workload {

@@ -10,11 +10,11 @@ use crate::args::RunArgs;
 use crate::units::{format_number, percent};
 
 const ROUNDS: u32 = 3;
-/// The most that the engine starts.
+/// The largest shard count that the engine supports.
 const SHARDS_MAX: u16 = 1024;
 const PRODUCERS_PER_SHARD: u16 = 2;
 
-/// The result for one shard count. What was not measured is NaN.
+/// The result for one shard count. Unmeasured values are NaN.
 #[derive(Serialize)]
 pub(crate) struct ScalePoint {
     shards: u16,
@@ -33,13 +33,14 @@ struct ShardedThroughput {
     mb_per_s_per_shard: f64,
 }
 
-/// The powers of two below `most`, then `most`.
+/// Returns the powers of two below `most`, followed by `most`.
 fn shard_counts(most: u16) -> impl Iterator<Item = u16> {
     (0..u16::BITS).map(|shift| 1 << shift).take_while(move |count| *count < most).chain([most])
 }
 
 impl SeriesRow for ScalePoint {
-    /// Partitions, clients and bytes grow with the shards, unless a flag fixes them.
+    /// The numbers of partitions, clients and bytes grow with the shard count, unless a flag fixes
+    /// them.
     fn run_settings(args: &RunArgs, cpus: usize) -> Result<Vec<Settings>, String> {
         let per_shard = args.preset.workload();
         let run = |shards: u16| {
@@ -49,7 +50,8 @@ impl SeriesRow for ScalePoint {
                 producers: args.producers.or(Some(PRODUCERS_PER_SHARD.saturating_mul(shards))),
                 ..args.clone()
             };
-            // Not set as flags, which would keep the run from being fitted to the disk.
+            // The rounds and the total are set afterwards. Passing them as flags would stop the run
+            // from being fitted to the disk.
             let mut settings = scaled.settings(cpus)?;
             settings.rounds = args.rounds.unwrap_or(settings.rounds.min(ROUNDS));
             if args.total.is_none() {

@@ -1,4 +1,4 @@
-//! What the presets that consist of several runs have in common.
+//! Types shared by `scale` and `sweep`, the presets that consist of a series of runs.
 
 use std::fmt::Display;
 
@@ -9,12 +9,12 @@ use crate::args::RunArgs;
 use crate::results::Phase;
 use crate::stats::fraction_of_baseline;
 
-/// Explains the columns of appends, above the table.
+/// The note above the table that explains the append columns.
 pub(super) const LEGEND: &str = "append includes the final sync, and burst does not";
 
-/// The result of one run of a series: a line of its table, and an element of its JSON.
+/// The result of one run of a series: a row of the printed table, and an element of the JSON array.
 pub(crate) trait SeriesRow: Display + Serialize {
-    /// The settings of every run, on a machine with `cpus` CPUs. Never empty.
+    /// Returns the settings of every run, for a machine with `cpus` CPUs. The list is never empty.
     fn run_settings(args: &RunArgs, cpus: usize) -> Result<Vec<Settings>, String>;
 
     /// The text above the table.
@@ -23,16 +23,16 @@ pub(crate) trait SeriesRow: Display + Serialize {
     fn new(settings: &Settings, outcome: &RunResults) -> Self;
 }
 
-/// A phase's throughput and that of the raw I/O baseline. What was not measured is NaN.
+/// A phase's throughput and that of the raw I/O baseline. Unmeasured values are NaN.
 #[derive(Clone, Serialize)]
 pub(super) struct PhaseThroughput {
     pub(super) mb_per_s: f64,
     pub(super) ceiling_mb_per_s: f64,
-    /// The quotient of the two, which the table shows.
+    /// `mb_per_s` divided by `ceiling_mb_per_s`. The table shows this value.
     pub(super) share: f64,
-    /// The median of the rounds' ratios.
+    /// The median of the rounds' ratios of engine to baseline throughput.
     of_ceiling: f64,
-    /// The same figures including the final sync. Only appends have them.
+    /// The same metrics including the final sync. Only the append phase has them.
     #[serde(skip_serializing_if = "Option::is_none")]
     with_sync: Option<Box<PhaseThroughput>>,
 }
@@ -56,7 +56,7 @@ impl PhaseThroughput {
         PhaseThroughput { mb_per_s, ceiling_mb_per_s, share, of_ceiling, with_sync: None }
     }
 
-    /// The figures including the final sync.
+    /// Returns the metrics that include the final sync, or NaNs if there are none.
     pub(super) fn including_final_sync(&self) -> PhaseThroughput {
         self.with_sync.as_deref().cloned().unwrap_or(PhaseThroughput::new(
             f64::NAN,

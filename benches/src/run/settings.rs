@@ -1,4 +1,4 @@
-//! Everything that decides a run, and the phases that follow from it.
+//! The settings of a run, and the phases that are derived from them.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use crate::size;
 /// The largest size that the engine gives a journal by default.
 const DEFAULT_JOURNAL_BYTES_MAX: usize = 256 << 20;
 
-/// Everything that decides a run, resolved.
+/// All settings of a run, after combining the preset with the user's flags.
 #[derive(Debug, Clone)]
 pub(crate) struct Settings {
     pub(crate) preset: Preset,
@@ -26,60 +26,61 @@ pub(crate) struct Settings {
     pub(crate) shards: u16,
     pub(crate) partitions: u32,
     pub(crate) producers: u16,
-    /// Appends a producer has outstanding at most.
+    /// The maximum number of outstanding appends per producer.
     pub(crate) in_flight: u16,
-    /// Consumers of the cold poll.
+    /// The number of consumers in the cold poll phase.
     pub(crate) consumers: u32,
-    /// Consumers at the end of the log while producers append.
+    /// The number of consumers that follow the end of the log while producers append.
     pub(crate) tail_consumers: u32,
-    /// Consumers that catch up from the disk while producers append.
+    /// The number of consumers that catch up from the disk while producers append.
     pub(crate) catch_up_consumers: u32,
-    /// Every producer appends to every partition, in random order.
+    /// Whether every producer appends to every partition, in random order.
     pub(crate) shuffle: bool,
-    /// How much hotter the first partitions are than the last ones: see `Plan::skewed`. 0 is even.
+    /// The Zipf exponent of the load across partitions; 0 is uniform. See `Plan::skewed`.
     pub(crate) skew: f64,
     pub(crate) sizes: Sizes,
     pub(crate) ack: Ack,
     pub(crate) log: LogOptions,
     /// None without a journal.
     pub(crate) journal: Option<JournalOptions>,
-    /// None: saturating, a closed loop.
+    /// The target rate of an open loop. None for a closed loop, which runs as fast as possible.
     pub(crate) rate: Option<Rate>,
-    /// Of the schedule, where there is a rate.
+    /// The distribution of arrival times. Used only if `rate` is set.
     pub(crate) arrivals: Arrivals,
-    /// Appends of a producer that are due at the same moment.
+    /// The number of appends that a producer is scheduled to send at the same instant.
     pub(crate) burst: u32,
-    /// Over all rounds; not what decides the end where a duration is given.
+    /// The bytes to append over all rounds. Does not limit the run if `duration` is set.
     pub(crate) total_bytes: u64,
-    /// How long the appends of each round go on, behind the warm-up.
+    /// How long each round appends after the warm-up.
     pub(crate) duration: Option<Duration>,
-    /// What is answered so long after the start of the appends does not count.
+    /// Appends that are acknowledged within this time from the start of the phase are not measured.
     pub(crate) warm_up: Duration,
     pub(crate) rounds: u32,
-    /// No round is begun that would end after this; None without a limit.
+    /// A round is not started if it would probably end after this much run time.
     pub(crate) time_limit: Option<Duration>,
     pub(crate) poll_bytes: usize,
-    /// Durable appends of the producer that is alone, and synced writes of the ceiling.
+    /// The number of appends in the single-producer durable phase, and of synced writes in its
+    /// baseline.
     pub(crate) durable_samples: u32,
-    /// Producers of durable appends where they are many.
+    /// The number of producers in the `durable_shared` and `durable_spread` phases.
     pub(crate) durable_producers: u16,
-    /// How long those producers append; None for the default.
+    /// The duration of the `durable_shared` and `durable_spread` phases; None for the default.
     pub(crate) durable_time: Option<Duration>,
     pub(crate) baseline_shape: Shape,
     pub(crate) seed: u64,
 }
 
-/// How much is sent a second, by all producers together, whatever the answers.
+/// The combined send rate of all producers, which does not depend on acknowledgements.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) enum Rate {
-    /// Bytes of batches.
+    /// Bytes of batches per second.
     Bytes(u64),
-    /// Messages.
+    /// Messages per second.
     Messages(u64),
 }
 
 impl Rate {
-    /// Batches a second of this content.
+    /// Converts the rate to batches per second, using the mean batch size of `content`.
     pub(crate) fn batches_per_s(self, content: &Content) -> f64 {
         match self {
             Rate::Bytes(bytes) => bytes as f64 / content.batch_len_mean() as f64,
@@ -94,31 +95,31 @@ impl Settings {
         self.steps.contains(&step)
     }
 
-    /// Where the partitions of producers that have their own begin: behind the lone producer's and
-    /// the shared one.
+    /// Returns the first partition of the `durable_spread` phase. The partitions of the `durable`
+    /// and `durable_shared` phases come before it.
     pub(super) fn first_spread_partition(&self) -> u32 {
         1 + u32::from(self.has_step(Step::DurableShared))
     }
 
-    /// Partitions of the topic of durable appends.
+    /// Returns the number of partitions in the topic for durable appends.
     fn durable_partitions(&self) -> u32 {
         let spread = if self.has_step(Step::DurableSpread) { self.durable_producers } else { 0 };
         self.first_spread_partition() + u32::from(spread)
     }
 
-    /// Partitions of both topics.
+    /// Returns the total number of partitions in both topics.
     pub(crate) fn total_partitions(&self) -> u64 {
         u64::from(self.partitions) + u64::from(self.durable_partitions())
     }
 
-    /// Disk space that the journals of one engine take at most.
+    /// Returns the maximum disk space that the journals of one engine use.
     pub(crate) fn journal_space(&self) -> u64 {
         let each =
             self.journal.map_or(0, |journal| journal.bytes.unwrap_or(DEFAULT_JOURNAL_BYTES_MAX));
         each as u64 * u64::from(self.shards)
     }
 
-    /// What follows the runtime in a heading: nothing without a journal.
+    /// Describes the journal for a report heading. Returns an empty string if there is no journal.
     pub(crate) fn journal_heading_suffix(&self) -> String {
         match self.journal.map(|journal| journal.bytes) {
             None => String::new(),
@@ -127,12 +128,13 @@ impl Settings {
         }
     }
 
-    /// When appends to the run's topic are answered.
+    /// Describes when appends to the main topic are acknowledged.
     pub(crate) fn ack_description(&self) -> &'static str {
         if self.log.enforce_fsync { "durable (enforce_fsync)" } else { self.ack.name() }
     }
 
-    /// What the engine has to be ready for, with `in_flight` appends of each producer outstanding.
+    /// Returns the engine configuration and capacity that the run needs, with `in_flight`
+    /// outstanding appends per producer.
     pub(crate) fn engine_requirements(
         &self,
         content: &Content,
@@ -159,8 +161,8 @@ impl Settings {
         }
     }
 
-    /// The phases of a round, none of them measured yet. `batches_per_s` is the schedule's rate;
-    /// None in a closed loop.
+    /// Returns the phases of a round, without any measurements. `batches_per_s` is the scheduled
+    /// rate, or None in a closed loop.
     pub(crate) fn phases(&self, batches_per_s: Option<f64>) -> Vec<Phase> {
         self.steps.iter().flat_map(|step| self.phases_of_step(*step, batches_per_s)).collect()
     }
@@ -251,7 +253,7 @@ impl Settings {
         std::iter::once(append).chain(consumers.map(|(phase, _)| phase)).collect()
     }
 
-    /// The settings for people, one line.
+    /// Returns a one-line description of the settings for the text report.
     pub(crate) fn summary_line(&self, batch_bytes: u64) -> String {
         if !self.has_step(Step::Append) {
             return format!(
@@ -302,7 +304,7 @@ impl Settings {
         )
     }
 
-    /// The settings for scripts. `batch_bytes` is the mean of the batches.
+    /// Returns the settings as JSON. `batch_bytes` is the mean size of a batch.
     pub(crate) fn to_json(&self, batch_bytes: u64) -> Value {
         let Sizes { messages, payload, headers, entropy_percent } = &self.sizes;
         let log = &self.log;
@@ -364,7 +366,7 @@ impl Settings {
         json
     }
 
-    /// What the tests of reports tell about.
+    /// Returns fixed settings for tests.
     #[cfg(test)]
     pub(crate) fn sample() -> Settings {
         Settings {
@@ -402,7 +404,7 @@ impl Settings {
     }
 }
 
-/// A phase in a closed loop of one, of which nothing was measured yet.
+/// Returns a phase without measurements, in a closed loop with one outstanding operation.
 fn empty_phase(
     name: &'static str,
     operation: &'static str,

@@ -1,21 +1,22 @@
-//! Estimates the disk space that a run takes beyond its data.
+//! Estimates the disk space that a run needs in addition to its data.
 //!
-//! A run is refused only if it lacks the space for its data and fixed files. Where the
-//! benchmark chooses a size itself, it also leaves room for what the engine may preallocate.
+//! A run is refused only if there is too little space for its data and fixed-size files. When the
+//! benchmark chooses the size itself, it also allows for the space that the engine may preallocate.
 
 use super::Settings;
 use super::preset::Step;
 
 const MIB: u64 = 1 << 20;
-/// A partition's first allocation.
+/// The size of a partition's first disk allocation.
 const INITIAL_PARTITION_BYTES: u64 = 64 << 10;
-/// A partition's largest allocation step, plus what is left of the previous one.
+/// The most space that a partition preallocates: its largest allocation step plus the remainder of
+/// the previous step.
 const PREALLOCATED_BYTES_MAX: u64 = 37 * MIB;
-/// For the catalog, indexes, durable appends and the file system's metadata.
+/// The space reserved for the catalog, indexes, durable appends and file system metadata.
 const MARGIN_BYTES: u64 = 32 * MIB;
 
 impl Settings {
-    /// Space needed regardless of the amount of data.
+    /// Returns the disk space that a run needs regardless of the amount of data.
     pub(crate) fn fixed_space(&self, kept_rounds: u64) -> u64 {
         let synced_baselines = self.steps.iter().map(|step| match step {
             Step::Durable => 8 * MIB,
@@ -31,15 +32,17 @@ impl Settings {
             + self.journal_space() * kept_rounds
     }
 
-    /// The most that the engine is expected to allocate beyond `data` bytes of appends.
+    /// Returns the most space that the engine is expected to allocate in addition to `data` bytes
+    /// of appends.
     pub(super) fn headroom(&self, data: u64) -> u64 {
         let partitions = u64::from(self.partitions);
         let each = (data / partitions).min(PREALLOCATED_BYTES_MAX);
-        // Allocation steps grow fourfold and are taken early.
+        // Each allocation step is four times the previous one, and is made before the space is
+        // needed.
         MARGIN_BYTES + partitions * (10 * each).min(5 * each + MIB).min(PREALLOCATED_BYTES_MAX)
     }
 
-    /// The most data that fits into `space` together with its headroom.
+    /// Returns the largest amount of data that fits into `space` together with its headroom.
     pub(super) fn data_capacity(&self, space: u64) -> u64 {
         (0..u64::BITS).rev().fold(0, |fitting: u64, bit| {
             let data = fitting | 1 << bit;

@@ -1,5 +1,5 @@
 //! The `sweep` preset: the same appends and cold polls over a grid of batch sizes, readers and
-//! partitions, so that a cliff shows.
+//! partitions, to reveal sudden drops in performance.
 
 use std::fmt;
 
@@ -14,11 +14,12 @@ use crate::usage::ResourceUsage;
 const BATCH_MESSAGES: [u32; 3] = [10, 100, 1000];
 const READERS: [u32; 5] = [1, 4, 16, 64, 256];
 
-/// The heading above the printed points.
+/// The column headings of the printed table.
 const HEADING: &str = "batch partitions readers  append MB/s  of raw  burst MB/s  of raw  poll MB/s  of raw  \
                        read per byte";
 
-/// The runs of the sweep. A flag fixes its dimension; each reader needs a partition.
+/// Returns the settings of every run of the sweep. A dimension that the user sets with a flag is
+/// not varied. There are never more readers than partitions.
 fn grid_settings(args: &RunArgs, cpus: usize) -> Result<Vec<Settings>, String> {
     let swept = BATCH_MESSAGES.map(|messages| RangeArg(messages..messages + 1)).to_vec();
     let batches = args.batch_messages.clone().map_or(swept, |given| vec![given]);
@@ -45,7 +46,7 @@ fn grid_settings(args: &RunArgs, cpus: usize) -> Result<Vec<Settings>, String> {
     Ok(grid)
 }
 
-/// The result of one run of the sweep. What was not measured is NaN.
+/// The result of one run of the sweep. Unmeasured values are NaN.
 #[derive(Serialize)]
 pub(crate) struct SweepPoint {
     batch_messages: u32,
@@ -54,7 +55,7 @@ pub(crate) struct SweepPoint {
     append: PhaseThroughput,
     poll: PhaseThroughput,
     read_amplification: f64,
-    /// Laps of the journal in the append phase; None without one.
+    /// How often the journal wrapped around in the append phase; None without a journal.
     #[serde(skip_serializing_if = "Option::is_none")]
     journal_laps: Option<f64>,
 }

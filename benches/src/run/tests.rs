@@ -1,4 +1,4 @@
-//! Whole runs on a real directory, with a log in memory in the engine's place.
+//! Tests of complete runs in a real directory, with an in-memory log instead of the engine.
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
@@ -18,24 +18,25 @@ use crate::engine_adapter::{Engine, EngineError, EngineRequirements, Records, To
 use crate::place::tests::test_dir;
 use crate::results::PhaseMetric;
 
-/// What goes wrong in the log.
+/// The fault that the in-memory engine injects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Fault {
     None,
-    /// A byte of partition 1's second batch is flipped.
+    /// A bit is flipped at this position in partition 1's second batch.
     FlipByte(usize),
-    /// Partition 1's second batch is answered and not stored.
+    /// Partition 1's second batch is acknowledged but not stored.
     LoseBatch,
     /// Appends to partition 1 are refused.
     RefuseAppends,
-    /// The user stops the run in its second round.
+    /// The run is interrupted in its second round.
     InterruptRun,
 }
 
-/// By data directory, durable or not, and partition: batches as stored, with their messages.
+/// Maps (data directory, is durable topic, partition) to the stored batches, each with its message
+/// count.
 type Logs = HashMap<(PathBuf, bool, u32), Vec<(u64, Vec<u8>)>>;
 
-/// Logs that survive a close, as files do.
+/// Opens in-memory engines. Like files, their logs survive a close.
 struct InMemoryOpener {
     logs: Arc<Mutex<Logs>>,
     fault: Fault,
@@ -95,7 +96,7 @@ impl InMemoryEngine {
             Fault::RefuseAppends if partition == 1 => return Err("refused".into()),
             Fault::LoseBatch if is_victim => return Ok(()),
             Fault::FlipByte(at) if is_victim => stored[at] ^= 1,
-            // Behind the warm-up.
+            // Sequence number 3 comes after the warm-up.
             Fault::InterruptRun if self.dir.ends_with("round-1") && sequence == 3 => {
                 self.interrupt.raise()
             }
@@ -115,7 +116,8 @@ impl Engine for InMemoryEngine {
         partition: u32,
         batch: Bytes,
     ) -> impl Future<Output = Result<(), EngineError>> + Send {
-        // Its place in the order is taken by the call, and the answer comes later.
+        // As in the real engine, the call fixes the order of the batch, and the acknowledgement
+        // comes later.
         let mut stored = Some(self.store(topic, partition, &batch));
         let mut is_first = true;
         std::future::poll_fn(move |context| {
@@ -158,7 +160,7 @@ impl Engine for InMemoryEngine {
     }
 
     fn sync_count(&self) -> Option<u64> {
-        // One for each batch that it has ever stored.
+        // Simulates one sync per stored batch.
         Some(self.logs.lock().unwrap().values().map(|log| log.len() as u64).sum())
     }
 
@@ -208,8 +210,8 @@ fn run_with_fault(name: &str, settings: &Settings, fault: Fault) -> Result<RunRe
     let result =
         run(&opener, settings, &work_dir, &interrupt, &LiveCounters::default(), &mut |_, _, _| {});
     if let (Ok(outcome), Fault::None) = (&result, fault) {
-        // What is polled must not come from the memory of the engine that appended; what is caught
-        // up with neither.
+        // The engine must be reopened before the polls, and before a catch-up, so that reads do not
+        // come from its memory.
         let opened = opener.open_count.load(Ordering::Relaxed);
         let each = if settings.catch_up_consumers > 0 { 3 } else { 2 };
         assert_eq!(opened, outcome.rounds * each);
@@ -237,13 +239,15 @@ fn every_phase_of_every_round_is_measured() {
         let mut values = pairs.iter().flat_map(|pair| [pair.0, pair.1]);
         assert!(values.all(|figure| figure.is_finite() && figure > 0.0), "{pairs:?}");
     }
-    // 20,000 bytes a round are 22 batches of 942 bytes; each of the 3 lanes warms up with one.
+    // 20,000 bytes per round are 22 batches of 942 bytes. Each of the 3 producer-partition pairs
+    // also sends one warm-up batch.
     assert_eq!(outcome.batch_bytes, 942);
     let [append, poll, durable] = &outcome.phases[..] else { panic!("{:?}", outcome.phases) };
     assert_eq!((append.bytes(), append.messages()), (44 * 942, 44 * 7));
     assert_eq!(append.latency().count(), 44);
     assert_eq!((poll.bytes(), poll.messages()), (50 * 942, 50 * 7));
-    // Those of the phase alone, its warm-up left out, not of the life of the engine.
+    // The sync counts cover only the phase, excluding its warm-up, and not the engine's whole
+    // lifetime.
     let syncs = |phase: &Phase| phase.rounds[1].usage.engine_syncs;
     assert_eq!((syncs(append), syncs(poll), syncs(durable)), (Some(22), Some(0), Some(3)));
     assert_eq!((durable.messages(), durable.latency().count()), (6, 6));
@@ -252,7 +256,7 @@ fn every_phase_of_every_round_is_measured() {
 
 #[test]
 fn the_baseline_syncs_as_often_as_the_engine_did() {
-    // The log in memory counts one sync per batch, and a batch is longer than two blocks.
+    // The in-memory engine counts one sync per batch, and a batch is longer than two blocks.
     let large =
         Settings { sizes: Sizes::fixed(10, 1000), total_bytes: 100_000, ..small_settings() };
     let outcome = run_with_fault("run-equal-syncs", &large, Fault::None).unwrap();
@@ -295,7 +299,7 @@ fn an_interrupted_run_keeps_its_measurements() {
     assert_eq!((outcome.end_reason, outcome.rounds), (RunEndReason::Interrupted, 1));
     let [append, poll, durable] = &outcome.phases[..] else { panic!("{:?}", outcome.phases) };
     assert_eq!((append.rounds.len(), poll.rounds.len(), durable.rounds.len()), (2, 1, 1));
-    // The last round's appends were cut short, so it has fewer of them, but true ones.
+    // The last round was interrupted, so it has fewer appends, but its measurements are valid.
     let (whole, interrupted) = (&append.rounds[0], &append.rounds[1]);
     assert!(
         interrupted.service_time.count() > 0
@@ -327,11 +331,12 @@ fn tail_and_catch_up_consumers_are_measured_and_detect_damage() {
     for name in ["append", "tail", "catch_up", "poll"] {
         assert_eq!(phase(name).value_pairs().len(), 2, "{name}");
     }
-    // Every batch that was counted when it was answered was counted when it arrived.
+    // Every batch that the append phase measured was also measured on delivery to a consumer.
     assert_eq!(phase("tail").bytes(), phase("append").bytes());
     assert_eq!(phase("tail").latency().count(), 44);
-    // What is caught up with was appended before: 25 batches a round. The last poll of each of the
-    // three partitions, of two batches, may hold one that was appended meanwhile. Then all is polled.
+    // The catch-up consumers read a backlog of 25 batches per round. A poll returns two batches, so
+    // the last poll of each of the three partitions may include one newer batch. The poll phase
+    // then reads everything.
     let caught_up = phase("catch_up").bytes();
     assert!(caught_up > 0 && caught_up <= (50 + 2 * 3) * 942, "{caught_up}");
     assert_eq!(phase("poll").bytes(), 100 * 942);
@@ -350,12 +355,12 @@ fn a_run_with_random_sizes_and_shuffled_partitions_passes_verification() {
     };
     let outcome = run_with_fault("run-drawn", &drawn, Fault::None).unwrap();
     let (append, poll) = (outcome.phase("append").unwrap(), outcome.phase("poll").unwrap());
-    // Each of the six lanes of a round has one batch more, for the warm-up.
+    // In both rounds, each of the six producer-partition pairs sends one extra batch as a warm-up.
     assert_eq!(append.latency().count() + 12, expected_batch_count(&drawn, &outcome));
     assert!(poll.messages() > append.messages());
 }
 
-/// Batches that were appended, by what was polled.
+/// Returns the number of batches that the run should have appended, including the warm-up.
 fn expected_batch_count(settings: &Settings, outcome: &RunResults) -> u64 {
     let content = Content::of(settings.seed, &settings.sizes).unwrap();
     let round_bytes = settings.total_bytes.div_ceil(u64::from(settings.rounds));

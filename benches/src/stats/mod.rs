@@ -1,10 +1,11 @@
 //! Statistics: medians and confidence intervals of paired rounds, per-second histograms (`seconds`)
-//! and the difference between two samples (`shift`).
+//! and the ratio between two samples (`shift`).
 
 pub(crate) mod seconds;
 pub(crate) mod shift;
 
-/// The middle value, the mean of the two middle ones for an even count; None when empty.
+/// Returns the median, which for an even count is the mean of the two middle values. Returns None
+/// if `values` is empty.
 pub fn median(values: &[f64]) -> Option<f64> {
     let sorted = sorted(values);
     let middle = sorted.len() / 2;
@@ -15,12 +16,14 @@ pub fn median(values: &[f64]) -> Option<f64> {
     }
 }
 
-/// An interval that holds the true median with at least 95 %, from order statistics, so without
-/// any assumption about the distribution. None below 6 values: no such interval exists.
+/// Returns a confidence interval of at least 95 % for the median. It is based on order statistics,
+/// so it makes no assumption about the distribution. Returns None for fewer than 6 values, for
+/// which no such interval exists.
 pub fn median_interval(values: &[f64]) -> Option<(f64, f64)> {
     let sorted = sorted(values);
-    // The interval between the k-th smallest and k-th largest misses the median when fewer than k
-    // values lie on one side: 2 * P(Binomial(n, 1/2) < k). Take the largest k that keeps it <= 5 %.
+    // The interval between the k-th smallest and k-th largest value misses the median if fewer than
+    // k values are on one side of it. That has probability 2 * P(Binomial(n, 1/2) < k). Choose the
+    // largest k for which it is at most 5 %.
     let mut outside = 0.0;
     let mut k = 0;
     let mut probability = 0.5_f64.powi(i32::try_from(sorted.len()).ok()?);
@@ -49,7 +52,8 @@ pub(crate) fn format_significant(value: f64) -> String {
     format!("{value:.*}", decimals.clamp(0.0, 9.0) as usize)
 }
 
-/// The rate of all of it together where as much was done at each of these rates; None when empty.
+/// Returns the harmonic mean of `rates`: the overall rate if the same amount of work was done at
+/// each rate. Returns None if `rates` is empty.
 pub fn overall_rate(rates: &[f64]) -> Option<f64> {
     let times: f64 = rates.iter().map(|rate| rate.recip()).sum();
     (!rates.is_empty()).then(|| rates.len() as f64 / times)
@@ -61,7 +65,7 @@ fn sorted(values: &[f64]) -> Vec<f64> {
     sorted
 }
 
-/// Throughput in MB/s, MB = 10^6 bytes, over the time that was measured.
+/// Returns the throughput in MB/s, where 1 MB is 10^6 bytes.
 pub fn mb_per_s(bytes: u64, elapsed: std::time::Duration) -> f64 {
     bytes as f64 / 1e6 / elapsed.as_secs_f64()
 }
@@ -75,7 +79,7 @@ mod tests {
     #[test]
     fn the_overall_rate_is_total_work_divided_by_total_time() {
         assert_eq!(overall_rate(&[]), None);
-        // 300 units at 100 a second and 300 at 300: 600 in 4 s.
+        // 300 units at 100 per second and 300 units at 300 per second are 600 units in 4 s.
         assert!((overall_rate(&[100.0, 300.0]).unwrap() - 150.0).abs() < 1e-9);
     }
 
@@ -99,7 +103,7 @@ mod tests {
 
     #[test]
     fn throughput_is_bytes_divided_by_the_exact_elapsed_time() {
-        // BEN-2: 1.5 s an operation, never rounded to a nominal second.
+        // The elapsed 1.5 s must not be rounded to whole seconds.
         assert_eq!(mb_per_s(3_000_000, Duration::from_millis(1500)), 2.0);
     }
 }

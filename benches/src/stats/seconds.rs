@@ -1,8 +1,8 @@
-//! Latencies second by second, so that a log shows when a phase was slow and not only that it was.
+//! Per-second latency histograms, so that the histogram log shows when a phase was slow.
 //!
-//! One histogram is filled at a time. Of a second that is over only the values that were met are
-//! kept: some hundreds, where a histogram of all possible ones has 100 KiB. An hour of many
-//! producers then fits.
+//! Only the current second uses a full histogram, which takes 100 KiB. For a finished second, only
+//! the recorded values are kept, typically a few hundred. An hour-long run with many producers
+//! therefore fits in memory.
 
 use std::collections::BTreeMap;
 use std::mem;
@@ -12,7 +12,8 @@ use hdrhistogram::Histogram;
 
 use crate::latency::{self, Latency};
 
-/// Latencies of one phase of a round, by the second since `start` in which the answer came.
+/// The latencies of one phase of a round, grouped by the second since `start` in which each
+/// operation completed.
 #[derive(Debug, Clone)]
 pub(crate) struct PerSecondLatencies {
     start: Instant,
@@ -21,16 +22,17 @@ pub(crate) struct PerSecondLatencies {
     finished_seconds: Vec<FinishedSecond>,
 }
 
-/// A second that is over; threads that are merged have one each.
+/// The latencies of a finished second. After a merge, each thread has its own entry for the same
+/// second.
 #[derive(Debug, Clone)]
 struct FinishedSecond {
     number: u64,
-    /// Nanoseconds, and how many operations took so long.
+    /// Pairs of a latency in nanoseconds and the number of operations with that latency.
     values: Vec<(u64, u64)>,
 }
 
 impl PerSecondLatencies {
-    /// None yet; the phase's clock starts at `start`.
+    /// Creates an empty record for a phase that starts at `start`.
     pub(crate) fn new(start: Instant) -> PerSecondLatencies {
         PerSecondLatencies {
             start,
@@ -40,8 +42,8 @@ impl PerSecondLatencies {
         }
     }
 
-    /// Counts an operation that was answered at `at`. One from before the start is the first
-    /// second's.
+    /// Records an operation that completed at `at`. A time before the start counts towards the
+    /// first second.
     pub(crate) fn record(&mut self, at: Instant, took: Duration) {
         let number = at.saturating_duration_since(self.start).as_secs();
         if number != self.current_second {
@@ -52,14 +54,14 @@ impl PerSecondLatencies {
         self.current_histogram.record(took);
     }
 
-    /// Adds another thread's, with the same start (asserted).
+    /// Adds the latencies of another thread. Panics if its start time differs.
     pub(crate) fn merge(&mut self, other: &PerSecondLatencies) {
         assert_eq!(self.start, other.start, "seconds of one phase have one start");
         self.finished_seconds.extend(other.finished_seconds.iter().cloned());
         self.finished_seconds.extend(other.clone().take_current_second());
     }
 
-    /// The second that is being filled, which is empty then.
+    /// Returns the values of the current second, if there are any, and resets its histogram.
     fn take_current_second(&mut self) -> Option<FinishedSecond> {
         let ended = mem::take(&mut self.current_histogram);
         let values = ended.nanos().iter_recorded();
@@ -68,8 +70,8 @@ impl PerSecondLatencies {
         (!values.is_empty()).then_some(FinishedSecond { number: self.current_second, values })
     }
 
-    /// Each second in which something was answered: when it begins, its true length, and the
-    /// histogram in nanoseconds. The last one ends with the phase, after `elapsed`.
+    /// Returns the start, length and histogram (in nanoseconds) of each second in which an
+    /// operation completed. The last second is shortened to end at `elapsed`.
     pub(crate) fn histograms(
         &self,
         elapsed: Duration,
@@ -105,7 +107,8 @@ mod tests {
         let mut rng = Rng::new(5);
         for thread in 0..3_u64 {
             let mut one = PerSecondLatencies::new(start);
-            // Nobody is answered in the second second; the last one is half a second.
+            // No operation completes between 1 s and 2 s, and the last interval is half a second
+            // long.
             for ms in (0..900).chain(2000..2500) {
                 let took = Duration::from_nanos(rng.next_u64() % (1000 << (10 * thread)));
                 one.record(start + Duration::from_millis(ms), took);

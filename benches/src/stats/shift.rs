@@ -1,26 +1,27 @@
-//! How much larger one set of measurements is than another: the Hodges-Lehmann estimate with the
-//! interval of Mann and Whitney's test.
+//! Estimates the ratio between two sets of measurements, using the Hodges-Lehmann estimator and the
+//! confidence interval of the Mann-Whitney test.
 //!
-//! No assumption about the distribution, none about pairs: two runs have no rounds in common. The
-//! interval is exact for up to 120 measurements together, so it holds what it says for the handful
-//! of rounds that a run has, where a bootstrap is too narrow.
+//! The method assumes neither a particular distribution nor paired samples, since two runs have no
+//! rounds in common. The interval is exact for up to 120 measurements in total. It is therefore
+//! valid for the few rounds of a typical run, for which a bootstrap interval would be too narrow.
 
-/// Measurements of both sides together for which the distribution is counted out; above, the normal
-/// one is close enough.
+/// The largest combined sample size for which the exact distribution is computed. Larger samples
+/// use the normal approximation.
 const EXACT_SAMPLES_MAX: usize = 120;
 
-/// How many times as large `b` is as `a`, and between which bounds that lies.
+/// The estimated ratio of sample `b` to sample `a`, with its confidence interval.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) struct RatioEstimate {
-    /// Median of all quotients of one of `b` and one of `a`.
+    /// The median of all pairwise quotients of a value in `b` and a value in `a`.
     pub(crate) ratio: f64,
-    /// Holds the true ratio with the confidence asked for; None for too few measurements.
+    /// The interval at the requested confidence; None if there are too few measurements.
     pub(crate) interval: Option<(f64, f64)>,
 }
 
-/// Compares two sets. None when one is empty, or a measurement is not above 0 and finite.
+/// Estimates the ratio of `b` to `a`. Returns None if either is empty, or if a measurement is not
+/// positive and finite.
 ///
-/// `confidence` is a share such as 0.99.
+/// `confidence` is a fraction such as 0.99.
 pub(crate) fn estimate_ratio(a: &[f64], b: &[f64], confidence: f64) -> Option<RatioEstimate> {
     let is_fit = |value: &f64| value.is_finite() && *value > 0.0;
     if a.is_empty() || b.is_empty() || !a.iter().chain(b).all(is_fit) {
@@ -34,16 +35,17 @@ pub(crate) fn estimate_ratio(a: &[f64], b: &[f64], confidence: f64) -> Option<Ra
     Some(RatioEstimate { ratio, interval })
 }
 
-/// How many of the smallest, and of the largest, quotients may be left out so that what is between
-/// misses the true ratio with at most `alpha`. None when even all of them miss it more often.
+/// Returns the critical value of the U statistic for sample sizes `a` and `b`. This many sorted
+/// quotients can be dropped from each end, while the remaining range misses the true ratio with a
+/// probability of at most `alpha`. Returns None if even the full range misses it more often.
 fn critical_u(a: usize, b: usize, alpha: f64) -> Option<usize> {
     if a + b > EXACT_SAMPLES_MAX {
         return Some(approximate_critical_u(a, b, alpha));
     }
     let counts = u_distribution(a, b);
     let all: f64 = counts.iter().map(|count| *count as f64).sum();
-    // The interval from the (k+1)-th smallest to the (k+1)-th largest misses when the statistic is
-    // at most k on either side.
+    // The interval from the (k+1)-th smallest to the (k+1)-th largest quotient misses the true
+    // ratio when U is at most k in either direction.
     let mut below = 0.0;
     let mut found = None;
     for (k, count) in counts.iter().enumerate().take(a * b / 2) {
@@ -56,7 +58,8 @@ fn critical_u(a: usize, b: usize, alpha: f64) -> Option<usize> {
     found
 }
 
-/// The same where counting is too long: the statistic is nearly normal.
+/// Like `critical_u`, but uses the normal approximation, for samples that are too large for the
+/// exact distribution.
 fn approximate_critical_u(a: usize, b: usize, alpha: f64) -> usize {
     let (a, b) = (a as f64, b as f64);
     let deviation = (a * b * (a + b + 1.0) / 12.0).sqrt();
@@ -64,8 +67,8 @@ fn approximate_critical_u(a: usize, b: usize, alpha: f64) -> usize {
     k.max(0.0).floor() as usize
 }
 
-/// The number of standard deviations below which a share `p` of a normal distribution lies: by
-/// halving, as nobody waits for it.
+/// Returns the `p` quantile of the standard normal distribution. Uses bisection, since speed does
+/// not matter here.
 fn normal_quantile(p: f64) -> f64 {
     let (mut low, mut high) = (0.0, 10.0);
     for _ in 0..60 {
@@ -75,7 +78,7 @@ fn normal_quantile(p: f64) -> f64 {
     low
 }
 
-/// The normal distribution, integrated by Simpson's rule from 0.
+/// Returns the standard normal CDF at `x`, integrating from 0 with Simpson's rule.
 fn normal_cdf(x: f64) -> f64 {
     const STEPS: u32 = 400;
     let density = |x: f64| (-x * x / 2.0).exp() / std::f64::consts::TAU.sqrt();
@@ -87,8 +90,9 @@ fn normal_cdf(x: f64) -> f64 {
     0.5 + h / 3.0 * (density(0.0) + inner.sum::<f64>() + density(x))
 }
 
-/// In how many orders of `a` and `b` things the statistic of Mann and Whitney is 0, 1, 2, ..: the
-/// coefficients of the Gaussian binomial, product of `(1 - q^(b+i)) / (1 - q^i)` for i in 1 to a.
+/// Returns, for each value of the Mann-Whitney U statistic, the number of orderings of two samples
+/// of sizes `a` and `b` that produce it. These are the coefficients of the Gaussian binomial: the
+/// product of `(1 - q^(b+i)) / (1 - q^i)` for i from 1 to a.
 fn u_distribution(a: usize, b: usize) -> Vec<i128> {
     let len = a * b + 1;
     let mut counts = vec![0_i128; len];
@@ -115,8 +119,8 @@ mod tests {
         assert_eq!(u_distribution(1, 3), [1, 1, 1, 1]);
         assert_eq!(u_distribution(3, 3).iter().sum::<i128>(), 20);
         assert_eq!(u_distribution(60, 60).iter().sum::<i128>(), binomial(120, 60));
-        // Critical values of U, two-sided: for 0.05 with 5 and 5 it is 2, with 9 and 9 it is 17;
-        // for 0.01 with 9 and 9 it is 11, with 4 and 4 there is none.
+        // Published two-sided critical values of U. At alpha 0.05: 2 for sample sizes 5 and 5, and
+        // 17 for 9 and 9. At alpha 0.01: 11 for 9 and 9, and none for 4 and 4.
         assert_eq!(critical_u(5, 5, 0.05), Some(2));
         assert_eq!(critical_u(9, 9, 0.05), Some(17));
         assert_eq!(critical_u(9, 9, 0.01), Some(11));
@@ -167,11 +171,13 @@ mod tests {
         );
     }
 
-    /// Of the same thing measured twice, differences are invented as often as was asked for.
+    /// Two samples from the same distribution must not appear to differ more often than the
+    /// confidence level allows.
     #[test]
     fn the_false_positive_rate_matches_the_confidence_level() {
         let mut rng = Rng::new(7);
-        // Not normal: most rounds alike, some much slower, as disks are.
+        // A non-normal distribution that is typical of disks: most rounds are similar, and some are
+        // much slower.
         let mut round = || {
             let uniform = |rng: &mut Rng| rng.next_u64() as f64 / u64::MAX as f64;
             let slow = if rng.next_u64().is_multiple_of(5) { 0.6 } else { 1.0 };

@@ -1,6 +1,6 @@
-//! Hardware counters of this process, where the machine and the kernel allow them.
+//! Hardware performance counters of this process, where the machine and the kernel allow them.
 //!
-//! Virtual machines and containers mostly do not: then every reading is None.
+//! Most virtual machines and containers do not, and then every reading is `None`.
 #![expect(unsafe_code, reason = "perf_event_open has no safe wrapper here; docs/unsafe.md")]
 
 use std::fs::File;
@@ -17,13 +17,14 @@ const TASK_CLOCK: u64 = 1;
 
 /// Threads that the process starts later are counted too.
 const INHERIT: u64 = 1 << 1;
-/// User code only: an unprivileged process may count no other.
+/// Counts only user mode, because an unprivileged process may not count anything else.
 const EXCLUDE_KERNEL: u64 = 1 << 5;
 const EXCLUDE_HYPERVISOR: u64 = 1 << 6;
-/// Time enabled, time running: how much of the time the counter had the hardware.
+/// Makes a read also return the time enabled and the time running, which show how long the counter
+/// was scheduled on the hardware.
 const READ_FORMAT_TIMES: u64 = 3;
 
-/// `struct perf_event_attr` in its first version (PERF_ATTR_SIZE_VER0), which every kernel takes.
+/// `struct perf_event_attr` in its first version (PERF_ATTR_SIZE_VER0), which every kernel accepts.
 #[repr(C)]
 #[derive(Default)]
 struct PerfEventAttr {
@@ -39,7 +40,7 @@ struct PerfEventAttr {
     breakpoint_address: u64,
 }
 
-/// The counters that could be had.
+/// The hardware counters. Each is `None` if it could not be opened.
 #[derive(Debug)]
 pub(super) struct HardwareCounters {
     instructions: Option<File>,
@@ -54,18 +55,18 @@ impl HardwareCounters {
         }
     }
 
-    /// Instructions of user code so far.
+    /// Returns the instructions executed in user mode so far.
     pub(super) fn instructions(&self) -> Option<u64> {
         read(self.instructions.as_ref()?)
     }
 
-    /// Cycles in user code so far.
+    /// Returns the cycles spent in user mode so far.
     pub(super) fn cycles(&self) -> Option<u64> {
         read(self.cycles.as_ref()?)
     }
 }
 
-/// A counter of this thread and of all that it and they will start.
+/// Opens a counter for this thread and all threads that descend from it later.
 fn open(kind: u32, config: u64) -> Option<File> {
     let attributes = PerfEventAttr {
         kind,
@@ -76,8 +77,8 @@ fn open(kind: u32, config: u64) -> Option<File> {
         ..PerfEventAttr::default()
     };
     let (this_process, any_cpu, no_group, close_on_exec) = (0, -1, -1, 8_u64);
-    // SAFETY: `attributes` is a whole perf_event_attr of the size it names, and lives until the
-    // call has returned; the kernel only reads it. The other arguments are numbers.
+    // SAFETY: `attributes` is a complete perf_event_attr of the size that it declares, and outlives
+    // the call; the kernel only reads it. The other arguments are integers.
     let fd = unsafe {
         libc::syscall(
             libc::SYS_perf_event_open,
@@ -89,13 +90,13 @@ fn open(kind: u32, config: u64) -> Option<File> {
         )
     };
     let fd = i32::try_from(fd).ok().filter(|fd| *fd >= 0)?;
-    // SAFETY: the kernel has just made this descriptor for us; nothing else knows it.
+    // SAFETY: the kernel has just created this descriptor, and nothing else owns it.
     let file = File::from(unsafe { OwnedFd::from_raw_fd(fd) });
     debug_assert_eq!(file.as_raw_fd(), fd);
     Some(file)
 }
 
-/// The count, scaled up where the counter shared the hardware with others.
+/// Reads the count, scaled up if the counter was multiplexed with others.
 fn read(mut counter: &File) -> Option<u64> {
     let mut bytes = [0; 24];
     counter.read_exact(&mut bytes).ok()?;
@@ -111,11 +112,11 @@ fn read(mut counter: &File) -> Option<u64> {
 mod tests {
     use super::*;
 
-    /// The clock of the process as a counter: every kernel that lets us count at all has it.
+    /// Uses the task clock, a software counter that exists wherever perf events are permitted.
     #[test]
     fn a_counter_includes_threads_started_after_it_was_opened() {
         let Some(clock) = open(TYPE_SOFTWARE, TASK_CLOCK) else {
-            // Not allowed here: then nothing may be invented either.
+            // Perf events are not permitted here, so the hardware counters must report nothing.
             assert!(HardwareCounters::open().cycles().is_none());
             return;
         };

@@ -1,32 +1,33 @@
-//! What the journals of all shards did in a phase.
+//! The activity of all shards' journals during a phase.
 
 use corelog::stats::JournalStats;
 use serde::Serialize;
 
-/// Laps from which drains weigh as they do under sustained load. The first half lap has none.
+/// The number of laps (passes through the journal's capacity) after which drains cost as much as
+/// under sustained load. The first half lap has no drains.
 pub const STEADY_LAPS: f64 = 5.0;
 
-/// The journals' work in one round of a phase, or in several.
+/// The journals' activity in one round of a phase, or in several rounds.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize)]
 pub struct JournalUse {
-    /// Of all shards together.
+    /// The total capacity of all shards' journals.
     pub capacity_bytes: u64,
-    /// Bytes written over that capacity; of several rounds, the fewest.
+    /// The bytes written divided by the capacity. For several rounds, the minimum.
     pub laps: f64,
-    /// Batches journaled.
+    /// The number of batches written to the journals.
     pub batches: u64,
     /// Bytes written to the journals, with headers and padding.
     pub written_bytes: u64,
-    /// Times a partition's batches were copied to its segment.
+    /// How many times a partition's journaled batches were copied to its segment.
     pub drains: u64,
-    /// Times a partition waited for room.
+    /// How many times a partition waited for free space in the journal.
     pub waits: u64,
-    /// Bytes not yet drained at the end; of several rounds, the most.
+    /// The bytes not yet drained at the end. For several rounds, the maximum.
     pub backlog_bytes: u64,
 }
 
 impl JournalUse {
-    /// What these journals did since they were created; None if none has a file.
+    /// Sums the journals' activity since their creation. Returns `None` if no journal has a file.
     pub fn of(journals: &[JournalStats]) -> Option<JournalUse> {
         let sum = |of: fn(&JournalStats) -> u64| journals.iter().map(of).sum::<u64>();
         let capacity_bytes = sum(|journal| journal.capacity_bytes);
@@ -42,7 +43,7 @@ impl JournalUse {
         })
     }
 
-    /// What was added since `before`.
+    /// Returns the activity since `before`.
     #[must_use]
     pub fn since(self, before: JournalUse) -> JournalUse {
         JournalUse {
@@ -55,7 +56,7 @@ impl JournalUse {
         }
     }
 
-    /// Two rounds as one. Each begins with empty journals, so their laps do not add up.
+    /// Combines two rounds. Each begins with empty journals, so their laps are not added.
     pub(super) fn plus(self, other: JournalUse) -> JournalUse {
         JournalUse {
             capacity_bytes: self.capacity_bytes,

@@ -1,4 +1,4 @@
-//! The kernel's own counts: rusage, `/proc/self` and a block device's `stat`.
+//! Reads the kernel's statistics: rusage, `/proc/self` and a block device's `stat`.
 
 use std::collections::HashMap;
 use std::ffi::OsString;
@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use nix::sys::resource::{UsageWho, getrusage};
 
-/// Sectors of `/sys/block/*/stat` have 512 bytes, whatever the device's own have.
+/// `/sys/block/*/stat` counts sectors of 512 bytes, regardless of the device's sector size.
 const SECTOR_BYTES: u64 = 512;
 
-/// All threads of the process, those that ended included.
+/// The resource usage of all threads of the process, including threads that have exited.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Rusage {
     pub(super) user: Duration,
@@ -55,13 +55,14 @@ impl ThreadCpuTimes {
         ThreadCpuTimes(tasks.filter_map(time).collect())
     }
 
-    /// The most time that a thread of both snapshots used between them.
+    /// Returns the CPU time that the busiest thread used since `begin`. Only threads in both
+    /// snapshots count.
     pub(super) fn busiest_since(&self, begin: &ThreadCpuTimes) -> Option<Duration> {
         self.0.iter().filter_map(|(id, time)| time.checked_sub(*begin.0.get(id)?)).max()
     }
 }
 
-/// `/proc/self/io`.
+/// The counters of `/proc/self/io`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct ProcessIo {
     pub(super) read_calls: u64,
@@ -85,16 +86,16 @@ impl ProcessIo {
     }
 }
 
-/// A block device's `stat`, or the difference of two.
+/// A reading of a block device's `stat` file, or the difference of two readings.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct DeviceIoStats {
     pub(crate) read_bytes: u64,
     pub(crate) written_bytes: u64,
     /// Completed read requests.
     pub(crate) reads: u64,
-    /// Write requests that the device ended.
+    /// Completed write requests.
     pub(crate) writes: u64,
-    /// Flushes of its cache.
+    /// Completed flushes of the device's cache.
     pub(crate) flushes: u64,
 }
 
@@ -103,8 +104,8 @@ impl DeviceIoStats {
         DeviceIoStats::parse(&fs::read_to_string(stat).ok()?)
     }
 
-    /// Fields of Documentation/block/stat: 2 and 6 are sectors read and written, 0 and 4 requests,
-    /// 15 flushes (Linux 5.5; a kernel without them is None here).
+    /// Parses the fields in Documentation/block/stat: 0 and 4 are read and write requests, 2 and 6
+    /// their sectors, and 15 is flushes. Returns `None` before Linux 5.5, which added flushes.
     pub(super) fn parse(text: &str) -> Option<DeviceIoStats> {
         let fields: Vec<u64> =
             text.split_whitespace().map(str::parse).collect::<Result<_, _>>().ok()?;
@@ -138,12 +139,12 @@ impl DeviceIoStats {
     }
 }
 
-/// Highest resident memory since it was last set back.
+/// Returns the peak resident memory since it was last reset.
 pub(super) fn peak_rss_bytes() -> Option<u64> {
     parse_kib_field(&fs::read_to_string("/proc/self/status").ok()?, "VmHWM")
 }
 
-/// The machine's page cache.
+/// Returns the size of the machine's page cache.
 pub(super) fn page_cache_bytes() -> Option<u64> {
     parse_kib_field(&fs::read_to_string("/proc/meminfo").ok()?, "Cached")
 }
@@ -153,7 +154,7 @@ pub(super) fn parse_kib_field(text: &str, name: &str) -> Option<u64> {
     parse_field(text, name)?.checked_mul(1024)
 }
 
-/// The first number behind `name:` at the beginning of a line.
+/// Returns the first number after `name:` on the line that starts with it.
 pub(super) fn parse_field(text: &str, name: &str) -> Option<u64> {
     text.lines().find_map(|line| {
         let (key, value) = line.split_once(':')?;

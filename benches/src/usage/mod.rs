@@ -1,8 +1,8 @@
-//! What a phase cost: CPU, system calls, context switches, bytes on the device, memory.
+//! The resource usage of a phase: CPU, system calls, context switches, device traffic and memory.
 //!
-//! Read from the kernel before and after. All of it is about the whole process or the whole device:
-//! the producers and the kernel's workers are in it, and so is what other programs do to the disk
-//! meanwhile. What the kernel does not tell here is None, in reports null.
+//! The kernel's counters are read before and after the phase. They cover the whole process or the
+//! whole device, so they include the producers, the kernel's workers, and the disk traffic of other
+//! programs. A value that the kernel does not provide is `None`, and null in reports.
 
 mod counters;
 mod journal;
@@ -19,24 +19,26 @@ use counters::HardwareCounters;
 pub use journal::{JournalUse, STEADY_LAPS};
 use kernel::{DeviceIoStats, ProcessIo, Rusage, ThreadCpuTimes};
 
-/// Hardware counters count the threads that are started after them: see [`arm`].
+/// Hardware counters include only threads that start after they are opened: see
+/// [`open_hardware_counters`].
 static COUNTERS: OnceLock<HardwareCounters> = OnceLock::new();
 
-/// Opens the hardware counters, so that all threads of the run are in them. Call it before the
-/// first is started; without it the first phase does.
+/// Opens the hardware counters. Call this before starting any thread, so that all threads are
+/// counted. Otherwise the first phase opens them.
 pub(crate) fn open_hardware_counters() {
     COUNTERS.get_or_init(HardwareCounters::open);
 }
 
-/// Counts from `start` to `stop`.
+/// Measures resource usage between `start` and `stop`.
 #[derive(Debug)]
 pub(crate) struct UsageMeter {
-    /// The `stat` file of the block device below the directory.
+    /// The `stat` file of the block device that holds the working directory.
     device_stat: Option<PathBuf>,
     began: Instant,
     at_start: CounterSnapshot,
     thread_times: ThreadCpuTimes,
-    /// The peak of memory was set back, so what is read at the end is the phase's own.
+    /// Whether the peak resident memory was reset at the start, so that the final reading belongs
+    /// to this phase.
     peak_was_reset: bool,
 }
 
@@ -51,7 +53,7 @@ struct CounterSnapshot {
     cycles: Option<u64>,
 }
 
-/// What one phase cost, or several together.
+/// The resources used by one phase, or by several together.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct ResourceUsage {
     pub(crate) wall: Duration,
@@ -63,34 +65,34 @@ pub(crate) struct ResourceUsage {
     pub(crate) switches_involuntary: Option<u64>,
     pub(crate) faults_minor: Option<u64>,
     pub(crate) faults_major: Option<u64>,
-    /// `syscr` and `syscw` of `/proc/self/io`: calls like read and write. What goes through
-    /// io_uring is not in them.
+    /// `syscr` and `syscw` of `/proc/self/io`: system calls such as read and write. Requests
+    /// through io_uring are not counted.
     pub(crate) read_calls: Option<u64>,
     pub(crate) write_calls: Option<u64>,
-    /// What this process had the storage layer read and write.
+    /// The bytes that this process caused the storage layer to read and write.
     pub(crate) process_read_bytes: Option<u64>,
     pub(crate) process_written_bytes: Option<u64>,
-    /// What the device was asked for, by anybody.
+    /// The device's traffic from all processes.
     pub(crate) device: Option<DeviceIoStats>,
     /// Highest resident memory during the phase.
     pub(crate) peak_rss_bytes: Option<u64>,
-    /// Of the whole machine; less than 0 when it shrank.
+    /// The growth of the whole machine's page cache. Negative if it shrank.
     pub(crate) page_cache_growth_bytes: Option<i64>,
-    /// Syncs of log files and journals that the engine began; None in phases without it. Where a
-    /// topic enforces syncs, its writes are synced themselves and are not in it.
+    /// The syncs of log files and journals that the engine started, or `None` in phases without the
+    /// engine. The O_DSYNC writes of a topic with `enforce_fsync` are not counted.
     pub(crate) engine_syncs: Option<u64>,
     /// None without a journal, and in phases without the engine.
     pub(crate) journal: Option<JournalUse>,
-    /// Of user code. Hardware counters, where the machine has them.
+    /// Instructions in user mode. This and `cycles` need hardware counters.
     pub(crate) instructions: Option<u64>,
     pub(crate) cycles: Option<u64>,
 }
 
 impl UsageMeter {
-    /// Begins; the phase works in `dir`.
+    /// Starts measuring a phase that works in `dir`.
     pub(crate) fn start(dir: &Path) -> UsageMeter {
         let device_stat = crate::machine::device_dir(dir).map(|device| device.join("stat"));
-        // 5 sets the peak back to what is resident now (proc(5), clear_refs).
+        // Writing 5 resets the peak resident memory to the current value (proc(5), clear_refs).
         let peak_was_reset = fs::write("/proc/self/clear_refs", "5").is_ok();
         let thread_times = ThreadCpuTimes::now();
         let snapshot = CounterSnapshot::now(device_stat.as_deref());
@@ -103,7 +105,7 @@ impl UsageMeter {
         }
     }
 
-    /// What was used since.
+    /// Returns the resources used since the start.
     pub(crate) fn stop(&self) -> ResourceUsage {
         let wall = self.began.elapsed();
         let mut used =
@@ -166,8 +168,8 @@ fn usage_between(begin: &CounterSnapshot, end: &CounterSnapshot, wall: Duration)
 }
 
 impl ResourceUsage {
-    /// Several phases as one: sums, and the highest peak. One of them that is unknown makes the sum
-    /// unknown. None without any.
+    /// Combines several phases by summing their values and taking the highest peak. A value that is
+    /// unknown in any phase is unknown in the result. Returns `None` if there are no phases.
     pub(crate) fn merged<'a>(
         all: impl IntoIterator<Item = &'a ResourceUsage>,
     ) -> Option<ResourceUsage> {
@@ -207,7 +209,8 @@ impl ResourceUsage {
         }
     }
 
-    /// A phase of a second and a half that wrote `bytes` to the device, for tests of reports.
+    /// Returns example usage for tests of reports: a phase of 1.5 s that wrote `bytes` to the
+    /// device.
     #[cfg(test)]
     pub(crate) fn sample(bytes: u64) -> ResourceUsage {
         let device = DeviceIoStats {
@@ -240,7 +243,8 @@ impl ResourceUsage {
         }
     }
 
-    /// The same with the engine's count of syncs before and after; None where it tells none.
+    /// Sets `engine_syncs` from the engine's sync counts before and after the phase, or to `None`
+    /// if either is missing.
     pub(crate) fn with_engine_syncs(
         self,
         before: Option<u64>,
@@ -255,13 +259,13 @@ impl ResourceUsage {
         Some(self.cpu_user? + self.cpu_system?)
     }
 
-    /// Of one core, in percent, over the phase's time; more than 100 with more than one core.
+    /// Returns the average CPU usage in percent of one core. It can exceed 100.
     pub(crate) fn cpu_percent(&self) -> Option<f64> {
         let wall = self.wall.as_secs_f64();
         (wall > 0.0).then_some(self.cpu()?.as_secs_f64() / wall * 100.0)
     }
 
-    /// Seconds of CPU for each 10^9 bytes; None where no bytes were counted.
+    /// Returns CPU seconds per 10^9 bytes, or `None` if `bytes` is 0.
     pub(crate) fn cpu_s_per_gb(&self, bytes: u64) -> Option<f64> {
         (bytes > 0).then_some(self.cpu()?.as_secs_f64() / (bytes as f64 / 1e9))
     }
@@ -272,7 +276,8 @@ impl ResourceUsage {
         (wall > 0.0).then_some((device.reads + device.writes) as f64 / wall)
     }
 
-    /// Bytes written to the device for each byte appended; None where none was.
+    /// Returns the bytes written to the device per byte appended, or `None` if nothing was
+    /// appended.
     pub(crate) fn write_amplification(&self, appended: u64) -> Option<f64> {
         (appended > 0).then_some(self.device?.written_bytes as f64 / appended as f64)
     }
@@ -282,8 +287,8 @@ impl ResourceUsage {
         (served > 0).then_some(self.process_read_bytes? as f64 / served as f64)
     }
 
-    /// For reports; `appended` is the payload of a phase that appends, `moved` what any phase
-    /// appended or read.
+    /// Returns the JSON for reports. `transferred` is the bytes that the phase appended or read.
+    /// `appended` is set only for a phase that appends.
     pub(crate) fn to_json(&self, transferred: u64, appended: Option<u64>) -> Value {
         let seconds = |time: Option<Duration>| time.map(|time| time.as_secs_f64());
         json!({
@@ -298,7 +303,7 @@ impl ResourceUsage {
             "page_faults_major": self.faults_major,
             "read_syscalls_without_io_uring": self.read_calls,
             "write_syscalls_without_io_uring": self.write_calls,
-            // The kernel counts them nowhere for a process.
+            // The kernel has no per-process count of these calls.
             "io_uring_enters": null,
             "process_read_bytes": self.process_read_bytes,
             "process_written_bytes": self.process_written_bytes,

@@ -1,4 +1,4 @@
-//! What the kernel writes is read right, and what it does not say stays unknown.
+//! Tests that the kernel's statistics are parsed correctly, and that missing values stay unknown.
 
 use std::fs::OpenOptions;
 use std::io::Write;
@@ -7,7 +7,7 @@ use rustix::time::{ClockId, clock_gettime};
 
 use super::*;
 
-/// A test's own directory on the build's disk.
+/// Creates a directory for one test under the target directory.
 fn scratch_dir(name: &str) -> crate::place::Place {
     crate::place::tests::test_dir(name)
 }
@@ -37,7 +37,7 @@ fn proc_and_sysfs_statistics_are_parsed() {
         Some(1640 * 1024)
     );
     assert_eq!(kernel::parse_kib_field("VmHWM:\t kB\n", "VmHWM"), None);
-    // Not `SwapCached`.
+    // `SwapCached` must not match `Cached`.
     assert_eq!(kernel::parse_kib_field("SwapCached: 1 kB\nCached: 2 kB\n", "Cached"), Some(2048));
 }
 
@@ -142,7 +142,7 @@ fn merging_sums_counters_and_keeps_the_highest_peak() {
 fn the_meter_records_cpu_writes_and_peak_memory() {
     let dir = scratch_dir("usage");
     let meter = UsageMeter::start(dir.path());
-    // More than anything else here: a peak, calls and CPU of this phase alone.
+    // Do enough work to dominate the peak memory, the system calls and the CPU time of the process.
     let mut memory = vec![1_u8; 64 << 20];
     for (n, byte) in memory.iter_mut().enumerate().step_by(4096) {
         *byte = n as u8;

@@ -1,4 +1,4 @@
-//! The binary as scripts see it: exit statuses, files it leaves and does not leave, JSON keys.
+//! Tests of the behaviour that scripts rely on: exit statuses, remaining files and JSON keys.
 
 use std::fs;
 
@@ -31,7 +31,7 @@ fn the_ceiling_command_writes_its_results_and_cleans_up() {
         assert!(cell["read_mb_per_s"].as_f64().unwrap() > 0.0, "{cell}");
         assert_eq!(cell["rounds"]["read_mb_per_s"].as_array().unwrap().len(), 2);
     }
-    // Two sizes at two depths by each method.
+    // Two block sizes and two queue depths for each sync method.
     let synced = json["synced_sweep"].as_array().unwrap();
     assert_eq!(synced.len(), 4 * crate::support::sync_method_count(&dir));
     for cell in synced {
@@ -55,7 +55,7 @@ fn a_run_writes_the_stable_json_keys_and_honours_keep() {
 
     let json = read_json(&dir.join("out.json"));
     assert_eq!(json["schema"], 1);
-    // What scripts rely on, all of it: a key that goes or moves breaks them.
+    // Scripts rely on all of these keys, so none may be removed or moved.
     let mut keys: Vec<String> = [
         "/ratio/append",
         "/ratio/poll",
@@ -77,7 +77,7 @@ fn a_run_writes_the_stable_json_keys_and_honours_keep() {
     }
     assert!(json["machine"]["kernel"].is_string(), "{}", json["machine"]);
     assert_eq!(json["rounds"].as_array().unwrap().len(), 2);
-    // All that was appended is there: both rounds were kept, each with its partitions' logs.
+    // Both rounds were kept. Each has a segment for the three main partitions and the durable one.
     let logs = segment_files_below(&dir.join("here"));
     assert_eq!(logs.len(), 2 * (3 + 1), "{logs:?}");
     let bytes: u64 = logs.iter().map(|log| fs::metadata(log).unwrap().len()).sum();
@@ -143,12 +143,12 @@ fn sigint_stops_the_ceiling_command_and_removes_its_working_files() {
     let mut sweep = BenchProcess::start(&dir, "ceiling --total 4MiB --rounds 1000 --json out.json");
     let is_working = || {
         let mut entries = entry_names(&dir).into_iter();
-        // Behind the sequential writes and reads of the first round.
+        // This file is created after the sequential writes and reads of the first round.
         entries.any(|entry| dir.join(entry).join("ceiling/synced").exists())
     };
     sweep.wait_until("it syncs", is_working, |is_working| *is_working);
     assert_eq!(sweep.interrupt_and_wait(), Some(130));
-    // What was measured until then is told, and nothing else is left.
+    // The partial results are written, and no other file remains.
     assert_eq!(entry_names(&dir), ["out.json"]);
     let json = read_json(&dir.join("out.json"));
     assert_eq!(json["ended"], "interrupted");

@@ -1,4 +1,4 @@
-//! A quantity has the same figure in every output.
+//! Tests that all report formats show the same value for a metric.
 
 use std::fs;
 
@@ -10,7 +10,7 @@ fn text_between<'a>(text: &'a str, start: &str, end: &str) -> &'a str {
     found.unwrap_or_else(|| panic!("no `{start}` in {text}")).0
 }
 
-/// A time in microseconds, or a percentage as a fraction.
+/// Parses a displayed time into microseconds, or a percentage into a fraction.
 fn parse_quantity(shown: &str) -> f64 {
     let (number, unit) = shown.split_once(' ').unwrap();
     let factors = [("%", 0.01), ("us", 1.0), ("ms", 1e3), ("s", 1e6)];

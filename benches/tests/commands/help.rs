@@ -1,11 +1,12 @@
-//! Short help, its examples, completion scripts and manual pages.
+//! Tests of the short help and its examples, the completion scripts and the manual pages.
 
 use crate::support::{bench_command, empty_test_dir, run_bench};
 
 #[test]
 fn short_help_fits_two_screens_and_its_examples_can_be_pasted() {
     let dir = empty_test_dir("help-short");
-    // With this, a command line that is valid up to here fails on its last word.
+    // Appending this option stops an example from running. The error names it only if all earlier
+    // arguments are valid.
     let stop = "--no-such-option";
     for command in " run ceiling crash verify compare moved doctor report schema completions man"
         .split(' ')

@@ -1,4 +1,4 @@
-//! Flags and directories as people give them: other tools' spellings, typos, mount points, tmpfs.
+//! Tests of realistic user input: other tools' option spellings, typos, mount points and tmpfs.
 
 use std::fs;
 use std::os::unix::fs::symlink;

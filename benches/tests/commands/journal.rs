@@ -1,4 +1,5 @@
-//! `--journal`: the engine uses it, the data is all there, and every report says so.
+//! Tests that with `--journal` the engine uses the journal, no data is lost, and every report
+//! mentions it.
 
 use std::fs;
 
@@ -6,7 +7,7 @@ use serde_json::{Value, json};
 
 use crate::support::{assert_matches_schema, empty_test_dir, read_json, run_bench};
 
-/// A load that the journal takes, apart from `--total`.
+/// Flags for small batches on many partitions, a load that uses the journal. Tests add `--total`.
 const JOURNALLED_LOAD_FLAGS: &str = "--rounds 1 --shards 1 --partitions 64 --in-flight 2 --batch-messages 1 \
                       --durable-samples 0 --dir here";
 const SMALL_JOURNAL_FLAGS: &str = "--journal --journal-bytes 256KiB";
@@ -38,14 +39,14 @@ fn a_journalled_run_reports_its_laps_and_loses_no_batches() {
     assert_eq!(journal["batches"], run["append"]["operations"]);
     assert!(journal["laps"].as_f64().unwrap() >= 5.0 && journal["drains"] != 0, "{journal}");
     assert!(!has_warning(&run, "journal"), "{}", run["doubts"]);
-    // The polls were cold: nothing waited in memory, and all of it came from the device.
+    // The polls were cold: the journal had no backlog, and all data was read from the device.
     let poll = &run["poll"];
     assert_eq!(poll["usage"]["journal"]["backlog_bytes"], 0);
     assert!(poll["usage"]["process_read_bytes"].as_u64() >= poll["bytes"].as_u64(), "{poll:#}");
     assert_eq!(run["verify"]["messages"], poll["messages"]);
     let page = fs::read_to_string(dir.join("out.html")).unwrap();
     assert!(page.contains("journal laps") && page.contains(" \u{b7} journal</p>"));
-    // The durable topic received nothing, and has its directory all the same.
+    // The durable topic received no appends, but its partition directory still exists.
     assert!(dir.join("here/round-0/streams/0/topics/1/partitions/0").is_dir());
     run_bench(&dir, "verify here", 0);
     fs::remove_dir_all(dir).unwrap();
@@ -74,7 +75,7 @@ fn too_few_journal_laps_cause_a_warning_in_run_and_compare() {
     assert!(printed.contains("on.json made fewer than 5 laps"), "{printed}");
     let printed = run_bench(&dir, "compare off.json,on.json off.json", 0);
     assert!(printed.contains("mixes runs with and without --journal"), "{printed}");
-    // A result from before the flag is one without the journal.
+    // A result from before `--journal` existed is treated as a run without the journal.
     off["settings"].as_object_mut().unwrap().retain(|key, _| !key.starts_with("journal"));
     fs::write(dir.join("old.json"), off.to_string()).unwrap();
     let printed = run_bench(&dir, "compare old.json off.json", 0);

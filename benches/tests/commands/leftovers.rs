@@ -1,4 +1,4 @@
-//! A run removes or names the files of killed runs, and leaves all other files alone.
+//! Tests that a run removes or reports the files of killed runs, and leaves all other files alone.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -9,7 +9,8 @@ use crate::support::{BenchProcess, empty_test_dir, entry_names, run_bench};
 const SMALL_CEILING_COMMAND: &str = "ceiling --total 64KiB --blocks 4KiB --depths 1 --rounds 1 \
                        --synced-samples 0 --synced-time 0s";
 
-/// Starts a long run in the empty `dir`, and returns the name of its directory. Dropping it kills it.
+/// Starts a long run in the empty `dir`. Returns the process, which is killed on drop, and the name
+/// of its working directory.
 fn start_long_run(dir: &Path, flags: &str) -> (BenchProcess, String) {
     let words = format!("run --total 1M --rounds 1 --rate 1K --batch-messages 1 {flags}");
     let mut run = BenchProcess::start(dir, &words);

@@ -1,4 +1,5 @@
-//! The binary as people and scripts meet it; one program of tests, as linking it takes longest.
+//! End-to-end tests of the `corelog-bench` binary. They form a single test binary, because linking
+//! dominates the build time.
 
 mod cli;
 mod consistency;

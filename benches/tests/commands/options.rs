@@ -7,7 +7,7 @@ use serde_json::json;
 
 use crate::support::{bench_command, describe_output, empty_test_dir};
 
-/// The options that the command warns about, in alphabetical order.
+/// Runs the command and returns the options that it warns about, in alphabetical order.
 fn options_warned_about(dir: &Path, words: &str, code: i32) -> String {
     let output = bench_command(dir).args(words.split_whitespace()).output().unwrap();
     assert_eq!(output.status.code(), Some(code), "`{words}`: {}", describe_output(&output));

@@ -1,4 +1,4 @@
-//! No output replaces an input, another output or stored data.
+//! Tests that an output file never overwrites an input, another output or stored data.
 
 use std::fs::{self, File};
 use std::os::unix::fs::symlink;
@@ -66,7 +66,8 @@ fn an_output_cannot_overwrite_stored_data() {
     assert!(
         run_bench(&dir, &format!("{SMALL_RUN_COMMAND} --dir new --json new"), 2).contains("--dir")
     );
-    // A hard link is replaced, and a result may be stored next to the data, also repeatedly.
+    // These are allowed: replacing a hard link, which leaves the data intact, and writing a result
+    // next to the data, even repeatedly.
     for output in ["hard", "kept/out", "kept/out", "data/out.json", "data/out.json"] {
         run_bench(&dir, &format!("verify kept --json {output}"), 0);
     }

@@ -1,4 +1,4 @@
-//! The HTML report does not contradict itself.
+//! Tests that the values in the HTML report are consistent with each other.
 
 use std::fs;
 
@@ -6,7 +6,8 @@ use serde_json::{Value, json};
 
 use crate::support::{empty_test_dir, run_bench};
 
-/// The page of the sample result after `change`, with ordinary spaces.
+/// Applies `change` to the sample result and returns its HTML page, with non-breaking spaces
+/// replaced by ordinary ones.
 fn render_page(name: &str, change: impl FnOnce(&mut Value)) -> String {
     let dir = empty_test_dir(name);
     let mut run = serde_json::from_str(include_str!("../../src/report/golden.json")).unwrap();

@@ -1,4 +1,4 @@
-//! Results that are noisy or partial are marked as such.
+//! Tests that noisy or partial results are marked as such.
 
 use std::fs;
 
@@ -8,7 +8,8 @@ use crate::support::{
     BenchProcess, assert_matches_schema, bench_command, empty_test_dir, read_json, run_bench,
 };
 
-/// Nine rounds around `middle`, from a fifth of it to five times as much.
+/// Returns the results of nine rounds with the median `middle`, ranging from a fifth of it to five
+/// times as much.
 fn noisy_rounds(middle: f64) -> [f64; 9] {
     [0.2, 0.3, 0.5, 0.9, 1.0, 1.1, 2.0, 3.0, 5.0].map(|factor| middle * factor)
 }

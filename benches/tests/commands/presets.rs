@@ -1,4 +1,5 @@
-//! Every workload, small, on the real engine and a real disk; damage that must be found; kills.
+//! Runs a small version of each preset on the real engine and disk. Also tests the detection of
+//! damage, and killed or interrupted runs.
 
 use std::fs;
 
@@ -9,14 +10,14 @@ use crate::support::{
 use corelog_testkit::wait::until;
 use serde_json::Value;
 
-/// What makes every preset small.
+/// Flags that make any preset's run small.
 const SMALL_RUN_FLAGS: &str = "--total 3MiB --rounds 1 --shards 2 --durable-samples 5 --durable-producers 3 \
                      --durable-time 100ms";
 
-/// And its batches.
+/// Flags that make the batches small.
 const SMALL_BATCH_FLAGS: &str = "--batch-messages 10 --message-size 400";
 
-/// A figure of the JSON that must be there and more than 0.
+/// Asserts that the JSON has a positive number at `pointer`.
 fn assert_positive(json: &Value, pointer: &str) {
     let figure = json.pointer(pointer).and_then(Value::as_f64);
     assert!(figure.is_some_and(|figure| figure > 0.0), "{pointer}: {figure:?} in {json:#}");
@@ -39,7 +40,8 @@ fn the_fsync_preset_reports_only_the_durable_phases() {
     let (json, printed) = run_preset("fsync", SMALL_BATCH_FLAGS);
     assert_positive(&json, "/durable/latency_us/p50");
     assert_positive(&json, "/ratio/durable_p50");
-    // What it does, and not what the preset it is made from would append.
+    // The heading describes the durable appends, not the unused append settings inherited from
+    // `standard`.
     assert!(
         printed.contains("fsync: shards 2, producers 1 and 3 (closed loop), batches of 1 x 100 B")
     );
@@ -134,8 +136,8 @@ fn an_open_loop_is_labelled_and_sends_the_scheduled_number_of_appends() {
     assert!(printed.contains("500 messages/s (open loop)"), "{printed}");
     let json = read_json(&dir.join("out.json"));
     assert_eq!(json["settings"]["loop"], "open");
-    // As many as the schedule has starts behind the warm-up, however slow the disk is; a late answer
-    // of the warm-up may be among them.
+    // The count equals the appends scheduled after the warm-up, however slow the disk is. It may
+    // also include warm-up appends that were acknowledged late.
     let count = json["append"]["latency_us"]["count"].as_u64().unwrap();
     assert!((296..=352).contains(&count), "{count}");
 }
@@ -161,7 +163,8 @@ fn an_open_loop_supports_poisson_arrivals_bursts_and_skew() {
 #[test]
 fn segment_size_and_retention_flags_are_applied_to_the_topic() {
     let dir = empty_test_dir("retention");
-    // Partitions keep at least a segment and the longest batch: 65 MiB.
+    // Retention keeps at least one segment plus the largest possible batch per partition, which is
+    // 65 MiB here.
     let flags = "run --total 80MiB --rounds 1 --partitions 1 --producers 1 --segment-size 1MiB \
                  --retention-size 2MiB --messages-required-to-save 10 --flush-after 1ms \
                  --ack appended --durable-samples 0 --verify --keep --dir here --json out.json";
@@ -171,13 +174,13 @@ fn segment_size_and_retention_flags_are_applied_to_the_topic() {
     let appended = json["append"]["bytes"].as_u64().unwrap();
     let kept = || -> Vec<u64> {
         let logs = segment_files_below(&dir.join("here")).into_iter();
-        // One that is deleted meanwhile has none.
+        // Skip a segment that was deleted after it was listed.
         logs.filter_map(|log| Some(fs::metadata(log).ok()?.len())).collect()
     };
-    // A segment ends with the batch that passes its size.
+    // A segment is sealed after the batch that takes it past the size limit.
     assert!(kept().iter().all(|bytes| *bytes < 3 << 20), "{:?}", kept());
 
-    // The engine deletes when it comes to it: it is given the time that it takes.
+    // Retention runs in the background, so keep an engine open until it has deleted a segment.
     let engine = corelog::Engine::builder(dir.join("here/round-0")).open().unwrap();
     until("a deletion", kept, |kept| kept.iter().sum::<u64>() < appended);
     engine.close_blocking().unwrap();
@@ -206,7 +209,7 @@ fn verify_detects_damage_in_kept_files_and_names_the_file() {
     }
     fs::write(&log, &good).unwrap();
     run_bench(&dir, "verify here", 0);
-    // Nothing to verify is an error, and so is a directory of somebody else.
+    // Verifying an unmarked or missing directory is an error.
     run_bench(&dir, "verify .", 2);
     run_bench(&dir, "verify missing", 2);
     fs::remove_dir_all(dir).unwrap();

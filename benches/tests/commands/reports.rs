@@ -1,4 +1,4 @@
-//! Results as scripts and tools meet them: files of a run, comparisons, the doctor, the page.
+//! Tests of the commands' output: result files, comparisons, `doctor` and the HTML page.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -15,7 +15,8 @@ fn run_with_args(working_dir: &Path, words: &[&str]) -> Output {
     support::bench_command(working_dir).args(words).output().unwrap()
 }
 
-/// Runs it and asserts on its exit status; what it printed.
+/// Runs the binary and asserts its exit status. Returns stderr if the status is 2, and otherwise
+/// stdout.
 fn run_and_capture(working_dir: &Path, status: i32, words: &str) -> String {
     let output = run_with_args(working_dir, &words.split_whitespace().collect::<Vec<_>>());
     let stdout = String::from_utf8(output.stdout).unwrap();
@@ -24,7 +25,7 @@ fn run_and_capture(working_dir: &Path, status: i32, words: &str) -> String {
     if status == 2 { stderr } else { stdout }
 }
 
-/// The same in their order.
+/// Returns the sorted names of the entries in `dir`.
 fn sorted_entry_names(dir: &Path) -> Vec<String> {
     let mut names = support::entry_names(dir);
     names.sort();
@@ -44,7 +45,7 @@ fn a_run_writes_the_requested_output_files_and_nothing_else() {
 
     let run = read(&dir.join("a.json"));
     assert_eq!((&run["schema"], &run["ended"]), (&json!(1), &json!("complete")));
-    // The machine of the tests has a disk: what it cost must be known.
+    // The tests run on a real disk, so the resource usage must be available.
     for key in ["cpu_percent", "process_written_bytes", "context_switches_voluntary"] {
         assert!(run["append"]["usage"][key].as_f64().unwrap() > 0.0, "{key}");
     }
@@ -64,7 +65,7 @@ fn a_run_writes_the_requested_output_files_and_nothing_else() {
     let lines: Vec<_> = log.lines().filter(|line| line.starts_with("Tag=durable,")).collect();
     assert_eq!(lines.len(), 2, "{log}");
 
-    // The page of the run and the one made from its result are the same.
+    // `run --html` and `report --html` produce the same page.
     run_and_capture(&dir, 0, "report a.json --html b.html");
     let pages = ["a.html", "b.html"].map(|name| fs::read_to_string(dir.join(name)).unwrap());
     assert_eq!(pages[0], pages[1]);
@@ -114,7 +115,7 @@ fn an_unusable_output_path_is_refused_before_the_run() {
     }
 }
 
-/// A result with nine rounds of appends around this many MB/s.
+/// Writes a result with nine append rounds of about `middle` MB/s.
 fn write_result(path: &Path, middle: f64) {
     let value = |n: i32| middle * (1.0 + f64::from(n - 4) / 1000.0);
     let rounds: Vec<Value> = (0..9).map(|n| json!({"mb_per_s": value(n)})).collect();

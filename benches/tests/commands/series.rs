@@ -1,4 +1,5 @@
-//! `run scale` and `run sweep` record their conditions, and `report` reads their results.
+//! Tests that `run scale` and `run sweep` record the machine and their warnings, and that `report`
+//! reads their results.
 
 use std::fs;
 

@@ -1,4 +1,4 @@
-//! A hangup stops a run cleanly, unless it is ignored.
+//! Tests that SIGHUP stops a run cleanly, unless the signal is ignored.
 
 use std::process::Command;
 

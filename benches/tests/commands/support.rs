@@ -1,4 +1,4 @@
-//! The binary, run in a directory of the test's own.
+//! Helpers that run the `corelog-bench` binary in a separate directory for each test.
 
 use std::fmt::Debug;
 use std::fs;
@@ -12,7 +12,7 @@ use serde_json::Value;
 
 use crate::schema;
 
-/// An empty directory on the build's disk.
+/// Creates an empty directory under `target`.
 pub(crate) fn empty_test_dir(name: &str) -> PathBuf {
     let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join("cli").join(name);
     let _ = fs::remove_dir_all(&path);
@@ -25,14 +25,15 @@ pub(crate) fn sync_method_count(dir: &Path) -> usize {
     1 + usize::from(SyncMethod::safe_at(dir).contains(&SyncMethod::Dsync))
 }
 
-/// The binary, started in `working_dir`.
+/// Returns a command that runs the binary in `working_dir`.
 pub(crate) fn bench_command(working_dir: &Path) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_corelog-bench"));
     command.current_dir(working_dir);
     command
 }
 
-/// Runs it with these words; the exit status is `code`. What it printed.
+/// Runs the binary with the whitespace-separated arguments `words`, and asserts that it exits with
+/// `code`. Returns stdout followed by stderr.
 pub(crate) fn run_bench(working_dir: &Path, words: &str, code: i32) -> String {
     let output = bench_command(working_dir).args(words.split_whitespace()).output().unwrap();
     assert_eq!(output.status.code(), Some(code), "`{words}`: {}", describe_output(&output));
@@ -43,14 +44,14 @@ pub(crate) fn run_bench(working_dir: &Path, words: &str, code: i32) -> String {
     )
 }
 
-/// The binary at work; it ends with this value at the latest, also where a test fails.
+/// A running `corelog-bench` process. It is killed on drop, so it does not outlive a failed test.
 pub(crate) struct BenchProcess {
     child: Child,
     stderr_path: PathBuf,
 }
 
 impl BenchProcess {
-    /// Starts it with these words.
+    /// Starts the binary with the whitespace-separated arguments `words`.
     pub(crate) fn start(working_dir: &Path, words: &str) -> BenchProcess {
         BenchProcess::spawn(bench_command(working_dir), working_dir, words)
     }
@@ -63,7 +64,8 @@ impl BenchProcess {
         BenchProcess { child, stderr_path: path }
     }
 
-    /// Like [`wait::until`], but fails with the binary's errors as soon as it has ended instead.
+    /// Like [`wait::until`], but fails immediately with the process's stderr if the process exits
+    /// first.
     #[track_caller]
     pub(crate) fn wait_until<T: Debug>(
         &mut self,
@@ -88,7 +90,7 @@ impl BenchProcess {
         u64::from_str_radix(mask.trim(), 16).unwrap() >> (signal.as_raw() - 1) & 1 == 1
     }
 
-    /// Sends SIGINT and waits for the end: the exit status.
+    /// Sends SIGINT and waits for the exit status.
     pub(crate) fn interrupt_and_wait(&mut self) -> Option<i32> {
         self.signal_and_wait(Signal::INT)
     }
@@ -107,7 +109,7 @@ impl Drop for BenchProcess {
     }
 }
 
-/// Asserts that a document is as the schema says that the program prints for `command`.
+/// Asserts that `document` conforms to the schema that `corelog-bench schema` prints for `command`.
 pub(crate) fn assert_matches_schema(command: &str, document: &Value) {
     let printed = bench_command(Path::new(".")).args(["schema", command]).output().unwrap().stdout;
     let schema: Value = serde_json::from_slice(&printed).unwrap();
@@ -115,7 +117,7 @@ pub(crate) fn assert_matches_schema(command: &str, document: &Value) {
     assert_eq!(found, [""; 0]);
 }
 
-/// Status and everything that was printed.
+/// Formats the exit status, stdout and stderr of a process.
 pub(crate) fn describe_output(output: &Output) -> String {
     format!(
         "{:?}\n{}{}",
@@ -125,13 +127,13 @@ pub(crate) fn describe_output(output: &Output) -> String {
     )
 }
 
-/// The names in a directory.
+/// Returns the names of the entries in `dir`.
 pub(crate) fn entry_names(dir: &Path) -> Vec<String> {
     let entries = fs::read_dir(dir).unwrap();
     entries.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect()
 }
 
-/// All segment files below a directory; one that goes meanwhile is left out.
+/// Returns all segment files below `dir`. Files that are deleted during the scan may be omitted.
 pub(crate) fn segment_files_below(dir: &Path) -> Vec<PathBuf> {
     let mut logs = Vec::new();
     for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
@@ -145,7 +147,7 @@ pub(crate) fn segment_files_below(dir: &Path) -> Vec<PathBuf> {
     logs
 }
 
-/// The JSON in a file.
+/// Reads and parses a JSON file.
 pub(crate) fn read_json(path: &Path) -> Value {
     serde_json::from_slice(&fs::read(path).unwrap()).unwrap()
 }

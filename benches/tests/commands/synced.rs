@@ -1,4 +1,4 @@
-//! Reports lead with the append rate that includes the final sync.
+//! Tests that reports show the append rate that includes the final sync first.
 
 use std::fs;
 

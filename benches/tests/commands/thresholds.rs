@@ -1,4 +1,4 @@
-//! The limits and intervals of `compare`.
+//! Tests of the `--fail-if` thresholds and the confidence intervals of `compare`.
 
 use std::fs;
 use std::path::PathBuf;
@@ -7,7 +7,8 @@ use serde_json::{Value, json};
 
 use crate::support::{empty_test_dir, run_bench};
 
-/// A directory with results `a` and `b`. In `b`, one round has a stall and startup is slower.
+/// Creates a directory with the results `a` and `b`. In `b`, one round has a stall and startup is
+/// slower.
 fn dir_with_results(name: &str) -> PathBuf {
     let dir = empty_test_dir(name);
     for (file, max, startup) in [("a", 100, 2), ("b", 900, 4)] {

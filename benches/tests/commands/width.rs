@@ -1,4 +1,4 @@
-//! Reports fit 120 columns, and help fits the terminal.
+//! Tests that reports fit 120 columns, and that help fits the terminal.
 
 use std::fs;
 use std::path::Path;

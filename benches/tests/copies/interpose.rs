@@ -1,25 +1,27 @@
-//! This process's `memcpy` and `memmove`, which count what they move; every copy that is not
-//! inlined, and so every one whose length is not known to the compiler, goes through them.
+//! Replacements for this process's `memcpy` and `memmove` that count the copied bytes. Every copy
+//! that is not inlined goes through them, which includes every copy whose length the compiler does
+//! not know.
 #![expect(unsafe_code, reason = "replaces two functions of the C library, see docs/unsafe.md")]
 
 use std::arch::asm;
 use std::ffi::c_void;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-/// What the payloads of messages consist of. A program moves more than messages, futures above all:
-/// they are told apart by what they hold.
+/// The byte that fills all message payloads. It distinguishes copies of messages from other copies,
+/// such as moves of futures.
 pub(crate) const PAYLOAD_BYTE: u8 = 0xa7;
 
-/// Shorter copies are headers and keys, not messages.
+/// The minimum length of a counted copy. Shorter copies are headers and keys, not messages.
 const COUNTED_LEN_MIN: usize = 512;
 
-/// Where a copy is looked at.
+/// The number of bytes that are sampled to decide whether a copy contains payloads.
 const SAMPLE_COUNT: usize = 31;
 
 static IS_COUNTING: AtomicBool = AtomicBool::new(false);
 static COPIED_BYTES: AtomicU64 = AtomicU64::new(0);
 
-/// Bytes of messages that all threads copied, in pieces of at least [`COUNTED_MIN`], while `work` ran.
+/// Runs `work`. Returns its result and the number of message bytes that all threads copied
+/// meanwhile, in copies of at least [`COUNTED_LEN_MIN`] bytes.
 pub(crate) fn count_copied_bytes<T>(work: impl FnOnce() -> T) -> (T, u64) {
     COPIED_BYTES.store(0, Ordering::SeqCst);
     IS_COUNTING.store(true, Ordering::SeqCst);
@@ -28,7 +30,7 @@ pub(crate) fn count_copied_bytes<T>(work: impl FnOnce() -> T) -> (T, u64) {
     (done, COPIED_BYTES.load(Ordering::SeqCst))
 }
 
-/// Counts a copy of messages.
+/// Adds `len` to the count if the copied bytes are mostly message payloads.
 ///
 /// # Safety
 ///
@@ -41,7 +43,8 @@ unsafe fn count_if_payload(from: *const c_void, len: usize) {
         // SAFETY: `at` is below `len`.
         unsafe { from.cast::<u8>().add(*at).read() == PAYLOAD_BYTE }
     };
-    // In several places, as some lie in the headers of messages; in no order, as headers have one.
+    // Sample several positions, because some fall in message headers. Scatter them, because the
+    // headers are evenly spaced.
     let positions =
         (1..=SAMPLE_COUNT).map(|sample| sample.wrapping_mul(0x9e37_79b9_7f4a_7c15) % len);
     if positions.filter(is_payload).count() > SAMPLE_COUNT / 2 {
@@ -53,13 +56,14 @@ unsafe fn count_if_payload(from: *const c_void, len: usize) {
 ///
 /// # Safety
 ///
-/// As C has it: `from` is readable and `to` writable for `len` bytes, and they do not overlap.
+/// As in C, `from` is readable and `to` writable for `len` bytes, and they do not overlap.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn memcpy(to: *mut c_void, from: *const c_void, len: usize) -> *mut c_void {
-    // SAFETY: the caller's promise.
+    // SAFETY: the caller guarantees that `from` is readable for `len` bytes.
     unsafe { count_if_payload(from, len) };
-    // SAFETY: the caller's promise; the direction flag is clear by the calling convention. In
-    // assembly, as a loop of Rust may be compiled to a call of this very function.
+    // SAFETY: the caller guarantees that both ranges are valid, and the calling convention that the
+    // direction flag is clear. This uses assembly because a Rust loop might be compiled into a call
+    // to `memcpy` itself.
     unsafe {
         asm!("rep movsb", inout("rcx") len => _, inout("rdi") to => _, inout("rsi") from => _,
              options(nostack, preserves_flags));
@@ -71,17 +75,19 @@ unsafe extern "C" fn memcpy(to: *mut c_void, from: *const c_void, len: usize) ->
 ///
 /// # Safety
 ///
-/// As C has it: `from` is readable and `to` writable for `len` bytes.
+/// As in C, `from` is readable and `to` writable for `len` bytes.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn memmove(to: *mut c_void, from: *const c_void, len: usize) -> *mut c_void {
     if (to as usize).wrapping_sub(from as usize) >= len {
-        // SAFETY: what is read is read before it is written, going forward.
+        // SAFETY: `to` is below `from` or the ranges do not overlap, so the forward copy in
+        // `memcpy` reads each byte before overwriting it.
         return unsafe { memcpy(to, from, len) };
     }
-    // SAFETY: the caller's promise.
+    // SAFETY: the caller guarantees that `from` is readable for `len` bytes.
     unsafe { count_if_payload(from, len) };
-    // SAFETY: the caller's promise; `to` lies above `from`, so going backward from the last byte
-    // (`len` is not 0 here) reads before it writes. The direction flag is set back.
+    // SAFETY: the caller guarantees that both ranges are valid. `to` is not below `from`, so
+    // copying backwards from the last byte (`len` is not 0 here) reads each byte before overwriting
+    // it. The direction flag is cleared afterwards.
     unsafe {
         asm!("std", "rep movsb", "cld",
              inout("rcx") len => _,
@@ -92,7 +98,7 @@ unsafe extern "C" fn memmove(to: *mut c_void, from: *const c_void, len: usize) -
     to
 }
 
-/// Asserts that the two do what C's do.
+/// Asserts that the replacements copy correctly, and that they count only message payloads.
 pub(crate) fn self_test() {
     let bytes: Vec<u8> = (0..=255).cycle().take(4000).collect();
     for (from, to, len) in [(0, 1000, 900), (0, 1, 3000), (1, 0, 3000), (7, 7, 10), (5, 9, 0)] {
@@ -101,7 +107,8 @@ pub(crate) fn self_test() {
         let expected: Vec<u8> = (0..4000)
             .map(|at| if (to..to + len).contains(&at) { bytes[at - to + from] } else { bytes[at] })
             .collect();
-        // Not by `memcmp` alone: a wrong copy of both would compare equal.
+        // Compare byte by byte with a vector that was built without `memcpy`. Two equally wrong
+        // copies would compare equal.
         assert!(moved.iter().zip(&expected).all(|(a, b)| a == b), "{from} to {to}, {len}");
     }
     let (others, messages) = (vec![1; 4000], vec![PAYLOAD_BYTE; 4000]);

@@ -1,7 +1,8 @@
-//! How often the bytes of a message are copied on their way: once from a producer's batch to the
-//! device, and never from the device, or the memory of the log, to a consumer.
+//! Checks that a message's bytes are copied once on their way from the producer's batch to the
+//! device, and never on their way from the device or the log's memory to a consumer.
 //!
-//! Copies are counted, not timed, so this holds on any machine. `scripts/copies.sh` prints the table.
+//! Copies are counted, not timed, so the result is the same on any machine. `scripts/copies.sh`
+//! prints the table.
 #![cfg(target_arch = "x86_64")]
 
 mod interpose;
@@ -15,8 +16,8 @@ use corelog::{Ack, BatchBuilder, Client, Engine, Message, PartitionId, Poll, Top
 const BATCHES: usize = 48;
 const PARTITION: PartitionId = PartitionId { stream: 0, topic: 0, partition: 0 };
 
-/// How far a path may be off what is due: blocks that are written again are copied again. A copy more
-/// is far beyond it.
+/// The allowed deviation from the expected number of copies per byte. It covers rewritten blocks,
+/// which are copied again, and is far smaller than one extra copy.
 const COPIES_TOLERANCE: f64 = 0.05;
 
 #[test]
@@ -30,8 +31,9 @@ fn messages_are_copied_once_to_the_device_and_never_to_a_consumer() {
     let config = TopicConfig { partitions: 1, ..TopicConfig::default() };
     client.catalog().create_topic(stream.id, "copies", config).wait().unwrap();
 
-    // While the disk is congested, the log moves unwritten bytes into larger buffers. That depends on
-    // the machine, so storage's tests bound it on a simulated disk.
+    // While the disk is congested, the log moves unwritten bytes into larger buffers. These copies
+    // depend on the machine, so they are subtracted here. The storage crate's tests bound them on a
+    // simulated disk.
     let carried = || client.stats_blocking().unwrap().shards[0].counts.bytes_carried;
     let mut rows = Vec::new();
     for (ack, what) in [
@@ -42,7 +44,8 @@ fn messages_are_copied_once_to_the_device_and_never_to_a_consumer() {
         let (sent, carried_before) = (marked_batch(1000, 1000), carried());
         let (bytes, copied) = interpose::count_copied_bytes(|| {
             let bytes = append_repeatedly(&client, &sent, ack);
-            // What was answered early is copied later, if at all.
+            // An append that is acknowledged before it is written may be copied later, so flush
+            // while still counting.
             client.flush_blocking(PARTITION, Ack::Written).unwrap();
             bytes
         });
@@ -74,7 +77,8 @@ fn messages_are_copied_once_to_the_device_and_never_to_a_consumer() {
     }
     for (what, expected, bytes, copied) in rows {
         let copies = copied as f64 / bytes as f64;
-        // How often a small batch's block is written again depends on the disk.
+        // Small batches have no expected value, because the number of times that their block is
+        // rewritten depends on the disk.
         if !expected.is_nan() {
             let is_within_tolerance = (copies - expected).abs() < COPIES_TOLERANCE;
             assert!(
@@ -85,7 +89,7 @@ fn messages_are_copied_once_to_the_device_and_never_to_a_consumer() {
     }
 }
 
-/// A batch of messages that the counter knows.
+/// Builds a batch whose payloads the copy counter recognises.
 fn marked_batch(messages: usize, payload: usize) -> Bytes {
     let payload = vec![interpose::PAYLOAD_BYTE; payload];
     let mut batch = BatchBuilder::new();
@@ -95,7 +99,7 @@ fn marked_batch(messages: usize, payload: usize) -> Bytes {
     batch.finish().unwrap().into()
 }
 
-/// Appends the batch again and again: the bytes of all.
+/// Appends the batch `BATCHES` times. Returns the total bytes appended.
 fn append_repeatedly(client: &Client, batch: &Bytes, ack: Ack) -> u64 {
     for _ in 0..BATCHES {
         client.append_blocking(PARTITION, batch.clone(), ack).unwrap();
@@ -103,7 +107,7 @@ fn append_repeatedly(client: &Client, batch: &Bytes, ack: Ack) -> u64 {
     (BATCHES * batch.len()) as u64
 }
 
-/// Polls the end of the log again and again: the bytes of all replies.
+/// Polls the newest messages repeatedly. Returns the total bytes of the replies.
 fn poll_newest(client: &Client) -> u64 {
     let one = |_| {
         let poll = Poll::last(10).max_bytes(64 << 10);
@@ -113,7 +117,7 @@ fn poll_newest(client: &Client) -> u64 {
     (0..1000).map(one).sum()
 }
 
-/// Polls from the first message to the end: the bytes of all replies.
+/// Polls the whole log from its first message. Returns the total bytes of the replies.
 fn poll_all(client: &Client) -> u64 {
     let (mut offset, mut bytes) = (0, 0);
     loop {

@@ -13,7 +13,8 @@ pub(crate) fn is_marked(data: &Path) -> bool {
     data.join(MARKER).exists()
 }
 
-/// A failure costs only speed, after the next start.
+/// Creates the marker. A failure is ignored, because it only makes writes slower after the next
+/// start.
 pub(crate) fn mark(data: &Path) {
     let _ = std::fs::File::create(data.join(MARKER));
 }

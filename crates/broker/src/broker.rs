@@ -1,4 +1,4 @@
-//! A broker as its owner holds it: started, asked where it listens, stopped.
+//! The broker's configuration, and the handle that starts, drains and stops it.
 
 use std::io;
 use std::net::{SocketAddr, TcpListener};
@@ -36,16 +36,16 @@ use crate::users::{self, UserStore, UsersFileError};
 use corelog::repair::{ScrubOptions, Scrubber};
 use corelog::{Engine, EngineBuilder, Limits, Pinning, ShardContext};
 
-/// Between two looks whether all connections are over.
+/// The interval at which a drain checks whether all connections have closed.
 const DRAIN_CHECK_INTERVAL: Duration = Duration::from_millis(5);
 
-/// How long a leader that stops waits for its successor.
+/// How long a stopping leader waits for its successor.
 const RESIGN_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Each connection has one login waiting at most, and no more than this in all.
+/// The upper bound on queued logins. Each connection queues at most one.
 const LOGINS_WAITING_MAX: usize = 1 << 16;
 
-/// What a broker is started with.
+/// The configuration of a broker.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct Config {
@@ -53,18 +53,20 @@ pub struct Config {
     pub data: PathBuf,
     /// Where clients connect, over TCP. Port 0 lets the kernel choose. Default 127.0.0.1:8090.
     pub listen: SocketAddr,
-    /// The root user's password; `None` for the one that is stored, or for one that is made up where
-    /// none is. Default `None`.
+    /// The root user's password. `None`, the default, uses the stored password, or generates one if
+    /// none is stored.
     pub password: Option<RootPassword>,
-    /// Shards of the engine; `None` for one a CPU, the default.
+    /// The number of shards. `None`, the default, means one per CPU.
     pub shards: Option<usize>,
     /// The CPUs that shards may run on, by number; `None` for all, the default.
     pub cpus: Option<Vec<usize>>,
     /// Whether each shard is pinned to a CPU. Default [`Pinning::Auto`].
     pub pin: Pinning,
-    /// On a file system that refuses O_DIRECT. Default: the broker does not start.
+    /// What to do on a file system that does not support O_DIRECT. By default the broker does not
+    /// start.
     pub direct_io: DirectIo,
-    /// What drives the shards. `None`, the default, selects [`Runtime::best_available`] at each start.
+    /// The I/O runtime of the shards. `None`, the default, selects [`Runtime::best_available`] at
+    /// each start.
     pub runtime: Option<Runtime>,
     /// The memory that defaults are scaled to, in bytes, if it is less than the machine and the cgroup
     /// allow. Default `None`.
@@ -73,14 +75,14 @@ pub struct Config {
     pub prefault: bool,
     /// How soon every message becomes durable: see [`EngineBuilder::sync_interval`]. Default 5 s.
     pub sync_interval: Option<Duration>,
-    /// What the engine may use.
+    /// The engine's resource limits.
     pub engine: Limits,
-    /// What clients may use.
+    /// The resource limits and timeouts for clients.
     pub clients: ClientsMay,
-    /// Where metrics are served, by HTTP; `None` for nowhere, the default.
+    /// The address that serves metrics over HTTP. `None`, the default, disables the endpoint.
     pub metrics: Option<SocketAddr>,
-    /// The number of topics with their own size series, and of those with their own traffic series. All
-    /// others share one. Default 1,000.
+    /// How many topics get their own size series, and how many get their own traffic series. All
+    /// other topics share one series. Default 1,000.
     pub metrics_topics: usize,
     /// Polls continue after damaged messages without waiting for a repair. Default false.
     pub skip_damage: bool,
@@ -97,10 +99,12 @@ pub struct Config {
     pub grow_cache: bool,
     /// Write small batches through a journal per shard: see [`EngineBuilder::journal`]. Default false.
     pub journal: bool,
-    /// Without `journal`, allocate one when it pays: see [`EngineBuilder::journal_on_demand`]. `None` does so in
-    /// a data directory that was created with `None`. Default `Some(false)`; `None` in the `corelog-broker` program.
+    /// If `journal` is false, whether to start a journal once the workload benefits from it: see
+    /// [`EngineBuilder::journal_on_demand`]. `None` enables this only in a data directory that was
+    /// created with `None`. Default `Some(false)`; `None` in the `corelog-broker` program.
     pub journal_on_demand: Option<bool>,
-    /// The size of each journal; `None`, the default, for that of [`EngineBuilder::journal_bytes`].
+    /// The size of each journal. `None`, the default, uses the default of
+    /// [`EngineBuilder::journal_bytes`].
     pub journal_bytes: Option<usize>,
     /// Serve before the partitions are opened: see [`EngineBuilder::open_lazily`]. `None`, the default,
     /// follows `journal`.
@@ -116,16 +120,17 @@ pub struct Config {
     pub tier_poll_timeout: Duration,
     /// How often all data is verified; `None` for only on command. Default one week.
     pub scrub_every: Option<Duration>,
-    /// How fast. Default 16 MiB.
+    /// The scrubber's read rate. Default 16 MiB per second.
     pub scrub_bytes_per_second: usize,
     /// Replication. Off by default.
     pub cluster: ClusterOptions,
-    /// The options that were set. They are not scaled even if they equal their defaults.
+    /// The keys of the options that were set explicitly. These are not scaled to the machine, even
+    /// if they equal their defaults.
     pub(crate) explicit_options: Vec<&'static str>,
 }
 
 impl Config {
-    /// The defaults, on a data directory.
+    /// Returns the default configuration for the data directory `data`.
     pub fn new(data: impl Into<PathBuf>) -> Config {
         Config {
             data: data.into(),
@@ -167,7 +172,7 @@ impl Config {
         Certificate::load(self.tls_cert.as_deref(), self.tls_key.as_deref())
     }
 
-    /// Whether the engine may start a journal when it pays. Call it before the directory is opened.
+    /// Whether the engine may start a journal on demand. Call this before the directory is opened.
     pub(crate) fn journals_on_demand(&self) -> bool {
         let by_default = || auto_journal::is_new(&self.data) || auto_journal::is_marked(&self.data);
         self.journal_on_demand.unwrap_or_else(by_default)
@@ -199,24 +204,24 @@ impl Config {
     }
 }
 
-/// A broker that runs. Dropping it stops it, without a word.
+/// A running broker. Dropping it stops it without draining connections or reporting errors.
 #[must_use = "dropping the broker stops it"]
 pub struct Broker {
     supervisor: Supervisor,
     _tls_watcher: Option<CertificateWatcher>,
     _trimmer: Option<HeapTrimmer>,
     scrubber: Arc<Scrubber>,
-    /// Declared, and so dropped, before the engine.
+    /// Declared before the engine, so that it is dropped first.
     control_server: Option<backup::ControlServer>,
-    /// Likewise.
+    /// Must also be dropped before the engine.
     node: Option<Node>,
-    /// Likewise.
+    /// Must also be dropped before the engine.
     users_writer: users::WriteGuard,
     engine: Engine,
     shared: Arc<SharedState>,
     exporter: Option<MetricsServer>,
     generated_password: Option<RootPassword>,
-    /// One for each shard, which stops to accept connections when it is sent.
+    /// One sender per shard. Sending makes that shard stop accepting connections.
     stop_senders: Vec<oneshot::Sender<()>>,
 }
 
@@ -336,10 +341,11 @@ impl Broker {
             cluster::set_aside_damaged_credentials(&config.data);
         }
         let mut hasher = Hasher::default();
-        // First, so that a failed start does not store a generated password that nobody has seen.
+        // Load the users first, so that a failed start does not store a generated password that was
+        // never shown.
         let table = users::file::load(&config.data).map_err(StartError::Users)?;
-        // The members of a cluster have one password. If its file is lost, another stands in until the node
-        // has recovered the cluster's.
+        // All members of a cluster share one root password. If its file is lost, a temporary
+        // password is used until the node has recovered the cluster's.
         let is_lost = !config.data.join(credentials::FILE_NAME).exists();
         let given = config.password.as_ref().filter(|_| !is_member || is_lost);
         let settled = credentials::resolve_root_password(&config.data, given, &mut hasher)
@@ -435,43 +441,47 @@ impl Broker {
         Ok(broker)
     }
 
-    /// Reads the certificate and its key again, for new connections, and logs the outcome. Does nothing
-    /// without TLS. The broker also does this by itself, about two seconds after the files change.
+    /// Reads the certificate and its key again, for new connections, and logs the outcome. Does
+    /// nothing without TLS. The broker also does this by itself, about two seconds after the files
+    /// change.
     ///
     /// # Errors
-    /// They cannot be used. The previous ones stay in use.
+    /// The files cannot be used. The previous certificate and key stay in use.
     pub fn reload_tls(&self) -> Result<(), TlsError> {
         let Some(certificate) = &self.shared.tls else { return Ok(()) };
         let events = &self.shared.events;
         certificate.reload(events).inspect_err(|error| events.tls_not_reloaded(error))
     }
 
-    /// Where clients connect.
+    /// The address that clients connect to.
     pub fn listen(&self) -> SocketAddr {
         self.shared.listen
     }
 
-    /// Where metrics are served.
+    /// The address that serves metrics, if that is enabled.
     pub fn metrics(&self) -> Option<SocketAddr> {
         self.exporter.as_ref().map(MetricsServer::address)
     }
 
-    /// The password that was made up, as none was given and none was stored. Only its hash is kept:
-    /// whoever does not show it now has to give another one.
+    /// The root password that was generated because none was configured or stored. Only its hash is
+    /// kept, so the caller must show it now, or a new password has to be configured.
     pub fn made_password(&self) -> Option<&RootPassword> {
         self.generated_password.as_ref()
     }
 
-    /// Stops to accept connections, lets each one that is there finish what it is doing, and waits
-    /// until all are over, `grace` at most, or until `is_urgent` says that somebody cannot wait.
-    /// The leader of a cluster hands over first. Answers how many are left; [`Broker::stop`] ends those.
+    /// Stops accepting connections, and lets each open connection finish its current request. Waits
+    /// until all have closed, `grace` has elapsed, or `is_urgent` returns true. The leader of a
+    /// cluster hands over its leadership first.
+    ///
+    /// Returns the number of connections that are still open; [`Broker::stop`] closes them.
     pub fn drain(&mut self, grace: Duration, mut is_urgent: impl FnMut() -> bool) -> usize {
         self.node.iter().for_each(|node| node.resign(grace.min(RESIGN_TIMEOUT)));
         self.shared.mark_stopping();
         let connections = || self.shared.clients.count();
         self.shared.events.broker_draining(connections());
         for stop in self.stop_senders.drain(..) {
-            // A shard that is gone accepts nothing.
+            // Sending fails only if the shard has stopped, and then it accepts no connections
+            // anyway.
             let _ = stop.send(());
         }
         let began = Instant::now();

@@ -1,4 +1,5 @@
-//! Who is connected, on all shards: a table that is looked at, and never waited for.
+//! The registry of the connections of all shards. Its lock is only held briefly, never across an
+//! await.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::SocketAddr;
@@ -9,18 +10,18 @@ use std::time::Instant;
 use crate::wire::response::ClientInfo;
 use corelog::consumers::{ClientId, GroupId, Member};
 
-/// The connections, and the logins on them.
+/// All open connections and their logins.
 pub(crate) struct ClientRegistry {
     created_at: Instant,
     table: Mutex<ConnectionTable>,
-    /// Logins so far; the number of each is its session's.
+    /// The number of logins so far, from which each login gets its session number.
     session_count: AtomicU64,
 }
 
 #[derive(Default)]
 struct ConnectionTable {
     connections: BTreeMap<u64, ConnectionEntry>,
-    /// The connection on which a client id has logged in last.
+    /// The connection on which each client id logged in most recently.
     latest_connection: HashMap<ClientId, u64>,
     next_number: u64,
 }
@@ -28,36 +29,38 @@ struct ConnectionTable {
 struct ConnectionEntry {
     peer: SocketAddr,
     client: Option<ClientId>,
-    /// Meaningful while there is a `client`.
+    /// The user's id. Valid only while `client` is set.
     user: u32,
-    /// Likewise.
+    /// The session number. Valid only while `client` is set.
     session: u64,
-    /// The groups that it joined and has not asked to leave: it is a member, or was evicted. This outlives a
-    /// login. Once it has [`JOINED_MAX`] entries, it stands for every group.
+    /// The groups that the connection has joined and not explicitly left, so it is either a member
+    /// or was evicted. The set outlives a login. Once it has [`JOINED_GROUPS_MAX`] entries, it is
+    /// treated as containing every group.
     joined_groups: BTreeSet<GroupId>,
     liveness: Arc<Liveness>,
 }
 
-/// What every request of a connection looks at or writes, so outside of the lock.
+/// The state that every request of a connection reads or writes, which is therefore kept outside
+/// the lock.
 #[derive(Default)]
 struct Liveness {
-    /// When it was heard of last: seconds since the table began.
+    /// The time of the last request, in seconds since the registry was created.
     last_active_secs: AtomicU64,
-    /// Silent for so long that its memberships have ended.
+    /// Whether the client was silent for so long that its group memberships were ended.
     is_stale: AtomicBool,
-    /// Its client has logged in on another connection since.
+    /// Whether the client has since logged in on another connection.
     is_fenced: AtomicBool,
 }
 
-/// A connection's place in the table, given up when this is dropped.
+/// A connection's entry in the registry. Dropping this removes the entry.
 pub(crate) struct Registration {
     clients: Arc<ClientRegistry>,
     number: u64,
     liveness: Arc<Liveness>,
 }
 
-/// Silence after which a member of a group counts as gone, seconds. Clients are heard of every five
-/// seconds, whatever they do.
+/// The seconds of silence after which a group member is considered dead. Clients send a heartbeat
+/// every five seconds.
 const MEMBER_TIMEOUT_SECS: u64 = 36;
 
 const JOINED_GROUPS_MAX: usize = 256;
@@ -70,7 +73,7 @@ impl Default for ClientRegistry {
 }
 
 impl ClientRegistry {
-    /// Takes a connection in, where fewer than `max` are there.
+    /// Registers a connection. Returns `None` if `max` connections are already open.
     pub(crate) fn register(self: &Arc<Self>, peer: SocketAddr, max: usize) -> Option<Registration> {
         let mut table = self.lock();
         if table.connections.len() >= max {
@@ -92,10 +95,11 @@ impl ClientRegistry {
         Some(Registration { clients: Arc::clone(self), number, liveness })
     }
 
-    /// Lets go of whoever has been silent for too long at `now`: `release` ends what a client is
-    /// bound to, and says whether that was anything; who was is marked as stale and answered here.
+    /// Expires the clients that have been silent for too long at `now`. `release` ends a client's
+    /// group memberships, and returns whether it had any. Clients that had any are marked as stale
+    /// and returned.
     ///
-    /// `release` is called with the table held, as by [`Seat::log_out`], once for a client at most.
+    /// As in [`Seat::log_out`], `release` is called with the table locked, at most once per client.
     pub(crate) fn expire_silent_clients(
         &self,
         now: u64,
@@ -111,13 +115,15 @@ impl ClientRegistry {
         drop(all);
         let mut stale = Vec::new();
         for number in silent {
-            // One by one: there may be thousands, and others come and go meanwhile.
+            // Lock once per connection: there may be thousands, and other clients must be able to
+            // connect and disconnect meanwhile.
             let table = self.lock();
             let entry = table.connections.get(&number).filter(|entry| is_silent(entry));
             let Some((entry, client)) = entry.and_then(|entry| Some((entry, entry.client?))) else {
                 continue;
             };
-            // A client that has logged in elsewhere since is not silent because it is here.
+            // Silence on an old connection does not count if the client has since logged in on
+            // another one.
             if table.latest_connection.get(&client) == Some(&number) && release(client) {
                 entry.liveness.is_stale.store(true, Ordering::Relaxed);
                 stale.push(client);
@@ -126,17 +132,17 @@ impl ClientRegistry {
         stale
     }
 
-    /// Seconds since the table began.
+    /// The seconds since the registry was created.
     pub(crate) fn now(&self) -> u64 {
         self.created_at.elapsed().as_secs()
     }
 
-    /// All that are connected, oldest first.
+    /// Returns all connections, oldest first.
     pub(crate) fn all(&self) -> Vec<(ClientInfo, Option<ClientId>)> {
         self.lock().connections.iter().map(|(number, entry)| entry.describe(*number)).collect()
     }
 
-    /// The connection with this id, as clients know them.
+    /// Finds a connection by the id that the protocol reports for it.
     pub(crate) fn find(&self, id: u32) -> Option<(ClientInfo, Option<ClientId>)> {
         let table = self.lock();
         let mut all = table.connections.iter().map(|(number, entry)| entry.describe(*number));
@@ -151,13 +157,13 @@ impl ClientRegistry {
         entry.is_some_and(|entry| (entry.user, entry.session) == (user, session))
     }
 
-    /// How many there are.
+    /// The number of open connections.
     pub(crate) fn count(&self) -> usize {
         self.lock().connections.len()
     }
 
-    /// Held for a few look-ups at a time and for what a group does in memory, never across an await.
-    /// Nobody asks for it who holds a group's lock.
+    /// Locks the table. The lock is held only for a few look-ups or an in-memory group operation,
+    /// never across an await. It must not be taken while holding a group's lock.
     fn lock(&self) -> MutexGuard<'_, ConnectionTable> {
         self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -178,28 +184,29 @@ impl ConnectionEntry {
     }
 
     fn describe(&self, number: u64) -> (ClientInfo, Option<ClientId>) {
-        // Clients know the low half of the number.
+        // The protocol's id is the low 32 bits of the connection number.
         let id = number as u32;
         (ClientInfo { id, user: self.client.map(|_| self.user), peer: self.peer }, self.client)
     }
 }
 
 impl Registration {
-    /// The connection, as clients know it.
+    /// The connection's id in the protocol.
     pub(crate) fn id(&self) -> u32 {
         self.number as u32
     }
 
-    /// Notes that the client is there. False where it was away for so long that it counts as gone.
+    /// Records a request from the client. Returns false, once, if the client was marked as stale.
     pub(crate) fn record_activity(&self) -> bool {
         self.liveness.last_active_secs.store(self.clients.now(), Ordering::Relaxed);
-        // A look first: the exchange would take the line from other cores at every request.
+        // Load before swapping: a swap would take the cache line away from other cores on every
+        // request.
         !self.liveness.is_stale.load(Ordering::Relaxed)
             || !self.liveness.is_stale.swap(false, Ordering::Relaxed)
     }
 
-    /// Notes that `client` has logged in here, and answers the session's number. Another
-    /// connection with the same client id is fenced from now on.
+    /// Records that `client` has logged in on this connection, and returns the session number. Any
+    /// other connection with the same client id is fenced from now on.
     pub(crate) fn log_in(&self, client: ClientId, user: u32) -> u64 {
         let mut table = self.clients.lock();
         let before = table.latest_connection.insert(client, self.number);
@@ -217,17 +224,18 @@ impl Registration {
         session
     }
 
-    /// True where another connection has logged in with the client id of this one since. Asked at
+    /// Whether another connection has since logged in with the same client id. This is checked on
     /// every request, so it takes no lock.
     pub(crate) fn is_fenced(&self) -> bool {
         self.liveness.is_fenced.load(Ordering::Acquire)
     }
 
-    /// Notes that nobody is logged in here any more. Where the client is not logged in anywhere else
-    /// either, `release` ends what it is bound to.
+    /// Records a logout. Unless the client is logged in on another connection, `release` is called
+    /// to end its group memberships.
     ///
-    /// `release` is called with the table held: a login of the same client on another shard comes
-    /// before it, and is found, or behind it, so that what it joins stays.
+    /// `release` runs with the table locked. A concurrent login of the same client on another shard
+    /// therefore either comes first and prevents the release, or comes afterwards and keeps the
+    /// groups that it joins.
     pub(crate) fn log_out(&self, release: impl FnOnce(ClientId)) {
         let mut table = self.clients.lock();
         let entry = table.connections.get_mut(&self.number);
@@ -238,8 +246,8 @@ impl Registration {
         }
     }
 
-    /// Does something as the client of this connection, unless another connection has logged in with
-    /// its id: none does so before it is done.
+    /// Runs `act` unless this connection is fenced. The table stays locked, so no login can fence
+    /// it while `act` runs.
     pub(crate) fn unless_fenced<T>(&self, act: impl FnOnce() -> T) -> Option<T> {
         let _table = self.clients.lock();
         (!self.is_fenced()).then(act)
@@ -252,8 +260,8 @@ impl Registration {
         }
     }
 
-    /// Runs `act` unless this connection, or the one on which `who` is logged in, is a member of the group or
-    /// was evicted from it. Nobody joins a group meanwhile.
+    /// Runs `act` unless this connection, or the one on which `who` is logged in, is a member of
+    /// the group or was evicted from it. No client can join a group while `act` runs.
     pub(crate) fn unless_group_member<T>(
         &self,
         who: Member,
@@ -269,7 +277,8 @@ impl Registration {
 
 impl Drop for Registration {
     fn drop(&mut self) {
-        // Whoever has a login to end has ended it before.
+        // The session has already logged out and ended its memberships, so there is nothing to
+        // release.
         self.log_out(|_| ());
         self.clients.lock().connections.remove(&self.number);
     }
@@ -287,7 +296,7 @@ mod tests {
         clients.register(peer(), 2).expect("there is room")
     }
 
-    /// Whose memberships end by a logout.
+    /// Logs out, and returns the client whose memberships were released, if any.
     fn released_by_logout(registration: &Registration) -> Option<ClientId> {
         let mut gone = None;
         registration.log_out(|client| gone = Some(client));
@@ -333,7 +342,7 @@ mod tests {
         assert!(other.record_activity(), "who is in no group may be silent");
     }
 
-    /// An old connection that hangs says nothing about the client, which is at work elsewhere.
+    /// The client is still active on its new connection, so the hung one must be ignored.
     #[test]
     fn silence_on_a_superseded_connection_does_not_expire_the_client() {
         let clients = Arc::new(ClientRegistry::default());
@@ -345,8 +354,8 @@ mod tests {
         assert_eq!(clients.expire_silent_clients(late, |_| true), []);
     }
 
-    /// A client that goes on one shard while it comes on another one: its new membership is never
-    /// ended by its old connection.
+    /// A client logs out on one shard while it logs in on another. The old connection must never
+    /// end the new membership.
     #[test]
     fn a_login_that_races_with_a_logout_keeps_its_membership() {
         for _ in 0..2000 {

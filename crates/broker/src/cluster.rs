@@ -1,4 +1,4 @@
-//! The broker as a node of a cluster: its options, its start, and commands to it.
+//! Runs the broker as a cluster node: the options, startup, and administrative commands.
 
 use std::net::{SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
@@ -16,7 +16,7 @@ use rustix::io::Errno;
 use crate::net::tls::Certificate;
 use crate::{Config, credentials, users};
 
-/// Descriptors that are set aside for peers and for the entry log.
+/// The number of file descriptors that are reserved for peers and for the entry log.
 pub(crate) const RESERVED_DESCRIPTORS: usize = 80;
 
 /// Replication: see `docs/cluster.md`.
@@ -27,14 +27,16 @@ pub struct ClusterOptions {
     pub listen: Option<SocketAddr>,
     /// The `HOST:PORT` that other nodes dial. Default: `listen`.
     pub peer_address: Option<String>,
-    /// The `HOST:PORT` that clients are sent to, also by a single node. Default: the address that the broker
-    /// listens on, or the one that a client reached if a single node listens on every interface.
+    /// The `HOST:PORT` that clients are told to connect to, even by a single node. The default is
+    /// the listen address. A single node that listens on every interface reports the address that
+    /// the client connected to.
     pub client_address: Option<String>,
     /// A file with the secret that all nodes share. It is required.
     pub secret_file: Option<PathBuf>,
     /// A file with another secret that peers and commands may use, during a rotation. Default `None`.
     pub second_secret_file: Option<PathBuf>,
-    /// A PEM file with the authorities of the nodes' certificates. With it, peers use TLS. Default `None`.
+    /// A PEM file with the CAs that issue the nodes' certificates. If it is set, peers use TLS.
+    /// Default `None`.
     pub tls_ca: Option<PathBuf>,
     /// See [`Options::checkpoint_every`].
     pub checkpoint_every: Duration,
@@ -154,10 +156,11 @@ pub(crate) fn restore(
     Ok(corelog_cluster::restore(&options).map_err(ClusterErrorKind::Start)?)
 }
 
-/// Renames a member's damaged credential files to `{name}.damaged`. The node writes the cluster's
-/// before it accepts a login.
+/// Renames a member's damaged credential files to `{name}.damaged`. The node restores them from the
+/// cluster before it accepts a login.
 pub(crate) fn set_aside_damaged_credentials(data: &Path) {
-    // No checksum covers the version of `users`, so a newer one counts as damage too.
+    // The checksum of the `users` file does not cover its version, so a newer version also counts
+    // as damage.
     let has_users: fn(&[u8]) -> bool = |bytes| users::file::decode(bytes).is_ok();
     for (name, is_sound) in
         [(users::file::NAME, has_users), (credentials::FILE_NAME, credentials::is_sound)]
@@ -167,13 +170,13 @@ pub(crate) fn set_aside_damaged_credentials(data: &Path) {
             Err(error) => Errno::from_io_error(&error) == Some(Errno::IO),
         };
         if is_damaged {
-            // After a failure, loading the file reports the damage.
+            // If the rename fails, loading the file reports the damage.
             let _ = fs::rename(data.join(name), data.join(format!("{name}.damaged")));
         }
     }
 }
 
-/// A node that has its port, and waits for the engine.
+/// The bound peer port and the credentials of a node that is started once the engine is open.
 pub(crate) struct PendingNode {
     pub(crate) listener: TcpListener,
     pub(crate) credentials: Credentials,

@@ -16,7 +16,8 @@ pub(crate) fn check(data: &Path, is_new: bool) {
     if corelog::file_system_name(&data) == "tmpfs" {
         Events::default().data_on_tmpfs(&data);
     }
-    // The outermost one, because a cluster's entry log is a data directory too.
+    // Report the outermost data directory, because a cluster's entry log is a nested data directory
+    // itself.
     if let Some(existing) = data.ancestors().skip(1).filter(|dir| is_data_directory(dir)).last() {
         Events::default().data_inside_existing(&data, existing);
     } else if is_new
@@ -27,7 +28,8 @@ pub(crate) fn check(data: &Path, is_new: bool) {
     }
 }
 
-/// A backup has no lock file until it is opened.
+/// Whether `dir` has a catalog and a lock file. A backup does not count, because it has no lock
+/// file until it is opened.
 fn is_data_directory(dir: &Path) -> bool {
     ["catalog.redb", "LOCK"].iter().all(|name| dir.join(name).is_file())
 }

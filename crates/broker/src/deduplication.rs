@@ -1,7 +1,7 @@
-//! Recognises a send or an offset write that a released client repeats. No I/O.
+//! Detects a send or an offset write that a released Iggy SDK retries. No I/O.
 //!
-//! A request counts as repeated only if its contents match too, so a client that reuses a number for
-//! another batch loses nothing.
+//! A request counts as a retry only if its contents match too, so a client that reuses a request
+//! number for another batch loses nothing.
 
 use std::collections::VecDeque;
 
@@ -9,9 +9,10 @@ use corelog::format::checksum::xxh3;
 
 use crate::wire::operation::Operation;
 
-/// Applied requests that are remembered. Clients have one in flight.
+/// The number of applied requests that are remembered. Clients have only one request in flight.
 const REMEMBERED_WRITES: usize = 32;
-/// The part of a batch's header that includes its checksum, which covers the rest.
+/// The length of the batch prefix that is hashed. It includes the batch checksum, which covers the
+/// rest.
 const HASHED_BATCH_BYTES: usize = 64;
 
 /// A request's number and a hash of its contents.

@@ -1,4 +1,5 @@
-//! Runs a command of root as the user who owns a data directory, so that the broker can use its files.
+//! Lets a command that root started run as the owner of a data directory, so that the broker can
+//! use the files that it creates.
 
 use std::fs::Metadata;
 use std::os::unix::fs::MetadataExt;

@@ -1,24 +1,24 @@
-//! A broker for clients of Apache Iggy's protocol 0.11, built on the public API of the
-//! `corelog` engine.
+//! A broker for clients of Apache Iggy's protocol 0.11, built on the public API of the `corelog`
+//! engine.
 //!
 //! # Request path
 //!
 //! | step | module | what happens |
 //! | --- | --- | --- |
 //! | accept | `net::listener`, `net::migration` | every shard listens on the same address; a connection may migrate to the shard that owns the partition it uses |
-//! | receive | `net::sockets`, `net::socket`, `net::tls` | bytes are received once, into a buffer that the engine then takes over |
+//! | receive | `net::poller`, `net::socket`, `net::tls` | bytes are received once, into a buffer that the engine then takes over |
 //! | frame | `net::connection`, `wire::frame` | the 256-byte header is decoded, then the body is read; one frame at a time |
 //! | decode | `wire::operation`, `wire::command` | the body is decoded into a command |
 //! | authorize | `serve::rules`, `serve::access` | the command's rule is checked against the connection's user |
 //! | serve | `serve` | a batch is validated and sent to its owning shard; a poll returns views of that shard's memory |
-//! | reply | `wire::answer`, `wire::status`, `net::socket` | the result or error is encoded; polled batches are sent without copying |
+//! | reply | `wire::response`, `wire::status`, `net::socket` | the result or error is encoded; polled batches are sent without copying |
 //!
-//! `clients` and `session` track connections and logins. `users` stores users, permissions and tokens, and
-//! `credentials` checks passwords. `repeats` recognises repeated writes.
-//! `limits` enforces memory limits and timeouts. `config` reads the options; `log`, `scrape` and
-//! `health` provide logs, metrics and readiness. `backup` is the backup command and its socket. `tier`
-//! sets up the object store, and `cluster` the node of a cluster. `procedures` restores, takes over and hands
-//! over a bucket. `losses` and `tier_decision` record the decisions of an operator.
+//! `clients` and `session` track connections and logins. `users` stores users, permissions and
+//! tokens, and `credentials` checks passwords. `deduplication` recognises retried writes. `limits`
+//! enforces memory limits and timeouts. `config` reads the options; `log`, `scrape` and `health`
+//! provide logs, metrics and readiness. `backup` is the backup command and its socket. `tier` sets
+//! up the object store, and `cluster` the node of a cluster. `tier_commands` restores, takes over
+//! and hands over a bucket. `losses` and `tier_decision` record the decisions of an operator.
 #![forbid(unsafe_code)]
 
 mod auto_journal;

@@ -1,4 +1,4 @@
-//! The broker as a program.
+//! The `corelog-broker` executable.
 
 use std::io::{ErrorKind, IsTerminal, Write};
 use std::path::Path;
@@ -17,17 +17,17 @@ use corelog_broker::{
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
-/// The engine's buffers lie on huge pages from the start.
+/// Puts the engine's buffers on huge pages as soon as they are allocated.
 #[global_allocator]
 static ALLOCATOR: corelog::machine::HugePageAlloc = corelog::machine::HugePageAlloc;
 
-/// What it was told cannot be.
+/// The exit status for an invalid command line or configuration.
 const USAGE_EXIT_CODE: u8 = 2;
 
 fn main() -> ExitCode {
     let mut unknown = UnknownVariable::among(std::env::vars_os().map(|(name, _)| name));
     let code = configure_and_run(&mut unknown);
-    // These were not logged, because no log was started.
+    // Any variables that remain were not logged, because no log was started.
     for variable in unknown {
         warn(&variable);
     }
@@ -46,7 +46,7 @@ fn configure_and_run(unknown: &mut Vec<UnknownVariable>) -> ExitCode {
     if !settings.serves() {
         settings.warnings().iter().for_each(|why| warn(why));
     }
-    // These commands check the few options that they use.
+    // These commands validate the few options that they use themselves.
     let checks_itself = settings.rebuild.is_some()
         || settings.scrub
         || settings.cluster.is_some()
@@ -70,7 +70,8 @@ fn warn(why: &dyn std::fmt::Display) {
     let _ = writeln!(std::io::stderr(), "corelog-broker: warning: {why}");
 }
 
-/// Prints a command's whole output. A reader that stops early, such as `head`, is no failure.
+/// Prints a command's whole output. A reader that stops early, such as `head`, does not cause a
+/// failure.
 fn print(text: &str) -> ExitCode {
     match std::io::stdout().write_all(text.as_bytes()) {
         Err(error) if error.kind() != ErrorKind::BrokenPipe => exit_with_error(&error, 1),
@@ -79,7 +80,7 @@ fn print(text: &str) -> ExitCode {
 }
 
 fn exit_with_error(error: &dyn std::error::Error, code: u8) -> ExitCode {
-    // The engine words this remedy for embedders.
+    // The engine's message suggests a Rust API, so name the equivalent flag instead.
     let text =
         error.to_string().replace("choose DirectIo::Preferred", "pass --direct-io preferred");
     eprintln!("corelog-broker: {}", escape_control_chars(&text));
@@ -259,7 +260,8 @@ fn hand_over(config: &Config) -> Result<(), Box<dyn std::error::Error>> {
     Ok(())
 }
 
-/// Prints a line about a command that is complete whether or not anybody reads it.
+/// Prints a line about a completed command. Write errors are ignored, because the command has
+/// already succeeded.
 fn report(line: &str) {
     let _ = writeln!(std::io::stdout(), "{}", escape_control_chars(&line));
 }
@@ -297,7 +299,7 @@ fn scrub(config: &Config) -> Result<(), Box<dyn std::error::Error>> {
     Ok(())
 }
 
-/// Asks the operator, if there is a terminal.
+/// Prompts the operator for a confirmation. Returns false if standard input is not a terminal.
 fn confirm(question: &str) -> bool {
     let mut answer = String::new();
     std::io::stdin().is_terminal()
@@ -316,7 +318,7 @@ fn run(
     if let Some(action) = &settings.cluster {
         let progress = |what: &str| eprintln!("corelog-broker: {}", escape_control_chars(&what));
         let status = administer(&settings.broker.cluster, action, progress)?;
-        // The command is done whether or not anybody reads this.
+        // The command has already succeeded, so a write error is ignored.
         let _ = writeln!(std::io::stdout(), "{}", escape_control_chars(&status));
         return Ok(());
     }
@@ -353,7 +355,7 @@ fn run(
     ended
 }
 
-/// Until a signal comes, and then in order: see [`Broker::drain`].
+/// Serves until SIGINT or SIGTERM arrives, then shuts down gracefully: see [`Broker::drain`].
 fn serve(settings: Settings) -> Result<(), Box<dyn std::error::Error>> {
     settings.log_warnings();
     let mut signals = Signals::new([SIGHUP, SIGINT, SIGTERM])?;
@@ -371,7 +373,7 @@ fn serve(settings: Settings) -> Result<(), Box<dyn std::error::Error>> {
     }
     println!("listening on {}", broker.listen());
     for _ in signals.forever().take_while(|signal| *signal == SIGHUP) {
-        // The broker logs a failure and goes on.
+        // The broker logs a failed reload and keeps the previous certificate.
         let _ = broker.reload_tls();
     }
     broker.drain(settings.stop_timeout, || signals.pending().any(|signal| signal != SIGHUP));

@@ -10,7 +10,7 @@ use corelog::error::{IoError, IoOp};
 /// The mode of a new data directory, before the umask.
 pub(crate) const MODE: u32 = 0o750;
 
-/// The mode of a new copy of `data`, which is at least as private.
+/// Returns the mode for a new copy of `data`, which is at least as restrictive as the original's.
 pub(crate) fn mode_of_copy(data: &Path) -> u32 {
     fs::metadata(data).map_or(0, |about| about.mode() & 0o070) | 0o700
 }

@@ -1,5 +1,5 @@
-//! Everything that takes a client's bytes apart, in one call: for the fuzzer, and for a test that
-//! does the same with a seed. Not part of what the crate offers.
+//! A single entry point to all decoders of client input, for the fuzzer and for seeded tests. It is
+//! not part of the supported API.
 
 use crate::users::Permissions;
 use crate::wire::command::{
@@ -10,11 +10,11 @@ use crate::wire::command::{
 use crate::wire::frame::{FRAME_MAX, HEADER_LEN, Request, frame_len};
 use crate::wire::response;
 
-/// Takes `bytes` as frames behind each other, as far as there are any, and every body as the body of
-/// every command. Answers how many bodies were some command's.
+/// Splits `bytes` into consecutive frames, and runs every command decoder on each body. Returns the
+/// number of successful decodes.
 ///
 /// # Panics
-/// Where something was believed that is not in the bytes: a bug.
+/// If a decoder accepts input that violates its invariants, which is a bug.
 pub fn take_apart(mut bytes: &[u8]) -> usize {
     let mut found = 0;
     while let Some((header, rest)) = bytes.split_first_chunk::<HEADER_LEN>() {
@@ -27,7 +27,7 @@ pub fn take_apart(mut bytes: &[u8]) -> usize {
         found += count_accepting_decoders(body);
         bytes = remainder;
     }
-    // What is too short for a frame may be a body.
+    // A remainder that is not a valid frame may still be a valid body.
     found + count_accepting_decoders(bytes)
 }
 
@@ -88,7 +88,8 @@ mod tests {
 
     use super::*;
 
-    /// Mostly such bytes as stand in commands: kinds, flags and short lengths.
+    /// Returns random bytes, mostly small values like the kinds, flags and lengths in real
+    /// commands.
     fn random_body(rng: &mut Rng) -> Vec<u8> {
         let len = rng.usize(..120);
         let byte = |rng: &mut Rng| match rng.u8(..4) {
@@ -146,7 +147,6 @@ mod tests {
         assert!((10_000..90_000).contains(&accepted), "{accepted} were commands");
     }
 
-    /// Of a body that is one, no part is.
     #[test]
     fn a_truncated_topic_path_is_rejected() {
         let path = [1, 4, 0, 0, 0, 0, 2, 1, b't'];

@@ -1,5 +1,5 @@
-//! The process and the machine, as GET_STATS tells them. What cannot be found out is 0 or empty, as
-//! the wire knows no "unknown".
+//! Process and machine statistics for GET_STATS and metrics. An unavailable value is 0 or empty,
+//! because the protocol cannot express "unknown".
 
 use std::fs;
 use std::path::Path;
@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use crate::wire::response::ServerStats;
 
-/// The figures of this process and its machine; `data` stands on the disk that is told of.
+/// Returns the statistics of this process and its machine, including the disk that holds `data`.
 pub(crate) fn stats(data: &Path, began: SystemTime) -> ServerStats {
     let status = ProcFields::read("/proc/self/status");
     let memory = ProcFields::read("/proc/meminfo");
@@ -39,7 +39,7 @@ pub(crate) fn stats(data: &Path, began: SystemTime) -> ServerStats {
     }
 }
 
-/// What exporters tell of every process. What cannot be found out is 0.
+/// The values of the standard Prometheus process metrics. An unavailable value is 0.
 pub(crate) struct ProcessUsage {
     pub(crate) cpu_seconds: f64,
     pub(crate) resident_bytes: u64,
@@ -48,14 +48,14 @@ pub(crate) struct ProcessUsage {
     pub(crate) start_seconds: f64,
 }
 
-/// The figures of this process, which began at `began`.
+/// Returns the resource usage of this process, which started at `began`.
 pub(crate) fn usage(began: SystemTime) -> ProcessUsage {
     let files = fs::read_dir("/proc/self/fd").map_or(0, Iterator::count);
     let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile);
     ProcessUsage {
         cpu_seconds: f64::from(cpu_seconds()),
         resident_bytes: resident_bytes() as u64,
-        // Without the one that lists them.
+        // Exclude the descriptor that is used to list the directory.
         open_files: files.saturating_sub(1) as u64,
         open_files_max: limit.current.unwrap_or(u64::MAX),
         start_seconds: since_epoch(began).as_secs_f64(),
@@ -76,7 +76,7 @@ pub(crate) fn disk_space(data: &Path) -> (u64, u64) {
         .map_or((0, 0), |fs| (fs.f_bavail * fs.f_frsize, fs.f_blocks * fs.f_frsize))
 }
 
-/// CPU time of this process, as percent of one CPU since it began.
+/// The CPU usage of this process since it started, as a percentage of one CPU.
 fn process_cpu_percent(run_time: Duration) -> f32 {
     if run_time.is_zero() { 0.0 } else { 100.0 * cpu_seconds() / run_time.as_secs_f32() }
 }
@@ -84,7 +84,8 @@ fn process_cpu_percent(run_time: Duration) -> f32 {
 /// CPU time of this process.
 fn cpu_seconds() -> f32 {
     let stat = fs::read_to_string("/proc/self/stat").unwrap_or_default();
-    // Fields 14 and 15; the second one may have spaces and ends with the last bracket.
+    // Sum fields 14 and 15 (utime, stime). Field 2, the name, may contain spaces and ends at the
+    // last parenthesis.
     let after_name = stat.rsplit(')').next().unwrap_or_default();
     let ticks: u64 = after_name
         .split_whitespace()
@@ -95,7 +96,7 @@ fn cpu_seconds() -> f32 {
     ticks as f32 / rustix::param::clock_ticks_per_second() as f32
 }
 
-/// Time in which CPUs were busy, percent of all they had since the machine began.
+/// The percentage of time that all CPUs have been busy since boot.
 fn machine_cpu_percent() -> f32 {
     let stat = fs::read_to_string("/proc/stat").unwrap_or_default();
     let times: Vec<u64> = stat
@@ -130,7 +131,7 @@ impl ProcFields {
         number.and_then(|number| number.parse().ok()).unwrap_or(0)
     }
 
-    /// Of a value in KiB, bytes.
+    /// Returns a value that the file gives in KiB, converted to bytes.
     fn kib_as_bytes(&self, key: &str) -> u64 {
         self.number(key).saturating_mul(1024)
     }

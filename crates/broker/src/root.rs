@@ -1,35 +1,35 @@
-//! The root user, who may do everything, and its password.
+//! The root user, which has every permission, and its password.
 
 use std::fmt;
 
-/// Its id.
+/// The root user's id.
 pub(crate) const ROOT_ID: u32 = 0;
-/// Its name, unless it was renamed.
+/// The root user's name, unless it was renamed.
 pub(crate) const ROOT_NAME: &str = "iggy";
 
 /// The lengths that any user's password may have.
 pub(crate) const PASSWORD_BYTES: std::ops::RangeInclusive<usize> = 3..=100;
 
-/// The environment variable with its password.
+/// The environment variable that holds the root password.
 pub const PASSWORD_VARIABLE: &str = "CORELOG_ROOT_PASSWORD";
 
 /// The root user's password: 3 to 100 bytes.
 #[derive(Clone)]
 pub struct RootPassword(String);
 
-/// Not a password.
+/// The error for a password that is too short or too long.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the password must be 3 to 100 bytes long, got {found}")]
 pub struct PasswordLength {
-    /// Its length, bytes.
+    /// The password's length in bytes.
     pub found: usize,
 }
 
 impl RootPassword {
-    /// The password `password`.
+    /// Validates and wraps `password`.
     ///
     /// # Errors
-    /// Where it is shorter than 3 or longer than 100 bytes, which no client could send.
+    /// The password is shorter than 3 or longer than 100 bytes, so no client could send it.
     pub fn new(password: impl Into<String>) -> Result<RootPassword, PasswordLength> {
         let password = password.into();
         let found = password.len();
@@ -40,17 +40,17 @@ impl RootPassword {
         }
     }
 
-    /// One that nobody knows yet: 32 letters and digits, of the kernel's random numbers.
+    /// Generates a random password of 32 letters and digits.
     ///
     /// # Errors
-    /// Where the kernel has none.
+    /// The kernel's random number generator failed.
     pub fn generated() -> std::io::Result<RootPassword> {
         const LETTERS: &[u8; 32] = b"abcdefghijkmnpqrstuvwxyz23456789";
         let letter = |byte: u8| char::from(LETTERS[usize::from(byte % 32)]);
         Ok(RootPassword(random_bytes::<32>()?.map(letter).iter().collect()))
     }
 
-    /// To be shown once, where it was generated.
+    /// Returns the plain text, so that a generated password can be shown once.
     pub fn reveal(&self) -> &str {
         &self.0
     }
@@ -60,10 +60,10 @@ impl RootPassword {
     }
 }
 
-/// Of the kernel's random numbers.
+/// Returns `N` random bytes from the kernel.
 ///
 /// # Errors
-/// It has none.
+/// `getrandom` failed or returned too few bytes.
 pub(crate) fn random_bytes<const N: usize>() -> std::io::Result<[u8; N]> {
     let mut random = [0; N];
     let got = rustix::rand::getrandom(&mut random, rustix::rand::GetRandomFlags::empty())?;

@@ -1,4 +1,4 @@
-//! What a connection is: who is on it, and the last changes it made.
+//! The state of a connection: its login, and its most recent metadata changes.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -13,32 +13,32 @@ use crate::wire::operation::Operation;
 use corelog::consumers::{ClientId, ConsumerKey, Groups};
 use corelog::streams::OptionKeys;
 
-/// Replies that are kept for a client that asks again.
+/// The number of replies that are cached for a client that retries a change.
 const CACHED_REPLIES_MAX: usize = 5;
 
 /// One connection's state.
 pub(crate) struct Session {
-    /// Its place in the table of connections.
+    /// The connection's entry in the client registry.
     pub(crate) registration: Registration,
     pub(crate) peer: SocketAddr,
-    /// The address that the client reached.
+    /// The local address that the client connected to.
     pub(crate) local: SocketAddr,
     groups: Groups,
-    /// Since a login, until a logout.
+    /// The current login, if any.
     pub(crate) login: Option<ActiveLogin>,
-    /// Where a group's next poll without a partition begins.
+    /// The round-robin position for the next group poll that names no partition.
     pub(crate) poll_cursor: usize,
     pub(crate) affinity: Affinity,
-    /// The oversized memory of the current poll.
+    /// The current poll's share of the budget for oversized batches.
     pub(crate) poll_claim: PollClaim,
-    /// The option keys that its client knows.
+    /// The set of option keys that the client understands.
     pub(crate) option_keys: OptionKeys,
-    /// The named consumer that it used last.
+    /// The named consumer that this connection used last.
     pub(crate) last_consumer: Option<ConsumerKey>,
 }
 
 impl Session {
-    /// A connection on which nobody is logged in.
+    /// Creates the session of a connection that has not logged in yet.
     pub(crate) fn new(
         registration: Registration,
         peer: SocketAddr,
@@ -59,12 +59,13 @@ impl Session {
         }
     }
 
-    /// Who is logged in, unless that login was revoked.
+    /// The logged-in user, unless the login was revoked.
     pub(crate) fn user(&self) -> Option<&Arc<User>> {
         self.login.as_ref()?.principal.user()
     }
 
-    /// Ends the login, and the client's memberships where it is not logged in elsewhere.
+    /// Ends the login, and also the client's group memberships unless it is logged in on another
+    /// connection.
     pub(crate) fn log_out(&mut self) {
         self.login = None;
         let groups = &self.groups;
@@ -74,19 +75,20 @@ impl Session {
     }
 }
 
-/// However a connection ends, nobody waits for its client.
+/// Logs out however the connection ends, so that no group keeps waiting for its client.
 impl Drop for Session {
     fn drop(&mut self) {
         self.log_out();
     }
 }
 
-/// A login that holds.
+/// An active login.
 pub(crate) struct ActiveLogin {
     pub(crate) client: ClientId,
-    /// Whose group memberships it uses: its own, or those of the login that it is attached to.
+    /// The client whose group memberships apply: this one, or that of the login to which this one
+    /// is attached.
     pub(crate) member_client: ClientId,
-    /// Its number, which replies carry.
+    /// The session number, which replies carry.
     pub(crate) session: u64,
     pub(crate) principal: Principal,
     /// `None` for a client that reuses request numbers.
@@ -111,41 +113,41 @@ impl ActiveLogin {
         }
     }
 
-    /// What a change that came before was answered with.
+    /// Looks up whether `change` was already applied, and its reply.
     pub(crate) fn cached_outcome(&self, change: ChangeKey) -> CachedOutcome {
         self.reply_cache.cached_outcome(change)
     }
 
-    /// Keeps the answer of a change.
+    /// Caches the reply to `change`, for a retry.
     pub(crate) fn cache_reply(&mut self, change: ChangeKey, reply: Arc<[u8]>) {
         self.reply_cache.cache_reply(change, reply);
     }
 }
 
-/// A request for a change, as far as it is told from another one.
+/// The identity of a request for a metadata change, by which a retry is recognised.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct ChangeKey {
-    /// The client's number of it.
+    /// The request number that the client assigned.
     pub(crate) number: u64,
     pub(crate) operation: Operation,
     /// XXH3-64 of its body.
     pub(crate) body_hash: u64,
 }
 
-/// What is known of a request that asks for a change.
+/// Whether a change request was already applied.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum CachedOutcome {
-    /// It is new.
+    /// The request is new.
     New,
-    /// It was carried out; this was the reply.
+    /// The request was applied, with this reply.
     Applied(Arc<[u8]>),
-    /// It was carried out; its reply is not kept any more.
+    /// The request was applied, but its reply is no longer cached.
     ReplyExpired,
-    /// Another one was carried out under its number.
+    /// A different request was applied under the same number.
     NumberReused,
 }
 
-/// The changes of one login by their numbers, which grow.
+/// The replies to the most recent changes of one login. Request numbers increase.
 #[derive(Default)]
 struct ReplyCache {
     highest_number: u64,

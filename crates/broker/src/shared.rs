@@ -1,4 +1,4 @@
-//! What all shards of a broker share.
+//! The state that all shards of a broker share.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -23,7 +23,7 @@ use crate::wire::response::ServerStats;
 
 pub(crate) struct SharedState {
     pub(crate) listen: SocketAddr,
-    /// The `HOST:PORT` that clients are sent to, if it is configured.
+    /// The `HOST:PORT` that clients are told to connect to, if it is configured.
     pub(crate) advertised_address: Option<String>,
     pub(crate) data: PathBuf,
     pub(crate) authenticator: Authenticator,
@@ -31,21 +31,23 @@ pub(crate) struct SharedState {
     pub(crate) tls: Option<Arc<Certificate>>,
     pub(crate) clients: Arc<ClientRegistry>,
     pub(crate) client_limits: ClientsMay,
-    /// What the engine gives to a poll, bytes, or else one batch.
+    /// The most bytes that a poll returns, unless its first batch is longer.
     pub(crate) poll_bytes: usize,
     pub(crate) oversized: OversizedBudget,
     pub(crate) started_at: SystemTime,
     pub(crate) events: Events,
-    /// Of each shard.
+    /// The counters of each shard.
     pub(crate) counters: Box<[ShardCounters]>,
-    /// The number of topics that `/metrics` lists. If it is not served, no traffic is counted.
+    /// The number of topics that `/metrics` lists. `None` if metrics are disabled; traffic is then
+    /// not counted.
     pub(crate) metrics_topics: Option<usize>,
-    /// Of each shard, from when it serves.
+    /// Each shard's queue of incoming migrated connections. It is set when the shard starts
+    /// serving.
     pub(crate) migration_queues: Box<[OnceLock<MigrationQueue>]>,
     pub(crate) migrated_connections: Arc<MigratedConnections>,
     pub(crate) health: Health,
     pub(crate) consumer_names: ConsumerNames,
-    /// A poll may have to wait for an object store.
+    /// Whether tiering is enabled, so that a poll may have to wait for the object store.
     pub(crate) is_tiered: bool,
     pub(crate) tier_poll_timeout: Duration,
     /// Where a self-contained backup gets the evicted segments.
@@ -57,7 +59,7 @@ pub(crate) struct SharedState {
     is_stopping: AtomicBool,
 }
 
-/// What protects a broker.
+/// The broker's authentication, authorisation and TLS state.
 pub(crate) struct Security {
     pub(crate) authenticator: Authenticator,
     pub(crate) users: UserStore,
@@ -107,7 +109,7 @@ impl SharedState {
         self.cluster.as_ref().is_none_or(Cluster::serves)
     }
 
-    /// True from when the broker begins to stop.
+    /// Whether shutdown has begun.
     pub(crate) fn is_stopping(&self) -> bool {
         self.is_stopping.load(Ordering::Acquire)
     }
@@ -116,7 +118,7 @@ impl SharedState {
         self.is_stopping.store(true, Ordering::Release);
     }
 
-    /// What GET_STATS tells of the process.
+    /// The process statistics that GET_STATS reports.
     pub(crate) fn process_stats(&self) -> ServerStats {
         process::stats(&self.data, self.started_at)
     }

@@ -1,4 +1,4 @@
-//! Locks that a panic elsewhere does not make unusable.
+//! A lock helper that ignores mutex poisoning.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 

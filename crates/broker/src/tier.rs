@@ -7,7 +7,7 @@ use corelog_tier::{Location, OpenError, Store};
 
 use crate::{credentials, users};
 
-/// Descriptors that are set aside for the store's connections and for uploads.
+/// The number of file descriptors that are reserved for the store's connections and for uploads.
 pub(crate) const RESERVED_DESCRIPTORS: usize = 64;
 
 /// Tiered storage: see [`Tier`] for the meaning of each rule.
@@ -18,7 +18,7 @@ pub struct TierOptions {
     pub location: Option<Location>,
     /// Sealed bytes that each partition keeps on disk. Default 1 GiB.
     pub local_bytes: usize,
-    /// The age at which a published segment leaves the disk. Default `None`.
+    /// The age at which a published segment is evicted from the local disk. Default `None`.
     pub local_age: Option<Duration>,
     /// The age at which a segment is sealed. Default one hour.
     pub seal_after: Option<Duration>,

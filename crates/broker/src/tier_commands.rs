@@ -16,7 +16,8 @@ use crate::file_owner::run_as_owner;
 use crate::private_dir;
 use crate::tier::RESERVED_DESCRIPTORS;
 
-/// A hand-over fails after this long without progress. A part of an upload may take most of it.
+/// A hand-over fails after this long without progress. Uploading a single part may take most of
+/// this time.
 const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Why [`restore`] did not complete.
@@ -51,7 +52,8 @@ pub fn restore_read_only(config: &Config) -> Result<Restored, RestoreError> {
     restore_with(config, |tier| corelog::tier::restore_read_only(&config.data, tier))
 }
 
-/// Root restores as the owner of an existing directory, if that user can reach it and the store.
+/// Restores with `fill`. Root runs it as the owner of an existing directory, if that user can
+/// access both the directory and the store.
 fn restore_with(
     config: &Config,
     fill: impl Fn(&Tier) -> Result<Restored, engine::RestoreError> + Sync,
@@ -87,7 +89,7 @@ pub enum ProcedureError {
     /// The store cannot be set up.
     #[error("{0}")]
     Store(#[from] OpenError),
-    /// The path is no data directory, or is another user's.
+    /// The path is not a data directory, or belongs to another user.
     #[error("cannot use {}: {source}; check --data, and run this as its owner or as root", path.display())]
     Directory {
         /// The directory or its catalog.
@@ -135,7 +137,8 @@ pub fn take_over(
                 error => ProcedureError::TakeOver(error),
             },
         )?;
-        // Opening moves each log's end. A release that does not do that would reuse the adopted offsets.
+        // Opening the engine advances each log's end over the adopted messages. Do it now, because
+        // an older release would not, and would reuse their offsets.
         if taken.changes.iter().any(|(_, change)| matches!(change, Adjustment::Extended(_))) {
             drop(
                 offline_engine_builder(config)
@@ -148,7 +151,8 @@ pub fn take_over(
     })
 }
 
-/// Uploads all that the stopped data directory has, users included: see [`corelog::tier::hand_over`].
+/// Uploads all contents of the stopped data directory, including the users: see
+/// [`corelog::tier::hand_over`].
 ///
 /// # Errors
 /// See [`ProcedureError`]. It gives up after two minutes without progress.
@@ -173,7 +177,7 @@ pub fn hand_over(
     })
 }
 
-/// An engine that opens every partition, serves nobody and deletes nothing.
+/// Configures an engine that opens every partition, serves no clients and deletes nothing.
 fn offline_engine_builder(config: &Config) -> EngineBuilder {
     if config.raise_soft_limits {
         raise_soft_limits();

@@ -27,7 +27,7 @@ pub(crate) fn has_bucket_record(data: &Path) -> bool {
 }
 
 impl TierDecision {
-    /// The name of the marker.
+    /// The name of the decision's marker in the data directory.
     fn marker_name(self) -> &'static str {
         match self {
             TierDecision::Claim => "tier-claim",
@@ -36,18 +36,20 @@ impl TierDecision {
         }
     }
 
-    /// Stores the decision in `config.data`, whether or not a broker runs. Returns what happens next.
+    /// Stores the decision in `config.data`, whether or not a broker runs. Returns what happens
+    /// next.
     ///
     /// # Errors
-    /// That is no tiered data directory, it cannot be written, or there is nothing to discard.
+    /// The data directory is not tiered or cannot be written, or there is nothing to discard.
     pub fn record(self, config: &Config) -> io::Result<&'static str> {
         self.record_confirmed(config, |_| true)
     }
 
-    /// As [`TierDecision::record`], but passes the effect of a decision that deletes data to `confirm` first.
+    /// As [`TierDecision::record`], but passes the effect of a decision that deletes data to
+    /// `confirm` first.
     ///
     /// # Errors
-    /// Those of `record`, or `confirm` returned false.
+    /// The errors of `record`, or `confirm` returned false.
     pub fn record_confirmed(
         self,
         config: &Config,

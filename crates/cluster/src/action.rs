@@ -8,36 +8,38 @@ use crate::Status;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Action {
-    /// Changes nothing.
+    /// Reports the cluster's status and changes nothing.
     Status,
-    /// Makes the node, with its data, a cluster of one. A member stays as it is.
+    /// Bootstraps a single-node cluster from the node and its data. It has no effect on a node that
+    /// is already a member.
     Init,
-    /// Makes a member that has lost its majority for good a new cluster of one, with every entry that it
-    /// holds, committed or not.
+    /// Turns a member whose cluster has permanently lost its majority into a new single-node
+    /// cluster. It keeps every entry that it holds, committed or not.
     ForceInit,
-    /// Adds the empty node at this peer address, and waits until it has caught up and votes. For a member,
-    /// it records its present addresses.
+    /// Adds the empty node at this peer address, and waits until it has caught up and is a voter.
+    /// If the node is already a member, this records its current addresses.
     Add(String),
     /// Removes a node.
     Remove(String),
     /// Adds the node at the second address and removes the first one, in one change of the voters.
     Replace(String, String),
-    /// Raises the cluster to the highest level, if every member supports it. Older releases then refuse
-    /// the members' directories.
+    /// Raises the cluster's level (its feature and format version) to the highest one, if every
+    /// member supports it. Older releases then refuse to open the members' directories.
     Upgrade,
-    /// Replaces the embedder's record with what [`Record::amend`](crate::Record::amend) makes of these bytes.
+    /// Passes these bytes to [`Record::amend`](crate::Record::amend), and replaces the embedder's
+    /// record with the result.
     Amend(Vec<u8>),
 }
 
-/// How far an attempt has come.
+/// The outcome of one attempt to carry out a command.
 #[derive(Serialize, Deserialize)]
 pub(crate) enum AttemptOutcome {
     Done(Status),
-    /// Repeat it at this address.
+    /// The client must repeat the command at this address.
     Redirect(String),
-    /// Repeat it: this may take any time.
+    /// The command is making progress. The client repeats it without a time limit.
     Progress(String),
-    /// Repeat it, but not for long.
+    /// The command cannot proceed at the moment. The client repeats it for a limited time.
     Blocked(String),
     /// The node is in no cluster.
     Outside(Status),

@@ -1,7 +1,8 @@
-//! Finds members whose addresses have changed, and records the new ones.
+//! Finds members whose addresses have changed, and records the new addresses.
 //!
-//! Every request names its target's id, so a wrong address is harmless. An unreachable member is sought
-//! only at the other members' addresses and where the operator says: a node elsewhere may be a copy.
+//! Every request carries the id of its target node, so a wrong address is harmless. The search for
+//! an unreachable member covers only the other members' addresses and those that the operator
+//! gives, because a node anywhere else may run on a copy of the member's directory.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,7 +20,8 @@ const COMMIT_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(crate) type Members = BTreeMap<u64, Addresses>;
 
-/// Seeks the unreachable members at the recorded addresses where no other one responds. Never ends.
+/// Periodically probes for unreachable members at the recorded addresses where no other member
+/// responds. Never returns.
 pub(crate) async fn search(node: &RunningNode) {
     loop {
         tokio::time::sleep(SEARCH_INTERVAL).await;
@@ -30,8 +32,9 @@ pub(crate) async fn search(node: &RunningNode) {
     }
 }
 
-/// Seeks the unreachable members at the operator's `address`. If one is there, or this node may be,
-/// passes all working addresses on, because only another node may lead or be current enough to.
+/// Probes for unreachable members at the `address` that the operator gave. If a member is found
+/// there, or no leader is reachable (this node may have moved), sends all working addresses to the
+/// peers. Another node may be the leader, or the only one that is current enough to be elected.
 pub(crate) async fn search_at(node: &RunningNode, address: &String) {
     let is_found = node.store.peers.locate(std::slice::from_ref(address)).await;
     if is_found || node.shared.status().leader().is_none() {
@@ -44,14 +47,14 @@ pub(crate) async fn search_at(node: &RunningNode, address: &String) {
     }
 }
 
-/// This node's peer address, then those of the members that respond.
+/// Returns this node's peer address, followed by the addresses of the members that respond.
 fn reachable_addresses(node: &RunningNode) -> Vec<String> {
     let peers = &node.store.peers;
     let others = peers.ids().into_iter().filter_map(|id| peers.report(id).and(peers.address(id)));
     [node.shared.options.addresses.peer.clone()].into_iter().chain(others).collect()
 }
 
-/// On the leader, commits the addresses that the members have now. Never ends.
+/// On the leader, commits the members' current addresses whenever they change. Never returns.
 pub(crate) async fn commit_changes(node: &RunningNode) {
     loop {
         tokio::time::sleep(COMMIT_INTERVAL).await;
@@ -87,7 +90,8 @@ fn current_addresses(node: &RunningNode, recorded: &Members) -> Members {
         .filter_map(|(id, it)| Some((*id, node.store.peers.observed_addresses(*id, it)?)));
     let (seen, mut members) = (seen.collect::<Members>(), recorded.clone());
     let Some(before) = recorded.get(&id) else { return members };
-    // Without evidence of a move, the recorded address may be another name of the advertised one.
+    // Keep the recorded address unless there is evidence of a move. It may be an alias of the
+    // advertised one.
     let has = |members: &Members, peer: &str| members.values().any(|it| it.peer == peer);
     if !has(recorded, &own.peer) && !has(&seen, &before.peer) {
         own.peer.clone_from(&before.peer);
@@ -98,8 +102,8 @@ fn current_addresses(node: &RunningNode, recorded: &Members) -> Members {
     members
 }
 
-/// Sets the addresses of the member `id`. One that it displaces gets its former peer address, which
-/// thus stays among those that are searched.
+/// Sets the addresses of the member `id`. Another member that was recorded at the new peer address
+/// gets the old one, so that the old address is still searched.
 pub(crate) fn set_addresses(members: &mut Members, id: u64, addresses: Addresses) {
     if let Some(former) = members.remove(&id) {
         let displaced = members.values_mut().filter(|it| it.peer == addresses.peer);

@@ -22,7 +22,7 @@ const CAUGHT_UP_LAG_MAX: u64 = 1000;
 /// A learner that receives nothing for this long is stuck. Creating its partitions can take minutes.
 const LEARNER_STALL_TIMEOUT: Duration = Duration::from_secs(180);
 
-/// The other result is a refusal.
+/// The error is the reason for refusing the command.
 type AttemptResult = Result<AttemptOutcome, String>;
 
 pub(crate) async fn handle_command(shared: &Shared, action: Action, is_repeated: bool) -> Reply {
@@ -73,8 +73,9 @@ pub(crate) async fn handle_command(shared: &Shared, action: Action, is_repeated:
     attempt.map_or_else(Reply::Refused, Reply::Admin)
 }
 
-/// A node with a problem also says where its log ends, so that an operator can choose the survivor
-/// for `force-init`. The applied index cannot tell that, because a restart sets it back.
+/// Returns the status. A node with a problem also reports where its log ends, so that an operator
+/// can choose the most current node for `force-init`. The applied index is unsuitable for that,
+/// because a restart sets it back.
 fn report_status(node: Option<&RunningNode>, status: &Status) -> AttemptResult {
     let mut status = status.clone();
     if let Some(problem) = &mut status.problem
@@ -115,7 +116,7 @@ fn force_init(node: &RunningNode, status: &Status) -> AttemptResult {
     Ok(AttemptOutcome::Blocked("the node is starting".to_owned()))
 }
 
-/// Makes this node one of `cluster`, unless that would destroy anything.
+/// Makes this node a member of `cluster`, unless that would destroy data.
 pub(crate) async fn handle_join(node: &RunningNode, cluster: u128) -> Reply {
     let _joining = node.join_lock.lock().await;
     let (own, id) = node.store.identity();
@@ -272,7 +273,8 @@ async fn change_voters(
         let metrics = metrics.borrow_watched();
         (Arc::clone(&metrics.membership_config), Arc::clone(&metrics.committed_membership_config))
     };
-    // There are two while a change is under way, or after one was interrupted.
+    // There are two voter sets (joint consensus) while a change is in progress, or after one was
+    // interrupted.
     let configs = stored.membership().get_joint_config();
     let mut voters = configs.last().cloned().unwrap_or_default();
     if configs.len() > 1 {
@@ -291,7 +293,7 @@ async fn change_voters(
         });
     }
     let responsive = || status.members.iter().filter(|it| voters.contains(&it.id) && !it.is_silent);
-    // A running node leaves only if its successor and a majority have all messages.
+    // A reachable node is removed only if its replacement and a majority have all messages.
     let has_all_messages = |it: &&Member| {
         it.missing_messages == 0
             && it.lag <= Some(CAUGHT_UP_LAG_MAX)
@@ -316,12 +318,13 @@ async fn change_voters(
     {
         return Ok(AttemptOutcome::Blocked("the leader is handing over".to_owned()));
     }
-    // Without a follower to hand over to, the new node becomes one first.
+    // The leader has no follower to hand over to, so it stays a voter until the new node has become
+    // one.
     voters.insert(status.id);
     Ok(commit_membership(node, ChangeMembers::ReplaceAllVoters(voters)).await)
 }
 
-/// The id and addresses of the node at `peer`, which belongs to this cluster afterwards.
+/// Requests that the node at `peer` join this cluster, and returns its id and addresses.
 async fn request_join(node: &RunningNode, from: u64, peer: String) -> io::Result<(u64, Addresses)> {
     let join = Request::Join { cluster: node.store.state().hard_state.cluster.unwrap_or_default() };
     let (credentials, level) = (&node.shared.options.credentials, node.store.state().level as u32);

@@ -8,7 +8,8 @@ use tokio::sync::Semaphore;
 
 const BYTES_MAX: usize = 128 << 20;
 
-/// The budget of one run of a node. An append that is no longer polled loses its share.
+/// The byte budget for appends in flight, for one run of a node. An append whose future is no
+/// longer polled loses its reservation.
 pub(crate) struct AppendBudget {
     bytes: Arc<Semaphore>,
     watchdog: Arc<Watchdog>,
@@ -33,7 +34,7 @@ impl AppendBudget {
         Some(self.watchdog.hold(permit, append).await)
     }
 
-    /// Fails the appends that wait, and all later ones.
+    /// Fails all waiting appends and all later ones.
     pub(crate) fn close(&self) {
         self.bytes.close();
         self.watchdog.close();

@@ -17,8 +17,9 @@ use crate::{Cluster, Role};
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
 const CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
-/// What the cluster's state in `data` requires of a backup that begins after this call. `client` belongs
-/// to the engine of `data`, and `cluster` to its node if that is running. Blocks.
+/// Returns the requirements that the cluster's state in `data` places on a backup that begins after
+/// this call. `client` belongs to the engine of `data`, and `cluster` to its node if that is
+/// running. Blocks.
 pub fn expected_in_backup(data: &Path, client: &Client, cluster: Option<&Cluster>) -> Expected {
     let process = cluster.map(|cluster| ProcessState {
         is_lagging: !wait_for_catch_up(cluster),
@@ -48,7 +49,8 @@ fn wait_for_catch_up(cluster: &Cluster) -> bool {
     false
 }
 
-/// It is known only while a leader is reachable, and after that leader has committed an entry of its own.
+/// Returns the cluster's commit index. It is known only while a leader is reachable, and after that
+/// leader has committed an entry of its own term.
 fn commit_index(node: &RunningNode) -> Option<u64> {
     let (status, metrics) = (node.shared.status(), node.raft.metrics());
     let has_leader = match status.role {

@@ -1,4 +1,4 @@
-//! Bugs on demand, which the fault campaign must catch.
+//! Deliberate bugs that can be switched on, to check that the fault-injection tests detect them.
 
 /// True if the feature `canary` is on and `CORELOG_CANARY` names `bug`.
 pub(crate) fn is_enabled(bug: &str) -> bool {

@@ -1,5 +1,5 @@
-//! Combines the voters' clocks, so that one wrong clock neither expires nor stamps a message. Times are
-//! microseconds since the Unix epoch.
+//! Combines the voters' clocks, so that a single wrong clock can neither expire messages early nor
+//! give them wrong timestamps. Times are microseconds since the Unix epoch.
 
 use std::ops::Range;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
@@ -17,7 +17,8 @@ pub(crate) fn reached_by_majority<T: Ord>(mut values: Vec<T>, voters: usize) -> 
     values.into_iter().nth_back(voters / 2)
 }
 
-/// The times that no majority contradicts. They advance with the monotonic clock.
+/// The range of times that no majority of the voters' clocks contradicts. It advances with the
+/// monotonic clock.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ClockBounds {
     computed_at: Instant,
@@ -26,7 +27,8 @@ pub(crate) struct ClockBounds {
 }
 
 impl ClockBounds {
-    /// From the bounds of the clocks of the `others` among the `voters`; `None` unless they are a majority.
+    /// Computes the range from the clock readings of the other voters (`others`). Returns `None`
+    /// unless they are a majority of all `voters`.
     pub(crate) fn new(others: Vec<Range<u64>>, voters: usize) -> Option<ClockBounds> {
         let (lower, mut upper): (Vec<u64>, Vec<u64>) =
             others.into_iter().map(|clock| (clock.start, clock.end)).unzip();
@@ -36,7 +38,7 @@ impl ClockBounds {
         Some(ClockBounds { computed_at: Instant::now(), earliest_us, latest_us })
     }
 
-    /// The plausible time that is nearest to `own_us`.
+    /// Returns the time within the bounds that is nearest to `own_us`.
     pub(crate) fn clamp_time(self, own_us: u64) -> u64 {
         let elapsed = self.computed_at.elapsed().as_micros() as u64;
         own_us

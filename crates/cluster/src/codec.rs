@@ -1,7 +1,9 @@
-//! The stored and sent forms of openraft's types, so that a new version of it changes no byte.
+//! The disk and wire encodings of openraft's types. They are defined here so that a new version of
+//! openraft cannot change them.
 //!
-//! postcard is positional: fields and variants keep their order, and new variants go last. Use this module
-//! with `#[serde(with = "crate::codec")]` or through [`Coded`]. `docs/format.md` lists the forms.
+//! postcard is positional: fields and variants must keep their order, and new variants go last. Use
+//! this module with `#[serde(with = "crate::codec")]` or through [`Coded`]. `crates/README.md`
+//! lists the encodings.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -17,7 +19,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::entry::{Addresses, Command, Entry, LeaderId, LogId, SnapshotMeta, Types, Vote};
 
-/// A type that is encoded as another.
+/// A type that is serialised by converting it to another type, `Form`.
 pub(crate) trait Codec {
     type Form: Serialize + DeserializeOwned;
 
@@ -26,7 +28,7 @@ pub(crate) trait Codec {
     fn from_form(form: Self::Form) -> Self;
 }
 
-/// A value that serde encodes as its form.
+/// A wrapper that makes serde encode a value through its `Codec`.
 #[derive(Serialize, Deserialize)]
 #[serde(bound = "")]
 pub(crate) struct Coded<T: Codec>(#[serde(with = "self")] pub(crate) T);
@@ -39,7 +41,8 @@ pub(crate) fn deserialize<'de, T: Codec, D: Deserializer<'de>>(from: D) -> Resul
     T::Form::deserialize(from).map(T::from_form)
 }
 
-/// Decodes `bytes` whose checksum was verified, so a failure is no sign of damage.
+/// Decodes `bytes`. Their checksum has been verified, so a failure indicates a newer release and
+/// not corruption.
 pub(crate) fn decode<T: DeserializeOwned>(what: &str, bytes: &[u8]) -> io::Result<T> {
     postcard::from_bytes(bytes).map_err(|_| newer_release_error(what))
 }
@@ -106,7 +109,7 @@ pub(crate) enum AppendRejection {
     HigherVote(Coded<Vote>),
 }
 
-/// Each has the expected value, then the actual one.
+/// Each variant holds the expected value, then the actual one.
 #[derive(Serialize, Deserialize)]
 pub(crate) enum TransferRejection {
     Vote(Coded<Vote>, Coded<Vote>),
@@ -133,10 +136,10 @@ codecs! {
     }
     for<> Members as (Vec<BTreeSet<u64>>, BTreeMap<u64, Addresses>) {
         it => (it.get_joint_config().clone(), it.nodes().map(|(id, at)| (*id, at.clone())).collect());
-        // Only the empty membership of a new node is refused.
+        // The only membership that openraft rejects here is the empty one of a new node.
         (voters, nodes) => Membership::new(voters, nodes).unwrap_or_default();
     }
-    // The string is reserved, and empty.
+    // The string field is reserved, and always empty.
     for<> SnapshotMeta as (MaybeLogId, MaybeLogId, Coded<Members>, String) {
         SnapshotMeta { last_log_id: last, last_membership: it } =>
             (Coded(*last), Coded(*it.log_id()), Coded(it.membership().clone()), String::new());
@@ -175,7 +178,8 @@ codecs! {
             AppendRejection::HigherVote(Coded(vote)) => Self::HigherVote(vote),
         };
     }
-    // The form does not name the leader that authorised a transfer, so the voter fills that in.
+    // The encoding omits the leader that authorised a transfer, so the receiving voter fills that
+    // in.
     for<> VoteRequest<Types> as (Coded<Vote>, MaybeLogId, bool) {
         it => (Coded(it.vote), Coded(it.last_log_id), it.leadership_transfer_from.is_some());
         (Coded(vote), Coded(last_log_id), is_transfer) =>

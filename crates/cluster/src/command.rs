@@ -7,7 +7,7 @@ use crate::action::AttemptOutcome;
 use crate::net::{Reply, Request, query_levels, request, unexpected_message};
 use crate::{Action, Credentials, Status};
 
-/// How long a command goes on without progress.
+/// A command is abandoned after this long without progress.
 const NO_PROGRESS_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
@@ -19,8 +19,9 @@ pub struct CommandError {
     why: String,
 }
 
-/// Has the cluster of the node at the peer address `node` carry out `action`, and returns its status
-/// afterwards. Blocks, without a limit while a new node catches up; `progress` hears of that.
+/// Sends `action` to the cluster of the node at the peer address `node`, and returns the cluster's
+/// status once it is done. Blocks, without a time limit while a new node catches up; `progress`
+/// receives messages during that wait.
 ///
 /// # Errors
 /// The node is unreachable or refuses, or the cluster has made no progress for 30 s.
@@ -38,7 +39,7 @@ pub fn administer(
     let levels_at = |address: &str| runtime.block_on(query_levels(credentials, address));
     loop {
         let sent = Request::Admin { action: action.clone(), is_repeated };
-        // Initialising reads every partition.
+        // `Init` reads every partition, so it gets a longer timeout.
         let timeout =
             if *action == Action::Init { 20 * NO_PROGRESS_TIMEOUT } else { NO_PROGRESS_TIMEOUT };
         let step = match runtime.block_on(request(credentials, 0, &address, &sent, timeout)) {
@@ -58,7 +59,7 @@ pub fn administer(
             {
                 return Err(failed(&address, error.to_string()));
             }
-            // A node closes its connections when it is initialised.
+            // A node closes its connections while it initialises, so retry.
             Err(error) if was_reached || (*action == Action::Init && is_disconnected(&error)) => {
                 let tried = std::mem::replace(&mut address, node.to_owned());
                 AttemptOutcome::Blocked(format!("cannot reach {tried}: {error}"))
@@ -78,7 +79,7 @@ pub fn administer(
                 }
                 return Ok(Status { level: levels.current, ..status });
             }
-            // It has taken the address of a leader that is gone.
+            // A node outside the cluster now has the address of the former leader.
             AttemptOutcome::Outside(_) if address != node => {
                 (address, is_repeated) =
                     (node.to_owned(), is_repeated || *action == Action::Status);

@@ -1,4 +1,5 @@
-//! What the engine asks of the node: to decide on retention, and for other copies of damaged batches.
+//! The engine's callbacks into the node: retention decisions, and fetching the peers' copies of
+//! damaged batches.
 
 use std::io;
 use std::ops::Range;
@@ -19,10 +20,12 @@ use crate::shared::{RunningNode, Shared};
 use crate::store::{retry, verified_batches};
 use crate::sync::lock;
 
-/// A follower applies an entry a little after the leader, so a read waits this long for one that is behind.
+/// A follower applies an entry slightly later than the leader, so a read waits this long for a
+/// lagging peer.
 const APPLY_WAIT: Duration = Duration::from_secs(1);
 
-/// The engine outlives the node, and then deletes and repairs nothing.
+/// The reference is weak because the engine outlives the node. Once the node has stopped, the
+/// engine deletes and repairs nothing.
 pub(crate) struct NodeCoordinator(pub(crate) Weak<Shared>);
 
 impl Coordinator for NodeCoordinator {
@@ -59,7 +62,7 @@ impl PeerRepairSource {
         Box::pin(async move {
             let paused = || SourceError::Unavailable("this node is not replicating".to_owned());
             let node = node.ok_or_else(paused)?;
-            // Dropping the set ends a read that the engine has given up.
+            // Dropping the `JoinSet` cancels a read that the engine has abandoned.
             let (mut task, runtime) = (JoinSet::new(), node.runtime.clone());
             let work = async move {
                 let partition =
@@ -79,7 +82,7 @@ impl RepairSource for PeerRepairSource {
 
     fn accepted_loss(&self, offset: u64) -> AcceptedLoss {
         self.spawn(move |node, partition| async move {
-            // Otherwise a member that it does not know yet may have the messages.
+            // While this node catches up, a member that it does not know yet may have the messages.
             if node.store.is_receiving_snapshot() || node.shared.status().members.is_empty() {
                 return Err(SourceError::Unavailable("this node is catching up".to_owned()));
             }
@@ -94,7 +97,8 @@ async fn read(
     offset: u64,
 ) -> Result<Bytes, SourceError> {
     let (store, began) = (&node.store, Instant::now());
-    // Above this, the peers may have committed other batches than this node's entries name.
+    // Above this offset, the peers may have committed batches that differ from those in this node's
+    // entries.
     let committed = store.with_progress(partition, |progress| progress.committed);
     if offset >= committed {
         return Err(SourceError::Behind);

@@ -1,11 +1,13 @@
-//! A bug on demand, which the fault campaign must catch. Only the feature `canary` builds it.
+//! A deliberate bug, acknowledging before replication, that the fault-injection tests must detect.
+//! It is built only with the feature `canary`.
 
 use openraft::impls::ProgressResponder;
 
 use crate::entry::{Command, UnstampedBatch, batch_of};
 use crate::shared::Shared;
 
-/// With `CORELOG_CANARY=early-ack`, proposes `send` and returns its offset once this node alone has it.
+/// With `CORELOG_CANARY=early-ack`, proposes `send` and returns its offset as soon as it is flushed
+/// locally, without waiting for a majority.
 pub(crate) async fn early_ack(shared: &Shared, send: &UnstampedBatch) -> Option<u64> {
     crate::canary::is_enabled("early-ack").then_some(())?;
     let node = shared.running().filter(|_| shared.is_serving())?;

@@ -20,16 +20,17 @@ pub(crate) type LeaderId = alias::CommittedLeaderIdOf<Types>;
 pub(crate) type Vote = alias::VoteOf<Types>;
 pub(crate) type SnapshotMeta = alias::SnapshotMetaOf<Types>;
 
-/// Where a node is reached, as `HOST:PORT`.
+/// The addresses of a node, each as `HOST:PORT`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Addresses {
-    /// By other nodes and by commands.
+    /// The address for other nodes and for administrative commands.
     pub peer: String,
-    /// By the embedder's clients.
+    /// The address for the embedder's clients.
     pub client: String,
 }
 
-/// One incarnation of a partition.
+/// A partition's id together with its incarnation, which is new each time the partition is created
+/// or purged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) struct PartitionIncarnation {
     id: [u32; 3],
@@ -50,7 +51,7 @@ impl PartitionIncarnation {
     }
 }
 
-/// A consumer or a group.
+/// The id of a consumer or of a consumer group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub(crate) struct Consumer {
     pub(crate) is_group: bool,
@@ -70,15 +71,16 @@ impl From<Consumer> for ConsumerKey {
     }
 }
 
-/// The end of a log.
+/// The end of a partition's log.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct LogEnd {
     pub(crate) offset: u64,
-    /// Of its last batch.
+    /// The timestamp of the last batch.
     pub(crate) timestamp: u64,
 }
 
-/// Describes a stamped batch. Its bytes travel and are stored apart.
+/// Describes a batch whose offsets and timestamp have been assigned. Its bytes are sent and stored
+/// separately.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Batch {
     pub(crate) partition: PartitionIncarnation,
@@ -86,8 +88,9 @@ pub(crate) struct Batch {
     pub(crate) end: LogEnd,
     pub(crate) len: u32,
     pub(crate) checksum: u64,
-    /// It has no bytes. At level 1, it and all before it are committed and deleted. At level 2 it may
-    /// also be damaged or missing on every reachable node, so the receiver deletes nothing.
+    /// Whether the entry comes without the batch's payload. At cluster level 1, this batch and all
+    /// earlier ones are committed and deleted. At level 2 the batch may also be damaged or missing
+    /// on every reachable node, so the receiver deletes nothing.
     pub(crate) lacks_payload: bool,
     #[serde(skip)]
     pub(crate) body: Option<Bytes>,
@@ -116,7 +119,8 @@ impl Batch {
     }
 }
 
-/// A verified batch that the leader stamps when it takes its place in the log.
+/// A verified batch without offsets or a timestamp. The leader assigns them when it appends the
+/// entry to its log.
 #[derive(Clone)]
 pub(crate) struct UnstampedBatch {
     pub(crate) partition: PartitionIncarnation,
@@ -127,24 +131,26 @@ pub(crate) struct UnstampedBatch {
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) enum Command {
     Batch(Batch),
-    /// A batch or a deletion that was outdated when it reached the leader's log.
+    /// Replaces a batch or a deletion that was already outdated when it reached the leader's log.
     Dropped,
-    /// Rows from `Planned::rows`.
+    /// A change of the catalog, as the rows from `Planned::rows`.
     Catalog(Bytes),
     /// Stored consumer offsets; `None` deletes one.
     Offsets(Vec<(PartitionIncarnation, Consumer, Option<u64>)>),
-    /// Raises a partition's start.
+    /// Raises a partition's start offset.
     Trim(PartitionIncarnation, u64),
-    /// Replaces the embedder's record, if its version is still this one.
+    /// Replaces the embedder's record, if the record still has this version.
     Record(u64, Bytes),
-    /// Raises the cluster to level 2, with these starts.
+    /// Raises the cluster to level 2, with these initial start offsets.
     Upgrade(StartOffsets),
-    /// Raises the starts of partitions.
+    /// Raises the start offsets of partitions.
     Starts(StartOffsets),
-    /// Only between the proposal and the leader's log, which replaces it.
+    /// A proposed batch. It is never stored: the leader converts it when it appends the entry to
+    /// its log.
     #[serde(skip)]
     Send(Box<UnstampedBatch>),
-    /// Likewise. The starts were planned when the entries below this index were applied.
+    /// A proposed deletion, which is converted like `Send`. The start offsets were planned when the
+    /// entries below this index had been applied.
     #[serde(skip)]
     Delete(u64, Vec<(PartitionIncarnation, PlannedStart)>),
 }
@@ -152,7 +158,8 @@ pub(crate) enum Command {
 /// The first retained offsets of partitions.
 pub(crate) type StartOffsets = Vec<(PartitionIncarnation, u64)>;
 
-/// Which commands and files a cluster may use. `docs/cluster.md` lists the guarantees of each level.
+/// The cluster's feature version, which determines the commands and file formats that it may use.
+/// `docs/cluster.md` lists the guarantees of each level.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum ClusterLevel {
     #[default]
@@ -163,7 +170,7 @@ pub(crate) enum ClusterLevel {
 impl ClusterLevel {
     pub(crate) const HIGHEST: ClusterLevel = ClusterLevel::Two;
 
-    /// The lowest level that has `entry`.
+    /// Returns the lowest level that supports `entry`.
     pub(crate) fn required_by(entry: &Entry) -> ClusterLevel {
         match entry.payload {
             EntryPayload::Normal(Command::Upgrade(_) | Command::Starts(_)) => ClusterLevel::Two,
@@ -172,15 +179,16 @@ impl ClusterLevel {
     }
 }
 
-/// What applying a command has done.
+/// The result of applying a command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Outcome {
     Done,
-    /// The batch has this base offset.
+    /// The batch was stored at this base offset.
     Stored(u64),
-    /// Nothing: its partition has ended.
+    /// The command had no effect, because its partition was deleted or purged, or the leader
+    /// dropped it.
     Discarded,
-    /// Nothing: it was planned on an earlier state.
+    /// The command had no effect, because it was planned on an earlier state.
     Outdated,
 }
 
@@ -198,7 +206,7 @@ pub(crate) fn batch_of_mut(entry: &mut Entry) -> Option<&mut Batch> {
     }
 }
 
-/// About how many bytes `entry` takes, with its batch if `with_batch`.
+/// Returns the approximate size of `entry` in bytes, including its batch if `with_batch`.
 pub(crate) fn estimated_bytes(entry: &Entry, with_batch: bool) -> usize {
     128 + match &entry.payload {
         EntryPayload::Normal(Command::Batch(batch)) if with_batch => batch.len as usize,
@@ -211,7 +219,7 @@ pub(crate) fn estimated_bytes(entry: &Entry, with_batch: bool) -> usize {
     }
 }
 
-/// Without contents, which may be messages or password hashes.
+/// Omits the contents, which may be messages or password hashes.
 impl fmt::Display for Command {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {

@@ -1,16 +1,16 @@
-//! Why a change was not made.
+//! The errors of replicated writes.
 
 use corelog::error::FormatError;
 
-/// The largest record, and the largest change of the catalog.
+/// The maximum size of the embedder's record, and of one change of the catalog.
 pub(crate) const COMMAND_BYTES_MAX: usize = 48 << 20;
 
 /// A change did not succeed.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum WriteError {
-    /// It was not made and never will be: this node does not serve, it or a majority lacks disk space, or
-    /// the record has changed. Try again, here or on the leader.
+    /// The change was not made and never will be: this node is not the serving leader, this node or
+    /// a majority lacks disk space, or the record has changed. Try again, here or on the leader.
     #[error("the change was not accepted; retry on the leader")]
     NotAccepted,
     /// The node lost its majority or its leadership meanwhile. The change may still take effect.

@@ -1,4 +1,5 @@
-//! Events for the operator. `docs/cluster.md` lists them; their names and fields stay.
+//! Log events for the operator. `docs/cluster.md` lists them; their names and fields must not
+//! change.
 
 use std::fmt::Display;
 use std::net::SocketAddr;
@@ -14,12 +15,13 @@ use crate::sync::lock;
 use crate::{Addresses, Role};
 
 const TARGET: &str = "corelog::cluster";
-/// A warning about one subject is repeated this often at most.
+/// The minimum interval between two warnings about the same node.
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
 #[derive(Default)]
 pub(crate) struct Events {
-    /// The subjects of recent warnings: a node's id, or 0 for strangers.
+    /// The subject and time of each recent warning. The subject is a node's id, or 0 for a refused
+    /// connection.
     recent_warnings: Mutex<Vec<(u64, Instant)>>,
 }
 

@@ -20,10 +20,10 @@ use crate::store::Checkpoint;
 /// Receives `input` as the bytes of a connection, and as the body of every kind of message.
 ///
 /// # Panics
-/// If a message that was accepted changes when it is sent on.
+/// If an accepted message changes when it is encoded and decoded again.
 pub async fn receive(input: &[u8]) {
     let _ = reader(input).receive::<Request>(IO_TIMEOUT).await;
-    // The second copy supplies the batches that follow an append.
+    // The unframed second copy of `input` serves as the batch bytes that follow an append request.
     let stream = [&encode_frame(input), input].concat();
     round_trip::<Request>(&stream).await;
     round_trip::<Query>(&stream).await;

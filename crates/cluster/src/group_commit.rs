@@ -1,31 +1,34 @@
 //! Gathers the small sends of a few producers into one round of replication.
 //!
-//! Producers that send again after each acknowledgement split into groups, and each group waits for the
-//! other's write before its own. Waiting until all are back saves that write and its messages. Other loads
-//! make the wait time out, which suspends it.
+//! Producers that send again after each acknowledgement tend to split into groups, and each group
+//! waits for the other group's write before its own. Waiting until every producer has sent its next
+//! request saves that write and its network messages. Under other loads the wait times out, and
+//! waiting is then suspended for some rounds.
 
 use std::time::Duration;
 
 use tokio::sync::mpsc::Receiver;
 
-/// More producers than this form large groups without waiting.
+/// With more producers than this, large groups form without waiting.
 const PRODUCERS_MAX: usize = 16;
 const TIMEOUT: Duration = Duration::from_millis(1);
 const BACKOFF_MAX: u32 = 4096;
 
 #[derive(Default)]
 pub(crate) struct GroupCommit {
-    /// The most producers that had a request outstanding at once, since the last timeout.
+    /// The highest number of producers that had a request outstanding at the same time, since the
+    /// last timeout.
     peak_producers: usize,
-    /// Remaining rounds that do not wait.
+    /// The number of upcoming rounds that do not wait.
     rounds_to_skip: u32,
     /// The rounds to skip after a timeout. Timeouts double it, and successes shrink it.
     backoff: u32,
 }
 
 impl GroupCommit {
-    /// The next round's requests, in order; none if the queue is closed. `outstanding` counts the requests
-    /// that are queued or in flight. Only those for which `may_wait` holds are delayed.
+    /// Returns the next round's requests, in order, or none if the queue is closed. `outstanding`
+    /// counts the requests that are queued or in flight. Only requests for which `may_wait` is true
+    /// are delayed.
     pub(crate) async fn next_round<T>(
         &mut self,
         queue: &mut Receiver<T>,
@@ -88,7 +91,7 @@ mod tests {
             let ((sender, mut queue), mut commit, mut waits) =
                 (channel(8), GroupCommit::default(), 0);
             for request in 0..2_000 {
-                // Renews the task's budget, whose end would look like a wait.
+                // Renews tokio's cooperative budget. Exhausting it would look like a wait.
                 tokio::task::yield_now().await;
                 sender.try_send(request).unwrap();
                 let mut next = pin!(commit.next_round(&mut queue, || producers, |_| true));

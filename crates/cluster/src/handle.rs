@@ -1,4 +1,4 @@
-//! The embedder's way to change replicated state.
+//! The handle through which the embedder changes replicated state.
 
 use std::io;
 use std::ops::Range;
@@ -19,14 +19,16 @@ use crate::shared::Shared;
 use crate::sync::lock;
 use crate::{Status, coordinator, retention};
 
-/// Changes the state of a cluster through its [`Node`](crate::Node). It is cheap to clone, and its futures
-/// work on any thread and runtime. Dropping one does not cancel a change that was proposed.
+/// Changes the state of a cluster through its [`Node`](crate::Node). It is cheap to clone, and its
+/// futures work on any thread and runtime. Dropping a future does not cancel a change that was
+/// proposed.
 #[derive(Clone)]
 pub struct Cluster(pub(crate) Arc<Shared>);
 
 impl Cluster {
     /// True while this node is the leader, has applied all earlier terms, and holds a lease from a
-    /// majority. Its engine then shows every acknowledged change. This costs one look at the clock.
+    /// majority. Its engine then shows every acknowledged change. A call costs one read of the
+    /// clock.
     pub fn serves(&self) -> bool {
         self.0.is_serving()
     }
@@ -43,7 +45,8 @@ impl Cluster {
         status
     }
 
-    /// True if a leader has contacted this node after `since`. It does so several times a second.
+    /// True if a leader has contacted this node after `since`. A leader does so several times a
+    /// second.
     pub fn has_heard_leader_since(&self, since: Instant) -> bool {
         self.0.has_heard_leader_since(since)
     }
@@ -81,8 +84,8 @@ impl Cluster {
         node.append_budget.run(batch.len(), append).await.unwrap_or(Err(WriteError::NotAccepted))
     }
 
-    /// The engine's catalog, with replicated changes. They fail with `Busy` where [`WriteError`] has
-    /// `NotAccepted`, and with `Closed` where it has `Unknown`.
+    /// Returns the engine's catalog, set up to replicate its changes. A change fails with `Busy` in
+    /// the cases of [`WriteError`]'s `NotAccepted`, and with `Closed` in those of `Unknown`.
     pub fn catalog(&self) -> Catalog {
         let shared = Arc::clone(&self.0);
         self.0.client.catalog().proposing(move |proposal| match shared.proposals.try_reserve() {
@@ -91,10 +94,11 @@ impl Cluster {
         })
     }
 
-    /// Replicates the offset that was just stored or deleted in this node's engine.
+    /// Replicates the consumer offset that was just stored or deleted in this node's engine.
     ///
     /// # Errors
-    /// `Unknown`. Unless it was replicated, the engine's offset is then put back.
+    /// `Unknown`. If the change was not replicated, the engine's offset is then reset to the
+    /// replicated one.
     pub async fn offset_stored(
         &self,
         partition: PartitionId,
@@ -131,7 +135,7 @@ impl Cluster {
                 waiters.retain(|waiter| !waiter.is_closed());
                 waiters.extend(waiter);
             }
-            // The offset has gone with its partition, on every node.
+            // The offset was deleted with its partition, on every node.
             None => drop(waiter.map(|waiter| waiter.send(()))),
         }
     }
@@ -154,8 +158,9 @@ impl Cluster {
         task.await.unwrap_or(Err(WriteError::Unknown))
     }
 
-    /// Deletes, on every node, the segments below `start`, which this node's engine has deleted. If it
-    /// fails, this node alone lacks them, so prefer [`Cluster::delete_segments`].
+    /// Deletes the segments below `start` on every node, after this node's engine has already
+    /// deleted them. If the call fails, only this node lacks them, so prefer
+    /// [`Cluster::delete_segments`].
     ///
     /// # Errors
     /// See [`WriteError`].
@@ -171,11 +176,12 @@ impl Cluster {
             .map(drop)
     }
 
-    /// Has the peers record what this node has [accepted as lost](corelog::repair::accept_loss) among
-    /// `offsets`. On success a majority has the decision, so every later leader finds it.
+    /// Makes the peers record the messages among `offsets` that this node has [accepted as
+    /// lost](corelog::repair::accept_loss). On success a majority has stored the decision, so every
+    /// later leader finds it.
     ///
     /// # Errors
-    /// No majority has recorded it. The message names each obstacle.
+    /// No majority has recorded the loss. The message gives the reason for each peer that failed.
     pub async fn replicate_loss(
         &self,
         partition: PartitionId,

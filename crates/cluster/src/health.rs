@@ -1,4 +1,5 @@
-//! Decides from what a node knows whether it is ready, trusted and fit to lead. No I/O, and no clock.
+//! Decides whether a node is ready, may vote, and is fit to lead. It does no I/O and does not read
+//! the clock.
 
 #[cfg(test)]
 mod tests;
@@ -12,10 +13,12 @@ use crate::net::peers::{ApplyReport, NodeReport};
 use crate::timing::Timing;
 use crate::{Member, Role, Status};
 
-/// A node is catching up if it takes longer to apply a committed entry, or lacks more bytes.
+/// A node counts as catching up if it needs longer than this to apply a committed entry, or lags by
+/// more bytes than the next constant.
 const LAG_TIME_MAX: Duration = Duration::from_secs(2);
 const LAG_BYTES_MAX: u64 = 64 << 20;
-/// An exhausted follower gives the others this long to commit an entry without it.
+/// A follower that has run out of disk space gives the other nodes this long to commit an entry
+/// without it.
 const COMMIT_WAIT: Duration = Duration::from_secs(1);
 /// A leader stops serving if committing or applying its next entry makes no progress for this long.
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -32,34 +35,38 @@ pub(crate) const MAJORITY_FULL_MESSAGE: &str = "no reachable majority has disk s
 const MAJORITY_FULL_NO_QUORUM_MESSAGE: &str = "no reachable majority has disk space, so sends are refused, and so are \
     deletions; add space to the nodes whose disks are nearly full";
 
-/// What a node knows at one moment.
+/// The inputs of a health decision: the node's state at one moment.
 #[derive(Debug, Default)]
 pub(crate) struct NodeView {
-    /// Without its problem.
+    /// The node's status, without `problem`.
     pub(crate) status: Status,
-    /// Of the reachable peers.
+    /// The reports of the reachable peers, by node id.
     pub(crate) reports: BTreeMap<u64, NodeReport>,
     pub(crate) applied_by_peers: BTreeMap<u64, ApplyReport>,
-    /// See [`Store::apply_steps`](crate::store::Store::apply_steps).
+    /// This node's apply progress counter. See
+    /// [`Store::apply_steps`](crate::store::Store::apply_steps).
     pub(crate) apply_steps: u64,
-    /// The index of the last membership in its log.
+    /// The index of the last membership entry in this node's log.
     pub(crate) membership_index: u64,
     pub(crate) is_joined: bool,
     pub(crate) is_suspect: bool,
     pub(crate) is_serving: bool,
-    /// The leader that it has voted for, and its own last applied entry.
+    /// The leader that this node has voted for.
     pub(crate) voted_for: Option<LeaderId>,
     pub(crate) applied: Option<LogId>,
-    /// That leader has committed an entry of its own, so its commit index is complete.
+    /// Whether that leader has committed an entry of its own term, so that its commit index is up
+    /// to date.
     pub(crate) is_commit_known: bool,
     pub(crate) is_receiving_snapshot: bool,
-    /// It has yet to look for holes at the starts of its partitions.
+    /// Whether the node still has to check its partitions for missing messages after their start
+    /// offsets.
     pub(crate) are_start_offsets_unchecked: bool,
     pub(crate) missing_messages: u64,
     pub(crate) full_disk: Option<PathBuf>,
     pub(crate) is_majority_full: bool,
     pub(crate) has_uncommitted: bool,
-    /// A full majority holds up a send, and the other voters could elect a leader without it.
+    /// Whether an uncommitted send is blocked because a majority lacks disk space, and the other
+    /// voters could elect a leader without this node.
     pub(crate) has_blocked_send: bool,
     pub(crate) is_clock_wrong: bool,
     pub(crate) awaits_backup: bool,
@@ -72,22 +79,23 @@ pub(crate) struct NodeView {
 pub(crate) struct HealthDecision {
     /// Every reason why the node is not ready.
     pub(crate) problem: Option<String>,
-    /// The others commit nothing without it, as far as it can tell.
+    /// Whether the other nodes appear unable to commit without this node.
     pub(crate) is_needed_for_commit: bool,
     pub(crate) should_clear_suspect: bool,
-    /// Why it hands over now.
+    /// The reason to hand over the leadership now, if any.
     pub(crate) handover_reason: Option<&'static str>,
-    /// It leads, and its followers respond to heartbeats but store nothing.
+    /// Whether this node leads, and its followers respond to heartbeats but store no entries.
     pub(crate) is_stuck: bool,
     pub(crate) should_step_down: bool,
 }
 
-/// Measures how long a position takes to reach a goal that moves on.
+/// Measures how long a position takes to reach a moving target.
 #[derive(Default)]
 struct LagTimer(Option<(u64, Instant)>);
 
 impl LagTimer {
-    /// How long the oldest goal has been known. Once it is reached, the next call sets a new one.
+    /// Returns how long the current target has been pending. Once `position` reaches it, the next
+    /// call makes `goal` the new target.
     fn update(&mut self, position: u64, goal: u64, now: Instant) -> Duration {
         let (oldest, since) = *self.0.get_or_insert((goal, now));
         self.0.take_if(|_| position >= oldest.min(goal));
@@ -95,17 +103,18 @@ impl LagTimer {
     }
 }
 
-/// What the decisions remember between two views.
+/// The state that is carried from one health decision to the next.
 #[derive(Default)]
 pub(crate) struct Health {
     catch_up_timer: LagTimer,
     apply_timer: LagTimer,
     commit_timer: LagTimer,
     replication_timer: LagTimer,
-    /// The apply steps of each voter at the last view.
+    /// Each voter's apply progress counter at the last decision.
     last_apply_steps: BTreeMap<u64, u64>,
     is_caught_up: bool,
-    /// The end of its leader's log, as first reported during this run.
+    /// The entry that a suspect node must apply before it votes again: the end of its leader's log,
+    /// as first reported during this run.
     catch_up_target: Option<LogId>,
 }
 
@@ -114,8 +123,9 @@ impl Health {
         let Status { role, applied, lag, .. } = view.status;
         let (committed, leads) = (applied + lag, role == Role::Leader);
         let last = view.voted_for.and_then(|leader| view.reports.get(&leader.node_id)?.last);
-        // A suspect node has kept its vote, so no earlier leader counts. Whatever it had acknowledged and may
-        // be committed is therefore in this leader's log, at or before that entry.
+        // A suspect node has kept its vote, so earlier leaders can be ignored. Every entry that the
+        // node had acknowledged and that may be committed is therefore in this leader's log, at or
+        // before the reported entry.
         let mut reported = self.catch_up_target.into_iter().chain(last);
         self.catch_up_target = reported.find(|it| Some(it.leader_id) == view.voted_for);
         let has_entries = self.catch_up_target.is_some() && view.applied >= self.catch_up_target;
@@ -168,7 +178,7 @@ impl Health {
     }
 }
 
-/// The follower that should lead next, and whether it reports itself as fit.
+/// Returns the follower that should lead next, and whether it reports itself as fit to lead.
 pub(crate) fn successor(
     status: &Status,
     reports: &BTreeMap<u64, NodeReport>,
@@ -181,7 +191,7 @@ pub(crate) fn successor(
 }
 
 impl NodeView {
-    /// Why another node should lead instead of this one.
+    /// Returns a reason why another node should lead instead of this one, if there is any.
     pub(crate) fn reason_not_to_lead(&self) -> Option<&'static str> {
         let all = [
             (self.full_disk.is_some(), DISK_FULL_MESSAGE),
@@ -241,7 +251,7 @@ impl NodeView {
         (!all.is_empty()).then(|| all.join("; "))
     }
 
-    /// What keeps a peer from helping this node.
+    /// Describes why a peer cannot help this node to elect a leader or to copy messages.
     fn peer_problem(
         &self,
         Member { id, addresses, .. }: &Member,
@@ -263,7 +273,8 @@ impl NodeView {
         self.timeout_advice("a round trip to a peer", self.round_trip, Timing::for_round_trip)
     }
 
-    /// The same for the disk. Without a majority there is no election, and the last vote may be old.
+    /// Like `slow_network_advice`, for a slow disk. Returns `None` without a reachable majority,
+    /// because no election is held then and the last measurement may be old.
     fn slow_disk_advice(&self) -> Option<String> {
         let is_up = |it: &&Member| it.id == self.status.id || self.reports.contains_key(&it.id);
         let can_elect =

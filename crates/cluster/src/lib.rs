@@ -1,10 +1,10 @@
-//! Replicates a Corelog engine across nodes. [openraft] does all consensus, with one Raft group for the
-//! whole cluster: it adds availability, not write capacity.
+//! Replicates a Corelog engine across nodes. [openraft] does all consensus, with one Raft group for
+//! the whole cluster: it adds availability, not write capacity.
 //!
-//! Open the engine as a [state machine](corelog::EngineBuilder::state_machine), start a [`Node`] on it, and
-//! make every change through its [`Cluster`] handle. Read from the engine directly, while
-//! [`Cluster::serves`]. [`administer`] initialises a cluster and changes its members, and [`restore`]
-//! repairs what a member's engine needs to open.
+//! Open the engine as a [state machine](corelog::EngineBuilder::state_machine), start a [`Node`] on
+//! it, and make every change through its [`Cluster`] handle. Read from the engine directly, while
+//! [`Cluster::serves`] returns true. [`administer`] initialises a cluster and changes its members,
+//! and [`restore`] repairs the files that a member's engine needs in order to open.
 //!
 //! | change | how |
 //! | --- | --- |
@@ -14,9 +14,10 @@
 //! | delete segments | [`Cluster::delete_segments`] |
 //! | the embedder's own state, such as users | [`Record`] and [`Cluster::replace_record`] |
 //!
-//! A change that succeeded is durable on a majority. Polls see only such batches. The node becomes the
-//! engine's [coordinator](corelog::Client::set_coordinator): the leader decides on retention, and damaged
-//! batches are repaired from the peers. Tiering runs on each node by itself. `docs/cluster.md` is the operator's guide.
+//! A change that succeeded is durable on a majority. Polls see only such batches. The node becomes
+//! the engine's [coordinator](corelog::Client::set_coordinator): the leader decides on retention,
+//! and damaged batches are repaired from the peers. Tiering runs on each node by itself.
+//! `docs/cluster.md` is the operator's guide.
 #![forbid(unsafe_code)]
 
 mod action;
@@ -74,7 +75,7 @@ pub use node::Node;
 pub use restore::{expect_empty_partition, restore};
 pub use status::{Member, Role, Status};
 
-/// The folder of a data directory that holds the entry log and the checkpoint.
+/// The subdirectory of a data directory that holds the entry log (the Raft log) and the checkpoint.
 pub const DIRECTORY: &str = "cluster";
 
 /// True if the data directory `data` holds a cluster's state. Its engine must then be opened as a state
@@ -83,46 +84,51 @@ pub fn is_member(data: &Path) -> bool {
     store::CHECKPOINT_FILES.iter().any(|name| data.join(DIRECTORY).join(name).exists())
 }
 
-/// State of the embedder that all nodes share. It is replicated whole, so it must be small.
+/// Application state of the embedder, such as its users, that all nodes share. It is replicated
+/// whole, so it must be small.
 pub trait Record: Send + Sync {
-    /// The state now. It is asked for when a cluster is initialised.
+    /// Returns the current state. It is called when a cluster is initialised, and at startup to
+    /// compare the state with the log.
     fn current(&self) -> Vec<u8>;
 
-    /// Replaces the state, durably. It may block. After a restart, recent states are repeated in order.
+    /// Replaces the state, durably. It may block. After a restart, it may be called again with
+    /// recent states, in order.
     ///
     /// # Errors
-    /// The node then pauses, and calls it again.
+    /// After an error, the node pauses and then calls this method again.
     fn replace(&self, bytes: &[u8]) -> io::Result<()>;
 
-    /// The state that the operator's `request`, from [`Action::Amend`], makes of `state`. It must not block.
+    /// Applies the operator's `request`, from [`Action::Amend`], to `state` and returns the new
+    /// state. It must not block.
     ///
     /// # Errors
-    /// The command is refused with it. By default every request is.
+    /// An error refuses the operator's command. The default implementation refuses every request.
     fn amend(&self, state: &[u8], request: &[u8]) -> io::Result<Vec<u8>> {
         let _ = (state, request);
         Err(io::ErrorKind::Unsupported.into())
     }
 }
 
-/// How a [`Node`] runs.
+/// The configuration of a [`Node`].
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct Options {
     /// The engine's data directory.
     pub data: PathBuf,
-    /// Where others reach this node.
+    /// The addresses at which peers and clients reach this node.
     pub addresses: Addresses,
-    /// The same for all nodes.
+    /// The credentials for the peer protocol. They must be the same on all nodes.
     pub credentials: Credentials,
     /// The longest time between two checkpoints. A node that lags by more than one or two of these
     /// intervals catches up from a snapshot. Default 30 s.
     pub checkpoint_every: Duration,
-    /// A follower calls an election when it has heard no leader for 1.4 to 2 times this. Heartbeats and the
-    /// lease follow from it. It should cover 15 round trips, and be equal on all nodes. Default 1.5 s.
+    /// A follower starts an election when it has not heard from a leader for 1.4 to 2 times this
+    /// timeout. The heartbeat interval and the leader's lease are derived from it. It should cover
+    /// 15 round trips, and be equal on all nodes. Default 1.5 s.
     pub election_timeout: Duration,
-    /// For the entry log, as [`corelog::EngineBuilder::runtime`].
+    /// The I/O runtime of the entry log. See [`corelog::EngineBuilder::runtime`].
     pub runtime: Runtime,
-    /// For the entry log, as [`corelog::EngineBuilder::direct_io`].
+    /// The direct I/O mode of the entry log. See [`corelog::EngineBuilder::direct_io`].
     pub direct_io: DirectIo,
 }
 
@@ -133,7 +139,7 @@ impl Options {
     /// The default of [`Options::election_timeout`].
     pub const ELECTION_TIMEOUT: Duration = timing::Timing::DEFAULT.0;
 
-    /// With defaults for the rest.
+    /// Creates options with default values for all other fields.
     pub fn new(
         data: impl Into<PathBuf>,
         addresses: Addresses,

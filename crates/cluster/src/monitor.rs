@@ -1,4 +1,5 @@
-//! Collects what the node knows, renews its lease, and carries out the decisions of `health`.
+//! Periodically collects the node's state, renews its leader lease, and carries out the decisions
+//! of `health`.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -20,10 +21,12 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(20);
 /// A checkpoint is also due after this many entries, or bytes of the entry log.
 const CHECKPOINT_ENTRIES: u64 = 100_000;
 const CHECKPOINT_BYTES: usize = 128 << 20;
-/// The longest interval while a follower lacks space, because only a snapshot brings it deletions.
+/// The longest checkpoint interval while a follower is out of disk space. Deletions can reach such
+/// a follower only through a snapshot.
 const LOW_SPACE_CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The error with which a leader makes way for one whose log lacks those sends.
+/// The error with which a leader steps down, so that a node whose log lacks the blocked sends can
+/// be elected.
 pub(crate) const BLOCKED_SEND_ERROR: &str = "no majority has disk space for its last sends";
 
 type Metrics = RaftMetrics<Types>;
@@ -92,21 +95,23 @@ struct CheckpointScheduler {
     last_index: Option<u64>,
     /// The index of the last purge that was requested.
     purge_index: u64,
-    /// The followers that needed a snapshot, and have not passed the last checkpoint since.
+    /// The followers that needed a snapshot, and have not yet replicated beyond the last
+    /// checkpoint.
     restoring_followers: BTreeSet<u64>,
 }
 
 impl CheckpointScheduler {
     async fn update(&mut self, node: &RunningNode, metrics: &Metrics, applied: u64) {
         let last = metrics.snapshot.map(|last| last.index);
-        // The entries since the checkpoint before stay, for followers that lag a little.
+        // The entries since the previous checkpoint are kept for followers that lag slightly.
         if let Some(upto) =
             std::mem::replace(&mut self.last_index, last).filter(|before| Some(*before) != last)
         {
             self.purge(node, upto).await;
         }
         let entries = applied.saturating_sub(last.unwrap_or(0));
-        // Entries have completed an interrupted transfer, and only a checkpoint records that.
+        // Ordinary entries have completed an interrupted snapshot transfer, and only a checkpoint
+        // records that.
         let ends_staging = node.store.has_staged_batches() && !node.store.is_receiving_snapshot();
         let is_urgent = {
             let state = node.store.state();
@@ -121,7 +126,8 @@ impl CheckpointScheduler {
         } else if node.shared.space.capacity().full_dir.is_none()
             && node.store.state().missing_messages > 0
         {
-            // An absent node may hold the last copy, and needs the entries to prove that it is committed.
+            // Postpone the checkpoint. An offline node may hold the last copy of the missing
+            // messages, and needs the entries to prove that its copy is committed.
             interval = Duration::MAX;
         }
         let is_due =
@@ -130,7 +136,8 @@ impl CheckpointScheduler {
             self.requested_at = Instant::now();
             let _ = node.raft.trigger().snapshot().await;
         } else if let Some(last) = last.filter(|last| is_due && self.purge_index < *last) {
-            // An idle cluster has no next checkpoint, and a follower may have no space for the entries.
+            // An idle cluster takes no further checkpoint, and a follower may lack the disk space
+            // to keep the entries.
             self.purge(node, last).await;
         }
     }
@@ -155,7 +162,7 @@ impl CheckpointScheduler {
     }
 }
 
-/// The conditions that were logged and still hold.
+/// The conditions that were logged and still hold, so that each is logged only once.
 #[derive(Default)]
 struct LoggedWarnings {
     reason_not_to_lead: Option<&'static str>,
@@ -186,7 +193,7 @@ impl LoggedWarnings {
     }
 }
 
-/// Keeps the peers' addresses and the bounds of the clock current.
+/// Updates the peers' addresses and the bounds on this node's clock.
 fn track_peers(node: &RunningNode, metrics: &Metrics) {
     let (peers, members, mut state) =
         (&node.store.peers, &metrics.membership_config, node.store.state());
@@ -196,7 +203,8 @@ fn track_peers(node: &RunningNode, metrics: &Metrics) {
     state.clock_bounds = ClockBounds::new(clocks, members.voter_ids().count());
 }
 
-/// The highest value that a majority of every set of voters grants.
+/// Returns the highest value that a majority of every voter set has reached. `granted` gives each
+/// voter's value.
 fn quorum_value<T: Ord>(metrics: &Metrics, granted: impl Fn(u64) -> Option<T>) -> Option<T> {
     let configs = [&metrics.membership_config, &metrics.committed_membership_config];
     let sets = configs.into_iter().flat_map(|config| config.get_joint_config());
@@ -204,19 +212,20 @@ fn quorum_value<T: Ord>(metrics: &Metrics, granted: impl Fn(u64) -> Option<T>) -
     sets.map(|voters| reached_by_majority(grants(voters), voters.len())).min()?
 }
 
-/// On a leader, when it sent the last request that the node `id` has acknowledged.
+/// On a leader, returns when it sent the last request that the node `id` has acknowledged.
 fn last_acknowledged_at(metrics: &Metrics, id: u64) -> Option<Instant> {
     let sent = metrics.heartbeat.as_ref()?.get(&id).copied().flatten();
     let now = Instant::now();
     if id == metrics.id { Some(now) } else { now.checked_sub(sent?.into_inner().elapsed()) }
 }
 
-/// Until when this node may serve.
+/// Returns the end of the leader lease, until which this node may serve clients.
 fn lease_end(node: &RunningNode, metrics: &Metrics) -> Option<Instant> {
     let leader = node.leadership()?;
     let is_ready =
         *lock(&node.ready_term) == Some(leader) && *lock(&node.resigned_term) != Some(leader);
-    // A leader that removes itself is succeeded without regard to its lease.
+    // A leader that removes itself has no lease, because its successor does not wait for the lease
+    // to expire.
     let stays = metrics.membership_config.voter_ids().any(|id| id == metrics.id);
     let end = quorum_value(metrics, |id| {
         Some(last_acknowledged_at(metrics, id)? + node.store.peers.lease(id))
@@ -224,7 +233,8 @@ fn lease_end(node: &RunningNode, metrics: &Metrics) -> Option<Instant> {
     end.filter(|_| is_ready && stays && metrics.vote.leader_id == leader)
 }
 
-/// The limit for sends that a majority grants, of the voters that follow this leader now.
+/// Returns the disk space limit for sends that a majority of the voters grants. Only voters that
+/// currently follow this leader count.
 fn majority_space_limit(node: &RunningNode, metrics: &Metrics) -> u64 {
     let peers = &node.store.peers;
     let granted = |id| {
@@ -359,13 +369,13 @@ pub(crate) fn successor(node: &RunningNode) -> Option<(u64, bool)> {
     health::successor(&node.shared.status(), &node.store.peers.reports())
 }
 
-/// Replicates the consumer offsets, and asks openraft to make the [`successor`] the leader. False if this
-/// node does not lead, or has none.
+/// Replicates the consumer offsets, and requests that openraft make the [`successor`] the leader.
+/// Returns false if this node is not the leader or has no successor.
 pub(crate) async fn hand_over(node: &RunningNode, why: &str) -> bool {
     node.shared.offsets_due.notify_one();
     tokio::time::sleep(CHECK_INTERVAL).await;
     let Some((leader, (next, _))) = node.leadership().zip(successor(node)) else { return false };
-    // The successor does not wait for the lease.
+    // Stop serving first, because the successor does not wait for this node's lease to expire.
     *lock(&node.resigned_term) = Some(leader);
     node.shared.set_lease_end(None);
     events::handing_over(next, why);

@@ -31,7 +31,7 @@ use crate::{
 
 const RESTART_DELAY_MIN: Duration = Duration::from_millis(500);
 const RESTART_DELAY_MAX: Duration = Duration::from_secs(8);
-/// Changes of the catalog that wait for their turn.
+/// The maximum number of queued catalog changes.
 const PROPOSALS_MAX: usize = 256;
 
 /// A running node. Dropping it stops the node; do that before closing the engine.
@@ -80,7 +80,8 @@ impl Node {
         crate::timing::Timing(options.election_timeout).raft_config()?;
         listener.set_nonblocking(true)?;
         let dir = options.data.join(DIRECTORY);
-        // The entry log holds the embedder's record.
+        // The directory is private because the entry log holds the embedder's record, which may
+        // contain credentials.
         durable::create_dir(&dir, 0o700)?;
         let wal = open_wal(&dir, &options)?;
         let ((propose, proposals), (phase, phases)) =
@@ -97,13 +98,13 @@ impl Node {
         Ok(Node { cluster: Cluster(shared), phase, thread: Some(thread) })
     }
 
-    /// The handle for changes.
+    /// Returns the handle through which changes are made.
     pub fn cluster(&self) -> Cluster {
         self.cluster.clone()
     }
 
-    /// If this node leads, replicates its consumer offsets and hands over to a follower, so that a stop
-    /// causes no election timeout. Blocks for up to `patience`.
+    /// If this node is the leader, replicates its consumer offsets and hands over to a follower, so
+    /// that stopping it does not cost an election timeout. Blocks for up to `timeout`.
     pub fn resign(&self, timeout: Duration) {
         let began = Instant::now();
         self.phase.send_replace(Phase::Resign);
@@ -115,7 +116,8 @@ impl Node {
             |status: &Status| status.role == Role::Follower && status.leader().is_none();
         let has_led = can_hand_over(&self.cluster.status());
         while has_led && began.elapsed() < timeout {
-            // The successor needs this node's vote if another one is down.
+            // Wait for the election too, because the successor needs this node's vote if another
+            // node is down.
             let status = self.cluster.status();
             if !can_hand_over(&status) && !is_electing(&status) {
                 break;
@@ -152,11 +154,12 @@ impl NodeThread {
                 RESTART_DELAY_MAX.min(2 * pause)
             };
             if error == monitor::BLOCKED_SEND_ERROR {
-                // This node has the longest log, so the others must hold their election without it.
+                // This node has the longest log and would win again, so pause until the others have
+                // held their election.
                 pause = 4 * self.shared.options.election_timeout;
             }
             self.shared.events.node_paused(&error, pause);
-            // Clients can still learn from it where else to ask.
+            // Keep the list of members, so that clients can still learn which other nodes to try.
             let mut status = Status::clone(&self.shared.status());
             status.members.iter_mut().for_each(|it| it.is_silent = it.role == Role::Leader);
             (status.role, status.failures) = (Role::None, status.failures + 1);
@@ -174,8 +177,8 @@ impl NodeThread {
         }
     }
 
-    /// Runs `work` on a new runtime that answers the cluster port, until it ends or the node stops. All
-    /// tasks end with the runtime.
+    /// Runs `work` on a new runtime that also serves the cluster port, until `work` ends or the
+    /// node stops. All tasks end with the runtime.
     fn with_listener(
         &mut self,
         work: impl AsyncFnOnce(&mut NodeThread) -> io::Result<()>,
@@ -198,9 +201,11 @@ impl NodeThread {
         })
     }
 
-    /// One run. `Ok` asks for the next one at once.
+    /// Recovers the store and runs the node until it fails, stops or restarts. After `Ok`, the next
+    /// run starts without a pause.
     fn run_once(&mut self, wal: Option<Engine>) -> io::Result<()> {
-        // First, so that a run that fails does not leave the request to a later one.
+        // Reset the flag first, so that a failed run does not leave the `force-init` request to a
+        // later run.
         let is_forced = self.shared.is_force_init_requested.swap(false, Ordering::Relaxed);
         let dir = self.shared.options.data.join(DIRECTORY);
         let wal = wal.map_or_else(|| open_wal(&dir, &self.shared.options), Ok)?;
@@ -239,7 +244,7 @@ impl NodeThread {
         })
     }
 
-    /// Releases everybody who waits for the run that has ended.
+    /// Fails all requests that still wait for the run that has ended.
     fn end_run(&mut self) {
         self.shared.set_lease_end(None);
         let ended = lock(&self.shared.running).take();

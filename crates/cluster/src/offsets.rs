@@ -1,7 +1,8 @@
 //! Keeps the engine's consumer offsets and the replicated ones equal.
 //!
-//! The leader's engine changes first, because it validates and fences. Its changes are then proposed in
-//! groups. On any other node, and on a leader before it serves, the engine follows the replicated offsets.
+//! The leader's engine changes first, because it validates each change and fences off outdated
+//! group members. Its changes are then proposed in groups. On any other node, and on a leader
+//! before it serves, the engine follows the replicated offsets.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -17,21 +18,21 @@ use crate::store::retry;
 use crate::sync::lock;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
-/// Offsets that nobody waits for are proposed this often.
+/// The interval for proposing changed offsets that no caller waits for.
 const COALESCE_INTERVAL: Duration = Duration::from_millis(250);
-/// A new leader waits this long at most for offsets that its engine refuses.
+/// The longest time that a new leader waits for its engine to accept all replicated offsets.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(1);
 const CONCURRENT_CALLS_MAX: usize = 256;
 const OFFSETS_PER_ENTRY: usize = 1 << 16;
 
-/// Runs until the engine fails. It also tells the node when it is ready to lead.
+/// Synchronises the offsets until the engine fails. It also marks a new leader as ready to serve.
 pub(crate) async fn synchronise(node: &RunningNode) -> io::Result<()> {
     let (mut proposed, mut settled) = (Instant::now(), Instant::now());
     loop {
         let is_due =
             tokio::time::timeout(CHECK_INTERVAL, node.shared.offsets_due.notified()).await.is_ok();
         let applied = node.store.state().applied.last_log_id.map(|last| last.leader_id);
-        // A leader has applied all earlier terms once it has applied an entry of its own.
+        // A leader has applied all earlier terms once it has applied an entry of its own term.
         let leader =
             node.leadership().filter(|leader| Some(*leader) == applied && !node.store.is_suspect());
         let ready = *lock(&node.ready_term);
@@ -45,7 +46,8 @@ pub(crate) async fn synchronise(node: &RunningNode) -> io::Result<()> {
                 *lock(&node.ready_term) = None;
                 copy_replicated_to_engine(node).await?;
                 node.store.check_start_offsets().await?;
-                // An offset waits while its batch is being placed.
+                // The engine rejects a consumer offset until its batch has reached the partition,
+                // so wait for that.
                 let is_settled = leader.is_none() || node.store.state().stale_offsets.is_empty();
                 settled = if is_settled { Instant::now() } else { settled };
                 *lock(&node.ready_term) =
@@ -82,12 +84,13 @@ async fn propose_changed_offsets(node: &RunningNode, leader: LeaderId) -> io::Re
     Ok(())
 }
 
-/// Puts the replicated offsets into the engine, in place of any that were not replicated.
+/// Writes the replicated offsets to the engine, overwriting any that were not replicated.
 async fn copy_replicated_to_engine(node: &RunningNode) -> io::Result<()> {
     let unreplicated = std::mem::take(&mut *lock(&node.shared.changed_offsets));
     let (mut stale, is_all_stale) = {
         let mut state = node.store.state();
-        // Until then the engine is ahead of the replicated offsets.
+        // Until the entries below `until` are applied again, the engine is ahead of the replicated
+        // offsets.
         if state.all_offsets_stale_until.is_some_and(|until| state.next_to_apply() < until) {
             return Ok(());
         }
@@ -158,7 +161,7 @@ async fn write_to_engine(
             Err(OffsetError::Storage(NothingStored | GroupIsGone { .. } | TooMany { .. })) => {
                 Ok(())
             }
-            // Its batch is still being placed.
+            // The offset's batch has not reached the partition yet, so retry later.
             Err(OffsetError::Storage(OutOfRange { .. })) => {
                 node.store.state().stale_offsets.insert((partition, consumer));
                 Ok(())
@@ -169,7 +172,7 @@ async fn write_to_engine(
     put.await.map(drop)
 }
 
-/// The result of `call`, or `None` if the life has ended.
+/// Returns the result of `call`, or `None` if the partition was deleted or purged.
 async fn call_if_current<T, F>(
     node: &RunningNode,
     partition: PartitionIncarnation,
@@ -185,7 +188,7 @@ where
         }
         match call(client).await {
             Ok(result) => return Ok(Some(result)),
-            // The catalog lists a partition before it is opened.
+            // The catalog lists a partition before it is opened, so retry.
             Err(OffsetError::Unavailable(Unavailable::UnknownPartition(_))) => {}
             Err(_) if !node.store.is_current(partition) => return Ok(None),
             Err(error) => return Err(io::Error::other(format!("{}: {error}", partition.id()))),

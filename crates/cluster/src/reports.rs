@@ -17,7 +17,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// Missing messages are counted this often, and ten times as often while there are any.
 const COUNT_INTERVAL: Duration = Duration::from_secs(2);
 
-/// This node's report for a peer that has applied the entries below `applied`.
+/// Returns this node's report for a peer that has applied the entries below `applied`.
 pub(crate) fn report(node: &RunningNode, applied: u64) -> Response {
     let (is_receiving, capacity) =
         (node.store.is_receiving_snapshot(), node.shared.space.capacity());
@@ -53,7 +53,7 @@ pub(crate) fn report(node: &RunningNode, applied: u64) -> Response {
     Response::Report(report, Some(details))
 }
 
-/// Keeps the peers' reports current. Never ends.
+/// Periodically refreshes the peers' reports. Never returns.
 pub(crate) async fn collect(node: &RunningNode) {
     let mut requests = HashMap::<u64, JoinHandle<()>>::new();
     loop {
@@ -72,7 +72,7 @@ pub(crate) async fn collect(node: &RunningNode) {
     }
 }
 
-/// Runs until the engine fails.
+/// Periodically counts the messages that this node lacks. Runs until the engine fails.
 pub(crate) async fn count_missing(node: &RunningNode) -> io::Result<()> {
     let mut counted = Instant::now();
     loop {

@@ -1,6 +1,8 @@
-//! Restores the replicated files that the engine needs to open: the catalog and the partitions' directories.
+//! Restores the replicated files that the engine needs to open: the catalog and the partitions'
+//! directories.
 //!
-//! The leader's catalog may be ahead of this node's entries. The node is then suspect until it has caught up.
+//! The leader's catalog may be ahead of this node's entries. The node is then marked as suspect,
+//! and does not vote until it has caught up.
 
 use std::io;
 use std::path::Path;
@@ -20,14 +22,17 @@ use crate::{DIRECTORY, Options, events};
 const LEADER_WAIT_TIMEOUTS: u32 = 20;
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
-/// Replaces a member's lost, damaged or outdated catalog with the leader's, and has its lost partitions
-/// created again, for repair from the peers. Call it before opening the engine. It blocks, and does nothing
-/// to a sound directory, to that of a sole member, or to one that cannot be read.
+/// Replaces a member's lost, damaged or outdated catalog with the leader's, and recreates its lost
+/// partitions, which are then repaired from the peers. Call it before opening the engine. It
+/// blocks. It does nothing if the data directory is intact, cannot be read, or belongs to a
+/// cluster's only member.
 ///
 /// # Errors
-/// The catalog needs a leader and none has responded for 20 election timeouts, or a write has failed.
+/// The catalog must be fetched and no leader has responded for 20 election timeouts, or a write has
+/// failed.
 pub fn restore(options: &Options) -> io::Result<()> {
-    // Opening the engine and the node reports the errors that end this early.
+    // Errors that cause an early return here are reported later, when the engine and the node are
+    // opened.
     let replica = crate::is_member(&options.data).then(|| OfflineReplica::open(&options.data));
     let Some(Ok(mut replica)) = replica else { return Ok(()) };
     let dir = options.data.join(DIRECTORY);
@@ -45,7 +50,8 @@ pub fn restore(options: &Options) -> io::Result<()> {
     if needs_catalog {
         events::waiting_for_catalog();
         let export = match runtime.block_on(fetch_catalog(options, &history)) {
-            // The directory may be a stray one, and an election may need this node.
+            // Keep the local catalog: the unknown partition directory may be a stray one, and an
+            // election may need this node.
             Err(_) if is_usable => return Ok(()),
             export => export?,
         };
@@ -62,7 +68,8 @@ pub fn restore(options: &Options) -> io::Result<()> {
     Ok(())
 }
 
-/// Records that the operator has given up a partition's directory, so that its offsets become a hole.
+/// Records that the operator has accepted the loss of a partition's directory, so that the node
+/// treats its messages as missing.
 ///
 /// # Errors
 /// The record cannot be written.
@@ -70,7 +77,8 @@ pub fn expect_empty_partition(data: &Path, incarnation: u64) -> io::Result<()> {
     mark_lost(&data.join(DIRECTORY), incarnation)
 }
 
-/// Asks at every member's address, this node's included, since they may have been swapped.
+/// Requests the leader's catalog at every member's address. That includes this node's own, since
+/// addresses may have been swapped.
 async fn fetch_catalog(options: &Options, history: &StoredHistory) -> io::Result<Vec<u8>> {
     let (began, wanted) = (Instant::now(), Request::Catalog { cluster: history.cluster });
     let request_catalog = async |address| match request(
@@ -101,7 +109,8 @@ async fn fetch_catalog(options: &Options, history: &StoredHistory) -> io::Result
 /// Responds to [`Request::Catalog`].
 pub(crate) async fn export_catalog(node: &RunningNode, cluster: u128) -> Reply {
     let leads = node.shared.is_serving() && node.store.state().hard_state.cluster == Some(cluster);
-    // A follower may have applied an entry before the leader.
+    // Wait until all committed entries are applied, because a follower may have applied one before
+    // the leader.
     let committed = node.raft.metrics().borrow_watched().cluster_committed.map(|it| it.index);
     let wait = node.raft.wait(Some(IO_TIMEOUT));
     match leads && wait.applied_index_at_least(committed, "export").await.is_ok() {

@@ -1,4 +1,4 @@
-//! The leader turns what its engine would delete into committed starts.
+//! Retention on the leader: turns the deletions that its engine plans into committed start offsets.
 
 use std::time::Duration;
 
@@ -12,13 +12,15 @@ use crate::shared::RunningNode;
 use crate::store::retry;
 use crate::sync::lock;
 
-/// The partitions that become due within this time share an entry.
+/// Partitions whose retention becomes due within this time share one log entry.
 const COALESCE_DELAY: Duration = Duration::from_millis(20);
 const CONCURRENT_PLANS_MAX: usize = 256;
-/// How often a requested deletion waits for the consumer offsets that allow it to be replicated.
+/// The number of attempts at a requested deletion. An attempt fails until the consumer offsets that
+/// allow the deletion are replicated.
 const DELETE_ATTEMPTS: usize = 20;
 
-/// Never ends. The engine repeats its notice until a partition's start has moved.
+/// Proposes deletions for the partitions whose retention is due. Never returns. Failures are
+/// ignored, because the engine repeats its notification until a partition's start offset has moved.
 pub(crate) async fn run(node: &RunningNode) {
     let (due, signal) = &node.shared.retention_due;
     loop {
@@ -26,7 +28,7 @@ pub(crate) async fn run(node: &RunningNode) {
         tokio::time::sleep(COALESCE_DELAY).await;
         let (due, mut partitions) = (std::mem::take(&mut *lock(due)), node.store.partitions());
         partitions.retain(|partition| due.contains(&partition.incarnation()));
-        // Size limits apply without an agreed time.
+        // If the voters agree on no time, nothing expires by age, but size limits still apply.
         let deletion = Deletion::Retention { now_us: agreed_time_us(node).unwrap_or(0) };
         for partitions in partitions.chunks(CONCURRENT_PLANS_MAX) {
             let _planning = node.planning_lock.lock().await;
@@ -65,7 +67,7 @@ pub(crate) async fn delete_segments(
         let outcome = node.shared.propose(Command::Delete(planned_at, vec![plan])).await?;
         drop(planning);
         if outcome == Outcome::Done {
-            // If this fails, the engine deletes them later.
+            // If this fails, the engine deletes the segments later.
             let _ = client.trim_to(partition.id(), plan.1.offset).await;
             return Ok(());
         }
@@ -85,7 +87,8 @@ async fn plan_deletion(
     Ok(plan.map(|plan| (partition, plan)))
 }
 
-/// The time that the clocks of a majority have reached. Nodes of level 1 report no clock.
+/// Returns the time that the clocks of a majority have reached. Nodes that support only level 1
+/// report no clock.
 fn agreed_time_us(node: &RunningNode) -> Option<u64> {
     let (status, peers) = (node.shared.status(), &node.store.peers);
     let clocks = status.voters().filter_map(|voter| match voter.id == status.id {

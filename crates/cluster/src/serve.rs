@@ -1,4 +1,5 @@
-//! Accepts connections from other nodes and from commands, and answers them.
+//! Accepts connections from other nodes and from administrative commands, and handles their
+//! requests.
 
 use std::collections::VecDeque;
 use std::io;
@@ -22,22 +23,22 @@ use crate::replicate::snapshot;
 use crate::shared::{RunningNode, Shared};
 use crate::{admin, reports, restore};
 
-/// Connections that have not authenticated yet, and those that have.
+/// The limits on connections that have not authenticated yet, and on authenticated ones.
 const HANDSHAKES_MAX: usize = 16;
 const CONNECTIONS_MAX: usize = 32;
 
-/// Runs until its runtime ends.
+/// Accepts connections until the runtime shuts down.
 pub(crate) async fn accept_all(listener: TcpListener, shared: Arc<Shared>) {
     let connections = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     let mut handshakes = VecDeque::<JoinHandle<()>>::new();
     loop {
         let Ok((socket, from)) = listener.accept().await else {
-            // Descriptors may come back.
+            // The process may be out of file descriptors, so retry after a delay.
             tokio::time::sleep(Duration::from_millis(50)).await;
             continue;
         };
         handshakes.retain(|handshake| !handshake.is_finished());
-        // The oldest makes room, so that silent connections cannot keep peers out.
+        // Abort the oldest handshake, so that idle connections cannot lock peers out.
         if handshakes.len() >= HANDSHAKES_MAX
             && let Some(oldest) = handshakes.pop_front()
         {
@@ -48,7 +49,7 @@ pub(crate) async fn accept_all(listener: TcpListener, shared: Arc<Shared>) {
         handshakes.push_back(tokio::spawn(async move {
             let accepted = shared.options.credentials.accept(socket).await;
             match (accepted, connections.try_acquire_owned()) {
-                // The dialler reports its failures.
+                // Errors are ignored here, because the connecting side reports them.
                 (Ok(connection), Ok(permit)) => drop(tokio::spawn(async move {
                     let _permit = permit;
                     handle_connection(connection, &shared).await
@@ -115,7 +116,8 @@ async fn handle_raft_call(
             Reply::Refused("the node may have lost entries, and does not vote".to_owned())
         }
         RaftCall::Vote(mut request) => {
-            // A delayed transfer must not override the lease of a leader of its own term or a later one.
+            // A delayed leadership transfer must not override the lease of a leader of the same
+            // term or a later one.
             let followed = node.store.state().hard_state.vote;
             let earlier = followed.filter(|it| it.leader_id.term < request.vote.leader_id.term);
             request.leadership_transfer_from = request.leadership_transfer_from.and(earlier);
@@ -148,7 +150,8 @@ async fn handle_raft_call(
     connection.writer.send(&reply, &[], IO_TIMEOUT).await
 }
 
-/// Ends after a rejection. The leader's window bounds what is in flight.
+/// Handles a stream of append requests until one is rejected. The leader's send window bounds the
+/// data in flight.
 async fn handle_appends(
     Connection { reader, mut writer }: Connection,
     node: &Arc<RunningNode>,
@@ -160,7 +163,8 @@ async fn handle_appends(
         await_space(&node, &mut request).await.ok()?;
         Some((request, (reader, is_open, node)))
     });
-    // While openraft waits for the disk, abandoned heartbeats must not keep their connections.
+    // Stop when the leader closes the connection. Otherwise, timed-out heartbeats would hold their
+    // connections while openraft waits for the disk.
     let mut responses = pin!(node.raft.stream_append(requests).take_until(closed));
     while let Some(response) = responses.next().await {
         let response = response.map_err(io::Error::other)?;
@@ -174,8 +178,8 @@ async fn handle_appends(
 
 /// Waits until there is space for the batches that `request` adds to the log.
 ///
-/// A leader searches for the end of this log with requests that repeat entries or leave a gap. Those must not
-/// wait, because the deletions that free space arrive only after the search.
+/// A leader searches for the end of this log with requests that repeat entries or leave a gap. Such
+/// requests must not wait, because the deletions that free space arrive only after the search.
 async fn await_space(
     node: &RunningNode,
     request: &mut AppendEntriesRequest<Types>,
@@ -186,7 +190,8 @@ async fn await_space(
     if is_exhausted {
         let empty = AppendEntriesRequest { entries: Vec::new(), ..*request };
         if node.raft.append_entries(empty).await.map_err(io::Error::other)?.is_err() {
-            // The stream repeats the rejection, after the responses to earlier requests.
+            // The request will be rejected, so it needs no space. The stream sends that rejection,
+            // after the responses to earlier requests.
             request.entries.clear();
         }
     }
@@ -194,7 +199,7 @@ async fn await_space(
         let Some(batch) = batch_of(entry).filter(|it| !it.lacks_payload) else { continue };
         let needed = match is_exhausted {
             true => node.store.bytes_to_append(entry.log_id, batch).await?,
-            // An upper bound, which the next measurement corrects.
+            // This is an upper bound, which the next measurement of free space corrects.
             false => 2 * u64::from(batch.len),
         };
         space.wait_for_space(needed).await?;

@@ -1,4 +1,4 @@
-//! What a node's thread shares with the embedder's handles.
+//! The state that a node's thread shares with the embedder's handles.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -24,35 +24,37 @@ use crate::{Options, Status, WriteError};
 
 pub(crate) type Raft = openraft::Raft<Types, Store>;
 
-/// Consumer offsets that have changed in the engine, each with those who wait for its replication.
+/// The consumer offsets that have changed in the engine, each with the callers that wait for its
+/// replication.
 pub(crate) type ChangedOffsets =
     HashMap<(PartitionIncarnation, Consumer), Vec<oneshot::Sender<()>>>;
 
-/// A send of at most this many bytes may wait for others.
+/// A send of at most this many bytes may be delayed for group commit.
 const SMALL_SEND_BYTES: usize = 16 << 10;
 
 type QueuedWrite = (Command, LeaderId, ProgressResponder<Types, ClientWriteResult<Types>>);
 
-/// It lasts as long as the node.
+/// The state that lasts across all runs of the node.
 pub(crate) struct Shared {
     pub(crate) options: Options,
     pub(crate) client: Client,
     pub(crate) events: Events,
     pub(crate) proposals: mpsc::Sender<Proposal>,
     pub(crate) changed_offsets: Mutex<ChangedOffsets>,
-    /// Somebody waits for an offset in `moved`.
+    /// Signalled when the offsets in `changed_offsets` should be replicated without delay.
     pub(crate) offsets_due: Notify,
-    /// The incarnations whose retention is due, and the signal that there are some.
+    /// The incarnations of the partitions whose retention is due, and a signal that the set is not
+    /// empty.
     pub(crate) retention_due: (Mutex<HashSet<u64>>, Notify),
     pub(crate) space: DiskSpace,
-    /// The next run makes this node a cluster of its own.
+    /// Set by `force-init`: the next run turns this node into a new single-node cluster.
     pub(crate) is_force_init_requested: AtomicBool,
-    /// Raised when writes in flight are no longer worth waiting for.
+    /// Signalled when callers should stop waiting for their writes in flight.
     pub(crate) writes_abandoned: watch::Sender<()>,
     pub(crate) status: Mutex<Arc<Status>>,
     pub(crate) running: Mutex<Option<Arc<RunningNode>>>,
     started_at: Instant,
-    /// Microseconds after `began`, like the next.
+    /// The end of the leader lease. This field and the next are microseconds since `started_at`.
     lease_end_us: AtomicU64,
     heard_leader: AtomicU64,
 }
@@ -62,21 +64,23 @@ pub(crate) struct RunningNode {
     pub(crate) shared: Arc<Shared>,
     pub(crate) raft: Raft,
     pub(crate) store: Store,
-    /// The term in which this node leads with everything applied.
+    /// The term in which this node is the leader and has applied all entries of earlier terms.
     pub(crate) ready_term: Mutex<Option<LeaderId>>,
-    /// The term that it is handing over.
+    /// The term in which this node has begun to hand over the leadership.
     pub(crate) resigned_term: Mutex<Option<LeaderId>>,
     /// Ends this run without an error.
     pub(crate) restart: Notify,
-    /// Held while the node becomes a member.
+    /// Held while the node bootstraps or joins a cluster.
     pub(crate) join_lock: tokio::sync::Mutex<()>,
-    /// Held while a change of the catalog or a deletion is planned and proposed, since one outdates the other.
+    /// Held while a catalog change or a deletion is planned and proposed, because each invalidates
+    /// the other's plan.
     pub(crate) planning_lock: tokio::sync::Mutex<()>,
-    /// It knows no reason why another node should lead instead.
+    /// Whether this node knows no reason why another node should lead instead.
     pub(crate) is_fit_to_lead: AtomicBool,
     pub(crate) append_budget: AppendBudget,
     pub(crate) runtime: tokio::runtime::Handle,
-    /// Each caller of [`Running::write`] holds a clone, so that they can be counted.
+    /// The queue of proposals. Each caller of [`RunningNode::write`] holds a clone of the sender,
+    /// so that the callers can be counted.
     writes: mpsc::Sender<QueuedWrite>,
     pub(crate) started_at: Instant,
 }
@@ -141,7 +145,7 @@ impl Shared {
         self.heard_leader.load(Ordering::Relaxed) > self.micros_since_start(since)
     }
 
-    /// Proposes `command` if this node serves, and waits until it is applied here.
+    /// Proposes `command` if this node is the serving leader, and waits until it is applied here.
     pub(crate) async fn propose(&self, command: Command) -> Result<Outcome, WriteError> {
         let mut abandoned = self.writes_abandoned.subscribe();
         let node = self.running().filter(|_| self.is_serving()).ok_or(WriteError::NotAccepted)?;
@@ -178,13 +182,14 @@ impl RunningNode {
         }
     }
 
-    /// The term in which this node leads.
+    /// Returns the leader id, which includes the term, if this node is the leader.
     pub(crate) fn leadership(&self) -> Option<LeaderId> {
         Some(self.raft.as_leader().ok()?.to_committed_leader_id())
     }
 
-    /// True if a batch of the term of `leader` may be on no majority. A full follower of an older release
-    /// confirms the entries of earlier terms without their batches.
+    /// Whether a batch that was committed in the term of `leader` may not be stored on a majority.
+    /// A follower that runs an older release and has a full disk acknowledges the entries of
+    /// earlier terms without storing their batches.
     fn may_be_under_replicated(&self, leader: LeaderId) -> bool {
         let is_current = self.shared.is_serving() && *lock(&self.ready_term) == Some(leader);
         !is_current && self.store.peers.ids().into_iter().any(|id| self.store.peers.is_full(id))
@@ -210,7 +215,7 @@ impl RunningNode {
     }
 }
 
-/// Passes the queued writes to openraft, in order, until that stops.
+/// Passes the queued writes to openraft, in order, until openraft stops.
 async fn submit_writes(
     raft: Raft,
     mut queue: mpsc::Receiver<QueuedWrite>,

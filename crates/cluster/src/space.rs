@@ -3,13 +3,15 @@
 //! | free space | the node |
 //! | --- | --- |
 //! | below the reserve | is *full*: it does not count towards the majority that a send needs |
-//! | below half of it | is *exhausted*: it repairs nothing, and falls behind unless a commit needs it |
+//! | below half of it | is *exhausted*: it repairs nothing, and stores new batches only if a commit needs it |
 //! | below a quarter | stores no batch, and frees its ballast |
 //!
-//! The ballast is for disks that preallocation or another program has filled.
+//! The ballast is a preallocated file that frees space when preallocation or another program has
+//! filled the disk.
 //!
-//! A follower never confirms an entry without storing its batch, so a send in flight may fit on no majority.
-//! The leader then pauses after 10 s, and the others elect a leader whose log lacks that send.
+//! A follower never acknowledges an entry without storing its batch, so it can happen that no
+//! majority has space for a send in flight. The leader then pauses after 10 s, and the other nodes
+//! elect a leader whose log lacks that send.
 
 use std::collections::HashMap;
 use std::io;
@@ -27,17 +29,18 @@ use crate::net::IO_TIMEOUT;
 use crate::store::{BY_REFERENCE_BYTES_MIN, Store, WAL_DIRECTORY};
 use crate::sync::{lock, run_blocking};
 
-/// The reserve is this much of the disk, or an eighth if that is less.
+/// The free space to keep on each disk. The reserve is an eighth of the disk if that is less.
 const RESERVE_BYTES: u64 = 512 << 20;
 const BALLAST_BYTES_MAX: u64 = 32 << 20;
 const MEASURE_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The space of the node's tightest file system.
+/// The remaining space of the node's fullest file system.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Capacity {
     /// A directory on a file system that is full.
     pub(crate) full_dir: Option<PathBuf>,
-    /// Bytes until the node is exhausted, and until it stores no batch.
+    /// The bytes left until half of the reserve is reached. The next field counts down to a
+    /// quarter, where the node stores no more batches.
     bytes_until_exhausted: i64,
     bytes_until_floor: i64,
 }
@@ -70,7 +73,8 @@ impl Capacity {
         if self.full_dir.is_some() { 0 } else { self.bytes_until_exhausted.max(0) as u64 }
     }
 
-    /// `is_needed` means that the others commit nothing without this node.
+    /// Whether the node may store `bytes` from the leader. `is_needed` means that the other nodes
+    /// cannot commit without this one.
     fn accepts(&self, bytes: u64, is_needed: bool) -> bool {
         bytes == 0 || !self.is_exhausted() || (is_needed && bytes as i64 <= self.bytes_until_floor)
     }
@@ -81,22 +85,24 @@ impl Capacity {
     }
 }
 
-/// This node's disks, and on a leader the budget for sends.
+/// This node's free disk space and, on a leader, the space budget for sends.
 ///
-/// Measurements are up to half a second old, so each grants a *limit*: the cost of the sends that were
-/// complete before it, plus the spare bytes that it found.
+/// Measurements are up to half a second old, so each is converted to a *limit* on the cumulative
+/// bytes of all sends: the bytes of the sends that were complete before the measurement, plus the
+/// spare bytes that it found.
 #[derive(Default)]
 pub(crate) struct DiskSpace {
     capacity: Mutex<Capacity>,
     pub(crate) is_needed_for_commit: AtomicBool,
-    /// The total cost of the sends that were admitted, and of those that are complete.
+    /// The cumulative disk bytes of the admitted sends. The next field counts only the completed
+    /// ones.
     admitted_bytes: AtomicU64,
     completed_bytes: AtomicU64,
     own_limit: AtomicU64,
     majority_limit: AtomicU64,
 }
 
-/// A send in flight.
+/// The disk space that is reserved for a send in flight. Dropping it counts the send as completed.
 pub(crate) struct SpaceReservation<'a>(&'a DiskSpace, u64);
 
 impl Drop for SpaceReservation<'_> {
@@ -105,12 +111,14 @@ impl Drop for SpaceReservation<'_> {
     }
 }
 
-/// The disk space that a batch takes. A small one is in the entry log too.
+/// Returns the disk space that a batch needs. A small batch is also stored in the entry log, so it
+/// counts twice.
 fn disk_cost(len: usize) -> u64 {
     if len < BY_REFERENCE_BYTES_MIN as usize { 2 * len as u64 } else { len as u64 }
 }
 
-/// The limit that a measurement grants; 0 for a full node.
+/// Returns the limit on the cumulative bytes of sends that a measurement allows, or 0 for a full
+/// node.
 pub(crate) fn send_limit(completed: u64, spare_bytes: u64) -> u64 {
     if spare_bytes == 0 { 0 } else { completed.saturating_add(spare_bytes) }
 }
@@ -145,7 +153,8 @@ impl DiskSpace {
         fits
     }
 
-    /// Waits until `bytes` from the leader may be stored, and accounts for them. It gives up when the leader does.
+    /// Waits until `bytes` from the leader may be stored, and accounts for them. It times out at
+    /// the same time as the leader's request.
     pub(crate) async fn wait_for_space(&self, bytes: u64) -> io::Result<()> {
         let try_take = || {
             let mut capacity = lock(&self.capacity);
@@ -167,12 +176,12 @@ impl DiskSpace {
 /// Measures the disks for one run of the node. Dropping it frees the ballast for the next recovery.
 pub(crate) struct DiskMonitor {
     volumes: Volumes,
-    /// By volume. `None` means that the file system has refused it.
+    /// The ballast file of each volume. `None` means that the file system could not allocate it.
     ballast: HashMap<PathBuf, Option<OwnedFd>>,
 }
 
 impl DiskMonitor {
-    /// Journals do not grow, so their file system does not count.
+    /// The journals' file system is not measured, because journals do not grow.
     pub(crate) fn new(data: &Path) -> DiskMonitor {
         let (dir, data) = (data.join(crate::DIRECTORY), data.to_owned());
         let volumes = Volumes::new(vec![data.clone(), dir.join(WAL_DIRECTORY)], vec![data, dir]);
@@ -203,7 +212,7 @@ impl DiskMonitor {
         Ok(monitor)
     }
 
-    /// Runs until the disk fails.
+    /// Measures the free space periodically. Returns only on an error.
     pub(crate) async fn watch(mut self, store: &Store, space: &DiskSpace) -> io::Result<()> {
         loop {
             tokio::time::sleep(MEASURE_INTERVAL).await;
@@ -212,7 +221,7 @@ impl DiskMonitor {
     }
 }
 
-/// Takes space in a file without a name, so that closing it or a crash frees the space.
+/// Allocates `bytes` in an unnamed file, so that closing the file or a crash frees the space.
 fn allocate_ballast(dir: &Path, bytes: u64) -> io::Result<OwnedFd> {
     let flags = OFlags::TMPFILE | OFlags::WRONLY | OFlags::CLOEXEC;
     let file = rustix::fs::open(dir, flags, Mode::WUSR)?;

@@ -1,4 +1,4 @@
-//! What a node knows about the cluster.
+//! A node's view of the cluster.
 
 use std::fmt;
 
@@ -6,18 +6,18 @@ use serde::{Deserialize, Serialize};
 
 use crate::entry::{Addresses, ClusterLevel};
 
-/// A node's part in the cluster.
+/// A node's role in the cluster.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Role {
-    /// It is not a member, or has paused after an error.
+    /// The node is not a member, or has paused after an error.
     #[default]
     None,
-    /// It gets the log, and does not vote yet.
+    /// The node replicates the log, but does not vote yet.
     Learner,
-    /// It gets the log, and votes.
+    /// The node replicates the log and votes.
     Follower,
-    /// It takes the writes.
+    /// The node accepts the writes.
     Leader,
 }
 
@@ -32,21 +32,22 @@ impl fmt::Display for Role {
     }
 }
 
-/// A node of the cluster, as the one that reports it sees it.
+/// A member of the cluster, as seen by the reporting node.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Member {
-    /// Its id, which is random and belongs to its data directory.
+    /// The member's id, which is random and stored in its data directory.
     pub id: u64,
-    /// Where it is reached.
+    /// The member's peer and client addresses.
     pub addresses: Addresses,
-    /// Its role.
+    /// The member's role.
     pub role: Role,
-    /// Entries of the leader's log that it lacks. Only the leader knows this.
+    /// The number of entries in the leader's log that the member lacks. Only the leader knows this.
     pub lag: Option<u64>,
-    /// True if it was expected to answer in the last seconds, and has not.
+    /// Whether the member was expected to respond in the last few seconds, and has not.
     pub is_silent: bool,
-    /// Messages of its applied entries that it has yet to check or to copy. It is not serialized.
+    /// The number of messages of applied entries that the member still has to verify or copy from
+    /// its peers. It is not serialised.
     #[serde(skip)]
     pub missing_messages: u64,
 }
@@ -57,19 +58,19 @@ pub struct Member {
 pub struct Status {
     /// This node's id.
     pub id: u64,
-    /// Its role.
+    /// This node's role.
     pub role: Role,
-    /// The latest election that it knows of.
+    /// The latest Raft term that this node knows of.
     pub term: u64,
-    /// The index of the last entry that it has applied.
+    /// The index of the last entry that this node has applied.
     pub applied: u64,
-    /// Committed entries that it has yet to apply, as far as it knows.
+    /// The number of entries that this node knows to be committed and has not applied yet.
     pub lag: u64,
-    /// Snapshots that it has installed since it started.
+    /// The number of snapshots that this node has installed since it started.
     pub snapshots: u64,
-    /// How often it has paused after an error.
+    /// The number of times that this node has paused after an error.
     pub failures: u64,
-    /// Why it cannot do its part now.
+    /// The reasons why this node is not ready, if there are any.
     pub problem: Option<String>,
     /// All nodes, by id.
     pub members: Vec<Member>,
@@ -93,7 +94,7 @@ impl Status {
     }
 }
 
-/// A sentence and a table.
+/// Formats the status as a summary line and a table of the members.
 impl fmt::Display for Status {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Status { id, term, applied, .. } = self;

@@ -1,4 +1,4 @@
-//! Small helpers for the standard library.
+//! Small helpers for locking, random bytes and blocking I/O.
 
 use std::io;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -9,7 +9,8 @@ pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// The kernel fills up to 256 bytes in one call.
+/// Returns `N` random bytes. `N` must not exceed 256, the most that the kernel is sure to fill in
+/// one call.
 pub(crate) fn random<const N: usize>() -> io::Result<[u8; N]> {
     let mut bytes = [0; N];
     getrandom(&mut bytes[..], GetRandomFlags::empty())?;

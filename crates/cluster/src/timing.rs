@@ -1,4 +1,4 @@
-//! The intervals of consensus, which all follow from the election timeout.
+//! The Raft timings, which are all derived from the election timeout.
 
 use std::io;
 use std::sync::Arc;
@@ -6,21 +6,23 @@ use std::time::Duration;
 
 use openraft::SnapshotPolicy;
 
-/// An election timeout. After a follower has heard the leader, it votes for no other node for this long,
-/// and calls an election after 1.4 to 2 times as long.
+/// An election timeout. After a follower has heard from the leader, it votes for no other node for
+/// this long, and starts an election after 1.4 to 2 times as long.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Timing(pub(crate) Duration);
 
 impl Timing {
-    /// Releases without the option have this one.
+    /// The default, which is also the fixed timeout of releases that lack the option.
     pub(crate) const DEFAULT: Timing = Timing(Duration::from_millis(1500));
 
-    /// The lowest that suits a network. A vote takes five round trips, within 0.4 timeouts.
+    /// Returns the lowest timeout that suits a network. A vote takes five round trips, and must
+    /// finish within 0.4 timeouts.
     pub(crate) fn for_round_trip(round_trip: Duration) -> Timing {
         Timing(15 * round_trip)
     }
 
-    /// The lowest that suits a disk. A vote must be stored within 0.4 timeouts too.
+    /// Returns the lowest timeout that suits a disk. A vote must also be stored within 0.4
+    /// timeouts.
     pub(crate) fn for_vote_save_time(storing: Duration) -> Timing {
         Timing(3 * storing)
     }
@@ -46,17 +48,19 @@ impl Timing {
             heartbeat_interval: millis(self.heartbeat()),
             election_timeout_min: millis(self.0 * 2 / 5),
             election_timeout_max: millis(self.0),
-            // Until the monitor allows it.
+            // The monitor enables elections, unless the node is suspect.
             enable_elect: false,
             enable_pre_vote: Some(true),
-            // A former leader would campaign at once, even if it is suspect.
+            // Otherwise a former leader would campaign immediately after a restart, even if it is
+            // suspect.
             enable_leader_restore: Some(false),
-            // A leader without a majority must not keep the followers that it reaches from voting.
+            // A leader that has lost its majority must not keep the followers that it still reaches
+            // from voting for another node.
             quorum_loss_probe_interval: Some(millis(3 * self.0)),
-            // A follower that has lost entries gets them again.
+            // Lets the leader resend entries to a follower that has lost them.
             allow_log_reversion: Some(true),
             max_payload_entries: 1024,
-            // The monitor asks for checkpoints and purges.
+            // The monitor triggers checkpoints and purges itself.
             snapshot_policy: SnapshotPolicy::Never,
             max_in_snapshot_log_to_keep: u64::MAX / 2,
             ..openraft::Config::default()

@@ -1,4 +1,5 @@
-//! Opens a data directory with the engine, reads everything, and holds it against a history.
+//! The checker: opens a data directory with the engine, reads everything, and checks it against a
+//! history.
 
 use std::fmt;
 use std::path::Path;
@@ -13,42 +14,44 @@ use crate::history::{History, Violation};
 use crate::ledger::Event;
 use crate::setup::{JournalStats, Setup};
 
-/// The producer of the judge's own batches.
+/// The producer id of the batches that the checker itself appends.
 const CHECKER_PRODUCER_ID: u32 = u32::MAX;
-/// Bytes a poll asks for.
+/// The maximum number of bytes requested per poll.
 const POLL_BYTES: usize = 1 << 20;
-/// A process that was killed holds the directory's lock until the kernel has ended its last I/O.
-/// So long that is waited for, and so often looked.
+/// How long to wait for the directory's lock. A killed process holds it until the kernel has
+/// completed the process's last I/O.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(10);
 const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(2);
 
-/// What is done beside reading everything.
+/// How the checker opens the engine, and what it checks in addition to reading everything.
 #[derive(Debug, Clone, Copy)]
 pub struct CheckOptions {
-    /// How the engine is opened. If lazily, only [`damage::listen`] shows what recovery found.
+    /// How the engine is opened. With lazy opening, only [`damage::install_subscriber`] reveals
+    /// what recovery found.
     pub setup: Setup,
-    /// Append a batch to each partition, durably, and read it back.
+    /// Whether to append a durable batch to each partition and read it back.
     pub check_appends: bool,
-    /// Close, open again in this way but never lazily, and find the same.
+    /// If set, the engine is closed and reopened with this setup (but never lazily), and must serve
+    /// the same data.
     pub reopen: Option<Setup>,
 }
 
-/// What was found, where all is in order.
+/// The statistics of a successful check.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct CheckStats {
-    /// Batches that were read at the first opening.
+    /// The number of batches read after the first startup.
     pub batches: u64,
-    /// Partitions in which recovery found something above the durable mark.
+    /// The number of partitions in which recovery found batches above the durable mark.
     pub recovered: u64,
-    /// Bytes of interrupted writes that recovery cut.
+    /// The number of bytes of torn writes that recovery truncated.
     pub truncated_bytes: u64,
-    /// Files that went to quarantine.
+    /// The number of files moved to quarantine.
     pub quarantined: u64,
-    /// Batches that were taken from a journal.
+    /// The number of batches replayed from a journal.
     pub replayed: u64,
 }
 
-/// Limits of which many fit on a machine.
+/// Returns limits small enough for many engines to run on one machine.
 pub fn small_limits() -> Limits {
     Limits {
         registered_bytes: 1 << 20,
@@ -62,17 +65,17 @@ pub fn small_limits() -> Limits {
     }
 }
 
-/// A small engine: what all rigs run.
+/// Returns a builder for the small engine that the harnesses use.
 pub fn small_engine(dir: &Path, shards: usize) -> EngineBuilder {
     let limits = small_limits();
     let builder = Engine::builder(dir).runtime(crate::runtime::chosen());
     builder.shards(shards).pin(false).huge_pages(false).limits(limits)
 }
 
-/// Opens `builder`; waits for the locks of a process that is dying.
+/// Opens the engine, retrying while a dying process still holds the lock.
 ///
 /// # Errors
-/// As `EngineBuilder::open`.
+/// The errors of `EngineBuilder::open`.
 pub fn open_after_crash(builder: &EngineBuilder) -> Result<Engine, OpenError> {
     let deadline = Instant::now() + LOCK_TIMEOUT;
     loop {
@@ -85,15 +88,15 @@ pub fn open_after_crash(builder: &EngineBuilder) -> Result<Engine, OpenError> {
     }
 }
 
-/// Opens the engine in `dir` after the crash that `history` was told last, and demands what
-/// docs/durability.md promises. Afterwards the history knows what is there: go on with another
-/// life, or judge again. The engine is closed.
+/// Opens the engine in `dir` after the last crash recorded in `history`, checks the guarantees of
+/// docs/durability.md, and closes the engine. Afterwards `history` reflects the recovered data, so
+/// another run or another check can follow.
 ///
-/// A partition that the engine does not know yet (its topic's creation was cut off) must not have
-/// been promised anything.
+/// A partition may be missing because its topic's creation was interrupted, but only if no append
+/// to it was acknowledged.
 ///
 /// # Errors
-/// The first broken promise. The directory is as the engine left it.
+/// The first violation. The directory stays as the engine left it.
 pub fn check_directory(
     history: &mut History,
     dir: &Path,
@@ -102,11 +105,12 @@ pub fn check_directory(
     check_directory_with_progress(history, dir, options, &mut |_| ())
 }
 
-/// [`judge`], which shows the history to `known` when everything was read, before anything new is
-/// offered, and when that was answered: each time while the engine runs, and may be cut off.
+/// Like [`check_directory`], but passes the history to `on_progress` after reading everything,
+/// before submitting the checker's own appends, and after they are acknowledged. The engine is
+/// running at each call, so the caller can inject another crash there.
 ///
 /// # Errors
-/// As there.
+/// The first violation.
 pub fn check_directory_with_progress(
     history: &mut History,
     dir: &Path,
@@ -135,7 +139,7 @@ pub fn check_directory_with_progress(
             let violation = history.violation("a clean startup after a clean shutdown", found);
             return Err(Violation { partition: Some(*id), ..violation });
         }
-        // The history knows each batch, its place and time by now, and allows nothing else.
+        // By now the history has every batch's offset and timestamp, and rejects any difference.
         for id in &served {
             check_partition(history, &engine.client(), *id)?;
         }
@@ -156,7 +160,8 @@ fn open(history: &History, dir: &Path, setup: Setup) -> Result<Engine, Violation
     opened.map_err(|error| history.violation("an engine that opens after a crash", error))
 }
 
-/// What the opening reports: no crash damages anything, or leaves a partition closed.
+/// Checks the startup's reports: a crash must not corrupt a partition, make it read-only or prevent
+/// it from opening.
 fn check_startup_reports(history: &History, engine: &Engine) -> Result<CheckStats, Violation> {
     let replayed = JournalStats::at_startup(engine).replayed;
     let mut stats = CheckStats { replayed, ..CheckStats::default() };
@@ -177,8 +182,8 @@ fn check_startup_reports(history: &History, engine: &Engine) -> Result<CheckStat
     Ok(stats)
 }
 
-/// The history's partitions that the engine has. A creation that was cut off leaves none, but then
-/// nothing was answered either.
+/// Returns the history's partitions that exist in the engine. A partition whose creation was
+/// interrupted may be missing, provided that no append to it was acknowledged.
 fn served_partitions(history: &History, client: &Client) -> Result<Vec<PartitionId>, Violation> {
     let mut served = Vec::new();
     for id in history.partitions() {
@@ -194,7 +199,7 @@ fn served_partitions(history: &History, client: &Client) -> Result<Vec<Partition
     Ok(served)
 }
 
-/// Looks at the stream whose topics come and go.
+/// Takes a snapshot of the operator's stream and checks it against the history.
 fn check_operator_stream(history: &mut History, client: &Client) -> Result<(), Violation> {
     let shown = "a state consistent with the changes made";
     let found =
@@ -202,7 +207,7 @@ fn check_operator_stream(history: &mut History, client: &Client) -> Result<(), V
     history.check_snapshot(&found)
 }
 
-/// Reads a whole partition. Answers the number of batches.
+/// Reads a whole partition and checks it against the history. Returns the number of batches.
 fn check_partition(
     history: &mut History,
     client: &Client,
@@ -234,7 +239,8 @@ fn check_partition(
     }
 }
 
-/// Appends to all partitions side by side: each answer is the next offset, and the batch is there.
+/// Appends one batch to every partition concurrently. Each must get the next offset and be
+/// readable.
 fn check_appends(
     history: &mut History,
     client: &Client,

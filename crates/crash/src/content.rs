@@ -1,7 +1,8 @@
-//! Batches that are a function of a seed: who judges makes them again and compares byte for byte.
+//! Generates batches from a seed. The checker regenerates each stored batch and compares it byte
+//! for byte.
 //!
-//! The key of a batch stands in the id of each of its messages, so a stored batch says which one it
-//! claims to be, and everything else about it follows.
+//! Each message's id contains the key of its batch, so a stored batch identifies itself, and its
+//! expected contents follow from that key.
 
 use bytes::Bytes;
 use corelog::{BatchBuilder, Message, PartitionId};
@@ -10,23 +11,25 @@ use corelog_format::{
 };
 use corelog_io::sim::Rng;
 
-/// Largest batch by default, bytes: over the thresholds for saving in small topics, and a good part
-/// of the smallest segment (1 MiB).
+/// The default maximum size of a batch. It exceeds the save thresholds of the small topics, and is
+/// a large part of the smallest segment (1 MiB).
 const DEFAULT_MAX_BATCH_BYTES: usize = 300 << 10;
-/// Time of the first message of all producers, microseconds since the Unix epoch.
+/// The earliest origin timestamp of any message, in microseconds since the Unix epoch.
 const ORIGIN_US: u64 = 1_700_000_000_000_000;
 
-/// Which batch of which producer: unique within a partition, never offered with other bytes.
+/// Identifies a batch within a partition. The same key always has the same bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct BatchKey {
-    /// The producer.
+    /// The producer's id.
     pub producer: u32,
-    /// The producer's number for it. Grows along each producer's calls, over all lives.
+    /// The producer's sequence number for the batch. It increases with each append, also across
+    /// restarts.
     pub number: u64,
 }
 
 impl BatchKey {
-    /// The `nth` batch of `producer` in a life of the process. Later lives have higher numbers.
+    /// Returns the key of the `nth` batch of `producer` in one run of the process. Later runs have
+    /// higher numbers.
     pub fn new(producer: u32, run_number: u32, nth: u32) -> BatchKey {
         BatchKey { producer, number: u64::from(run_number) << 32 | u64::from(nth) }
     }
@@ -40,49 +43,50 @@ impl BatchKey {
     }
 }
 
-/// What all batches of a run hold: a function of the seed.
+/// A deterministic generator of batches: their bytes depend only on the seed, the size limit, the
+/// partition and the key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Content {
     seed: u64,
     bytes_max: usize,
 }
 
-/// A stored batch that was recognised: its frames are those of `key`, byte for byte.
+/// A stored batch whose frames match those generated for `key`, byte for byte.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct IdentifiedBatch {
-    /// Which batch it is.
+    /// The key found in the batch.
     pub key: BatchKey,
-    /// Its header, as the owner stamped it. Its checksum and those of all frames are right.
+    /// The header, as the engine stamped it. The batch and frame checksums have been verified.
     pub header: BatchHeader,
 }
 
-/// Bytes that are none of our batches, or not as they were offered.
+/// Describes how stored bytes differ from the batch that was submitted.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Mismatch {
-    /// What should be there.
+    /// A description of the expected value.
     pub expected: String,
-    /// What is.
+    /// A description of the actual value.
     pub found: String,
 }
 
 impl Content {
-    /// The content of `seed`, with batches of up to about 300 KiB.
+    /// Returns a generator for `seed`, with batches of up to about 300 KiB.
     pub fn new(seed: u64) -> Content {
         Content { seed, bytes_max: DEFAULT_MAX_BATCH_BYTES }
     }
 
-    /// The same with other sizes: a batch has about `bytes` at most (the many small ones stay).
+    /// Limits batches to about `bytes`. Small batches remain as frequent as before.
     #[must_use]
     pub fn bytes_max(self, bytes: usize) -> Content {
         Content { bytes_max: bytes.max(1 << 10), ..self }
     }
 
-    /// The seed.
+    /// Returns the seed.
     pub fn seed(&self) -> u64 {
         self.seed
     }
 
-    /// The batch of `key` in `partition`, as its producer sends it.
+    /// Generates the batch for `key` in `partition`, as its producer sends it.
     pub fn batch(&self, partition: PartitionId, key: BatchKey) -> Bytes {
         let PartitionId { stream, topic, partition } = partition;
         let place = [stream, topic, partition, key.producer].map(u64::from);
@@ -104,8 +108,8 @@ impl Content {
         builder.finish().expect("it has a message").into()
     }
 
-    /// The payloads' lengths of one batch. What matters to a log is where batches begin and end:
-    /// inside of a block, at the edge of a sector or a block, over several buffers.
+    /// Picks the payload lengths of one batch. They vary where batches begin and end: inside a
+    /// block, at a sector or block boundary, or across several buffers.
     fn payload_lengths(&self, random: &mut Rng) -> Vec<usize> {
         let (frames, each) = match random.below(16) {
             0..=4 => (1, 200),
@@ -120,11 +124,11 @@ impl Content {
         (0..frames).map(|_| random.below(each + 1) as usize).collect()
     }
 
-    /// Recognises `bytes`, one batch as `partition` serves it: whole, sound, and what was offered
-    /// there under its key. Offsets and times are for the caller to judge.
+    /// Checks that `bytes`, one batch read from `partition`, is complete, valid and identical to
+    /// the batch generated for its key. The caller must check offsets and timestamps.
     ///
     /// # Errors
-    /// [`Unlike`], in words.
+    /// A [`Mismatch`] that describes the difference.
     pub fn identify(
         &self,
         partition: PartitionId,
@@ -162,16 +166,17 @@ impl Content {
     }
 }
 
-/// A payload with which a batch of one message ends at the edge of a block or of a sector, or a byte
-/// or two beside it.
+/// Returns a payload length that makes a one-message batch end within two bytes of a block or
+/// sector boundary.
 fn boundary_payload_len(random: &mut Rng) -> usize {
     let unit = random.pick(&[512, 4096]);
     let end = unit * random.between(1, 8) + random.below(5) - 2;
     (end as usize).saturating_sub(BATCH_HEADER_LEN + FRAME_HEADER_LEN)
 }
 
-/// Fills a payload: noise; or what could be taken for something else, namely zeros, which look like
-/// the unwritten end of a log, and a whole batch, which a search for batches might find.
+/// Fills a payload with random bytes, or occasionally with data that could mislead recovery: zeros
+/// look like the unwritten end of a log, and an embedded batch could be found by a scan for
+/// batches.
 fn fill_payload(random: &mut Rng, payload: &mut Vec<u8>, len: usize) {
     match random.below(32) {
         0 | 1 => payload.resize(len, 0),
@@ -195,7 +200,7 @@ mod tests {
 
     const P: PartitionId = PartitionId::new(0, 1, 2);
 
-    /// As the owner stamps it.
+    /// Returns the batch with its header stamped, as the engine would store it.
     fn stamped(bytes: &[u8]) -> Vec<u8> {
         let mut admitted = corelog_format::admit(bytes).expect("our batches are admitted");
         let mut stored = bytes.to_vec();
@@ -247,7 +252,7 @@ mod tests {
         }
     }
 
-    /// Sound by its checksums, and still another batch than was offered.
+    /// These batches have valid checksums, but are not the ones that were submitted.
     #[test]
     fn identify_rejects_valid_batches_of_another_seed_or_partition() {
         let key = BatchKey::new(0, 0, 0);

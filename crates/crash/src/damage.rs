@@ -1,5 +1,6 @@
-//! Damage that engines of this process report by events. A startup's summary omits partitions that are
-//! opened lazily, and damage to a journal that costs no batch.
+//! Captures the damage that this process's engines report in `tracing` events. A startup's summary
+//! is not enough: it omits partitions that are opened lazily, and journal damage that loses no
+//! batch.
 
 use std::fmt::{Debug, Write};
 use std::sync::{Mutex, PoisonError};
@@ -10,7 +11,7 @@ use tracing::{Event, Metadata, Subscriber};
 
 static FIRST_DAMAGE: Mutex<Option<String>> = Mutex::new(None);
 
-/// Starts to listen, for the rest of the process.
+/// Installs the global subscriber that captures damage events.
 ///
 /// # Panics
 /// If the process already has a subscriber.
@@ -18,7 +19,7 @@ pub fn install_subscriber() {
     tracing::subscriber::set_global_default(DamageSubscriber).expect("a process listens once");
 }
 
-/// The first damage that an opening has reported since the last call.
+/// Returns the first damage that recovery has reported since the last call.
 pub fn take_reported() -> Option<String> {
     FIRST_DAMAGE.lock().unwrap_or_else(PoisonError::into_inner).take()
 }
@@ -32,7 +33,7 @@ impl Subscriber for DamageSubscriber {
 
     fn event(&self, event: &Event<'_>) {
         let name = event.metadata().name();
-        // The others are about polls, whose answers are judged.
+        // The other damage events come from polls, whose results are checked anyway.
         if name == "damage_found" || name.starts_with("journal_") {
             let mut text = name.to_owned();
             event.record(&mut |field: &Field, value: &dyn Debug| {

@@ -1,18 +1,20 @@
-//! What a process did and was answered, as lines that it writes while it may die.
+//! The ledger: a text log of a process's requests and acknowledgements, which stays valid if the
+//! process is killed.
 //!
-//! One event, one line, one write: a pipe has a line whole or not at all, and what was written
-//! before the end of the process is in the pipe. `offered` is written before its call, so a batch
-//! that could be stored is known; answers are written after they came, so what is there was
-//! promised.
+//! Each event is one line, written with one system call. A pipe therefore holds a line completely
+//! or not at all, and keeps it after the process dies. `offered` is written before the append, so
+//! every batch that may be stored is listed. An acknowledgement is written after it arrives, so
+//! every listed one was really given.
 //!
 //! ```text
 //! 1700000000000000 offered 0/1/2 3 4294967296 written
 //! 1700000000000250 acked 0/1/2 3 4294967296 written 17 2 1700000000000100
 //! ```
 //!
-//! The first number is the time (microseconds since the Unix epoch, which all processes of a
-//! machine share), `0/1/2` is stream, topic and partition, then come producer and number, and an
-//! answer's base offset, message count and base timestamp.
+//! The first number is the time, in microseconds since the Unix epoch, which is comparable between
+//! processes. `0/1/2` is the stream, topic and partition. The producer, sequence number and
+//! acknowledgement level follow, and for `acked` also the base offset, message count and base
+//! timestamp.
 
 use std::fmt;
 use std::io::{self, Write};
@@ -30,131 +32,133 @@ use crate::setup::JournalStats;
 pub enum Event {
     /// The engine is about to be opened.
     Opening,
-    /// It is open, and this partition's log ends here: nothing of this life is in it yet.
+    /// The end of a partition's log after recovery, before this run has appended anything.
     Recovered {
-        /// Where.
+        /// The partition.
         partition: PartitionId,
-        /// One past its last offset.
+        /// The offset after the last message.
         end: u64,
     },
-    /// It is open for everyone.
+    /// The engine is open, and the workload may start.
     Opened,
-    /// A batch is about to be offered: from now on it may be stored.
+    /// A batch is about to be submitted. From now on it may be stored.
     Offered {
-        /// Where.
+        /// The target partition.
         partition: PartitionId,
-        /// Which.
+        /// The batch's key.
         key: BatchKey,
-        /// The level that is asked for.
+        /// The requested acknowledgement level.
         level: Ack,
     },
-    /// The answer to it.
+    /// An append was acknowledged.
     Acked {
-        /// Where.
+        /// The target partition.
         partition: PartitionId,
-        /// Which.
+        /// The batch's key.
         key: BatchKey,
-        /// The level that was asked for.
+        /// The requested acknowledgement level.
         level: Ack,
-        /// What was answered.
+        /// The engine's acknowledgement.
         appended: Appended,
     },
-    /// The batch was refused in a way that says that it is not stored. It may be offered again.
+    /// An append was rejected, and the batch is certainly not stored. It may be submitted again.
     Refused {
-        /// Where.
+        /// The target partition.
         partition: PartitionId,
-        /// Which.
+        /// The batch's key.
         key: BatchKey,
     },
-    /// The batch was answered with an error that leaves it open whether it is stored.
+    /// An append failed, and the batch may or may not be stored.
     Failed {
-        /// Where.
+        /// The target partition.
         partition: PartitionId,
-        /// Which.
+        /// The batch's key.
         key: BatchKey,
     },
-    /// A flush or a watermark said that everything below `end` has reached `level`.
+    /// A flush or a watermark confirmed that everything below `end` has reached `level`.
     Reached {
-        /// Where.
+        /// The partition.
         partition: PartitionId,
-        /// One past the last offset that has.
+        /// The offset after the last message that has reached `level`.
         end: u64,
-        /// The level.
+        /// The acknowledgement level that was reached.
         level: Ack,
     },
     /// A poll has served everything below `end`.
     Served {
-        /// Where.
+        /// The partition.
         partition: PartitionId,
-        /// One past the last offset that was served.
+        /// The offset after the last message that was served.
         end: u64,
     },
-    /// Something is about to be changed in the stream of changes.
+    /// The operator is about to request a change.
     Changing(Change),
-    /// It was done.
+    /// The operator's change was acknowledged.
     Changed {
-        /// What.
+        /// The change.
         change: Change,
-        /// The first retained offset behind it, where segments were deleted.
+        /// For a trim, the first retained offset afterwards. Otherwise 0.
         start: u64,
     },
-    /// All that an engine shows of that stream: nothing of this life is in it yet.
+    /// A snapshot of the operator's stream after startup, before this run has changed it. It is
+    /// checked against the history.
     StreamObserved(StreamSnapshot),
-    /// The same to somebody who knows nothing of it.
+    /// A snapshot of the operator's stream that was exported from another history. It replaces the
+    /// model's state without a check.
     StreamImported(StreamSnapshot),
-    /// The journals were used this much more. It promises nothing.
+    /// An increase of the journal counters. It is only used for statistics.
     Journaled(JournalStats),
     /// The engine is about to be closed.
     Closing,
-    /// It is closed, in order.
+    /// The engine has shut down cleanly.
     Closed,
-    /// The process itself saw a promise broken.
+    /// The process under test detected a violation itself.
     Violation(String),
 }
 
 /// An event and its time.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Entry {
-    /// Before the call of what is offered, after the answer of what was answered; microseconds
-    /// since the Unix epoch.
+    /// The time in microseconds since the Unix epoch. It is taken before a request is sent, or
+    /// after a response arrives.
     pub at_us: u64,
     /// What happened.
     pub event: Event,
 }
 
-/// The entries of one life of a process, in the order in which they were written.
+/// The entries of one run of a process, in the order in which they were written.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Ledger {
     /// The entries.
     pub entries: Vec<Entry>,
 }
 
-/// A line that is none of a ledger.
+/// The error for a line that is not a valid ledger entry.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("invalid ledger entry: {line:?}")]
 pub struct InvalidEntry {
-    /// The line.
+    /// The invalid line.
     pub line: String,
 }
 
-/// The time now, as entries have it.
+/// Returns the current time in microseconds since the Unix epoch.
 pub fn now_us() -> u64 {
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
     now.map_or(0, |since| since.as_micros() as u64)
 }
 
 impl Event {
-    /// Writes this event with the time of now to `out`, in one write.
+    /// Writes this event with the current time to `out`, in a single write.
     ///
     /// # Errors
-    /// As writing.
+    /// The write's I/O error.
     pub fn write(self, out: &mut impl Write) -> io::Result<()> {
         let line = format!("{}\n", Entry { at_us: now_us(), event: self });
         out.write_all(line.as_bytes())
     }
 
-    /// [`Event::write`] to the standard output, for whoever watches this process. Where nobody
-    /// does any more, the process ends.
+    /// Calls [`Event::write`] on standard output, which the harness reads. Exits the process if the
+    /// harness has closed the pipe.
     pub fn print(self) {
         if self.write(&mut io::stdout().lock()).is_err() {
             std::process::exit(1);
@@ -163,18 +167,18 @@ impl Event {
 }
 
 impl Ledger {
-    /// The entries in `text`. A last line without its end is left out: it was being written when
-    /// the process died.
+    /// Parses the entries in `text`. A last line without a newline is ignored, because the process
+    /// died while writing it.
     ///
     /// # Errors
-    /// The first line that is no entry.
+    /// The first line that is not a valid entry.
     pub fn parse(text: &str) -> Result<Ledger, InvalidEntry> {
         let whole = text.rfind('\n').map_or("", |end| &text[..=end]);
         let entries = whole.lines().map(str::parse).collect::<Result<_, _>>()?;
         Ok(Ledger { entries })
     }
 
-    /// What had happened by `at_us`: what a crash at that time must be judged by.
+    /// Returns the entries up to `at_us`, against which a crash at that time must be checked.
     #[must_use]
     pub fn until(&self, at_us: u64) -> Ledger {
         let entries = self.entries.iter().filter(|entry| entry.at_us <= at_us).cloned().collect();
@@ -264,7 +268,7 @@ fn parse(line: &str) -> Option<Entry> {
     words.next().is_none().then_some(Entry { at_us, event })
 }
 
-/// An event about a partition.
+/// Parses the rest of a line whose event refers to a partition.
 fn parse_partition_event<'a>(
     verb: &str,
     partition: PartitionId,
@@ -296,19 +300,19 @@ fn parse_partition_event<'a>(
     }
 }
 
-/// A partition in a line: stream, topic and partition.
+/// Formats a partition id as `stream/topic/partition`.
 pub(crate) fn partition_name(id: &PartitionId) -> String {
     format!("{}/{}/{}", id.stream, id.topic, id.partition)
 }
 
-/// Reads [`partition_name`]; `None`: something else.
+/// Parses the output of [`partition_name`]. Returns `None` if `word` is invalid.
 pub(crate) fn partition(word: &str) -> Option<PartitionId> {
     let mut ids = word.split('/').map(|id| id.parse().ok());
     let id = PartitionId::new(ids.next()??, ids.next()??, ids.next()??);
     ids.next().is_none().then_some(id)
 }
 
-/// An ack in a line.
+/// Returns the ledger's word for an acknowledgement level.
 pub(crate) fn level_name(level: Ack) -> &'static str {
     match level {
         Ack::Appended => "appended",
@@ -317,7 +321,7 @@ pub(crate) fn level_name(level: Ack) -> &'static str {
     }
 }
 
-/// Reads [`level_name`]; `None`: something else.
+/// Parses the output of [`level_name`]. Returns `None` if `word` is invalid.
 pub(crate) fn level(word: &str) -> Option<Ack> {
     [Ack::Appended, Ack::Written, Ack::Durable].into_iter().find(|level| level_name(*level) == word)
 }

@@ -1,19 +1,20 @@
-//! Rigs that break the engine on real files: processes that are killed, power that is cut under a
-//! real file system, bits that rot, disks that misbehave. Each drives the public API like any user,
-//! and each judges by what was acknowledged.
+//! Fault-injection harnesses that run the engine on real files: process kills, power cuts under a
+//! real file system, bit rot and faulty disks. Each uses only the public API, and checks the
+//! recovered data against the acknowledgements.
 //!
-//! All rigs share five things:
+//! The harnesses share five modules:
 //!
-//! | module | what it is |
+//! | module | purpose |
 //! | --- | --- |
-//! | [`content`] | batches that are a function of a seed, so that stored bytes are known without keeping them |
-//! | [`ledger`] | what was offered and what was answered, one line a write, from a process that may die |
-//! | [`history`] | the judge's knowledge and rules: pure, no engine in it |
-//! | [`changes`] | topics that come and go, stored offsets, deleted segments: who does that, and what is shown of it |
-//! | [`judge`] | opens a data directory, reads everything and holds it against a history |
+//! | [`content`] | generates batches from a seed, so that the expected bytes need not be stored |
+//! | [`ledger`] | a log of submissions and acknowledgements, written by a process that may be killed |
+//! | [`history`] | the checker's model and rules; it does not use the engine |
+//! | [`changes`] | a workload that changes topics, stores offsets and deletes segments, and snapshots of the result |
+//! | [`checker`] | opens a data directory, reads everything and checks it against a history |
 //!
-//! The rigs: [`kill`], [`power`], [`hostile`], [`rot`]. All of them run on either [`runtime`].
-//! With `--journal`, each life draws its [`setup`], and events that report [`damage`] count as well.
+//! The harnesses are [`kill`], [`power`], [`hostile`] and [`rot`]. All of them run on any
+//! [`runtime`]. With `--journal`, each engine start uses a random [`setup`], and any event that
+//! reports [`damage`] is a failure too.
 #![forbid(unsafe_code)]
 
 pub mod changes;

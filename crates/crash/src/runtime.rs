@@ -1,32 +1,32 @@
-//! Which runtime the engines of this process run on: chosen once, by the program's `--runtime`, or for
-//! a whole run of the tests by the environment.
+//! Selects the runtime for all engines in this process. It is chosen once, by the program's
+//! `--runtime` flag or by an environment variable.
 
 use std::sync::OnceLock;
 
 use corelog::machine::Runtime;
 
-/// The environment's choice, for processes that were not told. Tests' support alone reads it, never
-/// the engine.
+/// The environment variable that selects the runtime if no flag does. Only test code reads it,
+/// never the engine.
 const RUNTIME_ENV_VAR: &str = "CORELOG_TEST_RUNTIME";
 
 static CHOSEN_RUNTIME: OnceLock<Runtime> = OnceLock::new();
 
-/// All engines of this process run on `runtime`, where one was given.
+/// Selects `runtime` for all engines in this process. `None` changes nothing.
 ///
 /// # Panics
 ///
-/// Where others run already, on the other one.
+/// If a different runtime has already been chosen.
 pub fn choose(runtime: Option<Runtime>) {
     if let Some(runtime) = runtime {
         assert_eq!(*CHOSEN_RUNTIME.get_or_init(|| runtime), runtime, "a process has one runtime");
     }
 }
 
-/// What the engines of this process run on.
+/// Returns the runtime for this process's engines.
 ///
 /// # Panics
 ///
-/// Where the environment names what is no runtime.
+/// If the environment variable names an unknown runtime.
 pub fn chosen() -> Runtime {
     *CHOSEN_RUNTIME.get_or_init(|| match std::env::var(RUNTIME_ENV_VAR) {
         Ok(word) => word.parse().unwrap_or_else(|error| panic!("{RUNTIME_ENV_VAR}: {error}")),
@@ -34,7 +34,7 @@ pub fn chosen() -> Runtime {
     })
 }
 
-/// The flag by which a program of ours runs on it as well.
+/// Returns the `--runtime` flag that makes a child process use the same runtime.
 pub fn flag() -> String {
     format!("--runtime={}", chosen())
 }

@@ -1,4 +1,4 @@
-//! How one life opens its engine, and how much the journals were used.
+//! The engine options that vary between runs, and statistics of journal use.
 
 use std::fmt;
 use std::ops::AddAssign;
@@ -11,9 +11,9 @@ use corelog_io::sim::Rng;
 use crate::content::Content;
 use crate::ledger::Event;
 
-/// Journals that lap within a short life. One is not a power of two.
+/// Journal sizes small enough to wrap around within a short run. One size is not a power of two.
 const JOURNAL_BYTES: [usize; 5] = [256 << 10, 256 << 10, 256 << 10, 300 << 10, 1 << 20];
-/// How often a process that may be killed reports its journals' counts.
+/// How often a process that may be killed reports its journal counters.
 const REPORT_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The options that may differ from one life to the next.
@@ -31,25 +31,26 @@ pub struct Setup {
 }
 
 impl Setup {
-    /// Without a journal, and not lazy.
+    /// Returns a setup without a journal or lazy opening.
     pub const fn plain(shards: usize) -> Setup {
         Setup { shards, journal_bytes: None, lazy: false }
     }
 
-    /// Any setup; four in five have journals.
+    /// Returns a random setup. Four in five have journals.
     pub fn random(random: &mut Rng) -> Setup {
         let shards = random.between(1, 3) as usize;
         let journal_bytes = Some(random.pick(&JOURNAL_BYTES)).filter(|_| !random.once_in(5));
         Setup { shards, journal_bytes, lazy: random.once_in(3) }
     }
 
-    /// The same with every partition opened at startup, which reports what it found.
+    /// Turns lazy opening off, so that the startup's report covers every partition.
     #[must_use]
     pub fn eager(self) -> Setup {
         Setup { lazy: false, ..self }
     }
 
-    /// Sets these options. A journal is used however few partitions are active.
+    /// Applies these options to `builder`. A journal, if any, is used even when few partitions are
+    /// active.
     pub fn apply(self, builder: EngineBuilder) -> EngineBuilder {
         let builder = builder.shards(self.shards).open_lazily(self.lazy);
         match self.journal_bytes {
@@ -58,7 +59,7 @@ impl Setup {
         }
     }
 
-    /// The arguments that give another process the same setup.
+    /// Returns the command-line arguments that give another process the same setup.
     pub(crate) fn to_args(self) -> Vec<String> {
         let mut args = vec![format!("--shards={}", self.shards)];
         args.extend(self.journal_bytes.map(|bytes| format!("--journal-bytes={bytes}")));
@@ -67,32 +68,33 @@ impl Setup {
     }
 }
 
-/// The content of `seed` for a run with journals. A large batch sends its partition to the segment for
-/// a second, so three seeds in four have none.
+/// Returns the batch generator of `seed` for a run with journals. A large batch makes its partition
+/// bypass the journal for a second, so three seeds in four generate only small batches.
 pub fn journal_content(seed: u64) -> Content {
     Content::new(seed).bytes_max([4 << 10, 30 << 10, 4 << 10, 150 << 10][(seed % 4) as usize])
 }
 
-/// How much the journals were used. A run in which these are zero has not tested them.
+/// Counters of journal use. If they are zero, the run has not tested the journals.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct JournalStats {
-    /// Batches that went to a journal.
+    /// The number of batches written to a journal.
     pub batches: u64,
-    /// Times that a journal was written from end to end.
+    /// The number of times that a journal wrapped around.
     pub laps: u64,
-    /// Batches that an opening took from a journal.
+    /// The number of batches that recovery replayed from a journal.
     pub replayed: u64,
 }
 
 impl JournalStats {
-    /// What the startup of `engine` has replayed. Partitions that open lazily are not counted.
+    /// Counts the batches that the startup of `engine` replayed. Partitions that open lazily are
+    /// not counted.
     pub fn at_startup(engine: &Engine) -> JournalStats {
         let reports = engine.opened().not_clean.iter().filter_map(|(_, one)| one.as_ref().ok());
         let replayed = reports.map(|report| report.replayed_batches).sum();
         JournalStats { replayed, ..JournalStats::default() }
     }
 
-    /// What the journals of a running engine have taken so far; `None` if it does not answer.
+    /// Returns the journal counters of a running engine, or `None` if the query fails.
     pub fn current(client: &Client) -> Option<JournalStats> {
         let mut used = JournalStats::default();
         for journal in client.totals_blocking().ok()?.shards.iter().filter_map(|one| one.journal) {
@@ -102,7 +104,7 @@ impl JournalStats {
         Some(used)
     }
 
-    /// Prints each increase of the counts to the ledger, until `is_over`.
+    /// Prints each increase of the counters to the ledger, until `is_over` returns true.
     pub fn report(client: &Client, is_over: impl Fn() -> bool) {
         let mut reported = JournalStats::default();
         while !is_over() {

@@ -1,13 +1,13 @@
-//! Topics by number, for rigs that name partitions by ids.
+//! Creates topics with given ids, for harnesses that address partitions by id.
 
 use corelog::error::ChangeError;
 use corelog::{Client, TopicConfig};
 
-/// Sees that topic `topic` of stream `stream` is there, and creates it where it is not. A life that
-/// was killed may have made it already. Ids are given from 0 on, so lower ones come first.
+/// Creates topic `topic` and its stream, unless they exist: a killed run may already have created
+/// them. Ids are assigned from 0, so the caller must create lower ids first.
 ///
 /// # Errors
-/// The engine's, when it does not create it.
+/// The engine's error if a creation fails.
 pub fn create_topic(
     client: &Client,
     stream: u32,

@@ -1,28 +1,27 @@
-//! What stops the work on one file, or all of it. Damage in a file is a result, not a failure.
+//! Errors that stop the work on one file, or the whole command. Damage found in a file is reported
+//! as a result, not as a failure.
 
 use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// Why something could not be done. Each message names the path and what to do.
+/// An error that prevented an operation. Its message names the path and, where possible, a remedy.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Failure {
-    /// The operating system refused an operation on a file or directory.
+    /// An I/O operation on a file or directory failed.
     #[error("{}: cannot {operation}: {source}", EscapedPath(.path))]
     Io {
-        /// The file or directory.
         path: PathBuf,
-        /// What was tried, as a verb: "open", "read".
+        /// The operation that failed, as a verb: "open", "read".
         operation: &'static str,
-        /// Its answer.
         source: io::Error,
     },
-    /// A path that is not what the command works on.
+    /// The command cannot work on this path, for example because it is the wrong kind of file.
     #[error("{}: {why}", EscapedPath(.path))]
     UnusablePath {
-        /// The path as it was named.
+        /// The path as the user gave it.
         path: PathBuf,
-        /// What it is, and what would be right.
+        /// The problem and, where possible, its remedy.
         why: String,
     },
     /// The file became shorter than it was when it was opened.
@@ -32,19 +31,17 @@ pub(crate) enum Failure {
         EscapedPath(.path)
     )]
     Shrank {
-        /// The file.
         path: PathBuf,
-        /// Its length at open.
+        /// The length of the file when it was opened.
         old_len: u64,
-        /// Where a read found its end.
+        /// The position at which a read reached the end of the file.
         new_len: u64,
     },
-    /// A command that was to be fed did not start or did not succeed.
+    /// The `--pipe` command did not start or did not succeed.
     #[error("--pipe {command:?}: {why}")]
     PipeCommand {
-        /// As it was given to the shell.
+        /// The command line that was passed to the shell.
         command: String,
-        /// What happened.
         why: String,
     },
     /// An object store cannot be set up or read.
@@ -53,24 +50,24 @@ pub(crate) enum Failure {
     /// Standard input cannot be read.
     #[error("cannot read standard input: {0}")]
     Stdin(#[source] io::Error),
-    /// Standard output broke. A closed pipe ends the process quietly.
+    /// Writing to standard output failed. A closed pipe ends the process without a message.
     #[error("cannot write the output: {0}")]
     Stdout(#[from] io::Error),
 }
 
 impl Failure {
-    /// An operating system's refusal, to be used with `map_err`.
+    /// Returns a function for `map_err` that wraps an I/O error with its path and operation.
     pub(crate) fn io(path: &Path, operation: &'static str) -> impl FnOnce(io::Error) -> Failure {
         let path = path.to_path_buf();
         move |source| Failure::Io { path, operation, source }
     }
 
-    /// A path that the command does not work on.
+    /// Creates the failure for a path that the command cannot work on.
     pub(crate) fn unusable_path(path: &Path, why: impl Into<String>) -> Failure {
         Failure::UnusablePath { path: path.to_path_buf(), why: why.into() }
     }
 
-    /// The same failure once more, for another who has to be told.
+    /// Copies the failure. `Clone` cannot be derived, because `io::Error` does not implement it.
     pub(crate) fn duplicate(&self) -> Failure {
         let same = |error: &io::Error| match error.raw_os_error() {
             Some(code) => io::Error::from_raw_os_error(code),
@@ -95,7 +92,7 @@ impl Failure {
         }
     }
 
-    /// The file or directory that it is about.
+    /// Returns the file or directory that the failure concerns, if any.
     pub(crate) fn path(&self) -> Option<&Path> {
         match self {
             Failure::Io { path, .. }
@@ -108,7 +105,7 @@ impl Failure {
         }
     }
 
-    /// True where the file is simply not there (any more).
+    /// Whether the failure means that the file does not exist.
     pub(crate) fn is_not_found(&self) -> bool {
         matches!(self, Failure::Io { source, .. } if is_missing(source))
     }
@@ -119,8 +116,8 @@ pub(crate) fn is_missing(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory)
 }
 
-/// A path for people: control characters are escaped, so that a hostile file name can neither
-/// break a line nor drive the terminal.
+/// Displays a path with control characters escaped, so that a hostile file name cannot inject line
+/// breaks or terminal escape sequences.
 pub(crate) struct EscapedPath<'a>(pub(crate) &'a Path);
 
 impl fmt::Display for EscapedPath<'_> {

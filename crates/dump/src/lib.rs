@@ -32,9 +32,9 @@ use clap::{CommandFactory, FromArgMatches};
 use crate::commands::args::Args;
 use crate::commands::options::Invocation;
 
-/// The program: what was asked for on the command line.
+/// Runs the command given on the command line, and returns the exit code.
 pub fn main() -> ExitCode {
-    // Usage errors end here, with exit code 2; --help and --version with 0.
+    // clap exits here: with code 2 for a usage error, and with 0 for --help and --version.
     let matches = Args::command().get_matches();
     let args = Args::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     let warnings = match Invocation::new(&matches).check() {

@@ -1,4 +1,4 @@
-//! `corelog-dump`: see `lib.rs`.
+//! The `corelog-dump` binary. The implementation is in `lib.rs`.
 
 fn main() -> std::process::ExitCode {
     corelog_dump::main()

@@ -1,4 +1,4 @@
-//! One run of the program: its output, its messages, and what its exit code will be.
+//! The state of one run of the program: its output, its diagnostics and its exit code.
 
 use std::collections::{HashMap, HashSet};
 use std::io::{self, BufWriter, ErrorKind, Write};
@@ -14,24 +14,24 @@ use crate::scan::journal::set::Journals;
 use crate::source::AccessOptions;
 use crate::source::discover::Segment;
 
-/// Exit codes, as `--help` states them.
+/// The exit codes, as documented in `--help`.
 const EXIT_CLEAN: u8 = 0;
 const EXIT_DAMAGE: u8 = 1;
 const EXIT_FAILED: u8 = 2;
 const EXIT_REFUSED: u8 = 3;
 
-/// Messages that are remembered in order to suppress their repetition.
+/// The maximum number of messages that are remembered in order to suppress duplicates.
 const REMEMBERED_MESSAGES_MAX: usize = 100_000;
 
 /// The state of a run.
 pub(crate) struct Session {
-    /// Standard output, or nowhere.
+    /// Standard output, or a sink if the session is silent.
     pub(crate) out: BufWriter<Box<dyn Write>>,
     /// How files are opened.
     pub(crate) access: AccessOptions,
-    /// Colours, or none.
+    /// How text output is styled.
     pub(crate) style: Style,
-    /// The journal directories that were read.
+    /// A cache of the journal directories that were read, by path.
     pub(crate) journals: HashMap<PathBuf, Rc<Journals>>,
     /// If set, collects the missing offsets of each partition, which then do not count as damage.
     pub(crate) gaps: Option<HashMap<PathBuf, HashSet<Range<u64>>>>,
@@ -39,19 +39,19 @@ pub(crate) struct Session {
     failed: bool,
     refused: bool,
     has_replaced_bytes: bool,
-    /// What failed; `None` where it is said at once.
+    /// Collects failure messages in a silent session. `None` if they are printed immediately.
     failures: Option<Vec<String>>,
-    /// The messages printed since repeats are suppressed.
+    /// The messages printed so far. `None` unless duplicates are being suppressed.
     printed_messages: Option<HashSet<String>>,
 }
 
 impl Session {
-    /// A run that has found nothing yet.
+    /// Creates a session that writes to standard output.
     pub(crate) fn new(access: AccessOptions, style: Style) -> Session {
         Session::with_output(Box::new(io::stdout().lock()), access, style)
     }
 
-    /// One that prints nothing and keeps what failed.
+    /// Creates a session that prints nothing and collects its failures.
     pub(crate) fn silent(access: AccessOptions) -> Session {
         let nowhere = Session::with_output(Box::new(io::sink()), access, Style::default());
         Session { failures: Some(Vec::new()), ..nowhere }
@@ -76,13 +76,13 @@ impl Session {
         }
     }
 
-    /// What failed and was not said.
+    /// Returns the failure messages that a silent session has collected.
     pub(crate) fn failures(self) -> Vec<String> {
         self.failures.unwrap_or_default()
     }
 
-    /// Runs `work` and gives the exit code: 2 if anything could not be done, else 3 if a change was
-    /// refused, else 1 if damage was found, else 0. A closed pipe does not change it.
+    /// Runs `work` and returns the exit code: 2 if any operation failed, else 3 if a change was
+    /// refused, else 1 if damage was found, else 0. A closed pipe does not affect the code.
     pub(crate) fn run(
         mut self,
         work: impl FnOnce(&mut Session) -> Result<(), Failure>,
@@ -91,7 +91,8 @@ impl Session {
         match done {
             Ok(()) => {}
             Err(Failure::Stdout(error)) if error.kind() == ErrorKind::BrokenPipe => {
-                // What is left in the buffer has no reader; dropping it would try again.
+                // Discard the buffered bytes. Dropping the `BufWriter` itself would try to write
+                // them again.
                 drop(self.out.into_parts());
             }
             Err(failure) => {
@@ -122,17 +123,17 @@ impl Session {
         !(self.failed || self.refused || self.damage_found)
     }
 
-    /// Whether something could not be done.
+    /// Whether any operation has failed.
     pub(crate) fn has_failed(&self) -> bool {
         self.failed
     }
 
-    /// Damage was found.
+    /// Records that damage was found, for the exit code.
     pub(crate) fn damage_found(&mut self) {
         self.damage_found = true;
     }
 
-    /// The partition in `dir` lacks these offsets.
+    /// Records that the partition in `dir` lacks these offsets.
     pub(crate) fn record_gap(&mut self, dir: &Path, offsets: &Range<u64>) {
         match &mut self.gaps {
             Some(gaps) => gaps.entry(dir.to_owned()).or_default().extend([offsets.clone()]),
@@ -154,7 +155,7 @@ impl Session {
         }
     }
 
-    /// A change was refused, for this reason.
+    /// Reports that a change was refused, and records that for the exit code.
     pub(crate) fn refuse(&mut self, why: impl std::fmt::Display) -> Result<(), Failure> {
         self.refused = true;
         if let Some(failures) = &mut self.failures {
@@ -163,7 +164,8 @@ impl Session {
         self.report(why)
     }
 
-    /// A message for people, on standard error, behind what was printed before it.
+    /// Prints a message on standard error. Standard output is flushed first, to keep the two in
+    /// order.
     pub(crate) fn report(&mut self, message: impl std::fmt::Display) -> Result<(), Failure> {
         if let Some(printed) = &mut self.printed_messages {
             if printed.len() == REMEMBERED_MESSAGES_MAX {
@@ -181,8 +183,8 @@ impl Session {
         Ok(())
     }
 
-    /// [`Session::fail`], unless the segment is gone: retention took it, and it is as if it had
-    /// been listed a moment later.
+    /// Like [`Session::fail`], except that a segment that retention has deleted since it was listed
+    /// causes only a notice.
     pub(crate) fn fail_segment(
         &mut self,
         segment: &Segment,
@@ -197,7 +199,8 @@ impl Session {
         self.fail(failure)
     }
 
-    /// One file could not be read: say so and go on with the others. A broken output ends it all.
+    /// Reports and records a failure, so that the command can continue with other files. A failure
+    /// to write standard output is returned instead, which ends the command.
     pub(crate) fn fail(&mut self, failure: Failure) -> Result<(), Failure> {
         if let Failure::Stdout(_) = failure {
             return Err(failure);
@@ -210,7 +213,7 @@ impl Session {
     }
 }
 
-/// Discards what is written after the reader has closed the pipe.
+/// A writer that discards its output once the reader has closed the pipe.
 struct DiscardIfClosed<W>(W);
 
 impl<W: Write> Write for DiscardIfClosed<W> {

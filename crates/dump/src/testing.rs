@@ -1,15 +1,15 @@
-//! What unit tests share: files that are removed with their test, and stamped batches.
+//! Helpers for unit tests: temporary files and stamped batches.
 
 use std::fs;
 use std::path::PathBuf;
 
 use corelog_format::{BatchBuilder, Message, admit};
 
-/// A file of one test.
+/// A temporary file that is removed on drop.
 pub(crate) struct TemporaryFile(pub(crate) PathBuf);
 
 impl TemporaryFile {
-    /// With these bytes; `name` is the test's own.
+    /// Creates a file that holds `bytes`. `name` must be unique to the test.
     pub(crate) fn create(name: &str, bytes: &[u8]) -> TemporaryFile {
         let path = std::env::temp_dir().join(format!("corelog-dump-{name}-{}", std::process::id()));
         fs::write(&path, bytes).expect("a temporary file");
@@ -23,7 +23,7 @@ impl Drop for TemporaryFile {
     }
 }
 
-/// A batch of partition 0 as it stands in a log. Times rise with the offsets.
+/// Builds a batch of partition 0 as it is stored in a log. Its timestamp increases with its offset.
 pub(crate) fn batch(base_offset: u64, payloads: &[&[u8]]) -> Vec<u8> {
     let mut builder = BatchBuilder::new();
     for payload in payloads {

@@ -1,5 +1,6 @@
-//! Corelog under a broker of one thread a core: its code runs on the shards themselves. Each shard
-//! serves the partitions that it owns without a hop, a lock or a wake; the rest cross by mailbox.
+//! Corelog in a thread-per-core broker, whose code runs on the shards themselves. Each shard serves
+//! the partitions that it owns without a cross-shard request, a lock or a wake-up. Requests for
+//! other partitions go through the owner's mailbox.
 //!
 //! ```text
 //! cargo run --release -p corelog --example embed_shards -- [DIR]

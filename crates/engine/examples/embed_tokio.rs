@@ -1,4 +1,4 @@
-//! Corelog under a tokio program: a producer and a consumer as tasks of its runtime.
+//! Corelog in a tokio program, with a producer and a consumer that run as tokio tasks.
 //!
 //! ```text
 //! cargo run --release -p corelog --example embed_tokio -- [DIR]
@@ -24,9 +24,9 @@ async fn main() -> Result<(), Box<dyn Error + Send + Sync>> {
     Ok(())
 }
 
-/// The whole way; answers how many bytes of payload came back.
+/// Runs the example, and returns the number of payload bytes that were read back.
 pub(crate) async fn run(dir: PathBuf) -> Result<usize, Box<dyn Error + Send + Sync>> {
-    // Opening blocks: not on a thread of the runtime.
+    // Opening the engine blocks, so it must not run on a thread of the async runtime.
     let open = move || Engine::builder(dir).runtime(Runtime::best_available()).shards(1).open();
     let engine = tokio::task::spawn_blocking(open).await??;
     let client = engine.client();
@@ -39,7 +39,7 @@ pub(crate) async fn run(dir: PathBuf) -> Result<usize, Box<dyn Error + Send + Sy
     Ok(bytes)
 }
 
-/// One batch after the other, each in the device before the next is sent.
+/// Appends the batches one at a time. Each is written to the device before the next is sent.
 async fn produce(
     client: &Client,
     partition: PartitionId,

@@ -35,7 +35,7 @@ pub(crate) fn run(source_dir: &Path, mirror_dir: &Path) -> Result<u64> {
         batch.push(Message::new(format!("order {order:20000}").as_bytes()))?;
         source.client().append_blocking(from, batch.finish()?, Ack::Appended)?;
     }
-    // A crash must not take from the source what the mirror already has.
+    // Sync the source first, so that a crash cannot lose batches that the mirror already has.
     source.client().flush_blocking(from, Ack::Durable)?;
     let end = catch_up(&source.client().log(from), &mirror.client().log(to))?;
     source.close_blocking()?;
@@ -52,7 +52,7 @@ fn catch_up(source: &Log, mirror: &Log) -> Result<u64> {
             // Retention has deleted the batches that the mirror lacks.
             mirror.reset_to(first).wait()?;
         }
-        // All in flight at once, so that they share writes and syncs.
+        // Send all appends before waiting for any, so that they share writes and syncs.
         let mut appends = Vec::new();
         for batch in records.batches() {
             appends.push(mirror.append_stamped(batch?.bytes().to_vec(), Ack::Durable));

@@ -1,5 +1,5 @@
-//! Opens what a process left that was killed, or whose disk was damaged: says what the opening found,
-//! reads everything that can be read, and steps over what cannot.
+//! Opens a data directory after a crash or disk damage. It prints the recovery report, reads all
+//! readable messages and skips the damaged ranges.
 //!
 //! ```text
 //! cargo run --release -p corelog --example recover -- DIR
@@ -20,7 +20,7 @@ use corelog::{Ack, BatchBuilder, Client, Engine, Message, PartitionId, Poll, Top
 
 pub(crate) type Failure = Box<dyn Error + Send + Sync>;
 
-/// Set for the process that is killed.
+/// The environment variable that marks the child process, which writes and then aborts.
 const CHILD_VARIABLE: &str = "CORELOG_EXAMPLE_VICTIM";
 
 fn main() -> Result<(), Failure> {
@@ -40,7 +40,7 @@ fn main() -> Result<(), Failure> {
     Ok(())
 }
 
-/// Appends, and dies with much on its way.
+/// Appends many batches, then aborts the process without closing the engine.
 fn write_and_abort(dir: &Path) -> Result<(), Failure> {
     let engine = Engine::builder(dir).runtime(Runtime::best_available()).shards(1).open()?;
     let client = engine.client();
@@ -54,14 +54,14 @@ fn write_and_abort(dir: &Path) -> Result<(), Failure> {
     std::process::abort()
 }
 
-/// What could be read, and where it could not.
+/// The number of messages that were read, and the errors of the ranges that could not be read.
 #[derive(Debug, Default)]
 pub(crate) struct ReadSummary {
     pub(crate) messages: u64,
     pub(crate) damaged: Vec<(PartitionId, PollError)>,
 }
 
-/// Opens `dir`, tells what it finds, reads all of it.
+/// Opens `dir`, prints the recovery report and reads every partition.
 pub(crate) fn run(dir: &Path) -> Result<ReadSummary, Failure> {
     let engine = Engine::builder(dir)
         .runtime(Runtime::best_available())
@@ -96,7 +96,7 @@ pub(crate) fn run(dir: &Path) -> Result<ReadSummary, Failure> {
     Ok(found)
 }
 
-/// Reads a partition from its first message to its last, over every damage in it.
+/// Reads a partition from its first message to its last, skipping damaged ranges.
 fn read_partition(
     client: &Client,
     partition: PartitionId,
@@ -115,9 +115,9 @@ fn read_partition(
                     PollError::Storage(storage::PollError::Corrupt { resume_offset, .. }) => {
                         *resume_offset
                     }
-                    // Not served at all: the others are.
+                    // This partition cannot be served at all. Continue with the others.
                     PollError::PartitionFailed(_) => None,
-                    // The disk did not answer. That says nothing about the data.
+                    // Other errors, such as a failed read, do not mean that the data is damaged.
                     _ => return Err(error.into()),
                 };
                 println!("{partition}: {error}");

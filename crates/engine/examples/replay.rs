@@ -1,12 +1,12 @@
-//! Takes a segment file, whoever wrote it, appends its batches to a fresh engine, polls everything
-//! back and compares every frame byte for byte.
+//! Takes a segment file written by Corelog or the reference server, appends its batches to a fresh
+//! engine, polls everything back and compares every frame byte for byte.
 //!
 //! ```text
 //! cargo run --release -p corelog --example replay -- FILE.log
 //! ```
 //!
-//! The engine lives in a temporary directory below the working directory, so that it uses that
-//! one's file system. Exit code: 0 all frames are the same, 1 a difference, 2 usage or I/O.
+//! The engine lives in a temporary directory below the working directory, so that it uses the same
+//! file system. Exit code: 0 all frames are the same, 1 a difference, 2 usage or I/O.
 
 use std::collections::VecDeque;
 use std::error::Error;
@@ -21,7 +21,7 @@ use corelog::{Ack, Appended, Bytes, Client, Engine, PartitionId, Poll, TopicConf
 
 /// The partition that the segment is replayed into.
 const PARTITION: PartitionId = PartitionId::new(0, 0, 0);
-/// Bytes that one poll asks for.
+/// The maximum number of bytes that one poll requests.
 const POLL_BYTES: usize = 4 << 20;
 
 fn main() -> ExitCode {
@@ -43,7 +43,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// The whole way; answers what differs.
+/// Appends the segment's batches, polls them back and returns the differences.
 fn replay(segment: &[u8]) -> Result<Vec<String>, Box<dyn Error>> {
     let source = SourceSegment::read(segment)?;
     let dir = tempfile::Builder::new().prefix(".replay-").tempdir_in(".")?;
@@ -119,7 +119,7 @@ fn append(client: &Client, batches: &[Bytes]) -> Result<(), AppendError> {
     in_flight.into_iter().try_for_each(|call| call.wait().map(drop))
 }
 
-/// Everything that is stored, as whole batches.
+/// Returns all stored batches.
 fn poll(client: &Client) -> Result<Vec<Vec<u8>>, Box<dyn Error>> {
     let (mut stored, mut next) = (Vec::new(), 0);
     loop {
@@ -134,7 +134,7 @@ fn poll(client: &Client) -> Result<Vec<Vec<u8>>, Box<dyn Error>> {
     }
 }
 
-/// What differs, at most the first ten.
+/// Describes the differences between the sent and the stored batches. Stops after about ten.
 fn compare(source: &SourceSegment, stored: &[Vec<u8>]) -> Result<Vec<String>, Box<dyn Error>> {
     let mut differences = Vec::new();
     if stored.len() != source.batches.len() {

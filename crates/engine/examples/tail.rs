@@ -20,7 +20,7 @@ pub(crate) type Failure = Box<dyn Error + Send + Sync>;
 
 const PARTITION: PartitionId = PartitionId::new(0, 0, 0);
 const MESSAGES: u64 = 20;
-/// Who reads: what it has stored is kept under this number.
+/// The consumer key under which the reader stores its offset.
 const READER: ConsumerKey = ConsumerKey { kind: ConsumerKind::Consumer, id: 1 };
 
 fn main() -> Result<(), Failure> {
@@ -32,7 +32,7 @@ fn main() -> Result<(), Failure> {
     Ok(())
 }
 
-/// The whole way; answers the lines that were read.
+/// Runs the example, and returns the lines that were read.
 pub(crate) fn run(dir: &Path) -> Result<Vec<String>, Failure> {
     let engine = Engine::builder(dir).runtime(Runtime::best_available()).shards(1).open()?;
     let client = engine.client();
@@ -51,7 +51,7 @@ pub(crate) fn run(dir: &Path) -> Result<Vec<String>, Failure> {
     Ok(lines)
 }
 
-/// Messages that come now and then.
+/// Appends one message every few milliseconds.
 fn write(client: &Client) -> Result<(), Failure> {
     let mut batch = BatchBuilder::new();
     for number in 0..MESSAGES {

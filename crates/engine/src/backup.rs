@@ -8,26 +8,28 @@
 //! # }
 //! ```
 //!
-//! A backup is a data directory: restore it by opening it, or a copy of it. It holds the catalog, every
-//! batch that was durable before the call, the consumer offsets, and any other regular files at the top
-//! of the data directory, such as a broker's credentials. Each log is a gap-free prefix. Quarantined
-//! files and directories that the catalog does not list are left out, and damage is copied as it is.
-//! A replica's backup includes its hidden batches.
+//! A backup is a data directory: restore it by opening it, or a copy of it. It holds the catalog,
+//! every batch that was durable before the call, the consumer offsets, and any other regular files
+//! at the top of the data directory, such as a broker's credentials. Each log is a gap-free prefix.
+//! Quarantined files and directories that the catalog does not list are left out, and damage is
+//! copied as it is. A replica's backup includes its hidden batches.
 //!
 //! Segments that [tiering](crate::tier) has evicted are left out, and counted in
 //! [`BackupReport::omitted_messages`].
 //! [`Client::backup_self_contained`](crate::Client::backup_self_contained) downloads them.
 //!
 //! Sealed segments are hard links if the destination is on the same file system; everything else is
-//! copied. Retention, truncation and repair never modify a linked file, in the engine or in the backup.
-//! Links do not protect against a failing disk: for that, use another file system.
+//! copied. Retention, truncation and repair never modify a linked file, in the engine or in the
+//! backup. Links do not protect against a failing disk: for that, use another file system.
 //!
-//! While a backup runs, deleting or purging partitions fails with `BackupRunning`. So does trimming,
-//! truncating or resetting a partition that has not been copied yet, and its retention and eviction pause.
+//! While a backup runs, deleting or purging partitions fails with `BackupRunning`. So does
+//! trimming, truncating or resetting a partition that has not been copied yet. Retention and
+//! eviction pause for such a partition.
 //!
 //! An interrupted backup contains the file `BACKUP-INCOMPLETE`, and the engine refuses to open it.
-//! That file also stays if a log has a hole or known damage whose loss was not accepted. The backup then
-//! saves everything else, and fails with a [`Shortfall`]. It does not search for unknown damage.
+//! That file also stays if a log has a hole or known damage whose loss was not accepted. The backup
+//! then saves everything else, and fails with a [`Shortfall`]. It does not search for unknown
+//! damage.
 
 pub use crate::api::backup::Backup;
 #[doc(hidden)]

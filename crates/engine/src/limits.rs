@@ -1,4 +1,4 @@
-//! Everything that is limited, with its default, fixed when the engine opens.
+//! The engine's resource limits and their defaults. They are fixed when the engine opens.
 
 use std::time::Duration;
 
@@ -12,11 +12,12 @@ use crate::groups::GroupLimits;
 
 const KIB: usize = 1 << 10;
 const MIB: usize = 1 << 20;
-/// Longer durations are clamped to this, 100 years, so that adding one to an instant cannot overflow.
+/// 100 years. Longer durations are clamped to this, so that adding them to an `Instant` cannot
+/// overflow.
 pub(crate) const FOREVER: Duration = Duration::from_secs(100 * 365 * 86_400);
-/// The pause before the engine repeats one of its own requests that got `Busy`.
+/// The pause before the engine retries one of its own requests that failed with `Busy`.
 pub(crate) const BUSY_RETRY_DELAY: Duration = Duration::from_millis(1);
-/// No limit is higher.
+/// The highest value that any limit may have.
 const MAX: usize = 1 << 40;
 const WRITE_BYTES_MIN: usize = 4 * MIB;
 
@@ -129,8 +130,8 @@ impl Default for Limits {
     }
 }
 
-/// Buffer of a read of the largest batch: it begins and ends inside of blocks, and the pool knows
-/// powers of two only.
+/// Returns the buffer size needed to read the largest batch. The batch may begin and end in the
+/// middle of a block, and the pool allocates only powers of two.
 pub(crate) fn largest_read_bytes() -> usize {
     (BATCH_BYTES_MAX as usize + 2 * BLOCK).next_power_of_two()
 }
@@ -188,7 +189,7 @@ impl Limits {
             ("openings", self.openings, 1),
             ("file_threads", self.file_threads, 1),
         ];
-        // Tables of these are allocated at open.
+        // These limits size tables that are allocated at startup, so their maximum is lower.
         let preallocated = [
             "leases",
             "writes_in_flight",
@@ -231,8 +232,9 @@ impl Limits {
         WRITE_BYTES_MIN.max(reserved.saturating_add(self.single_write_bytes.saturating_mul(2)))
     }
 
-    /// With less, a poll could wait for ever: leases, which their holder may never give back, keep
-    /// at most twice `lease_bytes`, and what the cache keeps goes only as far as its own limit.
+    /// Returns the lowest `read_bytes` at which a poll cannot wait for ever. Leases, which may
+    /// never be returned, occupy at most twice `lease_bytes`, and the cache evicts only down to its
+    /// own limit.
     pub(crate) fn read_bytes_min(&self) -> usize {
         let wanted = largest_read_bytes().max(self.cache_bytes);
         wanted.saturating_add(self.lease_bytes.saturating_mul(2))
@@ -249,8 +251,8 @@ impl Limits {
 
     pub(crate) fn shared_limits(&self) -> SharedLimits {
         let shared = SharedLimits::default();
-        // Polls that wait for more may not hold what a read of the largest batch needs, which
-        // would wait for them in turn.
+        // Polls that hold buffers while they wait for more must leave enough memory to read the
+        // largest batch. Otherwise that read and those polls would deadlock.
         let others = largest_read_bytes() + 2 * self.lease_bytes + self.cache_bytes;
         SharedLimits {
             held_bytes: self.read_bytes.saturating_sub(others).min(shared.held_bytes),
@@ -339,7 +341,7 @@ mod tests {
         }
         let limits = Limits { read_bytes: 176 * MIB - 1, ..Limits::default() };
         let text = limits.validate().unwrap_err().to_string();
-        // What to set, or what else to lower.
+        // The message names the value to set, and the other limits that could be lowered instead.
         for part in ["read_bytes = 184549375", "from 184549376", "twice lease_bytes"] {
             assert!(text.contains(part), "{part}: {text}");
         }

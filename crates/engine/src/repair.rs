@@ -1,10 +1,11 @@
 //! Finding damage before a consumer does, and repairing it from another copy.
 //!
-//! With a [tier](crate::tier), the disk and the bucket repair each other without any setup. Another copy is
-//! added with [`Log::set_repair_source`](crate::replication::Log::set_repair_source). A poll that meets
-//! damage starts the repair, and is served from the other copy meanwhile. A [`Scrubber`] reads everything
-//! periodically, so that damage is repaired while the other copy is still sound. [`find_losses`] lists what
-//! no copy holds, and [`accept_loss`] gives it up.
+//! With a [tier](crate::tier), the disk and the bucket repair each other without any setup. Another
+//! copy is added with [`Log::set_repair_source`](crate::replication::Log::set_repair_source). A
+//! poll that meets damage starts the repair, and is served from the other copy meanwhile. A
+//! [`Scrubber`] reads everything periodically, so that damage is repaired while the other copy is
+//! still sound. [`find_losses`] lists the data that no copy holds, and [`accept_loss`] accepts it
+//! as lost.
 //!
 //! ```
 //! # fn example(client: &corelog::Client) -> std::io::Result<()> {

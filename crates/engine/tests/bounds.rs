@@ -1,5 +1,6 @@
-//! Memory and descriptors stay below what was fixed at open, whatever is asked: two thousand
-//! partitions, more calls than fit, polls that wait. Alone in its process, which is what is looked at.
+//! Memory and file descriptors stay within the configured limits under any load: two thousand
+//! partitions, excess appends and many long polls. The test measures the whole process, so it has
+//! its own binary.
 
 #[path = "real/chosen.rs"]
 mod chosen;
@@ -24,7 +25,7 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 const SHARDS: usize = 2;
 const PARTITIONS: u32 = 2000;
-/// Few enough that the load of a few partitions fills everything that is limited.
+/// A small number of partitions whose load is enough to reach every limit.
 const WARM_UP_PARTITIONS: u32 = 32;
 const ACTIVE_FILES: usize = 100;
 const OPEN_FILES: usize = 50;
@@ -55,12 +56,12 @@ fn limits() -> Limits {
     }
 }
 
-/// Open files, the one that counts left out.
+/// Returns the number of open descriptors, excluding the one that lists them.
 fn open_descriptors() -> usize {
     fs::read_dir("/proc/self/fd").expect("Linux tells it").count() - 1
 }
 
-/// The most descriptors that were open while this lived.
+/// A thread that samples the number of open descriptors and records the maximum.
 struct DescriptorSampler {
     should_stop: Arc<AtomicBool>,
     thread: Option<thread::JoinHandle<()>>,
@@ -97,8 +98,8 @@ fn batch(tag: u32) -> Bytes {
     builder.finish().expect("there is a message").into()
 }
 
-/// Appends `rounds` batches to each partition of a topic without ever waiting before a refusal, and
-/// tells how many were answered `Busy`. Each of those is offered again.
+/// Appends `rounds` batches to each partition of a topic, and waits only after a refusal. Refused
+/// appends are retried. Returns the number of `Busy` refusals.
 fn flood_with_appends(client: &Client, topic: u32, partitions: u32, rounds: u32) -> usize {
     let mut busy = 0;
     let mut calls = std::collections::VecDeque::new();
@@ -122,14 +123,15 @@ fn flood_with_appends(client: &Client, topic: u32, partitions: u32, rounds: u32)
     busy
 }
 
-/// A poll, again while the places of those that were given up a moment ago are on their way back.
+/// Polls from the start. Retries on `Busy`, because polls that were just dropped may not have
+/// released their slots yet.
 fn poll_with_retry(client: &Client, id: PartitionId) -> corelog::Records {
     let is_accepted = |polled: &_| !matches!(polled, Err(PollError::Busy));
     let poll = || client.poll_blocking(id, Poll::first());
     until("room for a poll", poll, is_accepted).expect("it is there")
 }
 
-/// Reads everything back.
+/// Reads every partition of a topic and verifies its batches.
 fn verify_topic(client: &Client, topic: u32, partitions: u32, rounds: u32) {
     for partition in 0..partitions {
         let records = poll_with_retry(client, id(topic, partition));
@@ -140,7 +142,8 @@ fn verify_topic(client: &Client, topic: u32, partitions: u32, rounds: u32) {
     }
 }
 
-/// More polls that wait than may: the rest is answered `Busy`. All are dropped.
+/// Starts more long polls than the limit allows, then drops them all. Returns the number that were
+/// refused with `Busy`.
 fn flood_with_long_polls(client: &Client, topic: u32, partitions: u32) -> usize {
     let start_poll = |number| {
         let poll = Poll::offset(1 << 40).max_wait(Duration::from_secs(3600));
@@ -165,12 +168,12 @@ fn create_topic(client: &Client, name: &str, partitions: u32) {
 fn two_thousand_partitions_stay_within_the_memory_and_descriptor_limits() {
     let parent = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("the target is writable");
     let dir = parent.path().join("bounds");
-    // Handles for appending and reading, and as many more as openings, closings and the runtime use:
-    // a file that is opened or closed counts twice for a moment.
+    // Allow for the append and read handles, and for the descriptors of the runtime. A file briefly
+    // counts twice while it is being opened or closed.
     let others = open_descriptors() + 64;
     let most = others + SHARDS * (ACTIVE_FILES + OPEN_FILES + 4 * MAX_CONCURRENT_OPENS);
     let maximum = getrlimit(Resource::Nofile).maximum;
-    // So far below the number of partitions that one descriptor for each would be refused.
+    // This limit is too low for one descriptor per partition.
     let current = Some(most as u64 + 100);
     setrlimit(Resource::Nofile, Rlimit { current, maximum }).expect("lowered");
     let watch = DescriptorSampler::start();
@@ -180,7 +183,7 @@ fn two_thousand_partitions_stay_within_the_memory_and_descriptor_limits() {
     let client = engine.client();
     client.catalog().create_stream("only").wait().expect("it is the first");
     create_topic(&client, "few", WARM_UP_PARTITIONS);
-    // Buffers, tables, stacks: all that the limits allow is in use once.
+    // Warm up, so that all buffers, tables and stacks that the limits allow are already allocated.
     for _ in 0..4 {
         assert!(
             flood_with_appends(&client, 0, WARM_UP_PARTITIONS, 60) > 0,
@@ -193,11 +196,11 @@ fn two_thousand_partitions_stay_within_the_memory_and_descriptor_limits() {
     assert!(busy > 0, "the limit of appends in flight was not met");
     let refused = flood_with_long_polls(&client, 1, PARTITIONS);
     assert!(refused >= 2 * POLLS_IN_FLIGHT * SHARDS, "only {refused} of the polls were refused");
-    // Those that were taken are given up, and their places are free again.
+    // The accepted long polls were dropped, so their slots become free again.
     verify_topic(&client, 1, PARTITIONS, 3);
     let grown = resident_bytes().saturating_sub(before);
-    // A tail block each, what it takes to know about it, and as much again: on a machine with other
-    // work to do more appends and answers are under way at a time.
+    // Allow one tail block and its metadata per partition, and double that: on a busy machine more
+    // appends and replies are in flight at once.
     assert!(grown < u64::from(PARTITIONS) * (20 << 10), "{} KiB more", grown >> 10);
     let stats = client.stats_blocking().expect("it is open");
     let active: Vec<_> = stats.shards.iter().map(|shard| shard.active_handles).collect();

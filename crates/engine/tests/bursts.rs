@@ -1,5 +1,5 @@
-//! A partition does not keep what its longest burst has needed. Alone in its process, whose memory is
-//! looked at.
+//! A partition releases the memory that it needed for a burst of appends. The test measures the
+//! memory of the whole process, so it has its own binary.
 
 #[path = "real/chosen.rs"]
 mod chosen;
@@ -35,6 +35,6 @@ fn partitions_release_their_memory_after_a_burst() {
     let warm = bursts(0..100);
     let grown = bursts(100..500).saturating_sub(warm);
     engine.close_blocking().expect("nothing failed");
-    // The places of the batches alone would be 14 MiB.
+    // Keeping only the per-batch entries would already take 14 MiB.
     assert!(grown < 8 << 10, "{grown} KiB more behind bursts to 400 partitions");
 }

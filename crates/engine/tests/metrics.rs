@@ -1,4 +1,4 @@
-//! The feature `metrics`: what a recorder gets, on a real engine.
+//! The `metrics` feature: the values that a real engine publishes to a recorder.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -17,7 +17,7 @@ use metrics::{
 /// Name and labels of a series.
 type Series = (String, Vec<(String, String)>);
 
-/// Keeps everything.
+/// A metrics recorder that stores all descriptions and values.
 #[derive(Default)]
 struct TestRecorder {
     described: Mutex<BTreeMap<String, Option<Unit>>>,
@@ -150,7 +150,7 @@ fn append(client: &Client, messages: u32) -> u64 {
     len
 }
 
-/// The document's table: name, kind, labels.
+/// Returns the name, kind and labels of each metric in the table of `docs/operations.md`.
 fn documented_metrics() -> BTreeSet<[String; 3]> {
     let document = include_str!("../../../docs/operations.md");
     let rows = document.lines().filter(|line| line.starts_with("| `corelog_"));
@@ -286,7 +286,7 @@ fn counters_never_decrease_across_a_purge_or_a_new_engine() {
         append(&client, 4);
         publish();
         assert_eq!(recorder.counter("corelog_append_messages_total", &labels), 5 * run - 1);
-        // The partition begins a new life, with counts from 0.
+        // A purge starts a new incarnation of the partition, whose counts start at 0.
         client.catalog().purge_topic(0, 0).wait().unwrap();
         publish();
         append(&client, 1);

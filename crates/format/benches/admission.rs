@@ -1,8 +1,10 @@
-//! Speed of the fused admission pass beside plain reads of the same memory.
+//! Compares the speed of single-pass batch validation (`admit`) with plain reads of the same
+//! memory.
 //!
-//! `cargo bench -p corelog-format --bench admission`. Batches hot in the cache and batches in turn
-//! out of more memory than the last cache level holds; medians of interleaved rounds, with
-//! quartiles. The plain read folds all bytes as u64 and is what the memory gives at best.
+//! Run it with `cargo bench -p corelog-format --bench admission`. The hot cases reuse one cached
+//! batch. The cold cases cycle through more memory than the last-level cache holds. Results are the
+//! medians of interleaved rounds, with quartiles. The plain read folds all bytes as u64, and shows
+//! the memory's peak throughput.
 
 mod timing;
 
@@ -16,7 +18,7 @@ use corelog_format::{
 };
 use timing::{Case, Measurement, measure};
 
-/// Bytes of batches that one cold case goes round in.
+/// The total size of the batches that a cold case cycles through.
 const COLD_BYTES: usize = 256 * 1024 * 1024;
 
 struct BatchShape {
@@ -57,10 +59,10 @@ fn build(shape: &BatchShape) -> Vec<u8> {
     builder.finish().expect("the shapes are not empty")
 }
 
-/// Something to do with a batch.
+/// An operation to measure, which is called with one batch.
 type BatchOperation = Box<dyn FnMut(&[u8])>;
 
-/// What is measured for one shape, each over the batches in turn.
+/// Returns the benchmark cases for one shape. Each case cycles through `batches`.
 fn cases<'a>(batches: &[&'a Vec<u8>]) -> Vec<Case<'a>> {
     let mut scratch = Vec::new();
     let mut reused = move |bytes: &[u8]| {
@@ -75,8 +77,8 @@ fn cases<'a>(batches: &[&'a Vec<u8>]) -> Vec<Case<'a>> {
         ("verify_stored", Box::new(|bytes| verify_batch(bytes, UnverifiedBatch::verify_stored))),
         ("verify_layout", Box::new(|bytes| verify_batch(bytes, UnverifiedBatch::verify_layout))),
     ];
-    // One turn for all cases: each call gets the batch that was touched longest ago, so that no
-    // case finds in the cache what the one before it has read.
+    // All cases share one cursor. Each call gets the least recently used batch, so no case benefits
+    // from data that the previous case loaded into the cache.
     let cursor = Rc::new(Cell::new(0));
     let bytes = batches[0].len();
     operations
@@ -100,7 +102,7 @@ fn verify_batch<'a>(
     black_box(UnverifiedBatch::new(bytes).and_then(verify).expect("a good batch"));
 }
 
-/// Reads every byte, as wide as the compiler likes.
+/// Reads every byte, in a loop that the compiler can vectorise.
 fn read(bytes: &[u8]) -> u64 {
     let (words, _) = bytes.as_chunks::<8>();
     words.iter().fold(0, |all, word| all ^ u64::from_le_bytes(*word))

@@ -1,9 +1,9 @@
-//! Speed of XXH3-64 by length: `checksum::xxh3` beside the two crates it chooses from. The
-//! threshold in `src/checksum.rs` is where their lines cross.
+//! Compares the speed of `checksum::xxh3` with the two XXH3-64 crates that it chooses from, by
+//! input length. The threshold in `src/checksum.rs` is their crossover point.
 //!
-//! `cargo bench -p corelog-format --bench checksum`. Input is hot in the cache; each call's hash
-//! decides where the next call's input begins, so what is timed is latency, as in a walk over
-//! frames, where nothing but the next frame's hash is there to overlap with.
+//! Run it with `cargo bench -p corelog-format --bench checksum`. The input is hot in the cache.
+//! Each hash determines where the next input begins, so the benchmark measures latency. This
+//! resembles frame verification, where a hash can overlap only with that of the next frame.
 
 mod timing;
 

@@ -16,7 +16,7 @@ const CHECKPOINT_VERSION: u32 = 2;
 /// Why a file's contents cannot be used.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum EnvelopeError {
-    /// A newer release wrote it.
+    /// The file was written by a newer release.
     #[error("has version {found}, but this build reads up to {known}; use a newer release")]
     Newer {
         /// The file's version.
@@ -24,17 +24,17 @@ pub enum EnvelopeError {
         /// The highest version that this build reads.
         known: u32,
     },
-    /// It is damaged, in this way.
+    /// The file is damaged. The string describes how.
     #[error("is corrupt ({0})")]
     Corrupt(&'static str),
 }
 
-/// The users file that holds `json`.
+/// Encodes `json` as the contents of a users file.
 pub fn encode_users(json: &str) -> Vec<u8> {
     format!("{USERS_MAGIC} {USERS_VERSION} {:016x}\n{json}", xxh3(json.as_bytes())).into_bytes()
 }
 
-/// The JSON in a users file.
+/// Verifies a users file and returns its JSON.
 ///
 /// # Errors
 /// The file is damaged or of a newer version.
@@ -54,12 +54,13 @@ pub fn decode_users(file: &[u8]) -> Result<&str, EnvelopeError> {
     }
 }
 
-/// The bytes that precede `body` in a cluster node's checkpoint. `version` is the cluster's level.
+/// Returns the header that precedes `body` in a cluster node's checkpoint. `version` is the
+/// cluster's compatibility level.
 pub fn checkpoint_header(version: u32, body: &[u8]) -> Vec<u8> {
     [&CHECKPOINT_MAGIC[..], &version.to_le_bytes(), &xxh3(body).to_le_bytes()].concat()
 }
 
-/// The body of a cluster node's checkpoint.
+/// Verifies a cluster node's checkpoint and returns its body.
 ///
 /// # Errors
 /// The file is damaged or of another version.

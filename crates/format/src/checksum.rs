@@ -1,14 +1,16 @@
-//! Both checksums of the formats. This file alone decides which implementation hashes what.
+//! The two hash functions of the formats, XXH3-64 and XXH32. Only this file chooses their
+//! implementations.
 //!
-//! xxhash-rust picks its vector code when it is compiled (SSE2 in a baseline x86-64 build),
-//! twox-hash looks for AVX2 when it runs. Up to 128 bytes, where neither uses vectors, they take
-//! the same time; above, twox-hash is ahead: 13.9 against 20.3 ns at 144 bytes, 32 against 45 ns at
-//! 1 KiB, 1.1 against 2.1 us at 64 KiB (`benches/checksum.rs`, AMD EPYC with AVX2). So the length
-//! decides, and no target-cpu flag is ever needed. Only xxhash-rust streams without an allocation.
+//! xxhash-rust selects its vector code at compile time (SSE2 in a baseline x86-64 build), while
+//! twox-hash detects AVX2 at run time. Up to 128 bytes, neither uses vectors and both are equally
+//! fast. Above that, twox-hash is faster: 13.9 versus 20.3 ns at 144 bytes, 32 versus 45 ns at 1
+//! KiB, and 1.1 versus 2.1 us at 64 KiB (`benches/checksum.rs`, AMD EPYC with AVX2). The input
+//! length therefore selects the crate, and no target-cpu flag is needed. Only xxhash-rust can
+//! stream without allocating.
 
 use xxhash_rust::xxh3::Xxh3;
 
-/// Longest input that xxhash-rust gets.
+/// The longest input that is hashed with xxhash-rust. Longer input uses twox-hash.
 const SHORT_INPUT_MAX: usize = 128;
 
 /// XXH3-64 with seed 0 over `bytes`.
@@ -42,13 +44,14 @@ pub fn xxh32(bytes: &[u8]) -> u32 {
     xxhash_rust::xxh32::xxh32(bytes, 0)
 }
 
-/// Bytes kept back before the streaming hasher is started: the header's 44 and 58 sums.
+/// The number of bytes that are buffered before the streaming hasher is started: 44 bytes of batch
+/// header plus 58 frame checksums.
 const BUFFER_BYTES: usize = 44 + 8 * 58;
 
-/// XXH3-64 over a run of short pieces, without an allocation.
+/// Computes XXH3-64 over a sequence of short pieces, without allocating.
 ///
-/// Small batches end inside of the buffer and are hashed in one go, without the streaming hasher's
-/// half a KiB of state.
+/// The input of a small batch fits in the buffer and is hashed in one call. This avoids
+/// initialising the streaming hasher's 0.5 KiB of state.
 pub(crate) struct BufferedXxh3 {
     buffer: [u8; BUFFER_BYTES],
     filled: usize,
@@ -93,7 +96,7 @@ impl BufferedXxh3 {
 mod tests {
     use super::*;
 
-    /// Bytes without a pattern that a broken hash could miss.
+    /// Returns pseudo-random bytes. A regular pattern could hide a bug in the hash.
     fn random_bytes(len: usize) -> Vec<u8> {
         corelog_io::sim::Rng::new(0).bytes(len)
     }
@@ -101,7 +104,7 @@ mod tests {
     #[test]
     fn hashes_match_known_test_vectors() {
         assert_eq!(xxh3(b""), 0x2d06_8005_38d3_94c2);
-        // The reference server's offset file for offset 41.
+        // The checksum in the Iggy server's consumer offset file for offset 41.
         assert_eq!(xxh3(&41_u64.to_le_bytes()), 0xe096_deb7_3c9d_4d58);
         assert_eq!(xxh32(b"key1"), 133_378_825);
         assert_eq!(xxh32(b"a"), 1_426_945_110);
@@ -113,7 +116,7 @@ mod tests {
         let bytes = random_bytes(4 << 20);
         let larger = [4096, 65_535, 65_536, 65_537, 1 << 20, bytes.len() - 3];
         for len in (0..=2048).chain(larger) {
-            // An odd start: frames stand at any address.
+            // Start at an odd address, because frames are not aligned.
             let input = &bytes[3..3 + len];
             let expected = xxhash_rust::xxh3::xxh3_64(input);
             assert_eq!(twox_hash::XxHash3_64::oneshot(input), expected, "{len} bytes");

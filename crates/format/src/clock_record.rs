@@ -1,4 +1,4 @@
-//! The engine's clock record: the time that no shard has stamped beyond.
+//! The engine's clock record: a persisted upper bound on the timestamps that shards have assigned.
 
 use crate::layout::{Field, clock_record as at};
 use crate::slots::{self, SLOT_LEN, Slot, SlotError, SlotRecord};
@@ -6,19 +6,20 @@ use crate::slots::{self, SLOT_LEN, Slot, SlotError, SlotRecord};
 /// A durable upper bound on the engine's timestamps, raised in advance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ClockRecord {
-    /// Raised with every write; the slot with the higher one counts.
+    /// Incremented by every write. The slot with the higher sequence is the current one.
     pub sequence: u64,
-    /// Microseconds. No batch has a later `base_timestamp`; at open every clock starts here.
+    /// The upper bound in microseconds. No batch has a later `base_timestamp`. At startup, every
+    /// shard's clock starts from this value.
     pub ceiling_us: u64,
 }
 
 impl ClockRecord {
-    /// The bytes of a slot, format version 1.
+    /// Encodes the record as a slot of format version 1.
     pub fn encode(&self) -> [u8; SLOT_LEN] {
         slots::encode(self)
     }
 
-    /// The valid record with the higher sequence and its slot, by the rules of
+    /// Returns the valid record with the higher sequence and its slot, by the rules of
     /// [`crate::Manifest::pick`].
     ///
     /// # Errors

@@ -27,7 +27,7 @@ impl Compression {
         }
     }
 
-    /// The algorithm of a code; every other code is refused.
+    /// Returns the algorithm with this code, or `None` if the code is unknown.
     pub const fn from_code(code: u8) -> Option<Self> {
         match code {
             1 => Some(Compression::None),
@@ -36,7 +36,7 @@ impl Compression {
         }
     }
 
-    /// The algorithm of a name in upper, lower or mixed case; every other text is refused.
+    /// Returns the algorithm with this name, ignoring ASCII case, or `None` if the name is unknown.
     pub fn from_name(name: &str) -> Option<Self> {
         [Compression::None, Compression::Gzip]
             .into_iter()

@@ -1,4 +1,4 @@
-//! Who reads: one consumer or a group, `[kind u8][identifier]`.
+//! The wire encoding of a consumer or consumer group: `[kind u8][identifier]`.
 
 use crate::reader::Reader;
 use crate::{FormatError, FormatErrorKind, Identifier};
@@ -6,9 +6,9 @@ use crate::{FormatError, FormatErrorKind, Identifier};
 /// Whether a [`Consumer`] is an individual consumer or a group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum ConsumerKind {
-    /// Kind 1.
+    /// An individual consumer (code 1).
     Consumer,
-    /// Kind 2.
+    /// A consumer group (code 2).
     ConsumerGroup,
 }
 
@@ -27,17 +27,17 @@ impl ConsumerKind {
 pub struct Consumer<'a> {
     /// Consumer or group.
     pub kind: ConsumerKind,
-    /// Its number or name.
+    /// The numeric id or the name of the consumer or group.
     pub id: Identifier<'a>,
 }
 
 impl<'a> Consumer<'a> {
-    /// Decodes a consumer that is the whole of `bytes`.
+    /// Decodes a consumer, which must occupy all of `bytes`.
     pub fn decode(bytes: &'a [u8]) -> Result<Self, FormatError> {
         Reader::decode_exact(bytes, "consumer", Self::read)
     }
 
-    /// Decodes the consumer at the front of `bytes`, with the number of bytes it takes.
+    /// Decodes a consumer from the start of `bytes`, and returns it with its encoded length.
     pub fn decode_prefix(bytes: &'a [u8]) -> Result<(Self, usize), FormatError> {
         Reader::decode_prefix(bytes, Self::read)
     }

@@ -1,4 +1,5 @@
-//! One error for all decoding: which field, at which byte of the input, and what is wrong with it.
+//! The error type of all decoders. It gives the field, its byte position in the input, and the
+//! problem.
 
 /// Input that violates the format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -8,7 +9,7 @@ pub struct FormatError {
     pub at: u64,
     /// The field's name as in `docs/format.md`, e.g. `batch_length`.
     pub field: &'static str,
-    /// What is wrong.
+    /// The rule that the field violates.
     pub kind: FormatErrorKind,
 }
 
@@ -18,7 +19,8 @@ impl FormatError {
         FormatError { at, field, kind }
     }
 
-    /// True if the input is sound, and only too new: nothing may truncate, repair or renumber it.
+    /// Whether the input is intact but has a newer format. Such data must not be truncated,
+    /// repaired or renumbered.
     pub const fn is_newer_format(&self) -> bool {
         matches!(self.kind, FormatErrorKind::NewerFormat { .. })
     }
@@ -31,7 +33,7 @@ impl FormatError {
     }
 }
 
-/// What is wrong with a field.
+/// The ways in which a field can be invalid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum FormatErrorKind {
@@ -46,7 +48,7 @@ pub enum FormatErrorKind {
     /// Bytes are left after the last field.
     #[error("{extra} unexpected trailing bytes")]
     Trailing {
-        /// How many.
+        /// The number of trailing bytes.
         extra: u64,
     },
     /// A number outside of its limits.
@@ -68,9 +70,9 @@ pub enum FormatErrorKind {
     /// A field contradicts another field, or the input's position in the log.
     #[error("expected {expected}, found {found}")]
     Mismatch {
-        /// What it should be.
+        /// The expected value.
         expected: u64,
-        /// What it is.
+        /// The actual value.
         found: u64,
     },
     /// Text that is not UTF-8.
@@ -82,7 +84,7 @@ pub enum FormatErrorKind {
         /// The byte found.
         found: u8,
     },
-    /// A stored checksum does not fit the bytes.
+    /// A stored checksum does not match the data.
     #[error("checksum mismatch: computed {expected:#018x}, stored {found:#018x}")]
     Checksum {
         /// Computed from the bytes.

@@ -13,7 +13,7 @@ pub enum HeaderKind {
     Bool = 3,
     /// One byte.
     Int8 = 4,
-    /// Two bytes, as all numbers little-endian.
+    /// Two bytes. All numbers are little-endian.
     Int16 = 5,
     /// Four bytes.
     Int32 = 6,
@@ -62,7 +62,7 @@ impl HeaderKind {
         self as u8
     }
 
-    /// The kind of a code byte, if it has one.
+    /// Returns the kind with this code, or `None` if the code is unknown.
     pub fn from_code(code: u8) -> Option<Self> {
         usize::from(code).checked_sub(1).and_then(|index| Self::ALL.get(index)).copied()
     }

@@ -8,35 +8,35 @@ use crate::{FormatError, FormatErrorKind, HeaderKind, tlv};
 /// unchanged.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum HeaderValue<'a> {
-    /// Kind 1.
+    /// Arbitrary bytes (kind 1).
     Raw(&'a [u8]),
-    /// Kind 2.
+    /// UTF-8 text (kind 2).
     String(&'a str),
-    /// Kind 3.
+    /// A boolean (kind 3).
     Bool(bool),
-    /// Kind 4.
+    /// A signed 8-bit integer (kind 4).
     Int8(i8),
-    /// Kind 5.
+    /// A signed 16-bit integer (kind 5).
     Int16(i16),
-    /// Kind 6.
+    /// A signed 32-bit integer (kind 6).
     Int32(i32),
-    /// Kind 7.
+    /// A signed 64-bit integer (kind 7).
     Int64(i64),
-    /// Kind 8.
+    /// A signed 128-bit integer (kind 8).
     Int128(i128),
-    /// Kind 9.
+    /// An unsigned 8-bit integer (kind 9).
     Uint8(u8),
-    /// Kind 10.
+    /// An unsigned 16-bit integer (kind 10).
     Uint16(u16),
-    /// Kind 11.
+    /// An unsigned 32-bit integer (kind 11).
     Uint32(u32),
-    /// Kind 12.
+    /// An unsigned 64-bit integer (kind 12).
     Uint64(u64),
-    /// Kind 13.
+    /// An unsigned 128-bit integer (kind 13).
     Uint128(u128),
-    /// Kind 14.
+    /// A 32-bit float (kind 14).
     Float32(f32),
-    /// Kind 15.
+    /// A 64-bit float (kind 15).
     Float64(f64),
     /// An unrecognised kind. It is preserved, so that headers survive in clusters of mixed versions.
     Unknown {
@@ -48,7 +48,7 @@ pub enum HeaderValue<'a> {
     /// Data that is invalid for its kind: a number of the wrong width, a bool other than 0 or 1, or
     /// text that is not UTF-8. Appends accept such data, so readers must expect it.
     Invalid {
-        /// The kind that the field names.
+        /// The kind that the field declares.
         kind: HeaderKind,
         /// The data, 1..=255 bytes.
         bytes: &'a [u8],
@@ -66,7 +66,7 @@ impl<'a> HeaderValue<'a> {
         }
     }
 
-    /// The value of a field, or nothing when the data does not fit the kind.
+    /// Decodes `bytes` as a value of `kind`. Returns `None` if the data is invalid for that kind.
     fn decode_as(kind: HeaderKind, bytes: &'a [u8]) -> Option<Self> {
         Some(match kind {
             HeaderKind::Raw => HeaderValue::Raw(bytes),
@@ -154,7 +154,7 @@ impl<'a> HeaderValue<'a> {
     }
 }
 
-/// `bytes` when there are exactly `N` of them.
+/// Converts `bytes` to an array if its length is exactly `N`.
 fn exact_array<const N: usize>(bytes: &[u8]) -> Option<[u8; N]> {
     bytes.try_into().ok()
 }

@@ -1,4 +1,4 @@
-//! A stream, topic, user or group by number or by name: `[kind u8][length u8][value]`.
+//! Identifies a stream, topic, user or group by number or by name: `[kind u8][length u8][value]`.
 
 use crate::reader::Reader;
 use crate::{FormatError, FormatErrorKind, Name};
@@ -6,7 +6,7 @@ use crate::{FormatError, FormatErrorKind, Name};
 const NUMERIC: u8 = 1;
 const STRING: u8 = 2;
 
-/// Number or name.
+/// A numeric id or a name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Identifier<'a> {
     /// By number: kind 1, four bytes.
@@ -16,12 +16,12 @@ pub enum Identifier<'a> {
 }
 
 impl<'a> Identifier<'a> {
-    /// Decodes an identifier that is the whole of `bytes`.
+    /// Decodes an identifier, which must occupy all of `bytes`.
     pub fn decode(bytes: &'a [u8]) -> Result<Self, FormatError> {
         Reader::decode_exact(bytes, "identifier", Self::read)
     }
 
-    /// Decodes the identifier at the front of `bytes`, with the number of bytes it takes.
+    /// Decodes an identifier from the start of `bytes`, and returns it with its encoded length.
     pub fn decode_prefix(bytes: &'a [u8]) -> Result<(Self, usize), FormatError> {
         Reader::decode_prefix(bytes, Self::read)
     }

@@ -1,8 +1,9 @@
-//! Entries of an `.index` file: where batches begin. A hint, never a truth.
+//! Entries of an `.index` file, which give the positions of batches. They are only hints, and must
+//! be checked against the log.
 
 use crate::layout::index_entry as at;
 
-/// Bytes of an index entry.
+/// The size of an index entry in bytes.
 pub const INDEX_ENTRY_LEN: usize = at::LEN;
 
 /// The position of a batch in a segment. It is trusted only after that batch is verified.
@@ -17,7 +18,7 @@ pub struct IndexEntry {
 }
 
 impl IndexEntry {
-    /// The entry's bytes.
+    /// Encodes the entry.
     pub fn encode(&self) -> [u8; INDEX_ENTRY_LEN] {
         let mut record = [0; INDEX_ENTRY_LEN];
         at::BASE_OFFSET.put_u64(&mut record, self.base_offset);

@@ -1,7 +1,8 @@
-//! Where every byte stands: the one definition of each field's offset, width and name.
+//! The byte layout of all fixed-size records: the single definition of each field's offset, width
+//! and name.
 //!
-//! Code reads and writes through these constants, `docs/format.md` shows them, and a test renders
-//! the tables from here and compares them with the document.
+//! The code reads and writes fields through these constants. A test renders them as tables and
+//! compares those with `docs/format.md`.
 
 use crate::le;
 
@@ -12,11 +13,11 @@ pub struct Field {
     pub at: usize,
     /// Width in bytes.
     pub size: usize,
-    /// Its name in `docs/format.md`; errors use it too.
+    /// The field's name in `docs/format.md` and in errors.
     pub name: &'static str,
     /// How the bytes are read: `u8`, `u16`, `u32`, `u64`, `u128` (all little-endian) or `bytes`.
     pub kind: &'static str,
-    /// One line for the table in `docs/format.md`.
+    /// The field's one-line description in `docs/format.md`.
     pub meaning: &'static str,
 }
 
@@ -36,21 +37,22 @@ impl Field {
         self.at + self.size
     }
 
-    /// The number in a u32 field. `record` is the whole record, so that nothing can be short.
+    /// Reads a u32 field. `record` is a fixed-size array with the whole record, so it cannot be too
+    /// short.
     #[inline(always)]
     pub(crate) fn u32<const N: usize>(&self, record: &[u8; N]) -> u32 {
         debug_assert!(self.kind == "u32" && self.end() <= N);
         le::get_u32(record, self.at)
     }
 
-    /// The number in a u64 field.
+    /// Reads a u64 field.
     #[inline(always)]
     pub(crate) fn u64<const N: usize>(&self, record: &[u8; N]) -> u64 {
         debug_assert!(self.kind == "u64" && self.end() <= N);
         le::get_u64(record, self.at)
     }
 
-    /// The number in a u128 field.
+    /// Reads a u128 field.
     #[inline(always)]
     pub(crate) fn u128<const N: usize>(&self, record: &[u8; N]) -> u128 {
         debug_assert!(self.kind == "u128" && self.end() <= N);
@@ -83,15 +85,15 @@ impl Field {
 pub mod batch_header {
     use super::Field;
 
-    /// Bytes of the record.
+    /// The size of the batch header in bytes.
     pub const LEN: usize = 256;
-    /// The partition.
+    /// The id of the partition.
     pub const PARTITION_ID: Field =
         Field::new(0, 8, "partition_id", "u64", "stamped by the owner; producers send zero");
-    /// Offset of the batch's message 0.
+    /// The offset of the batch's first message.
     pub const BASE_OFFSET: Field =
         Field::new(8, 8, "base_offset", "u64", "stamped by the owner; producers send zero");
-    /// The server's time.
+    /// The time at which the server appended the batch.
     pub const BASE_TIMESTAMP: Field = Field::new(
         16,
         8,
@@ -99,7 +101,7 @@ pub mod batch_header {
         "u64",
         "microseconds, stamped by the owner; producers send zero",
     );
-    /// The producer's time.
+    /// The earliest producer timestamp among the messages.
     pub const ORIGIN_TIMESTAMP: Field = Field::new(
         24,
         8,
@@ -107,7 +109,7 @@ pub mod batch_header {
         "u64",
         "microseconds, the earliest origin time among the messages",
     );
-    /// Header and frames together.
+    /// The total length of the header and the frames.
     pub const BATCH_LENGTH: Field =
         Field::new(32, 8, "batch_length", "u64", "256 + the frames' bytes, at most 64 MiB");
     /// XXH3-64 over the other fields and the frames' checksums.
@@ -121,9 +123,9 @@ pub mod batch_header {
     /// Number of frames.
     pub const MESSAGE_COUNT: Field =
         Field::new(48, 4, "message_count", "u32", "frames in the batch, at least 1");
-    /// Zero bytes up to the end.
+    /// Zero padding up to the end of the header.
     pub const RESERVED: Field = Field::new(52, 204, "reserved", "bytes", "zero");
-    /// The whole record in order.
+    /// All fields, in byte order.
     pub const FIELDS: [Field; 8] = [
         PARTITION_ID,
         BASE_OFFSET,
@@ -137,45 +139,46 @@ pub mod batch_header {
     const _: () = super::assert_contiguous(&FIELDS, LEN);
 }
 
-/// The section that newer producers put into the batch header's reserved bytes. We refuse a batch
-/// that has it; tools name its parts. Positions are those of the batch header.
+/// The idempotent producer section, which newer producers put into the batch header's reserved
+/// bytes. Corelog rejects such batches, but tools display the fields. Positions are relative to the
+/// batch header.
 pub mod producer_section {
     use super::Field;
 
-    /// Announces the rest.
+    /// Non-zero if the producer section is present.
     pub const FLAG: Field =
         Field::new(52, 1, "idempotent_producer", "u8", "not zero: the section is there");
-    /// The producer.
+    /// The id of the producer.
     pub const PRODUCER_ID: Field = Field::new(56, 8, "producer_id", "u64", "the producer");
-    /// Its epoch.
+    /// The producer's epoch.
     pub const EPOCH: Field = Field::new(64, 2, "producer_epoch", "u16", "its epoch");
-    /// Where its batch begins.
+    /// The producer's sequence number for the batch's first message.
     pub const BASE_SEQUENCE: Field =
         Field::new(68, 4, "base_sequence", "u32", "sequence number of the first message");
     /// These fields in order; the bytes between them are reserved.
     pub const FIELDS: [Field; 4] = [FLAG, PRODUCER_ID, EPOCH, BASE_SEQUENCE];
 }
 
-/// What stands before the data of a key or a value of user headers and options.
+/// The header that precedes each key and each value in user headers and options.
 pub mod tagged_field {
     use super::Field;
 
-    /// Bytes before the data.
+    /// The size of the field header in bytes.
     pub const LEN: usize = 5;
-    /// What the data is.
+    /// The type code of the data.
     pub const KIND: Field = Field::new(0, 1, "kind", "u8", "what the data is; 0 is nothing");
-    /// Bytes of the data.
+    /// The length of the data in bytes.
     pub const LENGTH: Field = Field::new(1, 4, "length", "u32", "bytes of the data, 1 to 255");
-    /// These fields in order.
+    /// All fields, in byte order.
     pub const FIELDS: [Field; 2] = [KIND, LENGTH];
     const _: () = super::assert_contiguous(&FIELDS, LEN);
 }
 
-/// The head of a message frame (48 bytes).
+/// The header of a message frame (48 bytes).
 pub mod frame_header {
     use super::Field;
 
-    /// Bytes of the record.
+    /// The size of the frame header in bytes.
     pub const LEN: usize = 48;
     /// XXH3-64 of the rest of the frame.
     pub const CHECKSUM: Field = Field::new(
@@ -187,7 +190,7 @@ pub mod frame_header {
     );
     /// The message's id.
     pub const ID: Field = Field::new(8, 16, "id", "u128", "chosen by the producer, 0 included");
-    /// Place in the batch as it was produced.
+    /// The message's index in the batch that the producer sent.
     pub const OFFSET_DELTA: Field = Field::new(
         24,
         4,
@@ -195,7 +198,7 @@ pub mod frame_header {
         "u32",
         "offset = base_offset + offset_delta; the frame's index as produced",
     );
-    /// Producer's time against the batch's.
+    /// The message's producer timestamp, relative to the batch's `origin_timestamp`.
     pub const TIMESTAMP_DELTA: Field = Field::new(
         28,
         4,
@@ -203,7 +206,7 @@ pub mod frame_header {
         "u32",
         "microseconds; producer time = origin_timestamp + timestamp_delta",
     );
-    /// Bytes of the user headers block.
+    /// The length of the user headers in bytes.
     pub const USER_HEADERS_LENGTH: Field = Field::new(
         32,
         4,
@@ -211,12 +214,12 @@ pub mod frame_header {
         "u32",
         "bytes of the user headers, after the payload",
     );
-    /// Bytes of the payload.
+    /// The length of the payload in bytes.
     pub const PAYLOAD_LENGTH: Field =
         Field::new(36, 4, "payload_length", "u32", "bytes of the payload, after this header");
-    /// Zero.
+    /// Reserved; must be zero.
     pub const RESERVED: Field = Field::new(40, 8, "reserved", "u64", "zero");
-    /// The whole record in order.
+    /// All fields, in byte order.
     pub const FIELDS: [Field; 7] = [
         CHECKSUM,
         ID,
@@ -233,7 +236,7 @@ pub mod frame_header {
 pub mod index_entry {
     use super::Field;
 
-    /// Bytes of the record.
+    /// The size of an index entry in bytes.
     pub const LEN: usize = 24;
     /// The batch's `base_offset`.
     pub const BASE_OFFSET: Field =
@@ -241,10 +244,10 @@ pub mod index_entry {
     /// The batch's `base_timestamp`.
     pub const BASE_TIMESTAMP: Field =
         Field::new(8, 8, "base_timestamp", "u64", "`base_timestamp` of that batch");
-    /// Where it begins.
+    /// The batch's byte position in the `.log` file.
     pub const POSITION: Field =
         Field::new(16, 8, "position", "u64", "byte of the `.log` file where that batch begins");
-    /// The whole record in order.
+    /// All fields, in byte order.
     pub const FIELDS: [Field; 3] = [BASE_OFFSET, BASE_TIMESTAMP, POSITION];
     const _: () = super::assert_contiguous(&FIELDS, LEN);
 }
@@ -253,25 +256,26 @@ pub mod index_entry {
 pub mod offset_record {
     use super::Field;
 
-    /// Bytes of the record.
+    /// The size of the record in bytes.
     pub const LEN: usize = 16;
     /// The stored offset.
     pub const OFFSET: Field = Field::new(0, 8, "offset", "u64", "the offset that was stored");
     /// XXH3-64 of the offset's bytes.
     pub const CHECKSUM: Field =
         Field::new(8, 8, "checksum", "u64", "XXH3-64 of bytes 0..8; absent in 8-byte files");
-    /// The whole record in order.
+    /// All fields, in byte order.
     pub const FIELDS: [Field; 2] = [OFFSET, CHECKSUM];
     const _: () = super::assert_contiguous(&FIELDS, LEN);
 }
 
-/// What every two-slot record starts with; the same in all versions to come.
+/// The header of every record that is stored in two alternating slots. Future versions must keep
+/// this layout.
 pub mod slot_header {
     use super::Field;
 
-    /// Bytes before the record's own fields.
+    /// The size of the slot header in bytes.
     pub const LEN: usize = 32;
-    /// Which record this is.
+    /// Identifies the record type.
     pub const MAGIC: Field = Field::new(
         0,
         8,
@@ -284,12 +288,12 @@ pub mod slot_header {
         Field::new(8, 8, "checksum", "u64", "XXH3-64 of the slot from byte 16 on");
     /// Format version.
     pub const VERSION: Field = Field::new(16, 4, "version", "u32", "1");
-    /// Zero.
+    /// Reserved; must be zero.
     pub const RESERVED: Field = Field::new(20, 4, "reserved", "u32", "zero");
-    /// Which of the two slots is newer.
+    /// The write counter, which determines the newer of the two slots.
     pub const SEQUENCE: Field =
         Field::new(24, 8, "sequence", "u64", "one more with every write; the higher one counts");
-    /// These fields in order.
+    /// All fields, in byte order.
     pub const FIELDS: [Field; 5] = [MAGIC, CHECKSUM, VERSION, RESERVED, SEQUENCE];
     const _: () = super::assert_contiguous(&FIELDS, LEN);
 }
@@ -298,7 +302,7 @@ pub mod slot_header {
 pub mod manifest {
     use super::Field;
 
-    /// Bytes of a slot.
+    /// The size of a slot in bytes.
     pub const LEN: usize = 4096;
     /// The partition's incarnation.
     pub const INCARNATION: Field =
@@ -306,16 +310,16 @@ pub mod manifest {
     /// First offset that retention kept.
     pub const FIRST_OFFSET: Field =
         Field::new(40, 8, "first_offset", "u64", "the first retained offset");
-    /// Durable mark: segment.
+    /// The first offset of the segment that contains the durable mark.
     pub const MARK_SEGMENT: Field =
         Field::new(48, 8, "mark_segment", "u64", "durable mark: first offset of its segment");
-    /// Durable mark: position.
+    /// The durable mark's byte position in its segment.
     pub const MARK_POSITION: Field =
         Field::new(56, 8, "mark_position", "u64", "durable mark: byte position in that segment");
-    /// Durable mark: next offset.
+    /// The offset of the first message after the durable mark.
     pub const MARK_NEXT_OFFSET: Field =
         Field::new(64, 8, "mark_next_offset", "u64", "durable mark: offset of the next message");
-    /// Durable mark: last timestamp.
+    /// The timestamp of the last batch before the durable mark.
     pub const MARK_LAST_TIMESTAMP: Field = Field::new(
         72,
         8,
@@ -323,7 +327,7 @@ pub mod manifest {
         "u64",
         "durable mark: `base_timestamp` of the last batch below it, microseconds",
     );
-    /// Another server's batches end below it.
+    /// The end offset of the batches that were imported from another server.
     pub const ADOPTED_END: Field = Field::new(
         80,
         8,
@@ -331,14 +335,15 @@ pub mod manifest {
         "u64",
         "batches below this offset may be another server's, and their times may go back",
     );
-    /// Zero bytes up to the end.
+    /// Zero padding up to the end of the slot.
     pub const RESERVED: Field = Field::new(88, 4008, "reserved", "bytes", "zero");
-    /// Version 2 only, in place of the first reserved bytes.
+    /// The first retained offset, locally or in the bucket. Only version 2 has it, in the first
+    /// reserved bytes.
     pub const LOG_START: Field =
         Field::new(88, 8, "log_start", "u64", "the first retained offset of either tier");
-    /// Zero bytes of version 2.
+    /// The zero padding of a version 2 slot.
     pub(crate) const RESERVED_V2: Field = Field::new(96, 4000, "reserved", "bytes", "zero");
-    /// The whole slot in order.
+    /// All fields of the slot, in byte order.
     pub const FIELDS: [Field; 13] = [
         super::slot_header::MAGIC,
         super::slot_header::CHECKSUM,
@@ -361,9 +366,9 @@ pub mod manifest {
 pub mod clock_record {
     use super::Field;
 
-    /// Bytes of a slot.
+    /// The size of a slot in bytes.
     pub const LEN: usize = 4096;
-    /// The ceiling.
+    /// The upper bound on batch timestamps, in microseconds.
     pub const CEILING_US: Field = Field::new(
         32,
         8,
@@ -371,9 +376,9 @@ pub mod clock_record {
         "u64",
         "microseconds; no batch was or will be stamped above it before it is raised",
     );
-    /// Zero bytes up to the end.
+    /// Zero padding up to the end of the slot.
     pub const RESERVED: Field = Field::new(40, 4056, "reserved", "bytes", "zero");
-    /// The whole slot in order.
+    /// All fields of the slot, in byte order.
     pub const FIELDS: [Field; 7] = [
         super::slot_header::MAGIC,
         super::slot_header::CHECKSUM,
@@ -390,7 +395,7 @@ pub mod clock_record {
 pub mod offset_table {
     use super::Field;
 
-    /// Bytes before the entries.
+    /// The size in bytes of the fixed part, which precedes the entries.
     pub const LEN: usize = 48;
     /// The partition's incarnation.
     pub const INCARNATION: Field =
@@ -401,7 +406,7 @@ pub mod offset_table {
     /// The slot's own length.
     pub const SLOT_BYTES: Field =
         Field::new(44, 4, "slot_bytes", "u32", "bytes of each slot: 4,096 times a power of two");
-    /// The fixed part in order.
+    /// The fields of the fixed part, in byte order.
     pub const FIELDS: [Field; 8] = [
         super::slot_header::MAGIC,
         super::slot_header::CHECKSUM,
@@ -419,15 +424,15 @@ pub mod offset_table {
 pub mod offset_entry {
     use super::Field;
 
-    /// Bytes of an entry.
+    /// The size of an entry in bytes.
     pub const LEN: usize = 16;
-    /// Consumer or group.
+    /// Whether the entry belongs to a consumer or to a consumer group.
     pub const KIND: Field = Field::new(0, 4, "kind", "u32", "1 consumer, 2 consumer group");
-    /// Whose.
+    /// The id of the consumer or group.
     pub const ID: Field = Field::new(4, 4, "id", "u32", "its id; entries ascend by kind and id");
     /// The stored offset.
     pub const OFFSET: Field = Field::new(8, 8, "offset", "u64", "the offset that was stored");
-    /// These fields in order.
+    /// All fields, in byte order.
     pub const FIELDS: [Field; 3] = [KIND, ID, OFFSET];
     const _: () = super::assert_contiguous(&FIELDS, LEN);
 }
@@ -436,29 +441,29 @@ pub mod offset_entry {
 pub mod journal_head {
     use super::Field;
 
-    /// Bytes of a slot.
+    /// The size of a slot in bytes.
     pub const LEN: usize = 4096;
-    /// Part of every header checksum.
+    /// A random value that is mixed into the checksum of every group and record header.
     pub const SALT: Field =
         Field::new(32, 8, "salt", "u64", "random; part of every header checksum");
-    /// Bytes of the ring.
+    /// The size of the ring in bytes.
     pub const SIZE: Field =
         Field::new(40, 8, "size", "u64", "bytes of the ring, which begins at byte 8,192");
-    /// The oldest group that is needed.
+    /// The position of the oldest group that is still needed for recovery.
     pub const START: Field =
         Field::new(48, 8, "start", "u64", "position of the oldest group that is needed");
-    /// The end of what was synced.
+    /// The position up to which the ring was synced.
     pub const SYNCED: Field =
         Field::new(56, 8, "synced", "u64", "everything from `start` to this position was synced");
-    /// The shard count.
+    /// The shard count of the engine that wrote the journal.
     pub const SHARDS: Field =
         Field::new(64, 4, "shards", "u32", "shard count of the engine that wrote it");
-    /// Whether it was closed.
+    /// Whether the journal was closed cleanly.
     pub const CLOSED: Field =
         Field::new(68, 4, "closed", "u32", "1 if the journal was closed and ends at `synced`");
-    /// Zero bytes up to the end.
+    /// Zero padding up to the end of the slot.
     pub const RESERVED: Field = Field::new(72, 4024, "reserved", "bytes", "zero");
-    /// These fields in order.
+    /// All fields of the slot, in byte order.
     pub const FIELDS: [Field; 12] = [
         super::slot_header::MAGIC,
         super::slot_header::CHECKSUM,
@@ -480,9 +485,9 @@ pub mod journal_head {
 pub mod journal_group {
     use super::Field;
 
-    /// Bytes of the header.
+    /// The size of the group header in bytes.
     pub const LEN: usize = 28;
-    /// Binds the header to its position.
+    /// The header's checksum. It also covers the position, so the header is valid only there.
     pub const CHECKSUM: Field = Field::new(
         0,
         8,
@@ -490,7 +495,7 @@ pub mod journal_group {
         "u64",
         "XXH3-64 of the header with `salt` XOR its position here",
     );
-    /// Its position.
+    /// The group's position in the journal.
     pub const POSITION: Field = Field::new(
         8,
         8,
@@ -498,10 +503,10 @@ pub mod journal_group {
         "u64",
         "of this header; its byte in the ring is this modulo `size`",
     );
-    /// What was synced before it.
+    /// The position up to which the journal was synced when the group was written.
     pub const SYNCED: Field =
         Field::new(16, 8, "synced", "u64", "the synced position when the group was written");
-    /// Its bytes.
+    /// The group's length in bytes, including this header.
     pub const LENGTH: Field = Field::new(
         24,
         4,
@@ -509,7 +514,7 @@ pub mod journal_group {
         "u32",
         "header and records; zeros follow up to a multiple of 4,096",
     );
-    /// These fields in order.
+    /// All fields, in byte order.
     pub const FIELDS: [Field; 4] = [CHECKSUM, POSITION, SYNCED, LENGTH];
     const _: () = super::assert_contiguous(&FIELDS, LEN);
 }
@@ -518,9 +523,9 @@ pub mod journal_group {
 pub mod journal_record {
     use super::Field;
 
-    /// Bytes of the header.
+    /// The size of the record header in bytes.
     pub const LEN: usize = 48;
-    /// Binds the header to its position.
+    /// The header's checksum. It also covers the position, so the header is valid only there.
     pub const CHECKSUM: Field = Field::new(
         0,
         8,
@@ -528,21 +533,21 @@ pub mod journal_record {
         "u64",
         "XXH3-64 of the header with `salt` XOR its position here",
     );
-    /// The partition.
+    /// The incarnation number that identifies the batch's partition.
     pub const INCARNATION: Field =
         Field::new(8, 8, "incarnation", "u64", "of the batch's partition");
-    /// As in the batch.
+    /// A copy of the batch's `base_offset`.
     pub const BASE_OFFSET: Field = Field::new(16, 8, "base_offset", "u64", "as in the batch");
-    /// As in the batch.
+    /// A copy of the batch's `base_timestamp`.
     pub const BASE_TIMESTAMP: Field = Field::new(24, 8, "base_timestamp", "u64", "as in the batch");
-    /// As in the batch.
+    /// A copy of the batch's `batch_checksum`.
     pub const BATCH_CHECKSUM: Field = Field::new(32, 8, "batch_checksum", "u64", "as in the batch");
-    /// As in the batch.
+    /// A copy of the batch's `message_count`.
     pub const MESSAGE_COUNT: Field = Field::new(40, 4, "message_count", "u32", "as in the batch");
-    /// Bytes of the batch.
+    /// The length of the batch in bytes.
     pub const LENGTH: Field =
         Field::new(44, 4, "length", "u32", "bytes of the batch, below 64 KiB");
-    /// These fields in order.
+    /// All fields, in byte order.
     pub const FIELDS: [Field; 7] =
         [CHECKSUM, INCARNATION, BASE_OFFSET, BASE_TIMESTAMP, BATCH_CHECKSUM, MESSAGE_COUNT, LENGTH];
     const _: () = super::assert_contiguous(&FIELDS, LEN);

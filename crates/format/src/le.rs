@@ -1,8 +1,8 @@
-//! Little-endian integers: the only way numbers enter and leave bytes in this workspace.
+//! Helpers that read little-endian integers from byte slices and fixed-size records.
 
 use crate::{FormatError, FormatErrorKind};
 
-/// The `N` bytes at `at`, or a `Truncated` error naming `field`.
+/// Returns the `N` bytes at position `at`, or a `Truncated` error for `field`.
 pub(crate) fn array<const N: usize>(
     bytes: &[u8],
     at: usize,
@@ -21,19 +21,19 @@ pub(crate) fn array<const N: usize>(
     }
 }
 
-/// The u32 at `at` of a record whose length is known.
+/// Reads the u32 at position `at` of a fixed-size record.
 #[inline(always)]
 pub(crate) fn get_u32<const N: usize>(record: &[u8; N], at: usize) -> u32 {
     u32::from_le_bytes(get(record, at))
 }
 
-/// The u64 at `at` of a record whose length is known.
+/// Reads the u64 at position `at` of a fixed-size record.
 #[inline(always)]
 pub(crate) fn get_u64<const N: usize>(record: &[u8; N], at: usize) -> u64 {
     u64::from_le_bytes(get(record, at))
 }
 
-/// The u128 at `at` of a record whose length is known.
+/// Reads the u128 at position `at` of a fixed-size record.
 #[inline(always)]
 pub(crate) fn get_u128<const N: usize>(record: &[u8; N], at: usize) -> u128 {
     u128::from_le_bytes(get(record, at))
@@ -46,17 +46,17 @@ fn get<const N: usize, const W: usize>(record: &[u8; N], at: usize) -> [u8; W] {
     out
 }
 
-/// The u8 at `at`.
+/// Reads the u8 at position `at`.
 pub(crate) fn u8(bytes: &[u8], at: usize, field: &'static str) -> Result<u8, FormatError> {
     array::<1>(bytes, at, field).map(|b| b[0])
 }
 
-/// The u32 at `at`.
+/// Reads the u32 at position `at`.
 pub(crate) fn u32(bytes: &[u8], at: usize, field: &'static str) -> Result<u32, FormatError> {
     array(bytes, at, field).map(u32::from_le_bytes)
 }
 
-/// The u64 at `at`.
+/// Reads the u64 at position `at`.
 pub(crate) fn u64(bytes: &[u8], at: usize, field: &'static str) -> Result<u64, FormatError> {
     array(bytes, at, field).map(u64::from_le_bytes)
 }

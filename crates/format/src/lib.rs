@@ -1,14 +1,15 @@
-//! Corelog's byte formats: Iggy's wire encodings and batches, metadata records and the segment scan.
+//! Corelog's byte formats: Iggy's wire encodings and batches, metadata records and the segment
+//! scan.
 //!
-//! Everything here is pure: bytes in, values or a [`FormatError`] out. Decoding borrows, and every
-//! length is checked against the input. `docs/format.md` has the tables; a test renders them from
-//! [`layout`] and compares.
+//! This crate does no I/O: its functions take bytes and return values or a [`FormatError`].
+//! Decoding borrows, and every length is checked against the input. `docs/format.md` has the
+//! tables; a test renders them from [`layout`] and compares.
 #![forbid(unsafe_code)]
 
 mod error;
 mod le;
 
-// Shared encodings, the smallest first.
+// Encodings that several protocol commands share.
 mod compression;
 mod consumer;
 mod header_kind;
@@ -32,7 +33,7 @@ mod names;
 mod resync;
 mod scan;
 
-// Our own records.
+// Corelog's own on-disk records, which are not part of Iggy's formats.
 pub mod broker;
 mod clock_record;
 mod journal;

@@ -6,7 +6,8 @@ use crate::slots::{self, SLOT_LEN, Slot, SlotError, SlotRecord};
 /// Why no manifest could be read.
 pub type ManifestError = SlotError;
 
-/// The durable mark: everything below it was synced. It may lag, it never leads.
+/// The durable mark: all data below it was synced. It may lag behind the synced data, but is never
+/// ahead of it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Mark {
     /// The first offset of the segment that contains the mark.
@@ -22,10 +23,10 @@ pub struct Mark {
 /// A partition's metadata, stored beside its segments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Manifest {
-    /// Raised with every write; the slot with the higher one counts.
+    /// Incremented by every write. The slot with the higher sequence is the current one.
     pub sequence: u64,
-    /// Raised by create and by purge, never reused: distinguishes this partition's files from those
-    /// of an earlier one of the same id.
+    /// A number that is new each time the partition is created or purged. It distinguishes this
+    /// partition's files from those of an earlier partition with the same id.
     pub incarnation: u64,
     /// First offset that is retained in local files: see [`TieredManifest`].
     pub first_offset: u64,
@@ -37,18 +38,19 @@ pub struct Manifest {
 }
 
 impl Manifest {
-    /// The bytes of a slot, format version 1.
+    /// Encodes the manifest as a slot of format version 1.
     pub fn encode(&self) -> [u8; SLOT_LEN] {
         TieredManifest::from(*self).encode()
     }
 
-    /// The valid manifest with the higher sequence, and its slot (the next write goes to the
-    /// other). `None`: neither slot was ever written, each is empty or zeros. With one slot torn
-    /// the other counts; on equal sequences slot A does.
+    /// Returns the valid manifest with the higher sequence, and its slot. The next write must go to
+    /// the other slot. If one slot is torn, the other is used; if the sequences are equal, slot A
+    /// is used. Returns `None` if neither slot was ever written, that is, both are empty or all
+    /// zeros.
     ///
     /// # Errors
-    /// `BothDamaged` when no slot is valid and one holds anything; `UnknownVersion` when an intact
-    /// slot has a version other than 1 or 2, regardless of the other slot.
+    /// `BothDamaged` if no slot is valid and at least one contains data. `UnknownVersion` if an
+    /// intact slot has a version other than 1 or 2, regardless of the other slot.
     pub fn pick(slot_a: &[u8], slot_b: &[u8]) -> Result<Option<(Manifest, Slot)>, ManifestError> {
         Ok(TieredManifest::pick(slot_a, slot_b)?.map(|(manifest, slot)| (manifest.local, slot)))
     }
@@ -57,7 +59,7 @@ impl Manifest {
 /// A [`Manifest`] whose log may begin in an object store, before its local files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TieredManifest {
-    /// The local files.
+    /// The manifest of the local files.
     pub local: Manifest,
     /// First retained offset of either tier; at most `local.first_offset`.
     pub log_start: u64,
@@ -73,12 +75,13 @@ impl From<Manifest> for TieredManifest {
 }
 
 impl TieredManifest {
-    /// The bytes of a slot: version 2 if the log begins before its local files, else version 1.
+    /// Encodes the manifest as a slot: version 2 if the log begins before its local files,
+    /// otherwise version 1.
     pub fn encode(&self) -> [u8; SLOT_LEN] {
         slots::encode(self)
     }
 
-    /// As [`Manifest::pick`].
+    /// Returns the newer valid manifest and its slot, like [`Manifest::pick`].
     ///
     /// # Errors
     /// The errors of `Manifest::pick`.

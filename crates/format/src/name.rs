@@ -5,13 +5,13 @@ use std::fmt;
 use crate::reader::Reader;
 use crate::{FormatError, FormatErrorKind};
 
-/// Text of 1..=255 bytes of UTF-8, borrowed. No trimming and no rule about characters, so a name
-/// is never a path.
+/// A borrowed name of 1..=255 bytes of UTF-8. It is not trimmed and may contain any character, so
+/// it must never be used as a path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Name<'a>(&'a str);
 
 impl<'a> Name<'a> {
-    /// `text` as a name; refused when it is not 1..=255 bytes long.
+    /// Creates a name. Fails unless `text` is 1..=255 bytes long.
     pub fn new(text: &'a str) -> Result<Self, FormatError> {
         if text.is_empty() || text.len() > 255 {
             let found = text.len() as u64;
@@ -21,12 +21,12 @@ impl<'a> Name<'a> {
         Ok(Name(text))
     }
 
-    /// Decodes a name that is the whole of `bytes`.
+    /// Decodes a name, which must occupy all of `bytes`.
     pub fn decode(bytes: &'a [u8]) -> Result<Self, FormatError> {
         Reader::decode_exact(bytes, "name", Self::read)
     }
 
-    /// Decodes the name at the front of `bytes`, with the number of bytes it takes.
+    /// Decodes a name from the start of `bytes`, and returns it with its encoded length.
     pub fn decode_prefix(bytes: &'a [u8]) -> Result<(Self, usize), FormatError> {
         Reader::decode_prefix(bytes, Self::read)
     }

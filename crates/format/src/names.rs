@@ -1,4 +1,5 @@
-//! File names of a partition: the first offset in 20 digits, then what the file holds.
+//! The names of a partition's files: usually an offset in 20 digits, followed by an extension for
+//! the file type.
 
 use std::ops::Range;
 
@@ -17,7 +18,7 @@ pub const QUARANTINE_DIR: &str = "quarantine";
 pub enum SegmentNote {
     /// An empty file: damage was found in the segment that holds the offset.
     Damaged,
-    /// The complete replacement of a segment, before it takes the log's name.
+    /// The complete, repaired copy of a segment, before it is renamed over the `.log` file.
     Repaired,
 }
 
@@ -38,20 +39,21 @@ impl SegmentNote {
     }
 }
 
-/// What a file in [`QUARANTINE_DIR`] holds.
+/// The type of a file in [`QUARANTINE_DIR`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum QuarantineKind {
     /// A segment, a part of one, or journaled batches. The copy may be incomplete.
     Batches,
-    /// The complete copy of a tail that no crash explains.
+    /// The complete copy of an altered tail: a tail with damage that a crash cannot explain.
     Altered,
-    /// Anything else, such as an incomplete copy of such a tail.
+    /// Any other file, such as an incomplete copy of an altered tail.
     Other,
 }
 
 impl QuarantineKind {
-    /// The offset and kind in the name of a quarantined file. It holds no batch below that offset.
+    /// Parses the name of a quarantined file into its offset and kind. The file holds no batch
+    /// below that offset.
     pub fn parse(name: &str) -> Option<(u64, QuarantineKind)> {
         let (offset, rest) = name.split_at(name.find('.')?);
         let kind = match rest {
@@ -65,7 +67,8 @@ impl QuarantineKind {
 
 const ALTERED_EXTENSION: &str = ".altered";
 
-/// Name of the copy of an altered tail, before which the log ends at `offset`.
+/// Returns the file name for the copy of an altered tail (one with damage that a crash cannot
+/// explain). `offset` is where the log ends without that tail.
 pub fn altered_file_name(offset: u64) -> String {
     format!("{offset:0DIGITS$}{ALTERED_EXTENSION}")
 }
@@ -75,7 +78,7 @@ pub fn earlier_altered_stem(offset: u64) -> String {
     segment_file_name(offset) + ALTERED_EXTENSION
 }
 
-/// What a file of a partition holds.
+/// The type of a segment file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FileKind {
     /// Batches back to back: `.log`.
@@ -93,7 +96,7 @@ impl FileKind {
     }
 }
 
-/// A u64 never has more digits.
+/// The width of an offset in a file name, which is enough for any u64.
 const DIGITS: usize = 20;
 
 /// Name of the segment whose first message has this offset.
@@ -101,7 +104,7 @@ pub fn segment_file_name(first_offset: u64) -> String {
     file_name(first_offset, FileKind::Log)
 }
 
-/// Name of that segment's index.
+/// Name of the index of the segment whose first message has this offset.
 pub fn index_file_name(first_offset: u64) -> String {
     file_name(first_offset, FileKind::Index)
 }
@@ -116,14 +119,14 @@ pub fn parse_file_name(name: &str) -> Option<(u64, FileKind)> {
     let (digits, extension) = name.split_at_checked(DIGITS)?;
     let kind =
         [FileKind::Log, FileKind::Index].into_iter().find(|kind| kind.extension() == extension)?;
-    // `parse` alone would let a sign through.
+    // `parse` alone would accept a leading `+`.
     if !digits.bytes().all(|byte| byte.is_ascii_digit()) {
         return None;
     }
     Some((digits.parse().ok()?, kind))
 }
 
-/// Name of the empty file with which a repair records that `offsets` are lost for good.
+/// Name of the empty file with which a repair records that `offsets` are permanently lost.
 pub fn gap_file_name(offsets: &Range<u64>) -> String {
     format!("{:0DIGITS$}-{:0DIGITS$}.gap", offsets.start, offsets.end)
 }
@@ -135,7 +138,8 @@ pub fn parse_gap_file_name(name: &str) -> Option<Range<u64>> {
     (!offsets.is_empty() && gap_file_name(&offsets) == name).then_some(offsets)
 }
 
-/// Name of the empty file by which a cluster's node tells a partition's directory from earlier copies.
+/// Name of the empty marker file that lets a cluster node distinguish a partition's directory from
+/// earlier copies.
 pub fn generation_file_name(generation: u64) -> String {
     format!("{generation:0DIGITS$}.generation")
 }

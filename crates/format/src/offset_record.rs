@@ -1,9 +1,9 @@
-//! A consumer's stored offset: the whole content of its file, as the reference server writes it.
+//! The contents of a consumer offset file, in the Iggy server's format.
 
 use crate::layout::offset_record as at;
 use crate::{FormatError, FormatErrorKind, checksum};
 
-/// Bytes of an offset record.
+/// The size of an offset record in bytes.
 pub const OFFSET_RECORD_LEN: usize = at::LEN;
 
 /// The offset that a consumer or a group has stored.
@@ -14,7 +14,7 @@ pub struct OffsetRecord {
 }
 
 impl OffsetRecord {
-    /// The record's bytes.
+    /// Encodes the record.
     pub fn encode(&self) -> [u8; OFFSET_RECORD_LEN] {
         let mut record = [0; OFFSET_RECORD_LEN];
         at::OFFSET.put_u64(&mut record, self.offset);
@@ -23,7 +23,8 @@ impl OffsetRecord {
         record
     }
 
-    /// Reads a whole file: 16 bytes, or the 8 of older servers, which carry no checksum.
+    /// Decodes a whole file. It has 16 bytes, or 8 bytes without a checksum if an older server
+    /// wrote it.
     ///
     /// # Errors
     /// `Truncated`, `Trailing`, or `Checksum`.
@@ -58,7 +59,7 @@ impl OffsetRecord {
 mod tests {
     use super::*;
 
-    /// The reference server's file for offset 41.
+    /// The file that the Iggy server writes for offset 41.
     const OFFSET_41_FILE: [u8; 16] =
         [0x29, 0, 0, 0, 0, 0, 0, 0, 0x58, 0x4d, 0x9d, 0x3c, 0xb7, 0xde, 0x96, 0xe0];
 

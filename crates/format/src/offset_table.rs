@@ -1,5 +1,5 @@
-//! What consumers and groups have stored in one partition: a table kept in two slots, like the
-//! manifest, but of a length that its entries need.
+//! The stored offsets of a partition's consumers and groups. Like the manifest, the table is kept
+//! in two slots, but the slot size depends on the number of entries.
 
 use crate::layout::{offset_entry as entry, offset_table as at, slot_header as head};
 use crate::slots::{SLOT_LEN, Slot, SlotContents, SlotError, VERSION, choose_newer};
@@ -8,21 +8,21 @@ use crate::{ConsumerKind, FormatError, FormatErrorKind, checksum};
 const NAME: &str = "offset table";
 const MAGIC: [u8; 8] = *b"CLOGOFFS";
 
-/// The most entries of a table: slots of 16 MiB.
+/// The maximum number of entries in a table, which fills a slot of 16 MiB.
 pub const OFFSET_ENTRIES_MAX: usize = ((16 << 20) - at::LEN) / entry::LEN;
 
 /// The stored offsets of one partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OffsetTable {
-    /// Raised with every write; the slot with the higher one counts.
+    /// Incremented by every write. The slot with the higher sequence is the current one.
     pub sequence: u64,
     /// The incarnation of the partition.
     pub incarnation: u64,
-    /// Ascending by kind (consumers first) and id, each once.
+    /// The entries, sorted by kind (consumers first) and id, without duplicates.
     pub entries: Vec<OffsetEntry>,
 }
 
-/// What one consumer or group has stored.
+/// The stored offset of one consumer or group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OffsetEntry {
     /// Consumer or group.
@@ -40,16 +40,18 @@ impl OffsetEntry {
 }
 
 impl OffsetTable {
-    /// Bytes of a slot that holds `entries` of them: 4,096 times a power of two.
+    /// Returns the size in bytes of a slot for the given number of entries: 4,096 times a power of
+    /// two.
     pub fn slot_len(entries: usize) -> usize {
         let bytes = at::LEN + entries * entry::LEN;
         bytes.next_multiple_of(SLOT_LEN).next_power_of_two()
     }
 
-    /// Writes the table into `slot`, all of it.
+    /// Encodes the table into `slot`, overwriting every byte.
     ///
     /// # Panics
-    /// When the entries do not fit, or the length is not one that [`OffsetTable::slot_len`] returns.
+    /// When the entries do not fit, or the length is not one that [`OffsetTable::slot_len`]
+    /// returns.
     pub fn encode(&self, slot: &mut [u8]) {
         let (len, need) = (slot.len(), Self::slot_len(self.entries.len()));
         assert!(len >= need && is_slot_len(len), "{len} bytes for {need}");
@@ -73,8 +75,8 @@ impl OffsetTable {
         head::CHECKSUM.put_u64(fixed, sum);
     }
 
-    /// The valid table with the higher sequence in `file`, its slot and the slots' length, by the
-    /// rules of [`crate::Manifest::pick`]. `None`: nothing was ever written.
+    /// Returns the valid table with the higher sequence in `file`, its slot and the slot length, by
+    /// the rules of [`crate::Manifest::pick`]. Returns `None` if neither slot was ever written.
     ///
     /// # Errors
     /// The errors of `Manifest::pick`. A file that is not two slots long is damaged.
@@ -100,7 +102,7 @@ fn is_slot_len(len: usize) -> bool {
     len.is_multiple_of(SLOT_LEN) && len.is_power_of_two()
 }
 
-/// One slot. Only an intact slot can have an unknown version.
+/// Decodes one slot. An unknown version is an error only if the slot's checksum is valid.
 fn read_slot(slot: &[u8]) -> Result<SlotContents<OffsetTable>, SlotError> {
     if slot.iter().all(|&byte| byte == 0) {
         return Ok(SlotContents::Absent);
@@ -123,7 +125,7 @@ fn error(at: usize, field: &'static str, kind: FormatErrorKind) -> FormatError {
     FormatError::new(at as u64, field, kind)
 }
 
-/// Length, magic and checksum.
+/// Verifies a slot's length, magic and checksum, and returns its fixed part.
 fn verify_slot(slot: &[u8]) -> Result<&[u8; at::LEN], FormatError> {
     let Some(fixed) = slot.first_chunk::<{ at::LEN }>().filter(|_| is_slot_len(slot.len())) else {
         let kind = FormatErrorKind::Truncated { needed: SLOT_LEN as u64, have: slot.len() as u64 };
@@ -143,8 +145,8 @@ fn verify_slot(slot: &[u8]) -> Result<&[u8; at::LEN], FormatError> {
     Ok(fixed)
 }
 
-/// The entries of an intact slot. What a sound writer does not write is damage, whatever the
-/// checksum says.
+/// Decodes the table in a slot whose checksum is valid. Values that a correct writer never produces
+/// still count as damage.
 fn decode_table(slot: &[u8], fixed: &[u8; at::LEN]) -> Result<OffsetTable, FormatError> {
     let not_zero = |at: usize, name, found| error(at, name, FormatErrorKind::NotZero { found });
     let reserved = head::RESERVED.u32(fixed);
@@ -240,13 +242,13 @@ mod tests {
         for cut in (0..4096).step_by(512).skip(1) {
             let torn = [&new[..cut], &old[cut..]].concat();
             let found = OffsetTable::pick(&[&old[..], &torn[..]].concat()).unwrap().unwrap();
-            // A cut behind the last change leaves the new slot whole.
+            // If the write is torn after the last changed byte, the new slot is complete.
             assert!(found.0.sequence == 4 || torn == new, "cut at {cut}");
             assert!(OffsetTable::pick(&[&torn[..], &[0; 4096]].concat()).is_err() || torn == new);
         }
     }
 
-    /// Bits of everything that is not behind the entries, turned over one by one.
+    /// Flips each bit of the fixed part, the entries and the first unused entry, one at a time.
     #[test]
     fn every_flipped_bit_is_detected() {
         let good = slot(&table(1, 5), 4096);
@@ -259,7 +261,8 @@ mod tests {
         }
     }
 
-    /// Damage that a checksum was made for is refused by what it says.
+    /// The checksum is recomputed after each change, so only validation of the contents can detect
+    /// it.
     #[test]
     fn invalid_contents_are_rejected_despite_a_valid_checksum() {
         let changes: [(usize, u8); 6] = [

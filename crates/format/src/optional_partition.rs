@@ -9,15 +9,16 @@ use crate::{FormatError, FormatErrorKind};
 pub struct OptionalPartition(pub Option<u32>);
 
 impl OptionalPartition {
-    /// Bytes of the encoding.
+    /// The length of the encoding in bytes.
     pub const LEN: usize = 5;
 
-    /// Decodes an optional partition id that is the whole of `bytes`.
+    /// Decodes an optional partition id, which must occupy all of `bytes`.
     pub fn decode(bytes: &[u8]) -> Result<Self, FormatError> {
         Reader::decode_exact(bytes, "optional partition", Self::read)
     }
 
-    /// Decodes the one at the front of `bytes`, with the number of bytes it takes (five).
+    /// Decodes an optional partition id from the start of `bytes`, and returns it with its encoded
+    /// length (five).
     pub fn decode_prefix(bytes: &[u8]) -> Result<(Self, usize), FormatError> {
         Reader::decode_prefix(bytes, Self::read)
     }

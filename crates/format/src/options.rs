@@ -1,14 +1,14 @@
-//! The options block that ends create and update commands: user-header encoding, with keys that
-//! are unique and limits on both counts.
+//! The options block at the end of create and update commands. It is encoded like user headers, but
+//! its keys must be unique, and its size and number of entries are limited.
 
 use crate::tlv::Pairs;
 use crate::user_headers::{key_text, put_pair};
 use crate::{FormatError, FormatErrorKind, HeaderValue};
 
-/// The most entries of an options block.
+/// The maximum number of entries in an options block.
 pub const OPTIONS_ENTRIES_MAX: usize = 1024;
 
-/// The most bytes of an options block.
+/// The maximum size of an options block in bytes.
 pub const OPTIONS_BYTES_MAX: usize = 100_000;
 
 /// A borrowed, well-formed options block. The catalog decides which keys are valid.
@@ -58,7 +58,7 @@ impl<'a> OptionsBlock<'a> {
         self.entries
     }
 
-    /// Whether there are none.
+    /// Whether the block has no entries.
     pub const fn is_empty(&self) -> bool {
         self.entries == 0
     }
@@ -72,7 +72,7 @@ impl<'a> OptionsBlock<'a> {
         })
     }
 
-    /// The value of `key`, if the block has it. Looks at the entries one after another.
+    /// Returns the value of `key`, if present. This is a linear search.
     pub fn get(&self, key: &str) -> Option<HeaderValue<'a>> {
         self.iter().find_map(|(name, value)| (name == key).then_some(value))
     }
@@ -83,7 +83,7 @@ impl<'a> OptionsBlock<'a> {
     }
 }
 
-/// Where the first key stands that stood before. Sorts the keys.
+/// Returns the byte position of the first key that repeats an earlier key. Sorts `keys` in place.
 fn first_duplicate_position(keys: &mut [(&str, usize)]) -> Option<usize> {
     keys.sort_unstable();
     keys.windows(2).filter_map(|pair| (pair[0].0 == pair[1].0).then_some(pair[1].1)).min()

@@ -12,9 +12,9 @@ const MESSAGES_KEY: u8 = 3;
 pub enum Partitioning<'a> {
     /// Kind 1, no value: round-robin.
     Balanced,
-    /// Kind 2: this partition.
+    /// Kind 2: the partition with this id.
     PartitionId(u32),
-    /// Kind 3: the partition that the key's hash names.
+    /// Kind 3: the partition is chosen by the hash of the key.
     MessagesKey(MessagesKey<'a>),
 }
 
@@ -23,7 +23,7 @@ pub enum Partitioning<'a> {
 pub struct MessagesKey<'a>(&'a [u8]);
 
 impl<'a> MessagesKey<'a> {
-    /// `key` as a routing key; refused when it is not 1..=255 bytes long.
+    /// Creates a routing key. Fails unless `key` is 1..=255 bytes long.
     pub fn new(key: &'a [u8]) -> Result<Self, FormatError> {
         if key.is_empty() || key.len() > 255 {
             let found = key.len() as u64;
@@ -33,19 +33,19 @@ impl<'a> MessagesKey<'a> {
         Ok(MessagesKey(key))
     }
 
-    /// The key's bytes; the reference hash over them is XXH32 with seed 0.
+    /// The key's bytes. The Iggy server hashes them with XXH32 and seed 0.
     pub const fn as_bytes(&self) -> &'a [u8] {
         self.0
     }
 }
 
 impl<'a> Partitioning<'a> {
-    /// Decodes a partitioning that is the whole of `bytes`.
+    /// Decodes a partitioning, which must occupy all of `bytes`.
     pub fn decode(bytes: &'a [u8]) -> Result<Self, FormatError> {
         Reader::decode_exact(bytes, "partitioning", Self::read)
     }
 
-    /// Decodes the partitioning at the front of `bytes`, with the number of bytes it takes.
+    /// Decodes a partitioning from the start of `bytes`, and returns it with its encoded length.
     pub fn decode_prefix(bytes: &'a [u8]) -> Result<(Self, usize), FormatError> {
         Reader::decode_prefix(bytes, Self::read)
     }

@@ -3,16 +3,16 @@
 use crate::reader::Reader;
 use crate::{FormatError, FormatErrorKind};
 
-/// What a poll starts from.
+/// The kind of starting point of a poll.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum PollingKind {
     /// Kind 1: the value is an offset.
     Offset,
     /// Kind 2: the value is a timestamp in microseconds.
     Timestamp,
-    /// Kind 3: the beginning.
+    /// Kind 3: the beginning of the partition.
     First,
-    /// Kind 4: the end.
+    /// Kind 4: the end of the partition.
     Last,
     /// Kind 5: after the stored consumer offset.
     Next,
@@ -30,7 +30,7 @@ impl PollingKind {
         }
     }
 
-    /// The kind of a code byte.
+    /// Returns the kind with this code, or `None` if the code is unknown.
     pub const fn from_code(code: u8) -> Option<Self> {
         Some(match code {
             1 => PollingKind::Offset,
@@ -43,26 +43,26 @@ impl PollingKind {
     }
 }
 
-/// Kind and value. The value of `First`, `Last` and `Next` means nothing; it is kept so that what
-/// was decoded encodes to the same bytes.
+/// The starting point of a poll. The value is unused for `First`, `Last` and `Next`, but is kept so
+/// that a decoded strategy encodes to the same bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct PollingStrategy {
-    /// What the poll starts from.
+    /// The kind of starting point.
     pub kind: PollingKind,
-    /// An offset or microseconds, by kind.
+    /// An offset, or a timestamp in microseconds, depending on `kind`.
     pub value: u64,
 }
 
 impl PollingStrategy {
-    /// Bytes of the encoding.
+    /// The length of the encoding in bytes.
     pub const LEN: usize = 9;
 
-    /// Decodes a strategy that is the whole of `bytes`.
+    /// Decodes a strategy, which must occupy all of `bytes`.
     pub fn decode(bytes: &[u8]) -> Result<Self, FormatError> {
         Reader::decode_exact(bytes, "polling strategy", Self::read)
     }
 
-    /// Decodes the strategy at the front of `bytes`, with the number of bytes it takes (nine).
+    /// Decodes a strategy from the start of `bytes`, and returns it with its encoded length (nine).
     pub fn decode_prefix(bytes: &[u8]) -> Result<(Self, usize), FormatError> {
         Reader::decode_prefix(bytes, Self::read)
     }

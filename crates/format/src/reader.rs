@@ -1,8 +1,9 @@
-//! A cursor over untrusted bytes: every read is checked, and every error knows where it stood.
+//! A cursor over untrusted bytes. Every read is bounds-checked, and every error includes its byte
+//! position.
 
 use crate::{FormatError, FormatErrorKind, le};
 
-/// Reads fields one after another; positions in errors are those of the whole input.
+/// Reads fields sequentially. Positions in errors are relative to the start of the input.
 #[derive(Debug)]
 pub(crate) struct Reader<'a> {
     bytes: &'a [u8],
@@ -10,7 +11,7 @@ pub(crate) struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
-    /// Runs `read` over `bytes`, which it must use up to the last one.
+    /// Decodes `bytes` with `read`, and fails if any bytes are left over.
     pub(crate) fn decode_exact<T>(
         bytes: &'a [u8],
         what: &'static str,
@@ -24,7 +25,8 @@ impl<'a> Reader<'a> {
         Ok(value)
     }
 
-    /// Runs `read` over the front of `bytes`: the value and how many bytes it took.
+    /// Decodes the start of `bytes` with `read`. Returns the value and the number of bytes
+    /// consumed.
     pub(crate) fn decode_prefix<T>(
         bytes: &'a [u8],
         read: impl FnOnce(&mut Self) -> Result<T, FormatError>,
@@ -52,7 +54,7 @@ impl<'a> Reader<'a> {
         Ok(value)
     }
 
-    /// The next `len` bytes.
+    /// Reads the next `len` bytes.
     pub(crate) fn bytes(&mut self, len: u64, field: &'static str) -> Result<&'a [u8], FormatError> {
         let rest = &self.bytes[self.at..];
         let kind = FormatErrorKind::Truncated { needed: len, have: rest.len() as u64 };
@@ -62,7 +64,7 @@ impl<'a> Reader<'a> {
         Ok(bytes)
     }
 
-    /// A length byte that must be exactly `expected`.
+    /// Reads a length byte, which must equal `expected`.
     pub(crate) fn expect_length(
         &mut self,
         expected: u8,
@@ -80,7 +82,7 @@ impl<'a> Reader<'a> {
         Ok(())
     }
 
-    /// `[length u8][value]` with a length of 1..=255.
+    /// Reads `[length u8][value]` with a length of 1..=255.
     pub(crate) fn length_prefixed_bytes(
         &mut self,
         length_field: &'static str,
@@ -104,7 +106,7 @@ impl<'a> Reader<'a> {
         Ok(value)
     }
 
-    /// `[length u8][value]` with a length of 1..=255 and a value that is UTF-8.
+    /// Reads `[length u8][value]` with a length of 1..=255 and a value that is UTF-8.
     pub(crate) fn length_prefixed_str(
         &mut self,
         length_field: &'static str,
@@ -115,7 +117,7 @@ impl<'a> Reader<'a> {
             .map_err(|_| self.error_before_cursor(value.len(), field, FormatErrorKind::NotUtf8))
     }
 
-    /// An error about a field that began `back` bytes ago.
+    /// Returns an error for a field that begins `back` bytes before the cursor.
     pub(crate) fn error_before_cursor(
         &self,
         back: usize,

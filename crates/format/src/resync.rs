@@ -1,15 +1,17 @@
 //! Resynchronisation: finding batches again after damage.
 //!
-//! [`next_header`] locates candidates, [`Anchor::classify`] and [`may_be_payload`] classify them, and
-//! [`SearchBudget`] bounds the work. [`skip_sound_frames`] passes what is intact of a damaged batch.
+//! [`next_header`] locates candidates, [`Anchor::classify`] and [`may_be_payload`] classify them,
+//! and [`SearchBudget`] bounds the work. [`skip_sound_frames`] skips the intact frames of a damaged
+//! batch.
 //!
-//! A payload may contain batches. Which candidates count depends on what the caller knows and must guarantee:
+//! A message payload may itself contain batches. Which candidates a caller accepts depends on what
+//! it knows and must guarantee:
 //!
-//! | search | knows | in doubt |
+//! | caller | knows | if a candidate is ambiguous |
 //! | --- | --- | --- |
-//! | [`Walk`](crate::tier::Walk): polls, scrubs, repairs, uploads | the first and last offset | rejects: it must never serve a payload |
-//! | recovery | the first offset | accepts, even inside the damaged batch: it must never reuse an offset |
-//! | the engine's quarantine | no offset | accepts: the caller proves each run by its last batch |
+//! | [`Walk`](crate::tier::Walk): polls, scrubs, repairs, uploads | the first and last offset | rejects it: a payload must never be served as a batch |
+//! | recovery | the first offset | accepts it, even inside the damaged batch: an offset must never be reused |
+//! | the engine's quarantine | no offset | accepts it: the caller confirms each run of batches by its last batch |
 //! | `corelog-dump` | perhaps not even the partition | picks the likeliest: it also salvages files with bytes removed or inserted |
 
 use crate::batch::newer::PRODUCER_SECTION_END;
@@ -23,7 +25,7 @@ pub fn next_header(window: &[u8]) -> Option<usize> {
     find_header(window, BatchHeader::parse).map(|(at, _)| at)
 }
 
-/// As [`next_header`], for [`BatchHeader::parse_any`]. Returns the header too.
+/// Like [`next_header`], but uses [`BatchHeader::parse_any`] and also returns the header.
 pub fn next_any_header(window: &[u8]) -> Option<(usize, BatchHeader)> {
     find_header(window, BatchHeader::parse_any)
 }
@@ -36,22 +38,23 @@ fn find_header(
     loop {
         let header = window.get(at..at + BATCH_HEADER_LEN)?;
         at += match header[PRODUCER_SECTION_END..].iter().rposition(|byte| *byte != 0) {
-            // No header has this byte among its trailing zeros.
+            // A header ends in zeros, so skip every start position that would put this non-zero
+            // byte among them.
             Some(last) => last + 1,
             None if let Ok(header) = parse(header) => return Some((at, header)),
             None if first_nonzero(header).is_some() => 1,
-            // No header is all zeros.
+            // A header cannot be all zeros, so skip ahead until the next non-zero byte is in range.
             None => first_nonzero(&window[at + BATCH_HEADER_LEN..])? + 1,
         };
     }
 }
 
-/// Passes the frames of a damaged batch for as long as they verify and end within `limit` bytes. Returns their end and
-/// their number, unless there is none. `read` gets a position in the batch and a length, and may return fewer bytes
-/// only at the end of the data.
+/// Skips the frames of a damaged batch as long as they verify and end within `limit` bytes. Returns
+/// the end position and the number of those frames, or `None` if there are none. `read` takes a
+/// position in the batch and a length, and may return fewer bytes only at the end of the data.
 ///
 /// # Errors
-/// Those of `read`.
+/// The errors of `read`.
 pub fn skip_sound_frames<B: AsRef<[u8]>, E>(
     limit: u64,
     mut read: impl FnMut(u64, u64) -> Result<B, E>,
@@ -96,7 +99,7 @@ pub struct Anchor {
     pub next_offset: u64,
 }
 
-/// How a candidate header relates to an [`Anchor`]. Says nothing about its checksums.
+/// How a candidate header relates to an [`Anchor`]. Its checksums are not considered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Continuity {
@@ -106,7 +109,8 @@ pub enum Continuity {
     Earlier,
     /// The skipped bytes could have been whole batches holding the missing offsets: see [`may_follow`].
     Follows,
-    /// It does not follow, but the skipped bytes could hold a frame header per missing offset.
+    /// The conditions of `Follows` are not met, but the skipped bytes could hold one frame header
+    /// per missing offset.
     Reachable,
     /// More offsets are missing than the skipped bytes could hold.
     OutOfReach,
@@ -153,7 +157,7 @@ impl SearchBudget {
         self.remaining = self.remaining.saturating_sub(bytes.max(BATCH_HEADER_LEN as u64));
     }
 
-    /// True if the search has to end.
+    /// Whether the budget is exhausted, so that the search must stop.
     pub fn is_used_up(&self) -> bool {
         self.remaining == 0
     }
@@ -173,7 +177,8 @@ mod tests {
             for filler in [0, 1, 0xff] {
                 let mut window = vec![filler; before];
                 window.extend_from_slice(&batch);
-                // Shifted by a zero byte a header can still look like one: candidates, no more.
+                // A header shifted by a zero byte can still parse, so false candidates may precede
+                // the real one.
                 let mut at = 0;
                 while at < before {
                     let found = next_header(&window[at..]).map(|position| at + position);

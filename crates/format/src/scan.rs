@@ -1,8 +1,8 @@
-//! The one scan of a segment's bytes. Recovery, reads, the dump tool and the simulator share it.
+//! The segment scanner, which recovery, reads, the dump tool and the simulator share.
 //!
-//! It is pure and streams: the caller feeds windows of the file, the scan says what it found and
-//! where the next window has to begin. Nothing is remembered of the bytes, and no window is asked
-//! for that is longer than the largest batch.
+//! It is a streaming parser without I/O. The caller supplies windows of the file, and the scanner
+//! returns the next result and the position of the next window. It keeps no bytes, and never
+//! requests a window larger than the largest batch.
 
 mod expect;
 
@@ -17,41 +17,43 @@ pub use expect::{Expect, Findings};
 pub enum Step<'a> {
     /// A batch that verifies and continues the log.
     Batch {
-        /// Its first byte in the file.
+        /// The batch's byte position in the file.
         at: u64,
         /// The batch, borrowed from the window.
         batch: Batch<'a>,
-        /// What is odd about it.
+        /// Irregularities in the batch that do not count as damage.
         findings: Findings,
     },
-    /// The window is too short: it has to hold at least `len` bytes from [`Scan::position`] on,
-    /// which may have moved. Never more than the file has left.
+    /// The window is too short. The next one must hold at least `len` bytes from
+    /// [`Scan::position`], which may have advanced. `len` never exceeds the rest of the file.
     NeedBytes {
-        /// Bytes the next window has to hold.
+        /// The minimum length of the next window.
         len: u64,
     },
-    /// Damage at or above what is known to be durable: an interrupted write. Repeats for ever.
+    /// Damage at or above the durable position: an interrupted write. Further calls return the same
+    /// step.
     Torn {
         /// First byte that is not part of the log.
         at: u64,
-        /// What is wrong; its position is the file's.
+        /// The cause. Its position is relative to the file.
         why: FormatError,
     },
-    /// Damage below what is known to be durable. Repeats for ever.
+    /// Damage below the durable position. Further calls return the same step.
     Corrupt {
         /// First byte of the damaged batch.
         at: u64,
-        /// What is wrong; its position is the file's.
+        /// The cause. Its position is relative to the file.
         why: FormatError,
     },
-    /// The log ends here: the file does, or only zeros follow. Repeats for ever.
+    /// The end of the log: the file ends here, or only zeros follow. Further calls return the same
+    /// step.
     End {
         /// One past the last batch's last byte.
         at: u64,
     },
 }
 
-/// Most bytes asked for at once while zeros are being passed over; shorter windows do as well.
+/// The maximum window that is requested while skipping zeros. Shorter windows also work.
 const ZEROS_WINDOW_BYTES: u64 = 256 * 1024;
 
 /// A scan over a segment's bytes.
@@ -87,26 +89,26 @@ pub struct Scan {
     state: State,
 }
 
-/// Which checksums are compared; the layout and the place in the log always are.
+/// Selects the checksums to verify. The layout and the continuity of the log are always checked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum VerifyLevel {
-    /// None.
+    /// No checksums.
     Layout,
-    /// Each batch's, over its header and the checksums that its frames state.
+    /// Only the batch checksum, which covers the header and the stored frame checksums.
     Batch,
-    /// Each batch's and each frame's.
+    /// The batch checksum and every frame checksum.
     All,
 }
 
 #[derive(Clone, Copy, Debug)]
 enum State {
-    /// A batch, zeros or the end stand at `position`.
+    /// `position` is at a batch boundary: a batch, zeros or the end of the file come next.
     Batches,
-    /// Zeros from `from` up to `position`.
+    /// The scan is skipping zeros. All bytes from `from` up to `position` are zero.
     Zeros {
         from: u64,
     },
-    /// Over: damage or the end.
+    /// The scan has stopped at damage. Like `Ended`, this state is final.
     Damaged {
         at: u64,
         why: FormatError,
@@ -116,7 +118,7 @@ enum State {
     },
 }
 
-/// Where one look at a window led to.
+/// The result of parsing the start of a window.
 enum ParseOutcome<'a> {
     Batch(Batch<'a>),
     NeedBytes(u64),
@@ -147,8 +149,8 @@ impl Scan {
         self
     }
 
-    /// The same scan comparing each batch's own checksum, which covers its header and the checksums
-    /// that its frames state, and none of the frames': their bytes may be anything.
+    /// Verifies only the batch checksum, which covers the header and the stored frame checksums.
+    /// The frames are not hashed, so damage to their contents is not detected.
     #[must_use]
     pub fn batch_checksum_only(mut self) -> Self {
         self.checks = VerifyLevel::Batch;
@@ -210,7 +212,8 @@ impl Scan {
         Step::Batch { at, batch, findings }
     }
 
-    /// Zeros stand from `from` up to the window. They are the end only if nothing follows.
+    /// Skips a run of zeros that began at `from`. The zeros mark the end of the log only if no data
+    /// follows them.
     fn skip_zeros<'a>(&mut self, window: &'a [u8], left: u64, from: u64) -> Step<'a> {
         if let Some(index) = first_nonzero(window) {
             let kind = FormatErrorKind::NotZero { found: window[index] };
@@ -226,7 +229,7 @@ impl Scan {
         Step::NeedBytes { len: left.min(ZEROS_WINDOW_BYTES) }
     }
 
-    /// The log ends at `at`, unless more of it was durable.
+    /// Ends the scan at `at`. Reports corruption if the durable position is beyond `at`.
     fn stop_at_end<'a>(&mut self, at: u64) -> Step<'a> {
         let durable_to = if self.durable_to == u64::MAX { self.file_len } else { self.durable_to };
         if at < durable_to {
@@ -243,7 +246,8 @@ impl Scan {
     }
 }
 
-/// Looks at a window that begins where a batch should, with `left` bytes of the file.
+/// Parses a window that begins at a batch boundary. `left` is the number of bytes remaining in the
+/// file.
 fn parse_window(window: &[u8], left: u64, checks: VerifyLevel) -> ParseOutcome<'_> {
     let have = window.len() as u64;
     let header_need = left.min(BATCH_HEADER_LEN as u64);
@@ -253,7 +257,8 @@ fn parse_window(window: &[u8], left: u64, checks: VerifyLevel) -> ParseOutcome<'
     if have < header_need {
         return ParseOutcome::NeedBytes(header_need);
     }
-    // A header of zeros is no batch: its length would be 0. A zero in one field means nothing.
+    // An all-zero header cannot be a batch, because its length would be 0. A zero in a single field
+    // has no special meaning.
     if first_nonzero(&window[..header_need as usize]).is_none() {
         return ParseOutcome::Zeros;
     }
@@ -280,7 +285,7 @@ fn parse_window(window: &[u8], left: u64, checks: VerifyLevel) -> ParseOutcome<'
     }
 }
 
-/// Tells a batch of a newer format from damage, after its header was refused because of `why`.
+/// Distinguishes a batch of a newer format from damage, after its header was rejected with `why`.
 #[cold]
 fn classify_rejected_header(window: &[u8], left: u64, why: FormatError) -> ParseOutcome<'_> {
     let header = BatchHeader::parse_any(window).ok().filter(|header| header.batch_length <= left);
@@ -321,7 +326,8 @@ pub fn scan(bytes: &[u8], durable_to: u64, expect: Expect) -> impl Iterator<Item
         while !is_finished {
             let window = bytes.get(scan.position() as usize..).unwrap_or_default();
             match scan.next(window) {
-                // Only after zeros were passed over: the window always reaches the file's end.
+                // The window always reaches the end of the file, so this can happen only after
+                // zeros were skipped.
                 Step::NeedBytes { .. } => continue,
                 step @ Step::Batch { .. } => return Some(step),
                 last => {

@@ -1,17 +1,17 @@
-//! Small records that are replaced in place: two slots, written in turn, the newer valid one
-//! counts.
+//! Small records that are updated in place. Each has two slots that are written alternately, and
+//! the newer valid slot is used.
 //!
-//! A slot is 4 KiB so that O_DIRECT can write it, and everything that is not zero stands in its
-//! first 512 bytes: where a logical sector is old or new after a power loss (`docs/durability.md`),
-//! a slot is old or new too. The checksum covers all 4 KiB all the same, against what is not.
+//! A slot is 4 KiB so that O_DIRECT can write it, and all its non-zero bytes are in the first 512.
+//! If sector writes are atomic on power loss (`docs/durability.md`), slot writes are therefore
+//! atomic too. The checksum still covers all 4 KiB, to detect any other damage.
 
 use crate::layout::{Field, slot_header as at};
 use crate::{FormatError, FormatErrorKind, checksum};
 
-/// Bytes of one slot.
+/// The size of one slot in bytes.
 pub const SLOT_LEN: usize = 4096;
 
-/// The format version of a record, unless it says otherwise.
+/// The default format version of a record.
 pub(crate) const VERSION: u32 = 1;
 
 /// One of the two copies of a record in its file.
@@ -25,7 +25,8 @@ pub enum Slot {
 }
 
 impl Slot {
-    /// The slot that the next write goes to, so that a torn write leaves this one whole.
+    /// Returns the other slot. The next write goes there, so that a torn write leaves this slot
+    /// intact.
     #[must_use]
     pub fn other(self) -> Slot {
         match self {
@@ -43,7 +44,7 @@ impl Slot {
     }
 }
 
-/// Why neither slot gives the record.
+/// Why a record cannot be read from its two slots.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum SlotError {
@@ -54,9 +55,9 @@ pub enum SlotError {
         .faults[1]
     )]
     BothDamaged {
-        /// Which record.
+        /// The name of the record type.
         record: &'static str,
-        /// What is wrong with slot A and with slot B.
+        /// The errors of slot A and slot B.
         faults: Box<[FormatError; 2]>,
     },
     /// An intact slot of a format version that this build does not know.
@@ -65,23 +66,23 @@ pub enum SlotError {
          open it with the release that wrote it or a newer one"
     )]
     UnknownVersion {
-        /// Which record.
+        /// The name of the record type.
         record: &'static str,
-        /// Its version.
+        /// The version in the slot.
         found: u32,
     },
 }
 
 /// A record kept in two slots.
 pub(crate) trait SlotRecord: Sized {
-    /// What errors call it.
+    /// The name of the record type in error messages.
     const NAME: &'static str;
-    /// The first eight bytes of its slots.
+    /// The magic number in the first eight bytes of each slot.
     const MAGIC: [u8; 8];
-    /// Zero bytes between its last field and the slot's end.
+    /// The zero padding between the record's last field and the end of the slot.
     const RESERVED: Field;
 
-    /// The zero bytes of a slot of `version`; `None` if that version is unknown.
+    /// Returns the zero padding of a slot of `version`, or `None` if that version is unknown.
     fn reserved(version: u32) -> Option<Field> {
         (version == VERSION).then_some(Self::RESERVED)
     }
@@ -94,11 +95,11 @@ pub(crate) trait SlotRecord: Sized {
     fn sequence(&self) -> u64;
     /// Writes the record's own fields.
     fn encode_fields(&self, slot: &mut [u8; SLOT_LEN]);
-    /// Reads the record's own fields; the slot header was checked.
+    /// Reads the record's own fields. The slot header has already been checked.
     fn decode_fields(slot: &[u8; SLOT_LEN], sequence: u64) -> Self;
 }
 
-/// The bytes of a slot that holds `record`.
+/// Encodes `record` as a slot.
 pub(crate) fn encode<R: SlotRecord>(record: &R) -> [u8; SLOT_LEN] {
     const { assert!(R::RESERVED.at <= 512, "a slot's content stands in its first sector") };
     let mut slot = [0; SLOT_LEN];
@@ -116,7 +117,7 @@ pub(crate) fn pick<R: SlotRecord>(a: &[u8], b: &[u8]) -> Result<Option<(R, Slot)
     choose_newer(R::NAME, R::sequence, read_slot::<R>(a)?, read_slot::<R>(b)?)
 }
 
-/// Which of two slots counts.
+/// Chooses the valid slot with the higher sequence.
 pub(crate) fn choose_newer<R>(
     record: &'static str,
     sequence: impl Fn(&R) -> u64,
@@ -137,7 +138,7 @@ pub(crate) fn choose_newer<R>(
     }
 }
 
-/// What one slot says.
+/// The result of decoding one slot.
 pub(crate) enum SlotContents<R> {
     /// Never written.
     Absent,
@@ -157,7 +158,8 @@ impl<R> SlotContents<R> {
     }
 }
 
-/// One slot. Only an intact slot can have an unknown version; the bytes of a torn one say nothing.
+/// Decodes one slot. An unknown version is an error only if the slot's checksum is valid, because a
+/// torn slot's version cannot be trusted.
 fn read_slot<R: SlotRecord>(bytes: &[u8]) -> Result<SlotContents<R>, SlotError> {
     if bytes.iter().all(|&byte| byte == 0) {
         return Ok(SlotContents::Absent);

@@ -1,17 +1,17 @@
-//! The flat run of fields that user headers and options share: `[kind u8][length u32][data]`, in
-//! pairs of key and value.
+//! The type-length-value encoding that user headers and options share:
+//! `[kind u8][length u32][data]`, in pairs of key and value.
 //!
-//! This is structure only: no kind is zero, every length is 1..=255, fields pair up and the last
-//! one ends where the bytes end. Whether a key is a string is the typed view's question.
+//! This module checks only the structure: no kind is zero, every length is 1..=255, the fields form
+//! pairs, and the last field ends with the input. The callers check that keys are strings.
 
 use std::iter::FusedIterator;
 
 use crate::{FormatError, FormatErrorKind};
 
-/// Bytes in front of a field's data: kind and length.
+/// The size in bytes of the kind and length that precede a field's data.
 pub(crate) const FIELD_HEADER_LEN: usize = 5;
 
-/// The longest data of a field, in bytes. The shortest is one byte.
+/// The maximum length of a field's data, in bytes. The minimum is one byte.
 pub(crate) const FIELD_DATA_LEN_MAX: usize = 255;
 
 /// One field whose structure was checked.
@@ -39,9 +39,9 @@ impl Field<'_> {
 
 /// Checks the structure of a whole block and returns the number of its pairs.
 ///
-/// Admission runs this once a frame, so a field costs one load and one branch that is never
-/// taken; which rule was broken is found out only when one was. Work is bounded by the bytes
-/// given: a field takes at least six of them.
+/// Admission runs this for every frame, so a valid field costs only one load and one branch. The
+/// exact error is determined separately, after a failure. The work is bounded by the input length,
+/// because a field takes at least six bytes.
 #[inline]
 pub(crate) fn check_structure(bytes: &[u8]) -> Result<u32, FormatError> {
     let mut at = 0;
@@ -59,7 +59,8 @@ pub(crate) fn check_structure(bytes: &[u8]) -> Result<u32, FormatError> {
     Err(structure_error(bytes, at, fields))
 }
 
-/// The pairs of a block in order, each checked when the walk reaches it. After an error it ends.
+/// Iterates over the key-value pairs of a block, checking each as it is reached. Iteration ends
+/// after an error.
 #[derive(Debug, Clone)]
 pub(crate) struct Pairs<'a> {
     bytes: &'a [u8],
@@ -80,7 +81,7 @@ impl<'a> Iterator for Pairs<'a> {
         if start == self.bytes.len() {
             return None;
         }
-        // Where this stands if either field is refused.
+        // Move to the end first, so that iteration stops if either field is invalid.
         self.at = self.bytes.len();
         let Some(key) = field_at(self.bytes, start) else {
             return Some(Err(structure_error(self.bytes, start, 0)));
@@ -100,8 +101,8 @@ impl<'a> Iterator for Pairs<'a> {
 
 impl FusedIterator for Pairs<'_> {}
 
-/// Appends a field to `out`, or refuses data that is not 1..=255 bytes and leaves `out` as it was.
-/// The kind is the caller's promise: not zero.
+/// Appends a field to `out`. Fails and leaves `out` unchanged if the data is not 1..=255 bytes
+/// long. The caller must pass a non-zero `kind`.
 pub(crate) fn put_field(
     out: &mut Vec<u8>,
     kind: u8,
@@ -121,7 +122,7 @@ pub(crate) fn put_field(
     Ok(())
 }
 
-/// The field at `at`, or `None` at the end of the bytes and where a rule is broken.
+/// Returns the field at `at`, or `None` if the input ends there or the field is invalid.
 #[inline]
 fn field_at(bytes: &[u8], at: usize) -> Option<Field<'_>> {
     let rest = bytes.get(at..)?;
@@ -135,7 +136,8 @@ fn field_at(bytes: &[u8], at: usize) -> Option<Field<'_>> {
     Some(Field { at, kind, data })
 }
 
-/// The rule that is broken at `at`, after `fields` good ones (their parity says whose turn it is).
+/// Returns the error for the invalid field at `at`. `fields` is the number of valid fields before
+/// it; its parity shows whether a key or a value was expected.
 #[cold]
 fn structure_error(bytes: &[u8], at: usize, fields: usize) -> FormatError {
     let is_key = fields.is_multiple_of(2);
@@ -184,7 +186,8 @@ mod tests {
         bytes
     }
 
-    /// What both ways of reading a block say about it; they must be of one mind.
+    /// Validates a block with both `check_structure` and `Pairs`, asserts that they agree, and
+    /// returns the result.
     fn validate_both_ways(bytes: &[u8]) -> Result<u32, FormatError> {
         let checked = check_structure(bytes);
         let walked = Pairs::new(bytes).try_fold(0_u32, |pairs, pair| pair.map(|_| pairs + 1));

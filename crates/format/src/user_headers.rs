@@ -1,26 +1,29 @@
-//! The block of user headers behind a payload: keys that are strings, values of any kind.
+//! The block of user headers that follows a payload. Keys are strings, and values may be of any
+//! kind.
 //!
-//! There are two levels of validation: admission checks the structure, because real
-//! clients may send keys of other kinds; the typed view refuses such a key.
+//! There are two levels of validation. Admission checks only the structure, because real clients
+//! may send keys of other kinds. `UserHeaders::decode` and iteration reject such keys.
 
 use std::iter::FusedIterator;
 
 use crate::tlv::{self, Field, Pairs};
 use crate::{FormatError, FormatErrorKind, HeaderKind, HeaderValue};
 
-/// The most bytes of user headers that [`UserHeadersBuilder`] makes, the limit of the reference
-/// clients. The format sets none, so decoding does not either.
+/// The maximum size of a block built by [`UserHeadersBuilder`], which matches the limit of the Iggy
+/// clients. The format has no limit, so decoding enforces none.
 pub const USER_HEADERS_BYTES_MAX: usize = 100_000;
 
-/// A block of user headers, borrowed. Iterating gives `Result<(key, value)>`, and only errors of
-/// keys are left when the structure was checked; after [`UserHeaders::decode`] there are none.
+/// A borrowed block of user headers. Iteration yields `Result<(key, value)>`. If only the structure
+/// was checked, invalid keys can still cause errors. After [`UserHeaders::decode`], iteration
+/// cannot fail.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct UserHeaders<'a> {
     bytes: &'a [u8],
 }
 
 impl<'a> UserHeaders<'a> {
-    /// Decodes the whole of `bytes`, which may be empty: structure, and every key a string.
+    /// Decodes all of `bytes`, which may be empty. Checks the structure, and that every key is a
+    /// string.
     pub fn decode(bytes: &'a [u8]) -> Result<Self, FormatError> {
         for pair in Pairs::new(bytes) {
             key_text(&pair?.0)?;
@@ -28,13 +31,13 @@ impl<'a> UserHeaders<'a> {
         Ok(UserHeaders { bytes })
     }
 
-    /// Checks what admission checks: the structure, whatever kinds the keys have.
+    /// Checks only the structure, as admission does. Keys may be of any kind.
     pub fn decode_structure(bytes: &'a [u8]) -> Result<Self, FormatError> {
         tlv::check_structure(bytes)?;
         Ok(UserHeaders { bytes })
     }
 
-    /// A block out of a frame whose structure was checked when its batch was verified.
+    /// Wraps the header block of a verified frame without checking it again.
     pub(crate) const fn from_verified(bytes: &'a [u8]) -> Self {
         UserHeaders { bytes }
     }
@@ -49,12 +52,13 @@ impl<'a> UserHeaders<'a> {
         self.bytes.is_empty()
     }
 
-    /// Keys and values in order. Positions in errors are those of the block.
+    /// Iterates over the keys and values in order. Positions in errors are relative to the block.
     pub fn iter(&self) -> UserHeadersIter<'a> {
         UserHeadersIter { pairs: Pairs::new(self.bytes) }
     }
 
-    /// The same walk for tools that show keys of every kind: the key, too, as a typed value.
+    /// Like `iter`, but yields each key as a `HeaderValue`, for tools that display keys of any
+    /// kind.
     pub fn untyped(
         &self,
     ) -> impl Iterator<Item = Result<(HeaderValue<'a>, HeaderValue<'a>), FormatError>> + use<'a>
@@ -102,7 +106,8 @@ impl<'a> Iterator for UserHeadersIter<'a> {
 
 impl FusedIterator for UserHeadersIter<'_> {}
 
-/// The text of a key; options keys follow the same rule.
+/// Returns a key as text, or an error if it is not a UTF-8 string. Option keys follow the same
+/// rule.
 pub(crate) fn key_text<'a>(key: &Field<'a>) -> Result<&'a str, FormatError> {
     if key.kind != HeaderKind::String.code() {
         let kind = FormatErrorKind::KeyNotString { found: key.kind };
@@ -112,7 +117,8 @@ pub(crate) fn key_text<'a>(key: &Field<'a>) -> Result<&'a str, FormatError> {
         .map_err(|_| FormatError::new(key.data_at() as u64, "key", FormatErrorKind::NotUtf8))
 }
 
-/// Appends one key and value to a block that must stay within `bytes_max`, or leaves it as it was.
+/// Appends a key and a value to `block`. Fails and leaves it unchanged if they are invalid or it
+/// would exceed `bytes_max`.
 pub(crate) fn put_pair(
     block: &mut Vec<u8>,
     bytes_max: usize,

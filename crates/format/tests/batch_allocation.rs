@@ -1,5 +1,6 @@
-//! Memory of batches: none for what the input merely claims, and none at all where a caller gives
-//! back what it got (SEC-2).
+//! Allocation tests for batches. Lengths that the input merely claims must not cause allocations,
+//! and reused buffers must avoid allocation altogether (SEC-2 in
+//! `crates/storage/tests/known-failures.md`).
 
 mod counting;
 
@@ -10,7 +11,7 @@ use corelog_format::{
 };
 use counting::measure_allocations;
 
-/// A good batch of `messages` messages of 100 bytes.
+/// Returns a valid batch with the given number of 100-byte messages.
 fn batch(messages: u32) -> Vec<u8> {
     let mut builder = BatchBuilder::new();
     fill(&mut builder, messages);
@@ -23,7 +24,7 @@ fn fill(builder: &mut BatchBuilder, messages: u32) {
     }
 }
 
-/// Headers that claim more than there is: the most that each field can say, and the borders.
+/// Returns batches whose length and count fields are false, including maximum and boundary values.
 fn batches_with_false_lengths() -> Vec<Vec<u8>> {
     let lengths = [0, 255, 1 << 20, 64 << 20, 0x7fff_ffff, 0xffff_ffff, 1 << 63, u64::MAX];
     let counts = [0, 1, 10, 0x7fff_ffff, u32::MAX];
@@ -50,7 +51,7 @@ fn batches_with_false_lengths() -> Vec<Vec<u8>> {
 fn false_lengths_and_counts_cause_no_large_allocation() {
     for bytes in batches_with_false_lengths() {
         let admitting = measure_allocations(|| assert!(admit(black_box(&bytes)).is_err()));
-        // The one allocation that may happen is bounded by the bytes that are there.
+        // At most one allocation is allowed, and it is bounded by the real input size.
         assert!(admitting.count <= 1 && admitting.bytes <= bytes.len() as u64, "{admitting:?}");
         let reading = measure_allocations(|| {
             let verified = UnverifiedBatch::split_first(black_box(&bytes))
@@ -114,7 +115,7 @@ fn a_builder_allocates_once_per_batch_and_never_with_finish_into() {
             fill(&mut builder, 300);
             builder.finish_into(&mut out).expect("not empty");
         });
-        // The first two rounds bring both buffers to their size.
+        // The first two rounds grow both buffers to their final size.
         assert!(round < 2 || swapped.count == 0, "round {round}: {swapped:?}");
     }
 }

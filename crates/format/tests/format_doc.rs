@@ -1,4 +1,4 @@
-//! `docs/format.md` shows the field tables that the code works with, or this test fails.
+//! Checks that the field tables in `docs/format.md` match the definitions in `layout`.
 
 use corelog_format::layout::{self, Field};
 
@@ -28,7 +28,7 @@ fn render_table(fields: &[Field]) -> String {
     fields.iter().map(row).fold(head.to_owned(), |table, row| table + &row)
 }
 
-/// The table behind the line `<!-- fields: NAME -->`: all lines up to the next blank one.
+/// Returns the table after the line `<!-- fields: NAME -->`, up to the next blank line.
 fn documented_table(name: &str) -> String {
     let marker = format!("<!-- fields: {name} -->\n");
     let mut parts = DOCUMENT.split(&marker);

@@ -1,5 +1,5 @@
-//! The journal scanner on rings that are built, torn and damaged by hand. Sizes are written out so that
-//! a change of the layout is noticed.
+//! Tests of the journal scanner on rings that are built, torn and damaged by hand. Sizes are
+//! hard-coded, so that a layout change fails the tests.
 
 use std::ops::Range;
 
@@ -30,7 +30,7 @@ struct Ring {
 }
 
 impl Ring {
-    /// An empty ring that is needed from `start` on.
+    /// Creates an empty ring whose first group will be at position `start`.
     fn starting_at(start: u64) -> Ring {
         let (sequence, salt, shards, is_closed) = (1, 0x1234_5678_9abc_def0, 1, false);
         let head = JournalHead {
@@ -45,7 +45,8 @@ impl Ring {
         Ring { head, bytes: vec![0; RING_SIZE as usize], end: start, next_offset: 0 }
     }
 
-    /// Three groups of one block with two records each; the head says that `synced` of them are.
+    /// Creates a ring with three one-block groups of two records each. The head marks the first
+    /// `synced` groups as synced.
     fn with_three_groups(synced: u64) -> Ring {
         let mut ring = Ring::starting_at(0);
         (0..3).for_each(|_| ring.push(&[b"first", b"other"], 0));
@@ -53,7 +54,7 @@ impl Ring {
         ring
     }
 
-    /// Writes a group that states `synced`.
+    /// Appends a group whose header has the given `synced` position.
     fn push(&mut self, payloads: &[&[u8]], synced: u64) {
         let mut group = vec![0; GROUP_HEADER_LEN as usize];
         for payload in payloads {
@@ -85,7 +86,7 @@ impl Ring {
     }
 }
 
-/// The offsets of the intact records, and of the others.
+/// Returns the base offsets of the intact records, and those of the damaged or torn records.
 fn offsets(scan: &JournalScan) -> (Vec<u64>, Vec<u64>) {
     let of = |intact| scan.records.iter().filter(move |record| record.is_intact == intact);
     (of(true).map(|r| r.base_offset).collect(), of(false).map(|r| r.base_offset).collect())
@@ -95,7 +96,7 @@ fn lost_ranges(scan: &JournalScan) -> Vec<(u64, u64)> {
     scan.lost.iter().map(|&Range { start, end }| (start, end)).collect()
 }
 
-/// Bytes of each record of [`Ring::three`].
+/// The size in bytes of each record of [`Ring::with_three_groups`].
 const RECORD_LEN: u64 = RECORD_HEADER_LEN + 256 + 48 + 5;
 
 #[test]
@@ -113,7 +114,8 @@ fn every_record_is_found_with_its_batch() {
 
 #[test]
 fn a_torn_write_is_not_reported_as_lost() {
-    // Writes land in any order: the last group is there and the one before it is not.
+    // Writes may reach the disk in any order. Here the last group was written, but the previous one
+    // was not.
     let mut ring = Ring::with_three_groups(1);
     ring.put(BLOCK, &[0; BLOCK as usize]);
     let scan = ring.scan();
@@ -188,7 +190,8 @@ fn records_from_before_a_wrap_around_or_another_journal_are_ignored() {
         (offsets(&scan), lost_ranges(&scan), scan.end),
         ((vec![100], vec![]), vec![], RING_SIZE + BLOCK)
     );
-    // Only the headers landed, in front of a valid batch of the same length.
+    // Only the headers were written, and they are followed by a stale valid batch of the same
+    // length.
     ring.put(RING_SIZE + GROUP_HEADER_LEN + RECORD_HEADER_LEN, &batch(0, b"first"));
     assert_eq!(offsets(&ring.scan()), (vec![], vec![100]));
 
@@ -199,7 +202,7 @@ fn records_from_before_a_wrap_around_or_another_journal_are_ignored() {
 
 #[test]
 fn a_group_embedded_in_a_payload_is_ignored() {
-    // The payload puts a whole group, with the right position, on the second block.
+    // The payload embeds a complete group with the correct position, aligned to the second block.
     let with_imitation = |salt: u64| {
         let mut inner = Ring { next_offset: 666, ..Ring::starting_at(BLOCK) };
         inner.head.salt = salt;
@@ -212,13 +215,14 @@ fn a_group_embedded_in_a_payload_is_ignored() {
     let salt = Ring::starting_at(0).head.salt;
     assert_eq!(offsets(&with_imitation(salt).scan()), (vec![0], vec![]));
     assert_eq!(with_imitation(0).with_flipped_bit(0).scan().records, []);
-    // The control: with the outer header gone, only the salt tells them apart.
+    // Control case: with the outer header damaged, an embedded group with the correct salt is
+    // accepted. Only the salt prevents this.
     assert_eq!(offsets(&with_imitation(salt).with_flipped_bit(0).scan()), (vec![666], vec![]));
 }
 
 #[test]
 fn the_scan_wraps_around_the_end_of_the_ring() {
-    // The last 16 blocks of a lap could not hold every record, and are skipped.
+    // The last 16 blocks of the ring are too small for the largest record, and are skipped.
     let start = 3 * RING_SIZE - 18 * BLOCK;
     let mut ring = Ring::starting_at(start);
     (0..4).for_each(|_| ring.push(&[b"first"], start));
@@ -282,7 +286,7 @@ fn arbitrary_bytes_and_lengths_never_panic() {
         ring.head.synced += random.below(2 * RING_SIZE / BLOCK) * BLOCK;
         ring.head.is_closed = random.below(4) == 0;
         assert!(ring.head.is_plausible());
-        // Headers with a right checksum and any content.
+        // Write headers with valid checksums and random contents.
         for _ in 0..20 {
             let position = start + random.below(RING_SIZE / BLOCK) * BLOCK;
             let mut any = || random.next_u64() >> random.below(64);

@@ -1,4 +1,5 @@
-//! The two-slot records: which slot counts, what damage does, and their bytes for all time.
+//! Tests of the two-slot records: slot selection, handling of damage, and stability of the
+//! encoding.
 
 use corelog_format::checksum::xxh3;
 use corelog_format::{
@@ -22,7 +23,7 @@ fn manifest(sequence: u64) -> Manifest {
     }
 }
 
-/// Version `version` of a slot: what a release to come might have written.
+/// Sets a slot's version and recomputes its checksum, as if a future release had written it.
 fn with_version(mut slot: [u8; SLOT_LEN], version: u32) -> [u8; SLOT_LEN] {
     slot[16..20].copy_from_slice(&version.to_le_bytes());
     recompute_checksum(&mut slot);
@@ -38,7 +39,7 @@ fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// Version 1, byte for byte: releases to come must read this.
+/// Pins the exact bytes of version 1, which future releases must be able to read.
 #[test]
 fn the_version_1_manifest_encoding_is_stable() {
     let slot = manifest(3).encode();
@@ -63,7 +64,7 @@ fn the_version_1_manifest_encoding_is_stable() {
     assert_eq!(Manifest::pick(&slot, &[]), Ok(Some((adopted, Slot::A))));
 }
 
-/// Version 1, byte for byte: releases to come must read this.
+/// Pins the exact bytes of version 1, which future releases must be able to read.
 #[test]
 fn the_version_1_clock_record_encoding_is_stable() {
     let record = ClockRecord { sequence: 258, ceiling_us: 1_700_000_000_000_500 };
@@ -108,8 +109,9 @@ fn pick_returns_the_slot_with_the_higher_sequence() {
     assert_eq!(only_b, Ok(Some((manifest(4), Slot::B))));
 }
 
-/// A write of the newer slot that stopped after any number of bytes leaves the older one, or is
-/// the newer one already: its content stands in the first sector, and zeros follow on both sides.
+/// Interrupts the write of the newer slot after each possible number of bytes. Either the other
+/// slot is used, or the new slot is already complete: its contents are in the first sector, and the
+/// rest is zero in both versions.
 #[test]
 fn a_torn_slot_falls_back_to_the_other() {
     let (old, older, new) = (manifest(8), manifest(7).encode(), manifest(9).encode());
@@ -167,7 +169,7 @@ fn two_damaged_slots_give_an_error_with_both_causes() {
     assert_eq!(faults[0].2, Kind::Trailing { extra: 1 });
     assert_eq!(faults[1], (100, "reserved", Kind::NotZero { found: 5 }));
 
-    // One slot was never written and the other cannot be read: what was known is lost.
+    // One slot was never written and the other is unreadable, so the record is lost.
     let faults = expect_both_damaged(&good[..100], &ZEROS);
     assert_eq!(faults[0].2, Kind::Truncated { needed: 4096, have: 100 });
     assert_eq!(faults[1].2, Kind::Truncated { needed: 4096, have: 0 });
@@ -183,7 +185,7 @@ fn a_record_of_another_type_is_rejected_by_its_magic() {
     assert!(error.to_string().contains("clock record"), "{error}");
 }
 
-/// A newer release wrote one of the slots: the other one is not the newest truth any more.
+/// If a newer release wrote one slot, the other slot may be out of date and must not be used.
 #[test]
 fn an_unknown_version_is_rejected_even_if_the_other_slot_is_valid() {
     let (old, new) = (manifest(8).encode(), manifest(9).encode());
@@ -194,7 +196,7 @@ fn an_unknown_version_is_rejected_even_if_the_other_slot_is_valid() {
             let expected = SlotError::UnknownVersion { record: "manifest", found: version };
             assert_eq!(Manifest::pick(a, b), Err(expected));
         }
-        // But bytes that are damaged say nothing about versions.
+        // The version of a damaged slot is ignored.
         let mut damaged = unknown;
         damaged[4000] = 1;
         assert_eq!(Manifest::pick(&old, &damaged), Ok(Some((manifest(8), Slot::A))));

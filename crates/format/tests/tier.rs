@@ -65,7 +65,7 @@ fn records_round_trip_and_reject_changed_or_missing_bytes() {
             flipped[at] ^= 4;
             assert!(is_same(&flipped).is_err() && is_same(&bytes[..at]).is_err(), "byte {at}");
         }
-        // Counts and offsets that a sound checksum vouches for are still bounded.
+        // Counts and offsets are range-checked even if the checksum is valid.
         for at in 24..bytes.len() - 7 {
             assert_ne!(
                 is_same(&patch_with_valid_checksum(bytes.clone(), at, u64::MAX)),
@@ -127,7 +127,8 @@ fn segment() -> (Vec<u8>, Vec<IndexEntry>) {
     (log, index)
 }
 
-/// The offsets of the verified batches. Together with the lost ones they must tile the segment.
+/// Walks `log` and returns the offsets of the verified batches. Asserts that they and the lost
+/// ranges cover all offsets exactly once.
 fn verified_offsets(log: &[u8], len: usize, index: &[IndexEntry], piece: usize) -> Vec<u64> {
     let (mut verified, mut next) = (Vec::new(), 0);
     let mut note = |found| {

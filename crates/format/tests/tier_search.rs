@@ -7,7 +7,8 @@ use corelog_format::{
     BATCH_BYTES_MAX, BATCH_HEADER_LEN, BatchBuilder, FRAME_HEADER_LEN, IndexEntry, Message, admit,
 };
 
-/// The headers of a batch and of its first frame. Without both, only a search finds the next batch.
+/// The combined size of a batch header and its first frame header. If both are destroyed, only a
+/// search can find the next batch.
 const BOTH_HEADERS_LEN: usize = BATCH_HEADER_LEN + FRAME_HEADER_LEN;
 
 fn stamped_batch(offset: u64, payload: &[u8]) -> Vec<u8> {
@@ -21,7 +22,8 @@ fn batches(offsets: Range<u64>) -> Vec<u8> {
     offsets.flat_map(|offset| stamped_batch(offset, &vec![7; 90 * offset as usize])).collect()
 }
 
-/// Walks the offsets below `end`. The result must cover them, and be the same for every size of chunks.
+/// Walks the offsets below `end`. Asserts that the result covers them all and is the same for every
+/// chunk size.
 fn walk(log: &[u8], end: u64, hints: &[IndexEntry], chunks: &[usize]) -> Vec<Found> {
     let in_chunks = |len| {
         let mut found = Vec::new();
@@ -60,7 +62,7 @@ fn a_walk_gives_the_same_result_for_any_chunk_size() {
             let mut log = sound.clone();
             log[at..sound.len().min(at + len)].fill(byte);
             log[at * 7 % sound.len()] ^= 1;
-            // Preallocated space.
+            // Append zeros, as in a preallocated file.
             log.resize(sound.len() + at % 3 * 200, 0);
             for hints in [&[][..], &[hint]] {
                 walk(&log, 12, hints, &[1, 47, 255, 256, 257, 4_096, at + 1]);
@@ -94,7 +96,8 @@ fn a_search_without_an_index_reaches_the_end_of_a_long_segment() {
     }
 }
 
-/// Zeroes the headers of batch 1, whose payload has batches with the `embedded` offsets and then `padding`.
+/// Zeroes the headers of batch 1, whose payload contains batches with the `embedded` offsets
+/// followed by `padding`. Asserts that only batch 1 is lost and that no embedded batch is reported.
 fn assert_embedded_batches_are_skipped(embedded: Range<u64>, padding: &[u8]) {
     let payload = [&[7; 2_000][..], &batches(embedded.clone()), padding].concat();
     let sound = [batches(0..1), stamped_batch(1, &payload), batches(2..6)].concat();
@@ -125,7 +128,7 @@ fn embedded_batches_beyond_the_last_offset_do_not_end_the_search() {
     assert_embedded_batches_are_skipped(4..8, &[]);
 }
 
-/// The time that this thread has computed. Unlike elapsed time, it does not depend on other processes.
+/// Returns this thread's user CPU time. Unlike elapsed time, it does not depend on other processes.
 fn cpu_seconds() -> u64 {
     let stat = std::fs::read_to_string("/proc/thread-self/stat").unwrap();
     let ticks = stat.rsplit_once(") ").unwrap().1.split(' ').nth(11).unwrap();

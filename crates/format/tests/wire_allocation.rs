@@ -1,4 +1,4 @@
-//! Decoding allocates nothing, whatever the input says about its own size.
+//! Checks that decoding allocates nothing, whatever lengths the input declares.
 
 mod counting;
 
@@ -10,7 +10,7 @@ use corelog_format::{
 };
 use counting::measure_allocations;
 
-/// Reads `bytes` as everything, and every header and option in it.
+/// Runs every decoder on `bytes`, and iterates over any headers and options found.
 fn decode_all(bytes: &[u8]) {
     let _ = black_box(Name::decode(bytes));
     let _ = black_box(Identifier::decode(bytes));

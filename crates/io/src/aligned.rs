@@ -1,9 +1,9 @@
-//! Block-aligned memory: what O_DIRECT asks of a buffer, in safe Rust, with a byte budget.
+//! Block-aligned buffers for O_DIRECT, in safe Rust, with a byte budget.
 //!
-//! A buffer of `len` bytes takes `len + BLOCK` from the allocator and lends out the aligned window
-//! inside: 8,192 bytes asked for, 12,288 allocated, and the window begins at the first multiple of
-//! 4,096. One block of waste a buffer buys a file without unsafe code; long-lived buffers are large
-//! (a tail buffer is 256 KiB or more: under 2 % waste).
+//! A buffer of `len` bytes allocates `len + BLOCK` and exposes the aligned window inside. For
+//! example, a request for 8,192 bytes allocates 12,288, and the window begins at the first multiple
+//! of 4,096. Wasting one block per buffer avoids unsafe code. Long-lived buffers are large: a tail
+//! buffer has 256 KiB or more, so it wastes under 2 %.
 
 use std::cell::Cell;
 use std::fmt;
@@ -11,7 +11,7 @@ use std::rc::Rc;
 
 use crate::{BLOCK, Buf};
 
-/// A budget of buffer memory, in bytes lent out. Local to its thread, cheap to clone.
+/// A byte budget for buffer memory. It is local to its thread and cheap to clone.
 #[derive(Clone, Debug)]
 pub struct BufPool {
     budget: Rc<Budget>,
@@ -25,7 +25,7 @@ struct Budget {
 }
 
 impl BufPool {
-    /// A pool that lends at most `limit` bytes at a time.
+    /// Creates a pool that allows at most `limit` bytes to be in use at a time.
     pub fn new(limit: usize) -> Self {
         BufPool {
             budget: Rc::new(Budget {
@@ -36,17 +36,17 @@ impl BufPool {
         }
     }
 
-    /// A zeroed buffer of `len` bytes (a non-zero multiple of [`BLOCK`]), or `None` where that
-    /// would exceed the limit. The bytes count until the buffer, or the last clone of what it was
-    /// frozen into, is dropped.
+    /// Allocates a zeroed buffer of `len` bytes, or returns `None` if that would exceed the limit.
+    /// The bytes count against the limit until the buffer is dropped or, once it is frozen, until
+    /// its last clone is dropped.
     ///
     /// # Panics
-    /// Where `len` is zero or no multiple of [`BLOCK`].
+    /// If `len` is zero or not a multiple of [`BLOCK`].
     pub fn alloc(&self, len: usize) -> Option<AlignedBuf> {
         self.alloc_filled(len, 0)
     }
 
-    /// As [`BufPool::alloc`], with `byte` instead of zeros.
+    /// Like [`BufPool::alloc`], but fills the buffer with `byte`.
     pub(crate) fn alloc_filled(&self, len: usize, byte: u8) -> Option<AlignedBuf> {
         let used = self.budget.used.get().checked_add(len)?;
         if used > self.budget.limit.get() {
@@ -57,23 +57,23 @@ impl BufPool {
         Some(AlignedBuf { memory: AlignedMemory::new(len, byte, Some(Rc::clone(&self.budget))) })
     }
 
-    /// Changes the limit; what is lent already stays lent.
+    /// Changes the limit. Existing buffers are not affected.
     pub fn set_limit(&self, limit: usize) {
         self.budget.limit.set(limit);
     }
 
-    /// Bytes lent out now.
+    /// The number of bytes in use.
     pub fn used(&self) -> usize {
         self.budget.used.get()
     }
 
-    /// The most bytes that were ever lent out at a time.
+    /// The highest number of bytes that were in use at the same time.
     pub fn peak(&self) -> usize {
         self.budget.peak.get()
     }
 }
 
-/// The allocation and the window in it.
+/// An allocation, and the position of the block-aligned window within it.
 struct AlignedMemory {
     bytes: Vec<u8>,
     start: usize,
@@ -88,7 +88,7 @@ impl AlignedMemory {
             "a buffer's length must be a non-zero multiple of {BLOCK}, not {len}"
         );
         let bytes = vec![byte; len + BLOCK];
-        // The vector is never grown, so its memory, and with it the alignment, stays where it is.
+        // The vector never grows, so its memory never moves and the window stays aligned.
         let start = bytes.as_ptr().addr().next_multiple_of(BLOCK) - bytes.as_ptr().addr();
         AlignedMemory { bytes, start, len, budget }
     }
@@ -112,10 +112,10 @@ pub struct AlignedBuf {
 }
 
 impl AlignedBuf {
-    /// A zeroed buffer of `len` bytes outside every budget.
+    /// Allocates a zeroed buffer of `len` bytes that counts against no budget.
     ///
     /// # Panics
-    /// Where `len` is zero or no multiple of [`BLOCK`].
+    /// If `len` is zero or not a multiple of [`BLOCK`].
     pub fn new(len: usize) -> Self {
         AlignedBuf { memory: AlignedMemory::new(len, 0, None) }
     }
@@ -162,8 +162,8 @@ pub struct AlignedBytes {
 }
 
 impl AlignedBytes {
-    /// Shows only the first `len` bytes from here on (a read that met the end of its file); the
-    /// memory stays as it is. Longer than now: no change.
+    /// Shortens the visible bytes to `len`, as for a read that reached the end of the file. Frees
+    /// no memory, and does nothing if `len` exceeds the current length.
     pub fn truncate(&mut self, len: usize) {
         self.len = self.len.min(len);
     }
@@ -204,7 +204,7 @@ mod tests {
         let pool = BufPool::new(3 * BLOCK);
         let a = pool.alloc(2 * BLOCK).expect("within the limit");
         assert!(pool.alloc(2 * BLOCK).is_none(), "four blocks out of three");
-        // Frozen to one block, the buffer still holds two.
+        // The buffer is frozen to one block, but still counts as two.
         let bytes = a.freeze(BLOCK);
         let clone = bytes.clone();
         drop(bytes);

@@ -1,4 +1,4 @@
-//! Disk and file: what storage may ask of the world, and what each answer guarantees.
+//! The disk and file traits: the operations that storage may use, and their guarantees.
 
 use std::ffi::OsString;
 use std::future::Future;
@@ -7,8 +7,8 @@ use std::rc::Rc;
 
 use crate::{IoError, Spawn};
 
-/// Offsets, lengths and memory of every read and write are multiples of this many bytes.
-/// 4096 satisfies every device that O_DIRECT meets in practice (512 and 4096 byte sectors).
+/// The alignment, in bytes, of the position, length and memory address of every read and write. It
+/// satisfies O_DIRECT on all common devices (512-byte and 4096-byte sectors).
 pub const BLOCK: usize = 4096;
 
 /// `position` rounded down to a block boundary.
@@ -16,8 +16,8 @@ pub const fn align_down(position: u64) -> u64 {
     position & !(BLOCK as u64 - 1)
 }
 
-/// `position` rounded up to a block boundary. Positions within a block of `u64::MAX` saturate
-/// downwards: no file is that long, and the caller's bounds check then refuses.
+/// `position` rounded up to a block boundary. A position within a block of `u64::MAX` is rounded
+/// down instead. No file is that long, so the caller's bounds check rejects it.
 pub const fn align_up(position: u64) -> u64 {
     match position.checked_add(BLOCK as u64 - 1) {
         Some(p) => align_down(p),
@@ -32,14 +32,14 @@ pub struct Open {
     pub write: bool,
     /// Create the file; it must not exist (EEXIST otherwise). Implies `write`.
     pub create_new: bool,
-    /// Every write returns only when its bytes are durable, by O_DSYNC or by a sync after it. Such a
-    /// write may make only itself durable, not earlier writes through other handles.
+    /// Every write returns only when its bytes are durable, through O_DSYNC or a sync after the
+    /// write. Earlier writes through other handles are not necessarily made durable.
     pub dsync: bool,
-    /// Take the exclusive advisory lock (flock) of the open file description; held until the
-    /// handle and every operation in flight on it are gone. `IoOp::Lock` with `WouldBlock` where
-    /// another handle has it.
+    /// Take the exclusive advisory lock (flock) on the file. It is held until the handle is closed
+    /// and all of its operations have completed. If another handle holds the lock, opening fails
+    /// with `IoOp::Lock` and `WouldBlock`.
     pub lock: bool,
-    /// A hint: the file is short whatever happens, so that a close that frees it takes no time.
+    /// A hint that the file is always small, so closing it is fast even if that frees its blocks.
     pub short: bool,
 }
 
@@ -59,7 +59,7 @@ pub struct FileId {
 pub enum Lookup {
     /// A file or directory, with its identity if the file system provides one.
     Found(Option<FileId>),
-    /// Nothing.
+    /// The path does not exist.
     Missing,
     /// The lookup failed, or the disk does not support it.
     Unknown,
@@ -76,23 +76,24 @@ impl Lookup {
     }
 }
 
-/// A writable, block-aligned buffer of a fixed capacity. Fresh contents are UNSPECIFIED (they may
-/// hold another write's bytes): whoever pads must zero.
+/// A writable, block-aligned buffer of a fixed capacity. The initial contents are UNSPECIFIED and
+/// may be another write's bytes, so the caller must zero any padding.
 pub trait Buf: AsRef<[u8]> + AsMut<[u8]> + 'static {
-    /// What the buffer becomes when it may no longer change.
+    /// The immutable form of the buffer.
     type Bytes: SharedBytes;
 
-    /// Keeps the first `len` bytes (`len` is a multiple of [`BLOCK`], at most the capacity) and
-    /// makes them immutable. Panics otherwise: that is our bug.
+    /// Keeps the first `len` bytes and makes them immutable. Panics unless `len` is a multiple of
+    /// [`BLOCK`] and at most the capacity.
     fn freeze(self, len: usize) -> Self::Bytes;
 }
 
-/// Immutable bytes, cheap to clone, local to their thread, alive while a clone is.
+/// Immutable, thread-local bytes that are cheap to clone. They are freed with the last clone.
 pub trait SharedBytes: AsRef<[u8]> + Clone + 'static {}
 
 impl<T: AsRef<[u8]> + Clone + 'static> SharedBytes for T {}
 
-/// A directory tree and the buffers that fit its files. Cheap to clone; local to its thread.
+/// A directory tree, and an allocator of aligned buffers for its files. Cheap to clone; local to
+/// its thread.
 ///
 /// Directory operations are visible to the process at once, and durable only after
 /// [`Disk::sync_dir`] of the directory that holds the entry.
@@ -104,15 +105,17 @@ pub trait Disk: Clone + 'static {
     /// A frozen buffer of this disk.
     type Bytes: SharedBytes;
 
-    /// A buffer of `len` bytes, a non-zero multiple of [`BLOCK`], contents unspecified.
-    /// `None` where the memory that was fixed at open is used up: wait for a buffer to come back.
+    /// Allocates a buffer of `len` bytes, a non-zero multiple of [`BLOCK`], with unspecified
+    /// contents. Returns `None` if the memory budget is exhausted. The caller must then wait for a
+    /// buffer to be released.
     fn alloc(&self, len: usize) -> Option<Self::Buf>;
 
     /// Opens `path`. Symbolic links are not followed in the last component.
     fn open(&self, path: &Path, how: Open) -> impl Future<Output = Result<Self::File, IoError>>;
 
-    /// The names in `dir`, in no order, with true for what is no regular file: a directory, or a
-    /// link or pipe that stands where a file should. Missing `dir` is an error (`is_not_found`).
+    /// Lists the names in `dir`, in no particular order. The flag is true for an entry that is not
+    /// a regular file, such as a directory, link or pipe. A missing `dir` is an error
+    /// (`is_not_found`).
     fn list(&self, dir: &Path) -> impl Future<Output = Result<Vec<(OsString, bool)>, IoError>>;
 
     /// Looks up `paths`, which should be on one device, without opening them. Returns one result for
@@ -121,12 +124,12 @@ pub trait Disk: Clone + 'static {
         async move { vec![Lookup::Unknown; paths.len()] }
     }
 
-    /// Creates one directory; fine if it exists.
+    /// Creates one directory. Succeeds if it already exists.
     fn create_dir(&self, dir: &Path) -> impl Future<Output = Result<(), IoError>>;
 
-    /// Makes the entries of `dir` durable (creations, removals, renames before the call). After an
-    /// error of `IoOp::Open` (no descriptor was left, for instance) nothing was attempted; after any
-    /// other nothing may be assumed about any of them, even if a later call succeeds.
+    /// Makes earlier creations, removals and renames in `dir` durable. An `IoOp::Open` error (such
+    /// as EMFILE) means that no sync was attempted. After any other error, the durability of those
+    /// changes is unknown, even if a later call succeeds.
     fn sync_dir(&self, dir: &Path) -> impl Future<Output = Result<(), IoError>>;
 
     /// Renames a file or directory, replacing a file at `to`. Atomic; durable after syncing both
@@ -136,32 +139,32 @@ pub trait Disk: Clone + 'static {
     /// Removes a file.
     fn remove(&self, path: &Path) -> impl Future<Output = Result<(), IoError>>;
 
-    /// Removes an empty directory; one that is not is an error, and stays.
+    /// Removes an empty directory. Fails if the directory is not empty.
     fn remove_dir(&self, dir: &Path) -> impl Future<Output = Result<(), IoError>>;
 }
 
-/// An open file. Methods take `&self`; several reads and writes may be in flight, and it is the
-/// CALLER who keeps two writes in flight off the same block.
+/// An open file. Methods take `&self`, so several reads and writes may be in flight. The CALLER
+/// must ensure that two writes in flight never touch the same block.
 ///
 /// A dropped handle closes itself; [`File::close`] also reports the error.
 #[expect(clippy::len_without_is_empty, reason = "the length of a file, asked of the system")]
 pub trait File: 'static {
-    /// Bytes read and written.
+    /// The buffer type that reads return and writes take.
     type Bytes: SharedBytes;
 
-    /// Reads `len` bytes at `at` (both multiples of [`BLOCK`], `len` not zero). The answer is
-    /// shorter only at the end of the file, and empty beyond it; short transfers and EINTR are
-    /// retried below this line.
+    /// Reads `len` bytes at `at` (both multiples of [`BLOCK`], `len` not zero). The result is
+    /// shorter only at the end of the file, and empty beyond it. The implementation retries short
+    /// transfers and EINTR.
     fn read_at(&self, at: u64, len: usize) -> impl Future<Output = Result<Self::Bytes, IoError>>;
 
-    /// Writes all of `bytes` at `at` (both multiples of [`BLOCK`]). Ok means the device has all of
-    /// it (`written`; with [`Open::dsync`], `durable`). After an error, any block of the range may hold old or
-    /// new bytes. Dropping the future does not stop the write.
+    /// Writes all of `bytes` at `at` (both multiples of [`BLOCK`]). On success the device has all
+    /// the bytes: they are `written`, or `durable` with [`Open::dsync`]. After an error, any block
+    /// of the range may hold old or new bytes. Dropping the future does not stop the write.
     fn write_at(&self, bytes: Self::Bytes, at: u64) -> impl Future<Output = Result<(), IoError>>;
 
-    /// As [`File::write_at`] in a task of its own, which calls `then` with the outcome, on this
-    /// thread, after this call has returned. For a caller with nothing to await: one task instead
-    /// of two.
+    /// Runs [`File::write_at`] in a new task, which calls `then` with the result, on this thread
+    /// and after this call has returned. A caller that has nothing else to await thus needs one
+    /// task instead of two.
     fn write_then<S: Spawn>(
         self: &Rc<Self>,
         spawn: &S,
@@ -173,29 +176,29 @@ pub trait File: 'static {
         spawn.spawn(async move { then(file.write_at(bytes, at).await) });
     }
 
-    /// Makes every write that returned before the call, and the file's length, durable
-    /// (fdatasync). After an error nothing may be assumed about any of them, even if a later sync
-    /// succeeds.
+    /// Makes the file's length durable, and every write that returned before the call (fdatasync).
+    /// After an error, the durability of those writes is unknown, even if a later sync succeeds.
     fn sync(&self) -> impl Future<Output = Result<(), IoError>>;
 
-    /// Reserves space for the first `len` bytes and raises the length to `len` where it is less;
-    /// the new bytes read as zeros. Fails with `is_full` and changes no data where space is out.
+    /// Reserves space for the first `len` bytes, and extends a shorter file to `len`. The new bytes
+    /// read as zeros. If the disk is full, fails with `is_full` and changes no data.
     fn allocate(&self, len: u64) -> impl Future<Output = Result<(), IoError>>;
 
-    /// As [`File::allocate`], for a file whose first `reserved` bytes already have their space.
-    /// XFS needs free space for the whole range of a request, allocated or not.
+    /// Like [`File::allocate`], for a file whose first `reserved` bytes are already allocated. XFS
+    /// needs free space for the whole range of a request, even for parts that are allocated.
     fn extend(&self, _reserved: u64, len: u64) -> impl Future<Output = Result<(), IoError>> {
         self.allocate(len)
     }
 
-    /// Sets the length exactly (any byte count); bytes gained read as zeros.
+    /// Sets the exact length, which need not be aligned. Added bytes read as zeros.
     fn set_len(&self, len: u64) -> impl Future<Output = Result<(), IoError>>;
 
-    /// The length in bytes; asked before anything was done through the handle it may be that of the
-    /// opening. Only recovery may ask: afterwards the appender knows the logical end.
+    /// Returns the length in bytes. Before the first other operation on the handle, this may be the
+    /// length at the time of opening. Only recovery should call it: afterwards the appender knows
+    /// the logical end.
     fn len(&self) -> impl Future<Output = Result<u64, IoError>>;
 
-    /// Identifies the device that holds the file. That of the data directory is 0.
+    /// Identifies the device that holds the file. The data directory's device is 0.
     fn device(&self) -> u64 {
         0
     }
@@ -205,11 +208,11 @@ pub trait File: 'static {
         None
     }
 
-    /// True if the file has other names (hard links), under which a write would show too.
+    /// Whether the file has other names (hard links), through which a write would also be visible.
     fn is_linked(&self) -> impl Future<Output = Result<bool, IoError>> {
         async { Ok(false) }
     }
 
-    /// Closes the file and reports the error of it. Await every read and write first.
+    /// Closes the file and reports any error. Await every read and write first.
     fn close(self) -> impl Future<Output = Result<(), IoError>>;
 }

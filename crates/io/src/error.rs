@@ -1,4 +1,4 @@
-//! One error for every disk operation: what was done, to which path, where, and why it failed.
+//! The error type of all disk operations: the operation, path, position and cause.
 
 use std::fmt;
 use std::io;
@@ -18,7 +18,7 @@ pub enum IoOp {
     Write,
     /// Making written bytes durable.
     Sync,
-    /// Reserving space ahead of need.
+    /// Preallocating space.
     Allocate,
     /// Truncating a file or reading its length.
     SetLen,
@@ -65,7 +65,7 @@ impl IoOp {
 pub struct IoError {
     /// What was attempted.
     pub op: IoOp,
-    /// The file or directory it was attempted on.
+    /// The file or directory that the operation was attempted on.
     pub path: PathBuf,
     /// Byte position in the file, if the operation has one.
     pub at: Option<u64>,
@@ -101,15 +101,15 @@ impl IoError {
         self.source.kind() == io::ErrorKind::ReadOnlyFilesystem
     }
 
-    /// True if the process or the system has no descriptor left (EMFILE, ENFILE): nothing was
-    /// attempted, and it works again once a file was closed.
+    /// True if the process or the system has no descriptor left (EMFILE, ENFILE). The operation had
+    /// no effect, and can succeed once a file is closed.
     pub fn is_out_of_files(&self) -> bool {
         const ENFILE: i32 = 23;
         const EMFILE: i32 = 24;
         matches!(self.source.raw_os_error(), Some(ENFILE | EMFILE))
     }
 
-    /// What the operator should do about it, as an imperative phrase chosen by the system's error code.
+    /// Advice for the operator, as an imperative phrase chosen by the system's error code.
     pub fn remedy(&self) -> &'static str {
         match self.source.kind() {
             _ if self.op == IoOp::Fetch => "check the object store",

@@ -3,9 +3,9 @@
 //! Storage and shard code is written once, against four small traits, and runs unchanged on a real
 //! disk (`corelog-runtime`) and on the simulated one ([`sim`]):
 //!
-//! | trait | stands for |
+//! | trait | abstracts |
 //! | --- | --- |
-//! | [`Disk`] | a directory tree with O_DIRECT files, and the buffers that fit them |
+//! | [`Disk`] | a directory tree with O_DIRECT files, and aligned buffers for them |
 //! | [`File`] | one open file: positional, aligned reads and writes, sync, allocate, truncate |
 //! | [`Clock`] | wall time in microseconds, sleeping |
 //! | [`Spawn`] | tasks on this thread |
@@ -14,7 +14,7 @@
 //! [`store::ObjectStore`].
 //!
 //! Futures of these traits are local to their thread. Unless a method says otherwise, dropping a
-//! future does not undo the operation: a write that was started may still land.
+//! future does not undo the operation: a write that was started may still reach the disk.
 
 mod aligned;
 pub mod contract;

@@ -1,4 +1,4 @@
-//! Clock and spawn, and the bundle of all that a partition stands on.
+//! The clock and task-spawning traits, and the platform that bundles them with a disk.
 
 use std::future::Future;
 use std::time::Duration;
@@ -7,7 +7,8 @@ use crate::Disk;
 
 /// Wall time and timers.
 pub trait Clock: Clone + 'static {
-    /// Microseconds since the Unix epoch. May repeat and may go back: stamping puts that right.
+    /// Microseconds since the Unix epoch. The value may repeat or go backwards, which the code that
+    /// assigns timestamps corrects.
     fn now_us(&self) -> u64;
 
     /// Microseconds for measuring durations, which steps of the wall clock do not affect.
@@ -15,55 +16,55 @@ pub trait Clock: Clone + 'static {
         self.now_us()
     }
 
-    /// The time by which data expires: [`Clock::now_us`] without forward jumps that are too recent
-    /// to trust, because a deletion cannot be undone.
+    /// The time to use for expiring data: [`Clock::now_us`] without forward jumps that are too
+    /// recent to trust, because a deletion cannot be undone.
     fn settled_us(&self) -> u64 {
         self.now_us()
     }
 
-    /// The highest timestamp that may be stamped now: a durable promise that no lower clock will be
-    /// used after a crash. Only ever grows while the engine is open.
+    /// The upper bound for timestamps that are assigned now. The bound is durable: after a crash,
+    /// the clock resumes at or above it. It never decreases while the engine is open.
     fn ceiling_us(&self) -> u64;
 
-    /// Ends after at least `duration`. Cancel-safe.
+    /// Completes after at least `duration`. Cancel-safe.
     fn sleep(&self, duration: Duration) -> impl Future<Output = ()> + 'static;
 }
 
-/// Tasks on this thread.
+/// Spawns tasks on the current thread.
 pub trait Spawn: Clone + 'static {
-    /// Runs `task` to its end, detached. A panic in it must not end the thread.
+    /// Runs `task` to completion, detached. A panic in the task must not end the thread.
     fn spawn(&self, task: impl Future<Output = ()> + 'static);
 
-    /// Lets other tasks and I/O run; a loop over many items calls it between slices.
+    /// Lets other tasks and I/O run. A loop over many items calls this between chunks.
     fn yield_now(&self) -> impl Future<Output = ()> + 'static;
 
-    /// As [`Spawn::yield_now`], and ends only after the thread has turned to its I/O: what was
-    /// asked for is with the kernel, what has ended is known. Costs a few system calls; for a task
-    /// that has been busy for so long that the device may have run dry.
+    /// Like [`Spawn::yield_now`], but completes only after the event loop has submitted pending I/O
+    /// and collected completions. This costs a few system calls. It suits a task that has been busy
+    /// for so long that the device may be idle.
     fn turn_to_io(&self) -> impl Future<Output = ()> + 'static {
         self.yield_now()
     }
 
-    /// A number that is the same at two times only if the thread has not turned to its I/O in
-    /// between. An executor that does not count is taken for one that never has.
+    /// A counter of event-loop iterations. If two readings are equal, the thread processed no I/O
+    /// between them. The default is constant, as if the thread never processed I/O.
     fn turns(&self) -> u64 {
         0
     }
 }
 
-/// Everything a partition stands on. Cheap to clone; local to its thread.
+/// The disk, clock and task spawner that a partition uses. Cheap to clone; local to its thread.
 pub trait Platform: Clone + 'static {
     /// The disk.
     type Disk: Disk;
     /// The clock.
     type Clock: Clock;
-    /// The tasks.
+    /// The task spawner.
     type Spawn: Spawn;
 
     /// The disk.
     fn disk(&self) -> &Self::Disk;
     /// The clock.
     fn clock(&self) -> &Self::Clock;
-    /// The tasks.
+    /// The task spawner.
     fn spawn(&self) -> &Self::Spawn;
 }

@@ -1,11 +1,13 @@
-//! Decides how long a thread polls before it sleeps. Callers, shards and the ring executor all ask here.
+//! Decides how long a thread polls before it sleeps. Callers, shards and the ring executor all use
+//! this policy.
 //!
-//! A thread yields its CPU while it polls, because the kernel may need it to complete the I/O. Each thread
-//! keeps an account of the time that polling has saved and lost, and stops for a while when it has
-//! lost more: on a slow device, between rare requests, or on a CPU that another thread wants.
+//! A thread yields its CPU while it polls, because the kernel may need it to complete the I/O. Each
+//! thread keeps an account of the time that polling has saved and lost, and stops for a while when
+//! it has lost more: on a slow device, between rare requests, or on a CPU that another thread
+//! wants.
 //!
-//! Only the shard polls for the disk. A caller that also did so would double the CPU time of a durable
-//! append, so its account is charged for all the time that it polls.
+//! Only the shard polls for the disk. A caller that also did so would double the CPU time of a
+//! durable append, so its account is charged for all the time that it polls.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -19,13 +21,14 @@ const SPIN_NS: u64 = 2_000;
 const WAKE_UP_COST_NS: i64 = 30_000;
 /// A longer pause between two checks means that another thread has had the CPU.
 const PREEMPTION_GAP_NS: u64 = 200_000;
-/// The credit with which a thread tries polling, and the most that it can save up.
+/// The initial credit for a trial period of polling, and the maximum credit that a thread can
+/// accumulate.
 const TRIAL_CREDIT_NS: i64 = 300_000;
 const CREDIT_MAX_NS: i64 = 10_000_000;
 /// How long a thread does not poll after its credit is used up. This doubles with every failed trial.
 const PAUSE_MIN_NS: u64 = 8_000_000;
 const PAUSE_MAX_NS: u64 = 2_000_000_000;
-/// A pause is at least this many times as long as the overdraft.
+/// A pause lasts at least this many times as long as the amount by which the credit was overdrawn.
 const PAUSE_PER_DEBT: u64 = 100;
 
 thread_local! {
@@ -78,11 +81,11 @@ pub struct Scheduler {
 #[derive(Debug, Clone, Copy)]
 #[non_exhaustive]
 pub enum Expected {
-    /// The completion of a lone request or I/O operation.
+    /// The completion of the only request or I/O operation in flight.
     Response,
     /// The request that often follows a response.
     Request,
-    /// Any work. The user has chosen to poll this long, whether or not it pays.
+    /// Any work. The user has configured polling for this long, whether or not it saves time.
     Anything(Duration),
 }
 
@@ -92,7 +95,7 @@ impl Scheduler {
         self.begin(expected).is_some_and(|wait| wait.finish(is_done))
     }
 
-    /// Begins a period of polling, unless this thread is pausing.
+    /// Begins a period of polling, or returns `None` if polling is paused on this thread.
     pub fn begin(&self, expected: Expected) -> Option<PollingPeriod<'_>> {
         let (limit_ns, is_forced) = match expected {
             Expected::Response => (RESPONSE_POLL_NS, false),
@@ -116,9 +119,11 @@ impl Scheduler {
 pub struct PollingPeriod<'a> {
     scheduler: &'a Scheduler,
     limit_ns: u64,
-    /// It neither yields nor counts towards the account.
+    /// Whether the user configured this polling. If so, it never yields the CPU and does not affect
+    /// the thread's credit.
     is_forced: bool,
-    /// It pays off only if it is shorter than a sleep and a wake-up.
+    /// Whether the polling time counts as a cost. If so, polling pays off only if it is shorter
+    /// than a sleep and a wake-up.
     counts_polling_time: bool,
     began_ns: u64,
     last_check_ns: u64,
@@ -156,7 +161,8 @@ impl PollingPeriod<'_> {
                     WAKE_UP_COST_NS
                 }
             } else if polled_ns >= self.limit_ns {
-                // This cost CPU time, but delayed nothing.
+                // The timeout wasted CPU time but delayed nothing, so only a quarter of it is
+                // charged.
                 -(self.limit_ns as i64 / 4)
             } else if self.is_forced || now_ns < *yield_ns.get_or_insert(now_ns + SPIN_NS) {
                 std::hint::spin_loop();

@@ -1,17 +1,17 @@
-//! A hint to the CPU's cache.
+//! CPU cache prefetch hints.
 
 use std::collections::VecDeque;
 
 const CACHE_LINE: usize = 64;
 
-/// Starts to load the `T` at `address` into the CPU's cache, and does not wait for it. Any address will do:
-/// the program never sees what is there.
+/// Starts to load the `T` at `address` into the CPU's cache, without waiting. Any address is safe,
+/// because it is never dereferenced.
 #[inline(always)]
 pub fn prefetch<T>(address: *const T) {
     prefetch_bytes(address, size_of::<T>());
 }
 
-/// As [`prefetch`], for `len` bytes.
+/// Like [`prefetch`], for `len` bytes.
 #[inline(always)]
 pub fn prefetch_bytes<T>(address: *const T, len: usize) {
     let first = address.cast::<i8>();
@@ -21,7 +21,7 @@ pub fn prefetch_bytes<T>(address: *const T, len: usize) {
     prefetch_line(first.wrapping_add(len.saturating_sub(1)));
 }
 
-/// Prefetches the place after the last element of `queue`, where the next one usually goes.
+/// Prefetches the slot after the last element of `queue`, which the next push usually fills.
 #[inline(always)]
 pub fn prefetch_back<T>(queue: &VecDeque<T>) {
     let (front, back) = queue.as_slices();

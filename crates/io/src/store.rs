@@ -1,4 +1,4 @@
-//! An object store, as tiered storage uses it. The crate `corelog-tier` has the real ones.
+//! The object store interface of tiered storage. The real implementations are in `corelog-tier`.
 
 use std::fmt::Debug;
 use std::future::Future;
@@ -7,7 +7,7 @@ use std::pin::Pin;
 
 use bytes::Bytes;
 
-/// The longest object that is read without a range.
+/// The maximum size of an object that is read without a range.
 pub const WHOLE_OBJECT_BYTES_MAX: u64 = 256 << 20;
 
 /// A request in flight. It starts at the call, continues if this is dropped, and ends in bounded time.
@@ -18,7 +18,7 @@ pub type Request<T> = Pin<Box<dyn Future<Output = Result<T, StoreError>>>>;
 /// A write that returned `Ok` is durable, and every later read or listing sees it. After an error it
 /// may have taken effect, or may still do so.
 pub trait ObjectStore: Debug + 'static {
-    /// Where the objects are, for messages. It holds no secret.
+    /// The store's location, for use in messages. It contains no secret.
     fn location(&self) -> &str;
 
     /// Reads a whole object, of at most [`WHOLE_OBJECT_BYTES_MAX`], and its version.
@@ -30,21 +30,23 @@ pub trait ObjectStore: Debug + 'static {
     /// Writes an object atomically, replacing any other.
     fn put(&self, key: &str, bytes: Bytes) -> Request<()>;
 
-    /// Writes an object if the stored one has the version `expected`, or for `None` if there is none.
-    /// Otherwise fails with [`StoreErrorKind::Conflict`].
+    /// Writes an object if the stored version is `expected`. `None` requires that the object does
+    /// not exist. Otherwise fails with [`StoreErrorKind::Conflict`].
     fn put_if(&self, key: &str, bytes: Bytes, expected: Option<&Version>) -> Request<Version>;
 
     /// Begins to write an object in parts.
     fn upload(&self, key: &str) -> Request<Box<dyn Upload>>;
 
-    /// Deletes an object. A missing one is no error.
+    /// Deletes an object. Succeeds if it does not exist.
     fn delete(&self, key: &str) -> Request<()>;
 
-    /// The keys that begin with `directory` and a slash, and their lengths, in no order.
+    /// Lists the keys that begin with `directory` and a slash, with their objects' sizes, in no
+    /// particular order.
     fn list(&self, directory: &str) -> Request<Vec<(String, u64)>>;
 
-    /// Removes what interrupted writes have left outside any object. The caller has claimed the store with
-    /// `generation`, so no earlier owner's upload can be published any more. By default it does nothing.
+    /// Removes the leftovers of interrupted writes, such as incomplete multipart uploads. The
+    /// caller has claimed the store with `generation`, so no earlier owner's upload can be
+    /// published any more. By default it does nothing.
     fn remove_unfinished(&self, generation: u64) -> Request<()> {
         let _ = generation;
         Box::pin(std::future::ready(Ok(())))
@@ -68,10 +70,10 @@ pub struct Version(pub String);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum StoreErrorKind {
-    /// The object does not exist. Neither may the bucket.
+    /// The object, or possibly the bucket, does not exist.
     NotFound,
-    /// A condition did not hold, or another write was in progress. A repeat of a write that succeeded
-    /// fails in this way too.
+    /// A precondition failed, or another write was in progress. Repeating a conditional write that
+    /// succeeded also fails in this way.
     Conflict,
     /// Anything else: the network, credentials, the server.
     Unavailable,
@@ -94,10 +96,10 @@ impl StoreError {
     }
 }
 
-/// `None` in place of [`StoreErrorKind::NotFound`].
+/// Turns [`StoreErrorKind::NotFound`] into `None`.
 ///
 /// # Errors
-/// Any other error of `result`.
+/// Any other error in `result`.
 pub fn found<T>(result: Result<T, StoreError>) -> Result<Option<T>, StoreError> {
     match result {
         Err(error) if error.kind == StoreErrorKind::NotFound => Ok(None),

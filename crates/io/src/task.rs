@@ -1,9 +1,8 @@
-//! Tasks with something around them, in the place of the task alone.
+//! Future combinators that store the wrapped future only once.
 //!
-//! An `async` block that is given a future and awaits it has two places for it: where it was
-//! captured, and where it is awaited. Each such wrapper doubles the task, and what a task of this
-//! engine passes through on its way to an executor made one of 15 KiB one of 150, which was moved
-//! from frame to frame and allocated for every write. These two have one place each.
+//! An `async` block that captures a future and awaits it reserves space for it twice: as a capture
+//! and at the await point. Each such wrapper doubles the size of a task. A few layers turn 15 KiB
+//! into 150 KiB, which would be copied and allocated for every write. The wrappers here avoid that.
 
 use std::any::Any;
 use std::future::Future;
@@ -23,8 +22,9 @@ pin_project! {
     }
 }
 
-/// Runs `task`, and calls `then` with what it ends with. Where the task panics, `then` is dropped by
-/// the unwinding, which its drop may ask for; where the task is dropped, after it.
+/// Runs `task` and calls `then` with its output. If the task panics, `then` is dropped during
+/// unwinding, which its destructor can detect. If the future is dropped, `then` is dropped after
+/// the task.
 pub fn then<F: Future, G: FnOnce(F::Output)>(task: F, then: G) -> Then<F, G> {
     Then { task, then: Some(then) }
 }
@@ -34,7 +34,7 @@ impl<F: Future, G: FnOnce(F::Output)> Future for Then<F, G> {
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
         let this = self.project();
-        // Held here meanwhile: a panic of the task drops it as it unwinds.
+        // Moved to the stack during the poll, so that a panic in the task drops it while unwinding.
         let then = this.then.take().expect("polled after it was ready");
         match this.task.poll(cx) {
             Poll::Ready(result) => then(result),
@@ -66,7 +66,7 @@ pub async fn join_all<F: Future>(tasks: impl IntoIterator<Item = F>) -> Vec<F::O
     tasks.into_iter().filter_map(|(_, result)| result).collect()
 }
 
-/// What a panic left: a text in most cases.
+/// A panic's payload, usually a string.
 pub type Panic = Box<dyn Any + Send>;
 
 pin_project! {
@@ -79,20 +79,21 @@ pin_project! {
     }
 }
 
-/// Runs `task` to its end or to its panic; `message` makes the error of that. What the task owns is
-/// dropped before this ends, and a panic of that is an error as well.
+/// Runs `task` and catches a panic, which `message` converts to an error. The task is dropped
+/// before this future completes, and a panic in its destructor is also an error.
 ///
-/// Unwind safety is the caller's: nobody may go on with what the task left half done.
+/// The caller is responsible for unwind safety: state that the task left half updated must not be
+/// used.
 pub fn caught<F: Future, E, M: Fn(Panic) -> E>(task: F, message: M) -> Caught<F, M> {
     Caught { task: Some(task), message }
 }
 
 impl<F: Future, E, M: Fn(Panic) -> E> Caught<F, M> {
-    /// Ends the task here and now.
+    /// Cancels the task by dropping it immediately.
     ///
     /// # Errors
     ///
-    /// When the drop of what it owns panicked.
+    /// If the task's destructor panics.
     pub fn give_up(self: Pin<&mut Self>) -> Result<(), E> {
         let mut this = self.project();
         catch_unwind(AssertUnwindSafe(|| this.task.set(None))).map_err(this.message)
@@ -112,7 +113,7 @@ impl<F: Future, E, M: Fn(Panic) -> E> Future for Caught<F, M> {
         };
         Poll::Ready(match self.give_up() {
             Ok(()) => result,
-            // Of two panics the first one is told.
+            // If both the poll and the destructor panicked, report the first panic.
             Err(dropped) => Err(result.err().unwrap_or(dropped)),
         })
     }

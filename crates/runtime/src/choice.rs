@@ -6,7 +6,7 @@ use std::sync::OnceLock;
 
 use super::executor::uring::{self, UringError};
 
-/// Why [`Runtime::best_available`] has fallen back, once it has.
+/// The reason why [`Runtime::best_available`] fell back to epoll. Unset until that happens.
 static FALLBACK_NOTICE: OnceLock<String> = OnceLock::new();
 
 /// Runs the tasks, timers and file I/O of an engine's shards. Select it with
@@ -71,13 +71,14 @@ impl Runtime {
         Runtime::Epoll
     }
 
-    /// If [`Runtime::best_available`] has fallen back to this runtime: what that costs, and how to
-    /// allow io_uring. The first engine to open logs it as the event `runtime_fallback`.
+    /// Returns a notice if [`Runtime::best_available`] has fallen back to this runtime. It explains
+    /// the cost, and how to allow io_uring. The first engine to open logs it as the event
+    /// `runtime_fallback`.
     pub fn fallback_notice(self) -> Option<&'static str> {
         FALLBACK_NOTICE.get().filter(|_| self == Runtime::Epoll).map(String::as_str)
     }
 
-    /// The lower-case name that command lines and results use.
+    /// The lower-case name used on command lines and in results.
     pub const fn name(self) -> &'static str {
         match self {
             Runtime::Glommio => "glommio",

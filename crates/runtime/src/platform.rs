@@ -6,13 +6,13 @@ use super::executor::clock::RealClock;
 use super::executor::spawn::RealSpawn;
 use super::fs::disk::RealDisk;
 
-/// The real platform: io_uring by one of the runtimes, O_DIRECT.
+/// The production platform: real files, clock and tasks, on one of the runtimes.
 #[derive(Clone)]
 pub struct RealPlatform {
     disk: RealDisk,
     clock: RealClock,
     spawn: RealSpawn,
-    /// The shard may poll briefly for work that it expects.
+    /// Whether the shard may busy-poll briefly for work that it expects, before it sleeps.
     pub uses_hybrid_polling: bool,
 }
 

@@ -14,15 +14,18 @@ pub const SCHEDULER: Scheduler = Scheduler {
 /// Whether a shard polls before it sleeps. By default it never does.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Polling {
-    /// How long it always polls.
+    /// How long the shard always busy-polls before it sleeps.
     pub spin: Duration,
-    /// Whether it polls for expected events, as long as that pays.
+    /// Whether the shard also busy-polls for expected events, as long as that pays off.
     pub hybrid: bool,
 }
 
 impl Polling {
-    /// What an idle executor polls for. More than one operation in flight keeps the device busy anyway.
-    /// `has_changed` if one has begun or completed since it last asked, so a slow one is polled for only once.
+    /// Returns the event that an idle executor should poll for, if any. With more than one
+    /// operation in flight the device is busy anyway, so polling gains nothing.
+    ///
+    /// `has_changed` is true if an operation has begun or completed since the previous call, so
+    /// that a slow operation is polled for only once.
     pub(super) fn expected_event(self, in_flight: usize, has_changed: bool) -> Option<Expected> {
         match in_flight {
             _ if !self.spin.is_zero() => Some(Expected::Anything(self.spin)),

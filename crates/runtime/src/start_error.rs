@@ -62,8 +62,8 @@ impl From<DirectIoError> for StartError {
     }
 }
 
-/// What helps where descriptors ran out. By the text: where it happens inside of glommio, a panic with
-/// this text is all there is.
+/// Returns advice to append to `cause` if the process ran out of descriptors. It matches on the
+/// text, because glommio reports this failure only in a panic message.
 fn descriptor_limit_advice(cause: &str) -> &'static str {
     match cause.contains("(os error 24)") || cause.contains("(os error 23)") {
         true => "; raise RLIMIT_NOFILE (ulimit -n), or start fewer shards",

@@ -83,8 +83,8 @@ pub enum AppendError {
     /// A mailbox, or a limit of requests or bytes in flight, is full. Nothing was stored.
     #[error("{}", Unavailable::Busy)]
     Busy,
-    /// An earlier append of this producer was refused for `Busy` and not retried yet. Nothing was
-    /// stored.
+    /// An earlier append of this producer was refused with `Busy` and has not been retried yet.
+    /// Nothing was stored.
     #[error("an earlier append of this producer was rejected as busy; retry or skip it first")]
     #[doc(hidden)]
     OutOfTurn,
@@ -107,7 +107,8 @@ pub enum AppendError {
     /// A conditional append would have got another offset. Nothing was stored.
     #[error("{}", corelog_storage::AppendError::Conflict(*end))]
     Conflict {
-        /// The offset that it would have got. All messages below it have reached the requested level.
+        /// The offset that the batch would have got. All messages below it have reached the
+        /// requested acknowledgement level.
         end: u64,
     },
     /// A conditional append names another incarnation, because the topic was purged or recreated.

@@ -9,9 +9,10 @@
 //! | `transport/` | carries requests to the owning shard and responses back |
 //! | files in `src/` | errors, limits, partition placement, timing, panic containment |
 //!
-//! [`Shards::new`] returns a handle to all shards and one [`Seat`] per shard. Move each seat to its
-//! thread and turn it into a [`Shard`], which runs until it is closed. A [`Client`] appends and polls
-//! from any thread, a [`ShardContext`] from a shard's own thread.
+//! [`Shards::new`] returns a handle to all shards and one [`Seat`] (the receiving endpoint) per
+//! shard. Move each `Seat` to its shard's thread and turn it into a [`Shard`], which runs until it
+//! is closed. A [`Client`] appends and polls from any thread, a [`ShardContext`] from a shard's own
+//! thread.
 //!
 //! One shard on the simulated platform, used from the same thread:
 //!
@@ -46,8 +47,9 @@
 //! });
 //! ```
 //!
-//! A shard never blocks. Nothing here knows a runtime: disk, clock and tasks come through the
-//! traits of `corelog-io`, real or simulated, and buffers leave their shard through [`Lend`].
+//! A shard never blocks. This crate is independent of the runtime: disk, clock and tasks come
+//! through the traits of `corelog-io`, real or simulated, and buffers leave their shard through
+//! [`Lend`].
 #![forbid(unsafe_code)]
 
 mod api;

@@ -1,25 +1,27 @@
 //! The limits of a shard and of a client, fixed at startup.
 
-/// What one shard takes in before it answers `Busy`.
+/// The limits of one shard. A request that exceeds a mailbox or in-flight limit fails with `Busy`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ShardLimits {
-    /// Requests that wait in the mailbox. Default 4096.
+    /// The capacity of the mailbox, in requests. Default 4096.
     pub mailbox_requests: usize,
-    /// Appends not answered yet, of all clients. Default 8192.
+    /// The maximum number of unacknowledged appends, across all clients. Default 8192.
     pub appends_in_flight: usize,
-    /// Bytes of them. An append is always taken when none is in flight, however long. Default
-    /// 256 MiB.
+    /// The maximum total bytes of unacknowledged appends. An append of any size is accepted when no
+    /// other is in flight. Default 256 MiB.
     pub append_bytes_in_flight: usize,
-    /// Polls not answered yet, of all clients. Default 8192.
+    /// The maximum number of pending polls, across all clients. Default 8192.
     pub polls_in_flight: usize,
-    /// Most bytes one poll gets, whatever it asks for (one batch may be longer). Default 8 MiB.
+    /// The maximum number of bytes that one poll returns, whatever it requests (a single batch may
+    /// be longer). Default 8 MiB.
     pub poll_bytes: usize,
-    /// Requests that the shard hands out before it lets other tasks and I/O run. Default 64.
+    /// The number of requests that the shard dispatches before it yields to other tasks and I/O.
+    /// Default 64.
     pub run_requests: usize,
-    /// Bytes of batches that the shard copies before it turns to its I/O (one batch may be longer):
-    /// a copy holds up the device's next write. Default 256 KiB.
+    /// The number of batch bytes that the shard copies before it processes I/O (a single batch may
+    /// be longer). Copying delays the next write to the device. Default 256 KiB.
     pub run_bytes: usize,
-    /// Partitions that are opened or closed side by side. Default 64.
+    /// The maximum number of partitions that are opened or closed concurrently. Default 64.
     pub openings: usize,
 }
 
@@ -38,14 +40,14 @@ impl Default for ShardLimits {
     }
 }
 
-/// What one client has in flight, on all shards together, before it is answered `Busy`. Clones of
-/// a client share it.
+/// The in-flight limits of one client, across all shards. A request that exceeds them fails with
+/// `Busy`. Clones of a client share the limits.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClientLimits {
-    /// Requests not answered yet. Default 4096.
+    /// The maximum number of pending requests. Default 4096.
     pub requests_in_flight: usize,
-    /// Bytes of appends not answered yet. An append is always taken when none is in flight,
-    /// however long. Default 128 MiB.
+    /// The maximum total bytes of unacknowledged appends. An append of any size is accepted when no
+    /// other is in flight. Default 128 MiB.
     pub bytes_in_flight: usize,
 }
 

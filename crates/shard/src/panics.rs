@@ -7,17 +7,17 @@ use std::sync::Arc;
 
 use corelog_io::task;
 
-/// Runs `task` to its end or to its panic, whose message is the error.
+/// Runs `task` to completion. If it panics, returns the panic message as the error.
 pub(crate) fn catch_panic_async<T>(
     task: impl Future<Output = T>,
 ) -> impl Future<Output = Result<T, Arc<str>>> {
     task::caught(task, |panic| panic_message(panic.as_ref()))
 }
 
-/// Calls `work`; the message of its panic is the error.
+/// Calls `work`. If it panics, returns the panic message as the error.
 ///
-/// Unwind safety: whoever catches takes the partition that panicked out of service, so that nobody
-/// sees what it left half done.
+/// Unwind safety: the caller takes the partition that panicked out of service, so its inconsistent
+/// state is never observed.
 pub(crate) fn catch_panic<T>(work: impl FnOnce() -> T) -> Result<T, Arc<str>> {
     catch_unwind(AssertUnwindSafe(work)).map_err(|panic| panic_message(panic.as_ref()))
 }

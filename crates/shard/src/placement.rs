@@ -1,15 +1,16 @@
-//! The shuffle: which shard owns a partition.
+//! Partition placement: which shard owns a partition.
 //!
-//! Owner = `(hash(stream, topic) + partition) mod shards`: the partitions of one topic spread evenly
-//! over neighbouring shards, and topics begin at different ones. Ids are numeric, so a rename moves
-//! nothing. The owner is not stored anywhere: an engine that is opened with another number of
-//! shards computes other owners.
+//! The owner is `(hash(stream, topic) + partition) mod shards`. The partitions of a topic therefore
+//! spread evenly over consecutive shards, and different topics start at different shards. Ids are
+//! numeric, so renaming moves nothing. The owner is not stored: an engine that is opened with a
+//! different number of shards computes different owners.
 
 use std::fmt;
 
 use corelog_format::checksum::xxh3;
 
-/// A partition of a topic of a stream. The ids are the catalog's: dense, from 0.
+/// Identifies a partition by its stream, topic and partition ids. The catalog assigns these
+/// densely, starting at 0.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct PartitionId {
     /// The stream.
@@ -32,7 +33,7 @@ impl PartitionId {
         ids[..4].copy_from_slice(&self.stream.to_le_bytes());
         ids[4..].copy_from_slice(&self.topic.to_le_bytes());
         let shards = shards as u64;
-        // Reduced before the sum, which then cannot overflow.
+        // Each term is reduced before the addition, so the sum cannot overflow.
         ((xxh3(&ids) % shards + u64::from(self.partition) % shards) % shards) as usize
     }
 }
@@ -47,9 +48,9 @@ impl fmt::Display for PartitionId {
 mod tests {
     use super::*;
 
-    /// Owners as the first version computed them. An engine that moves partitions between versions
-    /// still works (nothing is stored), but whoever pinned connections to cores by these numbers
-    /// would be surprised.
+    /// The expected owners were computed by the first version. Changing them would not break the
+    /// engine (owners are not stored), but would surprise users who pin connections to cores by
+    /// these numbers.
     #[test]
     fn owners_are_the_same_in_every_version() {
         let golden = [
@@ -80,8 +81,8 @@ mod tests {
         }
     }
 
-    /// Topics with one partition each, as many users have them, load all shards alike: none has
-    /// more than a fifth above its share (a fair coin gives 6 % at 3 sigma here).
+    /// Single-partition topics are common, and must load all shards evenly: every shard is within
+    /// 20 % of its fair share (random assignment gives 6 % at 3 sigma here).
     #[test]
     fn single_partition_topics_spread_evenly_over_shards() {
         for shards in [2, 3, 8, 16] {

@@ -1,4 +1,5 @@
-//! What a thread is to the crossing: a shard's own, where nothing may block, or anyone's.
+//! Distinguishes shard threads, which must never block, from other threads, which may block on a
+//! call.
 
 use std::cell::Cell;
 use std::future::Future;
@@ -12,14 +13,15 @@ thread_local! {
     static UNPARK_WAKER: Waker = Waker::from(Arc::new(ThreadUnparker(thread::current())));
 }
 
-/// While it lives, its thread counts as a shard's own: blocking calls on it answer `OnShard`
-/// instead of waiting for the shard that they keep from running.
+/// A guard that marks the current thread as a shard's thread. Blocking calls on that thread fail
+/// with `OnShard` instead of deadlocking the shard.
 ///
-/// [`crate::Shard::run`] holds one; a runtime takes one before it starts the shard, so that start
-/// and shutdown are covered too.
+/// [`crate::Shard::run`] holds one guard. A runtime creates another before it starts the shard, so
+/// that startup and shutdown are covered too.
 #[derive(Debug)]
 pub struct ShardThread {
-    /// Counts on the thread that made it, so it must be dropped there.
+    /// Makes the guard `!Send`: it increments a thread-local counter, so it must be dropped on the
+    /// same thread.
     _local: PhantomData<*const ()>,
 }
 
@@ -31,7 +33,7 @@ impl ShardThread {
         ShardThread { _local: PhantomData }
     }
 
-    /// True on a shard's own thread.
+    /// Whether the calling thread is a shard's thread.
     pub fn is_current() -> bool {
         SHARD_GUARD_COUNT.with(|shards| shards.get() > 0)
     }
@@ -55,7 +57,7 @@ impl Wake for ThreadUnparker {
     }
 }
 
-/// Waits for `future` on this thread. The waker is made once a thread.
+/// Blocks this thread until `future` completes. The waker is created once per thread.
 pub(crate) fn block_on<F: Future + Unpin>(mut future: F) -> F::Output {
     let waker = UNPARK_WAKER.with(Waker::clone);
     let mut cx = Context::from_waker(&waker);

@@ -1,9 +1,9 @@
-//! How long requests take: which are timed, from when to when, and who is told.
+//! Request latency sampling, and the observer that receives latencies and events.
 //!
-//! A look at the clock costs some 25 ns, and a poll of the memory tail a microsecond. So not every
-//! request of a busy thread is timed: a thread whose requests follow each other within
-//! [`RARE_NS`] times one in [`ONE_IN`] of them, any other one times all. Each sample is weighted by
-//! the requests that it stands for; how much happens is counted elsewhere, and exactly.
+//! Reading the clock costs about 25 ns, while a poll of the tail buffer takes only a microsecond. A
+//! thread whose requests are less than [`BUSY_GAP_NS`] apart therefore times only one in
+//! [`SAMPLE_EVERY`] of them; other threads time every request. Each sample is weighted by the
+//! number of requests that it represents. Exact request counts are kept elsewhere.
 
 use std::cell::Cell;
 use std::num::NonZeroU64;
@@ -14,69 +14,71 @@ use corelog_storage::{Ack, JournalNotice, OpenReport, PollError, TrimError};
 use crate::error::PartitionFailure;
 use crate::placement::PartitionId;
 
-/// Of a busy thread's requests one in so many is timed.
+/// A busy thread times one request out of this many.
 const SAMPLE_EVERY: u32 = 8;
-/// A thread with so many nanoseconds between two requests is not busy.
+/// A thread counts as busy if its requests are less than this many nanoseconds apart.
 const BUSY_GAP_NS: u64 = 20_000;
 
-/// Nanoseconds that never go back, from any moment on. Called on all threads.
+/// A monotonic clock in nanoseconds, with an arbitrary origin. It is called from all threads.
 pub type Ticks = fn() -> u64;
 
-/// What took its time.
+/// The kind of operation that a latency sample measures.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Took {
-    /// The way of a request through the mailbox: from its admission until the shard took it out.
+    /// The time that a request spent in the mailbox, from its admission until the shard dequeued
+    /// it.
     Crossing,
-    /// An append, from its admission until it was answered at this level.
+    /// An append, from its admission until it was acknowledged at this level.
     Append(Ack),
-    /// A poll that found all it wanted in memory, from the call until its answer.
+    /// A poll that was served entirely from memory, from the call until the response.
     PollOfMemory,
-    /// A poll that had to look into files, from the call until its answer.
+    /// A poll that had to read files, from the call until the response.
     PollOfFiles,
 }
 
-/// What an operator has to know.
+/// An event on a partition that should be reported to the operator.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum ShardNotice<'a> {
-    /// A partition was opened, or recovered in place where it is `reopened`.
+    /// A partition was opened or, if `reopened` is set, recovered in place.
     Opened {
-        /// What was found and done.
+        /// What recovery found and repaired.
         report: &'a OpenReport,
-        /// It was open before and had a fault.
+        /// Whether the partition was already open and was recovered after a fault.
         reopened: bool,
     },
     /// A partition is out of service: it could not be opened, or its code has panicked.
     Failed(&'a PartitionFailure),
-    /// A poll met damage, or bytes that the device does not give back.
+    /// A poll found corrupt data, or data that the device could not read.
     Damaged(&'a PollError),
-    /// Retention could not drop what it was to; it tries again.
+    /// Retention failed to delete segments. It will retry.
     NotTrimmed(&'a TrimError),
-    /// What the partition itself tells.
+    /// An event reported by the partition's storage layer.
     Log(&'a corelog_storage::Notice<'a>),
 }
 
-/// Who is told what happens on a shard. On its thread, which waits meanwhile; the partition that it
-/// is about may be called. It must not panic, as with [`corelog_storage::Observer`].
+/// Receives a shard's latency samples and events. It is called synchronously on the shard's thread,
+/// and may call the partition concerned. Like [`corelog_storage::Observer`], it must not panic.
 pub trait Observer: 'static {
-    /// Something took so many nanoseconds.
+    /// Records that an operation took `ns` nanoseconds.
     fn took(&self, what: Took, ns: u64);
 
-    /// The same for a sample that stands for `weight` requests. The default ignores the weight.
+    /// Records a latency sample that represents `weight` requests. The default ignores the weight.
     fn took_weighted(&self, what: Took, ns: u64, weight: u32) {
         let _ = weight;
         self.took(what, ns);
     }
 
-    /// Something has happened to a partition.
+    /// Reports an event on a partition.
     fn notice(&self, partition: PartitionId, notice: &ShardNotice<'_>);
 
-    /// Something has happened to the shard's journal. The default ignores it.
+    /// Reports an event on the shard's journal. The default ignores it.
     fn journal(&self, _notice: &JournalNotice<'_>) {}
 }
 
-/// When a request was made that is timed. The lowest bit is set if it stands for [`ONE_IN`] requests.
+/// The start time of a sampled request, shifted left by one bit. The lowest bit is set if the
+/// sample represents [`SAMPLE_EVERY`] requests.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct SampledStart(NonZeroU64);
 
@@ -90,14 +92,14 @@ impl SampledStart {
     }
 }
 
-/// The clock and who is told; neither costs anything where nobody is.
+/// Reports latencies and events to the shard's observer. Without an observer it does nothing.
 #[derive(Clone)]
 pub(crate) struct EventReporter {
     ticks: Option<Ticks>,
     observer: Option<Rc<dyn Observer>>,
 }
 
-/// A request that is timed, on its shard.
+/// Measures the latency of a sampled request, on its shard.
 pub(crate) struct RequestTimer {
     sampled_start: SampledStart,
     reporter: EventReporter,
@@ -108,12 +110,12 @@ impl EventReporter {
         EventReporter { ticks, observer }
     }
 
-    /// A request that was `asked` then; `None` where it is not timed.
+    /// Returns a timer for the request, or `None` if the request is not sampled.
     pub(crate) fn timer(&self, sampled_start: Option<SampledStart>) -> Option<RequestTimer> {
         sampled_start.map(|sampled_start| RequestTimer { sampled_start, reporter: self.clone() })
     }
 
-    /// Tells how long it is since `asked`.
+    /// Reports the time that has elapsed since `sampled_start`.
     pub(crate) fn report_latency(&self, what: Took, sampled_start: SampledStart) {
         if let (Some(ticks), Some(observer)) = (self.ticks, &self.observer) {
             observer.took_weighted(
@@ -134,7 +136,7 @@ impl EventReporter {
         self.observer.iter().for_each(|observer| observer.journal(notice));
     }
 
-    /// Who is told what happens to the log of `partition`.
+    /// Returns an observer for the storage events of `partition`, if the shard has an observer.
     pub(crate) fn partition_observer(
         &self,
         partition: PartitionId,
@@ -150,7 +152,7 @@ impl RequestTimer {
     }
 }
 
-/// Tells an [`Observer`] which partition it is.
+/// Forwards a partition's storage events to an [`Observer`], adding the partition id.
 pub(crate) struct PartitionObserver {
     partition: PartitionId,
     observer: Rc<dyn Observer>,
@@ -162,14 +164,14 @@ impl corelog_storage::Observer for PartitionObserver {
     }
 }
 
-/// Which requests of a thread are timed.
+/// Decides which requests of a thread are timed.
 #[derive(Debug, Clone, Copy)]
 struct Sampler {
-    /// When one was timed last.
+    /// The time of the last sample.
     last_sample_ns: u64,
-    /// So many were not timed behind that one.
+    /// The total number of requests to skip after the last sample.
     skips_total: u32,
-    /// So many are not timed now.
+    /// The number of requests still to skip before the next sample.
     skips_left: u32,
 }
 
@@ -177,7 +179,7 @@ thread_local! {
     static SAMPLER: Cell<Sampler> = const { Cell::new(Sampler { last_sample_ns: 0, skips_total: 0, skips_left: 0 }) };
 }
 
-/// The present, where the request that this thread makes now is to be timed.
+/// Returns the current time if this thread's next request is to be timed, otherwise `None`.
 pub(crate) fn sampled_start(ticks: Option<Ticks>) -> Option<SampledStart> {
     let ticks = ticks?;
     SAMPLER.with(|cell| {
@@ -220,7 +222,7 @@ mod tests {
         }
     }
 
-    /// How many of `requests` that are `apart` nanoseconds from each other are timed.
+    /// Issues `requests` requests, `apart` nanoseconds apart, and returns how many were timed.
     fn count_samples(sampler: &mut Sampler, now: &mut u64, requests: u64, apart: u64) -> u64 {
         let mut timed = 0;
         for _ in 0..requests {
@@ -237,7 +239,7 @@ mod tests {
         assert_eq!(count_samples(&mut sampler, &mut now, 1000, BUSY_GAP_NS), 1000);
         let busy = count_samples(&mut sampler, &mut now, 8000, BUSY_GAP_NS - 1);
         assert!((1000..=1001).contains(&busy), "{busy}");
-        // It takes a sample to see that the rush is over.
+        // The sampler notices the lower rate only at its next sample.
         let calm = count_samples(&mut sampler, &mut now, 1000, BUSY_GAP_NS);
         assert!((1000 - 7..=1000).contains(&calm), "{calm}");
         assert_eq!(count_samples(&mut sampler, &mut now, 1000, BUSY_GAP_NS), 1000);

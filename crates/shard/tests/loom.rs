@@ -1,6 +1,6 @@
-//! The interleavings of the lock-free protocols, by loom. Run by `scripts/loom.sh`.
+//! Checks the interleavings of the lock-free protocols with loom. Run by `scripts/loom.sh`.
 //!
-//! The files under test are compiled here a second time, over loom's atomics.
+//! The files under test are compiled here a second time, against loom's atomics.
 #![cfg(loom)]
 
 #[path = "../src/transport/budget.rs"]
@@ -43,7 +43,8 @@ mod sync {
     };
     pub(crate) use loom::sync::{Mutex, MutexGuard};
 
-    /// Publishes with release and acquire, as the standard one does.
+    /// A loom version of `OnceLock`. It publishes with release and acquire ordering, as the
+    /// standard one does.
     pub(crate) struct OnceLock<T>(std::sync::OnceLock<T>, AtomicBool);
 
     impl<T> OnceLock<T> {
@@ -60,7 +61,7 @@ mod sync {
         }
     }
 
-    /// A queue whose looks are weaker than the real one's, as [`super::Mailbox`].
+    /// A queue with weaker memory ordering than the real one, like [`super::Mailbox`].
     pub(crate) struct Queue<T> {
         items: Mutex<std::collections::VecDeque<T>>,
         waiting: AtomicUsize,
@@ -126,8 +127,8 @@ impl Wake for Parker {
     }
 }
 
-/// A queue that counts. Weaker than the real one: push and look are release and acquire only, so
-/// the order that the protocol needs must come from its own fences.
+/// A mailbox that only counts its messages. It uses only release and acquire ordering, which is
+/// weaker than the real queue, so the protocol must rely on its own fences.
 struct Mailbox {
     waiting: AtomicUsize,
     sleep: wake::SleepState,
@@ -147,7 +148,7 @@ impl Mailbox {
         self.waiting.load(Ordering::Acquire) == 0
     }
 
-    /// The receiver as `Ready::poll` and an executor run it: returns when `wanted` have arrived.
+    /// Mimics `Receiver::ready_or` on an executor. Returns when `wanted` messages have arrived.
     fn drain(&self, wanted: usize) {
         let parker = Arc::new(Parker(Notify::new()));
         let waker = Waker::from(Arc::clone(&parker));
@@ -199,7 +200,7 @@ fn no_wake_is_lost_with_two_senders() {
     check_senders(2, 1, Some(3));
 }
 
-/// A sleeping receiver is woken by one sender, not by each.
+/// A sleeping receiver is woken by exactly one of two concurrent senders.
 #[test]
 fn exactly_one_sender_wakes_a_sleeping_receiver() {
     loom::model(|| {
@@ -213,7 +214,7 @@ fn exactly_one_sender_wakes_a_sleeping_receiver() {
     });
 }
 
-/// A task on a shard that waits for an answer; woken it is when somebody has called its waker.
+/// A task on a shard that waits for a response. It is notified when its waker is called.
 struct Task(Notify);
 
 impl Wake for Task {
@@ -222,8 +223,9 @@ impl Wake for Task {
     }
 }
 
-/// Another thread answers tasks of a shard that looks into its queue, and ends after `looks` of them:
-/// whoever is answered is woken, by the shard or by the thread. `depth` wakes find room.
+/// Another thread responds to `tasks` tasks of a shard, which drains its wake queue `drains` times
+/// and then stops. Every task must be woken, by the shard or by the responding thread. The queue
+/// holds `depth` wakers.
 fn check_remote_wakes(tasks: usize, drains: usize, depth: usize) {
     let mut model = loom::model::Builder::new();
     model.preemption_bound = Some(3);
@@ -240,7 +242,7 @@ fn check_remote_wakes(tasks: usize, drains: usize, depth: usize) {
         let parker = Arc::new(Parker(Notify::new()));
         let waker = Waker::from(Arc::clone(&parker));
         for _ in 0..drains {
-            // As the shard's loop and an executor do it.
+            // Mimics the shard's main loop on an executor.
             while wake_queue.is_empty() {
                 sleep.prepare_to_sleep(&waker);
                 if wake_queue.is_empty() {
@@ -274,7 +276,7 @@ fn the_responding_thread_wakes_the_task_if_the_wake_queue_is_full() {
     check_remote_wakes(2, 0, 1);
 }
 
-/// The free stack over plain slots, each with a flag that says who must not take it.
+/// A free stack over plain slots. Each slot has a flag that detects a second holder.
 struct Slots {
     stack: free::FreeStack,
     links: Vec<AtomicU32>,
@@ -305,9 +307,9 @@ impl Slots {
     }
 }
 
-/// Threads take and give back; no slot is ever held by two, and none is lost. One takes two and
-/// gives the first back while it holds the second: a taker that saw the first on top before all
-/// that must not put the second on top.
+/// Two threads take and release slots. No slot is ever held twice, and none is lost. One thread
+/// takes two slots and releases the first while it holds the second (the ABA case): a thread that
+/// saw the first on top earlier must not make the second the top.
 #[test]
 fn a_slot_is_never_held_by_two_threads_or_lost() {
     const SLOTS: u32 = 2;
@@ -329,7 +331,8 @@ fn a_slot_is_never_held_by_two_threads_or_lost() {
     });
 }
 
-/// `Replies::begin` against `Replies::fail_all`: a request is either refused or failed.
+/// Models a race of `ReplyTable::start_call` with `ReplyTable::fail_all`: the request must be
+/// either refused or failed.
 #[test]
 fn closing_misses_no_slot_of_a_growing_slab() {
     loom::model(|| {

@@ -1,5 +1,5 @@
-//! Many polls that wait in vain, or whose callers give up: none of them is left behind. Alone in
-//! its process, whose memory is looked at.
+//! Checks that long polls that time out or are cancelled leak nothing. This test has its own
+//! process, because it measures resident memory.
 
 #[path = "shard/common/mod.rs"]
 mod common;
@@ -42,7 +42,8 @@ fn expired_and_cancelled_long_polls_leak_no_memory_or_tasks() {
                     assert!(call.await.unwrap().is_empty(), "its time was over");
                 }
             } else {
-                // Before they came to their partition, and while they wait.
+                // Alternate between cancelling polls that are already waiting and polls that have
+                // not reached their partition.
                 if round % 4 == 1 {
                     sim.platform().clock().sleep(Duration::from_millis(2)).await;
                 }
@@ -56,7 +57,7 @@ fn expired_and_cancelled_long_polls_leak_no_memory_or_tasks() {
         let stats = shards.stats(0).await.unwrap();
         assert_eq!((stats.polls_in_flight, stats.tasks, client.in_flight()), (0, 0, (0, 0)));
         let grown = resident_kib().saturating_sub(settled);
-        // A leak of 16 bytes a poll would be 4.6 MiB.
+        // A leak of 16 bytes per poll would amount to 4.6 MiB.
         assert!(
             grown < 3 << 10,
             "{grown} KiB more after {} polls",

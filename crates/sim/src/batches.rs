@@ -1,5 +1,5 @@
-//! Producer batches whose every frame says where it came from, so that the oracle knows a frame by
-//! its bytes alone.
+//! Generates producer batches. Each message id encodes the batch's number and the message's index,
+//! so the oracle can identify a frame from its bytes alone.
 
 use bytes::Bytes;
 use corelog_format::{BatchBuilder, Message};
@@ -8,12 +8,12 @@ use corelog_io::sim::Rng;
 /// Bytes before the first frame of a batch.
 const HEADER_LEN: usize = 256;
 
-/// How large a run's batches are.
+/// The size limits of a partition's generated batches.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct BatchSizes {
-    /// Messages of a batch: 1 to this many.
+    /// The maximum number of messages in a batch. The minimum is 1.
     pub(crate) messages: u64,
-    /// Payload bytes of a batch, about, at most.
+    /// The approximate maximum of payload bytes in a batch.
     pub(crate) bytes: u64,
     /// One batch in this many is up to sixteen times as large.
     pub(crate) giant_in: u64,
@@ -22,13 +22,13 @@ pub(crate) struct BatchSizes {
 /// A batch as a producer sent it.
 pub(crate) struct ProducerBatch {
     pub(crate) bytes: Bytes,
-    /// Where each frame ends, counted from the first frame's start.
+    /// The end position of each frame, relative to the start of the first frame.
     pub(crate) frame_ends: Vec<usize>,
 }
 
 impl ProducerBatch {
-    /// The batch with this number, its content drawn from `rng`. The number stands in the id of
-    /// each message, with the message's place in the batch.
+    /// Generates batch `number` with random content. Each message id holds `number` and the
+    /// message's index in the batch.
     pub(crate) fn random(number: u64, sizes: BatchSizes, rng: &mut Rng) -> Self {
         let count = rng.between(1, sizes.messages) as usize;
         let most = if rng.chance(1, sizes.giant_in) { sizes.bytes * 16 } else { sizes.bytes };
@@ -39,7 +39,7 @@ impl ProducerBatch {
         for index in 0..count {
             payload.clear();
             let len = rng.below(each + 1) as usize;
-            // Runs of zeros look like the unwritten end of a log, and must not pass for it.
+            // Runs of zeros resemble the unwritten end of a log, and must not be mistaken for it.
             let zeros = rng.chance(1, 16);
             payload.resize(len, 0);
             if !zeros {
@@ -59,7 +59,7 @@ impl ProducerBatch {
         self.frame_ends.len()
     }
 
-    /// The bytes of these frames as they were sent.
+    /// Returns the bytes of the frames `from..to`, as they were sent.
     pub(crate) fn frames(&self, from: usize, to: usize) -> &[u8] {
         let start = if from == 0 { 0 } else { self.frame_ends[from - 1] };
         &self.bytes[HEADER_LEN + start..HEADER_LEN + self.frame_ends[to - 1]]
@@ -75,7 +75,7 @@ pub(crate) fn message_id(number: u64, index: usize) -> u128 {
     u128::from(number) << 32 | index as u128
 }
 
-/// The batch's number and the message's place in it.
+/// Returns the batch's number and the message's index in the batch.
 pub(crate) fn parse_message_id(message_id: u128) -> (u64, usize) {
     ((message_id >> 32) as u64, (message_id & 0xffff_ffff) as usize)
 }

@@ -1,4 +1,4 @@
-//! Many seeds, on several threads, until time is up or one fails.
+//! Runs many seeds on several threads, until a count or deadline is reached or a seed fails.
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -11,29 +11,29 @@ use crate::{Failure, Probes, Scenario};
 pub struct Campaign {
     /// The first seed.
     pub from: u64,
-    /// So many seeds at most.
+    /// The maximum number of seeds.
     pub count: u64,
-    /// No seed begins after this.
+    /// No seed is started after this deadline.
     pub until: Option<Instant>,
-    /// Threads.
+    /// The number of threads.
     pub threads: usize,
-    /// Events that a failure shows.
+    /// The number of most recent events that a failure report includes.
     pub events: usize,
 }
 
-/// What came of it.
+/// The result of a campaign.
 #[derive(Debug, Default)]
 pub struct CampaignResult {
-    /// Seeds that ended.
+    /// The number of seeds that finished.
     pub seeds: u64,
-    /// What they reached.
+    /// The rare states that the passing seeds reached.
     pub probes: Probes,
     /// The lowest of the seeds that failed before all threads had stopped.
     pub failure: Option<Box<Failure>>,
 }
 
 impl Campaign {
-    /// Runs the seeds in order, each on one thread; begins none after the first failure.
+    /// Runs the seeds in order, each on one thread. No seed is started after the first failure.
     pub fn run(&self) -> CampaignResult {
         self.run_scenario(Scenario::Storage)
     }

@@ -1,4 +1,4 @@
-//! Opening and closing partitions, by whichever way, and telling the oracle.
+//! Opens and closes partitions, directly or through shards, and reports the results to the oracle.
 
 use std::cell::Cell;
 use std::path::PathBuf;
@@ -19,9 +19,9 @@ use crate::probes::Probe;
 use crate::purge::move_to_trash;
 use crate::world::World;
 
-/// What one life's partitions stand on.
+/// The shards, shared resources and journals of one process.
 pub(crate) struct Engine {
-    /// For the partitions without a shard.
+    /// The resources of the partitions without a shard.
     shared: Shared<corelog_io::sim::SimPlatform>,
     shards: Shards,
     client: Client,
@@ -29,7 +29,7 @@ pub(crate) struct Engine {
     pub(crate) journals: Journals,
 }
 
-/// A partition is being opened, until this is dropped.
+/// Marks a partition as being opened until the guard is dropped.
 struct OpeningGuard<'a>(&'a Cell<bool>);
 
 impl<'a> OpeningGuard<'a> {
@@ -46,7 +46,6 @@ impl Drop for OpeningGuard<'_> {
     }
 }
 
-/// Where a partition lives.
 pub(crate) fn partition_dir(partition: usize) -> PathBuf {
     PathBuf::from(format!("/streams/0/topics/{partition}/partitions/{partition}"))
 }
@@ -60,7 +59,8 @@ fn location(world: &World, partition: usize) -> Place {
     }
 }
 
-/// The number of a partition's present life, made distinct from those of the others.
+/// Returns the partition's current incarnation, combined with its index so that it is unique across
+/// partitions.
 pub(crate) fn incarnation(world: &World, partition: usize) -> u64 {
     (partition as u64) << 32 | world.partitions[partition].incarnation.get()
 }
@@ -70,7 +70,7 @@ pub(crate) fn partition_id(partition: usize) -> PartitionId {
 }
 
 impl Engine {
-    /// Begins a life: the shards run.
+    /// Starts the shards of a new process.
     pub(crate) fn start(world: &Rc<World>, setup: ProcessSetup) -> Rc<Self> {
         world.partitions.iter().for_each(|part| part.has_retention_rule.set(false));
         let (params, platform) = (&world.params, world.platform());
@@ -93,7 +93,7 @@ impl Engine {
         })
     }
 
-    /// Bytes that the caches keep; `None` where a shard is too busy to say.
+    /// Returns the bytes held by all caches, or `None` if a shard is too busy to respond.
     pub(crate) async fn cached_bytes(&self) -> Option<usize> {
         let mut bytes = self.shared.cached_bytes();
         for index in 0..self.shards.count() {
@@ -102,17 +102,17 @@ impl Engine {
         Some(bytes)
     }
 
-    /// Opens a partition and holds what it says against what is owed.
+    /// Opens a partition and checks the recovered state against the oracle.
     pub(crate) async fn open(&self, world: &World, partition: usize) -> Result<(), ControlFailure> {
         let _opening = OpeningGuard::begin(world, partition);
         prepare_oracle_for_open(world, partition);
-        // Who opens a partition tells it of its topic anew.
+        // A newly opened partition has no retention rule until it is sent one again.
         world.partitions[partition].has_retention_rule.set(false);
         let mut opened = self.open_once(world, partition).await;
         if let Err(ControlFailure::OtherLife(found)) = opened
             && found < incarnation(world, partition)
         {
-            // What a crash has left of a purge.
+            // A crash interrupted a purge and left the old directory in place.
             move_to_trash(world, partition, found).await?;
             opened = self.open_once(world, partition).await;
         }
@@ -151,7 +151,8 @@ impl Engine {
         }
     }
 
-    /// Reopens a poisoned partition in place, where there is a call for that.
+    /// Reopens a poisoned partition in place. Returns `Refused` if the caller must close and open
+    /// it instead.
     pub(crate) async fn reopen(
         &self,
         world: &World,
@@ -163,14 +164,15 @@ impl Engine {
         let handle = part.handle.borrow_mut().take().ok_or(ControlFailure::Refused)?;
         let reopened = match &handle {
             PartitionHandle::Direct(log) => {
-                // The manifest can still move until the old life has ended; the oracle needs the
-                // mark then.
+                // The oracle needs the final durable mark, which can still move until the old
+                // instance is closed.
                 let _ = log.close().await;
                 prepare_oracle_for_open(world, partition);
                 let reopened = log.reopen().await.map_err(|error| classify_reopen_error(&error));
                 reopened.map(|(log, report)| (PartitionHandle::Direct(log), report))
             }
-            // Where damage is possible the mark has to be known, see above.
+            // If damage is possible, the oracle needs the final durable mark, which cannot be read
+            // during a shard's reopen.
             _ if world.params.wrongs.rot || world.params.wrongs.lies => {
                 *part.handle.borrow_mut() = Some(handle);
                 return Err(ControlFailure::Refused);
@@ -199,7 +201,8 @@ impl Engine {
         Ok(())
     }
 
-    /// Holds what an opening says against what is owed, and lets the others in.
+    /// Checks the recovered state against the oracle, then makes the handle available to the
+    /// actors.
     async fn finish_open(
         &self,
         world: &World,
@@ -210,7 +213,7 @@ impl Engine {
         world.log_event(&format!("p{partition} open: {}", summarize_report(report)));
         hit_open_probes(world, report);
         let marks = loop {
-            // A client may be busy.
+            // A request through a client may fail with `Busy`.
             match handle.watermarks().await {
                 Some(marks) => break marks,
                 None => world.sleep_us(500).await,
@@ -222,11 +225,11 @@ impl Engine {
         if part.had_read_faults.take() {
             part.oracle.borrow_mut().infer_skipped_bytes(marks.appended(), &report.earlier_damage);
         }
-        // A slot of the table that the device does not give back counts as damaged.
+        // After an injected read error, a slot of the consumer offsets file may count as damaged.
         let lost = world.injected_faults.borrow().has_errors_in(IoOp::Read);
         let checked = part.oracle.borrow_mut().record_open(marks, lost, world.latest_us());
-        // Behind the look at where the log begins: what moved that may have been decided in the life
-        // before, when less was stored.
+        // This must follow the check of the log's start, because the previous process may have
+        // moved the start based on older consumer offsets.
         if !part.has_retention_rule.get() {
             part.oracle.borrow_mut().reset_consumer_barrier();
         }
@@ -257,7 +260,7 @@ impl Engine {
         }
     }
 
-    /// Closes a partition. What was appended before is durable when that succeeds.
+    /// Closes a partition. If that succeeds, all earlier appends are durable.
     pub(crate) async fn close(
         &self,
         world: &World,
@@ -268,7 +271,8 @@ impl Engine {
             return Err(ControlFailure::Refused);
         };
         part.close_attempts.set(part.close_attempts.get() + 1);
-        // Appends that are called while a busy shard is asked again may come before the close.
+        // Count the calls before the first attempt. Appends submitted during a retry may or may not
+        // precede the close.
         let calls = part.oracle.borrow().calls();
         let result = match handle {
             PartitionHandle::Direct(log) => {
@@ -293,7 +297,7 @@ impl Engine {
         result
     }
 
-    /// Ends the shards in order; the partitions they still have are closed by that.
+    /// Shuts the shards down cleanly, which closes their remaining partitions.
     pub(crate) async fn shut_down(&self, world: &World) {
         self.journals.close(world).await;
         for index in 0..self.shards.count() {
@@ -308,7 +312,7 @@ impl Engine {
     }
 }
 
-/// Damage that an opening reports needs a cause.
+/// Checks that an injected fault explains all damage that recovery reports.
 fn check_reported_damage(world: &World, partition: usize, report: &OpenReport) {
     let oracle = &world.partitions[partition].oracle;
     let expects_damage = oracle.borrow().expects_damage();
@@ -320,32 +324,32 @@ fn check_reported_damage(world: &World, partition: usize, report: &OpenReport) {
     }
     for damage in &report.damage {
         match damage {
-            // The device did not give the rest of the segment back then; it is not lost.
+            // A read error hid the rest of the segment during this recovery. The data is not lost.
             OpenDamage::Unreadable { segment, position }
                 if world.injected_faults.borrow().has_errors_in(IoOp::Read) =>
             {
                 world.hit(Probe::Unreadable);
                 oracle.borrow_mut().record_damage(*segment, *position..u64::MAX);
             }
-            // Neither of its slots was given back, so it counts as lost.
+            // Neither of the file's slots could be read, so the file counts as lost.
             OpenDamage::Manifest | OpenDamage::ConsumerOffsets
                 if world.injected_faults.borrow().has_errors_in(IoOp::Read) => {}
-            // Where the log began is lost with the manifest, and files that could not be removed
-            // stand before it.
+            // The log's start was lost with the manifest, and files that could not be removed
+            // remain below that start.
             OpenDamage::MissingSegment { offset }
                 if report.damage[0] == OpenDamage::Manifest
                     && oracle.borrow().may_be_trimmed(*offset) =>
             {
                 oracle.borrow_mut().record_lost_start(*offset);
             }
-            // A creation that failed half way: its manifest, which was not given back, and no log. What
-            // is missing never held a message.
+            // The partition's creation failed halfway, leaving no log and a manifest that could not
+            // be read. The missing segment never held a message.
             OpenDamage::MissingSegment { offset }
                 if report.damage[0] == OpenDamage::Manifest
                     && world.injected_faults.borrow().has_errors_in(IoOp::Read)
                     && oracle.borrow().known_end() <= *offset => {}
-            // A torn tail, but what stands behind could not be read, or up to where it is durable:
-            // nothing may be cut.
+            // A torn tail that recovery must not truncate, because it could not read the bytes
+            // after it or the durable mark.
             OpenDamage::Corrupt { segment, position, .. }
                 if (has_unreadable_bytes_after(world, report, *segment, *position)
                     || world.injected_faults.borrow().has_errors_in(IoOp::Read)
@@ -367,7 +371,8 @@ fn check_reported_damage(world: &World, partition: usize, report: &OpenReport) {
     }
 }
 
-/// Bytes behind this place were made unreadable, so that the opening left all of them.
+/// Whether an injected read error hit bytes after this position, so that recovery truncated none of
+/// them.
 fn has_unreadable_bytes_after(
     world: &World,
     report: &OpenReport,
@@ -376,7 +381,7 @@ fn has_unreadable_bytes_after(
 ) -> bool {
     let is_after = |damage: &OpenDamage| match damage {
         OpenDamage::Unreadable { segment: at, position: from } => {
-            // Reads begin with a block.
+            // Reads start at a block boundary.
             (*at, *from) >= (segment, align_down(position))
         }
         _ => false,
@@ -384,7 +389,7 @@ fn has_unreadable_bytes_after(
     world.injected_faults.borrow().has_errors_in(IoOp::Read) && report.damage.iter().any(is_after)
 }
 
-/// Tells the oracle what an opening now may find damaged.
+/// Updates the oracle with the incarnation, and with the damage that the coming recovery may find.
 fn prepare_oracle_for_open(world: &World, partition: usize) {
     file_damage::update_oracles(world);
     let mut oracle = world.partitions[partition].oracle.borrow_mut();
@@ -394,7 +399,6 @@ fn prepare_oracle_for_open(world: &World, partition: usize) {
     }
 }
 
-/// A report in short.
 fn summarize_report(report: &OpenReport) -> String {
     let OpenReport { created, recovered_batches, cut_bytes, quarantined, damage, .. } = report;
     format!(
@@ -422,7 +426,7 @@ fn hit_open_probes(world: &World, report: &OpenReport) {
     }
 }
 
-/// Judges a failed opening or close. True where the caller may try again.
+/// Fails the run unless an injected fault explains the error. Returns true if the caller may retry.
 pub(crate) fn check_control_failure(
     world: &World,
     partition: usize,
@@ -436,7 +440,7 @@ pub(crate) fn check_control_failure(
         }
         ControlFailure::Poisoned(cause) => world.may_poison(partition, *cause),
         ControlFailure::Refused | ControlFailure::Busy => true,
-        // Its own close gives the lock back before it answers.
+        // `Locked` is never valid, because a close releases the lock before it returns.
         ControlFailure::Locked | ControlFailure::OtherLife(_) | ControlFailure::Bug(_) => false,
     };
     match (operation, error) {
@@ -452,13 +456,13 @@ pub(crate) fn check_control_failure(
     allowed
 }
 
-/// A bit flipped between two reads of one opening, which found that they differ.
+/// Whether recovery failed because a bit flipped between two of its reads of the same bytes.
 fn is_concurrent_bit_flip(world: &World, partition: usize, cause: IoCause) -> bool {
     let differs = IoCause { op: IoOp::Read, errno: None, kind: std::io::ErrorKind::Other };
     cause == differs && world.partitions[partition].oracle.borrow().expects_damage()
 }
 
-/// Virtual time now, microseconds since the epoch, as the partitions see it.
+/// Returns the virtual time as the partitions see it, in microseconds since the epoch.
 pub(crate) fn now_us(world: &World) -> u64 {
     world.platform().clock().now_us()
 }

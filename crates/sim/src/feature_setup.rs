@@ -35,7 +35,7 @@ pub(crate) fn claim_bucket(
     });
 }
 
-/// Gives the shard the batches of the last run's journal.
+/// Reads the previous process's journal and passes its batches to the shard for replay.
 pub(crate) async fn restore_journal(
     path: PathBuf,
     exists: &Cell<bool>,
@@ -51,7 +51,7 @@ pub(crate) async fn restore_journal(
     Ok(shards.restore_journal(0, read.replays.into_iter().collect()).await?)
 }
 
-/// Waits until those batches are in the segments, and starts a new journal.
+/// Waits until the replayed batches are in the segments, then starts a new journal.
 pub(crate) async fn replace_journal(
     sim: &Sim,
     path: PathBuf,

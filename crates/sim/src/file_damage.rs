@@ -1,7 +1,7 @@
-//! What happens to files behind the program's back: rot, and index files that lie.
+//! Damages files without the engine's knowledge: flips bits in logs and corrupts index files.
 //!
-//! An index is a hint: whatever it says, nothing may change, so the oracle is not told. Of the log
-//! and what a lying write left in it, it is.
+//! An index is only a hint and its content must not affect any result, so index damage is not
+//! reported to the oracle. Damage to a log, including lost and misdirected writes, is reported.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -14,7 +14,7 @@ use crate::engine::partition_dir;
 use crate::probes::Probe;
 use crate::world::World;
 
-/// First offsets of a partition's files of one kind.
+/// Returns the first offset and path of each of a partition's files of one kind.
 fn files(world: &World, partition: usize, kind: FileKind) -> Vec<(u64, PathBuf)> {
     let dir = partition_dir(partition);
     let of_partition = world
@@ -37,7 +37,8 @@ pub(crate) fn segments(world: &World, partition: usize) -> Vec<(u64, u64)> {
     logs.map(|(first, path)| (first, len(path) as u64)).collect()
 }
 
-/// Tells the oracle which segments there are, and what lying writes have left.
+/// Reports to the oracles which segments exist, and which bytes lost or misdirected writes have
+/// damaged.
 pub(crate) fn update_oracles(world: &World) {
     for partition in 0..world.partitions.len() {
         let logs = files(world, partition, FileKind::Log);
@@ -62,14 +63,14 @@ pub(crate) fn update_oracles(world: &World) {
     }
 }
 
-/// The durable mark as the manifest has it.
+/// Reads the durable mark from the partition's manifest.
 pub(crate) fn durable_mark(world: &World, partition: usize) -> Option<Mark> {
     let bytes = world.sim.disk().contents(partition_dir(partition).join(MANIFEST_FILE)).ok()?;
     let (a, b) = bytes.split_at_checked(SLOT_LEN)?;
     Some(Manifest::pick(a, b).ok()??.0.mark)
 }
 
-/// Turns over a bit of a log file, anywhere in it.
+/// Flips a random bit of a random log file.
 pub(crate) fn flip_log_bit(world: &World, partition: usize, rng: &mut Rng) {
     update_oracles(world);
     let logs = files(world, partition, FileKind::Log);
@@ -96,14 +97,14 @@ pub(crate) fn flip_log_bit(world: &World, partition: usize, rng: &mut Rng) {
     }
 }
 
-/// Between two lives: index files come to say anything.
+/// Corrupts or deletes index files between two processes.
 pub(crate) fn corrupt_indexes(world: &World, rng: &mut Rng) {
     update_oracles(world);
     for partition in 0..world.partitions.len() {
         let logs = files(world, partition, FileKind::Log);
         let last = logs.last().map(|(segment, _)| *segment);
         for (segment, log) in logs {
-            // The last one matters most: recovery looks into it.
+            // The last segment's index matters most, because recovery reads it.
             if Some(segment) == last || rng.chance(1, 2) {
                 corrupt_index(world, partition, segment, &log.with_extension("index"), rng);
             }
@@ -138,10 +139,10 @@ fn corrupt_index(
             after
         }
         3 => (0..rng.below(200)).map(|_| rng.next_u64() as u8).collect(),
-        // What a killed process may leave: entries of everything that was ever in the segment,
+        // A killed process may leave entries for every batch that was appended to the segment,
         // written or not.
         4 => encode_index_entries(&known, 0),
-        // All entries are true but for a shift.
+        // Valid entries, except that all positions are shifted.
         _ => encode_index_entries(&known, rng.between(1, 300)),
     };
     world.log_event(&format!(

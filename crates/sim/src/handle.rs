@@ -1,5 +1,5 @@
-//! One way into a partition, whichever it is: `Partition` itself, a client, a producer, or code on
-//! the shard. Answers come back in one shape.
+//! A uniform handle to a partition, whether it is reached directly, through a client or producer,
+//! or from its shard. The results of all these APIs are converted to common types.
 
 use std::cell::RefCell;
 use std::future::{Future, poll_fn};
@@ -22,12 +22,12 @@ use corelog_storage::{
 
 use crate::oracle::{CorruptionReport, PollBounds, PollResponse};
 
-/// A partition without a shard.
+/// A partition that is used directly, without a shard.
 pub(crate) type DirectPartition = Partition<SimPlatform, ResponseSlot>;
 
 type BoxedFuture<T> = Pin<Box<dyn Future<Output = T>>>;
 
-/// A failed disk operation, as far as the judge needs it.
+/// The details of a failed disk operation that are needed to match it with an injected fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct IoCause {
     pub(crate) op: IoOp,
@@ -42,31 +42,31 @@ impl From<&IoError> for IoCause {
     }
 }
 
-/// How an append or a flush ended.
+/// The result of an append or a flush.
 #[derive(Debug, Clone)]
 pub(crate) enum AppendOutcome<T> {
     Ok(T),
-    /// Nothing was stored.
+    /// The disk is full. Nothing was stored.
     Full(IoCause),
     NoSegment(IoCause),
     NoFile(IoCause),
-    /// What consumers have stored is not known.
+    /// The stored consumer offsets could not be read.
     NoOffsets(IoCause),
     Closed,
     Busy,
     OutOfTurn,
-    /// Stored or not.
+    /// The partition is poisoned. The batch may or may not be stored.
     Poisoned(IoCause),
     Gone,
-    /// An opening failed, so the partition is not served.
+    /// The partition failed to open, so it is not served.
     Unopened(IoCause),
     /// The directory still holds this other incarnation, so nothing was stored.
     OtherIncarnation(u64),
-    /// Nothing that the world could have caused.
+    /// An error that no injected fault can cause.
     Bug(String),
 }
 
-/// How a poll ended.
+/// The result of a poll.
 #[derive(Debug, Clone)]
 pub(crate) enum PollOutcome {
     Ok(PollResponse),
@@ -78,7 +78,7 @@ pub(crate) enum PollOutcome {
     Bug(#[expect(dead_code, reason = "for the message")] String),
 }
 
-/// How an opening or a close ended.
+/// The reason why an open, a close or a trim failed.
 #[derive(Debug)]
 pub(crate) enum ControlFailure {
     Io(IoCause),
@@ -86,16 +86,16 @@ pub(crate) enum ControlFailure {
     Unremoved(u64, IoCause),
     Poisoned(IoCause),
     Locked,
-    /// There are files of another life of the id.
+    /// The directory holds the files of this other incarnation of the partition.
     OtherLife(u64),
-    /// Nothing was done: ask again.
+    /// Nothing was done, and the request can be retried.
     Busy,
-    /// Another one is at it, or it is not there.
+    /// The partition is not in the required state: for example, it is in use or not open.
     Refused,
     Bug(#[expect(dead_code, reason = "for the message")] String),
 }
 
-/// Where a partition's answer goes.
+/// Receives the result of an append to a direct partition.
 #[derive(Clone, Default)]
 pub(crate) struct ResponseSlot(Rc<RefCell<SlotState>>);
 
@@ -134,7 +134,7 @@ impl ResponseSlot {
     }
 }
 
-/// A way in. Clones lead to the same partition.
+/// A handle to a partition through one of its APIs. Clones refer to the same partition.
 #[derive(Clone)]
 pub(crate) enum PartitionHandle {
     Direct(DirectPartition),
@@ -143,7 +143,7 @@ pub(crate) enum PartitionHandle {
 }
 
 impl PartitionHandle {
-    /// Calls `append` now; the answer comes with the future.
+    /// Submits the append immediately, and returns a future of its result.
     pub(crate) fn append(&self, bytes: Bytes, ack: Ack) -> BoxedFuture<AppendOutcome<Appended>> {
         match self {
             PartitionHandle::Direct(log) => {
@@ -169,7 +169,7 @@ impl PartitionHandle {
         }
     }
 
-    /// A producer of the shards, where the partition has a client.
+    /// Returns a `Producer` if the partition is reached through a client.
     pub(crate) fn producer(&self) -> Option<Producer> {
         match self {
             PartitionHandle::Client(client, id) => Some(client.producer(*id)),
@@ -177,7 +177,7 @@ impl PartitionHandle {
         }
     }
 
-    /// Calls `flush` now.
+    /// Submits the flush immediately, and returns a future of its result.
     pub(crate) fn flush(&self, ack: Ack) -> BoxedFuture<AppendOutcome<()>> {
         match self {
             PartitionHandle::Direct(log) => {
@@ -206,7 +206,7 @@ impl PartitionHandle {
         classify_shard_poll(records)
     }
 
-    /// Where the log stands; `None` where it cannot be asked now.
+    /// Returns the log's watermarks, or `None` if the request fails.
     pub(crate) async fn watermarks(&self) -> Option<Watermarks> {
         match self {
             PartitionHandle::Direct(log) => Some(log.watermarks()),
@@ -215,8 +215,8 @@ impl PartitionHandle {
         }
     }
 
-    /// What polls must and may serve now. With `faults` the partition may be poisoned meanwhile,
-    /// and then serves what is written.
+    /// Returns the offsets up to which a poll must and may serve now. With `faults`, the partition
+    /// may be poisoned during the poll, and then serves only written batches.
     pub(crate) fn poll_bounds(&self, marks: Watermarks, fsync: bool, faults: bool) -> PollBounds {
         let (must, may) = match fsync {
             true => (marks.durable(), marks.durable()),
@@ -230,7 +230,7 @@ impl PartitionHandle {
     }
 }
 
-/// How a call to the partition itself ended.
+/// Classifies the result of an append or flush on a direct partition.
 fn classify_append<T>(result: Result<T, AppendError>) -> AppendOutcome<T> {
     match result {
         Ok(value) => AppendOutcome::Ok(value),
@@ -244,7 +244,7 @@ fn classify_append<T>(result: Result<T, AppendError>) -> AppendOutcome<T> {
     }
 }
 
-/// How a call to the shards ended.
+/// Classifies the result of an append or flush through a shard.
 pub(crate) fn classify_shard_append<T>(
     result: Result<T, corelog_shard::AppendError>,
 ) -> AppendOutcome<T> {
@@ -270,7 +270,7 @@ pub(crate) fn classify_shard_append<T>(
     }
 }
 
-/// The disk's error behind a failed opening; `None` for a panic and all else.
+/// Returns the I/O error that made an open fail, or `None` for any other reason, such as a panic.
 pub(crate) fn open_failure_cause(reason: &FailureReason) -> Option<IoCause> {
     match reason {
         FailureReason::Open(error) => match error.as_ref() {
@@ -327,7 +327,6 @@ fn classify_shard_poll(result: Result<Records, corelog_shard::PollError>) -> Pol
     }
 }
 
-/// How an opening failed.
 pub(crate) fn classify_open_error(error: &OpenError) -> ControlFailure {
     match error {
         OpenError::Io(error) => ControlFailure::Io(error.into()),
@@ -337,7 +336,6 @@ pub(crate) fn classify_open_error(error: &OpenError) -> ControlFailure {
     }
 }
 
-/// How reopening in place failed.
 pub(crate) fn classify_reopen_error(error: &ReopenError) -> ControlFailure {
     match error {
         ReopenError::Open(error) => classify_open_error(error),
@@ -346,7 +344,6 @@ pub(crate) fn classify_reopen_error(error: &ReopenError) -> ControlFailure {
     }
 }
 
-/// How a close failed.
 pub(crate) fn classify_close_error(error: &CloseError) -> ControlFailure {
     match error {
         CloseError::Poisoned(fault) => ControlFailure::Poisoned((&fault.error).into()),
@@ -356,7 +353,7 @@ pub(crate) fn classify_close_error(error: &CloseError) -> ControlFailure {
     }
 }
 
-/// How a request for an opening or a close failed at the shards.
+/// Classifies the error of a control request to a shard, such as an open or a close.
 pub(crate) fn classify_control_error(error: &ControlError) -> ControlFailure {
     match error {
         ControlError::Close(error) => classify_close_error(error),

@@ -1,4 +1,4 @@
-//! What happened in a run: the last events in words, and one hash over all of them.
+//! The history of a run: its most recent events as text, and a hash of all its events.
 
 use std::collections::VecDeque;
 use std::fmt::Write as _;
@@ -14,12 +14,12 @@ pub(crate) struct History {
 }
 
 impl History {
-    /// Keeps the last `shown` events in words.
+    /// Creates a history that keeps the text of the last `recent_max` events.
     pub(crate) fn new(recent_max: usize) -> Self {
         History { recent: VecDeque::new(), recent_max, hash: 0xcbf2_9ce4_8422_2325, count: 0 }
     }
 
-    /// Notes one event; `at_us` is virtual time.
+    /// Records one event. `at_us` is virtual time.
     pub(crate) fn record(&mut self, at_us: u64, event: &str) {
         let line = format!("{:>11.3} ms  {event}", at_us as f64 / 1_000.0);
         self.hash_bytes(line.as_bytes());
@@ -30,7 +30,7 @@ impl History {
         self.recent.push_back(line);
     }
 
-    /// Takes what the disk was asked into the hash.
+    /// Adds the disk operations to the hash.
     pub(crate) fn hash_disk_events(&mut self, events: &[Event]) {
         for event in events {
             self.hash_bytes(event.path.as_os_str().as_encoded_bytes());
@@ -46,7 +46,7 @@ impl History {
         }
     }
 
-    /// FNV-1a: nobody attacks it, and it needs no other crate.
+    /// Uses FNV-1a, which needs no dependency. The input is not adversarial.
     fn hash_bytes(&mut self, bytes: &[u8]) {
         for byte in bytes {
             self.hash = (self.hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3);
@@ -61,7 +61,7 @@ impl History {
         self.count
     }
 
-    /// The last events, one a line.
+    /// Returns the most recent events, one per line.
     pub(crate) fn format_recent(&self) -> String {
         let mut out = String::new();
         for line in &self.recent {

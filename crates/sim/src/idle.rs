@@ -1,5 +1,5 @@
-//! What is demanded of an engine that nobody asks for anything: caches within their budgets, space
-//! given back, and retention done.
+//! Checks an idle engine: caches are within their budgets, disk space is released, and retention
+//! has finished.
 
 use corelog_io::{BLOCK, Clock, Platform};
 
@@ -9,12 +9,13 @@ use crate::handle::PartitionHandle;
 use crate::probes::Probe;
 use crate::world::World;
 
-/// Longer than three passes of a shard's retention, and than any `flush_after`.
+/// The idle time before the checks. It exceeds three retention passes of a shard, and any
+/// `flush_after`.
 const IDLE_US: u64 = 3_000_000;
-/// A pass that takes longer than this is late.
+/// A retention pass that takes longer than this is overdue.
 const RETENTION_PASS_MAX_US: u64 = 1_500_000;
 
-/// Waits until everything has come to rest, and looks.
+/// Waits until the engine is idle, then checks memory, retention and disk space.
 pub(crate) async fn check_idle_state(world: &World, engine: &Engine) {
     world.sleep_us(IDLE_US).await;
     check_memory(world, engine).await;
@@ -36,7 +37,8 @@ async fn check_memory(world: &World, engine: &Engine) {
     }
 }
 
-/// What retention lets go has gone, and no file lies below the start.
+/// Checks that retention has deleted every segment that is due, and that no file remains below the
+/// log's start.
 pub(crate) async fn check_retention(world: &World, partition: usize) {
     let Some(handle) = world.handle(partition) else { return };
     let part = &world.partitions[partition];
@@ -45,7 +47,8 @@ pub(crate) async fn check_retention(world: &World, partition: usize) {
     if !rule.keeps_all() {
         part.oracle.borrow_mut().reset_consumer_barrier();
         if matches!(handle, PartitionHandle::Direct(_)) {
-            // Before the call: a crash can interrupt it after the start has moved.
+            // Record the rule before the call, because a crash can interrupt the call after the
+            // start has moved.
             part.oracle.borrow_mut().set_retention_rule(rule);
         }
     }
@@ -62,7 +65,7 @@ pub(crate) async fn check_retention(world: &World, partition: usize) {
     }
     let was_rule_applied = part.has_retention_rule.get() || passes > 0;
     let segments = file_damage::segments(world, partition);
-    // What lies behind the end is made ahead of need.
+    // Ignore segments beyond the log's end, which are created in advance.
     let mut segments: Vec<_> =
         segments.into_iter().filter(|(first, _)| *first <= marks.appended()).collect();
     if !world.injected_faults.borrow().has_errors()
@@ -73,7 +76,7 @@ pub(crate) async fn check_retention(world: &World, partition: usize) {
             marks.start()
         ));
     }
-    // What could not be removed stays until the next opening.
+    // Files that could not be removed stay until the partition is next opened.
     segments.retain(|(first, _)| *first >= marks.start());
     // A failed roll may leave an empty file. Journaled appends do not complete the roll.
     if world.params.journal && world.injected_faults.borrow().has_faults() {
@@ -88,7 +91,8 @@ pub(crate) async fn check_retention(world: &World, partition: usize) {
     }
 }
 
-/// The disk keeps nothing that has no name: handles of what is gone are closed.
+/// Checks that no deleted file still occupies space, which would mean that a handle to it was not
+/// closed.
 async fn check_disk_space(world: &World) {
     let disk = world.sim.disk();
     let (used, named) = (disk.used(), disk.named_bytes());

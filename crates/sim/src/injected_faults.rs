@@ -1,4 +1,5 @@
-//! Which errors the world has given cause for, in this life. An error without a cause is a failure.
+//! Records the faults that were injected into the current process. An error that none of them
+//! explains fails the run.
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
@@ -9,28 +10,29 @@ use corelog_io::sim::errno;
 use crate::handle::IoCause;
 use crate::params::Params;
 
-/// Below this, buffers are so few that one may wait for them in vain.
+/// With a buffer pool smaller than this, a wait for a buffer may time out.
 const SMALL_POOL_BYTES: usize = 1 << 20;
 
-/// What was made to go wrong.
+/// The faults that were injected into the current process.
 #[derive(Debug, Default)]
 pub(crate) struct InjectedFaults {
-    /// Error numbers that operations were made to answer, and the operations.
+    /// The injected errors, as pairs of errno and operation.
     injected: BTreeSet<(i32, u8)>,
-    /// Space was short.
+    /// Disk space was limited.
     pub(crate) may_be_full: bool,
-    /// Descriptors were short.
+    /// The number of file descriptors was limited.
     pub(crate) may_lack_descriptors: bool,
-    /// Buffers were short: small from the start, or made so.
+    /// The buffer pool was small from the start, or was shrunk.
     pub(crate) may_lack_buffers: bool,
     /// The run has journals.
     has_journals: bool,
 }
 
 impl InjectedFaults {
-    /// What the parameters alone give cause for.
+    /// Returns the faults that follow from the parameters alone.
     pub(crate) fn from_params(params: &Params) -> Self {
-        // Who waits a second for a buffer that others take first is answered with an error.
+        // In a small pool, other requests may take every freed buffer first. A wait then fails
+        // after a second.
         let may_lack_buffers = params.pool_bytes < SMALL_POOL_BYTES;
         InjectedFaults {
             may_lack_buffers,
@@ -39,7 +41,7 @@ impl InjectedFaults {
         }
     }
 
-    /// `op` was made to answer `errno`.
+    /// Records that `op` was made to fail with `errno`.
     pub(crate) fn record_error(&mut self, op: IoOp, errno: i32) {
         self.injected.insert((errno, op as u8));
     }
@@ -49,7 +51,7 @@ impl InjectedFaults {
         !self.injected.is_empty()
     }
 
-    /// Whether anything was made to go wrong.
+    /// Whether any error or resource shortage was injected.
     pub(crate) fn has_faults(&self) -> bool {
         self.has_errors() || self.may_be_full || self.may_lack_descriptors || self.may_lack_buffers
     }
@@ -60,28 +62,30 @@ impl InjectedFaults {
     }
 
     fn injected(&self, cause: IoCause) -> bool {
-        // `Lock` is how an opening names its lock.
+        // Opening a partition reports a failure to open its lock file as `Lock`.
         let op = if cause.op == IoOp::Lock { IoOp::Open } else { cause.op };
         cause.errno.is_some_and(|errno| self.injected.contains(&(errno, op as u8)))
     }
 
-    /// Whether an append may be answered `StorageFull`.
+    /// Whether an append may fail with `StorageFull`.
     pub(crate) fn may_be_full(&self, cause: IoCause) -> bool {
         self.may_be_full || (cause.errno == Some(errno::ENOSPC) && self.injected(cause))
     }
 
-    /// Whether a partition may be poisoned: by an injected error. A full disk, and want of
-    /// descriptors or buffers, never poison: they are met before an offset is stamped.
+    /// Whether this error may poison a partition, which only an injected error may. A full disk or
+    /// a lack of descriptors or buffers never poisons, because it is detected before an offset is
+    /// assigned.
     pub(crate) fn explains_poisoning(&self, cause: IoCause) -> bool {
         self.injected(cause)
     }
 
-    /// Whether an opening, a close, a roll or a poll may meet this error.
+    /// Whether an open, a close, a segment roll or a poll may fail with this error.
     pub(crate) fn explains_error(&self, cause: IoCause) -> bool {
         let descriptors = self.may_lack_descriptors && cause.errno == Some(errno::EMFILE);
         let full = self.may_be_full && cause.errno == Some(errno::ENOSPC);
         let buffers = self.may_lack_buffers && cause.kind == ErrorKind::WouldBlock;
-        // An opening does not step over unreadable bytes if journaled batches belong there.
+        // Recovery fails instead of skipping unreadable bytes if journaled batches belong at that
+        // position.
         let blocks_replay = self.has_journals
             && self.has_errors_in(IoOp::Read)
             && cause == IoCause { op: IoOp::Read, errno: None, kind: ErrorKind::Other };

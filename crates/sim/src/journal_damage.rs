@@ -1,4 +1,5 @@
-//! Damages journals between lives, and tells the oracle exactly which batches that takes.
+//! Damages journals between processes, and reports to the oracle exactly which batches are lost as
+//! a result.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +13,7 @@ use crate::journals::path;
 use crate::probes::Probe;
 use crate::world::World;
 
-/// The records that damage has taken, by journal.
+/// The records that injected damage has destroyed, by journal number.
 pub(crate) type LostRecords = BTreeMap<u32, Vec<JournalRecord>>;
 
 fn parse_head(bytes: &[u8]) -> Option<JournalHead> {
@@ -72,7 +73,8 @@ pub(crate) fn damage_journal(world: &World, rng: &mut Rng) {
         .extend(lost_records.cloned());
 }
 
-/// Before a journal is replayed: tells the oracles what it cannot deliver. True if it was damaged.
+/// Reports to the oracles which batches a journal has lost. Call it before the replay. Returns true
+/// if the journal was damaged.
 pub(crate) fn report_losses(world: &World, number: u32) -> bool {
     let now = scan(world, number);
     let (has_head, now) = (now.is_some(), now.unwrap_or_default());
@@ -94,12 +96,14 @@ pub(crate) fn report_losses(world: &World, number: u32) -> bool {
         oracle.set_incarnation(world.partitions[partition].incarnation.get());
         for record in lost_records.iter().filter(is_own) {
             oracle.record_journal_loss(record.base_offset..end_of(record));
-            // Rot in the last sync before a crash looks like a torn write.
+            // Damage to the records of the last sync before a crash is indistinguishable from a
+            // torn write.
             if record.position >= now.torn_from && has_head {
                 oracle.allow_end_at_journal_loss();
             }
         }
-        // Beside a loss, the gap that a torn write has left cannot be told from it.
+        // If the journal has lost records, a gap left by a torn write is indistinguishable from
+        // that loss.
         if let Some(end) = ends.last().filter(|_| !now.lost.is_empty()) {
             oracle.allow_torn_journal_below(*end);
         }

@@ -1,7 +1,8 @@
-//! The journals of one life, handled as the engine does: read, restore, open, remove, create, start.
+//! Manages the journals of one process in the same steps as the engine: read, restore, open,
+//! remove, create, start.
 //!
-//! Each shard has a journal, and the partitions without a shard share another. The catalog is a list
-//! of file numbers that no crash takes back.
+//! Each shard has a journal, and the partitions without a shard share another. The catalog is
+//! modelled as an in-memory set of file numbers that survives every crash.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -28,17 +29,18 @@ use crate::world::World;
 const DIR: &str = "/journal";
 /// The number of the journal of the partitions without a shard.
 const DIRECT_JOURNAL: u32 = 9;
-/// Virtual time in which the journals take batches again once nothing is wrong any more.
+/// The virtual time within which the journals must accept batches again after all faults have
+/// ended.
 const ACTIVATION_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// What outlives a process.
+/// The simulator's record of the journals, which survives a crash.
 #[derive(Default)]
 pub(crate) struct JournalLedger {
-    /// The journals that are in use.
+    /// The numbers of the journals that are in use.
     pub(crate) catalog: RefCell<BTreeSet<u32>>,
-    /// The shard count of the life that created them.
+    /// The shard count of the process that created the journals.
     shard_count: Cell<usize>,
-    /// What was done to them.
+    /// The records that injected damage has destroyed.
     pub(crate) lost_records: RefCell<LostRecords>,
     /// The old files are being replaced.
     pub(crate) is_replacing: Cell<bool>,
@@ -47,7 +49,7 @@ pub(crate) struct JournalLedger {
 pub(crate) struct Journals {
     setup: ProcessSetup,
     shards: Shards,
-    /// `None` in a life that has no journals and finds none.
+    /// `None` if this process has journaling disabled and finds no old journals.
     pub(crate) direct: Option<Journal<SimPlatform>>,
     is_replaced: Cell<bool>,
 }
@@ -56,13 +58,13 @@ pub(crate) fn path(number: u32) -> PathBuf {
     Path::new(DIR).join(journal_file_name(number))
 }
 
-/// The numbers of the files that exist.
+/// Returns the numbers of the journal files on disk.
 pub(crate) fn files(world: &World) -> BTreeSet<u32> {
     let number = |path: &PathBuf| parse_journal_file_name(path.file_name()?.to_str()?);
     world.sim.disk().files().iter().filter_map(number).collect()
 }
 
-/// The journal that a partition uses if there are so many shards.
+/// Returns the number of the journal that a partition uses with the given shard count.
 fn journal_of(world: &World, partition: usize, shards: usize) -> u32 {
     match world.params.partition(partition).way {
         AccessPath::Direct => DIRECT_JOURNAL,
@@ -106,13 +108,14 @@ impl Journals {
         Journals { setup, shards, direct, is_replaced: Cell::new(!is_used) }
     }
 
-    /// The journals that this life creates.
+    /// Returns the numbers of the journals that this process creates.
     fn numbers(&self) -> impl Iterator<Item = u32> + use<> {
         (0..self.setup.shards as u32).chain([DIRECT_JOURNAL])
     }
 
-    /// Reads the old files and gives their batches to the owners. Unless the operator `accepts` it, a
-    /// loss puts its possible victims in doubt.
+    /// Reads the old journals and passes their batches to the partitions' owners. Unless
+    /// `accepts_loss` is set, each partition that may have lost batches is marked as in doubt, and
+    /// refuses appends.
     pub(crate) async fn restore(&self, world: &World, accepts_loss: bool) {
         let Some(direct) = &self.direct else { return };
         let catalog = world.journal_ledger.catalog.borrow().clone();
@@ -162,7 +165,8 @@ impl Journals {
         }
     }
 
-    /// Reads a file, again after each error: the operator restarts the engine.
+    /// Reads a journal file, retrying after each error as an operator would by restarting the
+    /// engine.
     async fn read(
         &self,
         world: &World,
@@ -181,7 +185,8 @@ impl Journals {
                 }
             };
             match read {
-                // A block that could not be read must not pass for a torn write.
+                // An unreadable block is reported as damage, not as a torn write. The read is
+                // retried.
                 Ok(read)
                     if (read.loss.is_some() || read.damaged_batches > 0)
                         && world.sim.disk().failures(IoOp::Read) > failures =>
@@ -199,7 +204,7 @@ impl Journals {
         None
     }
 
-    /// Gives up the batches of a partition that is closed and purged.
+    /// Discards the journaled batches of a partition that was closed and purged.
     pub(crate) async fn forget(&self, world: &World, partition: usize, incarnation_id: u64) {
         let Some(direct) = &self.direct else { return };
         if journal_of(world, partition, self.setup.shards) == DIRECT_JOURNAL {
@@ -226,7 +231,8 @@ impl Journals {
         self.is_replaced.get()
     }
 
-    /// Replaces the old files once their batches are in the segments. Appends go on meanwhile.
+    /// Replaces the old journal files once their batches are in the segments. Appends continue
+    /// meanwhile.
     pub(crate) async fn replace_when_drained(&self, world: &World, mut rng: Rng) {
         while !self.is_replaced() && !world.has_failed() {
             if self.stats(world).await.iter().any(|stats| stats.replays > 0) {
@@ -287,7 +293,7 @@ impl Journals {
         Ok(())
     }
 
-    /// Notes the journals that have stopped taking batches without a fault.
+    /// Hits a probe for each journal that has stopped accepting batches without a fault.
     pub(crate) async fn probe_stalls(&self, world: &World) {
         for stats in self.stats(world).await {
             let is_stalled = !stats.is_active && stats.batches > 0 && stats.faults == 0;
@@ -295,8 +301,8 @@ impl Journals {
         }
     }
 
-    /// Nothing is wrong any more, and no partition is poisoned: the old files go, and every journal
-    /// takes batches, in bounded time.
+    /// Checks that, within a bounded time, the old files are replaced and every journal accepts
+    /// batches. Call it once all faults have ended and no partition is poisoned.
     pub(crate) async fn check_recovered(&self, world: &World) {
         if self.direct.is_none() {
             return;

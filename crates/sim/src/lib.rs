@@ -1,21 +1,25 @@
-//! The simulator: `storage` and `shard`, unchanged, in a world that is a function of a seed.
+//! The simulator: runs `storage` and `shard`, unchanged, in an environment that a seed determines
+//! completely.
+//!
+//! A *run* is one seed. It consists of several simulated *processes* that use the same disk, one
+//! after the other.
 //!
 //! Read the files in this order:
 //!
-//! | question | file |
+//! | topic | file |
 //! | --- | --- |
-//! | how a run is drawn from its seed | `params`, `batches` |
-//! | what its course is: lives, and how each ends | `run` |
-//! | who acts in a life | `actors`: producers, readers, operators, and one who does wrong |
-//! | what happens to files between lives | `mischief` |
-//! | how partitions are opened and emptied, and reached by every way in | `opening`, `purge`, `door`, `stored` |
-//! | how journals are replayed and replaced, and how they are damaged | `journals`, `journal_damage` |
-//! | what is demanded | `oracle`; `idle`: of a quiet engine; `allowed`: no error without a cause |
-//! | what must have been reached, or the runs prove little | `probes` |
-//! | what a failure shows | `history` |
-//! | a second scenario, for the replication primitives | `replica` |
-//! | a third, for tiered storage | `tier` |
-//! | many seeds at a time | `campaign`, and the program `corelog-sim` |
+//! | how a run's parameters and batches are derived from its seed | `params`, `batches` |
+//! | the sequence of processes, and how each ends | `run` |
+//! | the tasks of a process | `actors`: producers, readers, consumers, operators and a fault injector |
+//! | damage to log and index files | `file_damage` |
+//! | how partitions are opened, purged and called through each API | `engine`, `purge`, `handle`, `offset_calls` |
+//! | how journals are replayed, replaced and damaged | `journals`, `journal_damage` |
+//! | the checks | `oracle`; `idle` for an idle engine; `injected_faults` for errors, which all need a cause |
+//! | the rare states that the runs must reach | `probes` |
+//! | the events that are printed for a failure | `history` |
+//! | the scenario for the replication primitives | `replica` |
+//! | the scenario for tiered storage | `tier` |
+//! | running many seeds | `campaign`, and the program `corelog-sim` |
 //!
 //! ```
 //! let report = corelog_sim::run(7, 60).unwrap_or_else(|failure| panic!("{failure}"));

@@ -1,4 +1,5 @@
-//! The door's calls for stored offsets and for the front of the log, and how they end.
+//! The methods of `PartitionHandle` for consumer offsets, trims and retention, and their result
+//! types.
 
 use corelog_shard::{ControlError, Follow, Unavailable};
 use corelog_storage::{Ack, ConsumerKey, OffsetError, Policy, Retention, TrimError, Trimmed};
@@ -7,30 +8,31 @@ use crate::handle::{
     ControlFailure, IoCause, PartitionHandle, classify_control_error, open_failure_cause,
 };
 
-/// How a question about a stored offset ended.
+/// The result of reading, storing or deleting a consumer offset.
 #[derive(Debug, Clone)]
 pub(crate) enum OffsetOutcome<T> {
     Ok(T),
-    /// Nothing was changed.
+    /// The offset is not in the log. Nothing was changed.
     OutOfRange,
     NothingStored,
     TooMany,
     Busy,
     Away,
-    /// Nobody knows what is stored; nothing was changed.
+    /// The stored offsets could not be read. Nothing was changed.
     Unreadable(IoCause),
-    /// It is in force, and not durable.
+    /// The change took effect, but is not durable.
     NotDurable(IoCause),
-    /// Done or not.
+    /// The partition was closed. The request may or may not have taken effect.
     Closed,
-    /// An opening failed, so the partition is not served. Done or not.
+    /// The partition failed to open, so it is not served. The request may or may not have taken
+    /// effect.
     Unopened(IoCause),
-    /// Nothing that the world could have caused.
+    /// An error that no injected fault can cause.
     Bug(#[expect(dead_code, reason = "for the message")] String),
 }
 
 impl PartitionHandle {
-    /// Stores an offset, or deletes what is stored.
+    /// Stores an offset, or deletes the stored offset if `offset` is `None`.
     pub(crate) async fn store_offset(
         &self,
         consumer: ConsumerKey,
@@ -59,7 +61,6 @@ impl PartitionHandle {
         }
     }
 
-    /// What `who` has stored.
     pub(crate) async fn stored_offset(&self, consumer: ConsumerKey) -> OffsetOutcome<Option<u64>> {
         match self {
             PartitionHandle::Direct(log) => classify_offset_result(log.consumer_offset(consumer)),
@@ -72,13 +73,14 @@ impl PartitionHandle {
         }
     }
 
-    /// Trims the front of the log, where there is a call for that.
+    /// Trims the start of the log. Returns `None` unless the partition is direct.
     pub(crate) async fn trim(&self, up_to: u64) -> Option<Result<Trimmed, ControlFailure>> {
         let PartitionHandle::Direct(log) = self else { return None };
         Some(log.trim(up_to).await.map_err(|error| classify_trim_error(&error)))
     }
 
-    /// Deletes the oldest sealed segments, as far as they were read.
+    /// Deletes up to `count` of the oldest sealed segments, stopping at messages that a consumer
+    /// has not read.
     pub(crate) async fn delete_segments(&self, count: u32) -> Result<Trimmed, ControlFailure> {
         let result = match self {
             PartitionHandle::Direct(log) => {
@@ -98,7 +100,8 @@ impl PartitionHandle {
         })
     }
 
-    /// One pass of retention, where the caller does that.
+    /// Runs one retention pass on a direct partition. Returns `None` for other partitions, whose
+    /// shard does that itself.
     pub(crate) async fn apply_retention(
         &self,
         rule: Retention,
@@ -117,7 +120,8 @@ impl PartitionHandle {
         let _ = client.shards().set_policy(*id, policy);
     }
 
-    /// Tells the partition of its topic. False where it has to be told again.
+    /// Sends the partition its topic's retention rule and consumer groups. Returns false if the
+    /// caller must retry.
     pub(crate) fn send_topic_settings(&self, follow: &Follow) -> bool {
         match self {
             PartitionHandle::Direct(log) => {
@@ -133,8 +137,8 @@ impl PartitionHandle {
         }
     }
 
-    /// Ends when the partition has heard what was told before, or is away; false where nobody could
-    /// be asked.
+    /// Sends a request and waits for the response, so that all earlier notifications have been
+    /// handled or the partition is closed. Returns false if the shard was busy.
     pub(crate) async fn round_trip(&self) -> bool {
         let response = match self {
             PartitionHandle::Direct(_) => return true,

@@ -1,7 +1,9 @@
-//! One seed draws everything: the shape of the engine, its limits, the load, and what goes wrong.
+//! Derives all parameters of a run from its seed: the engine's layout, its limits, the load and the
+//! faults.
 //!
-//! Limits are drawn small, as edges lie where something is full. A value that matters is drawn from
-//! a short list with both ends in it, not from a range that almost never meets them.
+//! Limits are small, because edge cases occur when a resource is exhausted. Important values are
+//! chosen from a short list that includes both extremes, which a random range would almost never
+//! hit.
 
 use std::time::Duration;
 
@@ -11,7 +13,7 @@ use corelog_storage::{LogConfig, Retention, SEGMENT_BYTES_MIN, SharedLimits};
 
 use crate::batches::BatchSizes;
 
-/// How the simulator gets at a partition.
+/// The API through which the simulator accesses a partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum AccessPath {
     /// `Partition` itself, without a shard.
@@ -24,32 +26,33 @@ pub(crate) enum AccessPath {
     Context,
 }
 
-/// One partition of a run.
+/// The parameters of one partition.
 #[derive(Debug, Clone)]
 pub(crate) struct PartitionParams {
     pub(crate) way: AccessPath,
     pub(crate) config: LogConfig,
     pub(crate) producers: usize,
     pub(crate) readers: usize,
-    /// Appends of each producer in one life.
+    /// The number of appends per producer and process.
     pub(crate) appends: u64,
     pub(crate) sizes: BatchSizes,
     /// Longest pause between two actions of one actor, microseconds.
     pub(crate) pause_us: u64,
-    /// Those who store offsets, consumers and groups by turns.
+    /// The number of actors that store offsets. They alternate between consumers and consumer
+    /// groups.
     pub(crate) consumers: usize,
-    /// They go back, and delete what they stored.
+    /// Whether consumers also lower and delete their stored offsets.
     pub(crate) rewinds: bool,
     pub(crate) retention: Retention,
-    /// Segments are deleted by count.
+    /// Whether the operator deletes segments by count.
     pub(crate) deletes: bool,
     pub(crate) purges: bool,
 }
 
-/// What may go wrong.
+/// The kinds of faults that a run may inject.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct FaultParams {
-    /// Actions in one life.
+    /// The number of faults to inject per process.
     pub(crate) actions: u64,
     pub(crate) slow: bool,
     pub(crate) stall: bool,
@@ -58,13 +61,13 @@ pub(crate) struct FaultParams {
     pub(crate) descriptors: bool,
     pub(crate) buffers: bool,
     pub(crate) clock: bool,
-    /// Bits of logs flip.
+    /// Bits are flipped in log files.
     pub(crate) rot: bool,
     /// Writes are lost or misdirected.
     pub(crate) lies: bool,
-    /// Journals are damaged between lives.
+    /// Journals are damaged between processes.
     pub(crate) journal_rot: bool,
-    /// Index files are bent between lives.
+    /// Index files are corrupted between processes.
     pub(crate) indexes: bool,
 }
 
@@ -73,21 +76,21 @@ pub(crate) struct FaultParams {
 pub(crate) struct Params {
     pub(crate) lives: u64,
     pub(crate) partitions: Vec<PartitionParams>,
-    /// With journals, the most that a life has.
+    /// The number of shards. With journals, it varies by process and this is the maximum.
     pub(crate) shards: usize,
-    /// Most lives have journals.
+    /// Whether this is the journal scenario, in which most processes use journals.
     pub(crate) journal: bool,
     pub(crate) limits: SharedLimits,
     pub(crate) shard_limits: ShardLimits,
     pub(crate) client_limits: ClientLimits,
     /// Memory of all tail buffers, bytes.
     pub(crate) pool_bytes: usize,
-    /// Least and most time of a disk operation, microseconds.
+    /// The minimum and maximum latency of a disk operation, in microseconds.
     pub(crate) delay_us: (u64, u64),
     pub(crate) wrongs: FaultParams,
 }
 
-/// How the engine is configured in one life.
+/// The engine's configuration for one process.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ProcessSetup {
     pub(crate) shards: usize,
@@ -102,22 +105,23 @@ pub(crate) fn one_of<T: Copy>(rng: &mut Rng, list: &[T]) -> T {
 }
 
 impl Params {
-    /// The parameters of a seed.
+    /// Chooses the parameters of a run.
     pub(crate) fn random(rng: &mut Rng) -> Self {
         let count = one_of(rng, &[1, 1, 2, 3]);
         let mut partitions: Vec<PartitionParams> =
             (0..count).map(|_| PartitionParams::random(rng)).collect();
         let wrongs = FaultParams::random(rng);
         if wrongs.rot || wrongs.lies || wrongs.errors {
-            // What could not be read at an opening may be torn, and stays. Without verification
-            // damage may be served: that is what the option says.
+            // Bytes that recovery could not read may be torn, and stay in the log. Without
+            // `verify_reads`, polls are allowed to serve such damage.
             partitions.iter_mut().for_each(|partition| partition.config.verify_reads = true);
         }
         let write_bytes = one_of(rng, &[4 << 10, 8 << 10, 64 << 10, 256 << 10, 1 << 20]);
         let cache_bytes = one_of(rng, &[0, 8 << 10, 64 << 10, 1 << 20, 16 << 20]);
         let shards = one_of(rng, &[1, 1, 2]);
-        // Twice the largest write is what one partition needs to move at all. What another shard
-        // caches cannot make room: each has a pool of its own elsewhere.
+        // A partition needs a minimum of buffers to make progress. Add all caches, because the
+        // simulated shards share one pool and cannot evict from each other's caches. Real shards
+        // have a pool each.
         let least = count * (8 << 10) + if count > 1 { (shards + 1) * cache_bytes } else { 0 };
         let lives = rng.between(2, 4);
         let open_files = one_of(rng, &[1, 2, 256]);
@@ -159,11 +163,12 @@ impl Params {
         }
     }
 
-    /// The parameters of a seed with journals: more partitions, and mostly small batches.
+    /// Chooses the parameters of a run with journals: more partitions, and mostly small batches.
     pub(crate) fn random_journaled(rng: &mut Rng) -> Self {
         let mut params = Params { journal: true, shards: 3, ..Params::random(rng) };
         let count = one_of(rng, &[1, 2, 2, 3, 3, 5]);
-        // Partitions share a journal only if they are all with a shard, or all without.
+        // Direct partitions never share a journal with partitions on a shard, so most runs use only
+        // one of the two kinds.
         let access_paths: &[AccessPath] = match rng.below(5) {
             0 | 1 => &[AccessPath::Direct],
             2 | 3 => &[AccessPath::Client, AccessPath::Producer, AccessPath::Context],
@@ -182,7 +187,8 @@ impl Params {
                 5 => BatchSizes { messages: 5, bytes: 20_000, giant_in: 1_000 },
                 _ => BatchSizes { messages: 2, bytes: 60_000, giant_in: 1_000 },
             };
-            // A burst sends a partition to its segment for a second.
+            // After a burst, a partition bypasses the journal for a second, so larger batches need
+            // longer pauses.
             let least_us = if partition.sizes.bytes > 1_500 { 10_000 } else { 300 };
             partition.pause_us = one_of(rng, &[300, 3_000, 10_000, 30_000, 60_000]).max(least_us);
             partition
@@ -193,7 +199,7 @@ impl Params {
         params
     }
 
-    /// Draws nothing in a run without journals.
+    /// Chooses the configuration of one process. Does not advance `rng` in a run without journals.
     pub(crate) fn random_setup(&self, rng: &mut Rng) -> ProcessSetup {
         if !self.journal {
             return ProcessSetup {
@@ -212,7 +218,6 @@ impl Params {
         }
     }
 
-    /// Which partition is whose: by number.
     pub(crate) fn partition(&self, index: usize) -> &PartitionParams {
         &self.partitions[index]
     }

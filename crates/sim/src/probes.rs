@@ -1,5 +1,5 @@
-//! Rare states that the runs must reach: a simulator that stops meeting edges looks just as green
-//! as one that meets them, so what was met is counted and asked for.
+//! Rare states that the runs must reach. A simulator that no longer reaches edge cases would still
+//! pass, so these states are counted and the tests require them.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -9,7 +9,7 @@ use crate::Scenario;
 macro_rules! probes {
     ($($name:ident: $what:literal,)* ; $($replica:ident: $state:literal,)*
      ; $($journal:ident: $reached:literal,)* ; $($tier:ident: $met:literal,)*) => {
-        /// A state worth reaching.
+        /// A rare state that the runs must reach.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
         pub enum Probe {
             $(#[doc = $what] $name,)*
@@ -19,13 +19,13 @@ macro_rules! probes {
         }
 
         impl Probe {
-            /// All those of [`Scenario::Storage`].
+            /// The probes of [`Scenario::Storage`].
             pub const ALL: &[Probe] = &[$(Probe::$name,)*];
-            /// All those of [`Scenario::Replica`].
+            /// The probes of [`Scenario::Replica`].
             pub const REPLICA: &[Probe] = &[$(Probe::$replica,)*];
-            /// Those that only [`Scenario::Journal`] reaches.
+            /// The probes that only [`Scenario::Journal`] reaches.
             pub const JOURNAL: &[Probe] = &[$(Probe::$journal,)*];
-            /// All those of [`Scenario::Tier`].
+            /// The probes of [`Scenario::Tier`].
             pub const TIER: &[Probe] = &[$(Probe::$tier,)*];
 
             fn what(self) -> &'static str {
@@ -170,7 +170,7 @@ probes! {
     RemoteManifestLost: "a partition's manifest in the bucket was lost, damaged or older",
 }
 
-/// How often each was reached.
+/// The number of times that each probe was reached.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Probes {
     scenario: Scenario,
@@ -195,7 +195,7 @@ impl Probes {
         *self.counts.entry(probe).or_default() += 1;
     }
 
-    /// Takes over what another run reached.
+    /// Adds the counts of another run.
     pub fn merge(&mut self, other: &Probes) {
         for (probe, count) in &other.counts {
             *self.counts.entry(*probe).or_default() += count;
@@ -207,7 +207,7 @@ impl Probes {
         self.counts.get(&probe).copied().unwrap_or(0)
     }
 
-    /// Those that were never reached.
+    /// Returns the scenario's probes that were never reached.
     pub fn missed(&self) -> Vec<Probe> {
         self.required().iter().copied().filter(|probe| self.count(*probe) == 0).collect()
     }

@@ -1,6 +1,6 @@
-//! A partition is emptied, as the engine does it: the catalog has the new life of
-//! the id first, then the old one is closed, its directory goes to the trash, and the new one
-//! begins. The catalog is a number here that no crash takes back.
+//! Purges a partition in the same steps as the engine: record the new incarnation in the catalog,
+//! close the old one, move its directory to the trash, and open the new one. The catalog is
+//! modelled as a number that survives every crash.
 
 use std::path::{Path, PathBuf};
 
@@ -13,7 +13,7 @@ use crate::world::World;
 
 const TRASH: &str = "/trash";
 
-/// Empties a partition. A crash at any place in it leaves what the next opening ends.
+/// Purges a partition. If a crash interrupts the purge at any point, the next open completes it.
 pub(crate) async fn purge(world: &World, engine: &Engine, partition: usize) {
     let part = &world.partitions[partition];
     if part.is_reopening.replace(true) {
@@ -41,7 +41,7 @@ pub(crate) async fn purge(world: &World, engine: &Engine, partition: usize) {
     empty_trash(world).await;
 }
 
-/// Moves the directory of a life that is over to the trash, durably.
+/// Durably moves the directory of an old incarnation to the trash.
 pub(crate) async fn move_to_trash(
     world: &World,
     partition: usize,
@@ -69,12 +69,12 @@ async fn rename_into_trash(
     disk.sync_dir(from.parent().expect("it has one")).await
 }
 
-/// Removes what lies in the trash, as far as that goes.
+/// Removes the files in the trash, ignoring errors.
 pub(crate) async fn empty_trash(world: &World) {
     let disk = world.sim.disk();
     let trashed: Vec<PathBuf> =
         disk.files().into_iter().filter(|path| path.starts_with(TRASH)).collect();
-    // As in the engine, the renames are durable first.
+    // As in the engine, make the renames durable before removing any file.
     let sources =
         (0..world.partitions.len()).filter_map(|at| Some(partition_dir(at).parent()?.to_owned()));
     for dir in sources.chain([TRASH.into()]) {

@@ -16,7 +16,8 @@ use crate::oracle::{Crash, OffsetValue};
 use crate::params::{AccessPath, FaultParams, Params};
 use crate::world::World;
 
-/// A world whose first partition has three sealed segments, and the function that opens it again.
+/// Returns a world whose first partition has three sealed segments, and a function that reopens
+/// that partition.
 fn world_with_sealed_segments() -> (Rc<World>, impl Fn(&Rc<World>)) {
     let rng = &mut Rng::new(1);
     let mut params =

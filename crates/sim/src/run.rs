@@ -1,4 +1,5 @@
-//! One run: lives, one after the other, each ended by a crash or in order, on one disk.
+//! One run of a seed: a sequence of processes on one disk, each of which crashes or finishes its
+//! work.
 
 use std::any::Any;
 use std::cell::Cell;
@@ -30,13 +31,15 @@ use crate::purge;
 use crate::replica;
 use crate::world::World;
 
-/// Virtual time in which everything outstanding must be answered once nothing is wrong any more.
+/// The virtual time within which every outstanding request must complete after all faults have
+/// ended.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Failed operations of the disk that a failure is told with.
+/// The maximum number of failed disk operations in a failure report.
 const FAILED_OPERATIONS_SHOWN: usize = 8;
 
-/// Openings that fail one after the other, most of them while nothing is wrong any more.
+/// The limit on consecutive failed attempts to open a partition. Faults are lifted after the first
+/// few.
 const OPEN_ATTEMPTS_MAX: usize = 100;
 
 /// What a seed exercises.
@@ -47,7 +50,8 @@ pub enum Scenario {
     Storage,
     /// One replica: stamped appends, truncations, resets, the visible end and snapshots.
     Replica,
-    /// As `Storage`, with journals that lap, fill, fail and rot, and change between lives.
+    /// Like `Storage`, with journals that wrap around, fill up, fail, get damaged and are
+    /// reconfigured between processes.
     Journal,
     /// A partition with a faulty object store, and restores from it.
     Tier,
@@ -64,8 +68,9 @@ impl Scenario {
         seed: u64,
         events: usize,
     ) -> Result<Report, Box<Failure>> {
-        // On a thread of its own, or a seed of a campaign would not replay: a shard that crashed stays
-        // entered on its thread (`transport/current.rs`), which decides who wakes whom in the next run.
+        // Each seed needs its own thread to be reproducible. A crashed shard stays registered as
+        // its thread's current shard (`transport/current.rs`), which would affect wake-ups in the
+        // next run.
         let simulation = move || {
             prepare();
             match self {
@@ -78,31 +83,31 @@ impl Scenario {
     }
 }
 
-/// What a run came to.
+/// The result of a successful run.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Report {
-    /// Hash over everything that happened: the same for the same seed.
+    /// A hash of all events. The same seed gives the same hash.
     pub hash: u64,
-    /// Events that happened.
+    /// The number of events.
     pub events: u64,
     /// Rare states that were reached.
     pub probes: Probes,
 }
 
-/// A broken promise, with what is needed to see it again.
+/// A violated guarantee, with the information needed to reproduce it.
 #[derive(Debug, Clone)]
 pub struct Failure {
     /// The scenario of the run.
     pub scenario: Scenario,
     /// The seed of the run.
     pub seed: u64,
-    /// What is wrong.
+    /// A description of the violation.
     pub violation: String,
-    /// The last events before.
+    /// The last events before the failure.
     pub history: String,
     /// The run's parameters.
     pub params: String,
-    /// Hash over everything up to the failure.
+    /// A hash of all events up to the failure.
     pub hash: u64,
 }
 
@@ -126,8 +131,8 @@ impl std::error::Error for Failure {}
 /// Runs one seed to its end.
 ///
 /// # Errors
-/// The first broken promise, or the first panic of storage, shard or the simulated disk, with the
-/// last `events` events before it.
+/// The first violated guarantee, or the first panic of storage, shard or the simulated disk, with
+/// the last `events` events before it.
 pub fn run(seed: u64, events: usize) -> Result<Report, Box<Failure>> {
     run_after(|| {}, seed, events)
 }
@@ -176,7 +181,8 @@ fn run_on_this_thread(
     }
 }
 
-/// What the disk answered with an error last: often the cause, and never told by the actors.
+/// Formats the most recent failed disk operations. They often explain a failure, and the actors do
+/// not log them.
 fn failed_operations(world: &World) -> String {
     let trace = world.sim.disk().trace();
     let failed: Vec<&Event> = trace.iter().filter(|event| event.errno.is_some()).collect();
@@ -212,17 +218,18 @@ fn run_processes(world: &Rc<World>, rng: &mut Rng) {
     assert!(ended.is_some(), "nothing halts the last life");
 }
 
-/// Where a life is to end.
+/// The point at which a process ends.
 enum ProcessEnd {
     Completion,
-    /// After so many polls of tasks.
+    /// After the given number of task polls.
     AtStep(u64),
-    /// When the so-many-th operation of this kind on such a file begins.
+    /// When the n-th operation of a given kind on a matching file begins.
     AtOperation(Fault),
 }
 
 impl ProcessEnd {
-    /// Journals take many steps to start, and have operations of their own.
+    /// Chooses an end for a process with journals, which take many steps to start and add disk
+    /// operations to crash in.
     fn random_journaled(rng: &mut Rng) -> Self {
         let ops = [
             (IoOp::Write, ".journal", 100),
@@ -269,7 +276,7 @@ impl ProcessEnd {
     }
 }
 
-/// One life with everything in it, and its end.
+/// Runs one process, crashes it, and injects the damage that occurs between processes.
 fn run_process_and_crash(world: &Rc<World>, rng: &mut Rng) {
     let end = if world.params.journal {
         ProcessEnd::random_journaled(rng)
@@ -278,7 +285,8 @@ fn run_process_and_crash(world: &Rc<World>, rng: &mut Rng) {
     };
     let steps = match &end {
         ProcessEnd::AtStep(steps) => *steps,
-        // A life that does not come to its end is cut short here; `ANSWERED_WITHIN` is sooner.
+        // A safety limit for a process that never finishes. `RESPONSE_TIMEOUT` normally expires
+        // first.
         _ => 5_000_000,
     };
     let halt = match end {
@@ -349,7 +357,7 @@ fn run_process_and_crash(world: &Rc<World>, rng: &mut Rng) {
     }
 }
 
-/// What was in flight at a crash.
+/// Hits a probe for each kind of operation that was in flight at a crash.
 fn hit_crash_probes(world: &World, opened: bool) {
     if !opened {
         world.hit(Probe::CrashInOpening);
@@ -380,7 +388,8 @@ fn hit_crash_probes(world: &World, opened: bool) {
     note(world.journal_ledger.is_replacing.take(), Probe::CrashInReplacement);
 }
 
-/// A life's course: open, act, wind down, hold everything against the oracle, perhaps close.
+/// The body of a process: opens the partitions, runs the actors, winds down, checks everything
+/// against the oracle, and sometimes closes.
 async fn run_process(world: &Rc<World>, opened: &Cell<bool>, rng: &mut Rng) {
     let engine = start_engine(world, rng);
     inject_recovery_faults(world, rng);
@@ -404,7 +413,7 @@ async fn run_process(world: &Rc<World>, opened: &Cell<bool>, rng: &mut Rng) {
     let actors = ActorSet::spawn_all(world, &engine, rng);
     let most_us = world.params.partitions.iter().map(|p| p.appends * (p.pause_us + 300)).max();
     let mut left_us = most_us.unwrap_or(0).min(3_000_000);
-    // Operators and readers do not end by themselves.
+    // Operators and readers never finish by themselves, so the wait has a time limit.
     while actors.running() > 0 && left_us > 0 {
         let step = left_us.min(5_000);
         world.sleep_us(step).await;
@@ -430,7 +439,7 @@ fn start_engine(world: &Rc<World>, rng: &mut Rng) -> Rc<Engine> {
     Engine::start(world, setup)
 }
 
-/// Has the journals replaced in the background. Most lives give that a moment.
+/// Starts replacing the journals in the background. Most processes wait briefly for it to finish.
 async fn replace_journals(world: &Rc<World>, engine: &Rc<Engine>, rng: &mut Rng) {
     if engine.journals.is_replaced() {
         return;
@@ -447,7 +456,8 @@ async fn replace_journals(world: &Rc<World>, engine: &Rc<Engine>, rng: &mut Rng)
     }
 }
 
-/// A life after a loss that the operator has not accepted: its victims can only be read.
+/// Runs a process after a journal loss that the operator has not accepted. The affected partitions
+/// must be read-only.
 async fn run_with_unaccepted_loss(world: &Rc<World>, engine: &Engine, rng: &mut Rng) {
     for (partition, part) in world.partitions.iter().enumerate() {
         read_all(world, partition, rng).await;
@@ -469,7 +479,8 @@ async fn run_with_unaccepted_loss(world: &Rc<World>, engine: &Engine, rng: &mut 
     }
 }
 
-/// Opens all partitions, side by side with nothing else. False where that can not be.
+/// Opens all partitions, one at a time and before any actor starts. Returns false if one cannot be
+/// opened.
 async fn open_all(world: &World, engine: &Engine) -> bool {
     for partition in 0..world.partitions.len() {
         let mut tries = 0;
@@ -491,8 +502,8 @@ async fn open_all(world: &World, engine: &Engine) -> bool {
     true
 }
 
-/// Nothing is wrong any more and nobody begins anything: everything is answered in bounded time,
-/// and then appends work again.
+/// Lifts all faults and stops new requests. Checks that outstanding requests complete in bounded
+/// time, and that appends then succeed.
 async fn wind_down(
     world: &Rc<World>,
     engine: &Rc<Engine>,
@@ -527,7 +538,8 @@ async fn wind_down(
     !world.has_failed()
 }
 
-/// One durable append, after a reopening only where the partition is poisoned.
+/// Retries a durable append until it succeeds. Reopens the partition only if it is poisoned or
+/// closed.
 async fn append_until_success(
     world: &Rc<World>,
     engine: &Rc<Engine>,
@@ -550,7 +562,7 @@ async fn append_until_success(
             AppendOutcome::Ok(_) => return,
             AppendOutcome::Poisoned(_) => reopen(world, engine, partition).await,
             AppendOutcome::Busy => world.sleep_us(1_000).await,
-            // The error of the last try before the end may still be on its way.
+            // An operation that failed just before the faults ended may still deliver its error.
             _ => world.sleep_us(100_000).await,
         }
     }
@@ -565,7 +577,8 @@ async fn close_all(world: &World, engine: &Engine) {
     engine.shut_down(world).await;
 }
 
-/// Nothing goes wrong: everything that is owed is there, appends work, all of it closes.
+/// Runs a final process without faults. All guaranteed data must be present, and appends and closes
+/// must succeed.
 async fn run_last_process(world: &Rc<World>, rng: &mut Rng) {
     let engine = start_engine(world, rng);
     world.winding_down.set(true);

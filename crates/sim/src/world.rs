@@ -20,42 +20,45 @@ use crate::oracle::{ObservedBounds, Oracle, Violation};
 use crate::params::{FaultParams, Params};
 use crate::probes::{Probe, Probes};
 
-/// One partition of the run.
+/// The simulator's state for one partition.
 pub(crate) struct PartitionState {
     pub(crate) oracle: RefCell<Oracle>,
-    /// The way in, while it is open.
+    /// `None` while the partition is not open.
     pub(crate) handle: RefCell<Option<PartitionHandle>>,
-    /// Somebody opens or closes it.
+    /// An actor is reopening or purging the partition.
     pub(crate) is_reopening: Cell<bool>,
-    /// It is being opened, and the oracle has not heard yet what came of it.
+    /// The partition is being opened, and the result has not been reported to the oracle yet.
     pub(crate) is_opening: Cell<bool>,
-    /// How often somebody began to close it: polls that wait end early then.
+    /// The number of times that a close or reopen began. A long poll may return early when that
+    /// happens.
     pub(crate) close_attempts: Cell<u64>,
-    /// The life of its id that the catalog has.
+    /// The partition's incarnation according to the simulated catalog.
     pub(crate) incarnation: Cell<u64>,
-    /// Its shard was told of a retention rule since it was opened, and may act on it.
+    /// The partition's shard has received a retention rule since the partition was opened, and may
+    /// apply it at any time.
     pub(crate) has_retention_rule: Cell<bool>,
-    /// An append was answered `Poisoned` since it was opened.
+    /// An append or flush has failed with `Poisoned` since the partition was opened.
     pub(crate) poisoned: Cell<bool>,
-    /// An append was answered `StorageFull` since it was opened.
+    /// An append has failed with `StorageFull` since the partition was opened.
     pub(crate) full: Cell<bool>,
-    /// Reads were made to fail in the life before. An opening that a crash cut short may have stepped
-    /// over what it could not read, and told nobody.
+    /// Read errors were injected into the previous process. Its recovery may have skipped
+    /// unreadable bytes and crashed before reporting that.
     pub(crate) had_read_faults: Cell<bool>,
-    /// It was opened for reading only, for want of something.
+    /// Recovery hit an error and opened the partition read-only.
     pub(crate) read_only: Cell<bool>,
-    /// A damaged journal may have lost its last batches, and the operator has not accepted that.
+    /// A damaged journal may have lost the partition's last batches, and the operator has not
+    /// accepted the loss.
     pub(crate) in_doubt: Cell<bool>,
 }
 
-/// Everything of one run.
+/// The shared state of one run.
 pub(crate) struct World {
     pub(crate) sim: Sim,
     pub(crate) params: Params,
     pub(crate) partitions: Vec<PartitionState>,
     pub(crate) injected_faults: RefCell<InjectedFaults>,
     pub(crate) journal_ledger: JournalLedger,
-    /// Nobody begins anything new.
+    /// When set, actors start no new requests.
     pub(crate) winding_down: Cell<bool>,
     history: RefCell<History>,
     probes: RefCell<Probes>,
@@ -64,7 +67,7 @@ pub(crate) struct World {
     /// Segments roll by age, and size limits apply at every seal.
     pub(crate) eager_retention: bool,
     pub(crate) sync_interval: Option<std::time::Duration>,
-    /// The highest that the clock has ever shown.
+    /// The highest time that the clock has ever shown.
     latest_us: Cell<u64>,
 }
 
@@ -92,7 +95,8 @@ impl World {
         };
         Rc::new(World {
             eager_retention: seed.is_multiple_of(2),
-            // Short, so that timed syncs meet the faults. Most seeds have none, which keeps more data unsynced.
+            // The interval is short so that timed syncs coincide with faults. Most seeds have no
+            // interval, which keeps more data unsynced.
             sync_interval: seed.is_multiple_of(5).then(|| std::time::Duration::from_millis(40)),
             sim,
             partitions: params.partitions.iter().enumerate().map(part).collect(),
@@ -117,20 +121,21 @@ impl World {
         self.history.borrow_mut().record(at_us, event);
     }
 
-    /// Takes the disk's trace into the history's hash, and forgets it.
+    /// Adds the disk's trace to the history's hash, then clears the trace.
     pub(crate) fn hash_disk_trace(&self) {
         self.history.borrow_mut().hash_disk_events(&self.sim.disk().trace());
         self.sim.disk().clear_trace();
     }
 
-    /// The highest that the clock has ever shown. To be asked before the clock steps.
+    /// Updates and returns the highest time that the clock has ever shown. Must be called before
+    /// the clock is stepped.
     pub(crate) fn latest_us(&self) -> u64 {
         self.latest_us.set(self.latest_us.get().max(self.sim.clock().now_us()));
         self.latest_us.get()
     }
 
-    /// Whether this may have poisoned a partition: what an opening meets does that, too, where it
-    /// leaves a partition that takes no appends.
+    /// Whether `cause` is a valid reason for the partition to be poisoned. That includes a recovery
+    /// error that left it read-only, and an unaccepted journal loss.
     pub(crate) fn may_poison(&self, partition: usize, cause: IoCause) -> bool {
         let allowed = self.injected_faults.borrow();
         let part = &self.partitions[partition];
@@ -139,15 +144,15 @@ impl World {
             || part.in_doubt.get() && cause.op == IoOp::Read && cause.errno.is_none()
     }
 
-    /// True where nothing goes wrong in this run but crashes.
+    /// Whether the run has no faults other than crashes and corrupt indexes, and enough buffers.
     pub(crate) fn is_fault_free(&self) -> bool {
         let indexes = self.params.wrongs.indexes;
         self.params.wrongs == FaultParams { indexes, ..FaultParams::default() }
             && !self.injected_faults.borrow().may_lack_buffers
     }
 
-    /// Holds where a partition says it stands against what is known. `known` is what was
-    /// observed before it was asked. False where that is broken.
+    /// Checks a partition's watermarks against the oracle. `known` holds the bounds observed before
+    /// the request was sent. Fails the run and returns false on a violation.
     pub(crate) fn check_watermarks(
         &self,
         partition: usize,
@@ -198,7 +203,7 @@ impl World {
         self.history.borrow().format_recent()
     }
 
-    /// Keeps the first failure and ends the life.
+    /// Records the violation, unless there is an earlier one, and ends the process.
     pub(crate) fn fail(&self, violation: Violation) {
         self.log_event(&format!("BROKEN: {violation}"));
         self.failure.borrow_mut().get_or_insert(violation);
@@ -215,7 +220,7 @@ impl World {
         self.failure.borrow_mut().take()
     }
 
-    /// Runs `body`; `None` as soon as anybody failed.
+    /// Runs `body`, but returns `None` as soon as any task reports a failure.
     pub(crate) async fn unless_failed<T>(&self, body: impl Future<Output = T>) -> Option<T> {
         let mut body = pin!(body);
         poll_fn(|cx| {
@@ -236,19 +241,19 @@ impl World {
         self.sim.clock().sleep(Duration::from_micros(us)).await;
     }
 
-    /// A pause of up to `most_us`, often none at all.
+    /// Sleeps for up to `most_us`. A third of the calls do not sleep at all.
     pub(crate) async fn pause(&self, rng: &mut Rng, most_us: u64) {
         if rng.chance(2, 3) {
             self.sleep_us(rng.below(most_us + 1)).await;
         }
     }
 
-    /// The partition's way in, if it is open.
+    /// Returns the partition's handle, if it is open.
     pub(crate) fn handle(&self, partition: usize) -> Option<PartitionHandle> {
         self.partitions[partition].handle.borrow().clone()
     }
 
-    /// What `future` gives, unless virtual time runs out first.
+    /// Returns the output of `future`, or `None` if `limit` passes first in virtual time.
     pub(crate) async fn timeout<T>(
         &self,
         limit: Duration,

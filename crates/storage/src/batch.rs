@@ -1,4 +1,5 @@
-//! A batch on its way into a log: admitted bytes, how sure the caller wants to be, and the answer.
+//! The types of an append: the verified batch, the requested durability level, and the
+//! acknowledgement.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -29,16 +30,19 @@ pub enum Ack {
     Durable,
 }
 
-/// Memory for the checksums that an admitted batch carries to its owner, used again and again: it
-/// is taken where a batch is admitted and comes back where it is stamped, on whatever threads. A
-/// producer that appends steadily then allocates nothing here. Clones are the same memory.
+/// A pool of reusable buffers for the checksums that an admitted batch carries to its partition. A
+/// buffer is taken when a batch is admitted and returned when the batch is stamped, possibly on
+/// another thread. A producer that appends steadily therefore allocates nothing here. Clones share
+/// the pool.
 #[derive(Debug, Clone, Default)]
 pub struct Scratch {
-    /// Locked for a move only, so that neither side waits for the other's work.
+    /// The free buffers. The lock is held only for a push or a pop, so neither thread waits for the
+    /// other's work.
     free_buffers: Arc<Mutex<Vec<Vec<u8>>>>,
 }
 
-/// Pieces of memory that wait for a batch, at most, and bytes of each: 1 MiB together.
+/// The maximum number of free buffers in the pool, and the maximum capacity of each: 1 MiB in
+/// total.
 const FREE_BUFFERS_MAX: usize = 64;
 const FREE_BUFFER_BYTES_MAX: usize = 16 << 10;
 
@@ -56,7 +60,8 @@ impl Scratch {
     }
 }
 
-/// A verified producer batch, ready to cross to its owner. The bytes are shared, not copied.
+/// A verified producer batch, ready to be sent to the shard that owns its partition. The bytes are
+/// shared, not copied.
 #[derive(Debug)]
 pub struct AdmittedBatch {
     admitted: Admitted,
@@ -76,8 +81,9 @@ pub struct Position {
 }
 
 impl AdmittedBatch {
-    /// Verifies `bytes`, which must be exactly one batch: layout, counts, reserved zeros and both
-    /// checksums in one pass (message-batches.md). Refused bytes name the field and its position.
+    /// Verifies that `bytes` is exactly one batch, checking the layout, the counts, the reserved
+    /// zeros and both checksums in one pass (message-batches.md). An error names the invalid field
+    /// and its position.
     pub fn admit(bytes: Bytes) -> Result<Self, FormatError> {
         let admitted = admit_with(&bytes, Vec::new())?;
         Ok(AdmittedBatch {
@@ -89,8 +95,8 @@ impl AdmittedBatch {
         })
     }
 
-    /// [`AdmittedBatch::admit`] in memory of `scratch`. It goes back there when the batch is
-    /// stamped, and is freed where that never happens.
+    /// Like [`AdmittedBatch::admit`], but uses a buffer from `scratch`. The buffer is returned to
+    /// `scratch` when the batch is stamped, or freed if the batch is never stamped.
     pub fn admit_in(bytes: Bytes, scratch: &Scratch) -> Result<Self, FormatError> {
         if !Admitted::needs_scratch(&bytes) {
             return AdmittedBatch::admit(bytes);
@@ -112,7 +118,8 @@ impl AdmittedBatch {
         Ok(AdmittedBatch { admitted, bytes, scratch, is_stamped: false, required_position: None })
     }
 
-    /// The batch as it was admitted, without its stamp.
+    /// The batch's bytes as they were admitted, without the offset and timestamp that the log
+    /// assigns.
     pub fn bytes(&self) -> &Bytes {
         &self.bytes
     }
@@ -138,7 +145,7 @@ impl AdmittedBatch {
         self.required_position.is_none_or(|position| position.incarnation == incarnation())
     }
 
-    /// The header, if the batch keeps it.
+    /// The batch's header, if the batch is already stamped and is to be stored verbatim.
     pub(crate) fn stamped_header(&self) -> Option<&BatchHeader> {
         self.is_stamped.then(|| self.admitted.header())
     }
@@ -148,7 +155,7 @@ impl AdmittedBatch {
         self.bytes.len()
     }
 
-    /// Always false: a batch holds its header at least.
+    /// Always false, because a batch contains at least its header.
     pub fn is_empty(&self) -> bool {
         self.bytes.is_empty()
     }
@@ -158,7 +165,8 @@ impl AdmittedBatch {
         self.admitted.message_count()
     }
 
-    /// The stored header as bytes and as fields, and the batch whose header it replaces.
+    /// Assigns the partition, offset and timestamp. Returns the new header, both encoded and
+    /// parsed, and the batch's bytes, which still begin with the old header.
     #[inline]
     pub(crate) fn stamp(
         mut self,
@@ -187,9 +195,9 @@ pub struct Appended {
     pub message_count: u32,
 }
 
-/// Where the answer to one append goes. Called exactly once, on the partition's thread; must not
-/// block and must not call back into the partition.
+/// The callback that receives the result of one append. It is called exactly once, on the
+/// partition's thread. It must not block and must not call back into the partition.
 pub trait Answer: 'static {
-    /// Takes the answer.
+    /// Receives the result of the append.
     fn answer(self, result: Result<Appended, AppendError>);
 }

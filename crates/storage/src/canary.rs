@@ -1,41 +1,42 @@
-//! Bugs on demand: known mistakes that the simulator must catch, so that its silence means something.
+//! Deliberate bugs ("canaries") that tests switch on, to prove that the simulator detects them.
 //!
-//! Only the feature `canary` builds them, and only the tests of this crate and of `corelog-sim` enable that. In
-//! every other build [`is`] is the constant `false`. A bug is switched on for the calling thread.
+//! They are compiled only with the feature `canary`, which only the tests of this crate and of
+//! `corelog-sim` enable. In every other build [`is`] is the constant `false`. A bug is switched on
+//! for the calling thread only.
 //!
-//! To add one: a variant that says what goes wrong, `canary::is(..)` at the place where the mistake
-//! would be made, and a line in `crates/sim/tests/sim/canaries.rs`.
+//! To add a canary, add a variant that describes the bug, a `canary::is(..)` check where the bug
+//! would occur, and a line in `crates/sim/tests/sim/canaries.rs`.
 
-/// A mistake.
+/// A deliberate bug that a test can switch on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[cfg_attr(not(feature = "canary"), expect(unreachable_pub, reason = "the feature shows it"))]
 pub enum Canary {
-    /// An append is answered as `Written` or `Durable` when it is appended.
+    /// An append is acknowledged as `Written` or `Durable` while it is only in memory.
     EarlyAck,
-    /// `durable`, and the mark after it (an O_DSYNC write that makes only itself durable), move over
-    /// writes that no sync has covered.
+    /// The segment's sync is skipped, so the `durable` watermark and the stored durable mark cover
+    /// unsynced writes. (The mark is stored with O_DSYNC, which does not sync other writes.)
     SkippedSync,
     /// Recovery begins at an index entry above the durable mark.
     TrustedIndex,
-    /// Retention drops what a consumer has not read.
+    /// Retention deletes messages that a consumer has not read.
     IgnoredBarrier,
     /// Segments are unlinked before the first retained offset is durable.
     EarlyUnlink,
-    /// A consumer's offset is answered as durable when it is in memory.
+    /// A consumer's offset is acknowledged as durable while it is only in memory.
     EarlyOffset,
     /// A truncation is acknowledged before the shortened segment is synced.
     UnsyncedCut,
     /// A truncation removes batches that the durable mark still covers.
     HighMark,
-    /// A journaled append is answered as `Durable` when it is written.
+    /// A journaled append is acknowledged as `Durable` when it is written but not yet synced.
     UnsyncedJournal,
-    /// The journal's head passes batches that are not drained.
+    /// The journal reuses the space of batches that have not been drained to their segments.
     EarlyReuse,
     /// A batch enters the journal although its predecessors in the segment are not durable.
     UnanchoredJournal,
     /// A drain releases its batches before the segment is synced.
     UnsyncedDrain,
-    /// Replay leaves out a partition's last batch.
+    /// Journal replay skips a partition's last batch.
     SkippedReplay,
     /// A segment is evicted before it is published.
     EarlyEviction,
@@ -49,11 +50,12 @@ pub enum Canary {
     UnsyncedRepair,
     /// A directory accepts changes after a failed sync.
     NoLatch,
-    /// Every change of the manifest takes only one slot.
+    /// Every change of the manifest is written to only one of its two slots.
     OneSlot,
-    /// Recovery stores its evidence after it has changed the log.
+    /// Recovery changes the log before it has stored its record of the damage.
     LateEvidence,
-    /// A one-off command, a backup or a fenced directory may delete.
+    /// Deletion is allowed in a one-off command, a backup or a fenced directory, although their
+    /// state may be outdated.
     UnprovenDeletion,
 }
 
@@ -62,7 +64,7 @@ thread_local! {
     static SET: std::cell::Cell<Option<Canary>> = const { std::cell::Cell::new(None) };
 }
 
-/// Switches a mistake on, or all off, for this thread.
+/// Switches one canary on for this thread, or all of them off with `None`.
 #[cfg(feature = "canary")]
 pub fn set(canary: Option<Canary>) {
     SET.set(canary);

@@ -1,12 +1,13 @@
-//! A partition's condition, and the table of what each condition allows.
+//! A partition's condition, and the table of which operations each condition allows.
 //!
 //! The table follows four rules, from which `tests` derives every cell:
 //!
-//! 1. Delete only when the policy, the consumer offsets and the ownership are known to be current. A backup
-//!    assigns no offset until it has been compared with its bucket. `tier::permit` applies this rule.
-//! 2. A log proves its history: it is not ready while it may lack messages or hold those of another history.
-//! 3. What is unproven is kept: no loss is accepted while another copy may have the messages.
-//! 4. A result is complete, or fails: a backup or a hand-over needs all that the log should hold.
+//! 1. Delete only when the policy, the consumer offsets and the ownership are known to be current.
+//!    A backup assigns no offset until it has been compared with its bucket. `tier::permit` applies
+//!    this rule.
+//! 2. A log is not ready while it may lack messages, or may hold messages of a diverged history.
+//! 3. No loss is accepted while another copy may have the messages.
+//! 4. A backup or a hand-over either includes every message that the log should hold, or fails.
 
 #[cfg(test)]
 mod tests;
@@ -17,54 +18,57 @@ use std::rc::Rc;
 
 use crate::signal::Signal;
 
-/// What limits an open partition, in ascending order of severity. Its message names the remedy.
+/// A state that restricts an open partition, in ascending order of severity. Its error message
+/// names the remedy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
 #[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub enum Condition {
-    /// Nothing limits it.
+    /// The partition has no restriction.
     #[error("the partition is serving")]
     Serving,
-    /// It has evicted segments, and was opened without an object store.
+    /// The partition has evicted segments, but was opened without an object store.
     #[error("messages are in an object store, and none is configured; restart with --tier")]
     NoStore,
-    /// Its first comparison with the bucket is expected to succeed soon.
+    /// The partition is comparing its files with the bucket for the first time, which is expected
+    /// to succeed soon.
     #[error("the partition is comparing its files with the bucket; retry")]
     Reconciling,
-    /// It does not know yet whether the bucket holds later offsets.
+    /// The partition does not know yet whether the bucket holds later offsets.
     #[error("the partition is reading the bucket's manifest; retry")]
     Starting,
-    /// It is a replica that may lack messages which another one holds.
+    /// The partition is a replica that may lack messages which another replica holds.
     #[error(
         "the partition is checking its files, and copying what they lack from other replicas; the \
          event repair_failed names any obstacle"
     )]
     Refilling,
-    /// It is about to close, and completes only the requests that do not wait.
+    /// The partition is about to close, and completes only the requests that do not have to wait.
     #[error("the partition is closing; open it again")]
     Stopping,
-    /// It is closed.
+    /// The partition is closed.
     #[error("the partition is closed; open it again")]
     Closed,
-    /// Its consumer offsets could not be read. It tries again every second.
+    /// The consumer offsets could not be read. The read is retried every second.
     #[error(
         "the consumer offsets cannot be read; make the file consumer_offsets readable, or upgrade \
          if a newer release wrote it"
     )]
     OffsetsUnread,
-    /// It is part of a tiered directory's backup, and no take-over has compared it with the bucket.
+    /// The partition is part of a tiered directory's backup, and `tier take-over` has not compared
+    /// it with the bucket yet.
     #[error(
         "this directory is a backup, and accepts no sends until it has been compared with its bucket; \
          stop the broker and run `corelog-broker tier take-over` with its --data and --tier; if the \
          bucket is lost, add --keep-local and name an empty one"
     )]
     RestoredBackup,
-    /// The bucket holds other messages at its offsets.
+    /// The bucket and the partition hold different messages at the same offsets.
     #[error(
         "the bucket holds other messages; stop the broker and run `corelog-broker tier take-over`"
     )]
     Diverged,
-    /// The bucket holds the offsets that it would assign next, or it is part of an outdated directory and
-    /// could not be compared in time.
+    /// The bucket already holds the offsets that the partition would assign next, or the partition
+    /// is part of an outdated directory and could not be compared with the bucket in time.
     #[error(
         "the bucket holds later messages, or cannot be compared with this outdated directory; stop \
          the broker and run `corelog-broker tier take-over`"
@@ -76,19 +80,20 @@ pub enum Condition {
          running broker does by itself"
     )]
     Poisoned,
-    /// Its last batches may have been in a journal that is missing or damaged.
+    /// The partition's last batches may have been in a journal that is missing or damaged.
     #[error(
         "the partition is read-only because part of its journal is lost; restore the journal and \
          restart, or accept the loss with `corelog-broker losses`"
     )]
     JournalLost,
-    /// Its directory is missing or empty.
+    /// The partition's directory is missing or empty.
     #[error(
         "the partition has lost its files, and only serves what the bucket holds; put back its \
          directory and restart, or accept the loss with `corelog-broker losses`"
     )]
     DirectoryLost,
-    /// Its active segment or its journal is no longer at its path. This ends if the same file returns.
+    /// The active segment or the journal is no longer at its path. The condition ends if the same
+    /// file is moved back.
     #[error(
         "the partition's directory, active segment or journal was removed, moved or replaced; move the \
          original back, or restart and then accept any loss with `corelog-broker losses`"
@@ -96,7 +101,7 @@ pub enum Condition {
     FilesRemoved,
 }
 
-/// What a [`Condition`] allows, delays or refuses.
+/// An operation that a [`Condition`] allows, delays or refuses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[cfg_attr(not(feature = "exhaustive"), non_exhaustive)]
 pub enum Operation {
@@ -106,28 +111,28 @@ pub enum Operation {
     Poll,
     /// Poll evicted messages.
     Fetch,
-    /// Continue a scrub, or a poll that waits.
+    /// Continue a scrub or a long poll.
     LongRead,
-    /// Conclude that the bucket lacks damaged messages too.
+    /// Conclude that damaged messages are lost, because the bucket lacks them too.
     ConfirmLoss,
     /// Record that a loss is accepted.
     AcceptLoss,
-    /// Delete segments or objects. A start that the cluster or the bucket has recorded is applied even
-    /// if the log is not known to match the bucket.
+    /// Delete segments or objects. A start offset that the cluster or the bucket has recorded is
+    /// applied even if the log is not known to match the bucket.
     Trim,
     /// Read the bucket's manifest, upload, evict and repair.
     Maintain,
     /// Take a snapshot for a backup.
     Backup,
-    /// Rely on the bucket to receive the whole log.
+    /// Hand the log over to the bucket, relying on all of it being uploaded.
     HandOver,
     /// Report the node as ready.
     Ready,
-    /// Apply the retention policy. A pass that may not proceed deletes nothing.
+    /// Apply the retention policy. A retention pass that is not allowed deletes nothing.
     Retain,
 }
 
-/// The event that ends a wait. None needs an operator.
+/// The event that a delayed operation waits for. None of these events requires an operator.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum Event {
@@ -142,20 +147,20 @@ pub enum Event {
 pub enum Verdict {
     /// The operation runs.
     Proceed,
-    /// It is decided after the event.
+    /// The operation waits for the event, and is then checked again.
     Wait(Event),
-    /// It fails at once.
+    /// The operation fails immediately.
     Fail(Condition),
 }
 
-/// What ends a [`Condition`].
+/// The way in which a [`Condition`] is resolved.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Remedy {
-    /// The partition ends it by itself, so a refused call can be repeated.
+    /// The partition resolves the condition by itself, so a refused call can be retried.
     Retry,
-    /// A program opens the partition again.
+    /// The application must reopen the partition.
     Reopen,
-    /// An operator follows its message.
+    /// An operator must follow the instructions in the condition's error message.
     Operator,
 }
 
@@ -200,14 +205,14 @@ impl Condition {
         self.verdicts_and_remedy().0[operation as usize]
     }
 
-    /// What ends this condition.
+    /// Returns how this condition is resolved.
     pub fn remedy(self) -> Remedy {
         self.verdicts_and_remedy().1
     }
 }
 
-/// The conditions that hold for one partition. Their causes are independent, so several can hold at
-/// once, and the strictest verdict counts.
+/// The set of conditions that hold for one partition. Their causes are independent, so several can
+/// hold at once. The strictest verdict applies.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct ConditionSet(u16);
 
@@ -227,7 +232,7 @@ impl ConditionSet {
         Condition::ALL.iter().copied().filter(move |it| self.holds(*it))
     }
 
-    /// For reports only: a less severe condition may have a stricter verdict.
+    /// Use this for reporting only, because a less severe condition may have a stricter verdict.
     pub(crate) fn most_severe(self) -> Condition {
         self.iter().max().unwrap_or(Condition::Serving)
     }
@@ -290,7 +295,8 @@ impl PartitionStatus {
         }
     }
 
-    /// Ends once `operation` no longer has to wait, or the partition has stopped reading its bucket.
+    /// Waits until `operation` is allowed or refused, or until the partition has stopped reading
+    /// its bucket.
     pub(crate) async fn wait_until_decided(&self, operation: Operation) {
         while matches!(self.verdict(operation), Verdict::Wait(_))
             && self.allows(Operation::Maintain)
@@ -299,7 +305,7 @@ impl PartitionStatus {
         }
     }
 
-    /// Ends once `operation` is refused.
+    /// Waits until `operation` is refused.
     pub(crate) async fn wait_until_refused(&self, operation: Operation) {
         while self.check(operation).is_ok() {
             self.changed.wait().await;

@@ -1,15 +1,16 @@
-//! What a topic asks of its partitions' logs, and what a shard's partitions may use together.
+//! The configuration of a partition's log, and the resource limits that a shard's partitions share.
 
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// Smallest segment that may be configured, bytes.
+/// The smallest segment size that can be configured, in bytes.
 pub const SEGMENT_BYTES_MIN: u64 = 1 << 20;
-/// Largest segment that may be configured, bytes.
+/// The largest segment size that can be configured, in bytes.
 pub const SEGMENT_BYTES_MAX: u64 = 1 << 30;
 
-/// An entry of this name in a partition's empty directory lets it continue without its files, once.
-/// Opening that entry instead of the directory is the same as `Partition::open_lost`.
+/// The name of an entry that, placed in a partition's empty directory, lets the partition start
+/// once without its lost files. Opening the path of that entry instead of the directory is the same
+/// as calling `Partition::open_lost`.
 pub const ACCEPT_LOSS: &str = corelog_format::ACCEPT_LOSS;
 
 /// How one partition's log behaves. Fixed while the partition is open.
@@ -19,21 +20,22 @@ pub struct LogConfig {
     /// never split, so a sealed file is at most one batch longer.
     /// A multiple of 512 in 1 MiB..=1 GiB. Default 1 GiB.
     pub segment_bytes: u64,
-    /// Durable BEFORE an append is answered, whatever the thresholds say; polls end at `durable`.
-    /// Default false.
+    /// Whether every append is made durable before it is acknowledged, regardless of the flush
+    /// thresholds. Polls then end at the `durable` watermark. Default false.
     pub enforce_fsync: bool,
-    /// Buffered messages are sent to the device when this many wait, at the latest.
+    /// Buffered messages are written to the device at the latest when there are this many.
     /// 1..=16,777,216. Default 1,024.
     pub messages_required_to_save: u32,
-    /// Buffered bytes are sent to the device when this many wait, at the latest.
-    /// 1..=1 GiB. Default 1 MiB.
+    /// Buffered bytes are written to the device at the latest when there are this many. 1..=1 GiB.
+    /// Default 1 MiB.
     pub size_of_messages_required_to_save: u64,
-    /// Reserve a whole segment's space when it is created, instead of growing steps. Default false.
+    /// Whether a segment's whole size is allocated when it is created, instead of in growing steps.
+    /// Default false.
     pub preallocate_segments: bool,
     /// Buffered bytes are sent to the device after this long, at the latest. Default 5 ms.
     pub flush_after: Duration,
-    /// One index entry at the first batch that starts at or after each step of log, bytes.
-    /// 4 KiB..=1 GiB. Default 64 KiB.
+    /// The spacing of index entries, in bytes of the log. The first batch that starts at or after
+    /// each step gets an entry. 4 KiB..=1 GiB. Default 64 KiB.
     pub index_step: u64,
     /// Check both checksums of every batch that is read from the disk. Default true; false checks
     /// only the layout.
@@ -56,7 +58,8 @@ impl Default for LogConfig {
 }
 
 impl LogConfig {
-    /// Refuses values outside of their limits, naming the option, before any file is touched.
+    /// Checks that every option is within its limits, without touching any file. An error names the
+    /// invalid option.
     pub fn validate(&self) -> Result<(), ConfigError> {
         let within = |option, value: u64, min: u64, max: u64| {
             if (min..=max).contains(&value) {
@@ -81,17 +84,18 @@ impl LogConfig {
     }
 }
 
-/// Where a partition lives and which one it is.
+/// A partition's location on disk and its identity.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Place {
-    /// An existing directory above `dir`; directories between the two are created, durably. If it is
-    /// `dir` itself, a missing directory is an error.
+    /// An existing ancestor of `dir`. Missing directories between the two are created durably. If
+    /// `root` equals `dir`, a missing directory is an error.
     pub root: PathBuf,
     /// The partition's directory.
     pub dir: PathBuf,
     /// The id that is stamped into every batch.
     pub partition_id: u32,
-    /// Raised whenever the id begins a new life; a directory of another incarnation is refused.
+    /// A number that increases whenever the partition is purged or recreated. A directory of
+    /// another incarnation is refused.
     pub incarnation: u64,
 }
 
@@ -109,37 +113,40 @@ pub struct ConfigError {
     pub max: u64,
 }
 
-/// What all partitions of one shard may use together; fixed at open.
+/// The resource limits that all partitions of one shard share. They are fixed at startup.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SharedLimits {
-    /// Buffers kept for readers, bytes: dispatched ones of the tails, and what was read and read
-    /// ahead from files. Each of the two is left half of it. Default 32 MiB.
+    /// The size of the read cache, in bytes. It holds recently written buffers, and data that was
+    /// read or read ahead from files. Each of the two kinds is guaranteed half of it. Default 32
+    /// MiB.
     pub cache_bytes: usize,
     /// Open files kept for reading segments. Default 256.
     pub open_files: usize,
-    /// Open files of active segments. Where more partitions are appended to at a time, one that has
-    /// nothing on its way closes its file, and opens it again for its next append. Default 1,024.
+    /// The maximum number of open files of active segments. If more partitions are being appended
+    /// to, a partition without I/O in flight closes its file, and reopens it for its next append.
+    /// Default 1,024.
     pub active_files: usize,
     /// Largest single write, bytes: a power of two from 4 KiB. Default 1 MiB.
     pub write_bytes: usize,
     /// Writes in flight for one partition. Default 8.
     pub writes_in_flight: usize,
-    /// A write starts only while less than this is being written, however fast the device is. Hung writes
-    /// do not count. Default 8 MiB.
+    /// The limit on the bytes of writes in flight. A write starts only below this limit, however
+    /// fast the device is. Hung writes do not count. Default 8 MiB.
     pub flying_bytes: usize,
-    /// Largest single read for a poll, bytes: a power of two from 4 KiB (a batch, or a step of the
-    /// index, that is longer is read whole). Default 1 MiB.
+    /// The largest single read for a poll, in bytes: a power of two, at least 4 KiB. A longer batch
+    /// or index step is still read whole. Default 1 MiB.
     pub read_bytes: usize,
-    /// Bytes read ahead of one sequential reader, within half of `cache_bytes` for all of them; 0
-    /// reads nothing ahead. Default 8 MiB.
+    /// The bytes that are read ahead of one sequential reader; 0 disables read-ahead. All readers
+    /// together use at most half of `cache_bytes`. Default 8 MiB.
     pub read_ahead_bytes: usize,
-    /// Buffers that polls hold while they wait for more, bytes; beyond it a poll ends with what it
-    /// has. Default 32 MiB.
+    /// The bytes of buffers that polls may hold while they wait for further reads. Above this
+    /// limit, a poll returns the messages that it already has. Default 32 MiB.
     pub held_bytes: usize,
     /// Consumers and groups that may have stored an offset in one partition, at most 1,048,573.
     /// Default 10,000.
     pub consumers: usize,
-    /// Loaded indexes of sealed segments, all partitions together. Default 64.
+    /// The maximum number of indexes of sealed segments in memory, across all partitions.
+    /// Default 64.
     pub loaded_indexes: usize,
 }
 

@@ -6,8 +6,9 @@ use crate::repair_source::RepairSource;
 
 /// A replication layer. Its methods are called on the shards' threads and must not block.
 pub trait Coordinator: Send + Sync + 'static {
-    /// Retention would delete segments of the partition with this incarnation. It is repeated about once
-    /// a second. Nothing is deleted until the coordinator sets the partition's start.
+    /// Reports that retention would delete segments of the partition with this incarnation. The
+    /// call is repeated about once a second. Nothing is deleted until the coordinator sets the
+    /// partition's start offset.
     fn retention_due(&self, incarnation: u64);
 
     /// The other copies of the partition with this incarnation.
@@ -38,12 +39,12 @@ impl CoordinatorSlot {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Deletion {
-    /// Those that the topic's retention releases.
+    /// The segments that the topic's retention policy allows to be deleted.
     Retention {
         /// Expiry uses this time, in microseconds since the Unix epoch, or the engine's if that is earlier.
         now_us: u64,
     },
-    /// This many, as far as consumers have read them.
+    /// The given number of oldest segments, but only if consumers have read them.
     Oldest(u32),
 }
 
@@ -53,6 +54,7 @@ pub enum Deletion {
 pub struct PlannedStart {
     /// The first retained offset.
     pub offset: u64,
-    /// The plan holds only while no consumer has stored an offset below `offset - 1`.
+    /// Whether the plan preserves unread messages. If so, it is valid only while no consumer has
+    /// stored an offset below `offset - 1`.
     pub spares_unread: bool,
 }

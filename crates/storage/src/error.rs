@@ -1,7 +1,7 @@
-//! What can go wrong, one small enum per operation.
+//! The errors of a partition, with one small enum per operation.
 //!
-//! Errors that share their cause through an `Arc` implement `source` by hand: `thiserror` would return
-//! the `Arc`, which callers cannot downcast to `IoError`.
+//! Errors that share their cause through an `Arc` implement `source` by hand: `thiserror` would
+//! return the `Arc`, which callers cannot downcast to `IoError`.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -22,12 +22,13 @@ pub struct Fault {
     pub since_us: u64,
     /// What failed.
     pub error: IoError,
-    /// `Poisoned`, or the loss that a reopening cannot undo.
+    /// `Poisoned`, or a condition that describes a loss which reopening the partition cannot undo.
     pub condition: Condition,
 }
 
 impl Fault {
-    /// The message with `advice` to reopen, unless that cannot help. Then the error names the remedy.
+    /// Formats the fault with `advice` to reopen the partition. If reopening cannot help, the
+    /// advice is left out, because the error itself names the remedy.
     fn message_with_advice(&self, advice: &str) -> String {
         match self.condition.remedy() {
             Remedy::Operator => self.error.to_string(),
@@ -66,7 +67,8 @@ pub enum AppendError {
     #[display("the stored consumer offsets cannot be read, nothing stored; {}", retry_message(_0))]
     Offsets(Arc<IoError>),
     /// A write or sync of this partition failed. The batch may or may not be stored. The partition
-    /// takes no more appends until it is reopened; what was written before is still served.
+    /// refuses appends until it is reopened, but still serves the batches that were written
+    /// earlier.
     #[display("{}", _0.message_with_advice("the partition refuses appends after a fault; reopen it"))]
     Poisoned(Arc<Fault>),
     /// The partition is closed or closing. Nothing of the batch was stored.
@@ -114,11 +116,13 @@ pub enum AppendError {
         /// The batch's `base_timestamp`.
         found: u64,
     },
-    /// A conditional append found the log ending at this offset. A shard reports its own variant.
+    /// A conditional append expected another offset; the log ends at this one. The shard layer
+    /// converts this to its own error.
     #[doc(hidden)]
     #[display("the log ends at offset {_0}, not at the expected one; nothing stored")]
     Conflict(u64),
-    /// A conditional append names another incarnation. A shard reports its own variant.
+    /// A conditional append expected another incarnation. The shard layer converts this to its own
+    /// error.
     #[doc(hidden)]
     #[display("the partition was purged or recreated, nothing stored; look up its new incarnation")]
     Replaced,
@@ -160,7 +164,7 @@ pub enum PollError {
         position: u64,
         /// The offset at which to resume after the damage, or `None` if nothing follows.
         resume_offset: Option<u64>,
-        /// What is wrong there.
+        /// The details of the damage.
         why: FormatError,
     },
     /// The device failed to read some bytes. A retry may succeed.
@@ -205,15 +209,15 @@ impl PollError {
         error.source.get_ref()?.downcast_ref().copied()
     }
 
-    /// True if nothing is stored at the offset, as in a hole that a replica has yet to fill. It is false for
-    /// bytes that are corrupt, unreadable or cut off inside a batch.
+    /// Whether nothing is stored at the offset, as in a hole that a replica has yet to fill.
+    /// Returns false for bytes that are corrupt, unreadable or truncated inside a batch.
     pub fn is_hole(&self) -> bool {
         let PollError::Corrupt { why, .. } = self else { return false };
         why.field == HOLE_FIELD || why.kind == SEGMENT_ENDED_EARLY
     }
 }
 
-/// The field that the error for a missing segment names.
+/// The `field` of the `FormatError` that reports a missing segment.
 pub(crate) const HOLE_FIELD: &str = "first_offset";
 /// The error for a file that ends between two batches, before the next segment begins.
 pub(crate) const SEGMENT_ENDED_EARLY: FormatErrorKind =
@@ -258,7 +262,7 @@ pub enum OpenError {
     Manifest {
         /// The manifest's path.
         path: PathBuf,
-        /// What is wrong with it.
+        /// The reason why the manifest cannot be used.
         #[source]
         why: ManifestError,
     },
@@ -318,13 +322,14 @@ impl From<IoError> for OpenError {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ReopenError {
-    /// The partition has had no fault. Nothing was done; go on using it.
+    /// The partition has had no fault. Nothing was done, and it can still be used.
     #[error("the partition has no fault, so it was not reopened; keep using it")]
     NotPoisoned,
     /// The partition is closed or closing. Open it instead.
     #[error("the partition is closed; open it instead")]
     Closed,
-    /// The old life has ended, and recovery failed. Nothing is served until opening succeeds.
+    /// The poisoned partition was closed, and recovery then failed. Nothing is served until the
+    /// partition is opened successfully.
     #[error("recovery failed and the partition stays closed: {0}")]
     Open(#[source] OpenError),
 }

@@ -1,6 +1,6 @@
 //! One partition's log on one core.
 //!
-//! Each folder imports only from those below it:
+//! Each folder imports only from the folders listed below it:
 //!
 //! | folder | responsibility |
 //! | --- | --- |
@@ -15,8 +15,8 @@
 //! | `tier` | the object store: ownership, uploads, and the cache of remote reads |
 //! | `segment` | segment files and their indexes |
 //!
-//! Nothing here knows another core, a thread or a runtime: disk, clock and tasks come through the
-//! traits of `corelog-io`, real or simulated.
+//! This crate does not depend on threads or on a runtime. It reaches the disk, the clock and tasks
+//! through the traits of `corelog-io`, which have real and simulated implementations.
 #![forbid(unsafe_code)]
 
 mod appender;

@@ -1,4 +1,4 @@
-//! What a partition has to tell at once, whether or not anybody asks it for something.
+//! Events that a partition reports to its observer as they happen, independently of any request.
 
 use std::path::Path;
 
@@ -10,37 +10,37 @@ use crate::policy::RetentionHold;
 use crate::repair_source::RepairError;
 use crate::tier_error::TierError;
 
-/// News of a partition.
+/// An event in a partition.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum Notice<'a> {
     /// A write or a sync has failed: the partition takes no more appends.
     Poisoned(&'a Fault),
-    /// Appends are refused for want of space, from now on.
+    /// Appends are now refused for lack of disk space.
     StorageFull(&'a IoError),
-    /// There is space again.
+    /// Disk space is available again.
     SpaceIsBack,
-    /// An append is refused since the file that it needs could not be opened or made: for want of
-    /// descriptors, for instance. The next one tries again.
+    /// An append was refused because its segment file could not be opened or created, for example
+    /// for lack of file descriptors. The next append tries again.
     NoFile(&'a IoError),
-    /// The durable mark, which an opening after a crash begins at, could not be stored. It lags; that
-    /// is tried again.
+    /// The durable mark, where recovery starts after a crash, could not be stored. The stored mark
+    /// lags until a retry succeeds.
     MarkLags(&'a IoError),
-    /// What consumers have stored could not be read at the opening: appends are refused, and nothing
-    /// is dropped, until it is. That is tried again each second.
+    /// The consumer offsets could not be read when the partition was opened. The read is retried
+    /// every second. Until it succeeds, appends are refused and no segments are deleted.
     OffsetsUnread(&'a IoError),
-    /// It was read at last.
+    /// A retry has read the consumer offsets.
     OffsetsRead {
-        /// It was damaged: consumers begin again.
+        /// Whether their file was damaged, in which case consumers start again from the beginning.
         damaged: bool,
     },
     /// A segment was sealed and the next one has begun.
     Sealed {
-        /// First offset of the sealed one, which is its file name.
+        /// The first offset of the sealed segment, which is its file name.
         segment: u64,
-        /// Its bytes.
+        /// The length of the sealed segment, in bytes.
         bytes: u64,
-        /// First offset of the next one.
+        /// The first offset of the next segment.
         next: u64,
     },
     /// A poll continued after offsets that cannot be served.
@@ -59,7 +59,8 @@ pub enum Notice<'a> {
         /// Its stored offset.
         offset: u64,
     },
-    /// Batches are stamped ahead of the wall clock, because an earlier batch was.
+    /// Batch timestamps are ahead of the wall clock, because they must exceed an earlier batch's
+    /// timestamp.
     TimestampsAhead {
         /// The difference, in microseconds.
         by_us: u64,
@@ -68,7 +69,7 @@ pub enum Notice<'a> {
     TierFailed(&'a TierError),
     /// A damaged segment was uploaded as it is.
     UploadedDamaged {
-        /// Its first offset.
+        /// The segment's first offset.
         segment: u64,
     },
     /// The bucket's manifest is missing or damaged, and is replaced from local knowledge.
@@ -77,7 +78,7 @@ pub enum Notice<'a> {
     ObjectDamaged {
         /// The segment's first offset.
         segment: u64,
-        /// The disk has no copy.
+        /// Whether the segment is evicted, so that there is no local copy.
         is_evicted: bool,
     },
     /// A missing or damaged object was uploaded again.
@@ -87,7 +88,7 @@ pub enum Notice<'a> {
     },
     /// A damaged or missing segment was rebuilt from another copy.
     Repaired {
-        /// Its first offset.
+        /// The segment's first offset.
         segment: u64,
         /// The messages that were fetched.
         messages: u64,
@@ -96,25 +97,25 @@ pub enum Notice<'a> {
     },
     /// A damaged or missing segment was not repaired. That is retried.
     RepairFailed {
-        /// Its first offset.
+        /// The segment's first offset.
         segment: u64,
-        /// Why.
+        /// The cause of the failure.
         error: &'a RepairError,
     },
     /// A loss was accepted, here or on another replica.
     LossAccepted {
         /// The first lost offset.
         start: u64,
-        /// The offset after the last one.
+        /// The offset after the last lost message.
         end: u64,
     },
     /// A scrub has found damage in a local segment.
     ScrubFoundDamage {
-        /// Its first offset.
+        /// The segment's first offset.
         segment: u64,
         /// The first damaged offset.
         start: u64,
-        /// The next readable one.
+        /// The first readable offset after the damage.
         end: u64,
     },
     /// The file of an evicted segment is kept but not served. Its object is damaged, and the file cannot replace it.
@@ -125,25 +126,26 @@ pub enum Notice<'a> {
     Evicted {
         /// The first offset with local files now.
         local_start: u64,
-        /// How many.
+        /// The number of evicted segments.
         segments: usize,
     },
-    /// Segments were dropped at the front of the log.
+    /// Segments were deleted from the start of the log.
     Dropped {
         /// First retained offset now.
         start: u64,
-        /// How many.
+        /// The number of deleted segments.
         segments: usize,
     },
     /// The file at this path was removed, moved or replaced, so appends are refused.
     FilesRemoved(&'a Path),
-    /// It is at its path again.
+    /// The removed file is back at its path.
     FilesReturned,
 }
 
-/// Who is told. On the partition's thread, which waits meanwhile; nothing of the partition is held.
-/// It must not panic: a partition that panics tells of its poisoning from inside of that.
+/// Receives a partition's events. It is called synchronously on the partition's thread, while none
+/// of the partition's state is borrowed. It must not panic, because a partition that panics reports
+/// its poisoning during unwinding.
 pub trait Observer: 'static {
-    /// Something has happened.
+    /// Handles one event.
     fn notice(&self, notice: &Notice<'_>);
 }

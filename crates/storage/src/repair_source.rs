@@ -14,10 +14,11 @@ pub trait RepairSource: Send + Sync + 'static {
     /// It is called on the shard's thread and must not block. The future is dropped after 10 s.
     fn read(&self, offset: u64) -> Pin<Box<dyn Future<Output = Result<Bytes, SourceError>>>>;
 
-    /// The offsets around `offset` whose loss was accepted on another copy. The engine then accepts it too.
+    /// The offsets around `offset` whose loss was accepted on another copy. The engine then accepts
+    /// it too.
     ///
-    /// A source that stands for several copies returns `Unavailable` instead of `None` while one of them does not
-    /// respond, so that no loss is accepted without it.
+    /// A source that represents several copies returns `Unavailable` instead of `None` while one of
+    /// them does not respond, so that no loss is accepted without it.
     fn accepted_loss(&self, _offset: u64) -> AcceptedLoss {
         Box::pin(async { Ok(None) })
     }
@@ -30,13 +31,13 @@ pub type AcceptedLoss = Pin<Box<dyn Future<Output = Result<Option<Range<u64>>, S
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum SourceError {
-    /// The source's log begins after it.
+    /// The source's log begins after the requested offset.
     #[error("the other copy no longer holds them")]
     Deleted,
     /// The source's copy is damaged.
     #[error("the other copy is damaged too")]
     Damaged,
-    /// The source's log ends before it.
+    /// The source's log ends before the requested offset.
     #[error("no other copy holds them")]
     Behind,
     /// The source may hold other messages at that offset.

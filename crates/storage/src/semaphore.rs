@@ -10,7 +10,7 @@ pub(crate) struct Semaphore {
     released: Rc<Signal>,
 }
 
-/// Returns its units when it is dropped.
+/// Units acquired from a semaphore. They are released when this is dropped.
 pub(crate) struct SemaphorePermit(Rc<Semaphore>, usize);
 
 impl Semaphore {
@@ -18,7 +18,8 @@ impl Semaphore {
         Rc::new(Semaphore { free_units: Cell::new(units), released: Rc::default() })
     }
 
-    /// Waits for `units`, which must not exceed the total.
+    /// Waits until `units` are free, and acquires them. `units` must not exceed the semaphore's
+    /// total.
     pub(crate) async fn acquire(self: &Rc<Self>, units: usize) -> SemaphorePermit {
         while self.free_units.get() < units {
             self.released.wait().await;
@@ -35,7 +36,7 @@ impl Drop for SemaphorePermit {
     }
 }
 
-/// Counts running tasks, such as trims, so that a cut or a close can wait for them.
+/// Counts running tasks, such as trims, so that a truncation or a close can wait for them.
 pub(crate) struct TaskTracker(Rc<Semaphore>);
 
 impl Default for TaskTracker {
@@ -45,7 +46,7 @@ impl Default for TaskTracker {
 }
 
 impl TaskTracker {
-    /// Counts a task until the result is dropped.
+    /// Counts a task as running until the returned permit is dropped.
     pub(crate) fn begin(&self) -> SemaphorePermit {
         self.0.free_units.update(|free| free - 1);
         SemaphorePermit(Rc::clone(&self.0), 1)

@@ -1,4 +1,5 @@
-//! Local wake-ups: a signal that many tasks may wait for, and a one-time answer. One thread only.
+//! Single-threaded wake-up primitives: a signal that many tasks can wait for, and a one-shot
+//! promise.
 
 use std::cell::RefCell;
 use std::future::{Future, poll_fn};
@@ -6,8 +7,8 @@ use std::pin::{Pin, pin};
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 
-/// Wakes everyone who waits, each time it is raised. A waiter sees every raise after its
-/// [`Signal::wait`] call, not only those after the first poll.
+/// Wakes all waiting tasks each time it is raised. A waiter sees every raise after its
+/// [`Signal::wait`] call, even a raise before its future is first polled.
 #[derive(Default)]
 pub(crate) struct Signal {
     inner: RefCell<SignalState>,
@@ -16,14 +17,14 @@ pub(crate) struct Signal {
 #[derive(Default)]
 struct SignalState {
     raise_count: u64,
-    /// Number of the next waiter.
+    /// The id of the most recently created waiter.
     last_waiter_id: u64,
-    /// Who waits: at most one entry for each [`Wait`] that is alive.
+    /// The waiters' ids and wakers, with at most one entry per live [`SignalWait`].
     wakers: Vec<(u64, Waker)>,
 }
 
 impl Signal {
-    /// Wakes all who wait now.
+    /// Wakes all tasks that are waiting now.
     pub(crate) fn raise(&self) {
         let mut state = self.inner.borrow_mut();
         state.raise_count += 1;
@@ -35,14 +36,14 @@ impl Signal {
         for (_, waker) in wakers.drain(..) {
             waker.wake();
         }
-        // The emptied list goes back so that a steady raise allocates nothing.
+        // Put the emptied vector back, so that repeated raises do not allocate.
         let mut state = self.inner.borrow_mut();
         if state.wakers.is_empty() {
             state.wakers = wakers;
         }
     }
 
-    /// Ends at the first raise after this call. Cancel-safe.
+    /// Returns a future that completes at the first raise after this call. Cancel-safe.
     pub(crate) fn wait(self: &Rc<Self>) -> SignalWait {
         let mut state = self.inner.borrow_mut();
         state.last_waiter_id += 1;
@@ -54,8 +55,8 @@ impl Signal {
     }
 }
 
-/// The future of [`Signal::wait`]. A dropped one leaves nothing behind: those who give up waiting
-/// for a signal that is never raised must not pile up in it.
+/// The future of [`Signal::wait`]. Dropping it removes its waker, so that cancelled waits do not
+/// accumulate in a signal that is never raised.
 pub(crate) struct SignalWait {
     signal: Rc<Signal>,
     initial_raise_count: u64,
@@ -83,19 +84,19 @@ impl Drop for SignalWait {
         let mut state = self.signal.inner.borrow_mut();
         if let Some(index) = state.wakers.iter().position(|(number, _)| *number == self.waiter_id) {
             let waker = state.wakers.swap_remove(index);
-            // Its drop may run code of the task's.
+            // Release the borrow first, because dropping a waker may run the task's code.
             drop(state);
             drop(waker);
         }
     }
 }
 
-/// The result of `work`, unless `deadline` ends first.
+/// Returns the result of `work`, or `None` if `deadline` completes first.
 pub(crate) fn run_with_deadline<T>(
     deadline: impl Future<Output = ()>,
     work: impl Future<Output = T>,
 ) -> impl Future<Output = Option<T>> {
-    // Each level of nesting would otherwise hold several copies of it.
+    // Without the box, each level of nested futures would hold several copies of `work`.
     let work = Box::pin(work);
     async {
         let mut result = None;
@@ -104,7 +105,7 @@ pub(crate) fn run_with_deadline<T>(
     }
 }
 
-/// Ends when one of the two has ended; the other one is dropped.
+/// Completes when either future completes, and drops the other.
 pub(crate) async fn first_of(one: impl Future<Output = ()>, other: impl Future<Output = ()>) {
     let (mut one, mut other) = (pin!(one), pin!(other));
     poll_fn(|cx| match one.as_mut().poll(cx) {
@@ -114,7 +115,7 @@ pub(crate) async fn first_of(one: impl Future<Output = ()>, other: impl Future<O
     .await;
 }
 
-/// An answer that is given once and awaited once.
+/// The sending half of a single-threaded one-shot channel.
 pub(crate) struct Promise<T> {
     slot: Rc<RefCell<PromiseState<T>>>,
 }
@@ -126,8 +127,8 @@ enum PromiseState<T> {
 }
 
 impl<T: 'static> Promise<T> {
-    /// The promise and the future of its answer. The future gives `None` where the promise was
-    /// dropped without an answer.
+    /// Returns a promise and the future of its value. The future yields `None` if the promise is
+    /// dropped without being resolved.
     pub(crate) fn new() -> (Self, impl Future<Output = Option<T>> + 'static) {
         let slot = Rc::new(RefCell::new(PromiseState::Waiting(None)));
         let promise = Promise { slot: Rc::clone(&slot) };
@@ -145,7 +146,7 @@ impl<T: 'static> Promise<T> {
         (promise, future)
     }
 
-    /// Gives the answer.
+    /// Completes the future with `value`.
     pub(crate) fn resolve(self, value: T) {
         self.set_state_and_wake(PromiseState::Resolved(value));
     }

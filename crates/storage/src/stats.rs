@@ -1,5 +1,5 @@
-//! What a partition counts, for operators and benchmarks; and the same for all partitions of a shard,
-//! those that are gone included.
+//! Statistics for operators and benchmarks: the counters of a partition, and the totals of a shard,
+//! which include its closed partitions.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -17,7 +17,7 @@ macro_rules! counts {
             $($(#[$doc])* pub $name: u64,)*
         }
 
-        /// [`Counts`] while they are counted.
+        /// The mutable counters from which a [`Counts`] snapshot is read.
         #[derive(Default)]
         pub(crate) struct Counters {
             $(pub(crate) $name: Cell<u64>,)*
@@ -42,7 +42,8 @@ macro_rules! counts {
             $($(#[$doc])* pub $name: u64,)*
             /// Writes in flight now.
             pub writes_in_flight: usize,
-            /// Appends that are not stamped yet: no space, no buffer, or a segment is being sealed.
+            /// Appends that have no offset yet, because they wait for disk space, a buffer or the
+            /// seal of a segment.
             pub waiting_appends: usize,
             /// The most severe condition that holds. Use [`Self::verdict`] to learn what is allowed.
             pub condition: Condition,
@@ -95,9 +96,9 @@ macro_rules! counts {
 counts! {
     /// Batches appended.
     batches,
-    /// Their messages.
+    /// Messages appended.
     messages,
-    /// Their bytes.
+    /// Bytes appended.
     bytes,
     /// Appends that failed, including those in flight during a fault.
     append_errors,
@@ -106,21 +107,22 @@ counts! {
     stalls,
     /// Times a write was delayed by the limit on writes in flight.
     room_waits,
-    /// Writes of the log given to the device.
+    /// Segment writes submitted to the device.
     writes,
-    /// Their bytes, padding and rewritten tail blocks included. Over `bytes` this is the write
-    /// amplification, with `bytes_zeroed`.
+    /// The bytes of segment writes, including padding and rewritten tail blocks. The write
+    /// amplification is the sum of this and `bytes_zeroed`, divided by `bytes`.
     bytes_written,
     /// Zeros written ahead of the tail (`enforce_fsync` only).
     bytes_zeroed,
     /// Bytes copied a second time because their block was dispatched before it was full, or because
     /// their buffer was replaced by a larger one while the device was congested.
     bytes_carried,
-    /// Syncs of log files begun; with `enforce_fsync` the writes themselves are synced instead.
+    /// Syncs of segment files that were started. With `enforce_fsync`, the writes are synchronous
+    /// instead.
     syncs,
     /// Segments sealed.
     sealed_segments,
-    /// Segments dropped: by age, by size, on demand.
+    /// Segments deleted by age, by size or on request.
     dropped_segments,
     /// Polls begun.
     polls,
@@ -134,7 +136,7 @@ counts! {
     corrupt_reads,
     /// Reads from the disk for polls.
     disk_reads,
-    /// Their bytes.
+    /// Bytes read from the disk for polls.
     disk_read_bytes,
     /// Faults after which a partition took no more appends.
     faults,
@@ -144,7 +146,7 @@ counts! {
     repair_errors,
 }
 
-/// The counters of one partition, and those of its shard beside them, which outlive it.
+/// The counters of one partition, together with its shard's totals, which outlive the partition.
 #[derive(Clone, Default)]
 pub(crate) struct PartitionCounters {
     partition: Rc<Counters>,
@@ -152,19 +154,19 @@ pub(crate) struct PartitionCounters {
 }
 
 impl PartitionCounters {
-    /// Those of a new partition beside `shard`'s.
+    /// Creates zeroed counters for a new partition, which also add to the totals in `shard`.
     pub(crate) fn with_shard_totals(shard: &Rc<Counters>) -> Self {
         PartitionCounters { partition: Rc::default(), shard: Rc::clone(shard) }
     }
 
-    /// Adds `count` to both.
+    /// Adds `count` to the selected counter of both the partition and the shard.
     pub(crate) fn add(&self, which: impl Fn(&Counters) -> &Cell<u64>, count: u64) {
         for counter in [which(&self.partition), which(&self.shard)] {
             counter.set(counter.get() + count);
         }
     }
 
-    /// What this partition has counted.
+    /// Returns a snapshot of the partition's own counters.
     pub(crate) fn read(&self) -> Counts {
         self.partition.read()
     }

@@ -33,10 +33,10 @@ pub enum TierError {
     /// The catalog is damaged, and no manifest shows that this data directory owns the bucket.
     #[error("the object `{CATALOG_KEY}` {why}; to replace it, {RECLAIM_ADVICE}")]
     CatalogDamaged {
-        /// What is wrong.
+        /// The decoding error.
         why: ObjectError,
     },
-    /// The bucket has no sound catalog, but segments that are not this data directory's.
+    /// The bucket has no valid catalog, and holds segments of another data directory.
     #[error(
         "the bucket has segments of another data directory, and no sound object `{CATALOG_KEY}`; run \
          `corelog-broker tier restore` into a new directory to recover them, or use an empty prefix"
@@ -59,15 +59,15 @@ pub enum TierError {
     /// The catalog or a manifest cannot be decoded.
     #[error("the object `{key}` {why}")]
     Object {
-        /// Its key.
+        /// The object's key.
         key: String,
-        /// What is wrong.
+        /// The decoding error.
         why: ObjectError,
     },
     /// A manifest is missing or outdated, and no local copy lists the evicted segments.
     #[error("the object `{key}` is missing, damaged or outdated; put it back, or purge the topic")]
     ManifestLost {
-        /// Its key.
+        /// The manifest's key.
         key: String,
     },
     /// The bucket and the local files hold different logs.
@@ -77,7 +77,7 @@ pub enum TierError {
          keep the local messages and set the bucket's aside"
     )]
     Diverged {
-        /// Where they differ.
+        /// The offset at which the logs differ.
         offset: u64,
     },
     /// An object and its local file each hold batches that the other has lost.
@@ -92,7 +92,7 @@ pub enum TierError {
     /// The partition was closed meanwhile.
     #[error("the partition is closed")]
     Closed,
-    /// The data directory is new, and the bucket has another one's data.
+    /// The data directory is new, and the bucket holds the data of another directory.
     #[error(
         "this data directory is new, and the bucket has the data of another; to continue with that \
          data, stop this node and run `corelog-broker tier restore` with the same --data and --tier; \

@@ -1,4 +1,4 @@
-//! How far a partition has come: four offsets in a fixed order, moved by one asserting setter.
+//! The watermarks of a partition: four ordered offsets that only move forward.
 
 use crate::batch::Ack;
 
@@ -47,7 +47,8 @@ impl Watermarks {
         }
     }
 
-    /// Raises `written` or `durable` to `to`, unless the other path has already passed it.
+    /// Raises `written` or `durable` to `to`, unless it is already there. Both the segment and the
+    /// journal raise them.
     pub(crate) fn raise(&mut self, level: Ack, to: u64) {
         match level {
             _ if to <= self.for_level(level) => {}
@@ -72,7 +73,8 @@ impl Watermarks {
         self.set(Watermarks { durable: to, ..*self });
     }
 
-    /// The only place that changes a watermark: none goes back, and the order holds.
+    /// The only function that changes a watermark. It asserts that none decreases and that they
+    /// stay in order.
     fn set(&mut self, to: Watermarks) {
         let forward = self.start <= to.start
             && self.durable <= to.durable

@@ -1,16 +1,17 @@
-//! Selects the part of a long randomised or exhaustive test that runs outside the release tier.
+//! Selects the sample of a long randomised or exhaustive test that runs by default. Release testing
+//! runs all of it.
 
 use std::env;
 use std::ops::Range;
 
-/// The size of a randomised or exhaustive test: `sample` by default, and `full` in the release tier, which sets
-/// `CORELOG_TEST_FULL`.
+/// The size of a randomised or exhaustive test: `sample` by default, and `full` in release testing,
+/// which sets `CORELOG_TEST_FULL`.
 pub fn campaign_size<T>(sample: T, full: T) -> T {
     if env::var_os("CORELOG_TEST_FULL").is_some() { full } else { sample }
 }
 
-/// Which of a campaign's `parts` to run, as selected by `CORELOG_TEST_SAMPLE`, which CI derives from the commit.
-/// It is 0 without that variable, and in the release tier.
+/// Which of a long test's `parts` to run, as selected by `CORELOG_TEST_SAMPLE`, which CI derives
+/// from the commit. It is 0 without that variable, and in release testing.
 ///
 /// # Panics
 /// If the variable is not a number.
@@ -20,14 +21,15 @@ pub fn campaign_part(parts: usize) -> usize {
     campaign_size(sample % parts, 0)
 }
 
-/// `sample` consecutive seeds below `full`, selected by [`campaign_part`], or all of them in the release tier.
+/// `sample` consecutive seeds below `full`, selected by [`campaign_part`], or all of them in
+/// release testing.
 pub fn campaign_seeds(sample: u64, full: u64) -> Range<u64> {
     let part = campaign_part(full.div_ceil(sample) as usize) as u64;
     let start = (part * sample).min(full - sample);
     campaign_size(start..start + sample, 0..full)
 }
 
-/// One in `stride` of `cases`, selected by [`campaign_part`], or all of them in the release tier.
+/// One in `stride` of `cases`, selected by [`campaign_part`], or all of them in release testing.
 pub fn campaign_cases<I: Iterator>(cases: I, stride: usize) -> impl Iterator<Item = I::Item> {
     cases.skip(campaign_part(stride)).step_by(campaign_size(stride, 1))
 }

@@ -6,10 +6,10 @@ use std::process::Command;
 
 use crate::wait::until;
 
-/// Replaces `to` by what a kill at one moment would leave of `from`.
+/// Replaces `to` with a point-in-time copy of `from`, as a process kill would leave it.
 ///
-/// Background work, such as a drain, may move data from a file that is not copied yet to one that is. A copy
-/// therefore counts only if the source still equals it afterwards.
+/// Background work, such as a drain, may move data from a file that is not copied yet to a file
+/// that already is. The copy is therefore repeated until it still equals the source afterwards.
 pub fn copy_at_one_moment(from: &Path, to: &Path) {
     let copy = || {
         let _ = fs::remove_dir_all(to);

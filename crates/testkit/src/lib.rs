@@ -20,9 +20,10 @@ pub use campaign::{campaign_cases, campaign_part, campaign_seeds, campaign_size}
 pub use image::copy_at_one_moment;
 pub use seccomp::{deny_on_this_thread, without_io_uring};
 
-/// The name of the runtime for tests that work on any: `CORELOG_TEST_RUNTIME`, or ring.
+/// The name of the runtime for tests that work on any runtime: `CORELOG_TEST_RUNTIME`, or ring.
 ///
-/// glommio leaks a descriptor per shard that it starts, so it needs a process per test, which cargo-nextest provides.
+/// glommio leaks a descriptor per shard that it starts, so it needs a process per test, which
+/// cargo-nextest provides.
 pub fn runtime_name() -> String {
     std::env::var("CORELOG_TEST_RUNTIME").unwrap_or_else(|_| "ring".to_owned())
 }

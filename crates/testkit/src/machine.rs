@@ -9,27 +9,27 @@ use std::process::Command;
 /// Set in the program that runs in its own mount namespace.
 const IN_NAMESPACE_ENV: &str = "CORELOG_POWERCUT_APART";
 
-/// The machine did not do what the rig needs: nothing is said about the engine.
+/// A failure of the test environment, which implies nothing about the engine.
 #[derive(Debug, thiserror::Error)]
 #[error("the test harness could not {doing}: {what}")]
 pub struct Trouble {
-    /// What was tried.
+    /// The action that was attempted.
     pub doing: String,
-    /// What came of it, and what to do where that is known.
+    /// The error, and the remedy if one is known.
     pub what: String,
 }
 
 impl Trouble {
-    /// `error` came when `verb` was done to `path`.
+    /// Describes an `error` that occurred when the action `verb` was applied to `path`.
     pub fn new(verb: &str, path: &Path, error: &dyn fmt::Display) -> Trouble {
         Trouble { doing: format!("{verb} {}", path.display()), what: error.to_string() }
     }
 }
 
-/// Runs `command` to its end and returns what it wrote to its standard output.
+/// Runs `command` to completion and returns its standard output.
 ///
 /// # Errors
-/// It could not be started, or failed: with what it wrote to its standard error.
+/// If it cannot be started or fails. The error includes its standard error.
 pub fn run(command: &mut Command) -> Result<String, Trouble> {
     let doing = format!("run {command:?}");
     match command.output() {
@@ -42,10 +42,11 @@ pub fn run(command: &mut Command) -> Result<String, Trouble> {
     }
 }
 
-/// Checks that power cuts can be made here, with `programs` beside those that are always needed.
+/// Checks that this machine can simulate power cuts, and has `programs` as well as the programs
+/// that are always needed.
 ///
 /// # Errors
-/// What is missing, and what to do.
+/// If a requirement is missing. The error includes the remedy.
 pub fn check(programs: &[&str]) -> Result<(), Trouble> {
     let trouble = |what: &str| {
         Err(Trouble { doing: "simulate a power cut".to_owned(), what: what.to_owned() })
@@ -71,11 +72,12 @@ pub fn check(programs: &[&str]) -> Result<(), Trouble> {
     Ok(())
 }
 
-/// Begins this program anew in a mount namespace of its own, unless it is in one: whatever becomes
-/// of it, its mounts end with it and its children, and nobody else sees them.
+/// Re-executes this program in a private mount namespace, unless it has already done so. Its mounts
+/// are then invisible to other processes, and disappear when it and its children exit, even after a
+/// kill.
 ///
 /// # Errors
-/// It cannot be done here.
+/// If the program cannot be re-executed through `unshare`.
 pub fn apart() -> Result<(), Trouble> {
     if std::env::var_os(IN_NAMESPACE_ENV).is_some() {
         return Ok(());

@@ -1,4 +1,4 @@
-//! Small file systems of a test's own, in files, mounted through loop devices. Needs root.
+//! Small per-test file systems, backed by image files and mounted through loop devices. Needs root.
 
 use std::fs::{self, File};
 use std::io::Write;
@@ -9,7 +9,7 @@ use rustix::mount::UnmountFlags;
 
 use crate::wait::until;
 
-/// Mounts, and the loop device below them, that end with this.
+/// A guard that unmounts its file systems and detaches their loop device when it is dropped.
 pub struct Mounted {
     /// Each mount point and the command that mounts it, in the order of mounting.
     mounts: Vec<(PathBuf, Vec<String>)>,
@@ -37,7 +37,8 @@ impl Mounted {
         }
     }
 
-    /// Shuts the ext4 or XFS on the loop device down without a flush, so that what was not synced is lost.
+    /// Shuts down the ext4 or XFS on the loop device without a flush, so that unsynced data is
+    /// lost.
     pub fn cut_power(&self) {
         run(Command::new("xfs_io").args(["-x", "-c", "shutdown"]).arg(&self.mounts[0].0));
     }
@@ -66,7 +67,7 @@ fn open_files(point: &Path) -> Vec<PathBuf> {
 
 impl Drop for Mounted {
     fn drop(&mut self) {
-        // Lazily: a test that failed may have files open.
+        // Unmount lazily, because a failed test may still have files open.
         for (point, _) in self.mounts.iter().rev() {
             let _ = Command::new("umount").arg("-l").arg(point).status();
         }
@@ -76,7 +77,7 @@ impl Drop for Mounted {
     }
 }
 
-/// Runs a program to its end and gives what it printed.
+/// Runs a program to completion and returns its trimmed standard output.
 pub fn run(command: &mut Command) -> String {
     let done = command.output().unwrap_or_else(|error| panic!("{command:?}: {error}"));
     let text = String::from_utf8_lossy(&done.stderr);
@@ -84,14 +85,14 @@ pub fn run(command: &mut Command) -> String {
     String::from_utf8_lossy(&done.stdout).trim().to_owned()
 }
 
-/// An ext4 of `mib` MiB below `dir`: where it is mounted, and its end.
+/// Creates an ext4 of `mib` MiB under `dir`. Returns its mount point and guard.
 pub fn ext4(dir: &Path, mib: u64) -> (PathBuf, Mounted) {
     let (point, mounted) = on_sectors(dir, "ext4", &["-m", "0"], mib, 512);
     (point, mounted)
 }
 
-/// A file system of `kind` and `mib` MiB below `dir`, on a device with sectors of `sector` bytes:
-/// where it is mounted, and its end. `options` are for its making.
+/// Creates a file system of type `kind` and `mib` MiB under `dir`, on a device with sectors of
+/// `sector` bytes. `options` are passed to mkfs. Returns its mount point and guard.
 pub fn on_sectors(
     dir: &Path,
     kind: &str,
@@ -112,14 +113,15 @@ pub fn on_sectors(
     (point, mounted)
 }
 
-/// A tmpfs below `dir`: where it is mounted, and its end.
+/// Mounts a tmpfs under `dir`. Returns its mount point and guard.
 pub fn tmpfs(dir: &Path, mib: u64) -> (PathBuf, Mounted) {
     let (point, mut mounted) = (dir.join("disk"), Mounted { mounts: Vec::new(), device: None });
     mounted.mount(&["mount", "-t", "tmpfs", "-o", &format!("size={mib}m"), "tmpfs"], &point);
     (point, mounted)
 }
 
-/// The kernel's overlay on an ext4 below `dir`: its mount point and the guard of both.
+/// Mounts an overlayfs on a new ext4 under `dir`. Returns its mount point, and a guard for both
+/// mounts.
 pub fn overlay(dir: &Path, mib: u64) -> (PathBuf, Mounted) {
     overlay_on_ext4(dir, mib, &["mount", "-t", "overlay", "overlay"])
 }
@@ -141,19 +143,19 @@ fn overlay_on_ext4(dir: &Path, mib: u64, command: &[&str]) -> (PathBuf, Mounted)
     (point, mounted)
 }
 
-/// Fills the file system of `path` with a file of that name, to its last block.
+/// Creates the file `path` and writes to it until its file system is full.
 pub fn fill(path: &Path) {
     let mut file = File::create(path).expect("the file system has an inode left");
     for chunk in [1 << 20, 4096] {
         let bytes = vec![1; chunk];
         while file.write_all(&bytes).is_ok() {}
     }
-    // What is on its way may find no space either.
+    // Flushing the buffered data may also fail for lack of space.
     let _ = file.sync_all();
 }
 
-/// Makes `file` immutable, or mutable again: the kernel refuses writes to it also through handles
-/// that are open.
+/// Makes `file` immutable, or mutable again. The kernel then refuses writes even through handles
+/// that are already open.
 pub fn refuse_writes(file: &Path, refuse: bool) {
     run(Command::new("chattr").arg(if refuse { "+i" } else { "-i" }).arg(file));
 }

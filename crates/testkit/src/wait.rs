@@ -1,4 +1,4 @@
-//! The one way in which a test waits for something that it cannot be notified of.
+//! Polling with a timeout. Tests use it for every condition that they cannot be notified of.
 
 use std::fmt::Debug;
 use std::thread;
@@ -13,8 +13,8 @@ const PAUSE_MAX: Duration = Duration::from_millis(100);
 
 /// Calls `observe` until `accept` holds for its result, and returns that result.
 ///
-/// Observe the state itself, such as a log or a counter, and not a verdict on it, so that a failure
-/// shows what was there.
+/// Observe the state itself, such as a log or a counter, rather than a boolean derived from it, so
+/// that a failure shows the actual state.
 ///
 /// # Panics
 /// After [`LIMIT`], with `what` and the last observation.
@@ -41,7 +41,8 @@ pub fn within<T>(
 ) -> Result<T, T> {
     let began = Instant::now();
     loop {
-        // Read first: a process that was suspended must observe once more before it gives up.
+        // Read the time first, so that a process that was suspended observes once more before it
+        // times out.
         let waited = began.elapsed();
         let seen = observe();
         if accept(&seen) {
@@ -54,7 +55,7 @@ pub fn within<T>(
     }
 }
 
-/// Line breaks are restored, because most observations are logs.
+/// Formats the timeout message. Line breaks are unescaped, because most observations are logs.
 fn timeout_message(what: &str, last: &dyn Debug) -> String {
     let last = format!("{last:?}").replace("\\n", "\n");
     format!("timed out after {LIMIT:?} waiting for: {what}\nlast seen: {last}")

@@ -39,7 +39,7 @@ fn test_exists(test: &str, sources: &[Source]) -> bool {
     (0..tokens.len()).any(|i| {
         starts_with_pattern(&tokens[i..], "# [ test ]")
             && tokens[i + 4..].iter().position(|token| token.text == "fn").is_some_and(|fun| {
-                // Another attribute may stand in between, another body not.
+                // Other attributes may come between `#[test]` and `fn`, but another item may not.
                 let between = &tokens[i + 4..i + 4 + fun];
                 between.iter().all(|token| !["{", "}", ";"].contains(&token.text))
                     && tokens.get(i + 5 + fun).is_some_and(|name| name.text == function)

@@ -5,11 +5,11 @@ use std::fmt;
 /// A violation of one rule.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Finding {
-    /// Path from the top of the tree.
+    /// The path relative to the repository root.
     pub(crate) path: String,
-    /// Line, from 1.
+    /// The line number, from 1.
     pub(crate) line: usize,
-    /// What is wrong and what would be right.
+    /// A description of the violation and how to fix it.
     pub(crate) message: String,
 }
 
@@ -25,7 +25,7 @@ impl fmt::Display for Finding {
     }
 }
 
-/// Fails with every finding, one per line.
+/// Panics if there are any findings, and lists them one per line.
 pub(crate) fn assert_no_findings(findings: impl IntoIterator<Item = Finding>) {
     let lines: Vec<_> = findings.into_iter().map(|finding| finding.to_string()).collect();
     assert!(lines.is_empty(), "{} finding(s):\n{}", lines.len(), lines.join("\n"));

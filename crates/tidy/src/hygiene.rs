@@ -18,7 +18,7 @@ pub(crate) fn length_and_header(source: &Source) -> Vec<Finding> {
     findings
 }
 
-/// No test is switched off with `#[ignore]`.
+/// Reports tests that are disabled with `#[ignore]`.
 pub(crate) fn ignored_tests(source: &Source) -> Vec<Finding> {
     let tokens = source.tokens();
     let ignored = (0..tokens.len()).filter(|i| starts_with_pattern(&tokens[*i..], "# [ ignore"));
@@ -26,8 +26,8 @@ pub(crate) fn ignored_tests(source: &Source) -> Vec<Finding> {
     ignored.map(|i| Finding::new(&source.path, source.line(tokens[i].at), what)).collect()
 }
 
-/// Folders that exist on one machine only, and hosts that a registry's own client knows by itself.
-/// Written in halves, so that the list does not find itself.
+/// Machine-specific folders, and the hosts of package registries, which the repository must not
+/// name. The strings are split so that this file does not match them.
 const MACHINE_PATHS: &[&str] = &[
     concat!("/wo", "rk/"),
     concat!("/fa", "rm/"),
@@ -44,9 +44,10 @@ const REGISTRY_HOSTS: &[&str] = &[
     concat!("deb.", "debian"),
 ];
 
-/// No path of one machine, no registry host.
+/// Reports machine-specific paths and registry hosts.
 pub(crate) fn machine_paths_and_hosts(path: &str, text: &str) -> Vec<Finding> {
-    // A folder of the tree may have such a name; a place of a machine has nothing before it.
+    // A folder in the repository may have such a name, so only a match at the start of a path
+    // counts.
     let inner = |c: char| c.is_alphanumeric() || matches!(c, '_' | '-' | '.' | '}' | ')' | '>');
     let mut findings = Vec::new();
     for (i, line) in text.lines().enumerate() {

@@ -3,15 +3,15 @@
 use crate::finding::Finding;
 use crate::source::{Source, starts_with_pattern};
 
-/// Where storage may read a file's length: any number of times in a folder, once in a file.
-/// Files are preallocated, so their length is not the end of their data.
+/// Where storage may read a file's length: any number of times in a listed folder, and once in a
+/// listed file. Files are preallocated, so their length is not the end of their data.
 const FILE_LENGTH_READERS: &[&str] = &[
     "recover/",                    // derives the logical end, which nothing else knows yet
     "consumers/file.rs", // bounds the read of a table that has its own length and checksum
     "dir/quarantine.rs", // compares a copy, which is not preallocated
-    "journal/recovered.rs", // bounds the read of a ring whose records say where it ends
+    "journal/recovered.rs", // bounds the read of a ring whose records mark its end
     "partition/sealed.rs", // the size of a sealed segment, for retention
-    "resources/scheduler/file.rs", // forwards the call for one of the others
+    "resources/scheduler/file.rs", // forwards the call on behalf of the other entries
     "dir/segment.rs",    // an existing file may be reused for a new segment if it is empty
     "segment/index/load.rs", // bounds the read of an index, which is only a hint
     "dir/copy.rs",       // bounds the read of a record that has its own checksum
@@ -28,7 +28,7 @@ const DIRECT_OS_CALLS: &[&str] = &[
     "SystemTime : : now",
 ];
 
-/// Storage and shard use none of [`DIRECT_IO`] outside their tests.
+/// Checks that storage and shard use none of [`DIRECT_OS_CALLS`] outside their tests.
 pub(crate) fn direct_os_calls(source: &Source) -> Vec<Finding> {
     let above = ["crates/storage/src/", "crates/shard/src/"];
     if source.is_test() || !above.iter().any(|path| source.path.starts_with(path)) {
@@ -49,7 +49,8 @@ pub(crate) fn direct_os_calls(source: &Source) -> Vec<Finding> {
     findings
 }
 
-/// Only the owners of a partition's directory and of a journal's file change names.
+/// Checks that only the modules that own a partition's directory or a journal's file create,
+/// rename, remove or sync directory entries.
 pub(crate) fn directory_changes(source: &Source) -> Vec<Finding> {
     let file = source.path.strip_prefix("crates/storage/src/");
     if source.is_test()
@@ -75,7 +76,7 @@ pub(crate) fn directory_changes(source: &Source) -> Vec<Finding> {
     changes.map(|i| Finding::new(&source.path, source.line(tokens[i].at), what)).collect()
 }
 
-/// Recovery's survey calls nothing that writes, and its plan awaits nothing.
+/// Checks that recovery's survey phase never writes, and that its planning phase does no I/O.
 pub(crate) fn recovery_phases(source: &Source) -> Vec<Finding> {
     let forbidden: &[&str] = match source.path.strip_prefix("crates/storage/src/recover/") {
         Some(file) if file.starts_with("plan/") => &["async", "Platform"],
@@ -108,7 +109,7 @@ pub(crate) fn recovery_phases(source: &Source) -> Vec<Finding> {
         .collect()
 }
 
-/// Storage reads file lengths only in [`FILE_LENGTH_READERS`].
+/// Checks that storage reads file lengths only in [`FILE_LENGTH_READERS`].
 pub(crate) fn file_lengths(source: &Source) -> Vec<Finding> {
     let path = source.path.as_str();
     let Some(file) = path.strip_prefix("crates/storage/src/") else { return vec![] };

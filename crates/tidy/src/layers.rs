@@ -1,4 +1,4 @@
-//! The top-level modules of storage, shard, engine and cluster import one way.
+//! The top-level modules of storage, shard, engine and cluster import only from lower layers.
 //!
 //! A module may use itself and the modules before it in its crate's list. Files directly in `src/`
 //! that are not listed form the base, below everything else. Test code and `lib.rs` are exempt.

@@ -5,7 +5,8 @@ use toml::de::{DeTable, DeValue};
 
 use crate::finding::Finding;
 
-/// Each of our crates, and those of ours that it may depend on. Dev-dependencies are unrestricted.
+/// Each workspace crate, and the workspace crates that it may depend on. Dev-dependencies are
+/// unrestricted.
 const OURS: &[(&str, &[&str])] = &[
     ("corelog-format", &[]),
     ("corelog-io", &[]),
@@ -110,7 +111,7 @@ fn declared_dependencies<'a>(manifest: &'a DeValue<'_>, text: &str) -> Vec<Depen
     found
 }
 
-/// Checks one manifest against [`OURS`] and [`HEAVY`].
+/// Checks one manifest against [`OURS`] and [`HEAVY_DEPENDENCIES`].
 pub(crate) fn dependencies(path: &str, text: &str) -> Vec<Finding> {
     let manifest = parse(path, text);
     let declared = declared_dependencies(&manifest, text);
@@ -122,7 +123,7 @@ pub(crate) fn dependencies(path: &str, text: &str) -> Vec<Finding> {
     let Some(package) = get(&manifest, &["package", "name"]).and_then(DeValue::as_str) else {
         return findings;
     };
-    // A fuzz crate may use the crate that it tests, and whatever that may use.
+    // A fuzz crate may use the crate that it tests, and that crate's allowed dependencies.
     let host = package.strip_suffix("-fuzz").unwrap_or(package);
     let Some(allowed) = lookup(OURS, host) else {
         return vec![Finding::new(path, 1, format!("add {package} to OURS in {}", file!()))];

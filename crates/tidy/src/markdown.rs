@@ -14,7 +14,7 @@ fn prose_lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
     })
 }
 
-/// The heading of a line, if it is one: its depth and its words.
+/// The level and text of a heading, or `None` if the line is not a heading.
 fn heading(line: &str) -> Option<(usize, &str)> {
     let words = line.trim_start_matches('#');
     let depth = line.len() - words.len();
@@ -26,8 +26,8 @@ pub(crate) fn code_spans(cell: &str) -> Vec<String> {
     cell.split('`').skip(1).step_by(2).map(String::from).collect()
 }
 
-/// Every relative link points at something: `exists` says whether a path from the top is there,
-/// `document` gives the text of another document, for links to its headings.
+/// Checks that every relative link resolves. `exists` tests a path relative to the repository root.
+/// `document` returns another document's text, for links to its headings.
 pub(crate) fn links(
     path: &str,
     text: &str,
@@ -55,14 +55,15 @@ pub(crate) fn links(
     findings
 }
 
-/// The targets of the links of a line, code spans left out.
+/// The link targets in a line, ignoring code spans.
 fn link_targets(line: &str) -> impl Iterator<Item = &str> {
     line.split('`').step_by(2).flat_map(|prose| {
         prose.split("](").skip(1).filter_map(|rest| rest.split(')').next()).map(str::trim)
     })
 }
 
-/// `target` as seen from the document `path`, from the top of the tree. None if it leaves the tree.
+/// Resolves `target`, a link in the document `path`, to a path from the repository root. Returns
+/// `None` if it leaves the repository.
 fn resolve(path: &str, target: &str) -> Option<String> {
     let mut parts: Vec<&str> = path.split('/').collect();
     parts.pop();
@@ -78,7 +79,7 @@ fn resolve(path: &str, target: &str) -> Option<String> {
     Some(parts.join("/"))
 }
 
-/// The anchors of a document's headings, made as code hosts make them.
+/// The anchors of a document's headings, generated as GitHub does.
 fn anchors(text: &str) -> BTreeSet<String> {
     let keep = |c: &char| c.is_alphanumeric() || matches!(c, ' ' | '-' | '_');
     let anchor = |words: &str| -> String {

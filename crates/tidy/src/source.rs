@@ -1,16 +1,16 @@
 //! One Rust file as the rules see it: its text, and its code with comments and literals blanked.
 
-/// A file of the tree. Positions in `code` are positions in `text`.
+/// A Rust source file. Byte positions in `code` and `text` are the same.
 pub(crate) struct Source {
-    /// Path from the top of the tree, with `/`.
+    /// The path relative to the repository root, with `/` as the separator.
     pub(crate) path: String,
-    /// The file as it is.
+    /// The unmodified contents.
     pub(crate) text: String,
     /// The text with comments and the insides of string and char literals turned into spaces.
     pub(crate) code: String,
 }
 
-/// A word or one punctuation mark of the code, and where it stands.
+/// A word or a single punctuation mark of the code, and its byte position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Token<'a> {
     pub(crate) text: &'a str,
@@ -28,7 +28,7 @@ impl Source {
                 SpanKind::Comment => blank(&mut code[at..end]),
                 SpanKind::Literal => {
                     blank(&mut code[at..end]);
-                    // The ends stay, so that a literal is not mistaken for empty space.
+                    // Keep a quote at each end, so that a literal is not mistaken for white space.
                     (code[at], code[end - 1]) = (b'"', b'"');
                 }
             }
@@ -37,7 +37,7 @@ impl Source {
         Source { path: path.into(), text: text.into(), code: utf8(code) }
     }
 
-    /// The line of a position, from 1.
+    /// The line number of a byte position, from 1.
     pub(crate) fn line(&self, at: usize) -> usize {
         self.text.as_bytes()[..at].iter().filter(|byte| **byte == b'\n').count() + 1
     }
@@ -46,7 +46,7 @@ impl Source {
         tokens(&self.code)
     }
 
-    /// Whether the whole file is compiled for tests and examples alone.
+    /// Whether the whole file is compiled only for tests, examples, fuzzing or benchmarks.
     pub(crate) fn is_test(&self) -> bool {
         let path = &self.path;
         ["/tests/", "/examples/", "/fuzz/"].iter().any(|part| path.contains(part))
@@ -70,8 +70,8 @@ impl Source {
     }
 }
 
-/// The tokens where the next item's body begins and ends; an item without one begins and ends at
-/// its semicolon. Braces inside of parentheses or brackets belong to types, not to the body.
+/// The indices of the first and last token of the next item's body. For an item without a body,
+/// both are its semicolon. Braces inside parentheses or brackets are not part of the body.
 fn item_body_range(tokens: &[Token<'_>], from: usize) -> Option<(usize, usize)> {
     let (mut nested, mut braces, mut begin) = (0i32, 0i32, None);
     for (i, token) in tokens.iter().enumerate().skip(from) {
@@ -95,7 +95,7 @@ fn item_body_range(tokens: &[Token<'_>], from: usize) -> Option<(usize, usize)> 
     None
 }
 
-/// Whether the tokens begin with the words of `pattern`, which are set apart by spaces.
+/// Whether the tokens begin with the space-separated words of `pattern`.
 pub(crate) fn starts_with_pattern(tokens: &[Token<'_>], pattern: &str) -> bool {
     let mut tokens = tokens.iter();
     pattern.split(' ').all(|word| tokens.next().is_some_and(|token| token.text == word))
@@ -128,7 +128,7 @@ enum SpanKind {
     Literal,
 }
 
-/// What begins at `at`, and where it ends.
+/// Returns the kind and the end position of the code, comment or literal that begins at `at`.
 fn next_span(text: &str, at: usize) -> (SpanKind, usize) {
     let rest = &text[at..];
     if rest.starts_with("//") {
@@ -146,8 +146,9 @@ fn is_word(c: char) -> bool {
     c.is_alphanumeric() || c == '_'
 }
 
-/// The length of the literal that `rest` begins with, its prefix (`b`, `c`, `r`, `br`, `cr`)
-/// included; inside of a word nothing is a prefix. One that is not closed reaches to the end.
+/// The length of the literal at the start of `rest`, including any prefix (`b`, `c`, `r`, `br`,
+/// `cr`). Letters inside a word are not a prefix. An unterminated literal extends to the end of the
+/// text.
 fn literal_len(rest: &str, in_word: bool) -> Option<usize> {
     let prefix = match rest.find(|c| !matches!(c, 'b' | 'c' | 'r')) {
         Some(len @ 1..=2) if !in_word => len,
@@ -169,7 +170,7 @@ fn literal_len(rest: &str, in_word: bool) -> Option<usize> {
     Some(len.map_or(rest.len(), |len| prefix.len() + len))
 }
 
-/// Whether this opens a char rather than a lifetime: `'a'` and `'\n'` against `'a`.
+/// Whether `quoted` starts with a char literal (`'a'`, `'\n'`) rather than a lifetime (`'a`).
 fn is_char_literal(quoted: &str) -> bool {
     let mut chars = quoted.chars();
     match (chars.next(), chars.next()) {
@@ -179,7 +180,7 @@ fn is_char_literal(quoted: &str) -> bool {
     }
 }
 
-/// The length of a literal that opens with one `quote`, the closing one included.
+/// The length of a literal that is delimited by `quote`, including both quotes.
 fn quoted_len(quoted: &str, quote: char) -> Option<usize> {
     let mut escaped = false;
     for (i, c) in quoted.char_indices().skip(1) {
@@ -193,7 +194,8 @@ fn quoted_len(quoted: &str, quote: char) -> Option<usize> {
     None
 }
 
-/// The length of a block comment; Rust's nest. One that is not closed reaches to the end.
+/// The length of a block comment, which may be nested. An unterminated comment extends to the end
+/// of the text.
 fn block_comment_len(rest: &str) -> usize {
     let (mut depth, mut at) = (0, 0);
     while at < rest.len() {

@@ -16,13 +16,13 @@ pub(crate) struct Document {
 pub(crate) struct Tree {
     /// Every Rust file.
     pub(crate) sources: Vec<Source>,
-    /// Every other file that people write: manifests, documents, scripts.
+    /// Every other hand-written file: manifests, documents and scripts.
     pub(crate) documents: Vec<Document>,
 }
 
 pub(crate) static TREE: LazyLock<Tree> = LazyLock::new(Tree::load);
 
-/// What people write, besides Rust and scripts.
+/// The extensions of the hand-written files to load, besides Rust sources and scripts.
 const DOCUMENT_EXTENSIONS: &[&str] = &["toml", "md", "sh", "py", "yml", "yaml"];
 
 impl Tree {
@@ -46,7 +46,7 @@ impl Tree {
             if extension != "rs" && !is_script && !DOCUMENT_EXTENSIONS.contains(&extension) {
                 continue;
             }
-            // Tests that run beside this one come and go with files of theirs.
+            // Concurrent tests create and delete files, so a listed file may be gone.
             let Ok(text) = fs::read_to_string(repository_root().join(&path)) else { continue };
             let path = path.to_str().expect("a path of ours is UTF-8").to_string();
             if extension == "rs" {
@@ -57,7 +57,7 @@ impl Tree {
         }
     }
 
-    /// The text of a document, None where it is not there.
+    /// The text of a document, or `None` if it does not exist.
     pub(crate) fn document(&self, path: &str) -> Option<&str> {
         let document = self.documents.iter().find(|document| document.path == path);
         document.map(|document| document.text.as_str())
@@ -68,12 +68,12 @@ impl Tree {
     }
 }
 
-/// Whether a name is what the build, the fuzzer or a run of the bench leaves behind.
+/// Whether a folder with this name holds output of the build, the fuzzer or the benchmark.
 fn is_generated(name: &str) -> bool {
     ["target", "corpus", "artifacts", "coverage"].contains(&name) || name.ends_with(".tmp")
 }
 
-/// Whether a path from the top is there, whatever it is.
+/// Whether a path relative to the repository root exists.
 pub(crate) fn exists(path: &str) -> bool {
     repository_root().join(path).exists()
 }
@@ -82,7 +82,7 @@ fn repository_root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
 }
 
-/// The names in a folder in order, with true for a folder. Links are not followed.
+/// The sorted names in a folder, each with whether it is a folder. Links are not followed.
 fn sorted_entries(folder: &Path) -> Vec<(String, bool)> {
     let entries = fs::read_dir(folder).into_iter().flatten().flatten();
     let mut names: Vec<_> = entries

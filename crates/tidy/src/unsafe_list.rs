@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use crate::finding::Finding;
 use crate::source::{Source, starts_with_pattern};
 
-/// Crates whose first lines forbid unsafe code, so that no file below can opt in.
+/// The crates that must forbid unsafe code at their root, so that no module can opt in.
 const SAFE_CRATES: &[&str] = &["format", "storage", "shard", "engine"];
 
-/// The line of the first unsafe code of a file, or of the attribute that lets it in.
+/// The line of a file's first unsafe code, or of an attribute that allows it.
 pub(crate) fn first_unsafe(source: &Source) -> Option<usize> {
     let tokens = source.tokens();
     let found = tokens.iter().enumerate().find(|(i, token)| {
@@ -26,7 +26,7 @@ pub(crate) fn listed_files(document: &str) -> BTreeSet<String> {
     cells.flat_map(crate::markdown::code_spans).filter(|path| path.ends_with(".rs")).collect()
 }
 
-/// The list and the tree agree.
+/// Checks that the document lists exactly the files that contain unsafe code.
 pub(crate) fn list_matches(sources: &[Source], document: &str) -> Vec<Finding> {
     let listed = listed_files(document);
     let mut findings = Vec::new();
@@ -49,8 +49,8 @@ pub(crate) fn list_matches(sources: &[Source], document: &str) -> Vec<Finding> {
     findings
 }
 
-/// `#![forbid(unsafe_code)]` stands where it must. A crate without any code yet has nothing to
-/// forbid.
+/// Checks that the root of each crate in [`SAFE_CRATES`] has `#![forbid(unsafe_code)]`. A crate
+/// without code is exempt.
 pub(crate) fn missing_forbid_attribute(source: &Source) -> Vec<Finding> {
     let is_root = SAFE_CRATES.iter().any(|name| source.path == format!("crates/{name}/src/lib.rs"));
     let tokens = source.tokens();

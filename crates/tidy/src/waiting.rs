@@ -6,7 +6,7 @@ use crate::source::{Source, Token, starts_with_pattern};
 /// The test files that may pause in real time, how often, and why.
 pub(crate) const ALLOWED_SLEEPS: &[(&str, usize, &str)] = &[
     ("crates/testkit/src/wait.rs", 1, "the pause between two observations"),
-    // Timers or idle time are the subject.
+    // These test timers or idle time.
     ("crates/runtime/src/glommio/interrupt.rs", 1, "the executor must be parked on a timer"),
     ("crates/runtime/src/ring/tests/mod.rs", 1, "the time limit of an async test"),
     ("crates/runtime/src/ring/tests/timers.rs", 11, "tests of timers"),
@@ -16,7 +16,7 @@ pub(crate) const ALLOWED_SLEEPS: &[(&str, usize, &str)] = &[
     ("crates/tier/tests/tier/procedures/outages.rs", 1, "a grace period passes with no engine"),
     ("crates/broker/interop/tests/scene/mod.rs", 5, "measures pauses that the SDK's timers set"),
     ("crates/broker/interop/tests/upgrade.rs", 2, "a paced client, and a node's downtime"),
-    // Slowness is the input.
+    // These simulate a slow client, device or link.
     ("benches/src/phases/tests.rs", 1, "a log that stalls"),
     (
         "crates/broker/tests/broker/journal.rs",
@@ -30,7 +30,7 @@ pub(crate) const ALLOWED_SLEEPS: &[(&str, usize, &str)] = &[
     ("crates/runtime/src/fs/file_threads/tests.rs", 1, "jobs that take a little time"),
     ("crates/engine/tests/real/statistics.rs", 1, "a caller below the sampling rate"),
     ("crates/tier/tests/tier/procedures/gated.rs", 1, "a slow object store"),
-    // No check depends on the interval.
+    // No assertion in these depends on the length of the pause.
     ("crates/broker/tests/broker/tier.rs", 2, "selects the step that a kill interrupts"),
     ("crates/broker/tests/system/matrix/trial.rs", 1, "a damaged node runs for many grace periods"),
     ("crates/engine/tests/bounds.rs", 1, "samples the number of descriptors"),
@@ -54,7 +54,7 @@ const SIMULATED_CRATES: &[&str] =
 /// The only file that may name the broker's executable.
 const LAUNCHER: &str = "crates/broker/tests/support/launch.rs";
 
-/// Test code pauses exactly as often as `allowed` says.
+/// Checks that each test file pauses exactly as often as `allowed` lists.
 pub(crate) fn sleeps(sources: &[Source], allowed: &[(&str, usize, &str)]) -> Vec<Finding> {
     let mut findings = Vec::new();
     for source in sources.iter().filter(|source| allowed.iter().all(|it| it.0 != source.path)) {
@@ -105,9 +105,9 @@ fn imports_sleep(tokens: &[Token<'_>]) -> bool {
     starts_with_pattern(tokens, "thread : : {") && group.any(|token| token.text == "sleep")
 }
 
-/// Only [`LAUNCHER`] knows the path of the broker's executable, and names it once.
+/// Checks that only [`LAUNCHER`] names the broker's executable, and only once.
 pub(crate) fn broker_starts(source: &Source) -> Vec<Finding> {
-    // In halves, so that this file does not find itself.
+    // The string is split so that this file does not match it.
     let uses = source.text.match_indices(concat!("CARGO_BIN_EXE_", "corelog-broker"));
     let what = format!("start the broker through {LAUNCHER}");
     let others = uses.skip(usize::from(source.path == LAUNCHER));

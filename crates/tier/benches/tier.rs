@@ -22,7 +22,7 @@ const CREDENTIALS: [(&str, &str); 2] =
     [("AWS_ACCESS_KEY_ID", "test"), ("AWS_SECRET_ACCESS_KEY", "testtest")];
 const SEGMENT_BYTES: u64 = 128 << 20;
 const SEGMENTS: u64 = 10;
-/// A batch has this many messages, and exactly 256 KiB.
+/// The number of messages per batch, chosen so that a batch has exactly 256 KiB.
 const MESSAGES_PER_BATCH: u64 = 248;
 const BATCH_BYTES: u64 = 256 << 10;
 const BATCHES: u64 = SEGMENTS * SEGMENT_BYTES / BATCH_BYTES;
@@ -127,7 +127,7 @@ impl Bench {
         }
     }
 
-    /// Polls 1 MiB at a time, and compares every payload if it `compares`.
+    /// Polls 1 MiB at a time. If `compares` is set, it also verifies every payload.
     fn read(&self, client: &Client, batches: std::ops::Range<u64>, compares: bool) {
         let (mut next, end) =
             (batches.start * MESSAGES_PER_BATCH, batches.end * MESSAGES_PER_BATCH);
@@ -153,7 +153,8 @@ impl Bench {
         until(|| status().is_current && status().ended_partitions == 0);
     }
 
-    /// A topic ten times its local limit is written and read back, by one reader and by many.
+    /// Measures memory while a topic ten times its local limit is written and read back, by one
+    /// reader and by many.
     fn measure_memory(&self) {
         let (dir, prefix) = (temp_dir(), fastrand::u64(..));
         let tier = || Some(self.tier(&self.endpoint, prefix).local_bytes(SEGMENT_BYTES));
@@ -196,7 +197,8 @@ impl Bench {
         self.empty_bucket(&client);
     }
 
-    /// The ratios of upload and of sequential read speed to those of plain `object_store`.
+    /// Returns the ratios of the upload and sequential read throughput to those of plain
+    /// `object_store`.
     fn measure_throughput(&self, is_plain_first: bool) -> [f64; 3] {
         let first = is_plain_first.then(|| self.measure_baseline());
         let dir = temp_dir();
@@ -217,7 +219,8 @@ impl Bench {
         [upload / put, read / streamed, read / ranged]
     }
 
-    /// MB/s from memory in parts of 8 MiB, four at a time; of whole GETs; and of four ranges at a time.
+    /// Measures plain `object_store` in MB/s: uploads from memory in 8 MiB parts (four at a time),
+    /// whole-object GETs, and ranged GETs (four at a time).
     fn measure_baseline(&self) -> [f64; 3] {
         let builder = AmazonS3Builder::new()
             .with_bucket_name("test")
@@ -236,7 +239,7 @@ impl Bench {
         let rate = |work: &dyn Fn(&object_store::path::Path)| {
             MEGABYTES / time_in_seconds(|| keys.iter().for_each(work))
         };
-        // Batches, as in a segment: a server's speed may depend on the bytes.
+        // Upload real batches, as in a segment, because a server's speed may depend on the content.
         let part: Bytes =
             (0..(8 << 20) / BATCH_BYTES).flat_map(|number| self.batch(number)).collect();
         let put = rate(&|key| {
@@ -262,8 +265,8 @@ impl Bench {
         [put, streamed, ranged]
     }
 
-    /// Appends and local polls beside a server that never answers and 500 polls that wait for it, against
-    /// the same directory without a store.
+    /// Measures appends and local polls while 500 polls wait for a server that never responds. The
+    /// baseline is the same directory without a store.
     fn measure_with_hung_store(&self) {
         let dir = temp_dir();
         let (engine, client) =

@@ -1,4 +1,4 @@
-//! The requests themselves, on the store's threads.
+//! The implementation of each request, which runs on the store's threads.
 
 use std::io;
 use std::ops::Range;
@@ -18,18 +18,18 @@ use crate::download::Downloader;
 use crate::location::{Location, LocationKind, OpenError};
 use crate::{directory, s3};
 
-/// The longest cause in a message.
+/// The maximum length of the cause in an error message, in characters.
 const CAUSE_CHARS_MAX: usize = 400;
 
 pub(crate) struct Backend {
     pub(crate) name: String,
     objects: Arc<dyn ObjectStore>,
     prefix: Path,
-    /// Of a local directory.
+    /// The root path, if the store is a local directory.
     root: Option<PathBuf>,
     opened_at: SystemTime,
     secrets: Vec<String>,
-    /// Of a bucket.
+    /// The S3 reader, if the store is a bucket.
     downloader: Option<Downloader>,
 }
 
@@ -54,7 +54,7 @@ impl Backend {
             LocationKind::Directory(path) => {
                 let root = std::path::absolute(path)
                     .map_err(|error| OpenError::Client(error.to_string()))?;
-                // `..` is no part of an object's path.
+                // Resolve `..`, which is not allowed in an object's path.
                 let resolve = |part: &FilePath| {
                     Some(part.canonicalize().ok()?.join(root.strip_prefix(part).ok()?))
                 };
@@ -116,7 +116,8 @@ impl Backend {
         Ok((bytes, version))
     }
 
-    /// A file's ETag is its inode, time and length, which can all repeat.
+    /// Returns an object's version. For a local file this is a hash of the content, because its
+    /// ETag consists of inode, time and length, which can all repeat.
     fn version(&self, bytes: &[u8], e_tag: Option<String>) -> Result<Version, Error> {
         let version = if self.root.is_some() { Some(format!("{:x}", xxh3(bytes))) } else { e_tag };
         version.map(Version).ok_or_else(|| generic_error("the server sent no ETag"))
@@ -125,7 +126,8 @@ impl Backend {
     pub(crate) async fn get_range(&self, key: &str, range: Range<u64>) -> Result<Bytes, Error> {
         let path = self.path(key);
         match self.read(&path, range.clone()).await {
-            // A range that begins after the end is refused.
+            // The backend refuses a range that begins at or after the end of the object. Return no
+            // bytes instead.
             Err(error @ Error::Generic { .. })
                 if error.to_string().to_lowercase().contains("range") =>
             {
@@ -226,7 +228,8 @@ impl Backend {
         listed.map_ok(|object| (relative(&object.location), object.size)).try_collect().await
     }
 
-    /// In a local directory, calls `work` with its path and that of `key`, on a thread that may block.
+    /// If the store is a local directory, calls `work` with the root and the path of `key` on a
+    /// thread that may block. Otherwise returns `None`.
     async fn in_directory<T: Send + 'static>(
         &self,
         key: &str,
@@ -247,14 +250,14 @@ pub(crate) fn generic_error(cause: impl Into<Box<dyn std::error::Error + Send + 
     Error::Generic { store: "store", source: cause.into() }
 }
 
-/// One short line about `error`. Of a server's reply only the code is kept: the rest may repeat keys and
-/// signed headers.
+/// Describes `error` in one short line. It keeps only the error code of a server's reply, because
+/// the rest may repeat credentials and signed headers.
 pub(crate) fn describe_error(error: &Error, secrets: &[String]) -> String {
     let full = error.to_string();
     let mut text = full.split('<').next().unwrap_or_default().to_owned();
     let between = |text: &str| Some(text.split_once("<Code>")?.1.split_once('<')?.0.to_owned());
     text.extend(between(&full));
-    // The innermost cause says why a connection failed.
+    // The innermost cause explains why a connection failed.
     let causes = std::iter::successors(std::error::Error::source(error), |cause| cause.source());
     if let Some(cause) = causes
         .last()

@@ -1,20 +1,21 @@
-//! Reuses the buffers of long ranges: the kernel takes as long to clear new pages as to fill them.
+//! Reuses the buffers of large range reads, because the kernel takes as long to zero new pages as
+//! to fill them.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 
-/// The lengths that are reused. A capacity is a multiple of `STEP`.
+/// The buffer lengths that are pooled. A pooled buffer's capacity is a multiple of `CAPACITY_STEP`.
 const POOLED_LENGTHS: std::ops::RangeInclusive<usize> = 2 << 20..=6 << 20;
 const CAPACITY_STEP: usize = 512 << 10;
 const IDLE_BUFFERS_MAX: usize = 4;
 
-/// The buffers that no range uses, oldest first.
+/// A pool of idle buffers, oldest first.
 #[derive(Clone, Default)]
 pub(crate) struct BufferPool(Arc<Mutex<Vec<Vec<u8>>>>);
 
 impl BufferPool {
-    /// An empty buffer with room for `len` bytes.
+    /// Returns an empty buffer with capacity for `len` bytes.
     pub(crate) fn take(&self, len: usize) -> Vec<u8> {
         if !POOLED_LENGTHS.contains(&len) {
             return Vec::with_capacity(len);
@@ -26,7 +27,8 @@ impl BufferPool {
         }
     }
 
-    /// The contents of `buffer`. It can be taken again after their last use.
+    /// Wraps `buffer` in `Bytes`. A buffer of a pooled length returns to the pool when the last
+    /// reference is dropped.
     pub(crate) fn lend(&self, buffer: Vec<u8>) -> Bytes {
         match POOLED_LENGTHS.contains(&buffer.len()) {
             true => Bytes::from_owner(PooledBuffer { buffer, pool: self.clone() }),

@@ -1,4 +1,4 @@
-//! What a local directory needs beyond `LocalFileSystem`. All of it blocks.
+//! The operations that a local directory store needs beyond `LocalFileSystem`. All of them block.
 
 use std::fs::{self, DirBuilder, File};
 use std::io;
@@ -19,14 +19,15 @@ pub(crate) fn create(root: &Path) -> io::Result<()> {
     }
     DirBuilder::new().recursive(true).mode(0o700).create(root)?;
     root.ancestors().skip(1).filter_map(|parent| File::open(parent).ok()).try_for_each(|parent| {
-        // Some file systems above it cannot sync directories.
+        // Some file systems that hold the ancestors cannot sync directories.
         parent.sync_all().or_else(|error| {
             if error.kind() == io::ErrorKind::InvalidInput { Ok(()) } else { Err(error) }
         })
     })
 }
 
-/// Refuses a directory that has had no conditional write at its top: it may be an empty mount point.
+/// Fails if the root has no lock file, which its first conditional write creates. Such a directory
+/// may be an empty mount point.
 pub(crate) fn check_mounted(root: &Path) -> io::Result<()> {
     match root.join(LOCK_FILE).try_exists()? {
         true => Ok(()),
@@ -34,8 +35,8 @@ pub(crate) fn check_mounted(root: &Path) -> io::Result<()> {
     }
 }
 
-/// Excludes conditional writes and writes of records beside `object`, also by other processes, until the
-/// file is dropped.
+/// Locks the directory of `object` until the returned file is dropped. This excludes other
+/// conditional writes and record writes there, also by other processes.
 pub(crate) fn lock(object: &Path) -> io::Result<File> {
     let dir = object.parent().ok_or(io::ErrorKind::InvalidInput)?;
     match fs::create_dir(dir) {
@@ -50,14 +51,15 @@ pub(crate) fn lock(object: &Path) -> io::Result<File> {
     Ok(file)
 }
 
-/// It is named like a temporary file, so it is not listed.
+/// The lock file is named like a temporary file, so that listings omit it.
 const LOCK_FILE: &str = "lock#0";
 
 fn is_number(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit())
 }
 
-/// True for the keys that Corelog writes besides logs and indexes. They are written only under [`lock`].
+/// Whether `key` is one of Corelog's metadata records, as opposed to a log or an index. Records are
+/// written only under [`lock`].
 pub(crate) fn is_record(key: &str) -> bool {
     let Some((directory, name)) = key.split_once('/') else {
         let is_numbered = |prefix: &str| key.strip_prefix(prefix).is_some_and(is_number);
@@ -72,7 +74,8 @@ pub(crate) fn is_record(key: &str) -> bool {
     })
 }
 
-/// The key that a temporary file was to get. `LocalFileSystem` appends `#` and a number to it.
+/// Returns the final key of a temporary file. `LocalFileSystem` names such a file by appending `#`
+/// and a number to the key.
 fn target_of_temporary(key: &str) -> Option<&str> {
     key.split_once('#').filter(|(_, number)| is_number(number)).map(|(target, _)| target)
 }
@@ -81,8 +84,9 @@ fn error_at(path: &Path, error: &io::Error) -> io::Error {
     io::Error::new(error.kind(), format!("{}: {error}", path.display()))
 }
 
-/// Calls `visit` with the key and path of each entry of `dir`. It enters only the directories of partitions,
-/// which have numbers for names. Others, such as `lost+found`, may be unreadable or huge.
+/// Calls `visit` with the key and path of each entry of `dir`. It descends only into partition
+/// directories, whose names are numbers. Other directories, such as `lost+found`, may be unreadable
+/// or huge.
 fn walk(
     root: &Path,
     dir: &Path,
@@ -127,8 +131,8 @@ pub(crate) fn list(root: &Path, dir: &Path) -> io::Result<Vec<(String, u64)>> {
     Ok(objects)
 }
 
-/// Removes the temporary files of killed writes, for the owner of `generation`, which opened the store at
-/// `opened`. A file that cannot be removed is left for the next start.
+/// Removes the temporary files of interrupted writes. The caller is the owner with `generation`,
+/// and opened the store at `opened`. A file that cannot be removed is left for the next start.
 pub(crate) fn remove_unfinished(
     root: &Path,
     generation: u64,
@@ -136,7 +140,8 @@ pub(crate) fn remove_unfinished(
 ) -> io::Result<()> {
     walk(root, root, &mut |key, path| {
         let Some(target) = target_of_temporary(key) else { return Ok(()) };
-        // This owner may be rewriting the index of an earlier generation.
+        // Keep recent files, because the current owner may be rewriting the index of an earlier
+        // generation.
         let is_old =
             || fs::metadata(path).and_then(|file| file.modified()).is_ok_and(|at| at < opened);
         if generation_of_key(target).is_some_and(|of| of < generation) && is_old() {

@@ -1,4 +1,4 @@
-//! Reads from S3 that continue on a new connection when theirs makes no progress.
+//! Reads from S3 that continue on a new connection when their connection stalls.
 
 use std::ops::Range;
 use std::pin::pin;
@@ -16,16 +16,18 @@ use tokio::time::{sleep, timeout};
 use crate::backend::generic_error;
 use crate::buffers::BufferPool;
 
-/// The silence after which a connection may be dead. It doubles each time that a read resumes.
+/// The time without data after which a connection is suspected to be dead. It doubles each time
+/// that a read resumes.
 const STALL_TIMEOUT: Duration = Duration::from_secs(2);
-/// The silence after which a read fails.
+/// The time without data after which a read fails.
 const STALL_TIMEOUT_MAX: Duration = Duration::from_secs(30);
-/// Second requests that wait for a reply, each with a connection.
+/// The maximum number of hedged (duplicate) requests in flight. Each has its own connection.
 const HEDGES_MAX: usize = 8;
 
 pub(crate) struct Downloader {
     pub(crate) pooled: AmazonS3,
-    /// Reuses no connection: whatever killed one has often killed all idle ones.
+    /// A client that never reuses connections. Whatever killed one connection has often killed all
+    /// idle ones.
     unpooled: AmazonS3,
     hedges: Semaphore,
     buffers: BufferPool,
@@ -37,8 +39,8 @@ impl Downloader {
         Downloader { pooled, unpooled, hedges, buffers: BufferPool::default() }
     }
 
-    /// Waits for the head of the reply. A late request is repeated but not cancelled, because the
-    /// server may only be slow.
+    /// Waits for the response headers. A slow request is hedged with a second one but not
+    /// cancelled, because the server may only be slow.
     pub(crate) async fn open(
         &self,
         path: &Path,
@@ -75,7 +77,8 @@ impl Downloader {
                 Ok(Ok(None)) | Err(_) if buffer.len() == len => {
                     return Ok(self.buffers.lend(buffer));
                 }
-                // A short result would mean that the object is truncated.
+                // Fail, because the caller would take a short result to mean that the object is
+                // truncated.
                 Ok(Ok(_)) => {
                     return Err(generic_error("the server sent another length than it announced"));
                 }

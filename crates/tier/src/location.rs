@@ -44,7 +44,7 @@ pub enum OpenError {
     /// The URL is invalid.
     #[error("invalid store URL: {0}")]
     Url(&'static str),
-    /// There are no keys, and no role was asked for.
+    /// No access keys are set, and the URL does not request a role.
     #[error(
         "no credentials for S3: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or add \
          credentials=role to the URL to use the role of the instance, container or pod"
@@ -131,7 +131,7 @@ fn parse_bucket(url: &Url) -> Result<Bucket, OpenError> {
     Ok(bucket)
 }
 
-/// An endpoint, from the URL or the environment.
+/// Validates an endpoint from the URL or the environment.
 pub(crate) fn parse_endpoint(text: &str) -> Result<String, OpenError> {
     let url = Url::parse(text.trim()).ok().filter(|url| matches!(url.scheme(), "http" | "https"));
     match url.ok_or(OpenError::Url("the endpoint must begin with http:// or https://"))? {

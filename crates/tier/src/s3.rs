@@ -13,16 +13,18 @@ use crate::location::{Bucket, OpenError, parse_endpoint};
 const CA_BUNDLE_VARIABLE: &str = "AWS_CA_BUNDLE";
 const CA_BUNDLE_BYTES_MAX: u64 = 16 << 20;
 
-/// The client, and the secrets that it was given.
+/// Builds the client. Also returns the secrets that it was given, so that error messages can hide
+/// them.
 pub(crate) fn build_client(
     bucket: &Bucket,
     variables: impl IntoIterator<Item = (String, String)>,
     max_retries: usize,
 ) -> Result<(Downloader, Vec<String>), OpenError> {
     let mut variables: Vec<_> = variables.into_iter().collect();
-    // AWS_REGION then overrides AWS_DEFAULT_REGION.
+    // After sorting, AWS_REGION comes later and overrides AWS_DEFAULT_REGION.
     variables.sort();
-    // Late retries are allowed: a failed part restarts its segment.
+    // Allow retries for a long time, because a failed part restarts the upload of its whole
+    // segment.
     let backoff = BackoffConfig { max_backoff: Duration::from_secs(1), ..BackoffConfig::default() };
     let retry = RetryConfig { backoff, max_retries, retry_timeout: Duration::from_secs(120) };
     // `Store` gives each request a timeout that suits its length.
@@ -42,7 +44,7 @@ pub(crate) fn build_client(
     for (name, value) in variables.iter().filter(|(name, _)| name.starts_with("AWS_")) {
         let (key, value) = (name.to_ascii_lowercase().parse::<Key>(), value.trim());
         let Some(key) = key.ok().filter(|_| !value.is_empty()) else { continue };
-        // The client would prefer these to the role.
+        // Skip static keys, because the client would prefer them to the role.
         if bucket.uses_role && matches!(key, Key::AccessKeyId | Key::SecretAccessKey | Key::Token) {
             continue;
         }
@@ -59,7 +61,7 @@ pub(crate) fn build_client(
         builder = builder.with_config(key, value);
     }
     let has = |key| builder.get_config_value(&key).is_some();
-    // Without keys the client would ask the instance metadata service.
+    // Without keys the client would query the instance metadata service.
     if !(bucket.uses_role || (has(Key::AccessKeyId) && has(Key::SecretAccessKey))) {
         return Err(OpenError::NoCredentials);
     }
@@ -76,7 +78,8 @@ pub(crate) fn build_client(
     }
     builder = builder.with_bucket_name(&bucket.name).with_disable_bulk_delete(true);
     let mut pooled = builder.clone().build();
-    // The system may have no certificates. If it has some, a proxy or a role's provider may need them.
+    // The system may have no CA certificates, which plain HTTP does not need. They are disabled
+    // only after a failure, because a proxy or a role's provider may need them.
     if pooled.is_err() && is_http {
         builder = builder.with_config(Key::Client(ClientConfigKey::NoSystemCertificates), "true");
         pooled = builder.clone().build();

@@ -20,12 +20,13 @@ use crate::location::{Location, OpenError};
 use crate::upload::PartUploader;
 use crate::window::Window;
 
-/// Requests in flight, each with a connection. Reads for polls do not wait for uploads.
+/// The maximum number of requests in flight, each with a connection. Reads for polls have their own
+/// limit, so they do not wait for uploads.
 pub(crate) const READS_MAX: usize = 24;
 pub(crate) const WRITES_MAX: usize = 24;
 /// Threads for TLS and request signing: one per CPU, up to this many. Each hashes about 1.5 GB/s.
 const THREADS_MAX: usize = 8;
-/// The time for a request, besides that for its bytes.
+/// The base timeout of a request. Time for transferring its bytes is added to it.
 const BASE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The lowest speed at which a request does not time out, in bytes per second.
 const SPEED_MIN: u64 = 64 << 10;
@@ -33,19 +34,20 @@ const SPEED_MIN: u64 = 64 << 10;
 pub(crate) const UNKNOWN_BYTES: u64 = 4 << 20;
 /// Shorter writes bypass the [`Window`]: their duration shows the latency, not the speed.
 const WINDOWED_BYTES_MIN: usize = 64 << 10;
-/// How long a request waits for a connection, or for any upload before it to succeed.
+/// How long a request may wait for a connection, or for the upload window while no earlier upload
+/// succeeds.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(200);
 
-/// Repetitions of a request to S3. They are few, because the engine retries too.
+/// The number of retries of a request to S3. It is small, because the engine also retries.
 const RETRIES: usize = 2;
 const TOOL_RETRIES: usize = 50;
 
-/// What a request transfers, in bytes.
+/// The kind of a request, and the number of bytes that it transfers.
 #[derive(Clone, Copy)]
 pub(crate) enum Transfer {
     /// A read for a poll.
     Fetch(u64),
-    /// A segment, an index or a part.
+    /// The upload of a segment, an index or one part of a multipart upload.
     Upload(usize),
     Other(u64),
 }
@@ -120,7 +122,8 @@ impl Store {
         let failed = |error: std::io::Error| OpenError::Client(error.to_string());
         let mut builder = Builder::new_multi_thread();
         builder.worker_threads(worker_thread_count());
-        // Each request may block one thread on a lock that another needs a thread to release.
+        // Allow two threads per request: one may block on a lock whose holder needs another thread
+        // to finish.
         builder
             .enable_all()
             .max_blocking_threads(2 * (READS_MAX + WRITES_MAX))
@@ -191,7 +194,8 @@ impl Store {
             }
             let is_late = ended.is_err();
             let _ = done.send(ended.map_or_else(|_| late(), |ended| ended.map_err(failed)));
-            // A write to a directory cannot be cancelled, and must keep its lock until it lands.
+            // A write to a directory cannot be cancelled, so it must keep its lock until it
+            // completes.
             if is_late && backend.is_directory() {
                 let _ = work.await;
             }
@@ -294,7 +298,7 @@ mod tests {
         let running = Arc::new((Mutex::new(0), Condvar::new()));
         let start = |_| {
             let running = Arc::clone(&running);
-            // Occupies its thread, as hashing does, until all have started.
+            // Block this thread, as hashing does, until all requests have started.
             store.request("write", "key", Transfer::Upload(0), async move |_, _| {
                 let (mut count, changed) = (running.0.lock().unwrap(), &running.1);
                 *count += 1;

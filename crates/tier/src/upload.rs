@@ -9,7 +9,7 @@ use crate::store::{Store, Transfer, UNKNOWN_BYTES};
 pub(crate) struct PartUploader {
     store: Store,
     key: String,
-    /// `None` once it is finished.
+    /// The upload, or `None` once it is finished.
     upload: Option<Box<dyn MultipartUpload>>,
 }
 
@@ -22,7 +22,7 @@ impl PartUploader {
 impl Upload for PartUploader {
     fn part(&mut self, bytes: Bytes) -> Request<()> {
         let load = Transfer::Upload(bytes.len());
-        // The call numbers the part; the future sends it.
+        // `put_part` assigns the part number now, and its future sends the part later.
         let part = self.upload.as_mut().expect("finishing consumes it").put_part(bytes.into());
         self.store.request("write", &self.key, load, |_, _| part)
     }

@@ -1,4 +1,5 @@
-//! Limits the bytes of uploads in flight to what the link carries well within a timeout.
+//! Limits the upload bytes in flight to the amount that the network link can transfer well within a
+//! timeout.
 //!
 //! Requests share the link, so too many of them at once would all time out.
 
@@ -9,11 +10,11 @@ use tokio::time::{Instant, timeout};
 
 /// How long a request should take when the window is full.
 const TARGET_DURATION: Duration = Duration::from_secs(20);
-/// The window before anything was measured.
+/// The size of the window before any speed was measured.
 const INITIAL_BYTES: usize = 32 << 20;
 
 pub(crate) struct Window {
-    /// Admits requests in their order.
+    /// Admits requests in arrival order.
     queue: Mutex<()>,
     state: watch::Sender<WindowState>,
 }
@@ -24,7 +25,7 @@ struct WindowState {
     bytes_in_flight: usize,
     requests_in_flight: u32,
     successes: u64,
-    /// The time that all requests together have been in flight, up to `counted`.
+    /// The sum of the times that all requests have been in flight, up to `counted_until`.
     busy_time: Duration,
     counted_until: Option<Instant>,
 }
@@ -53,7 +54,8 @@ impl Window {
         Window { queue: Mutex::new(()), state }
     }
 
-    /// Waits until `bytes` fit, or nothing else is in flight. `None` if no request succeeds for `stall`.
+    /// Waits until `bytes` fit into the window, or nothing else is in flight. Returns `None` if no
+    /// request succeeds for `stall`.
     pub(crate) async fn enter(&self, bytes: usize, stall: Duration) -> Option<Slot<'_>> {
         let mut admitted = std::pin::pin!(async {
             let _first = self.queue.lock().await;
@@ -80,7 +82,8 @@ impl Window {
 }
 
 impl Slot<'_> {
-    /// Sizes the window by this request's speed, which those that shared the link are assumed to have too.
+    /// Resizes the window from this request's speed. It assumes that concurrent requests had the
+    /// same speed.
     pub(crate) fn finish(self, has_succeeded: bool) {
         let took = self.began.elapsed();
         self.window.state.send_modify(|state| {
@@ -88,7 +91,8 @@ impl Slot<'_> {
             let sharing = (state.busy_time - self.busy_time_at_start).div_duration_f64(took);
             let limit =
                 (self.bytes as f64 * sharing * TARGET_DURATION.div_duration_f64(took)) as usize;
-            // A failure may be fast on any link.
+            // A request can fail quickly on a slow link too, so a failure never enlarges the
+            // window.
             state.limit_bytes = if has_succeeded { limit } else { limit.min(state.limit_bytes) };
             state.successes += u64::from(has_succeeded);
         });

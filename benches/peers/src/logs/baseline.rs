@@ -1,7 +1,8 @@
-//! A plain file that gets Corelog's batches on the caller's thread, one system call each.
+//! A baseline that writes Corelog's batches to a plain file on the caller's thread, with one system
+//! call each.
 //!
-//! Durable batches are padded to blocks, and written with O_DIRECT and O_DSYNC over zeros whose
-//! writing is not timed. The others go to the page cache.
+//! Durable batches are padded to whole blocks, and written with O_DIRECT and O_DSYNC into a
+//! zero-filled file. The zero-fill is not timed. Other batches go to the page cache.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::Write;

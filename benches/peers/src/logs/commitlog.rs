@@ -1,5 +1,5 @@
-//! commitlog: one writer, and no call that syncs data (`flush` is the file's, which does nothing),
-//! so it stands in the first class only.
+//! The adapter for commitlog. It allows one writer and cannot sync data (its `flush` calls
+//! `File::flush`, which does nothing), so it runs only in the `written` class.
 
 use std::path::Path;
 use std::sync::Mutex;
@@ -10,7 +10,7 @@ use commitlog::{CommitLog, LogOptions, ReadLimit};
 use super::{Log, RecordSink};
 use crate::BoxError;
 
-/// Above the largest batch.
+/// Larger than the largest batch of any class.
 const BATCH_BYTES_MAX: usize = 8 << 20;
 
 /// The log, and a buffer that is reused for every batch.

@@ -1,8 +1,10 @@
-//! Corelog: a shard, a partition, batches built by the producer's thread; on each of its runtimes.
+//! The adapter for Corelog, on the glommio or ring runtime. It uses one shard and one partition,
+//! and batches are built on the producer's thread.
 //!
-//! Written means that the device has it, past the page cache: more than the others' page cache,
-//! and paid for in this class. Where answers are durable the topic has `enforce_fsync`, which is
-//! what it is for. Where the work has a journal, each lane is a partition.
+//! In Corelog, "written" means that the data has reached the device. That is stronger, and costs
+//! more, than the other logs' write to the page cache. In the durable classes the topic has
+//! `enforce_fsync`, which exists for this use. If the workload has a journal, each lane is a
+//! partition.
 
 use std::collections::VecDeque;
 use std::path::Path;
@@ -18,7 +20,7 @@ use crate::BoxError;
 use crate::producer::{self, Timings};
 use crate::workload::{Class, Workload};
 
-/// Partitions that one request creates.
+/// The maximum number of partitions that one request creates.
 const PARTITIONS_PER_REQUEST: u32 = 1000;
 
 /// Appends in flight in [`Class::PipelinedSmall`].
@@ -69,7 +71,8 @@ pub(super) fn open(
         let more = (partitions - created).min(PARTITIONS_PER_REQUEST);
         client.catalog().add_partitions(stream.id, 0, more).wait()?;
     }
-    // With the journal a partition gets its directory on first use, which is not to be timed.
+    // With the journal, a partition's directory is created on first use. Do that now, so that it is
+    // not timed.
     for partition in 0..partitions {
         client.flush_blocking(partition_id(partition), Ack::Written)?;
     }

@@ -1,5 +1,6 @@
-//! fjall: a key-value store, so it also keeps an index and rewrites what it was given; keys are
-//! producer and number. Its memory goes to the journal's file with `PersistMode::Buffer`.
+//! The adapter for fjall. As a key-value store, it also keeps an index and rewrites the data. A key
+//! is the producer and the record number. `PersistMode::Buffer` flushes fjall's buffer to its
+//! journal file without a sync.
 
 use std::path::Path;
 

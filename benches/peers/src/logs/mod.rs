@@ -1,4 +1,5 @@
-//! The logs, each behind the same few calls. What is fair to each stands in its file.
+//! Adapters that give all logs the same interface. Each adapter's file explains the choices that
+//! keep the comparison fair.
 
 mod baseline;
 mod commitlog;
@@ -22,8 +23,8 @@ use crate::workload::{Checker, Class, Workload};
 
 /// A log that is open for appends.
 pub(crate) trait Log: Send + Sync {
-    /// Appends a batch; the answer is worth what the class says. `first` is the number of its first
-    /// record in the lane.
+    /// Appends a batch, with the durability that the class requires. `first` is the number of the
+    /// batch's first record in its lane.
     fn append(&self, lane: u32, first: u64, records: &[&[u8]]) -> Result<(), BoxError>;
 
     /// Runs the only producer on the log's own thread. `None` if producers are to call [`Log::append`].
@@ -36,15 +37,16 @@ pub(crate) trait Log: Send + Sync {
         Ok(())
     }
 
-    /// Makes all durable. False where the log has no call for it.
+    /// Makes all appended data durable. Returns false if the log has no way to sync.
     fn sync(&self) -> Result<bool, BoxError>;
 
-    /// Bytes written to its journal over the journal's size; None without one.
+    /// Returns the bytes written to the log's journal divided by the journal's size, or `None`
+    /// without a journal.
     fn journal_laps(&self) -> Result<Option<f64>, BoxError> {
         Ok(None)
     }
 
-    /// Ends it as its documentation says.
+    /// Closes the log as its documentation recommends.
     fn close(self: Box<Self>) -> Result<(), BoxError>;
 }
 
@@ -73,7 +75,7 @@ pub(crate) enum Kind {
 }
 
 impl Kind {
-    /// With its version.
+    /// Returns the name shown in results, with the version of a third-party log.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Kind::Corelog => "corelog",
@@ -94,12 +96,13 @@ impl Kind {
         }
     }
 
-    /// True if opening it fills its files with zeros. That is timed, as Corelog's zeros are.
+    /// Whether opening the log fills its files with zeros. The open is then timed, because
+    /// Corelog's zero-fill is timed too.
     pub(crate) fn zero_fills_on_open(self, class: Class) -> bool {
         self == Kind::Okaywal || (self == Kind::RawDirect && class.is_durable())
     }
 
-    /// Whether it makes the promise of this class, to so many producers.
+    /// Whether the log offers the durability and the number of producers that the class requires.
     pub(crate) fn supports(self, class: Class) -> bool {
         match self {
             Kind::Corelog | Kind::CorelogRing | Kind::RaftEngine => true,
@@ -108,22 +111,24 @@ impl Kind {
             Kind::Baseline => {
                 !matches!(class, Class::WrittenMany | Class::DurableMany | Class::DurableSpread)
             }
-            // The others have no partitions, and with the journal enforce_fsync changes no write.
+            // The remaining logs have no partitions. `CorelogAsked` would add nothing, because with
+            // the journal enforce_fsync changes no write.
             _ if class == Class::DurableSpread => false,
             Kind::Okaywal | Kind::CorelogAsked => class.is_durable(),
             _ if class.is_small() => false,
-            // Syncs no data, and is appended to by one at a time.
+            // commitlog never syncs data, and allows only one writer.
             Kind::Commitlog => class == Class::Written,
-            // A batch always syncs; single entries of many producers do not share one.
+            // walrus syncs every batch, and concurrent single entries do not share a sync.
             Kind::Walrus => class.is_durable(),
-            // Appends are in memory only until the commit, which syncs; one producer.
+            // open-wal keeps appends in memory until the commit, which syncs. It allows only one
+            // writer.
             Kind::OpenWal => class == Class::Durable,
             _ => true,
         }
     }
 }
 
-/// Opens a new one in `dir`, which is empty.
+/// Opens a new log in `dir`, which must be empty.
 pub(crate) fn open(
     kind: Kind,
     class: Class,
@@ -149,7 +154,7 @@ pub(crate) fn open(
     }
 }
 
-/// Opens it again and compares all that it gives: the payload bytes.
+/// Reopens the log and verifies all its records. Returns the number of payload bytes verified.
 pub(crate) fn read_and_verify(
     kind: Kind,
     class: Class,
@@ -178,7 +183,7 @@ pub(crate) fn read_and_verify(
     checker.finish().map(Some)
 }
 
-/// Takes records in the order of the log.
+/// A callback that receives records in log order.
 type RecordSink<'a> = &'a mut dyn FnMut(&[u8]) -> Result<(), BoxError>;
 
 /// Fails where O_DSYNC may do nothing, so that no time is reported for a sync that did not happen.

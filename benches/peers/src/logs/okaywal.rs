@@ -1,5 +1,6 @@
-//! okaywal: an entry a batch, a chunk a record; `commit` always syncs, and threads share a sync.
-//! Its limits are raised: with the defaults it begins to recycle what was not read yet.
+//! The adapter for okaywal, with one entry per batch and one chunk per record. `commit` always
+//! syncs, and threads share a sync. The limits are raised, because with the defaults okaywal
+//! recycles segments before they are read back.
 
 use std::io;
 use std::path::Path;
@@ -15,7 +16,7 @@ const LOG_BYTES: u32 = 1 << 30;
 
 struct OkaywalAdapter(WriteAheadLog);
 
-/// It fills just the space that `work` needs, with its headers.
+/// Returns a configuration that zero-fills only the space that `workload` needs, including headers.
 fn configuration(dir: &Path, workload: Workload) -> Configuration {
     let headers = u64::from(workload.producers)
         * (workload.batches_per_producer + workload.records_per_producer())
@@ -40,7 +41,7 @@ impl Log for OkaywalAdapter {
     }
 
     fn sync(&self) -> Result<bool, BoxError> {
-        // Every commit was one.
+        // Every commit has already synced.
         Ok(true)
     }
 
@@ -49,7 +50,7 @@ impl Log for OkaywalAdapter {
     }
 }
 
-/// Hands on what recovery finds: the only way to read a whole log.
+/// Forwards the records that recovery finds. This is the only way to read a whole okaywal log.
 #[derive(Debug)]
 struct RecoveryCollector(Sender<Vec<u8>>);
 
@@ -74,7 +75,7 @@ impl LogManager for RecoveryCollector {
 pub(super) fn read(dir: &Path, workload: Workload, sink: RecordSink<'_>) -> Result<(), BoxError> {
     let (found, records) = channel();
     let log = configuration(dir, workload).open(RecoveryCollector(found))?;
-    // What is there was recovered by now.
+    // Recovery finishes during `open`, so all records are already in the channel.
     while let Ok(record) = records.try_recv() {
         sink(&record)?;
     }

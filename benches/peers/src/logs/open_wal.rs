@@ -1,4 +1,5 @@
-//! open-wal: appends are in memory, `commit` writes and syncs them; one writer.
+//! The adapter for open-wal. It allows one writer, and keeps appends in memory until `commit`
+//! writes and syncs them.
 
 use std::path::Path;
 use std::sync::Mutex;
@@ -26,7 +27,7 @@ impl Log for OpenWalAdapter {
     }
 
     fn sync(&self) -> Result<bool, BoxError> {
-        // Every commit was one.
+        // Every commit has already synced.
         Ok(true)
     }
 

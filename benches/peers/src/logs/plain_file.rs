@@ -18,7 +18,7 @@ thread_local! {
 
 fn map_buffer() -> MmapMut {
     let mapping = MmapMut::map_anon(2 * BUFFER_BYTES).expect("memory for one buffer");
-    // If the kernel has no huge pages, Corelog gets none either.
+    // A failure is ignored: if the kernel has no huge pages, Corelog gets none either.
     let _ = mapping.advise(Advice::HugePage);
     mapping
 }

@@ -1,5 +1,5 @@
-//! raft-engine: entries of a Raft group for each lane, as it wants contiguous indexes of one;
-//! compression off, as others have none; recycling as it is by default.
+//! The adapter for raft-engine. Each lane is a Raft group, because the indexes within a group must
+//! be contiguous. Compression is off, as in the other logs. File recycling keeps its default.
 
 use std::path::Path;
 
@@ -10,7 +10,8 @@ use super::{Log, RecordSink};
 use crate::BoxError;
 use crate::workload::{Class, Workload};
 
-/// Entries are protobuf messages; the record's own number is its index.
+/// Tells raft-engine the entry type, a protobuf message, and derives an entry's index from its
+/// record number.
 #[derive(Clone)]
 struct Record;
 
@@ -19,12 +20,12 @@ impl MessageExt for Record {
 
     fn index(entry: &BytesValue) -> u64 {
         let number = entry.value[8..16].try_into().expect("8 bytes");
-        // Groups begin at 1.
+        // Raft indexes begin at 1.
         u64::from_le_bytes(number) + 1
     }
 }
 
-/// Of no lane.
+/// A Raft group that no lane uses. `sync` writes its marker there.
 const SYNC_MARKER_GROUP: u64 = u64::MAX;
 
 struct RaftEngineAdapter {
@@ -63,7 +64,7 @@ impl Log for RaftEngineAdapter {
     }
 
     fn sync(&self) -> Result<bool, BoxError> {
-        // Not `Engine::sync`: that is a write of nothing, which syncs nothing.
+        // `Engine::sync` is an empty write, which syncs nothing, so write a marker instead.
         let mut end = LogBatch::default();
         end.put(SYNC_MARKER_GROUP, b"end".to_vec(), b"end".to_vec())?;
         self.open_engine.write(&mut end, true)?;

@@ -1,8 +1,10 @@
-//! A plain file: what a program without a log's work (checksums, index, segments, recovery) gets.
+//! A plain file, which shows the speed that is possible without a log's work (checksums, index,
+//! segments, recovery).
 //!
-//! Buffered: pwrite, and fdatasync where the answer is durable. Direct: O_DIRECT at depth 1 into an
-//! allocated file; batches are padded to blocks. Durable ones are written with O_DSYNC over zeros,
-//! whose writing is timed, as Corelog's is.
+//! The buffered variant uses pwrite, followed by fdatasync in the durable classes. The direct
+//! variant uses O_DIRECT at queue depth 1 on a preallocated file, and pads batches to whole blocks.
+//! In the durable classes it writes with O_DSYNC into a zero-filled file. The zero-fill is timed,
+//! as it is for Corelog.
 
 use std::fs::{File, OpenOptions};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
@@ -19,14 +21,14 @@ use crate::workload::{Class, RECORD_BYTES, Workload};
 
 struct RawFile {
     file: File,
-    /// Where the next batch goes.
+    /// The file position of the next batch.
     next_position: AtomicU64,
-    /// The bytes that each batch takes.
+    /// The bytes that each batch occupies, including padding.
     bytes_per_batch: usize,
     needs_sync: bool,
 }
 
-/// Bytes that a batch takes.
+/// Returns the bytes that a batch occupies in the file, including padding.
 fn bytes_per_batch(workload: Workload, is_direct: bool) -> usize {
     let bytes = workload.records_per_batch as usize * RECORD_BYTES;
     if is_direct { bytes.next_multiple_of(BLOCK) } else { bytes }

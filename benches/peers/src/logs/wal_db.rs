@@ -1,4 +1,5 @@
-//! wal-db: a pwrite a record, as it has no call for many; `sync` is shared by threads.
+//! The adapter for wal-db. It has no batch append, so each record costs one pwrite. Threads share a
+//! `sync`.
 
 use std::path::Path;
 

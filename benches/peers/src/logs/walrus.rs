@@ -1,6 +1,6 @@
-//! walrus: a batch always ends in a sync of the files it touched, whatever the schedule; single
-//! entries sync each. Silenced by WALRUS_QUIET and pointed at its directory by WALRUS_DATA_DIR,
-//! which the parent sets, as both are read from the environment.
+//! The adapter for walrus. A batch always ends with a sync of the files that it touched, whatever
+//! the sync schedule, and each single entry is synced too. walrus is configured through the
+//! environment, so the parent process sets WALRUS_QUIET and WALRUS_DATA_DIR.
 
 use walrus_rust::{FsyncSchedule, ReadConsistency, Walrus};
 
@@ -30,7 +30,7 @@ impl Log for WalrusAdapter {
     }
 
     fn sync(&self) -> Result<bool, BoxError> {
-        // Every append was one.
+        // Every append has already synced.
         Ok(true)
     }
 

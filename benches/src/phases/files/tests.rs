@@ -1,4 +1,4 @@
-//! Segment files made by hand, on a real file system, and damaged.
+//! Tests of segment file verification, on hand-written and then damaged files.
 
 use std::fs;
 
@@ -45,7 +45,7 @@ impl SegmentFixture {
         dir.join(format!("{first_offset:020}.log"))
     }
 
-    /// A producer's next batch as the log stores it.
+    /// Returns a producer's next batch, encoded as the log stores it, and advances `offset`.
     fn next_batch(&mut self, partition: u32, producer: u16, offset: &mut u64) -> Vec<u8> {
         let sequence = self.sent.batches(partition)[usize::from(producer)];
         let id = BatchId { round: 0, producer, partition, sequence };
@@ -90,7 +90,7 @@ fn undamaged_segment_files_pass_verification() {
     let dirs = (0..2)
         .flat_map(|one| fs::read_dir(fixture.work_dir.round_dir(0).join(one.to_string())).unwrap());
     let bytes: u64 = dirs.map(|entry| entry.unwrap().metadata().unwrap().len()).sum();
-    // Several reads of a segment, the last one short.
+    // Each segment is larger than a block, so it takes several reads.
     assert!(moved.bytes == bytes && bytes > 4 * READ_BYTES as u64, "{} of {bytes}", moved.bytes);
 }
 
@@ -130,7 +130,7 @@ fn truncated_missing_and_duplicated_segments_are_detected() {
     fixture.expect_mismatch();
     fs::remove_file(&first).unwrap();
     fixture.expect_mismatch();
-    // Where old segments are deleted, a log may begin anywhere.
+    // With retention enabled, a log may start at any offset.
     fixture.verify(Some(&fixture.sent), true).unwrap();
     fs::write(&first, &good).unwrap();
     fs::write(fixture.segment_path(0, 999_999), &good).unwrap();
@@ -146,6 +146,6 @@ fn a_sent_batch_that_is_not_stored_is_reported_as_missing() {
         "{}",
         fixture.expect_mismatch()
     );
-    // Where nobody knows what was sent, what is there must be right.
+    // Without a record of the sent batches, only the stored batches are checked.
     fixture.verify(None, false).unwrap();
 }

@@ -1,5 +1,5 @@
-//! The cards at the top of the page: one per phase, with its main figure, its share of the baseline
-//! and its latencies.
+//! The summary cards at the top of the page. Each shows one phase's main metric, its percentage of
+//! the baseline, and its latencies.
 
 use std::fmt::Write;
 
@@ -13,7 +13,7 @@ use crate::units::{number_and_unit, percent};
 const FOOTNOTE_HTML: &str = "<p class=\"note\">Rates and baselines are medians over the rounds. \
                     A higher percentage is better.</p>\n";
 
-/// All cards; nothing if no phase was measured.
+/// Renders all cards. Returns an empty string if no phase was measured.
 pub(super) fn cards(run: &Value, phases: &[PhaseView<'_>]) -> String {
     if phases.is_empty() {
         return String::new();
@@ -80,7 +80,7 @@ fn card(run: &Value, phase: &PhaseView<'_>) -> String {
     let latency = |key: &str| quantity(json["latency_us"][key].as_f64(), "us");
     let _ = writeln!(
         card,
-        // A figure stays with its name where the line breaks.
+        // Non-breaking spaces keep each value on the same line as its label.
         "<p>p50\u{a0}{}, p99\u{a0}{}, p99.9\u{a0}{}, max\u{a0}{}</p><p \
          class=\"note\">{}</p></div>",
         latency("p50"),

@@ -9,20 +9,20 @@ use super::plot::{Axis, Plot};
 use crate::report::summary::burst_prefix;
 use crate::stats;
 
-/// Colours there are; a phase beyond them shares one.
+/// The number of colours in the style sheet. They are reused if there are more phases.
 const COLOUR_COUNT: usize = 6;
 
-/// A line: its points in order.
+/// The points of a line, in drawing order.
 type Points = Vec<(f64, f64)>;
 
-/// A phase of the run, by its name and colour.
+/// A phase as the page shows it: its name, colour index and JSON.
 pub(super) struct PhaseView<'a> {
     pub(super) name: &'a str,
     pub(super) colour: usize,
     pub(super) json: &'a Value,
 }
 
-/// The phases that were measured, in their order.
+/// Returns the phases that were measured, in the order in which they ran.
 pub(super) fn measured_phases(run: &Value) -> Vec<PhaseView<'_>> {
     let names = run["phases"].as_array().into_iter().flatten().filter_map(Value::as_str);
     let measured = names.filter_map(|name| Some((name, run.get(name)?)));
@@ -42,24 +42,24 @@ impl PhaseView<'_> {
         format!("c{}", self.colour)
     }
 
-    /// The name in a legend, for figures without the final sync.
+    /// Returns the legend label for rates that exclude the final sync.
     fn unsynced_label(&self) -> String {
         format!("{}{}", burst_prefix(self.name), self.name)
     }
 
-    /// Whether the rounds have rates with the final sync. Those of older releases do not.
+    /// Whether the rounds have rates that include the final sync. Results of older releases do not.
     fn has_synced_rounds(&self) -> bool {
         self.rounds().any(|round| round["with_sync_mb_per_s"].is_number())
     }
 
-    /// True where the ceiling is a throughput, so that it can stand in a chart of throughput.
+    /// Whether the phase is measured in MB/s, and so belongs in the throughput chart.
     fn is_throughput(&self) -> bool {
         string_at(self.json, "/figure/unit") == "MB/s"
     }
 }
 
-/// The steps of a round's throughput from `begun` on: each interval at its height, from its start
-/// to its end.
+/// Returns a round's throughput as a step line that starts at time `begun`, with one horizontal
+/// segment per interval.
 fn throughput_steps(round: &Value, begun: f64) -> Points {
     let interval = number_at(round, "/series/interval_s").unwrap_or(0.1);
     let slots = round["series"]["bytes"].as_array();
@@ -69,7 +69,8 @@ fn throughput_steps(round: &Value, begun: f64) -> Points {
     for (slot, moved) in bytes.iter().enumerate() {
         let is_last = slot + 1 == bytes.len();
         let length = if is_last { last } else { interval };
-        // The last sliver of a phase is no rate: what ended in it was done before.
+        // Skip a very short last interval. Its operations mostly ran earlier, so its rate would be
+        // far too high.
         if is_last && slot > 0 && length < interval / 4.0 {
             continue;
         }
@@ -80,8 +81,8 @@ fn throughput_steps(round: &Value, begun: f64) -> Points {
     points
 }
 
-/// A phase's rounds one behind the other, without the time in between, which belongs to the ceiling
-/// and to other phases: the phase's throughput and its ceilings.
+/// Returns the throughput lines of the engine and of the raw I/O baseline for a phase. The rounds
+/// are concatenated, omitting the time spent on baselines and other phases.
 fn concatenate_rounds(phase: &PhaseView<'_>) -> [Points; 2] {
     let (mut engine, mut baselines, mut begun) = (Vec::new(), Vec::new(), 0.0);
     for round in phase.rounds() {
@@ -95,7 +96,7 @@ fn concatenate_rounds(phase: &PhaseView<'_>) -> [Points; 2] {
     [engine, baselines]
 }
 
-/// Throughput of all phases over the time they were measured, with the ceiling of each round.
+/// Draws the throughput of all phases over time, with the raw I/O baseline of each round.
 pub(super) fn throughput_chart(phases: &[PhaseView<'_>]) -> Option<String> {
     let shown: Vec<_> = phases
         .iter()
@@ -121,7 +122,7 @@ pub(super) fn throughput_chart(phases: &[PhaseView<'_>]) -> Option<String> {
     Some(plot.draw("Throughput over time, with the raw I/O baseline of each round"))
 }
 
-/// Each round's share of the ceiling that was measured beside it.
+/// Draws each round's result as a percentage of that round's raw I/O baseline.
 pub(super) fn rounds(phases: &[PhaseView<'_>]) -> Option<String> {
     let share = |phase: &PhaseView<'_>, round: &Value| {
         let (engine, ceiling) = match phase.has_synced_rounds() {
@@ -172,7 +173,7 @@ pub(super) fn rounds(phases: &[PhaseView<'_>]) -> Option<String> {
     Some(plot.draw("Percentage of the raw I/O baseline per round"))
 }
 
-/// Latency by percentile; every nine takes the same room.
+/// Draws latency by percentile, with 90 %, 99 %, 99.9 % and so on evenly spaced.
 pub(super) fn latency_chart(run: &Value, phases: &[PhaseView<'_>]) -> Option<String> {
     let curve = |value: &Value| -> Points {
         let points = value.as_array().into_iter().flatten();
@@ -191,7 +192,8 @@ pub(super) fn latency_chart(run: &Value, phases: &[PhaseView<'_>]) -> Option<Str
     let synced = curve(&run["ceiling"]["sync_write_percentiles_us"]);
     curves.push(("limit dashed".to_owned(), "raw synced write".to_owned(), synced));
     curves.retain(|(_, _, points)| points.len() > 1);
-    // The maximum has no place among the percentiles: it goes where one sample in all lies.
+    // The maximum (100 %) would be at infinity on this axis, so the axis ends at the highest other
+    // percentile.
     let deepest = curves
         .iter()
         .flat_map(|(_, _, points)| points)
@@ -222,12 +224,12 @@ pub(super) fn latency_chart(run: &Value, phases: &[PhaseView<'_>]) -> Option<Str
     Some(plot.draw("Latency by percentile"))
 }
 
-/// How many nines a percentile has: 0, 1 for 90 %, 2 for 99 %.
+/// Returns the number of nines in a percentile: 0 for 0 %, 1 for 90 %, 2 for 99 %.
 fn count_nines(percent: f64) -> f64 {
     -(1.0 - percent / 100.0).max(1e-12).log10()
 }
 
-/// Bars of CPU time by phase, in percent of a core: user code and the kernel's.
+/// Draws each phase's user and kernel CPU time as a bar, in percent of one core.
 pub(super) fn cpu_chart(phases: &[PhaseView<'_>]) -> Option<String> {
     let known: Vec<_> = phases
         .iter()
@@ -285,13 +287,13 @@ mod tests {
         assert_eq!(points.len(), 4);
         assert!(points.iter().all(|point| (point.1 - 1000.0).abs() < 1e-6), "{points:?}");
         assert_eq!((points[0].0, points[3].0), (2.0, 2.15));
-        // Rounds follow each other without a gap, each with its ceiling.
+        // Rounds follow each other without a gap, each with its own baseline.
         let phase = json!({"rounds": [round, round]});
         let [engine, baselines] =
             concatenate_rounds(&PhaseView { name: "append", colour: 0, json: &phase });
         assert_eq!((engine.len(), engine[4].0), (8, 0.15));
         assert_eq!(baselines, [(0.0, 3.0), (0.15, 3.0), (0.15, 3.0), (0.3, 3.0)]);
-        // A sliver is left out: a millisecond that answered a batch is not 100 times as fast.
+        // A last interval of only 1 ms is omitted, because its rate would be far too high.
         let mut sliver = round;
         sliver["series"]["last_interval_s"] = json!(0.001);
         assert_eq!(throughput_steps(&sliver, 0.0).len(), 2);

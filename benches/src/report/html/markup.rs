@@ -1,4 +1,4 @@
-//! Text into HTML and SVG: everything that is not ours goes through [`escape`].
+//! Helpers that format values as HTML and SVG text. All untrusted text goes through [`escape`].
 
 use std::fmt::Write;
 
@@ -7,7 +7,7 @@ use serde_json::Value;
 use crate::units;
 pub(super) use crate::units::format_number;
 
-/// A text that may stand between tags and in quoted attributes.
+/// Escapes text for use between tags and in quoted attributes.
 pub(super) fn escape(text: &str) -> String {
     let mut escaped = String::with_capacity(text.len());
     for c in text.chars() {
@@ -17,7 +17,7 @@ pub(super) fn escape(text: &str) -> String {
             '>' => escaped.push_str("&gt;"),
             '"' => escaped.push_str("&quot;"),
             '\'' => escaped.push_str("&#39;"),
-            // Not allowed in a document, and of no use to a reader.
+            // Control characters are not allowed in HTML documents.
             c if c.is_control() && !"\t\n".contains(c) => escaped.push('\u{fffd}'),
             c => escaped.push(c),
         }
@@ -25,22 +25,24 @@ pub(super) fn escape(text: &str) -> String {
     escaped
 }
 
-/// A value with its unit as one unbreakable, escaped text; a dash if there is no value.
+/// Formats a value and its unit as escaped text with non-breaking spaces. Returns a dash if there
+/// is no value.
 pub(super) fn quantity(value: Option<f64>, unit: &str) -> String {
     escape(&units::quantity(value.unwrap_or(f64::NAN), unit)).replace(' ', "\u{a0}")
 }
 
-/// A number at a path of keys; None where there is none.
+/// Returns the finite number at the JSON pointer `path`, if there is one.
 pub(super) fn number_at(value: &Value, path: &str) -> Option<f64> {
     value.pointer(path)?.as_f64().filter(|number| number.is_finite())
 }
 
-/// A text at a path of keys, not escaped; empty where there is none.
+/// Returns the unescaped string at the JSON pointer `path`, or an empty string if there is none.
 pub(super) fn string_at<'a>(value: &'a Value, path: &str) -> &'a str {
     value.pointer(path).and_then(Value::as_str).unwrap_or_default()
 }
 
-/// A value of the environment or the settings in words, escaped; `null` is what null means there.
+/// Formats a JSON value as escaped, readable text. The parameter `null` is the text to show for a
+/// JSON null.
 pub(super) fn format_value(value: &Value, null: &str) -> String {
     match value {
         Value::Null => format!("<span class=\"unknown\">{null}</span>"),
@@ -59,8 +61,8 @@ pub(super) fn format_value(value: &Value, null: &str) -> String {
     }
 }
 
-/// A table of names and values, one row a leaf; names of nested objects are joined. `null` is what
-/// null means there.
+/// Renders a JSON object as a table with one row per leaf value. The keys of nested objects are
+/// joined with dots. The parameter `null` is the text to show for a JSON null.
 pub(super) fn key_value_table(value: &Value, null: &str) -> String {
     let mut rows = String::new();
     write_key_value_rows(&mut rows, "", value, null);
@@ -74,7 +76,7 @@ fn write_key_value_rows(rows: &mut String, prefix: &str, value: &Value, null: &s
             write_key_value_rows(rows, &name, value, null);
             continue;
         }
-        // A curve is drawn, not listed.
+        // An array of arrays is a curve, which is shown in a chart instead.
         if value[0].is_array() {
             continue;
         }
@@ -87,7 +89,7 @@ fn write_key_value_rows(rows: &mut String, prefix: &str, value: &Value, null: &s
     }
 }
 
-/// Large numbers of bytes, with the unit that people read.
+/// Formats a large byte count with a readable unit. Returns None for any other value.
 fn format_large_bytes(key: &str, value: &Value) -> Option<String> {
     let bytes = value.as_u64().filter(|bytes| *bytes >= 10_000)?;
     key.ends_with("bytes").then(|| format!("{} ({bytes})", crate::size::format_bytes(bytes)))

@@ -1,7 +1,8 @@
-//! The report as one page that needs nothing else: no network, no script, styles and charts inline.
+//! The report as a self-contained HTML page, with inline styles and charts, and no scripts or
+//! network access.
 //!
-//! Made from the JSON of a run, by `run --html` and, from a file, by `report`. So whatever stands
-//! in a file is from outside, and is escaped.
+//! The page is rendered from the JSON of a run, either by `run --html` or, from a file, by
+//! `report`. The JSON is therefore untrusted input, and all its strings are escaped.
 
 mod cards;
 mod charts;
@@ -21,7 +22,7 @@ use markup::{escape, format_number, key_value_table, number_at, quantity, string
 
 const STYLE: &str = include_str!("style.css");
 
-/// What the page explains at its end.
+/// The text of the page's final section, which explains the methodology.
 const METHODOLOGY_HTML: &str = "\
 <p>Each engine phase alternates with the same I/O on a raw io_uring (the raw I/O baseline; \
 blocking threads where io_uring is unavailable) on the same disk, so changes in disk speed affect both. The percentage of raw speed is the engine&#39;s \
@@ -42,7 +43,7 @@ open loop they are measured from the scheduled start.</p>
 include other processes. System call counts exclude operations submitted through io_uring.</p>
 ";
 
-/// The whole page for the JSON of a run.
+/// Renders the complete page from the JSON of a run.
 pub(crate) fn page(run: &Value) -> String {
     let run = &without_duplicates(run);
     let phases = measured_phases(run);
@@ -69,8 +70,8 @@ pub(crate) fn page(run: &Value) -> String {
     document(&title(run), &body)
 }
 
-/// The result with one value per quantity. The JSON has two medians of the raw synced write, and in
-/// a closed loop its service times repeat the latencies.
+/// Returns the result with only one value per quantity. The JSON has two medians of the raw synced
+/// write, and in a closed loop its service times repeat the latencies.
 fn without_duplicates(run: &Value) -> Value {
     let mut shown = super::with_summaries(run.clone());
     for PhaseView { name, json, .. } in measured_phases(run) {
@@ -131,14 +132,14 @@ fn header(title: &str, run: &Value) -> String {
     header
 }
 
-/// A moment as `2026-11-30 10:48 UTC`.
+/// Formats a Unix time like `2026-11-30 10:48 UTC`.
 fn format_date(unix_s: f64) -> String {
     let since_epoch = jiff::SignedDuration::from_secs(unix_s.clamp(0.0, 253_402_300_799.0) as i64);
     let epoch = jiff::civil::date(1970, 1, 1).at(0, 0, 0, 0);
     epoch.saturating_add(since_epoch).strftime("%Y-%m-%d %H:%M UTC").to_string()
 }
 
-/// A row of a table over the phases: its words, and where the figure stands.
+/// A row of a table with one column per phase: its label, and the JSON pointer to its value.
 type TableRow = (&'static str, &'static str);
 
 const METRIC_ROWS: [TableRow; 17] = [
@@ -198,7 +199,8 @@ fn resource_usage_table(phases: &[PhaseView<'_>]) -> String {
     table(phases, &RESOURCE_USAGE_ROWS)
 }
 
-/// From the unit of the JSON to that of the table: bytes to MB, fractions to percent.
+/// Returns the factor that converts a JSON value to the table's unit: bytes to MB, and fractions to
+/// percent.
 fn unit_factor(path: &str) -> f64 {
     if path.ends_with("bytes") {
         1e-6
@@ -216,7 +218,7 @@ fn table(phases: &[PhaseView<'_>], rows: &[TableRow]) -> String {
         let _ = write!(table, "<th>{}</th>", escape(phase.name));
     }
     table.push_str("</tr></thead><tbody>");
-    // A row that no phase has a figure for says nothing.
+    // Omit rows for which no phase has a value.
     let is_known =
         |row: &&TableRow| phases.iter().any(|phase| number_at(phase.json, row.1).is_some());
     for (words, path) in rows.iter().filter(is_known) {

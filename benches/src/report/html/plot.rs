@@ -1,5 +1,5 @@
-//! A plot as inline SVG: axes with round ticks, lines, dots and labels. Colours are classes, so
-//! that the style sheet of the page decides about light and dark.
+//! Draws a plot as inline SVG, with axes, lines, dots and labels. Colours are set through CSS
+//! classes, so that the page's style sheet can provide light and dark themes.
 
 use std::fmt::Write;
 
@@ -8,28 +8,29 @@ use super::markup::{escape, format_number, quantity};
 const WIDTH: f64 = 760.0;
 const HEIGHT: f64 = 300.0;
 const LEFT_MARGIN: f64 = 64.0;
-/// Half of the longest tick, which is centred below the end of the axis.
+/// Half the width of the longest tick label, which is centred below the end of the x axis.
 const RIGHT_MARGIN: f64 = 28.0;
 const TOP_MARGIN: f64 = 14.0;
 const BOTTOM_MARGIN: f64 = 46.0;
 
-/// Ticks of an axis at most, 0 not counted: fewer steps leave more of the paper empty.
+/// The maximum number of ticks on an axis, excluding 0. Fewer ticks would leave more empty space
+/// above the data.
 const TICKS_MAX: f64 = 6.0;
 
-/// How values become places on an axis.
+/// An axis, which maps values to positions.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Axis {
-    /// What it shows, with the unit.
+    /// The axis label, including the unit.
     title: String,
     low: f64,
     high: f64,
     is_log: bool,
-    /// Place and words of each tick.
+    /// The value and label of each tick.
     ticks: Vec<(f64, String)>,
 }
 
 impl Axis {
-    /// From 0 to at least `high`, in round steps.
+    /// Creates a linear axis from 0 to at least `high`, with ticks at round numbers.
     pub(super) fn linear(title: &str, high: f64) -> Axis {
         let high = if high > 0.0 && high.is_normal() { high } else { 1.0 };
         let step = round_step(high / TICKS_MAX);
@@ -45,8 +46,8 @@ impl Axis {
         }
     }
 
-    /// Whole decades around `low` to `high`, both above 0.
-    /// The values are microseconds.
+    /// Creates a logarithmic axis of whole decades that covers `low` to `high`. Both are positive
+    /// values in microseconds.
     pub(super) fn logarithmic(title: &str, low: f64, high: f64) -> Axis {
         let low = if low > 0.0 && low.is_finite() { low } else { 1.0 };
         let high = if high > low && high.is_finite() { high } else { low * 10.0 };
@@ -58,13 +59,14 @@ impl Axis {
         Axis { title: title.to_owned(), low, high, is_log: true, ticks }
     }
 
-    /// From `low` to `high` with these ticks and nothing round.
+    /// Creates a linear axis from exactly `low` to `high`, with the given ticks.
     pub(super) fn with_ticks(title: &str, low: f64, high: f64, ticks: Vec<(f64, String)>) -> Axis {
         let high = if high > low { high } else { low + 1.0 };
         Axis { title: title.to_owned(), low, high, is_log: false, ticks }
     }
 
-    /// Where a value lies, 0 at the low end and 1 at the high one; values beyond are at the end.
+    /// Returns the position of `value`, from 0 at the low end to 1 at the high end. Values outside
+    /// the range are clamped.
     fn relative_position(&self, value: f64) -> f64 {
         let on = |value: f64| if self.is_log { value.max(1e-300).log10() } else { value };
         let (low, high) = (on(self.low), on(self.high));
@@ -72,7 +74,7 @@ impl Axis {
     }
 }
 
-/// A round value, without the zeros that a figure would end with.
+/// Formats a tick value without trailing zeros after the decimal point.
 fn tick_label(at: f64) -> String {
     match format_number(at) {
         text if text.contains('.') => text.trim_end_matches('0').trim_end_matches('.').to_owned(),
@@ -80,7 +82,7 @@ fn tick_label(at: f64) -> String {
     }
 }
 
-/// 1, 2 or 5 times a power of ten, at least `wanted`.
+/// Returns the smallest step of 1, 2 or 5 times a power of ten that is at least `wanted`.
 fn round_step(wanted: f64) -> f64 {
     let power = 10_f64.powf(wanted.log10().floor());
     let factors = [1.0, 2.0, 5.0, 10.0];
@@ -94,7 +96,7 @@ pub(super) struct Plot {
     x: Axis,
     y: Axis,
     body: String,
-    /// Class and words of each entry of the legend.
+    /// The CSS class and label of each legend entry.
     legend: Vec<(String, String)>,
 }
 
@@ -112,7 +114,7 @@ impl Plot {
         )
     }
 
-    /// A line through these points, which the caller has in order.
+    /// Draws a line through `points`, in the given order.
     pub(super) fn line(&mut self, class: &str, points: &[(f64, f64)]) {
         let mut path = String::new();
         for (number, point) in points.iter().enumerate() {
@@ -124,7 +126,7 @@ impl Plot {
         }
     }
 
-    /// A dot, with words that show when the pointer rests on it.
+    /// Draws a dot with `title` as its tooltip.
     pub(super) fn dot(&mut self, class: &str, point: (f64, f64), title: &str) {
         let (x, y) = self.svg_coordinates(point);
         let title = escape(title);
@@ -135,12 +137,12 @@ impl Plot {
         );
     }
 
-    /// Says what a class of lines or dots is.
+    /// Adds a legend entry for the lines or dots of a CSS class.
     pub(super) fn add_legend_entry(&mut self, class: &str, words: &str) {
         self.legend.push((class.to_owned(), words.to_owned()));
     }
 
-    /// The finished figure; `what` is for those who cannot see it.
+    /// Returns the finished SVG and its legend. `description` is the label for screen readers.
     pub(super) fn draw(&self, description: &str) -> String {
         let mut svg = format!(
             "<div class=\"plot\"><svg viewBox=\"0 0 {WIDTH} {HEIGHT}\" role=\"img\" \

@@ -5,7 +5,7 @@ use serde_json::Value;
 use super::markup::format_number;
 use super::plot::{Axis, Plot};
 
-/// All charts; `points` are ordered by shard count.
+/// Renders all charts. `points` must be ordered by shard count.
 pub(super) fn charts(points: &[Value]) -> String {
     [
         chart(points, "Appends per shard, with the final sync", "/append/with_sync", true),

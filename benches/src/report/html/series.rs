@@ -7,7 +7,8 @@ use super::{document, header, scale, sweep, warning_paragraph};
 use crate::report::warnings;
 use crate::run::preset::Preset;
 
-/// The preset that wrote these elements, if any. Results before 0.1.4 do not name it.
+/// Infers which preset wrote these elements, if any, from their keys. Results before 0.1.4 do not
+/// name the preset.
 pub(crate) fn detect_preset(points: &[Value]) -> Option<Preset> {
     let all_have = |key: &str| {
         !points.is_empty() && points.iter().all(|it| it[key].is_u64() && it["append"].is_object())

@@ -1,11 +1,11 @@
-//! The charts of a sweep: one chart per figure, with one line per batch size.
+//! The charts of the `sweep` preset: one chart per metric, with one line per batch size.
 
 use serde_json::Value;
 
 use super::markup::{format_number, number_at};
 use super::plot::{Axis, Plot};
 
-/// All charts; `points` are ordered by batch size.
+/// Renders all charts. `points` must be ordered by batch size.
 pub(super) fn charts(points: &[Value]) -> String {
     [
         chart(points, "Appends, with the final sync", "MB/s", "/append/with_sync/mb_per_s"),

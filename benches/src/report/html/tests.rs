@@ -1,4 +1,4 @@
-//! The page holds together, needs nothing from outside, and lets nothing from outside in.
+//! Tests that the HTML page is well formed and self-contained, and escapes untrusted input.
 
 use serde_json::json;
 
@@ -8,7 +8,7 @@ fn golden_json() -> Value {
     serde_json::from_str(include_str!("../golden.json")).unwrap()
 }
 
-/// Checks that tags are nested and closed, attributes quoted, and nothing stands unescaped.
+/// Checks that tags are properly nested and closed, attributes are quoted, and text is escaped.
 fn check_well_formed(page: &str) -> Result<(), String> {
     const VOID_ELEMENTS: [&str; 1] = ["meta"];
     let mut rest = page.strip_prefix("<!DOCTYPE html>\n").ok_or("no doctype")?;
@@ -51,7 +51,8 @@ fn check_text(text: &str) -> Result<(), String> {
     }
 }
 
-/// `name="value"`, apart from each other by white space.
+/// Checks that the attributes are whitespace-separated `name="value"` pairs, without event
+/// handlers.
 fn check_attributes(mut attributes: &str) -> Result<(), String> {
     loop {
         attributes = attributes.trim_start();
@@ -98,7 +99,7 @@ fn the_page_is_well_formed_and_loads_no_external_resources() {
     {
         assert!(!page.contains(reference), "{reference}");
     }
-    // What was measured is on it: the figures, the charts and the unknown machine.
+    // The page shows the metrics and the three charts, and marks the machine as unknown.
     for words in
         ["1,800", "90 % of raw", "raw I/O baseline: sequential write", "unknown", "durable"]
     {

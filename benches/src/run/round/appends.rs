@@ -1,4 +1,4 @@
-//! Producers, the consumers that follow them, and the ceiling of both.
+//! The append phase: its producers, the concurrent consumers, and their raw I/O baselines.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
@@ -20,32 +20,32 @@ use crate::run::NO_APPEND_NOTE;
 use crate::run_error::RunError;
 use crate::stats::{mb_per_s, overall_rate};
 
-/// How long after the end of a timed phase what was due in it is still sent.
+/// How long after the end of a timed phase overdue appends are still sent.
 const OVERDUE_GRACE_PERIOD: Duration = Duration::from_secs(10);
 
-/// Appends that a producer on a schedule has outstanding at most.
+/// The maximum number of outstanding appends per producer in an open loop.
 const OPEN_LOOP_APPENDS_MAX: usize = 1024;
 
-/// Bytes of them, of all producers together.
+/// The maximum total size of all producers' outstanding appends in an open loop.
 const OPEN_LOOP_BYTES_MAX: usize = 256 << 20;
 
-/// What the appends and those who followed them moved.
+/// The measurements of the producers and of the concurrent consumers.
 struct AppendMeasurements {
     append: PhaseStats,
     tail: Option<PhaseStats>,
     catch_up: Option<PhaseStats>,
 }
 
-/// One run of the raw baseline.
+/// The measurements of one run of the raw I/O baseline.
 struct BaselineRun {
     written: Measured,
-    /// Including the final sync, unless there were reads too.
+    /// The writes including the final sync. None if the baseline also read concurrently.
     synced: Option<Measured>,
     read: Option<Measured>,
 }
 
 impl<O: EngineOpener> RoundRunner<'_, O> {
-    /// Producers, the consumers that follow them, and the ceiling of both.
+    /// Runs the producers, any concurrent consumers, and their baselines.
     pub(super) fn run_append_phase(
         &self,
         state: &mut RoundState<O::Engine>,
@@ -53,9 +53,10 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
     ) -> Result<(), RunError> {
         let settings = self.settings;
         if settings.catch_up_consumers > 0 {
-            // What is caught up with comes from the disk: written before, and the engine reopened.
+            // Catch-up consumers must read from the disk, so write a backlog and reopen the engine.
             self.ensure_engine_open(state)?;
-            // With --duration the plan is as large as the disk, so the time must end the backlog too.
+            // With --duration the plan would fill the disk, so the time limit also applies to the
+            // backlog.
             let load =
                 ProducerLoad { schedule: None, warm_up: Duration::ZERO, ..self.producer_load() };
             let stage = self.stage(state.number, &self.content);
@@ -144,8 +145,8 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
         Ok(())
     }
 
-    /// Repeats the raw baseline with as many syncs per byte as the engine made. If that is none,
-    /// the result is `synced_once`, the MB/s that it has already reached with only a final sync.
+    /// Repeats the raw baseline with as many syncs per byte as the engine made. If that rounds to
+    /// zero, reuses `synced_once`, the baseline's MB/s with only a final sync.
     fn run_equal_syncs_baseline(
         &self,
         syncs: u64,
@@ -253,8 +254,8 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
         }
     }
 
-    /// Appends that a producer may have outstanding. On a schedule as many as memory allows: the
-    /// schedule decides, not the answers.
+    /// Returns the maximum number of outstanding appends per producer. An open loop allows as many
+    /// as its memory budget permits, so that late acknowledgements do not delay the schedule.
     pub(super) fn in_flight_limit(&self) -> usize {
         let given = usize::from(self.settings.in_flight);
         if self.batches_per_s.is_none() {

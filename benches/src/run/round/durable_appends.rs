@@ -1,4 +1,4 @@
-//! Durable appends, one producer alone or many, beside the ring's synced writes.
+//! The durable append phases, with one or many producers. Their baseline is raw synced writes.
 
 use std::time::Duration;
 
@@ -11,8 +11,7 @@ use crate::phases::plan::Plan;
 use crate::run::DEFAULT_DURABLE_TIME;
 use crate::run_error::RunError;
 
-/// Longest that the lone producer's durable appends of a round go on, and the synced writes beside
-/// them.
+/// The time limit per round for the single producer's durable appends, and for their baseline.
 const SINGLE_PRODUCER_TIME_LIMIT: Duration = Duration::from_secs(1);
 
 impl<O: EngineOpener> RoundRunner<'_, O> {
@@ -71,7 +70,8 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
         self.run_durable_producers(state, outcome, "durable_spread", first, &plan, raw_baseline)
     }
 
-    /// Many producers on partitions `first` and up, beside the better of the ring's layouts.
+    /// Runs many producers on the partitions from `first` onwards. The baseline is the fastest of
+    /// the given file layouts.
     fn run_durable_producers(
         &self,
         state: &mut RoundState<O::Engine>,

@@ -1,4 +1,4 @@
-//! One round: the steps of the workload on a data directory of its own.
+//! Runs one round: all steps of the workload, in a new data directory.
 
 mod appends;
 mod durable_appends;
@@ -27,10 +27,11 @@ use crate::run_error::RunError;
 use crate::stats::{mb_per_s, overall_rate};
 use crate::usage::{ResourceUsage, UsageMeter};
 
-/// How far the ring's figures before and after a phase may differ untold, as a share of the larger.
+/// The largest difference between the baseline rates before and after a phase that causes no
+/// warning, as a fraction of the larger rate.
 const BASELINE_CHANGE_MAX: f64 = 0.3;
 
-/// What all rounds share.
+/// Runs rounds, and holds the state that all rounds share.
 pub(super) struct RoundRunner<'a, O> {
     pub(super) opener: &'a O,
     pub(super) settings: &'a Settings,
@@ -38,33 +39,34 @@ pub(super) struct RoundRunner<'a, O> {
     pub(super) interrupt: &'a Interrupt,
     pub(super) live: &'a LiveCounters,
     pub(super) content: Content,
-    /// The batches of durable appends.
+    /// The batch contents for the durable phases.
     pub(super) durable_content: Content,
     pub(super) plan: Plan,
-    /// None in a closed loop.
+    /// The scheduled rate; None in a closed loop.
     pub(super) batches_per_s: Option<f64>,
     pub(super) baseline: Ceiling,
-    /// Bytes that the ceiling moves beside the appends and the polls.
+    /// The number of bytes that the raw I/O baseline of the append and poll phases transfers.
     pub(super) baseline_bytes: u64,
     pub(super) matched_baseline: Option<MatchedBaseline>,
     /// When the run began.
     pub(super) run_start: Instant,
 }
 
-/// What the steps of a round hand on.
+/// The state that is passed from one step of a round to the next.
 struct RoundState<E> {
     number: u32,
     dir: PathBuf,
-    /// None while it is closed.
+    /// None while the engine is closed.
     engine: Option<E>,
     sent: SentCounts,
 }
 
-/// A phase calls it once, when what it does begins to count.
+/// A callback that a phase calls once, after its warm-up, to start the resource accounting.
 type StartAccounting<'a> = &'a (dyn Fn() + Sync);
 
 impl<O: EngineOpener> RoundRunner<'_, O> {
-    /// Runs a round. `note` is called as each step begins, with its number from 0 and its name.
+    /// Runs a round. Calls `note` at the start of each step, with the step's zero-based index and
+    /// its name.
     pub(super) fn run_round(
         &self,
         number: u32,
@@ -101,7 +103,7 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
         Ok(self.work_dir.remove_round(number)?)
     }
 
-    /// What `verify` has to know of the files that stay.
+    /// Returns the record that the `verify` command needs to check this round's kept files.
     fn kept_round_record(&self, round: u32, sent: SentCounts) -> KeptRoundRecord {
         let Settings { seed, ref sizes, ref log, .. } = *self.settings;
         KeptRoundRecord {
@@ -113,8 +115,8 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
         }
     }
 
-    /// Cold consumers: what was appended must come from the disk, not from the engine's memory.
-    /// Closing also drains the journal.
+    /// Runs the cold poll phase. The engine is reopened first, so that the data comes from the disk
+    /// rather than from memory. Closing also drains the journal.
     fn run_poll_phase(
         &self,
         state: &mut RoundState<O::Engine>,
@@ -146,7 +148,7 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
         Ok(())
     }
 
-    /// The files read back without the engine.
+    /// Runs the verify phase, which reads the segment files without the engine.
     fn run_verify_phase(
         &self,
         state: &mut RoundState<O::Engine>,
@@ -178,10 +180,13 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
         Ok(())
     }
 
-    /// A throughput phase of the engine beside the ring's, in turns. Where the appends end by a time
-    /// the ring cannot do as much as the engine: it works before the phase and after it then, so that
-    /// a disk that tires or is throttled meanwhile lowers both. The ring's figures, none when the user
-    /// stopped it.
+    /// Runs a throughput phase of the engine and its raw I/O baseline, in an order that alternates
+    /// between rounds.
+    ///
+    /// With `--duration`, the baseline cannot transfer as much as the engine. It then runs both
+    /// before and after the phase, so that a disk that slows down or is throttled affects both
+    /// results. Returns the results of the baseline runs that were not interrupted, and the
+    /// engine's result.
     fn run_with_baseline<C, E>(
         &self,
         round: u32,
@@ -198,8 +203,8 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
         Ok((baseline_results.into_iter().flatten().collect(), measured))
     }
 
-    /// Like `beside`, with the matched baseline on the other side of the engine, so that both
-    /// baselines are its neighbours in time.
+    /// Like `run_with_baseline`, but also runs the matched baseline. The engine runs between the
+    /// two baselines, so that both are adjacent to it in time.
     fn run_between_baselines<C, E>(
         &self,
         round: u32,
@@ -218,7 +223,8 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
         Ok((raw, matched, measured))
     }
 
-    /// What the ring reads of the files that it has written.
+    /// Measures the MB/s at which the raw I/O baseline reads its own files. Returns None if
+    /// interrupted.
     fn measure_baseline_read(&self) -> Result<Option<f64>, RunError> {
         let read = none_if_interrupted(
             self.baseline.read_once(self.baseline_bytes, self.settings.baseline_shape),
@@ -226,8 +232,9 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
         Ok(read.map(|read| mb_per_s(read.bytes, read.elapsed)))
     }
 
-    /// Runs a phase, and counts what it uses from the moment on at which it begins to count: what a
-    /// warm-up costs is as little on the account as its bytes. `engine` works in it, if any.
+    /// Runs a phase and measures its resource usage from the moment at which it calls its callback.
+    /// The usage therefore excludes the warm-up, like the byte counts. `engine` is the engine that
+    /// the phase uses, if any.
     fn measure_usage<T>(
         &self,
         engine: Option<&O::Engine>,
@@ -281,7 +288,8 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
         engine.close().map_err(|source| RunError::Engine { doing: doing(), source })
     }
 
-    /// Adds a phase of this round, unless the user stopped it before anything was answered.
+    /// Records this round's measurements of the phase `name`. Returns None and records nothing if
+    /// no operation completed.
     fn record_phase<'b>(
         &self,
         outcome: &'b mut RunResults,
@@ -333,8 +341,8 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
     }
 }
 
-/// The ceiling of a phase from what the ring did before it and after it; where these differ, a
-/// reader is told.
+/// Combines the baseline rates from before and after a phase into one. Adds a note if they differ
+/// too much.
 fn combine_baseline_rates(phase: &str, rates: &[f64], notes: &mut Vec<String>) -> Option<f64> {
     if let [before, after] = rates
         && (before - after).abs() > BASELINE_CHANGE_MAX * before.max(*after)
@@ -348,7 +356,8 @@ fn combine_baseline_rates(phase: &str, rates: &[f64], notes: &mut Vec<String>) -
     overall_rate(rates)
 }
 
-/// The ceiling's figure, or None when the user stopped it: what the engine did beside it counts.
+/// Converts an interruption of the baseline into None, so that the engine's measurement is still
+/// reported.
 fn none_if_interrupted<C>(measured: Result<C, CeilingError>) -> Result<Option<C>, RunError> {
     match measured.map_err(RunError::from) {
         Err(error) if error.is_interrupt() => Ok(None),
@@ -367,7 +376,7 @@ mod tests {
         assert_eq!(combine_baseline_rates("append", &[500.0], &mut notes), Some(500.0));
         assert_eq!(combine_baseline_rates("append", &[900.0, 900.0], &mut notes), Some(900.0));
         assert!(notes.is_empty());
-        // A gigabyte each: 1 s and 9 s.
+        // Transferring 1 GB at each rate takes 1 s and 9 s, so the overall rate is 200 MB/s.
         let rate = combine_baseline_rates("append", &[1000.0, 1000.0 / 9.0], &mut notes).unwrap();
         assert!((rate - 200.0).abs() < 1e-9, "{rate}");
         assert!(notes[0].contains("1000 MB/s before append and 111 MB/s after"), "{notes:?}");

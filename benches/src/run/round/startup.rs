@@ -1,4 +1,4 @@
-//! How long opening takes, and that what was answered is there.
+//! Measures the engine's startup time, and checks that acknowledged batches survive a kill.
 
 use std::fs;
 use std::time::Instant;
@@ -11,7 +11,7 @@ use crate::run_error::RunError;
 use crate::usage::UsageMeter;
 
 impl<O: EngineOpener> RoundRunner<'_, O> {
-    /// Opening after a clean close, then after a kill of another process that appended.
+    /// Measures startup after a clean close, and again after an appending child process was killed.
     pub(super) fn run_startup_phases(
         &self,
         state: &mut RoundState<O::Engine>,
@@ -20,14 +20,14 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
         self.close_engine(state)?;
         self.measure_startup(state, outcome, "open_clean", false)?;
         self.close_engine(state)?;
-        // With --duration, the plan is as large as the disk.
+        // With --duration the plan would fill the disk, so append no more than was sent before.
         let batches = self.plan.timed_batches().min(state.sent.total());
         let appender = WriterProcess {
             settings: self.settings,
             data: &state.dir,
             round: state.number,
             batches,
-            // In the midst of its appends.
+            // Kill the process while it is still appending.
             kill_after: batches.div_ceil(4),
         };
         let KilledProcess { acked } = appender.run_and_kill(&state.sent, self.interrupt)?;
@@ -67,7 +67,8 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
     }
 }
 
-/// Bytes that this process has read from the device so far; 0 where the kernel does not count.
+/// Returns the bytes that this process has read from storage so far, or 0 if the kernel does not
+/// count them.
 fn bytes_read() -> u64 {
     let text = fs::read_to_string("/proc/self/io").unwrap_or_default();
     let line = text.lines().find_map(|line| line.strip_prefix("read_bytes: "));

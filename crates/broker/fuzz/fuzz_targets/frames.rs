@@ -1,4 +1,5 @@
-//! Bytes as frames, and as the body of every command: nothing is believed that is not there.
+//! Decodes arbitrary bytes as frames and as the body of every command. No decoder may trust a
+//! length or count that the input does not cover.
 #![no_main]
 
 use corelog_broker::probe::take_apart;

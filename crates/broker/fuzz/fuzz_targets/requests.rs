@@ -1,8 +1,8 @@
-//! Requests of anything to a broker in this process, by a client that has logged in: each one is
-//! answered or passed over, and the connection goes on.
+//! Sends arbitrary requests from a logged-in client to an in-process broker. The broker must reply
+//! to each request or ignore it, and must keep the connection open.
 //!
-//! The input is requests behind each other: operation, code and length of the body (two bytes each),
-//! body.
+//! The input is a sequence of requests. Each has an operation (one byte), a code (two bytes), the
+//! body's length (two bytes) and the body.
 #![no_main]
 
 use std::io::{Read, Write};
@@ -23,7 +23,7 @@ struct Target {
     socket: TcpStream,
     request_number: u64,
     client_id: u128,
-    /// Logs in as root even after an input has changed its name or password.
+    /// Root's access token. It still works after an input has changed root's name or password.
     token: Vec<u8>,
 }
 
@@ -33,7 +33,7 @@ fuzz_target!(|input: &[u8]| {
     let mut target = TARGET.get_or_init(|| Mutex::new(Target::start())).lock().unwrap();
     target.ensure_logged_in();
     let mut rest = input;
-    // What one input does to the disk has an end.
+    // Limits the disk space that one input can use.
     for _ in 0..16 {
         let Some((&[operation, c0, c1, l0, l1], behind)) = rest.split_first_chunk::<5>() else {
             break;
@@ -48,7 +48,7 @@ fuzz_target!(|input: &[u8]| {
 
 impl Target {
     fn start() -> Target {
-        // Nobody drops it when the fuzzer ends: it goes where builds go.
+        // The directory is not dropped when the fuzzer exits, so put it below `target`.
         let builds = concat!(env!("CARGO_MANIFEST_DIR"), "/target");
         std::fs::create_dir_all(builds).unwrap();
         let directory = tempfile::tempdir_in(builds).unwrap();
@@ -56,7 +56,7 @@ impl Target {
         config.listen = ([127, 0, 0, 1], 0).into();
         config.password = Some(RootPassword::new(PASSWORD).unwrap());
         config.shards = Some(1);
-        // Wrong passwords are part of what is tried.
+        // Inputs contain wrong passwords, which must not lock the client out.
         config.clients.failed_logins = u32::MAX;
         let broker = Broker::start(config).unwrap();
         let socket = TcpStream::connect(broker.listen()).unwrap();
@@ -76,7 +76,7 @@ impl Target {
         target
     }
 
-    /// A login holds as long as nothing has ended it: a question tells.
+    /// Logs in again if an earlier input has ended the session, which a query detects.
     fn ensure_logged_in(&mut self) {
         if self.exchange(&self.frame(2, 32, &[]))[216] != 0 {
             self.log_in_with(&self.token.clone());
@@ -106,7 +106,7 @@ impl Target {
         frame
     }
 
-    /// Sends a frame and a greeting, and waits for the greeting's answer.
+    /// Sends a request followed by a ping, and waits for the ping's reply.
     fn send_and_ping(&mut self, operation: u8, code: u32, body: &[u8]) {
         self.request_number += 1;
         let mut frames = self.frame(operation, code, body);
@@ -125,7 +125,7 @@ impl Target {
         self.receive()
     }
 
-    /// The next reply.
+    /// Reads the next reply.
     fn receive(&mut self) -> Vec<u8> {
         let mut header = vec![0; HEADER];
         self.socket.read_exact(&mut header).expect("the broker goes on answering");

@@ -1,4 +1,4 @@
-//! Certificates that are made for one run.
+//! TLS certificates that are generated for one test run.
 
 use std::path::{Path, PathBuf};
 
@@ -6,7 +6,7 @@ use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, 
 
 /// PEM files of a new CA and of a server certificate for `localhost` and `127.0.0.1`.
 pub struct Certificate {
-    /// What clients have to trust.
+    /// The CA certificate that clients must trust.
     pub ca: PathBuf,
     /// The server's certificate.
     pub leaf: PathBuf,

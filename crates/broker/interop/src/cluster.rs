@@ -1,4 +1,4 @@
-//! Broker processes on loopback, and the commands that make them a cluster.
+//! Broker processes on the loopback interface, and the commands that form a cluster from them.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -22,16 +22,17 @@ pub struct Member {
 
 /// The nodes of one cluster.
 pub struct Cluster {
-    /// They may be configured until [`Cluster::form`].
+    /// The nodes. They can be configured before [`Cluster::form`] is called.
     pub nodes: Vec<Node>,
     program: String,
-    /// Options that nodes and commands share.
+    /// The secret and CA options, which both nodes and cluster commands need.
     credentials: Vec<String>,
     ca: Option<PathBuf>,
 }
 
 impl Cluster {
-    /// Three nodes below `directory` that are not running. With TLS, clients and peers use it.
+    /// Prepares three nodes below `directory` without starting them. `transport` applies to both
+    /// clients and peers.
     ///
     /// # Panics
     /// When the directory cannot be written.
@@ -39,7 +40,7 @@ impl Cluster {
         Cluster::with_nodes(3, program, directory, transport)
     }
 
-    /// As [`Cluster::new`], with `count` nodes.
+    /// Like [`Cluster::new`], with `count` nodes.
     ///
     /// # Panics
     /// When the directory cannot be written.
@@ -74,7 +75,7 @@ impl Cluster {
         }
     }
 
-    /// Starts the nodes with `more` options and makes them a cluster.
+    /// Starts the nodes with the additional options `more`, and forms a cluster from them.
     ///
     /// # Errors
     /// A start or a command failed.
@@ -88,10 +89,10 @@ impl Cluster {
         self.await_ready().map(drop)
     }
 
-    /// Runs `--cluster WORDS` through a node and returns what it printed.
+    /// Runs `--cluster WORDS` against node `through` and returns the command's output.
     ///
     /// # Errors
-    /// It failed.
+    /// The command failed.
     pub fn command(&self, through: usize, words: &[&str]) -> Result<String, String> {
         let mut command = Command::new(&self.program);
         command.args(["--cluster-listen", &self.nodes[through].peer.address()]);
@@ -104,10 +105,10 @@ impl Cluster {
         Ok(String::from_utf8_lossy(&output.stdout).into_owned())
     }
 
-    /// The members, as a node reports them.
+    /// Returns the members that node `through` reports.
     ///
     /// # Errors
-    /// The command failed, or printed something else.
+    /// The command failed, or its output cannot be parsed.
     pub fn status(&self, through: usize) -> Result<Vec<Member>, String> {
         let text = self.command(through, &["status"])?;
         let member = |line: &str| match line.split_whitespace().collect::<Vec<_>>()[..] {
@@ -123,7 +124,7 @@ impl Cluster {
     /// Waits until all running nodes are ready voters, and returns the leader.
     ///
     /// # Errors
-    /// It took too long.
+    /// The wait timed out.
     pub fn await_ready(&self) -> Result<usize, String> {
         let leader = || {
             let mut leaders = Vec::new();
@@ -145,7 +146,7 @@ impl Cluster {
     /// Waits until all nodes have applied the same entries, and returns the last one's index.
     ///
     /// # Errors
-    /// It took too long.
+    /// The wait timed out.
     pub fn await_caught_up(&self) -> Result<u64, String> {
         wait_for("equal applied indexes", READY_TIMEOUT, || {
             let mut indexes = self.nodes.iter().map(|node| node.metric("applied_index"));
@@ -154,7 +155,7 @@ impl Cluster {
         })
     }
 
-    /// How clients reach a node.
+    /// Returns the client endpoint of `node`.
     pub fn endpoint(&self, node: usize) -> Endpoint {
         Endpoint { address: self.nodes[node].client.address(), ca: self.ca.clone() }
     }

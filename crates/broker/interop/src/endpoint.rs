@@ -1,4 +1,4 @@
-//! How the SDK reaches a server, with or without TLS.
+//! Connects the SDK to a server, with or without TLS.
 
 use std::path::PathBuf;
 
@@ -7,7 +7,7 @@ use iggy::prelude::*;
 
 use crate::{PASSWORD, USER};
 
-/// What the client port speaks.
+/// The transport of the client port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Transport {
     /// Plain TCP.
@@ -16,7 +16,7 @@ pub enum Transport {
     Tls,
 }
 
-/// Makes the tests `NAME::tcp` and `NAME::tls` of each `async fn NAME(Transport)`.
+/// Generates the tests `NAME::tcp` and `NAME::tls` for each `async fn NAME(Transport)`.
 #[macro_export]
 macro_rules! over_tcp_and_tls {
     ($($name:ident),+ $(,)?) => {$(
@@ -34,7 +34,7 @@ macro_rules! over_tcp_and_tls {
     )+};
 }
 
-/// A server as its clients know it.
+/// The address and TLS settings that clients need to connect to a server.
 #[derive(Debug, Clone)]
 pub struct Endpoint {
     /// Host and port.
@@ -44,7 +44,7 @@ pub struct Endpoint {
 }
 
 impl Endpoint {
-    /// A builder with the SDK's defaults for everything else.
+    /// Returns a client builder for this endpoint, with the SDK's defaults for all other settings.
     pub fn builder(&self) -> TcpClientBuilder {
         let builder = IggyClient::builder().with_tcp().with_server_address(self.address.clone());
         match &self.ca {
@@ -53,10 +53,10 @@ impl Endpoint {
         }
     }
 
-    /// A client with the SDK's defaults that has connected and logged in as root.
+    /// Returns a client with the SDK's defaults that is connected and logged in as root.
     ///
     /// # Panics
-    /// When it is not let in.
+    /// When the connection or the login fails.
     pub async fn root_client(&self) -> IggyClient {
         let client = self.builder().build().unwrap();
         client.connect().await.unwrap();
@@ -64,20 +64,20 @@ impl Endpoint {
         client
     }
 
-    /// A client that has logged in with a password.
+    /// Connects and logs in with a password.
     ///
     /// # Errors
-    /// The SDK's.
+    /// The SDK's error if the connection or the login fails.
     pub async fn login(&self, user: &str, password: &str) -> Result<IggyClient, IggyError> {
         let client = connect_once(self.builder()).await?;
         client.login_user(user, password).await?;
         Ok(client)
     }
 
-    /// A client that has logged in with a personal access token.
+    /// Connects and logs in with a personal access token.
     ///
     /// # Errors
-    /// The SDK's.
+    /// The SDK's error if the connection or the login fails.
     pub async fn login_with_token(&self, token: &str) -> Result<IggyClient, IggyError> {
         let client = connect_once(self.builder()).await?;
         client.login_with_personal_access_token(token).await?;
@@ -85,10 +85,10 @@ impl Endpoint {
     }
 }
 
-/// Connects a client that fails at once where the SDK's default is to wait and try again.
+/// Connects a client with retries disabled. By default the SDK would wait and reconnect.
 ///
 /// # Errors
-/// The SDK's.
+/// The SDK's error if the connection fails.
 pub async fn connect_once(builder: TcpClientBuilder) -> Result<IggyClient, IggyError> {
     let builder = builder.with_reconnection_max_retries(Some(0));
     let client = builder.with_reestablish_after(IggyDuration::from(0)).build()?;

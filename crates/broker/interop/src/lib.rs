@@ -1,7 +1,7 @@
-//! Real clients of Apache Iggy against `corelog-broker`: a broker process for each test.
+//! Tests released Apache Iggy clients against `corelog-broker`, with one broker process per test.
 //!
 //! `scripts/interop.sh` prepares the broker, the command-line client and a Python with the client
-//! library, and says where they are: `CORELOG_BROKER`, `CORELOG_IGGY_CLI` and `CORELOG_PYTHON`.
+//! library. It passes their paths in `CORELOG_BROKER`, `CORELOG_IGGY_CLI` and `CORELOG_PYTHON`.
 
 mod certificate;
 mod cluster;
@@ -26,12 +26,13 @@ pub use node::Node;
 pub use port::Port;
 pub use wait::{until_async, wait_for};
 
-/// User and password of every broker here.
+/// The root user's name on every test broker.
 pub const USER: &str = "iggy";
-/// See [`USER`].
+/// The password of [`USER`].
 pub const PASSWORD: &str = "a-password";
 
-/// A broker process on a directory of its own; both go when this is dropped.
+/// A broker process with its own directory. Dropping this kills the process and deletes the
+/// directory.
 pub struct Broker {
     process: Process,
     endpoint: Endpoint,
@@ -40,7 +41,7 @@ pub struct Broker {
 }
 
 impl Broker {
-    /// Starts one and waits until it listens.
+    /// Starts a broker and waits until it listens.
     ///
     /// # Panics
     /// When it cannot be started.
@@ -48,7 +49,7 @@ impl Broker {
         Broker::start_over(Transport::Tcp)
     }
 
-    /// As [`Broker::start`], with or without TLS.
+    /// Like [`Broker::start`], with or without TLS.
     ///
     /// # Panics
     /// When it cannot be started.
@@ -56,12 +57,13 @@ impl Broker {
         Broker::start_with(&program("CORELOG_BROKER"), transport, &["--shards", "2"])
     }
 
-    /// Starts `program` with `args` besides its directory, address and certificate.
+    /// Starts `program` with `args`, in addition to the options for its directory, address and
+    /// certificate.
     ///
     /// # Panics
     /// When it cannot be started.
     pub fn start_with(program: &str, transport: Transport, args: &[&str]) -> Broker {
-        // Files past the page cache want a real file system.
+        // Direct I/O needs a real file system.
         let directory = tempfile::tempdir_in(directory_for_data()).unwrap();
         let mut launcher = Launcher::new(program)
             .arg("--data")
@@ -84,25 +86,25 @@ impl Broker {
         Broker { process, endpoint, launcher, _directory: directory }
     }
 
-    /// Where it listens.
+    /// The address that the broker listens on.
     pub fn address(&self) -> &str {
         &self.endpoint.address
     }
 
-    /// How clients reach it, until it is restarted.
+    /// The endpoint for clients. A restart changes it.
     pub fn endpoint(&self) -> &Endpoint {
         &self.endpoint
     }
 
-    /// The process.
+    /// The broker's process id.
     pub fn pid(&self) -> u32 {
         self.process.pid().as_raw_pid().cast_unsigned()
     }
 
-    /// Kills it, so that it can finish nothing, and starts another one on the same directory.
+    /// Kills the broker with SIGKILL and starts a new process on the same directory.
     ///
     /// # Panics
-    /// When the other one cannot be started.
+    /// When the new process cannot be started.
     pub fn kill_and_restart(&mut self) {
         self.process.signal(Signal::KILL);
         until("the broker exits", || self.process.has_exited(), |has_exited| *has_exited);
@@ -110,21 +112,21 @@ impl Broker {
         self.endpoint.address = self.process.listen().to_string();
     }
 
-    /// A client that has connected and logged in.
+    /// Returns a client that is connected and logged in as root.
     ///
     /// # Panics
-    /// When it is not let in.
+    /// When the connection or the login fails.
     pub async fn client(&self) -> IggyClient {
         self.endpoint.root_client().await
     }
 
-    /// Runs a scenario of `python/scenarios.py` against it.
+    /// Runs a scenario of `python/scenarios.py` against the broker.
     ///
     /// # Panics
     /// When the scenario fails.
     pub fn run_python(&self, scenario: &str, args: &[&str]) {
         let mut command = Command::new(program("CORELOG_PYTHON"));
-        // Isolated, so that no variable of the caller turns assertions off.
+        // `-I` isolates Python, so that the caller's environment cannot turn assertions off.
         command.args(["-I", concat!(env!("CARGO_MANIFEST_DIR"), "/python/scenarios.py"), scenario]);
         command.args(args).env("BROKER_ADDRESS", self.address()).env("BROKER_PASSWORD", PASSWORD);
         command.env("BROKER_CA", self.endpoint().ca.clone().unwrap_or_default());
@@ -134,27 +136,27 @@ impl Broker {
     }
 }
 
-/// The path of a program, from one of the variables that the scripts set.
+/// Returns the program path in the environment variable `variable`, which the scripts set.
 ///
 /// # Panics
-/// When it is not set.
+/// When the variable is not set.
 pub fn program(variable: &str) -> String {
     std::env::var(variable)
         .unwrap_or_else(|_| panic!("{variable} is not set: run scripts/interop.sh"))
 }
 
-/// The identifier of something by name.
+/// Returns the SDK's identifier for `name`.
 ///
 /// # Panics
-/// When it is no name.
+/// When `name` is not a valid name.
 pub fn id(name: &str) -> Identifier {
     Identifier::named(name).unwrap()
 }
 
-/// Messages with these payloads.
+/// Builds one message per payload.
 ///
 /// # Panics
-/// When one of them is empty, which clients refuse.
+/// When a payload is empty, which the SDK rejects.
 pub fn messages(payloads: &[&str]) -> Vec<IggyMessage> {
     let message = |payload: &&str| {
         IggyMessage::builder().payload(payload.as_bytes().to_vec().into()).build().unwrap()
@@ -162,10 +164,10 @@ pub fn messages(payloads: &[&str]) -> Vec<IggyMessage> {
     payloads.iter().map(message).collect()
 }
 
-/// Offsets and payloads of what was polled.
+/// Returns the offset and payload of each polled message.
 ///
 /// # Panics
-/// When a payload is no text.
+/// When a payload is not UTF-8.
 pub fn texts(polled: &PolledMessages) -> Vec<(u64, String)> {
     let text = |message: &IggyMessage| {
         (message.header.offset, String::from_utf8(message.payload.to_vec()).unwrap())
@@ -173,12 +175,12 @@ pub fn texts(polled: &PolledMessages) -> Vec<(u64, String)> {
     polled.messages.iter().map(text).collect()
 }
 
-/// CPU time that a process has used, seconds.
+/// Returns the CPU time that a process has used, in seconds.
 ///
 /// # Panics
 /// When there is no such process.
 pub fn cpu_seconds(pid: u32) -> f64 {
-    /// Of the kernel's figures, on every machine of today.
+    /// The unit of the CPU times in `/proc` (`USER_HZ`), which is the same on all current machines.
     const TICKS_PER_SECOND: f64 = 100.0;
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap();
     let after_name = stat.rsplit(')').next().unwrap();
@@ -208,16 +210,16 @@ fn io_counter(pid: u32, key: &str) -> u64 {
     io.lines().find_map(|line| line.strip_prefix(key)).unwrap().parse().unwrap()
 }
 
-/// Memory of a process, bytes.
+/// The memory usage of a process, in bytes.
 #[derive(Debug, Clone, Copy)]
 pub struct Memory {
-    /// Resident now.
+    /// The current resident set size.
     pub resident: u64,
-    /// And at most so far.
+    /// The peak resident set size.
     pub peak: u64,
 }
 
-/// What memory a process has.
+/// Returns the memory usage of a process.
 ///
 /// # Panics
 /// When there is no such process.
@@ -230,10 +232,11 @@ pub fn memory(pid: u32) -> Memory {
     Memory { resident: of("VmRSS:"), peak: of("VmHWM:") }
 }
 
-/// `CORELOG_TEST_DIR`, or else below the crate's target, which is on a real file system where the repository is.
+/// Returns the parent directory for test data: `CORELOG_TEST_DIR`, or else `target/data` in this
+/// crate, which is on the repository's file system.
 ///
 /// # Panics
-/// When it cannot be created.
+/// When the directory cannot be created.
 pub fn directory_for_data() -> std::path::PathBuf {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("target/data");
     let path = std::env::var_os("CORELOG_TEST_DIR").map_or(path, Into::into);

@@ -1,4 +1,4 @@
-//! One process of a cluster, which keeps its directory, addresses and log across restarts.
+//! One node of a cluster. It keeps its directory, addresses and log file across restarts.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -15,17 +15,17 @@ const START_STOP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A node; its process is killed when this is dropped.
 pub struct Node {
-    /// Its data directory.
+    /// The data directory.
     pub data: PathBuf,
     /// The log of all its processes.
     pub log: PathBuf,
-    /// Options besides its directory and addresses.
+    /// Command-line options other than the directory and addresses.
     pub args: Vec<String>,
-    /// Environment variables of its processes.
+    /// Environment variables for the node's process.
     pub env: Vec<(&'static str, String)>,
-    /// Its port for clients.
+    /// The port for clients.
     pub client: Port,
-    /// Its port for peers.
+    /// The port for peers.
     pub peer: Port,
     /// The address that peers dial.
     pub advertised: String,
@@ -37,7 +37,7 @@ pub struct Node {
 }
 
 impl Node {
-    /// A node called `name` below `directory` that is not running.
+    /// Prepares a node called `name` below `directory` without starting it.
     pub fn new(program: &str, directory: &Path, name: &str) -> Node {
         let peer = Port::reserve();
         Node {
@@ -55,10 +55,11 @@ impl Node {
         }
     }
 
-    /// Starts its process with `more` options. The process does not outlive the calling thread.
+    /// Starts the node's process with the additional options `more`. The process is killed when the
+    /// calling thread exits.
     ///
     /// # Panics
-    /// When it is running, or the program cannot be run.
+    /// When the node is already running, or the program cannot be run.
     pub fn spawn(&mut self, more: &[&str]) {
         assert!(self.process.is_none(), "the node is running");
         let env: Vec<_> = self.env.iter().map(|(name, value)| (*name, value.as_str())).collect();
@@ -75,10 +76,10 @@ impl Node {
         self.process = Some(launcher.spawn());
     }
 
-    /// Waits until its process listens.
+    /// Waits until the process listens.
     ///
     /// # Errors
-    /// It ended, or took too long.
+    /// The process exited, or the wait timed out.
     pub fn await_listening(&mut self) -> Result<(), String> {
         let what = format!("the start in {}", self.log.display());
         wait_for(&what, START_STOP_TIMEOUT, || match self.check_alive() {
@@ -87,60 +88,60 @@ impl Node {
         })?
     }
 
-    /// What its current or last process has printed.
+    /// Returns the output of the current or most recent process.
     pub fn output(&self) -> String {
         self.process.as_ref().map_or_else(|| self.last_output.clone(), |it| it.stdout() + &it.log())
     }
 
-    /// Its process, unless it has been killed or stopped.
+    /// Returns the process id, unless the node has been killed or stopped.
     pub fn pid(&self) -> Option<u32> {
         self.process.as_ref().map(|process| process.pid().as_raw_pid().cast_unsigned())
     }
 
-    /// Checks that its process has not ended by itself.
+    /// Checks that the process has not exited unexpectedly.
     ///
     /// # Errors
-    /// It has.
+    /// The process has exited.
     pub fn check_alive(&mut self) -> Result<(), String> {
         self.try_reap().map_or(Ok(()), |status| Err(self.describe_exit(status)))
     }
 
-    /// Sends a signal to its process, if there is one.
+    /// Sends a signal to the process, if there is one.
     pub fn signal(&self, signal: Signal) {
         if let Some(process) = &self.process {
             process.signal(signal);
         }
     }
 
-    /// Kills its process, if there is one, and waits for its end.
+    /// Kills the process, if there is one, and waits for it to exit.
     pub fn kill(&mut self) {
         if let Some(process) = self.process.take() {
             self.last_output = process.kill().text();
         }
     }
 
-    /// Waits for the end of a process that has been sent SIGTERM.
+    /// Waits for the process to exit after it has been sent SIGTERM.
     ///
     /// # Errors
-    /// It failed, or took too long.
+    /// The process exited with an error, or the wait timed out.
     pub fn await_stopped(&mut self) -> Result<(), String> {
         let what = format!("the graceful stop in {}", self.log.display());
         let status = wait_for(&what, START_STOP_TIMEOUT, || self.try_reap())?;
         if status.success() { Ok(()) } else { Err(self.describe_exit(status)) }
     }
 
-    /// Its role, if it is ready.
+    /// Returns the node's role, if the node is ready.
     pub fn role(&self) -> Option<String> {
         let reply = self.get("/ready").filter(|reply| reply.split(' ').nth(1) == Some("200"))?;
         reply.lines().find_map(|line| line.strip_prefix("role: ")).map(str::to_owned)
     }
 
-    /// The body of `/ready`, if it answers.
+    /// Returns the body of `/ready`, if the node responds.
     pub fn readiness(&self) -> Option<String> {
         Some(self.get("/ready")?.split_once("\r\n\r\n")?.1.to_owned())
     }
 
-    /// The value of `corelog_broker_cluster_NAME`, if it answers.
+    /// Returns the value of `corelog_broker_cluster_NAME`, if the node responds.
     pub fn metric(&self, name: &str) -> Option<u64> {
         let name = format!("corelog_broker_cluster_{name}");
         let reply = self.get("/metrics")?;
@@ -148,7 +149,7 @@ impl Node {
         line.rsplit(' ').next()?.parse::<f64>().ok().map(|value| value as u64)
     }
 
-    /// The whole reply to an HTTP request, if it answers.
+    /// Returns the whole response to an HTTP GET of `path`, if the node responds.
     pub fn get(&self, path: &str) -> Option<String> {
         self.pid()?;
         let mut stream = TcpStream::connect(self.metrics.address()).ok()?;

@@ -3,18 +3,19 @@
 use std::net::{TcpListener, UdpSocket};
 use std::sync::atomic::{AtomicU32, Ordering};
 
-/// Below the range from which the kernel gives ports to outgoing connections.
+/// The first port to try. The range is below the kernel's ephemeral ports.
 const FIRST_PORT: u32 = 20_000;
 const PORT_COUNT: u32 = 10_000;
 
-/// A TCP port. The UDP port of the same number is held, so that concurrent runs pass it over.
+/// A reserved TCP port. The UDP port of the same number stays bound, so that concurrent test runs
+/// skip it.
 pub struct Port(UdpSocket);
 
 impl Port {
-    /// Reserves a free one.
+    /// Reserves a free port.
     ///
     /// # Panics
-    /// When there is none.
+    /// When no port is free.
     pub fn reserve() -> Port {
         static NEXT: AtomicU32 = AtomicU32::new(0);
         let start = std::process::id() % 100 * 100;

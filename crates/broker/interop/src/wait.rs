@@ -25,10 +25,10 @@ pub async fn until_async<T: Debug>(
     }
 }
 
-/// Calls `look` until it finds something.
+/// Calls `probe` until it returns `Some`.
 ///
 /// # Errors
-/// It found nothing within `limit`.
+/// `limit` passed first.
 pub fn wait_for<T>(
     what: &str,
     limit: Duration,

@@ -62,7 +62,8 @@ async fn a_client_of_a_follower_finds_the_leader(transport: Transport) {
     let (stream, topic, me) = (id("shop"), id("orders"), Consumer::new(id("me")));
     let (to, next) = (Partitioning::partition_id(0), PollingStrategy::next());
     client.send_messages(&stream, &topic, &to, &mut messages(&["a", "b"])).await.unwrap();
-    // Polls with auto-commit and offset writes take a second, routed connection.
+    // Polls with auto-commit and offset writes use a second connection, which the SDK routes
+    // itself.
     let poll = async || {
         texts(&client.poll_messages(&stream, &topic, Some(0), &me, &next, 1, true).await.unwrap())
     };
@@ -109,7 +110,7 @@ async fn a_producer_and_a_group_survive_a_kill(transport: Transport) {
     let mut seen = BTreeSet::<usize>::new();
     let consume = async {
         while seen.len() < MESSAGE_COUNT {
-            // The consumer reports the broken connection, and goes on.
+            // The consumer reports the broken connection and then continues.
             let Ok(received) = consumer.next().await.unwrap() else { continue };
             let number = std::str::from_utf8(&received.message.payload).unwrap().parse().unwrap();
             if seen.insert(number) && seen.len() == MESSAGE_COUNT / 4 {
@@ -151,7 +152,8 @@ async fn the_command_line_client_works_through_a_follower_and_after_a_kill() {
 #[tokio::test]
 async fn the_python_client_works_through_a_follower_and_after_a_kill() {
     let mut shop = ShopCluster::open(Transport::Tcp, 1).await;
-    // The scenario asserts that the partition holds its other arguments, and then the first.
+    // The scenario sends its first argument, and asserts that the partition then holds the other
+    // arguments followed by the first.
     let send_and_poll = |shop: &ShopCluster, payloads: &[&str]| {
         let mut command = Command::new(program("CORELOG_PYTHON"));
         command.args(["-I", concat!(env!("CARGO_MANIFEST_DIR"), "/python/scenarios.py")]);
@@ -163,7 +165,7 @@ async fn the_python_client_works_through_a_follower_and_after_a_kill() {
     send_and_poll(&shop, &["after", "before"]);
 }
 
-/// What a program printed; it must succeed.
+/// Runs a program, asserts that it succeeds, and returns its output.
 fn output(command: &mut Command) -> String {
     let output = command.output().unwrap();
     let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();

@@ -1,4 +1,5 @@
-//! Released clients leave a leader that has failed. `--nocapture` prints their pauses.
+//! Released clients fail over from a leader that has failed. `--nocapture` prints how long they
+//! were interrupted.
 
 mod scene;
 

@@ -1,4 +1,5 @@
-//! Groups of real clients: three members, one that leaves, nothing lost and nothing twice.
+//! Consumer groups with released clients: three members, of which one leaves. No message may be
+//! lost or delivered twice.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +22,7 @@ async fn join(client: &IggyClient) {
     client.join_consumer_group(&id("shop"), &id("orders"), &id("g")).await.unwrap();
 }
 
-/// Partitions of each member, by member.
+/// Returns the partitions that are assigned to each member.
 async fn assignments(client: &IggyClient) -> Vec<Vec<u32>> {
     let group = client.get_consumer_group(&id("shop"), &id("orders"), &id("g")).await;
     group.unwrap().unwrap().members.into_iter().map(|member| member.partitions).collect()
@@ -40,7 +41,7 @@ async fn partitions_are_rebalanced_when_one_of_three_members_leaves() {
     assert_eq!(assignments(&b).await, [vec![0, 2], vec![1, 3]]);
 }
 
-/// Every message once, whoever of the members polls it, while one of them leaves in between.
+/// Each message is delivered exactly once across the members, although one member leaves midway.
 async fn nothing_is_lost_or_seen_twice_when_a_member_leaves(transport: Transport) {
     const MESSAGES_PER_PARTITION: u64 = 20;
     let broker = Broker::start_over(transport);
@@ -72,7 +73,7 @@ async fn nothing_is_lost_or_seen_twice_when_a_member_leaves(transport: Transport
         }
         seen.clone()
     };
-    // Members ask which partitions are theirs with their heartbeat, every five seconds.
+    // Members refresh their assignments with their heartbeat, every five seconds.
     let seen = until_async("all messages", poll, |seen| {
         count(seen) >= 3 * MESSAGES_PER_PARTITION as usize
     })
@@ -83,7 +84,7 @@ async fn nothing_is_lost_or_seen_twice_when_a_member_leaves(transport: Transport
     }
 }
 
-/// One message of whichever partition the client takes in turn, stored as done.
+/// Polls one message with auto-commit from the member's next assigned partition.
 async fn poll_next(client: &IggyClient) -> PolledMessages {
     let (stream, topic, group) = (id("shop"), id("orders"), Consumer::group(id("g")));
     let next = PollingStrategy::next();

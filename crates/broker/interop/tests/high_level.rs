@@ -1,4 +1,5 @@
-//! The SDK's producer and consumer, which make what they need and keep track by themselves.
+//! The SDK's high-level producer and consumer, which create their own topics and groups and track
+//! their offsets.
 
 use std::time::Duration;
 
@@ -75,7 +76,7 @@ async fn a_consumer_resumes_at_its_stored_offset_after_a_broker_kill() {
     assert_eq!(receive(&client, 2).await, ["c", "d"]);
 }
 
-/// The next `count` messages of one consumer, each stored as done.
+/// Receives a consumer's next `count` messages, committing each one.
 async fn receive(client: &IggyClient, count: usize) -> Vec<String> {
     let mut consumer = client
         .consumer("reader", "shop", "orders", 0)

@@ -1,4 +1,4 @@
-//! A broker that is killed under load: no acknowledged durable message is lost, nor a stored offset.
+//! Kills a broker under load. No acknowledged durable message and no stored offset may be lost.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -8,16 +8,17 @@ use corelog_testkit::wait::until;
 use iggy::prelude::*;
 
 const ROUNDS: u64 = 5;
-/// Each has a partition, which one producer sends to and one consumer polls.
+/// The number of partitions. Each has one producer and one consumer.
 const PARTITIONS: u32 = 4;
 
-/// What one partition's clients know.
+/// The progress that a partition's producer and consumer have recorded.
 #[derive(Default)]
 struct Progress {
-    /// Messages that were sent, and those whose send was answered.
+    /// The number of messages that were sent, and the number that were acknowledged.
     sent: AtomicU64,
     acknowledged: AtomicU64,
-    /// The last offset that was to be stored, plus 1, and the last one whose store was answered.
+    /// The last consumer offset whose store was requested, and the last one that was acknowledged,
+    /// each plus 1.
     storing: AtomicU64,
     stored: AtomicU64,
 }
@@ -76,7 +77,7 @@ fn check(polled: &PolledMessages, partition: u32, from: u64) {
     }
 }
 
-/// All of a partition, and what its consumer has stored, against what its clients know.
+/// Checks a partition's messages and stored offset against the progress that its clients recorded.
 async fn compare(client: &IggyClient, partition: u32, recorded: &Progress) {
     let mut found = 0;
     loop {
@@ -93,7 +94,7 @@ async fn compare(client: &IggyClient, partition: u32, recorded: &Progress) {
         (acknowledged..=requested).contains(&found),
         "partition {partition} has {found} messages; {acknowledged} were answered, {requested} sent"
     );
-    // The next round's producer goes on behind what there is.
+    // The next round's producer continues after the last stored message.
     recorded.sent.store(found, Ordering::Relaxed);
     recorded.acknowledged.store(found, Ordering::Relaxed);
     let me = Consumer::new(id("me"));
@@ -138,7 +139,8 @@ async fn acknowledged_messages_and_offsets_survive_kills() {
             tasks.push(tokio::spawn(produce(producer, partition, Arc::clone(recorded))));
             tasks.push(tokio::spawn(consume(consumer, partition, Arc::clone(recorded))));
         }
-        // Each round is killed at a different point. The tasks run on other threads than this wait.
+        // Each round kills the broker at a different point. This wait may block, because the tasks
+        // run on other threads.
         let goal = before + 3_000 + 1_700 * round;
         let progress =
             || (sum(|recorded| &recorded.acknowledged), sum(|recorded| &recorded.stored));

@@ -1,4 +1,4 @@
-//! The SDK's client, call by call.
+//! Tests the individual calls of the SDK's low-level client.
 
 use std::collections::BTreeMap;
 use std::str::FromStr;

@@ -1,4 +1,4 @@
-//! Every option of a topic through the SDK.
+//! Tests every topic option through the SDK.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,5 @@
-//! The pauses that the released SDK's own timeouts set. `--nocapture` prints them.
+//! Measures the interruptions that result from the released SDK's own timeouts. `--nocapture`
+//! prints them.
 
 mod scene;
 

@@ -1,4 +1,4 @@
-//! The SDK over TLS: frames of many records, and clients that must not get in.
+//! The SDK over TLS: frames that span many TLS records, and clients whose connection must fail.
 
 use corelog_interop::{
     Broker, Certificate, Endpoint, PASSWORD, Transport, USER, connect_once, id, over_tcp_and_tls,

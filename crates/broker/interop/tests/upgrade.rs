@@ -1,4 +1,4 @@
-//! A rolling upgrade under load from the release in `CORELOG_OLD_BROKER`, with a rollback on the way.
+//! A rolling upgrade under load from the release in `CORELOG_OLD_BROKER`, including a rollback.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -20,7 +20,8 @@ const OLD: &str = "CORELOG_OLD_BROKER";
 const NEW: &str = "CORELOG_BROKER";
 const OPTIONS: [&str; 4] = ["--shards", "1", "--cluster-checkpoint", "1s"];
 const TIMEOUT: Duration = Duration::from_secs(120);
-/// The first never expires. The second does, but a consumer holds all of it.
+/// The topics that must keep all messages. The first has no expiry. The second has one, but a
+/// consumer's offset prevents deletion.
 const RETAINED_TOPICS: [&str; 2] = ["lasting", "held"];
 
 /// The payload of message `number`. Every eighth is large enough to be stored by reference.
@@ -34,18 +35,18 @@ async fn retry<T: Debug>(request: impl AsyncFn() -> Result<T, IggyError>) -> T {
     timeout(TIMEOUT, reply).await.expect("a request hangs").unwrap()
 }
 
-/// A client, and what it has had acknowledged.
+/// A client that generates load, and the record of its acknowledged requests.
 struct Load {
     client: IggyClient,
     rounds: u64,
     /// The message numbers by offset, as last read.
     last_read: RefCell<BTreeMap<&'static str, Vec<u64>>>,
-    /// The highest start that the expiring topic has had.
+    /// The highest start offset that the expiring topic has had.
     start: Cell<u64>,
 }
 
 impl Load {
-    /// Works until `audits` is closed, and checks everything whenever it is asked to.
+    /// Generates load until `audits` is closed, and runs an audit for each request on that channel.
     #[tokio::main(flavor = "current_thread")]
     async fn run(endpoint: Endpoint, audits: mpsc::Receiver<mpsc::Sender<u64>>) {
         let client = endpoint.root_client().await;
@@ -60,7 +61,7 @@ impl Load {
             match audits.try_recv() {
                 Ok(done) => {
                     load.audit().await;
-                    // Retention must go on under this leader.
+                    // Retention must make progress under this leader.
                     while load
                         .poll("expiring", 0)
                         .await
@@ -94,7 +95,8 @@ impl Load {
     async fn round(&mut self) {
         let (client, number, s) = (&self.client, self.rounds, id("s"));
         let (to, text, me) = (Partitioning::partition_id(0), payload(number), Consumer::default());
-        // A stored offset of 0 holds the first batch only if it has a second message.
+        // A stored offset of 0 protects the first batch from deletion only if the batch has a
+        // second message.
         let batch = vec![text.as_str(); if number == 0 { 2 } else { 1 }];
         for topic in ["lasting", "held", "expiring"].map(id) {
             retry(async || client.send_messages(&s, &topic, &to, &mut messages(&batch)).await)
@@ -164,12 +166,13 @@ impl Load {
     }
 }
 
-/// A cluster whose program is a link to either release.
+/// A cluster whose nodes may run different releases. Its program path is a symbolic link to one of
+/// them.
 struct MixedCluster {
     cluster: Cluster,
     link: PathBuf,
     releases: [&'static str; 3],
-    /// The old release has only level 1.
+    /// Whether the old release supports only cluster level 1.
     is_level_one: bool,
     audits: mpsc::Sender<mpsc::Sender<u64>>,
 }
@@ -180,7 +183,7 @@ fn select_release(link: &Path, release: &str) {
 }
 
 impl MixedCluster {
-    /// Has the client check everything, and returns the leader.
+    /// Makes the client audit all data, and returns the leader.
     fn audit(&self) -> usize {
         let (leader, (done, audited)) = (self.cluster.await_ready().unwrap(), mpsc::channel());
         self.audits.send(done).unwrap();
@@ -203,7 +206,8 @@ impl MixedCluster {
         until("the node to catch up", || applied(node), |index| *index >= goal);
     }
 
-    /// Keeps the node away until it needs a snapshot, which only the other release can send.
+    /// Keeps the node down until it needs a snapshot, which only nodes of the other release can
+    /// send.
     fn restart_from_snapshot(&mut self, node: usize, release: &'static str) {
         assert!((0..3).all(|other| other == node || self.releases[other] != release));
         let has_snapshot = [6, 12, 24].into_iter().any(|seconds| {

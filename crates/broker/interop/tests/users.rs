@@ -15,7 +15,7 @@ const UNAUTHORIZED: u32 = 41;
 const INVALID_CREDENTIALS: u32 = 42;
 const INVALID_TOKEN: u32 = 53;
 
-/// The error code, or 0.
+/// Returns the error code, or 0 for success.
 fn error_code<T>(result: Result<T, IggyError>) -> u32 {
     result.map_or_else(|error| error.as_code(), |_| 0)
 }

@@ -1,4 +1,5 @@
-//! The backup command: asks the broker that runs on a data directory, or opens the directory itself.
+//! The backup command: sends a request to the broker that runs on a data directory, or opens the
+//! directory itself.
 //!
 //! | module | contents |
 //! | --- | --- |
@@ -32,7 +33,7 @@ use crate::{Config, private_dir};
 pub struct BackupReport {
     /// The backup's directory, as an absolute path.
     pub path: PathBuf,
-    /// The partitions in it.
+    /// The number of partitions in the backup.
     pub partitions: usize,
     /// Bytes that it shares with the data directory by hard link.
     pub linked_bytes: u64,
@@ -42,13 +43,14 @@ pub struct BackupReport {
     pub downloaded_bytes: u64,
     /// Evicted messages that are only in the bucket, and not in this backup.
     pub omitted_messages: u64,
-    /// Their bytes. A lower bound if a partition's `tier-manifest` is outdated, as on a full disk.
+    /// The size of the omitted messages in bytes. It is a lower bound if a partition's
+    /// `tier-manifest` is outdated, as on a full disk.
     pub omitted_bytes: u64,
 }
 
-/// A backup to be written.
+/// A request for a backup.
 struct BackupRequest {
-    /// An absolute path.
+    /// The backup's directory, as an absolute path.
     destination: PathBuf,
     is_self_contained: bool,
 }
@@ -128,11 +130,11 @@ pub fn back_up(config: &Config, to: &Path) -> Result<BackupReport, BackupError> 
     run(config, to, false).map_err(BackupError)
 }
 
-/// As [`back_up`], but downloads and verifies the evicted segments, so that the backup needs no bucket.
-/// They come from the running broker's tier, or else from `config.tier`.
+/// As [`back_up`], but downloads and verifies the evicted segments, so that the backup needs no
+/// bucket. They come from the running broker's tier, or else from `config.tier`.
 ///
 /// # Errors
-/// Those of [`back_up`], or an evicted segment cannot be read.
+/// The errors of [`back_up`], or an evicted segment cannot be read.
 pub fn back_up_self_contained(config: &Config, to: &Path) -> Result<BackupReport, BackupError> {
     run(config, to, true).map_err(BackupError)
 }
@@ -142,7 +144,7 @@ fn run(
     destination: &Path,
     is_self_contained: bool,
 ) -> Result<BackupReport, BackupErrorKind> {
-    // The broker has another working directory.
+    // Make the path absolute, because the running broker has a different working directory.
     let destination = std::path::absolute(destination).map_err(io_error("resolve", destination))?;
     let request = BackupRequest { destination, is_self_contained };
     match socket::connect(&config.data)? {

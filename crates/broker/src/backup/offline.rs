@@ -41,7 +41,8 @@ pub(crate) fn as_owner<T: Send>(
     run_as_owner(&catalog, work).map_err(io_error("switch to the owner of", &config.data))
 }
 
-/// Opening a directory without a catalog would create an empty one.
+/// Returns the metadata of the catalog file. It must exist, because opening a directory without a
+/// catalog would create an empty one.
 fn catalog_metadata(data: &Path) -> Result<Metadata, BackupErrorKind> {
     fs::read_dir(data).map_err(io_error("open the data directory", data))?;
     if data.join(INCOMPLETE_BACKUP_FILE).exists() {
@@ -54,7 +55,7 @@ fn catalog_metadata(data: &Path) -> Result<Metadata, BackupErrorKind> {
     })
 }
 
-/// Opens an engine that serves nobody, and only reads `tier`.
+/// Opens an engine that serves no clients, and never writes to `tier`.
 pub(crate) fn open(config: &Config, tier: Option<Tier>) -> Result<Engine, BackupErrorKind> {
     // Nothing is served, so one shard with the default cache and no new journal is enough.
     let config = Config {

@@ -8,7 +8,7 @@ use corelog::repair::ScrubReport;
 use super::socket;
 use crate::Config;
 
-/// Why [`scrub`] has no report.
+/// Why [`scrub`] failed.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ScrubError {
@@ -40,7 +40,7 @@ pub fn scrub(config: &Config) -> Result<ScrubReport, ScrubError> {
     Ok(report)
 }
 
-/// The broker's reply.
+/// Encodes `report` as the broker's reply on the control socket.
 pub(super) fn encode(report: ScrubReport) -> String {
     format!("ok {} {} {} {}\n", report.bytes, report.damaged, report.repaired, report.unchecked)
 }

@@ -18,14 +18,14 @@ use crate::shared::SharedState;
 
 /// The pause after a failed accept, usually for lack of descriptors.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(200);
-/// Time for an interrupted backup to report its outcome.
+/// How long shutdown waits for an interrupted backup to report its outcome.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Commands that wait at a time, each on a thread.
+/// The limit on concurrent commands, each of which occupies a thread.
 const CONCURRENT_COMMANDS_MAX: usize = 16;
 
-/// Listens until it is dropped. That must precede closing the engine, after which the socket's name
-/// may belong to the next broker.
+/// The server of the control socket, which listens until it is dropped. Drop it before closing the
+/// engine, because afterwards the socket's path may belong to the next broker.
 pub(crate) struct ControlServer {
     listener: Arc<UnixListener>,
     path: PathBuf,
@@ -34,7 +34,7 @@ pub(crate) struct ControlServer {
     threads_finished: Option<oneshot::Receiver<()>>,
 }
 
-/// What the server's threads share.
+/// The state that the server's threads share.
 struct ControlContext {
     client: Client,
     scrubber: Arc<Scrubber>,
@@ -126,8 +126,9 @@ impl ControlContext {
         thread::Builder::new().name("broker-command".to_owned()).spawn(wait).map(drop)
     }
 
-    /// Waits on another thread, so that a second request is refused at once. The engine runs one
-    /// backup at a time, which bounds those threads.
+    /// Handles one request. Commands run on their own threads, so that a second backup request is
+    /// refused at once. The engine runs one backup at a time, which bounds the number of backup
+    /// threads.
     fn serve(self: &Arc<Self>, peer: UnixStream) {
         let refuse = |peer: &UnixStream, error: io::Error| {
             self.shared.events.control_refused(&error);

@@ -1,13 +1,15 @@
 //! The control socket: its address, and one request and reply per connection.
 //!
-//! It is a file in the data directory. An abstract socket would not reach a broker in another network
-//! namespace, such as a container, and any local user could take its name first. One is used only where
-//! the file system is read-only, and a command then checks who listens on it.
+//! It is a file in the data directory. An abstract socket would not reach a broker in another
+//! network namespace, such as a container, and any local user could take its name first. An
+//! abstract socket is used only if the file system is read-only, and a command then checks the
+//! listener's uid.
 //!
-//! A request is `backup` or `self-contained`, NUL, an absolute path, NUL. The reply is `error TEXT` or
-//! `ok PARTITIONS LINKED COPIED`, and a line feed. `DOWNLOADED OMITTED_MESSAGES OMITTED_BYTES` follow
-//! `COPIED` unless all are zero. The request `scrub`, NUL gets `ok BYTES DAMAGED REPAIRED UNCHECKED`.
-//! The request `losses`, NUL, JSON gets a line of JSON. Each side closes its direction after writing.
+//! A request is `backup` or `self-contained`, NUL, an absolute path, NUL. The reply is `error TEXT`
+//! or `ok PARTITIONS LINKED COPIED`, and a line feed. `DOWNLOADED OMITTED_MESSAGES OMITTED_BYTES`
+//! follow `COPIED` unless all are zero. The request `scrub`, NUL gets
+//! `ok BYTES DAMAGED REPAIRED UNCHECKED`. The request `losses`, NUL, JSON gets a line of JSON. Each
+//! side closes its direction after writing.
 
 use std::ffi::OsStr;
 use std::fs;
@@ -34,13 +36,14 @@ const BACKUP_VERB: &[u8] = b"backup\0";
 const SELF_CONTAINED_VERB: &[u8] = b"self-contained\0";
 /// Linux's limit, including the final NUL.
 const PATH_MAX: usize = 4096;
-/// Enough to accept the longest list of losses.
+/// The limit on a `losses` request, large enough to accept the longest list of losses.
 const LOSSES_BYTES_MAX: usize = 4 << 20;
 const REPLY_MAX: u64 = 64 << 20;
-/// Time to send a whole request.
+/// The time limit for sending a whole request or reply.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Calls `with` on the socket's address, through a descriptor of `data` if the path is too long for one.
+/// Calls `with` on the socket's address. If the path is too long for a socket address, it is
+/// shortened through a descriptor of `data`.
 fn with_socket_address<T>(
     data: &Path,
     with: impl FnOnce(&SocketAddr) -> io::Result<T>,
@@ -67,7 +70,8 @@ pub(super) fn bind(data: &Path) -> io::Result<UnixListener> {
     }
 }
 
-/// The caller holds the data directory's lock, so a socket that exists is stale.
+/// Binds the socket file. The caller holds the data directory's lock, so an existing socket is
+/// stale and is replaced.
 fn bind_file(data: &Path) -> io::Result<UnixListener> {
     let path = data.join(FILE_NAME);
     if fs::symlink_metadata(&path).is_ok_and(|found| found.file_type().is_socket()) {
@@ -79,7 +83,7 @@ fn bind_file(data: &Path) -> io::Result<UnixListener> {
     Ok(listener)
 }
 
-/// `None` if no broker listens.
+/// Connects to the broker that runs on `data`. Returns `None` if no broker listens.
 pub(crate) fn connect(data: &Path) -> Result<Option<UnixStream>, BackupErrorKind> {
     with_socket_address(data, UnixStream::connect_addr).map(Some).or_else(|error| {
         match error.kind() {
@@ -150,7 +154,7 @@ pub(super) fn request_backup(
     })
 }
 
-/// `None` if the broker stops first.
+/// Sends a `losses` request and waits for the reply. Returns `None` if the broker stops first.
 pub(crate) fn request_losses(
     broker: UnixStream,
     request: &losses::Request,
@@ -166,7 +170,8 @@ pub(super) enum ControlCommand {
     Scrub,
 }
 
-/// A peer in another PID namespace has pid 0, which rustix's credentials cannot hold.
+/// Returns the peer's uid. This uses tokio, because a peer in another PID namespace has pid 0,
+/// which rustix's credentials type cannot represent.
 fn uid_of(peer: &UnixStream) -> io::Result<u32> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
     let _entered = runtime.enter();
@@ -176,7 +181,7 @@ fn uid_of(peer: &UnixStream) -> io::Result<u32> {
     Ok(credentials?.uid())
 }
 
-/// What `peer` requests, if it is root or this process's user.
+/// Reads a request from `peer`, which must be root or this process's user.
 pub(super) fn read_request(mut peer: &UnixStream) -> io::Result<ControlCommand> {
     let user = uid_of(peer)?;
     if user != 0 && user != rustix::process::geteuid().as_raw() {
@@ -218,7 +223,8 @@ pub(super) fn read_request(mut peer: &UnixStream) -> io::Result<ControlCommand> 
         .ok_or_else(|| io::Error::other("unknown request; use corelog-broker backup"))
 }
 
-/// A peer that has disconnected misses the reply; the log has the outcome too.
+/// Sends the outcome of a backup. A peer that has disconnected misses it, but the outcome is also
+/// logged.
 pub(super) fn send_backup_reply(peer: &UnixStream, outcome: &Result<BackupReport, String>) {
     let reply = match outcome {
         Ok(done) => {

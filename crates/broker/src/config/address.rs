@@ -12,7 +12,7 @@ pub(super) fn parse(text: &str) -> Result<SocketAddr, String> {
     bare.parse().or_else(|_| resolve(bare)).map_err(|why| format!("{text:?}: {why}"))
 }
 
-/// An address for others to dial. A host name stays as it is.
+/// Validates an address that other hosts connect to. A host name is not resolved.
 pub(super) fn parse_advertised(text: &str) -> Result<String, String> {
     let is_name = |host: &str| host.len() < 256 && is_name(host);
     let is_valid = match (text.parse::<SocketAddr>(), text.rsplit_once(':')) {
@@ -25,7 +25,8 @@ pub(super) fn parse_advertised(text: &str) -> Result<String, String> {
     is_valid.then(|| text.to_owned()).ok_or_else(|| format!("{text:?}: {expected}"))
 }
 
-/// The resolver would read a mistyped IP address, such as 010.0.1, as another one.
+/// Whether `host` is a host name. It needs a letter, because the resolver would read a mistyped IP
+/// address, such as 010.0.1, as a different address.
 fn is_name(host: &str) -> bool {
     host.chars().all(|c| c.is_ascii_alphanumeric() || "-._".contains(c))
         && host.chars().any(|c| c.is_ascii_alphabetic())

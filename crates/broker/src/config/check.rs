@@ -1,4 +1,4 @@
-//! The checks of startup that need no port, lock or write.
+//! The configuration checks that need no port, lock or write.
 
 use std::io::ErrorKind;
 
@@ -63,7 +63,7 @@ impl Settings {
                 return Err(format!("cpus: this process may use none of them, only {usable:?}"));
             }
         }
-        // These commands serve nobody, and their user may have no access to the key.
+        // These commands serve no clients, and their user may have no access to the TLS key.
         if self.backup.is_none() && self.take_over.is_none() && !self.hand_over {
             config.certificate().map_err(|error| error.to_string())?;
             config.tier.open().map_err(|error| format!("tier: {error}"))?;

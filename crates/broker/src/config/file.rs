@@ -1,4 +1,4 @@
-//! The file, in TOML: options by their keys, flat. What is not known in it is refused.
+//! The configuration file: a flat TOML table of option keys. Unknown keys are rejected.
 
 use std::fs::File;
 use std::io::Read;
@@ -9,21 +9,21 @@ use toml::de::{DeTable, DeValue};
 use super::ConfigError;
 use super::options::{self, OPTIONS};
 
-/// Longest file, bytes.
+/// The maximum file size in bytes.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// A value in the file.
 pub(super) struct Entry {
-    /// The option's place in the table.
+    /// The option's index in the option table.
     pub(super) option: usize,
     pub(super) line: usize,
     pub(super) text: String,
 }
 
-/// All values of the file at `path`.
+/// Reads all values of the file at `path`.
 ///
 /// # Errors
-/// It cannot be read, is no TOML, or has something that is no option.
+/// The file is unreadable, is not valid TOML, or has an unknown key or a value of the wrong type.
 pub(super) fn read(path: &Path) -> Result<Vec<Entry>, ConfigError> {
     let failed = |line, why| ConfigError::File { path: path.to_owned(), line, why };
     let mut bytes = Vec::new();
@@ -54,7 +54,7 @@ fn parse(text: &str) -> Result<Vec<Entry>, (usize, String)> {
         (line_at(at), error.message().to_owned())
     })?;
     let mut pairs: Vec<_> = table.get_ref().iter().collect();
-    // The first mistake in the file is the one that is told.
+    // Sort by position, so that the first mistake in the file is reported.
     pairs.sort_unstable_by_key(|(key, _)| key.span().start);
     let mut entries: Vec<Entry> = Vec::new();
     for (key, value) in pairs {

@@ -18,9 +18,10 @@ use crate::{LossOptions, PASSWORD_VARIABLE, RootPassword, TierDecision};
 
 pub(super) struct CommandLine {
     command: &'static Subcommand,
-    /// The arguments of the program, and then those of each word of the command.
+    /// The parsed arguments of the program, followed by those of each nested subcommand.
     levels: Vec<ArgMatches>,
-    /// No subcommand was named, so the command line must work as it did in earlier releases.
+    /// Whether no subcommand was named. Such a command line must work as it did in earlier
+    /// releases.
     is_legacy_form: bool,
     prints_config: bool,
     pub(super) warnings: Vec<String>,
@@ -55,7 +56,8 @@ impl CommandLine {
         flags.generated_document()?.map_or(Ok(flags), |text| Err(ConfigError::Document(text)))
     }
 
-    /// Fails because of `mistake`, if there is one. A released form only gets a warning.
+    /// Returns `mistake`, if there is one, as an error. For a legacy command line it only records a
+    /// warning.
     pub(super) fn reject(&mut self, mistake: Option<String>) -> Result<(), clap::Error> {
         match mistake {
             Some(why) if !self.is_legacy_form => {
@@ -129,7 +131,7 @@ impl CommandLine {
         self.command.uses("root_password_file")
     }
 
-    /// Stores the command in `settings`, unless it is one for a [cluster](Flags::cluster).
+    /// Stores the command in `settings`, unless it is one for a [cluster](Flags::cluster_action).
     pub(super) fn select_command(&self, settings: &mut Settings) {
         settings.print = self.prints_config;
         settings.serves = self.command.path.is_empty() && !self.prints_config;

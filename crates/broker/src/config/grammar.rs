@@ -43,8 +43,8 @@ const MAIN_OPTIONS: [(&str, &str); 11] = [
     ("cluster_secret_file", "File with the cluster's secret"),
 ];
 
-/// The tree that parses a command line. Every level accepts every option, so that options can stand before or
-/// after a command, and so that one without effect gets a better error than "unexpected argument".
+/// Builds the parser. Every level accepts every option, so that options can appear before or after
+/// a command, and so that an option without effect gets a better error than "unexpected argument".
 pub(super) fn parser() -> Command {
     legacy_flags::add_to(command_tree(true))
 }
@@ -81,7 +81,8 @@ fn command_tree(accepts_unused: bool) -> Command {
         .version(env!("CORELOG_VERSION"))
         .long_about(format!("{}.\n\n{SERVER_DETAILS}", server.summary))
         .max_term_width(100)
-        // The last one counts, so that a script can override the flags of another one.
+        // The last occurrence of a flag wins, so that a script can override the flags of another
+        // script.
         .args_override_self(true)
 }
 

@@ -59,8 +59,8 @@ pub(super) fn warnings(command: &Subcommand, settings: &Settings) -> Vec<String>
     flags.map(|(option, _)| format!("--{} has no effect {why}", option.flag())).collect()
 }
 
-/// One warning for each option of a feature that is off. A file that `print-config` wrote lists the
-/// defaults, which get none.
+/// Returns a warning for each option that is set although its feature is off. Default values cause
+/// no warning, because a file that `print-config` wrote lists them all.
 fn disabled_feature_warnings(settings: &Settings) -> Vec<String> {
     let defaults = defaults();
     let chosen = OPTIONS.iter().zip(&settings.sources).filter(|(option, source)| {

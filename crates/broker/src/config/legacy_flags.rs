@@ -62,7 +62,7 @@ fn hidden_arg(name: &'static str) -> Arg {
     }
 }
 
-/// The meaning of the released flags on a command line.
+/// The subcommand equivalent of the legacy flags on a command line.
 pub(super) struct Translation {
     /// The equivalent subcommand and its arguments. It is empty if no flag selects a command.
     pub(super) words: Vec<OsString>,

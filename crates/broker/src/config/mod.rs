@@ -3,11 +3,11 @@
 //! | module | contents |
 //! | --- | --- |
 //! | `options` | the table of all options |
-//! | `kinds` | parsing and formatting of sizes, durations and words |
+//! | `values` | parsing and formatting of sizes, durations and words |
 //! | `address`, `path` | host names, and paths that start with `~` |
 //! | `file` | the TOML file |
 //! | `subcommands` | the table of all commands |
-//! | `released_flags` | translates the flags that selected a command in earlier releases |
+//! | `legacy_flags` | translates the flags that selected a command in earlier releases |
 //! | `grammar` | clap's tree, the help, completions and manual pages |
 //! | `flags` | a parsed command line |
 //! | `password` | the root password and its file |
@@ -15,10 +15,11 @@
 //! | `read` | merges the sources |
 //! | `check` | ranges and conflicts |
 //! | `ineffective` | options that have no effect in the present state |
-//! | `overlap` | an output inside the bucket |
+//! | `overlap` | detects an output directory inside the bucket |
 //!
-//! The option `log_level` is `--log-level` on the command line, `CORELOG_LOG_LEVEL` in the environment
-//! and `log_level` in the file. Flags override the environment, which overrides the file.
+//! The option `log_level` is `--log-level` on the command line, `CORELOG_LOG_LEVEL` in the
+//! environment and `log_level` in the file. Flags override the environment, which overrides the
+//! file.
 
 mod address;
 mod check;
@@ -44,25 +45,25 @@ pub use variables::UnknownVariable;
 
 use crate::{Config, LogFormat, LogLevel};
 
-/// What a broker process is started with.
+/// The settings of a `corelog-broker` process: the command to run, and all options.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct Settings {
-    /// The broker's own.
+    /// The broker's configuration.
     pub broker: Config,
     /// Which events are logged.
     pub log_level: LogLevel,
-    /// How.
+    /// The format of log lines.
     pub log_format: LogFormat,
-    /// Time for connections to finish what they do when the process is asked to stop.
+    /// How long connections get to finish their requests during shutdown.
     pub stop_timeout: Duration,
     /// The file with the root password.
     password_file: Option<PathBuf>,
-    /// Where each option is from, in the order of the table.
+    /// The source of each option's value, in the order of the option table.
     sources: Vec<OptionSource>,
-    /// The command line names no command.
+    /// Whether the command line names no command, so that the process serves clients.
     serves: bool,
-    /// Options that have no effect.
+    /// Warnings about options that have no effect.
     warnings: Vec<String>,
     /// Whether to print the configuration and exit.
     pub print: bool,
@@ -70,11 +71,11 @@ pub struct Settings {
     pub rebuild: Option<corelog::TopicConfig>,
     /// Back up the data directory to this path instead of serving.
     pub backup: Option<PathBuf>,
-    /// That backup includes the evicted segments.
+    /// Whether the backup includes the evicted segments.
     pub self_contained: bool,
     /// Restore the data directory from the bucket instead of serving.
     pub restore: bool,
-    /// That restore writes nothing to the bucket.
+    /// Whether the restore leaves the bucket unmodified.
     pub read_only: bool,
     /// Take the bucket over instead of serving.
     pub take_over: Option<corelog::tier::OnDivergence>,
@@ -92,7 +93,7 @@ pub struct Settings {
     pub cluster: Option<corelog_cluster::Action>,
 }
 
-/// Where the value of an option is from. The last one that has any holds.
+/// The source of an option's value. Later variants take precedence.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum OptionSource {
     Default,

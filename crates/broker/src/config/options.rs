@@ -1,4 +1,5 @@
-//! The table of all options. Flags, variables, the file, `print-config` and `--help` follow it.
+//! The table of all options. Flags, variables, the file, `print-config` and `--help` are derived
+//! from it.
 
 use std::fmt::Write;
 use std::net::SocketAddr;
@@ -13,25 +14,26 @@ use super::Settings;
 use super::values::{OptionValue, OptionalLimit, Size, Textual};
 use crate::{Config, LogFormat, LogLevel};
 
-/// An option.
+/// The definition of an option.
 pub(super) struct OptionSpec {
-    /// As the file has it; flag and variable follow from it.
+    /// The key in the configuration file. The flag and the variable are derived from it.
     pub(super) key: &'static str,
-    /// What its value is, in a word.
+    /// The placeholder for the value in the help, such as `SIZE`.
     pub(super) value_name: &'static str,
     pub(super) help: &'static str,
     pub(super) set: fn(&mut Settings, &str) -> Result<(), String>,
-    /// Its value as it stands in a file; `None` where that says it by saying nothing.
+    /// Formats the value for the configuration file. Returns `None` if it is expressed by omitting
+    /// the key.
     pub(super) to_toml: fn(&Settings) -> Option<String>,
 }
 
 impl OptionSpec {
-    /// `--log-level`, without the dashes in front.
+    /// The flag without its leading dashes, such as `log-level`.
     pub(super) fn flag(&self) -> String {
         self.key.replace('_', "-")
     }
 
-    /// `CORELOG_LOG_LEVEL`
+    /// The environment variable, such as `CORELOG_LOG_LEVEL`.
     pub(super) fn variable(&self) -> String {
         format!("CORELOG_{}", self.key.to_ascii_uppercase())
     }
@@ -42,7 +44,7 @@ impl OptionSpec {
             || self.key.strip_prefix("engine_").is_some_and(|it| Resources::SCALED.contains(&it))
     }
 
-    /// Its place in [`HEADINGS`].
+    /// The index of the option's heading in [`HEADINGS`].
     pub(super) fn heading(&self) -> usize {
         let has =
             |(_, prefixes): &(&str, &str)| prefixes.split(' ').any(|it| self.key.starts_with(it));
@@ -52,7 +54,7 @@ impl OptionSpec {
     /// Its help with its default and its variable.
     pub(super) fn long_help(&self, defaults: &Settings) -> String {
         let mut help = self.help.to_owned();
-        // The data directory of the defaults is nobody's.
+        // `data` has no default; its empty path is only a placeholder.
         if let Some(default) = (self.to_toml)(defaults).filter(|_| self.key != "data") {
             let _ = write!(help, " [default: {}]", default.trim_matches('"'));
         }
@@ -76,12 +78,12 @@ pub(super) const HEADINGS: [(&str, &str); 9] = [
     ("Tuning: engine", "engine_ prefault"),
 ];
 
-/// The option with this key.
+/// Returns the index of the option with this key.
 pub(super) fn find(key: &str) -> Option<usize> {
     OPTIONS.iter().position(|option| option.key == key)
 }
 
-/// All at their defaults.
+/// Returns the settings with every option at its default.
 pub(super) fn defaults() -> Settings {
     Settings {
         broker: Config { journal_on_demand: None, ..Config::new("") },
@@ -108,7 +110,8 @@ pub(super) fn defaults() -> Settings {
     }
 }
 
-/// An option whose field is of a kind, or is what a kind wraps. The word after `or` unsets it.
+/// Defines an option. Its field either implements `OptionValue`, or is parsed through the wrapper
+/// type after `in`. The keyword after `or` sets the field to `None`.
 macro_rules! option {
     (
         $key:literal, $value:literal or $none:literal, in $wrap:ident, $($field:ident).+,
@@ -318,7 +321,6 @@ pub(super) const OPTIONS: &[OptionSpec] = &[
 mod tests {
     use super::*;
 
-    /// What an option shows can be set, and is the same then.
     #[test]
     fn every_formatted_option_parses_back_to_the_same_value() {
         let mut settings = defaults();

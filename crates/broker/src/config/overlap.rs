@@ -1,4 +1,4 @@
-//! Finds a command whose output would lie inside the bucket that it reads.
+//! Detects a command whose output directory is inside the bucket that it reads.
 
 use std::path::{Path, PathBuf};
 
@@ -13,7 +13,7 @@ pub(super) fn find(settings: &Settings) -> Option<String> {
     })
 }
 
-/// The absolute path, with the links of its existing part followed.
+/// Returns the absolute path, with symbolic links resolved in the part that exists.
 fn resolve_existing_prefix(path: &Path) -> Option<PathBuf> {
     let path = std::path::absolute(path).ok()?;
     let resolve = |part: &Path| Some(part.canonicalize().ok()?.join(path.strip_prefix(part).ok()?));

@@ -1,4 +1,5 @@
-//! Paths that no shell has expanded, from a file, a unit's environment or `--flag=~/x`.
+//! Expands paths that no shell has expanded: those from the file, from a systemd unit's
+//! environment, or from `--flag=~/x`.
 
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
@@ -16,7 +17,8 @@ pub(super) fn expand(text: &OsStr, home: Option<OsString>) -> Result<PathBuf, St
         let home =
             home.ok_or_else(|| format!("{path:?}: HOME is not set; use an absolute path"))?;
         let expanded: PathBuf = Path::new(&home).components().chain(rest.components()).collect();
-        // Earlier releases took such a path literally, and its data must not be hidden.
+        // Earlier releases took such a path literally. If it exists, expanding it would hide the
+        // data there.
         return match exists {
             true => Err(format!(
                 "{path:?} is ambiguous, because the working directory has that name too; write \

@@ -70,7 +70,7 @@ pub fn read(
     Ok(settings)
 }
 
-/// Expands a path, and trims any other value.
+/// Sets `option` from `text`. A path is expanded, and any other value is trimmed.
 fn set(
     settings: &mut Settings,
     option: &OptionSpec,
@@ -115,13 +115,14 @@ impl Settings {
         };
         for (option, source) in OPTIONS.iter().zip(&self.sources) {
             let from = from(option, *source);
-            // Printed as a value, the default would switch growth off in a saved file.
+            // Omit the default cache size, because in a saved file it would disable cache growth.
             let grows = option.key == "engine_cache_bytes" && self.broker.grow_cache;
             let value = (option.to_toml)(self).filter(|_| !grows);
-            // Unset, it would be read back as its default.
+            // Print `off` explicitly, because an omitted key would be read back as its default.
             let off = || (option.key == "tier_seal_after").then(|| "\"off\"".to_owned());
             let written = match value.or_else(off) {
-                // A saved file would otherwise make the value explicit.
+                // Comment the line out, because in a saved file it would prevent scaling to the
+                // machine.
                 Some(value) if option.is_scaled() && *source == OptionSource::Default => {
                     writeln!(out, "# {} = {value} # default, scaled to the machine", option.key)
                 }
@@ -193,14 +194,13 @@ mod tests {
         ] {
             assert!(printed.lines().any(|found| found == line), "{line}\n{printed}");
         }
-        // A flag names another file.
+        // `--config` overrides `CORELOG_CONFIG`.
         std::fs::write(dir.path().join("other.toml"), "data = \"/other\"\n").unwrap();
         let other = dir.path().join("other.toml");
         let settings = read_all(&["--config", other.to_str().unwrap()], &env).unwrap();
         assert_eq!(settings.broker.data.to_str(), Some("/other"));
     }
 
-    /// What is printed is a file that says the same.
     #[test]
     fn the_printed_configuration_round_trips_and_omits_the_password() {
         let dir = tempfile::tempdir().unwrap();

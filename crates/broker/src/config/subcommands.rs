@@ -54,13 +54,13 @@ fn matches(pattern: &str, key: &str) -> bool {
 const ALL_OPTIONS: &str = "*";
 const DATA_OPTIONS: &str = "config data";
 const LOG_OPTIONS: &str = "log_*";
-/// For a command that opens a stopped directory.
+/// The options of a command that opens a stopped directory.
 const ENGINE_OPTIONS: &str = "shards cpus pin memory_limit prefault direct_io runtime sync_interval \
                       journal_bytes skip_damage engine_*";
-/// For a command that opens a stopped directory and writes to its bucket.
+/// The additional options of a command that opens a stopped directory and writes to its bucket.
 const TIERING_OPTIONS: &str =
     "journal tier tier_local_* tier_seal_after tier_delete_after tier_cache_bytes";
-/// For a command that connects to a running node.
+/// The options of a command that connects to a running node.
 const PEER_OPTIONS: &str = "config cluster_listen cluster_advertise cluster_secret_file \
                     cluster_second_secret_file cluster_tls_ca";
 

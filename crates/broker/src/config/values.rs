@@ -1,4 +1,4 @@
-//! Values of options: text to values, and back as they are written in a file.
+//! Parses option values, and formats them as they are written in the configuration file.
 
 use std::fmt::Display;
 use std::net::SocketAddr;
@@ -11,21 +11,22 @@ use corelog::Pinning;
 use corelog::machine::{DirectIo, Runtime};
 use corelog_tier::Location;
 
-/// A value of one kind.
+/// A type that an option's value can have.
 pub(super) trait OptionValue: Sized {
     /// # Errors
-    /// What is wrong with `text`, and what would be right.
+    /// A message that says what is wrong with `text` and what is expected.
     fn parse(text: &str) -> Result<Self, String>;
 
-    /// As it stands in a file; `None` where that says it by saying nothing.
+    /// Formats the value for the configuration file. Returns `None` if it is expressed by omitting
+    /// the key.
     fn to_toml(&self) -> Option<String>;
 }
 
-/// Bytes.
+/// A size in bytes.
 pub(super) struct Size(pub(super) usize);
-/// What [`FromStr`] reads and [`Display`] writes.
+/// A value that is parsed with [`FromStr`] and formatted with [`Display`].
 pub(super) struct Textual<T>(pub(super) T);
-/// A number that may be open.
+/// A limit for which `usize::MAX` means unlimited.
 pub(super) struct OptionalLimit(pub(super) usize);
 
 fn quoted(text: impl Display) -> Option<String> {
@@ -71,7 +72,7 @@ impl OptionValue for SocketAddr {
     }
 }
 
-/// An address that is resolved by whoever dials it.
+/// An advertised address, which is resolved by the host that connects to it.
 impl OptionValue for String {
     fn parse(text: &str) -> Result<String, String> {
         super::address::parse_advertised(text)
@@ -148,7 +149,7 @@ impl OptionValue for Size {
 
 impl OptionValue for Duration {
     fn parse(text: &str) -> Result<Duration, String> {
-        // As written first: M is months, and m is minutes.
+        // Try the original case first, because `M` means months and `m` means minutes.
         let time = humantime::parse_duration(text)
             .or_else(|_| humantime::parse_duration(&text.to_ascii_lowercase()));
         time.map_err(|_| match text.parse::<u64>() {
@@ -221,7 +222,7 @@ impl OptionValue for Pinning {
 /// CPUs by number: `0,2-5`, `[0, 1]` or `0 1`.
 impl OptionValue for Vec<usize> {
     fn parse(text: &str) -> Result<Vec<usize>, String> {
-        /// No machine has more.
+        /// An upper bound on CPU numbers that no machine reaches.
         const MAX: usize = 1 << 16;
         let wrong = || format!("{text:?}: expected a CPU list such as 0,2-5");
         let list = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(text);

@@ -1,9 +1,9 @@
-//! A thread that hashes passwords, one at a time: a hash costs tens of milliseconds and 19 MiB, which a
-//! shard cannot spare.
+//! A thread that hashes passwords, one at a time: a hash costs tens of milliseconds and 19 MiB,
+//! which a shard cannot spare.
 //!
-//! A password that was right in the last minute is recognised without hashing it again, so that many
-//! clients can log in at once. That does not speed up guessing: every wrong password is hashed, and a
-//! right one is answered only after all attempts before it.
+//! A password that was verified in the last minute is recognised without hashing it again, so that
+//! many clients can log in at once. That does not speed up guessing: every wrong password is
+//! hashed, and a correct one is accepted only after all earlier attempts have been checked.
 
 use std::collections::HashSet;
 use std::io;
@@ -20,7 +20,8 @@ use super::hash::Hasher;
 use crate::root::random_bytes;
 use crate::sync::lock;
 
-/// Verified passwords are forgotten this often. Each took a hash, which bounds their number.
+/// The cache of verified passwords is cleared at this interval. Each entry took one hash
+/// computation, which bounds the cache's size.
 const CACHE_CLEAR_INTERVAL: Duration = Duration::from_secs(60);
 
 /// An attempt that has waited this long is not checked: its client is about to give up.
@@ -31,7 +32,7 @@ const IDLE_AFTER: Duration = Duration::from_millis(500);
 
 type Job = Box<dyn FnOnce(&mut HashWorker) + Send>;
 
-/// The way to the thread, which ends when this is dropped.
+/// The handle of the hashing thread, which ends when this is dropped.
 pub(crate) struct Authenticator {
     queue: SyncSender<Job>,
     rate_limiter: Arc<Mutex<LoginRateLimiter>>,
@@ -41,23 +42,23 @@ pub(crate) struct Authenticator {
 struct HashWorker {
     hasher: Hasher,
     rate_limiter: Arc<Mutex<LoginRateLimiter>>,
-    /// Random, and never stored.
+    /// The HMAC key for `verified`. It is random and never stored.
     key: hmac::Key,
-    /// HMACs of a stored hash with its password.
+    /// The cache of verified passwords, as HMACs of the stored hash and the password.
     verified: HashSet<Vec<u8>>,
 }
 
-/// Why nobody looked at a login; the client may try again.
+/// Why a login was rejected without checking its password. The client may retry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ThrottleReason {
-    /// Too many wait.
+    /// Too many logins are queued.
     Busy,
-    /// Too many have failed from its address.
+    /// Too many logins from this address have failed.
     TooManyFailures,
 }
 
 impl ThrottleReason {
-    /// For the operator.
+    /// The reason, for the log.
     pub(crate) const fn message(self) -> &'static str {
         match self {
             ThrottleReason::Busy => "too many concurrent logins",
@@ -69,10 +70,11 @@ impl ThrottleReason {
 }
 
 impl Authenticator {
-    /// Starts the thread. From an address, `failed_logins` may fail in a minute; `waiting_max` may wait.
+    /// Starts the thread. Each address may fail `failed_logins` times per minute, and up to
+    /// `waiting_max` jobs may be queued.
     ///
     /// # Errors
-    /// There is none.
+    /// The thread or its random key cannot be created.
     pub(crate) fn start(
         hasher: Hasher,
         failed_logins: u32,
@@ -93,11 +95,12 @@ impl Authenticator {
         Ok(Authenticator { queue, rate_limiter })
     }
 
-    /// Whether `password` matches the `stored` hash. Without one, as for an unknown user, it takes as
+    /// Whether `password` matches the `stored` hash. Without one, as for an unknown user, it takes
+    /// as
     /// long as for a wrong password.
     ///
     /// # Errors
-    /// See [`NotHeard`].
+    /// See [`ThrottleReason`].
     pub(crate) async fn verify(
         &self,
         from: IpAddr,
@@ -155,7 +158,8 @@ impl HashWorker {
         stored: Option<&str>,
         password: &[u8],
     ) -> Result<bool, ThrottleReason> {
-        // Again, because the attempts before it may have used up the address's allowance.
+        // Check the rate limit again, because earlier queued attempts may have used up the
+        // address's allowance.
         check_rate_limit(&self.rate_limiter, from)?;
         let both = [stored.unwrap_or_default().as_bytes(), b"\n", password].concat();
         let tag = hmac::sign(&self.key, &both).as_ref().to_vec();
@@ -185,7 +189,7 @@ mod tests {
     const LOCAL_ADDRESS: IpAddr = IpAddr::V4(std::net::Ipv4Addr::LOCALHOST);
     const OTHER_ADDRESS: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(192, 0, 2, 1));
 
-    /// A gate, and the hash of "secret".
+    /// Returns an authenticator, and the hash of "secret".
     fn start_authenticator() -> (Authenticator, String) {
         let gate = Authenticator::start(Hasher::default(), 8, WAITING_MAX).unwrap();
         let hash = block_on(gate.hash(b"secret")).unwrap().unwrap();

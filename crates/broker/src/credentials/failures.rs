@@ -1,40 +1,41 @@
-//! Failed logins by the address that they came from. An address with too many is not heard for a
-//! while, so that a password is guessed as slowly as an operator wants it, however many connections
-//! guess. Pure, so that a test holds the clock.
+//! Rate-limits failed logins per source address. An address with too many failures is rejected for
+//! a while, which bounds password guessing however many connections it opens. The caller passes the
+//! time, so tests can control it.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv6Addr};
 use std::time::{Duration, Instant};
 
-/// Addresses that are kept, a few dozen bytes each. Whoever has so many of them is slowed by the
-/// hash itself, which one thread computes.
+/// The limit on tracked addresses, each of which takes a few dozen bytes. An attacker with more
+/// addresses is still slowed by the single hashing thread.
 const ADDRESSES_MAX: usize = 4096;
 
-/// For which time an address may fail in one go.
+/// The period of the rate limit. An address may use its whole allowance for this period in one
+/// burst.
 const WINDOW: Duration = Duration::from_secs(60);
 
-/// Who has failed, and until when that counts.
+/// A leaky bucket of failed logins for each address.
 pub(super) struct LoginRateLimiter {
-    /// Time that forgives one failure.
+    /// The time after which one failure expires.
     expiry_per_failure: Duration,
-    /// When all failures of an address will be forgiven.
+    /// The time at which all failures of an address will have expired.
     clear_at: HashMap<IpAddr, Instant>,
 }
 
 impl LoginRateLimiter {
-    /// An address may fail `per_minute` times in a minute.
+    /// Allows each address `per_minute` failures per minute.
     pub(super) fn new(per_minute: u32) -> LoginRateLimiter {
         LoginRateLimiter { expiry_per_failure: WINDOW / per_minute, clear_at: HashMap::new() }
     }
 
-    /// Whether a login from `address` is heard.
+    /// Whether `address` may attempt a login.
     pub(super) fn allows(&self, address: IpAddr, now: Instant) -> bool {
         let Some(clear_at) = self.clear_at.get(&rate_limit_key(address)) else { return true };
         clear_at.saturating_duration_since(now) + self.expiry_per_failure <= WINDOW
     }
 
-    /// Notes that a login from `address` has failed. What waited while it did is counted as well, and
-    /// has to be forgiven before the next one is heard.
+    /// Records a failed login from `address`. Concurrent failures beyond the allowance also count,
+    /// and must expire before the next attempt is allowed.
     pub(super) fn record_failure(&mut self, address: IpAddr, now: Instant) {
         let address = rate_limit_key(address);
         if self.clear_at.len() == ADDRESSES_MAX && !self.clear_at.contains_key(&address) {
@@ -44,7 +45,8 @@ impl LoginRateLimiter {
         *clear_at = (*clear_at).max(now) + self.expiry_per_failure;
     }
 
-    /// Forgets whoever is forgiven, or else who would be first.
+    /// Removes the addresses whose failures have all expired, or else the address whose failures
+    /// expire first.
     fn evict_addresses(&mut self, now: Instant) {
         self.clear_at.retain(|_, clear_at| *clear_at > now);
         if self.clear_at.len() == ADDRESSES_MAX {
@@ -55,7 +57,8 @@ impl LoginRateLimiter {
     }
 }
 
-/// What one party has to itself: of IPv6, 64 bits.
+/// The key for rate limiting: an IPv4 address, or the /64 prefix of an IPv6 address, which one
+/// party usually controls.
 fn rate_limit_key(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V4(v4) => v4.into(),
@@ -83,7 +86,7 @@ mod tests {
         assert!(!failures.allows(v4(1), at(9)) && failures.allows(v4(1), at(10)), "one in 10 s");
         failures.record_failure(v4(1), at(10));
         assert!(!failures.allows(v4(1), at(19)) && failures.allows(v4(1), at(20)));
-        // Those that were under way together count, too.
+        // Concurrent failures beyond the allowance also count.
         for _ in 0..3 {
             failures.record_failure(v4(1), at(20));
         }
@@ -112,7 +115,7 @@ mod tests {
         }
     }
 
-    /// However many addresses there are; those with most to be forgiven are kept.
+    /// The addresses with the most outstanding failures are retained.
     #[test]
     fn the_number_of_tracked_addresses_is_bounded() {
         let (mut failures, now) = (LoginRateLimiter::new(2), Instant::now());

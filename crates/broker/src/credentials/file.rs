@@ -1,11 +1,11 @@
-//! Where the hash is stored, and which password holds.
+//! Stores the root password's hash, and chooses the password at startup.
 //!
-//! | given | stored | what holds |
+//! | configured | stored | password in effect |
 //! | --- | --- | --- |
-//! | yes | no, or another one | the given one, which is stored |
-//! | yes | the same | it |
-//! | no | yes | the stored one |
-//! | no | no | one that is made up, stored, and shown once |
+//! | yes | none, or a different one | the configured password, which is then stored |
+//! | yes | the same | that password |
+//! | no | yes | the stored password |
+//! | no | no | a generated password, which is stored and shown once |
 
 use std::path::{Path, PathBuf};
 use std::{fs, io};
@@ -14,7 +14,7 @@ use super::hash::{Hasher, parse};
 use crate::private_file;
 use crate::root::RootPassword;
 
-/// In the data directory.
+/// The file's name in the data directory.
 pub(crate) const NAME: &str = "root-password";
 
 /// The hash of the root user's password cannot be read or stored.
@@ -30,20 +30,20 @@ enum PasswordFileErrorKind {
     Invalid(PathBuf),
 }
 
-/// Which password holds.
+/// The root password that is in effect after startup.
 pub(crate) struct ResolvedPassword {
     pub(crate) hash: String,
-    /// One that was made up, and that nobody knows yet.
+    /// The password, if it was just generated and has not been shown yet.
     pub(crate) generated: Option<RootPassword>,
-    /// Another one was stored before.
+    /// Whether it replaced a different stored password.
     pub(crate) is_changed: bool,
 }
 
-/// Settles which password holds, where `given` is what the environment has. The data directory is
-/// there, and is this process's own.
+/// Determines the root password from `given`, the configured one, and from the stored hash. The
+/// data directory must exist and be locked by this process.
 ///
 /// # Errors
-/// What is stored cannot be read, or nothing can be stored.
+/// The stored hash cannot be read, or the new one cannot be stored.
 pub(crate) fn resolve_root_password(
     data: &Path,
     given: Option<&RootPassword>,
@@ -150,7 +150,7 @@ mod tests {
                 && other.matches_password(b"other")
                 && !other.matches_password(b"first")
         );
-        // It stays when it is not given any more.
+        // The password stays in effect when it is no longer configured.
         assert!(resolve_root_password(dir.path(), None).unwrap().matches_password(b"other"));
     }
 
@@ -161,7 +161,7 @@ mod tests {
         let error =
             resolve_root_password(dir.path(), None).err().expect("it is no hash").to_string();
         assert!(error.contains("root-password") && !error.contains("secret"), "{error}");
-        // A leftover of a crash is in nobody's way.
+        // A temporary file left by a crash does not prevent the replacement.
         fs::write(dir.path().join("root-password.new"), "half").unwrap();
         assert!(
             resolve_root_password(dir.path(), Some(&password("first")))

@@ -1,5 +1,5 @@
-//! A password as it is stored: Argon2id with a salt of its own, as a PHC string, which says by what
-//! parameters it was made.
+//! Password hashes: Argon2id with a random salt, stored as a PHC string that records the
+//! parameters.
 
 use std::io;
 
@@ -7,7 +7,7 @@ use argon2::password_hash::phc::{Output, ParamsString, PasswordHash, Salt};
 use argon2::password_hash::{self, Error};
 use argon2::{Algorithm, Argon2, Block, Params, Version};
 
-/// Bytes of a salt.
+/// The length of a salt in bytes.
 const SALT_LEN: usize = 16;
 
 /// The capacity to allocate, in blocks of 1 KiB. Above 32 MiB, glibc always maps an allocation separately
@@ -18,17 +18,17 @@ const BLOCKS_RESERVED: usize = 33 << 10;
 #[derive(Default)]
 pub(crate) struct Hasher {
     memory: Vec<Block>,
-    /// How many it has computed.
+    /// The number of hashes computed so far.
     #[cfg(test)]
     pub(super) hash_count: usize,
 }
 
 impl Hasher {
-    /// `$argon2id$v=19$m=..,t=..,p=..$salt$hash`, with a new salt. Takes tens of milliseconds and 19 MiB,
-    /// as it should.
+    /// Returns `$argon2id$v=19$m=..,t=..,p=..$salt$hash`, with a new salt. By design this takes
+    /// tens of milliseconds and 19 MiB.
     ///
     /// # Errors
-    /// The kernel has no random numbers.
+    /// The kernel's random number generator failed.
     pub(crate) fn hash(&mut self, password: &[u8]) -> io::Result<String> {
         let salt = crate::root::random_bytes::<SALT_LEN>()?;
         Ok(hash_with_defaults(password, &salt, self.memory())
@@ -67,7 +67,7 @@ pub(super) fn parse(text: &str) -> Option<PasswordHash> {
     PasswordHash::new(text).ok().filter(|hash| hash.hash.is_some())
 }
 
-/// With the parameters of the day.
+/// Hashes `password` with the current default parameters.
 fn hash_with_defaults(
     password: &[u8],
     salt: &[u8],
@@ -86,7 +86,7 @@ fn hash_with_defaults(
     })
 }
 
-/// As `stored` was made, of another password.
+/// Hashes `password` with the salt and the parameters of `stored`.
 fn rehash_like(
     stored: &PasswordHash,
     password: &[u8],
@@ -126,7 +126,7 @@ mod tests {
         let (one, other) = (hasher.hash(b"secret").unwrap(), hasher.hash(b"secret").unwrap());
         assert_ne!(one, other);
         assert!(one.starts_with("$argon2id$v=19$m=19456,t=2,p=1$"), "{one}");
-        // The memory of one computation is the next one's, whatever it has left there.
+        // Each computation reuses the memory of the previous one, whose contents must not matter.
         assert!(hasher.verify(Some(&one), b"secret"));
         for wrong in [&b""[..], b"secre", b"secret ", b"Secret"] {
             assert!(!hasher.verify(Some(&one), wrong), "{wrong:?}");
@@ -137,7 +137,7 @@ mod tests {
         }
     }
 
-    /// What the crate makes of the string by itself, and by other parameters than those of the day.
+    /// The `argon2` crate accepts our hashes, and we accept its hashes with non-default parameters.
     #[test]
     fn hashes_interoperate_with_the_argon2_crate() {
         let mut hasher = Hasher::default();

@@ -1,11 +1,11 @@
-//! Passwords: kept as hashes, and checked away from the shards.
+//! Password hashing and verification, which run outside the shard threads.
 //!
-//! | file | what it is |
+//! | module | contents |
 //! | --- | --- |
-//! | `hash` | a password as it is stored: Argon2id with a salt |
-//! | `file` | the root user's hash, and which password holds when the broker starts |
-//! | `gate` | a thread that checks logins, one after the other |
-//! | `failures` | addresses from which too many have failed |
+//! | `hash` | salted Argon2id hashes |
+//! | `file` | the root user's stored hash, and the choice of the password at startup |
+//! | `authenticator` | the thread that verifies passwords, one at a time |
+//! | `failures` | the rate limit on failed logins per address |
 
 mod authenticator;
 mod failures;

@@ -1,4 +1,4 @@
-//! Whether the broker can do its work (`/ready`), and the supervisor that restores it.
+//! The readiness check (`/ready`), and the supervisor that reopens failed partitions.
 
 mod names;
 mod refusals;
@@ -23,27 +23,28 @@ use crate::wire::frame::FRAME_MAX;
 const UNREADY_AFTER_FAILURE: Duration = Duration::from_secs(3);
 /// A disk with less free space is full.
 const FREE_BYTES_MIN: u64 = 1 << 20;
-/// Reasons in one response.
+/// The limit on the partitions that one readiness response reports.
 const REASONS_MAX: usize = 20;
-/// A member of a cluster cannot take a bucket over.
+/// The advice for a cluster member whose log has diverged from the bucket. A member cannot take a
+/// bucket over.
 const DIVERGED_MEMBER_ADVICE: &str = "the bucket holds other messages; start this node on an empty \
     directory and tier prefix, and replace it in the cluster";
-/// Nor can it rebuild its catalog.
+/// The advice for a cluster member whose catalog is outdated. A member cannot rebuild its catalog.
 const OUTDATED_MEMBER_ADVICE: &str = "the bucket has a later catalog, so nothing is uploaded; mount any \
     missing directory and restart, or start this node on an empty directory and tier prefix, and \
     replace it in the cluster";
 
-/// What readiness depends on besides the engine's statistics.
+/// The state that readiness depends on, besides the engine's statistics.
 #[derive(Default)]
 pub(crate) struct Health {
     last_failure: Mutex<Option<(Instant, storage::AppendError)>>,
     refusals: AppendRefusals,
-    /// Rounds that the supervisor has completed.
+    /// The number of check rounds that the supervisor has completed.
     pub(crate) completed_checks: AtomicU64,
 }
 
 impl Health {
-    /// Notes a send that failed through a fault of storage.
+    /// Records a failed send, if a storage fault caused it.
     pub(crate) fn append_failed(&self, partition: PartitionId, error: &AppendError) {
         if let AppendError::Storage(error) = error
             && !matches!(error, storage::AppendError::Closed)
@@ -54,25 +55,26 @@ impl Health {
         }
     }
 
-    /// Notes a send that was stored.
+    /// Records a successful send.
     pub(crate) fn append_succeeded(&self, partition: PartitionId) {
         self.refusals.clear(partition);
     }
 
-    /// Forgets refusals whose cause is gone: while any is stored, every send takes a lock.
+    /// Removes the recorded refusals whose cause is gone. While any refusal is recorded, every send
+    /// takes a lock.
     pub(crate) fn expire_refusals(&self, stats: &EngineStats) {
         self.refusals.find_unresolved(stats);
     }
 
-    /// Why the broker is not ready. Each reason ends with its cause, without needing traffic: a load
-    /// balancer sends none meanwhile.
+    /// Returns the reasons why the broker is not ready. Each reason must clear as soon as its cause
+    /// does, without any traffic, because a load balancer sends none to an unready broker.
     pub(crate) fn unready_reasons(&self, stats: &EngineStats, data: &Path) -> Vec<String> {
         let mut reasons = Vec::new();
         let partitions = || stats.shards.iter().flat_map(|shard| &shard.partitions);
         let directory = |PartitionId { stream, topic, partition }: &PartitionId| {
             data.join(format!("streams/{stream}/topics/{topic}/partitions/{partition}"))
         };
-        // A partition may be linked to another disk.
+        // A partition's directory may be a symbolic link to another disk.
         let refused = partitions().filter(|(_, partition)| partition.storage_full);
         let refused = refused.map(|(id, _)| (directory(id), FRAME_MAX as u64));
         let mut disks = refused.take(REASONS_MAX).chain([(data.to_owned(), FREE_BYTES_MIN)]);

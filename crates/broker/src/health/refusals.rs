@@ -1,5 +1,6 @@
-//! Partitions that refused a send because of a file. The engine's statistics do not show that state,
-//! so each is remembered until a send succeeds or a probe of the file does.
+//! Tracks the partitions that refused a send because a file could not be created or opened. The
+//! engine's statistics do not show that state, so it is remembered until a send or a probe of the
+//! file succeeds.
 
 use std::collections::HashMap;
 use std::fs::File;
@@ -35,7 +36,8 @@ impl AppendRefusals {
         }
     }
 
-    /// A refusal whose cause remains. Forgets those found to be resolved. Blocks on file I/O.
+    /// Returns a refusal whose cause still exists, and removes those that turn out to be resolved.
+    /// Blocks on file I/O.
     pub(super) fn find_unresolved(&self, stats: &EngineStats) -> Option<AppendError> {
         let mut errors = self.with_errors(|errors| errors.clone());
         for (id, partition) in stats.shards.iter().flat_map(|shard| &shard.partitions) {
@@ -46,7 +48,7 @@ impl AppendRefusals {
             }
             self.clear(*id);
         }
-        // The rest were deleted, or are reported as not served.
+        // The remaining partitions were deleted, or are already reported as failed.
         errors.into_keys().for_each(|id| self.clear(id));
         None
     }
@@ -62,7 +64,7 @@ impl AppendRefusals {
     }
 }
 
-/// Repeats the operation that failed, without changing a file. `in_log` tells whether the segment
+/// Repeats the operation that failed, without changing a file. `in_log` returns whether the segment
 /// with that first offset is still part of the log.
 fn probe(error: &AppendError, in_log: impl Fn(u64) -> bool) -> io::Result<()> {
     let open = |path: &Path| File::options().read(true).write(true).open(path);
@@ -74,7 +76,8 @@ fn probe(error: &AppendError, in_log: impl Fn(u64) -> bool) -> io::Result<()> {
         AppendError::NoSegment(error) | AppendError::NoFile(error) if is_obsolete(&error.path) => {
             Ok(())
         }
-        // Storage takes over a file that has the next segment's name only if it is empty.
+        // The engine reuses an existing file with the next segment's name only if that file is
+        // empty.
         AppendError::NoSegment(error)
             if error.path.metadata().is_ok_and(|file| file.is_file() && file.len() > 0) =>
         {
@@ -91,7 +94,8 @@ fn probe(error: &AppendError, in_log: impl Fn(u64) -> bool) -> io::Result<()> {
     }
 }
 
-/// Creates an unnamed file in `dir`, or checks the permissions where the file system has none.
+/// Creates an unnamed file in `dir`. If the file system does not support `O_TMPFILE`, checks the
+/// permissions instead.
 fn can_create_in(dir: &Path) -> io::Result<()> {
     let flags = OFlags::TMPFILE | OFlags::WRONLY | OFlags::CLOEXEC;
     match rustix::fs::open(dir, flags, Mode::RUSR | Mode::WUSR) {

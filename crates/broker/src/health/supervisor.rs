@@ -1,4 +1,4 @@
-//! A thread that reopens partitions after I/O errors, with backoff, and names the consumers that
+//! A thread that reopens partitions after I/O errors, with backoff, and logs the consumers that
 //! block retention.
 
 use std::collections::{HashMap, HashSet};
@@ -22,14 +22,14 @@ use crate::shared::SharedState;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 const BACKOFF_MAX: Duration = Duration::from_secs(16);
-/// Partitions that are reopened at a time; each needs a few descriptors.
+/// The limit on concurrent reopens, each of which needs a few descriptors.
 const REOPENINGS_MAX: usize = 32;
-/// A consumer that keeps blocking a topic is named again after this long.
+/// A consumer that keeps blocking a topic's retention is logged again after this long.
 const REMIND_AFTER: Duration = Duration::from_secs(600);
 
 type ReopenFuture = Pin<Box<dyn Future<Output = Result<OpenReport, ReopenError>>>>;
 
-/// Runs until it is dropped.
+/// The handle of the supervisor thread, which runs until this is dropped.
 pub(crate) struct Supervisor {
     _stop: mpsc::Sender<()>,
 }
@@ -38,7 +38,8 @@ pub(crate) struct Supervisor {
 struct SupervisorState {
     /// Per partition, when the next attempt is due and the delay before it.
     backoff: HashMap<PartitionId, (Instant, Duration)>,
-    /// Polled and never waited for: one that hangs must not hold up the others.
+    /// The reopens in flight. They are polled without blocking, so that a hung one does not delay
+    /// the others.
     reopenings: HashMap<PartitionId, ReopenFuture>,
     logged_blockers: HashMap<(u32, u32, ConsumerKey), Instant>,
     /// The partitions whose lost journal was logged.
@@ -84,7 +85,8 @@ impl SupervisorState {
 
     fn reopen(&mut self, client: &Client, stats: &EngineStats) {
         let now = Instant::now();
-        // Kept for a while after a success: on a full disk the next write fails again.
+        // Keep the backoff for a while after a success, because on a full disk the next write fails
+        // again.
         self.backoff.retain(|_, (due, _)| now < *due + 2 * BACKOFF_MAX);
         for shard in &stats.shards {
             let poisoned = shard.partitions.iter().filter(|(_, partition)| partition.poisoned);
@@ -121,7 +123,8 @@ impl SupervisorState {
     }
 }
 
-/// A missing or misplaced directory needs a restart: an operator may be copying it back.
+/// Whether a retry may fix the failure. A missing or misplaced directory needs a restart instead,
+/// because an operator may be copying it back.
 fn is_transient(reason: &FailureReason) -> bool {
     use storage::OpenError::{Io, Locked};
     match reason {

@@ -1,6 +1,6 @@
-//! What a connection is doing, as it says itself while it goes on: a few cells, so that a request
-//! costs no clock and no timer. Somebody else looks now and then who has been at it for too long,
-//! and gives the word that ends it.
+//! A connection's current phase and progress. The connection only updates a few cells, so a request
+//! needs no clock read and no timer. A background task periodically checks for timeouts, and
+//! signals the connection to close.
 
 use std::cell::Cell;
 
@@ -11,47 +11,48 @@ use super::signal::Signal;
 pub(super) enum Phase {
     /// The TLS handshake is not complete.
     Handshaking,
-    /// Nothing: its client has asked nothing.
+    /// Waiting for the client's next request.
     Idle,
-    /// The first byte of a frame has come, the last one has not.
+    /// A frame has been partly received.
     Receiving,
-    /// It has all it needs, or waits for memory: its client can do nothing about it.
+    /// Processing a request or waiting for memory. The client has no influence on this, so no
+    /// timeout applies.
     Serving,
-    /// An answer is on its way.
+    /// A response is being sent.
     Replying,
-    /// Its last answer is sent; its client may take it in peace.
+    /// The last response has been sent, and the client gets time to read it.
     Closing,
 }
 
-/// Why a connection was ended that its client did not end.
+/// Why the broker closed a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum CloseReason {
-    /// The TLS handshake did not end.
+    /// The TLS handshake did not complete in time.
     #[error("timed out in the TLS handshake")]
     Handshake,
-    /// Nobody has logged in.
+    /// The client did not log in in time.
     #[error("timed out waiting for a login (login_timeout)")]
     NoLogin,
-    /// No frame came.
+    /// No request arrived in time.
     #[error("timed out waiting for a request (idle_timeout)")]
     Idle,
-    /// A frame was begun and did not go on.
+    /// A partly received frame was not completed in time.
     #[error("timed out receiving a frame (frame_timeout)")]
     SlowFrame,
-    /// A reply was not taken.
+    /// The client did not read a reply in time.
     #[error("timed out sending a reply (reply_timeout)")]
     SlowReply,
-    /// The broker stops.
+    /// The broker is shutting down.
     #[error("the broker is shutting down")]
     Stopping,
 }
 
-/// One connection's.
+/// The activity of one connection, and the signal that closes it.
 pub(crate) struct ConnectionActivity {
     phase: Cell<Phase>,
-    /// Goes on with every phase.
+    /// Incremented at every phase change.
     phase_changes: Cell<u64>,
-    /// Goes on with every byte.
+    /// The total bytes received and sent.
     transferred_bytes: Cell<u64>,
     is_unauthenticated: Cell<bool>,
     is_queued: Cell<bool>,
@@ -59,7 +60,7 @@ pub(crate) struct ConnectionActivity {
     close: Signal,
 }
 
-/// One that has just begun.
+/// The state of a new connection: idle and unauthenticated.
 impl Default for ConnectionActivity {
     fn default() -> ConnectionActivity {
         ConnectionActivity {
@@ -84,7 +85,8 @@ impl ConnectionActivity {
         self.enter_phase(Phase::Handshaking);
     }
 
-    /// Whether it waits for the broker, which does not count against the time of its phase.
+    /// Sets whether the connection is waiting for the broker. That time does not count towards its
+    /// timeouts.
     pub(crate) fn set_queued(&self, is_queued: bool) {
         self.is_queued.set(is_queued);
     }
@@ -93,7 +95,7 @@ impl ConnectionActivity {
         self.enter_phase(Phase::Idle);
     }
 
-    /// Bytes of a frame have come: the first ones, or more. 0 says nothing.
+    /// Records `bytes` received bytes. The first byte of a frame starts the receiving phase.
     pub(crate) fn record_received(&self, bytes: usize) {
         self.transferred_bytes.set(self.transferred_bytes.get() + bytes as u64);
         if bytes > 0 && self.phase.get() == Phase::Idle {
@@ -101,7 +103,7 @@ impl ConnectionActivity {
         }
     }
 
-    /// A wait for memory is over.
+    /// Restarts the receiving phase after a wait for memory.
     pub(crate) fn start_receiving(&self) {
         self.enter_phase(Phase::Receiving);
     }
@@ -122,12 +124,12 @@ impl ConnectionActivity {
         self.enter_phase(Phase::Closing);
     }
 
-    /// Whether nobody is logged in.
+    /// Sets whether the connection has no logged-in user.
     pub(crate) fn set_unauthenticated(&self, is_unauthenticated: bool) {
         self.is_unauthenticated.set(is_unauthenticated);
     }
 
-    /// Ends when the connection is to end, and says why.
+    /// Waits until the connection must close, and returns the reason.
     pub(crate) async fn close_requested(&self) -> CloseReason {
         self.close.wait().await;
         self.close_reason.get().expect("the word is given with its reason")
@@ -151,7 +153,7 @@ impl ConnectionActivity {
     }
 }
 
-/// A connection at one moment.
+/// A snapshot of a connection's activity.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct ActivitySnapshot {
     pub(super) phase: Phase,

@@ -1,5 +1,5 @@
-//! Bytes that are handed out to the connections of one shard. Who gets none waits in a queue, so
-//! that a large frame has its turn among small ones.
+//! A byte budget for the connections of one shard. Waiters are served in FIFO order, so that small
+//! frames cannot starve a large one.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -10,42 +10,43 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll, Waker};
 
-/// So many bytes, and who waits for some.
+/// A single-threaded semaphore of bytes, with a FIFO queue of waiters.
 pub(crate) struct Budget {
     max: usize,
     used: Cell<usize>,
-    /// Of `used`, what nobody has used yet: rooms that are settled later.
+    /// The part of `used` that is held by provisional permits, whose final size is not known yet.
     provisional_bytes: Cell<usize>,
     waiting: RefCell<VecDeque<Rc<Waiter>>>,
-    /// The same figures, for whoever looks from another thread.
+    /// The statistics, which other threads can read.
     stats: Arc<BudgetStats>,
 }
 
-/// A budget's statistics. Aligned, because those of all shards are allocated one after the other.
+/// A budget's statistics. They are aligned to avoid false sharing, because those of all shards are
+/// allocated consecutively.
 #[derive(Debug, Default)]
 #[repr(align(128))]
 pub(crate) struct BudgetStats {
     /// Bytes in use.
     pub(crate) used: AtomicU64,
-    /// How often somebody had to wait.
+    /// The number of times that a request had to wait.
     pub(crate) waits: AtomicU64,
 }
 
-/// A place in the queue.
+/// An entry in the wait queue.
 struct Waiter {
     bytes: usize,
     is_granted: Cell<bool>,
     waker: RefCell<Option<Waker>>,
 }
 
-/// Bytes of a budget, given back when this is dropped.
+/// Bytes that were acquired from a budget. They are released when this is dropped.
 pub(crate) struct BudgetPermit {
     budget: Rc<Budget>,
     bytes: usize,
     is_provisional: bool,
 }
 
-/// A wait for room.
+/// The future of a queued request for bytes.
 struct AcquireFuture {
     budget: Rc<Budget>,
     waiter: Option<Rc<Waiter>>,
@@ -57,7 +58,7 @@ impl Budget {
         Rc::new(Budget { max, used, provisional_bytes, waiting: RefCell::default(), stats })
     }
 
-    /// All that it hands out, bytes.
+    /// The capacity in bytes.
     pub(crate) fn max(&self) -> usize {
         self.max
     }
@@ -67,8 +68,8 @@ impl Budget {
         self.max.saturating_sub(self.used.get())
     }
 
-    /// Takes `bytes`, where there are as many or none is in use; waits for them otherwise, behind
-    /// those that wait already. Cancel-safe.
+    /// Acquires `bytes`, waiting in FIFO order until they are available. A request larger than the
+    /// capacity is granted when no bytes are in use. Cancel-safe.
     pub(crate) async fn acquire(self: &Rc<Self>, bytes: usize) -> BudgetPermit {
         let budget = Rc::clone(self);
         if self.waiting.borrow().is_empty() && self.can_grant(bytes) {
@@ -82,7 +83,8 @@ impl Budget {
         AcquireFuture { budget, waiter: Some(waiter) }.await
     }
 
-    /// Takes bytes that are used later, some of them or all: see [`Room::settle`]. Cancel-safe.
+    /// Acquires `bytes` as an upper bound, which [`BudgetPermit::settle`] later adjusts to the
+    /// actual use. Cancel-safe.
     pub(crate) async fn acquire_provisional(self: &Rc<Self>, bytes: usize) -> BudgetPermit {
         let mut permit = self.acquire(bytes).await;
         permit.is_provisional = true;
@@ -90,7 +92,8 @@ impl Budget {
         permit
     }
 
-    /// True while somebody waits for what others use. Promises are settled soon, by themselves.
+    /// Whether the first waiter is blocked by bytes that are actually in use. Provisional permits
+    /// do not count, because they are settled soon without any action by a client.
     pub(crate) fn is_exhausted(&self) -> bool {
         let waiting = self.waiting.borrow();
         let in_use = self.used.get() - self.provisional_bytes.get();
@@ -107,7 +110,7 @@ impl Budget {
         self.stats.used.fetch_add(bytes as u64, Ordering::Relaxed);
     }
 
-    /// Takes bytes back, and serves those in front of the queue.
+    /// Releases `bytes`, and grants the waiters at the front of the queue that now fit.
     fn release(&self, bytes: usize) {
         self.used.set(self.used.get() - bytes);
         self.stats.used.fetch_sub(bytes as u64, Ordering::Relaxed);
@@ -127,8 +130,8 @@ impl Budget {
 }
 
 impl BudgetPermit {
-    /// Of a promise, `bytes` are used from now on. More than was promised is taken without a wait:
-    /// it is there already.
+    /// Settles a provisional permit at its actual size of `bytes`. Any excess is charged without
+    /// waiting, because that memory is already allocated.
     pub(crate) fn settle(&mut self, bytes: usize) {
         self.clear_provisional();
         let promised = std::mem::replace(&mut self.bytes, bytes);
@@ -167,7 +170,7 @@ impl Future for AcquireFuture {
     }
 }
 
-/// Who waits no longer is out of the queue, and what it got goes back.
+/// A cancelled waiter leaves the queue, and releases any bytes that it was already granted.
 impl Drop for AcquireFuture {
     fn drop(&mut self) {
         let Some(waiter) = self.waiter.take() else { return };
@@ -189,7 +192,7 @@ mod tests {
         Budget::new(max, Arc::default())
     }
 
-    /// What there is at once.
+    /// Acquires `bytes` if that is possible without waiting.
     fn try_acquire(budget: &Rc<Budget>, bytes: usize) -> Option<BudgetPermit> {
         block_on(poll_once(Box::pin(budget.acquire(bytes))))
     }

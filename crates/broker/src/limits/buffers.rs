@@ -15,19 +15,19 @@ use super::{Budget, BudgetPermit};
 /// The number of buffer sizes per power of two. A buffer exceeds its body by less than an eighth.
 const SIZES_PER_DOUBLING: usize = 8;
 
-/// The most spare buffers, which bounds the search among them.
+/// The limit on spare buffers, which bounds the time to search them.
 const SPARES_MAX: usize = 64;
 
 /// A budget and its spare buffers.
 pub(super) struct BufferPool {
     pub(super) budget: Rc<Budget>,
-    /// The most recently used one is last.
+    /// The spare buffers, with the most recently used one last.
     spares: RefCell<VecDeque<Spare>>,
 }
 
 struct Spare {
     buffer: BytesMut,
-    /// True if it has not been used since the last call of [`Buffers::free_idle`].
+    /// True if it has not been used since the last call of [`BufferPool::free_idle`].
     is_idle: bool,
 }
 
@@ -127,7 +127,8 @@ mod tests {
         BufferPool::new(Budget::new(MAX, Arc::default()))
     }
 
-    /// Receives `len` times `byte` without waiting. Also returns the byte that the buffer held before.
+    /// Receives a body of `len` copies of `byte` without waiting. Also returns the byte that the
+    /// buffer held before.
     fn receive(buffers: &BufferPool, len: usize, byte: u8) -> (u8, Bytes, BodyMemory<'_>) {
         let (mut memory, mut before) = (block_on(poll_once(buffers.reserve(len))).unwrap(), 0);
         let body = block_on(memory.fill(async |buffer| {

@@ -1,22 +1,23 @@
-//! Memory for the frames of a shard's clients, in two parts: large frames wait for large ones, and
-//! never are those of the size that most clients send in their way.
+//! The memory for a shard's request frames. It has two budgets, so that small frames, which most
+//! clients send, never wait for large ones.
 
 use std::sync::Arc;
 
 use super::buffers::{BodyMemory, BufferPool};
 use super::{Budget, BudgetStats, SMALL_BODY_MAX};
 
-/// Of all memory, the part of frames up to [`SMALL_BODY`]: one in so many.
+/// Bodies up to [`SMALL_BODY_MAX`] get the frame memory divided by this number.
 const SMALL_SHARE_DIVISOR: usize = 4;
 
-/// Bytes for bodies of frames.
+/// The budgets and buffers for small and large request bodies.
 pub(crate) struct FrameMemory {
     small: BufferPool,
     large: BufferPool,
 }
 
 impl FrameMemory {
-    /// `max` bytes of all frames together, but for one that is longer than its part alone.
+    /// Creates budgets of `max` bytes in total. A body that exceeds its budget is admitted on its
+    /// own.
     pub(crate) fn new(max: usize, stats: &Arc<BudgetStats>) -> FrameMemory {
         let small = max / SMALL_SHARE_DIVISOR;
         let part = |max| BufferPool::new(Budget::new(max, Arc::clone(stats)));
@@ -40,7 +41,7 @@ impl FrameMemory {
         len > self.large.budget.max().max(SMALL_BODY_MAX)
     }
 
-    /// True while somebody waits for what others use.
+    /// Whether a request is waiting for memory that other connections hold.
     pub(crate) fn is_exhausted(&self) -> bool {
         self.small.budget.is_exhausted() || self.large.budget.is_exhausted()
     }

@@ -1,17 +1,17 @@
-//! What clients may use, and what becomes of those that use it up.
+//! The memory limits and timeouts for clients, and their enforcement.
 //!
-//! | file | what it is |
+//! | module | contents |
 //! | --- | --- |
-//! | `budget` | bytes that are handed out to frames and replies of a shard; who gets none waits |
-//! | `frames` | those of frames: small ones do not wait for large ones |
+//! | `budget` | a shard's byte budget for frames or replies, with a FIFO wait queue |
+//! | `frames` | separate budgets for small and large request frames |
 //! | `buffers` | reuses the buffers of request bodies within a budget |
 //! | `plan` | divides the memory at startup |
 //! | `oversized` | shared memory for batches that exceed a shard's budgets |
 //! | `trimmer` | returns freed memory to the kernel near the limit |
-//! | `life` | what a connection is doing, as it says itself, and the word that ends it |
-//! | `overdue` | who has taken too long for what it is doing: a pure decision |
-//! | `lives` | the connections of a shard, looked at now and then |
-//! | `signal` | a word that one task waits for |
+//! | `activity` | a connection's current phase and progress, and the signal that closes it |
+//! | `timeouts` | decides whether a connection has timed out; no I/O |
+//! | `tracker` | the connections of a shard, which are checked periodically |
+//! | `signal` | a one-shot signal that one task waits for |
 
 mod activity;
 mod budget;
@@ -42,51 +42,54 @@ use crate::wire::frame::{FRAME_MAX, HEADER_LEN};
 const KIB: usize = 1 << 10;
 const MIB: usize = 1 << 20;
 
-/// Bodies up to this long, bytes, come into memory that each connection has. So a client with a
-/// small request is served whatever others have used up, and those of strangers are bounded: a login
-/// is a few hundred bytes.
+/// The longest body, in bytes, that is received into the connection's own buffer instead of a
+/// shared budget. Small requests are therefore served even when the budgets are exhausted. It also
+/// bounds the memory of unauthenticated clients, whose login takes a few hundred bytes.
 pub(crate) const INLINE_BODY_MAX: usize = RECEIVE_CHUNK_BYTES - HEADER_LEN;
 
-/// What a connection receives at once where nobody knows what comes, bytes: a small frame is received
-/// by one call, and an idle connection has this much.
+/// The bytes that a connection reads at a time while the frame's length is unknown. A small frame
+/// takes one system call, and an idle connection holds only this much memory.
 pub(crate) const RECEIVE_CHUNK_BYTES: usize = 4 * KIB;
 
-/// Bodies up to this long, bytes, do not wait for longer ones.
+/// The longest body, in bytes, that uses the budget for small frames, and so never waits for large
+/// ones.
 pub(crate) const SMALL_BODY_MAX: usize = 64 * KIB;
 
-/// What clients may use. Fixed when the broker starts.
+/// The resource limits and timeouts for clients. They are fixed when the broker starts.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClientsMay {
-    /// Connections at a time; more are ended at once. At most half of the files that the process may
-    /// open. Default 8,192.
+    /// The limit on concurrent connections; further ones are closed at once. It is capped at half
+    /// of the process's open file limit. Default 8,192.
     pub connections: usize,
-    /// Connections of one shard; the kernel deals them out. Default: no limit but the other one.
-    /// Below `connections`, no connection moves to the shard of its partition.
+    /// The limit on connections per shard, to which the kernel assigns them at random. By default
+    /// there is no separate limit. A value below `connections` disables the migration of
+    /// connections to their partition's shard.
     pub connections_per_shard: usize,
-    /// Longest frame with its header, bytes: 64 KiB to 64 MiB, the default. A longer one ends its
-    /// connection.
+    /// The maximum size of a frame including its header, in bytes: from 64 KiB to 64 MiB, the
+    /// default. A longer frame closes its connection.
     pub frame_bytes: usize,
-    /// Memory for bodies of more than 3,840 bytes that are received or served, bytes, of all shards
-    /// together, each of which has its part; a quarter of it for those up to 64 KiB. Where it is used
-    /// up sockets are not read until there is some. One longer body than a shard has memory for is
-    /// taken alone. The default, 256 MiB, grows to 64 MiB per shard, up to an eighth of the memory.
+    /// The total bytes for request bodies over 3,840 bytes, while they are received or served. Each
+    /// shard gets an equal share, of which a quarter is reserved for bodies up to 64 KiB. When it
+    /// is exhausted, socket reads pause. A body that exceeds a shard's share is admitted on its
+    /// own. The default, 256 MiB, grows to 64 MiB per shard, up to an eighth of the memory.
     pub frame_memory: usize,
-    /// Memory for replies that clients have not taken yet, bytes, of all shards together, each of
-    /// which has its part. A poll takes what it may get before it begins (`poll_bytes` of the
-    /// engine's limits), and waits where there is less. Only a batch that is longer than that goes
-    /// beyond: there is none where `frame_bytes` is not above `poll_bytes`. The default, 256 MiB,
-    /// grows to 128 MiB per shard, up to an eighth of the memory.
+    /// The total bytes for replies that clients have not read yet. Each shard gets an equal share.
+    /// Before a poll starts, it waits to reserve its largest possible reply (`poll_bytes` of the
+    /// engine's limits). Only a longer batch can exceed the budget, which is impossible unless
+    /// `frame_bytes` is above `poll_bytes`. The default, 256 MiB, grows to 128 MiB per shard, up to
+    /// an eighth of the memory.
     pub reply_memory: usize,
-    /// Logins from one address (of IPv6: one network of 64 bits) that may fail in a minute. Beyond,
-    /// none from there is looked at until the next one may fail. Default 20.
+    /// The failed logins that are allowed per minute from one address (for IPv6, one /64 network).
+    /// Further attempts are rejected without a check until the rate allows another. Default 20.
     pub failed_logins: u32,
-    /// Time from the connection to a login. Default 60 s.
+    /// The time limit from connecting to logging in. Default 60 s.
     pub login_timeout: Duration,
-    /// Time without a frame. Clients of the SDK send one every 5 s. Default 5 min.
+    /// How long a connection may send no frame. SDK clients send one every 5 s. Default 5 min.
     pub idle_timeout: Duration,
-    /// Time from the first byte of a frame to its last one. Default 30 s, as clients wait no longer.
+    /// The time limit from the first byte of a frame to its last. Default 30 s, which is the
+    /// clients' own timeout.
     pub frame_timeout: Duration,
-    /// Time for which a reply may lie there untaken. Default 30 s.
+    /// The time limit for a client to read a reply. Default 30 s.
     pub reply_timeout: Duration,
 }
 
@@ -117,7 +120,7 @@ impl ClientsMay {
         (wanted > max).then(|| format!("reduced connections from {wanted} to {max}"))
     }
 
-    /// What is wrong with it, by the name of the field.
+    /// Validates the limits. The error holds the name of the invalid field and a description.
     pub(crate) fn check(&self) -> Result<(), (&'static str, String)> {
         let counts = [
             ("connections", self.connections, 1, usize::MAX),

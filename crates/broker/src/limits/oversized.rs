@@ -1,5 +1,5 @@
-//! Memory for batches that exceed a shard's own budgets. All shards share it: one such batch on each
-//! of them might not fit.
+//! The memory for batches that exceed a shard's own budgets. All shards share it, because there may
+//! not be enough memory for one such batch per shard.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -12,7 +12,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::BudgetStats;
 
-/// How long a poll keeps its reservation without an answer, so that a hung read does not block the others.
+/// How long a poll keeps its reservation without a result, so that a hung read does not block other
+/// polls.
 const RESERVATION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The broker's budget for oversized frames and replies. Waiters are served in order.
@@ -21,9 +22,11 @@ pub(crate) struct OversizedBudget {
     free: Arc<Semaphore>,
     /// The longest batch that a poll's reply memory covers; `None` if any batch fits anyway.
     ordinary_bytes: Option<usize>,
-    /// Cloned by each request that waits.
+    /// Cloned by each waiting request, so that its reference count is the number of waiters plus
+    /// one.
     waiters: Arc<()>,
-    /// Cloned by each reservation that only a client's progress can release.
+    /// Cloned by each reservation that is released only when a client sends or reads, so that its
+    /// reference count reveals them.
     transfers: Arc<()>,
 }
 
@@ -46,7 +49,7 @@ impl PollClaim {
         self.deferred_bytes.is_some()
     }
 
-    /// Awaits `work`, and releases the share if that takes longer than [`LEASE`].
+    /// Awaits `work`, and releases the share if that takes longer than [`RESERVATION_TIMEOUT`].
     pub(crate) async fn hold_during<T, S: Future<Output = ()>>(
         &mut self,
         work: Pin<&mut impl Future<Output = T>>,

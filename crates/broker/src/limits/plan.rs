@@ -7,9 +7,9 @@ use corelog::tier::Tier;
 use super::{ClientsMay, MIB, OversizedBudget};
 use crate::Config;
 
-/// The program, its threads, the catalog and one password hash.
+/// The estimated memory of the program, its threads, the catalog and one password hash.
 const PROCESS_BYTES: usize = 32 * MIB;
-/// A shard's stack, queues and tables.
+/// The estimated memory of a shard's stack, queues and tables.
 const SHARD_BYTES: usize = 2 * MIB;
 /// The default frame and reply memory grow to this much per shard.
 const SHARD_FRAME_BYTES: usize = 64 * MIB;
@@ -20,10 +20,10 @@ const POLL_BYTES_MIN: usize = 2 * MIB;
 /// See [`corelog::EngineBuilder::journal_bytes`].
 const JOURNAL_BYTES: usize = 256 * MIB;
 
-/// The division that is made before the engine opens.
+/// The division of memory that is decided before the engine opens.
 pub(crate) struct MemoryPlan {
     limit: usize,
-    /// The most that frames take by default, and likewise replies.
+    /// The upper bound on the default frame memory, and also on the default reply memory.
     client_bytes: usize,
     /// The memory that the engine's defaults are scaled to. They take a little over half of it.
     pub(crate) engine_bytes: usize,
@@ -66,8 +66,8 @@ impl MemoryPlan {
         MemoryPlan { limit, client_bytes: rest / 8, engine_bytes: for_engine(rest), trim_above }
     }
 
-    /// Scales the default budgets in `may`, and leaves the remaining memory to oversized batches. `engine`
-    /// holds the limits in force.
+    /// Scales the default budgets in `limits`, and leaves the remaining memory to oversized
+    /// batches. `engine` holds the engine's effective limits.
     pub(crate) fn divide(
         &self,
         config: &Config,

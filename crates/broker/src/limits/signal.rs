@@ -1,10 +1,10 @@
-//! A word that is given once, and that one task waits for. On one thread.
+//! A single-threaded, one-shot signal that one task waits for.
 
 use std::cell::{Cell, RefCell};
 use std::future::{Future, poll_fn};
 use std::task::{Poll, Waker};
 
-/// A word that is given once.
+/// A flag that is set once, and wakes its waiter.
 #[derive(Default)]
 pub(crate) struct Signal {
     is_set: Cell<bool>,
@@ -12,19 +12,19 @@ pub(crate) struct Signal {
 }
 
 impl Signal {
-    /// Gives it.
+    /// Sets the signal and wakes the waiter.
     pub(crate) fn set(&self) {
         self.is_set.set(true);
         let waiting = self.waker.take();
         waiting.into_iter().for_each(Waker::wake);
     }
 
-    /// Whether it was given.
     pub(crate) fn is_set(&self) -> bool {
         self.is_set.get()
     }
 
-    /// Ends when it was given. For one task: another one that waits is forgotten.
+    /// Waits until the signal is set. Only one task may wait: a second waiter replaces the first
+    /// one's waker.
     pub(crate) fn wait(&self) -> impl Future<Output = ()> + '_ {
         poll_fn(|cx| {
             if self.is_set.get() {

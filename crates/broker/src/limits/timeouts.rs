@@ -1,21 +1,21 @@
-//! Who has taken too long for what it is doing: pure, so that a test holds the clock.
+//! Decides whether a connection has timed out. The caller passes the time, so tests can control it.
 
 use std::time::{Duration, Instant};
 
 use super::ClientsMay;
 use super::activity::{ActivitySnapshot, CloseReason, Phase};
 
-/// Time without a byte after which a connection that is in the way of others is ended: it holds
-/// memory that somebody waits for.
+/// A connection that transfers nothing for this long is closed if it holds memory that other
+/// requests are waiting for.
 const STALL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Time for a TLS handshake, unless `login_timeout` is shorter.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Time that a client has to take its last answer.
+/// How long a client gets to read its last response during shutdown.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// What was seen of a connection, and since when that has not changed.
+/// A connection's last snapshot, and the start times of its timeouts.
 pub(super) struct ConnectionTimers {
     snapshot: ActivitySnapshot,
     snapshot_at: Instant,
@@ -24,7 +24,7 @@ pub(super) struct ConnectionTimers {
     unauthenticated_since: Instant,
 }
 
-/// Whether others wait for memory that such connections hold.
+/// Whether requests are waiting for frame memory or for reply memory.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct MemoryPressure {
     pub(super) frames_exhausted: bool,
@@ -42,7 +42,8 @@ impl ConnectionTimers {
         }
     }
 
-    /// Why the connection that is `seen` now is to end, if it is.
+    /// Updates the timers from a new snapshot, and returns the reason to close the connection, if
+    /// there is one.
     pub(super) fn check(
         &mut self,
         snapshot: ActivitySnapshot,
@@ -177,7 +178,6 @@ mod tests {
         assert_eq!(check(handshaking, 24), Some(CloseReason::Handshake));
     }
 
-    /// Bytes that come one by one do not make a frame.
     #[test]
     fn the_frame_timeout_restarts_on_a_new_frame_but_not_on_more_bytes() {
         let now = Instant::now();
@@ -233,7 +233,7 @@ mod tests {
         assert_eq!(timers.check(unauthenticated(1), at(5), &may, NO_PRESSURE), None);
         let known = ActivitySnapshot { phase_changes: 2, ..snapshot(Phase::Idle) };
         assert_eq!(timers.check(known, at(6), &may, NO_PRESSURE), None);
-        // Logged out again, it has its time anew.
+        // After a logout, the login timeout starts again.
         assert_eq!(timers.check(unauthenticated(3), at(10), &may, NO_PRESSURE), None);
         assert_eq!(
             timers.check(unauthenticated(4), at(12), &may, NO_PRESSURE),

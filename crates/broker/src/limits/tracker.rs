@@ -1,4 +1,4 @@
-//! The connections of a shard, looked at now and then.
+//! Tracks the connections of a shard, to enforce their timeouts and to stop them at shutdown.
 
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
@@ -9,10 +9,10 @@ use super::activity::{CloseReason, ConnectionActivity, Phase};
 use super::timeouts::{ConnectionTimers, MemoryPressure};
 use super::{ClientsMay, Signal};
 
-/// Time between two looks at most.
+/// The longest interval between two timeout checks.
 const CHECK_INTERVAL_MAX: Duration = Duration::from_millis(500);
 
-/// All that live on a shard.
+/// The open connections of one shard.
 #[derive(Default)]
 pub(crate) struct ConnectionTracker {
     connections: RefCell<HashMap<u64, (Rc<ConnectionActivity>, ConnectionTimers)>>,
@@ -20,7 +20,7 @@ pub(crate) struct ConnectionTracker {
     stop: Signal,
 }
 
-/// A connection among them, until this is dropped.
+/// A connection's entry in the tracker. Dropping this removes the entry.
 pub(crate) struct TrackedConnection {
     tracker: Rc<ConnectionTracker>,
     number: u64,
@@ -28,7 +28,7 @@ pub(crate) struct TrackedConnection {
 }
 
 impl ConnectionTracker {
-    /// One more.
+    /// Starts tracking a new connection.
     pub(crate) fn track(self: &Rc<Self>) -> TrackedConnection {
         let (number, activity) = (self.next_number.get(), Rc::new(ConnectionActivity::default()));
         self.next_number.set(number + 1);
@@ -37,13 +37,13 @@ impl ConnectionTracker {
         TrackedConnection { tracker: Rc::clone(self), number, activity }
     }
 
-    /// How many there are.
+    /// The number of tracked connections.
     pub(crate) fn count(&self) -> usize {
         self.connections.borrow().len()
     }
 
-    /// Ends those that take too long. `short_of_frames` and `short_of_replies`: whether somebody
-    /// waits for such memory.
+    /// Closes the connections that have timed out. The two flags say whether a request is waiting
+    /// for frame memory or for reply memory.
     pub(crate) fn enforce_timeouts(
         &self,
         limits: &ClientsMay,
@@ -62,7 +62,8 @@ impl ConnectionTracker {
         }
     }
 
-    /// From now on no frame is begun: who is idle ends at once, the others behind their answer.
+    /// Begins shutdown. Idle connections close at once, and the others after their current
+    /// response.
     pub(crate) fn stop(&self) {
         self.stop.set();
         for (activity, _) in self.connections.borrow().values() {
@@ -72,12 +73,12 @@ impl ConnectionTracker {
         }
     }
 
-    /// Given by [`Lives::stop`]. For the task that accepts connections.
+    /// The signal that [`ConnectionTracker::stop`] sets. Only the accept task may wait for it.
     pub(crate) fn stop_signal(&self) -> &Signal {
         &self.stop
     }
 
-    /// Time between two looks: a fraction of the shortest time that somebody has.
+    /// The interval between timeout checks: a fraction of the shortest timeout.
     pub(crate) fn check_interval(limits: &ClientsMay) -> Duration {
         let times =
             [limits.login_timeout, limits.idle_timeout, limits.frame_timeout, limits.reply_timeout];

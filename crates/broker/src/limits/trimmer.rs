@@ -11,7 +11,8 @@ use corelog::machine::trim_heap;
 use super::MIB;
 use crate::process::resident_bytes;
 
-/// The assumed fastest growth. It determines how soon the next check is due.
+/// The assumed maximum growth rate of resident memory. It determines how soon the next check is
+/// due.
 const BYTES_PER_MS: usize = 2 * MIB;
 /// The growth after which another trim is worthwhile.
 const STEP_BYTES: usize = 8 * MIB;

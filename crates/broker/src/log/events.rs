@@ -1,6 +1,7 @@
-//! The broker's own events. Names, targets, levels and fields stay what they are (`docs/broker.md`
-//! lists them); the text is for people. Nothing is formatted where nobody wants it, and of one kind
-//! a few go out in a second: the next one says in `suppressed` how many were kept back.
+//! The broker's log events. Their names, targets, levels and fields are stable, and
+//! `docs/broker.md` lists them; the message text may change. Disabled events are not formatted.
+//! Each kind is rate-limited, and the next logged event reports the number of dropped ones in
+//! `suppressed`.
 
 use std::fmt::Display;
 use std::net::SocketAddr;
@@ -15,7 +16,7 @@ use corelog::consumers::{ClientId, ConsumerKey};
 use corelog::stats::RetentionHold;
 use corelog::streams::Resolved;
 
-/// Tells one event of the kind `$name`, if somebody wants it and not too many were told.
+/// Logs the event `$name`, if its level is enabled and its rate limit allows it.
 macro_rules! log_event {
     ($events:expr, $name:ident, $level:ident, { $($fields:tt)* }, $text:literal) => {
         if ::tracing::enabled!(target: "corelog::broker", ::tracing::Level::$level)
@@ -32,7 +33,7 @@ macro_rules! log_event {
     };
 }
 
-/// The way to `tracing` for one broker.
+/// Logs the events of one broker. Each field is the rate limiter of the event with that name.
 #[derive(Default)]
 pub(crate) struct Events {
     broker_listening: RateLimiter,
@@ -88,7 +89,7 @@ impl Events {
             "shutting down: waiting for in-flight requests");
     }
 
-    /// `left`: connections that were cut off.
+    /// `left` is the number of connections that were still open when the drain ended.
     pub(crate) fn broker_stopped(&self, left: usize) {
         log_event!(self, broker_stopped, INFO, { left, }, "finished draining connections");
     }
@@ -103,18 +104,18 @@ impl Events {
         );
     }
 
-    /// By a limit.
+    /// A connection limit was reached.
     pub(crate) fn connection_refused(&self, peer: SocketAddr, why: &dyn Display) {
         log_event!(self, connection_refused, WARN, { %peer, why = %why, },
             "connection refused");
     }
 
-    /// Before it was one.
+    /// A connection failed while it was being accepted.
     pub(crate) fn connection_lost(&self, error: &dyn Display) {
         log_event!(self, connection_lost, WARN, { error = %error, }, "failed to accept a connection");
     }
 
-    /// Not by its client, or not in order.
+    /// A connection was closed by the broker or by an error, rather than cleanly by its client.
     pub(crate) fn connection_ended(&self, peer: SocketAddr, why: &dyn Display) {
         log_event!(self, connection_ended, WARN, { %peer, why = %why, }, "connection closed");
     }
@@ -150,7 +151,8 @@ impl Events {
              again after creating those");
     }
 
-    /// Not paced, or one user could hide another's changes. Each takes a sync, which limits the rate.
+    /// This event is not rate-limited, or one user could hide another's changes. Each change takes
+    /// a sync, which limits the rate anyway.
     pub(crate) fn user_changed(&self, peer: SocketAddr, by: &str, user: &str, change: &str) {
         tracing::info!(name: "user_changed", target: "corelog::broker", { %peer, by, user, change },
             "user changed");

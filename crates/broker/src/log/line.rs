@@ -1,5 +1,5 @@
-//! One event as a line: text for people, or a JSON object. What clients sent may stand in a field,
-//! so nothing of it can end a line or move a cursor.
+//! Formats one event as a line of text or JSON. Fields may contain client input, so they are
+//! escaped and cannot end the line or control the terminal.
 
 use std::fmt::{self, Write};
 use std::time::SystemTime;
@@ -9,10 +9,10 @@ use tracing::{Event, Metadata};
 
 use super::LogFormat;
 
-/// Longest value of a field, characters; names of the SDK may be long, and paths.
+/// The maximum length of a field's value, in characters. SDK names and paths can be long.
 const VALUE_MAX: usize = 1024;
 
-/// The line of `event`, with its end.
+/// Formats `event` as a line, including the final newline.
 pub(super) fn format_line(event: &Event<'_>, format: LogFormat, now: SystemTime) -> String {
     let mut fields = FormattedFields { format, message: String::new(), others: String::new() };
     event.record(&mut fields);
@@ -48,7 +48,7 @@ fn write_json(
     writeln!(out, "{}}}", fields.others)
 }
 
-/// The fields of an event, as they stand in its line.
+/// The formatted fields of an event.
 struct FormattedFields {
     format: LogFormat,
     message: String,
@@ -56,11 +56,11 @@ struct FormattedFields {
 }
 
 impl FormattedFields {
-    /// A value that is no number.
+    /// Appends a non-numeric value, escaped and quoted as necessary.
     fn text(&mut self, field: &Field, value: &dyn fmt::Display) {
         let mut escaped =
             EscapingWriter { format: self.format, out: String::new(), left: VALUE_MAX };
-        // Cut off where it is too long.
+        // An error only means that the value was truncated.
         let _ = write!(escaped, "{value}");
         let (value, name, others) = (escaped.out, field.name(), &mut self.others);
         if name == "message" {
@@ -80,7 +80,7 @@ impl FormattedFields {
         let (name, others) = (field.name(), &mut self.others);
         let written = match self.format {
             LogFormat::Json => write!(others, r#","{name}":{value}"#),
-            // Nothing was kept back, mostly.
+            // Omit the usual `suppressed=0` from text lines.
             LogFormat::Text if name == "suppressed" && value.to_string() == "0" => Ok(()),
             LogFormat::Text => write!(others, " {name}={value}"),
         };
@@ -110,7 +110,8 @@ impl Visit for FormattedFields {
     }
 }
 
-/// What is written into it stays on its line, inside of its quotes, and has an end.
+/// A writer that escapes quotes, backslashes and control characters, and truncates after `left`
+/// characters.
 struct EscapingWriter {
     format: LogFormat,
     out: String,

@@ -1,12 +1,12 @@
-//! What the operator is told: events for `tracing`, and the subscriber that the program installs.
+//! Logging: the broker's `tracing` events, and the subscriber that the program installs.
 //!
-//! | file | what it is |
+//! | module | contents |
 //! | --- | --- |
-//! | `events` | the broker's own events: names, levels and fields that stay |
-//! | `pace` | how many of a kind go out in a second |
-//! | `subscriber` | takes the events of the broker and of the engine, and drops what nobody wants |
-//! | `line` | one event as text or as JSON |
-//! | `writer` | a thread that writes lines, with a bounded queue before it |
+//! | `events` | the broker's events, with stable names, levels and fields |
+//! | `rate_limit` | limits the events of one kind per second |
+//! | `subscriber` | filters the events of the broker and the engine by level |
+//! | `line` | formats one event as text or JSON |
+//! | `writer` | the thread that writes lines from a bounded queue |
 
 mod events;
 mod line;
@@ -23,30 +23,30 @@ pub(crate) use events::Events;
 use subscriber::subscriber;
 use writer::LogWriter;
 
-/// Which events are logged: those of this level and of the graver ones.
+/// The minimum severity of the events that are logged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub enum LogLevel {
-    /// Nothing.
+    /// No events.
     Off,
-    /// What is lost or broken.
+    /// Data loss and failures.
     Error,
-    /// And what may become so, and clients that were put out.
+    /// Also potential problems, and clients that were rejected or disconnected.
     Warn,
-    /// And what happens in the life of the broker.
+    /// Also normal lifecycle events, such as startup and logins.
     #[default]
     Info,
-    /// And what happens often.
+    /// Also frequent events.
     Debug,
-    /// All of it.
+    /// All events.
     Trace,
 }
 
-/// What a line of the log looks like.
+/// The format of a log line.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub enum LogFormat {
-    /// For people: time, level, target, event, text, fields.
+    /// Human-readable text: time, level, target, event, message and fields.
     #[default]
     Text,
     /// One JSON object.
@@ -64,7 +64,7 @@ const LEVELS: [(&str, LogLevel); 6] = [
 
 const FORMATS: [(&str, LogFormat); 2] = [("text", LogFormat::Text), ("json", LogFormat::Json)];
 
-/// A word that is none of those that are known.
+/// The error for an unknown log level or log format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("expected one of {known}")]
 pub struct UnknownWord {
@@ -111,17 +111,17 @@ pub struct Log {
 }
 
 impl Log {
-    /// Waits until what was logged so far is written, a second at most.
+    /// Waits up to one second until all lines logged so far are written.
     pub fn finish(&self) {
         self.writer.flush();
     }
 }
 
-/// Writes the events of this process to standard error, from a thread of its own: no shard waits
-/// for a terminal or a pipe.
+/// Writes the events of this process to standard error from a dedicated thread, so that no shard
+/// blocks on a terminal or a pipe.
 ///
 /// # Errors
-/// There is no thread for it, or the process has a subscriber already.
+/// The thread cannot be started, or the process already has a subscriber.
 pub fn log_to_stderr(level: LogLevel, format: LogFormat) -> io::Result<Log> {
     let writer = LogWriter::start(io::stderr())?;
     let lines = subscriber(level, format, writer.clone());

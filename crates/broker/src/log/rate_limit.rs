@@ -1,13 +1,13 @@
-//! How many events of a kind go out: clients can provoke them as fast as they send.
+//! Rate-limits log events, because clients can trigger them as fast as they can send.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
-/// Events of one kind in a second; more are counted.
+/// The events of one kind that are logged per second. Further ones are only counted.
 const EVENTS_PER_SECOND: u64 = 20;
 
-/// How many there were, and how many there may be. A few more than that do no harm, so that nothing
-/// here is exact where threads meet.
+/// The rate limiter of one kind of event. It is only approximate when threads race, because a few
+/// extra events do no harm.
 pub(super) struct RateLimiter {
     created_at: Instant,
     current_second: AtomicU64,
@@ -28,7 +28,8 @@ impl Default for RateLimiter {
 }
 
 impl RateLimiter {
-    /// Whether there may be one now, and how many were kept back before it.
+    /// Returns `None` if the event must be suppressed, or else the number of events suppressed
+    /// since the last logged one.
     pub(super) fn allow(&self) -> Option<u64> {
         self.allow_in(self.created_at.elapsed().as_secs())
     }

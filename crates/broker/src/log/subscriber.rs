@@ -24,12 +24,13 @@ pub(super) fn subscriber(
         LogLevel::Debug => LevelFilter::DEBUG,
         LogLevel::Trace => LevelFilter::TRACE,
     };
-    // Spans of dependencies are never printed, so they are not recorded either.
-    // The object store's client may log requests and replies, which hold keys.
+    // Spans of dependencies are never printed, so they are not recorded either. The object store's
+    // client is filtered out, because it may log requests and replies that contain credentials.
     let is_client = |target: &str| {
         ["object_store", "hyper", "h2", "reqwest"].iter().any(|of| target.starts_with(of))
     };
-    // openraft reports routine steps at every level, so all of that counts as debugging.
+    // openraft reports routine steps at every level, so its events appear only if the log level is
+    // debug or trace.
     let is_raft = move |target: &str| level < LevelFilter::DEBUG && target.starts_with("openraft");
     let filter = filter_fn(move |metadata| {
         let target = metadata.target();

@@ -1,4 +1,4 @@
-//! The log writer thread. Standard error may be a pipe that nobody reads, so logging never blocks:
+//! The log writer thread. Standard error may be a pipe that is never read, so logging never blocks:
 //! lines that do not fit in the queue are dropped and counted.
 //!
 //! `tracing-appender` does not fit here. Its only flush stops the thread, and prints to standard
@@ -11,13 +11,13 @@ use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// Lines that wait for the thread.
+/// The capacity of the line queue.
 const QUEUE_CAPACITY: usize = 256;
 
-/// How long the end of a process waits for its last lines.
+/// How long an exiting process waits for its last lines to be written.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Where lines go. The thread ends when the last of these is dropped.
+/// The handle of the writer thread. The thread ends when the last clone is dropped.
 #[derive(Clone)]
 pub(super) struct LogWriter {
     queue: SyncSender<WriterMessage>,
@@ -26,15 +26,15 @@ pub(super) struct LogWriter {
 
 enum WriterMessage {
     Line(String),
-    /// Answered when everything before it is written.
+    /// Acknowledged when all earlier lines are written.
     Flush(SyncSender<()>),
 }
 
 impl LogWriter {
-    /// Begins to write lines to `out`.
+    /// Starts the thread that writes lines to `out`.
     ///
     /// # Errors
-    /// There is no thread for it.
+    /// The thread cannot be started.
     pub(super) fn start(out: impl Write + Send + 'static) -> io::Result<LogWriter> {
         let (queue, messages) = sync_channel(QUEUE_CAPACITY);
         let dropped_lines = Arc::new(AtomicU64::new(0));
@@ -45,14 +45,15 @@ impl LogWriter {
         Ok(LogWriter { queue, dropped_lines })
     }
 
-    /// Writes `line`, which ends with a new line, or counts it where too many wait. Never waits.
+    /// Queues `line`, which must end with a newline. If the queue is full, the line is dropped and
+    /// counted. Never blocks.
     pub(super) fn enqueue(&self, line: String) {
         if self.queue.try_send(WriterMessage::Line(line)).is_err() {
             self.dropped_lines.fetch_add(1, Ordering::Relaxed);
         }
     }
 
-    /// Waits until what was given so far is written, [`FLUSH_MAX`] at most.
+    /// Waits up to [`FLUSH_TIMEOUT`] until all queued lines are written.
     pub(super) fn flush(&self) {
         let (done, written) = sync_channel(1);
         let end = Instant::now() + FLUSH_TIMEOUT;
@@ -70,7 +71,7 @@ impl LogWriter {
 
 fn write(mut out: impl Write, messages: &Receiver<WriterMessage>, lost: &AtomicU64) {
     for message in messages {
-        // Errors are not looked at: there is nobody to tell that nobody can be told.
+        // Write errors are ignored, because there is nowhere to report them.
         match message {
             WriterMessage::Line(line) => drop(out.write_all(line.as_bytes())),
             WriterMessage::Flush(done) => drop(done.try_send(())),
@@ -88,7 +89,7 @@ mod tests {
 
     use super::*;
 
-    /// A reader of standard error that reads when it is told to.
+    /// An output whose writes block until `go` receives a message or is disconnected.
     struct BlockedOutput {
         go: Receiver<()>,
         lines: Sender<String>,

@@ -1,4 +1,5 @@
-//! The `losses` command: lists what no copy holds, and accepts the chosen losses after a confirmation.
+//! The `losses` command: lists the messages that no copy holds any more, and accepts the chosen
+//! losses after a confirmation.
 
 mod recovery;
 pub(crate) mod service;
@@ -12,12 +13,12 @@ use self::service::{LossRow, LossStatus, Reply, Request};
 use crate::Config;
 use crate::backup::{offline, socket};
 
-/// The engine cuts no list that is shorter than this.
+/// A list of at least this many losses may have been truncated by the engine.
 const TRUNCATED_LIST_LEN: usize = 1000;
 const RETRY_ADVICE: &str = "Run this again once the causes above are resolved";
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// What `corelog-broker losses` does.
+/// The options of `corelog-broker losses`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LossOptions {
@@ -82,7 +83,8 @@ pub fn resolve_losses(
         recovery::describe(engine.opened()).iter().for_each(|line| print(line));
         let send_request =
             |request: Request| service::execute(&engine.client(), None, data, &request);
-        // The decisions are durable, so a partition that does not close cleanly is no failure of this command.
+        // Accepted losses are already durable, so this command does not fail if a partition does
+        // not close cleanly.
         let (began, result) = (Instant::now(), run(options, send_request, &print, &confirm, ""));
         if result.is_err() && options.time_limit().is_some_and(|limit| began.elapsed() >= limit) {
             // A blocking close would wait for the requests that have timed out.
@@ -105,7 +107,7 @@ fn run(
         Reply::Listed(rows) => rows,
         other => return Err(loss_error(failure_reason(other))),
     };
-    // The time at the prompt does not count.
+    // Compute the remaining time now, so that the time spent at the prompt does not count.
     let timeout = timeout.map(|timeout| timeout.saturating_sub(began.elapsed()));
     rows.dedup_by(|one, other| one.text == other.text);
     let is_listed = |id: &String| id == "all" || rows.iter().any(|row| row.id == *id);
@@ -162,7 +164,7 @@ fn advice(rows: &[LossRow]) -> String {
     format!("{rescue} give them up: add `--accept {id}` or `--accept all`")
 }
 
-/// Returns one reply for each row.
+/// Accepts the losses in `rows`, and returns one reply per row.
 fn accept(
     rows: &[LossRow],
     timeout: Option<Duration>,

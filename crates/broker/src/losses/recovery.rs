@@ -1,8 +1,9 @@
-//! Describes what opening a stopped directory has changed and found. The command writes no log.
+//! Describes what recovery found and changed in a stopped directory. This is printed because the
+//! command writes no log.
 
 use corelog::stats::{OpenDamage, OpenReport, OpenSummary};
 
-/// One line for each partition whose recovery did more than keep sound batches.
+/// Returns one line for each partition in which recovery found damage or removed data.
 pub(super) fn describe(opened: &OpenSummary) -> Vec<String> {
     let mut lines = vec!["No broker is running, so this command runs recovery.".to_owned()];
     for (id, report) in &opened.not_clean {
@@ -18,7 +19,7 @@ fn findings(report: &OpenReport) -> Vec<String> {
     let truncated = (report.cut_bytes > 0).then(|| format!("truncated {} bytes", report.cut_bytes));
     let copies = report.altered.iter().chain(&report.quarantined);
     let copies = copies.map(|path| format!("kept removed bytes in {}", path.display()));
-    // The list of losses has the other kinds of damage.
+    // Other kinds of damage appear in the list of losses.
     let damage = report.damage.iter().filter_map(|damage| match damage {
         OpenDamage::Manifest => Some("its manifest was lost or damaged"),
         OpenDamage::ConsumerOffsets => Some("its consumer offsets were lost or damaged"),

@@ -42,7 +42,8 @@ pub(crate) struct LossRow {
     pub(super) is_uncertain: bool,
     #[serde(default)]
     pub(super) kind: LossStatus,
-    /// `None` from an earlier release.
+    /// The evidence that is sent back to accept the loss. `None` if the broker is of an earlier
+    /// release.
     pub(super) evidence: Option<String>,
 }
 
@@ -50,9 +51,9 @@ pub(crate) struct LossRow {
 pub(super) enum LossStatus {
     #[default]
     Lost,
-    /// It cannot be checked now, and may be sound.
+    /// The data cannot be checked now, and may be intact.
     Unverified,
-    /// It only waits for a restart.
+    /// The loss was accepted, and takes effect after a restart.
     Accepted,
 }
 
@@ -96,7 +97,8 @@ fn accept(
         if is_member { expect_empty_partition(data, incarnation) } else { Ok(()) }
     };
     let outcomes = accept_losses(client, &decisions, timeout, notify_cluster)?;
-    // After a failure the other decisions do not wait for the same peers.
+    // After one replication has failed, skip the others instead of waiting for the same peers
+    // again.
     let mut replicated = Ok(());
     let mut replicate = |loss: &LossId| {
         let (Some(cluster), LossId::Messages(id, offsets)) = (cluster, loss) else { return None };

@@ -1,4 +1,4 @@
-//! One connection: frames in, answers out, one after the other.
+//! The request loop of one connection: reads a frame and sends its response, one at a time.
 
 use std::io;
 use std::net::SocketAddr;
@@ -22,8 +22,8 @@ use crate::wire::frame::{
 use crate::wire::response::Response;
 use crate::wire::status::Status;
 
-/// Requests that are served in one go where a client has sent many. Nothing of them may ever wait,
-/// and other connections want their turn.
+/// The number of pipelined requests that are served before yielding. They might never have to wait,
+/// and would then starve other connections.
 const REQUESTS_PER_YIELD: u32 = 16;
 
 /// The longest pause between two attempts of a poll that waits for the object store.
@@ -32,15 +32,15 @@ const FETCH_PAUSE_MAX: Duration = Duration::from_millis(250);
 /// How long a client of the legacy protocol has to log in and read its refusal.
 const LEGACY_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Why a connection ended that its client did not end.
+/// Why a connection ended, other than by a clean close from its client.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ConnectionError {
     #[error(transparent)]
     Io(#[from] io::Error),
-    /// What follows cannot be told apart.
+    /// A frame has an invalid length, so the following frames cannot be delimited.
     #[error(transparent)]
     Frame(FrameError),
-    /// There are as many connections as there may be.
+    /// The connection limit was reached.
     #[error(
         "connection limit of {0} reached; raise --connections, --connections-per-shard or the \
          open file limit"
@@ -50,30 +50,30 @@ pub(crate) enum ConnectionError {
     Dismissed(#[from] Dismissal),
     #[error("TLS handshake failed: {0}")]
     Handshake(io::Error),
-    /// It took too long for something, or the broker stops.
+    /// A timeout expired, or the broker is shutting down.
     #[error(transparent)]
     ClosedByBroker(CloseReason),
 }
 
 impl ConnectionError {
-    /// True where nothing is wrong with the connection.
+    /// Whether the connection was closed only because the broker is shutting down.
     pub(crate) fn is_shutdown(&self) -> bool {
         matches!(self, ConnectionError::ClosedByBroker(CloseReason::Stopping))
     }
 }
 
-/// How a connection has left its shard in order.
+/// How a connection left its shard without an error.
 pub(crate) enum ConnectionExit {
-    /// Its client has ended it.
+    /// The client closed the connection.
     Closed,
-    /// It goes on on another shard.
+    /// The connection migrated to another shard.
     Migrated,
 }
 
-/// The session of a new connection.
+/// Registers a new connection and returns its session.
 ///
 /// # Errors
-/// There are too many.
+/// A connection limit was reached.
 pub(crate) fn admit(
     server: &ShardServer,
     peer: SocketAddr,
@@ -88,11 +88,11 @@ pub(crate) fn admit(
     Ok(Session::new(registration, peer, local, server.groups.clone()))
 }
 
-/// Serves a connection until its client ends it, it moves, or the broker stops. Dropped, it ends at
-/// once.
+/// Serves a connection until its client closes it, it migrates, or the broker stops. Dropping the
+/// future closes the connection at once.
 ///
 /// # Errors
-/// Those of the socket, and a frame whose length nobody can believe.
+/// A socket error, or a frame with an invalid length.
 pub(crate) async fn run(
     server: &Rc<ShardServer>,
     activity: &ConnectionActivity,
@@ -135,7 +135,8 @@ pub(crate) async fn run(
         let (mut permit, mut reserved) = (None, None);
         if body_len > INLINE_BODY_MAX && session.user().is_none() {
             socket.skip(body_len).await?;
-            // No answer to a stranger depends on such a body.
+            // The body was discarded, so skip its checksum. No response to an unauthenticated
+            // client depends on such a long body.
             if let Ok(request) = &mut request {
                 request.checksum = 0;
             }
@@ -153,7 +154,8 @@ pub(crate) async fn run(
             }
             activity.start_receiving();
             body = memory.fill(async |buffer| socket.receive_exact(buffer).await).await?;
-            // A poll must not hold the memory that it may wait for. The rest of such a body is padding.
+            // A poll must not hold oversized memory, because it may have to wait for that same
+            // budget. Beyond its first bytes, such a body is only padding.
             if reserved.is_some()
                 && let Ok(request) = &mut request
                 && request.is_poll()
@@ -182,7 +184,7 @@ pub(crate) async fn run(
                     return Ok(ConnectionExit::Migrated);
                 }
             }
-            // Nobody can be answered: the header may not even say to whom.
+            // Send no response, because an invalid header may not even identify the client.
             Err(why) => {
                 counters.ignored_frames.add(1);
                 server.shared.events.frame_passed_over(session.peer, &why);
@@ -191,7 +193,8 @@ pub(crate) async fn run(
     }
 }
 
-/// Reports `error` to a client of the legacy protocol, if that is its cause.
+/// Converts `error`. If a client of the legacy protocol caused it, that client is first sent a
+/// refusal.
 async fn refuse_if_legacy(
     server: &ShardServer,
     socket: &mut Socket,
@@ -203,7 +206,8 @@ async fn refuse_if_legacy(
     error.into()
 }
 
-/// Where the connection goes on behind a request and a reply of `bytes`, unless that is here.
+/// Records a request and its reply of `bytes` in total. Returns the queue of the shard that the
+/// connection should migrate to, if any.
 fn migration_target<'a>(
     server: &'a ShardServer,
     session: &mut Session,
@@ -211,7 +215,8 @@ fn migration_target<'a>(
 ) -> Option<&'a MigrationQueue> {
     let partition = session.affinity.record_response(bytes)?;
     let shared = &*server.shared;
-    // Where a shard can be full, nobody moves: it would have to end who was served so far.
+    // Migration is disabled under a per-shard connection limit, because a full target shard would
+    // have to close an established connection.
     if server.shard.owns(partition)
         || shared.client_limits.connections_per_shard < shared.client_limits.connections
     {
@@ -221,8 +226,8 @@ fn migration_target<'a>(
     session.affinity.try_take_slots(partition, &shared.migrated_connections).then_some(target)
 }
 
-/// The answer, and the memory that it takes until it is sent. Nothing is polled for a client before
-/// there is room for whatever it may get.
+/// Returns the response, and the permit for the memory that it occupies until it is sent. A poll
+/// starts only after memory for its largest possible reply is reserved.
 async fn handle_with_reply_memory(
     server: &ShardServer,
     session: &mut Session,
@@ -249,14 +254,14 @@ async fn handle_with_reply_memory(
                 .await;
             continue;
         }
-        // A repeated request may be refused before it uses its share.
+        // Release the claim, because a retried poll may have been refused before it used its share.
         session.poll_claim = PollClaim::default();
         let is_busy = answer.has_status(Status::NOT_ACCEPTED) && server.shared.is_serving();
         if !(is_busy && server.shared.is_tiered) || server.shared.is_stopping() {
             permit.settle(answer.views_len());
             return (answer, Some(permit));
         }
-        // Polls that wait for the store must leave the memory to the others.
+        // Release the reply memory for other polls while this one waits for the object store.
         drop(permit);
         let waited = began.get_or_insert_with(Instant::now).elapsed();
         if waited >= server.shared.tier_poll_timeout {
@@ -267,7 +272,7 @@ async fn handle_with_reply_memory(
     }
 }
 
-/// An answer as it goes to the wire.
+/// Encodes a response as the buffers of one frame, and updates the counters.
 fn encode_response(
     server: &ShardServer,
     request: &Request,

@@ -1,7 +1,7 @@
-//! The listener of one shard: it accepts, and each connection begins as a task of the same shard.
+//! The listener of one shard. It accepts connections, and serves each in a task on the same shard.
 //!
-//! All shards listen on one address; the kernel deals the connections out, and some move on: see
-//! [`migration`](crate::net::migration).
+//! All shards listen on the same address, and the kernel distributes the connections among them. A
+//! connection may later move to another shard: see [`migration`](crate::net::migration).
 
 use std::io;
 use std::net::SocketAddr;
@@ -21,17 +21,17 @@ use crate::net::socket::Socket;
 use crate::serve::ShardServer;
 use crate::session::Session;
 
-/// Rest after a connection that could not be accepted: where descriptors are used up, the next try
-/// would fail as well.
+/// The pause after a failed accept. If descriptors are exhausted, an immediate retry would fail
+/// too.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 
-/// Between two looks for silent members.
+/// The interval between checks for silent group members.
 const MEMBER_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Listens, and serves whoever connects until the broker stops.
+/// Spawns the task that accepts and serves connections until the broker stops.
 ///
 /// # Errors
-/// The socket cannot be watched.
+/// The socket cannot be registered with epoll.
 pub(crate) fn start(server: &Rc<ShardServer>, socket: OwnedFd) -> io::Result<()> {
     let listener = Listener { registration: server.poller.add(socket.as_fd())?, socket };
     let task_server = Rc::clone(server);
@@ -41,7 +41,7 @@ pub(crate) fn start(server: &Rc<ShardServer>, socket: OwnedFd) -> io::Result<()>
                 match listener.accept().await {
                     Ok(accepted) => {
                         serve(&task_server, accepted);
-                        // Others have their turn, however many connect.
+                        // Yield, so that a burst of new connections cannot starve other tasks.
                         task_server.shard.yield_now().await;
                     }
                     Err(error) => {
@@ -57,7 +57,7 @@ pub(crate) fn start(server: &Rc<ShardServer>, socket: OwnedFd) -> io::Result<()>
     Ok(())
 }
 
-/// A socket that accepts.
+/// A listening socket and its epoll registration.
 struct Listener {
     registration: PollerRegistration,
     socket: OwnedFd,
@@ -96,7 +96,8 @@ pub(crate) fn spawn_timeout_task(server: &Rc<ShardServer>) {
     });
 }
 
-/// Stops to accept when the word is given: see [`Lives::stop`].
+/// Spawns a task that begins the shard's shutdown when `stopped` fires: see
+/// [`ConnectionTracker::stop`].
 pub(crate) fn spawn_shutdown_task(server: &Rc<ShardServer>, stopped: oneshot::Receiver<()>) {
     let task_server = Rc::clone(server);
     server.shard.spawn(async move {
@@ -106,8 +107,8 @@ pub(crate) fn spawn_shutdown_task(server: &Rc<ShardServer>, stopped: oneshot::Re
     });
 }
 
-/// Looks after the members of groups that are silent, until the engine closes: nobody else gets
-/// their partitions otherwise.
+/// Spawns a task that removes silent members from their groups, so that their partitions are
+/// reassigned. It runs until the engine closes.
 pub(crate) fn spawn_member_expiry_task(server: &Rc<ShardServer>) {
     let task_server = Rc::clone(server);
     server.shard.spawn(async move {
@@ -144,11 +145,11 @@ fn serve(server: &Rc<ShardServer>, accepted: OwnedFd) {
     }
 }
 
-/// Serves the connections that move here, until the engine closes: also while the broker stops, as
-/// they have to be ended in order like all others.
+/// Spawns a task that serves the connections that migrate to this shard. It keeps running during
+/// shutdown, because those connections must be closed gracefully too.
 ///
 /// # Errors
-/// There is no descriptor left.
+/// No file descriptor is available.
 pub(crate) fn spawn_migration_receiver(server: &Rc<ShardServer>) -> io::Result<()> {
     let queue = MigrationQueue::new()?;
     let registration = server.poller.add(queue.as_fd())?;
@@ -172,7 +173,8 @@ fn adopt_migrated(
     server.counters().migrated_in.add(1);
     let tracked = server.connections.track();
     tracked.activity().set_unauthenticated(session.user().is_none());
-    // Not idle: a stop must leave it the time to take the answer that it was sent last.
+    // Do not start as idle: shutdown would then close the connection before its client has read the
+    // last response.
     tracked.activity().start_serving();
     match socket.attach(&server.poller, Rc::clone(tracked.activity())) {
         Ok(socket) => spawn_connection(server, tracked, socket, session),
@@ -180,7 +182,7 @@ fn adopt_migrated(
     }
 }
 
-/// Serves a connection until it has left, or until the word comes that it has to end.
+/// Spawns the task that serves a connection until it closes, migrates, or is signalled to close.
 fn spawn_connection(
     server: &Rc<ShardServer>,
     tracked: TrackedConnection,
@@ -198,7 +200,7 @@ fn spawn_connection(
     });
 }
 
-/// Counts and tells how a connection has left this shard.
+/// Counts and logs how a connection left this shard.
 fn record_exit(
     server: &ShardServer,
     peer: SocketAddr,

@@ -1,12 +1,17 @@
 //! Migrates a connection to the shard that owns the partition which it keeps using.
 //!
-//! The kernel assigns connections to shards at random. A request for another shard's partition costs two
-//! wake-ups, and its bytes move between the CPUs' caches. After [`RUN`] consecutive requests for one such
-//! partition, the connection therefore migrates between two frames, with its login and its unread input.
+//! The kernel assigns connections to shards at random. A request for another shard's partition
+//! costs two
+//! wake-ups, and its bytes move between the CPUs' caches. After [`STREAK_LEN`] consecutive requests
+//! for one such
+//! partition, the connection therefore migrates between two frames, with its login and its unread
+//! input.
 //! The client notices nothing.
 //!
-//! The socket I/O of a busy partition must still be spread over all shards. Each partition therefore has
-//! [`SLOTS`] slots for migrated connections, and a connection with longer requests takes more of them.
+//! The socket I/O of a busy partition must still be spread over all shards. Each partition
+//! therefore has
+//! [`SLOTS_PER_PARTITION`] slots for migrated connections, and a connection with longer requests
+//! takes more of them.
 
 use std::collections::HashMap;
 use std::io;
@@ -20,36 +25,39 @@ use crate::net::socket::DetachedSocket;
 use crate::session::Session;
 use crate::sync::lock;
 
-/// Requests in a row that move a connection. Enough that a move, a few system calls, pays.
+/// The number of consecutive requests for one partition that trigger a migration. It is high enough
+/// to amortise the few system calls that a migration costs.
 const STREAK_LEN: u32 = 64;
 
-/// A connection takes one slot for every so many bytes of its longest request and reply.
+/// A connection takes one slot per this many bytes of its largest request plus reply.
 const SLOT_BYTES: usize = 64 << 10;
 
-/// The slots of one partition.
+/// The number of slots per partition.
 const SLOTS_PER_PARTITION: usize = 4;
 
-/// Which partition a connection keeps asking for.
+/// Tracks which partition a connection keeps using.
 #[derive(Default)]
 pub(crate) struct Affinity {
-    /// Of the request that is being served.
+    /// The partition of the request that is being served.
     current_partition: Option<PartitionId>,
-    /// Of the last ones, and how many they were.
+    /// The partition of the latest consecutive requests, and their count.
     streak: Option<(PartitionId, u32)>,
-    /// The slots that the longest request of that run needs.
+    /// The slots that the largest request of that streak needs.
     slots: usize,
-    /// What it has moved for, until it makes a run for another one.
+    /// The slots of the partition that the connection migrated for. They are held until it
+    /// completes a streak for another partition.
     held_slots: Option<SlotReservation>,
 }
 
 impl Affinity {
-    /// The request that is being served is a send to `partition` or a poll of it.
+    /// Records that the current request is a send to `partition` or a poll of it.
     pub(crate) fn record_request(&mut self, partition: PartitionId) {
         self.current_partition = Some(partition);
     }
 
-    /// Records a request and its reply of `bytes` in all, and returns the partition if that completes a
-    /// run. Requests without a partition, such as heartbeats, neither count nor interrupt a run.
+    /// Records a request and its reply of `bytes` in total, and returns the partition if that
+    /// completes a streak. Requests without a partition, such as heartbeats, neither count nor
+    /// interrupt a streak.
     pub(crate) fn record_response(&mut self, bytes: usize) -> Option<PartitionId> {
         let requested = self.current_partition.take()?;
         let before = self.streak.take().filter(|(partition, _)| *partition == requested);
@@ -65,7 +73,7 @@ impl Affinity {
         (count == STREAK_LEN).then_some(requested)
     }
 
-    /// Takes slots of `partition` for the completed run. Returns false if too few are free.
+    /// Takes slots of `partition` for the completed streak. Returns false if too few are free.
     pub(crate) fn try_take_slots(
         &mut self,
         partition: PartitionId,
@@ -112,13 +120,15 @@ impl Drop for SlotReservation {
     }
 }
 
-/// A connection between two shards. It keeps its seat, so limits and a stop count it.
+/// A connection in transit between two shards. It stays registered, so connection limits and
+/// shutdown still count it.
 pub(crate) struct MigratingConnection {
     pub(crate) socket: DetachedSocket,
     pub(crate) session: Session,
 }
 
-/// Connections on their way to one shard. As a descriptor it is readable while there are any.
+/// The connections that are migrating to one shard. Its eventfd is readable while the queue is not
+/// empty.
 pub(crate) struct MigrationQueue {
     waiting: Mutex<Vec<MigratingConnection>>,
     event: OwnedFd,
@@ -126,22 +136,24 @@ pub(crate) struct MigrationQueue {
 
 impl MigrationQueue {
     /// # Errors
-    /// There is no descriptor left.
+    /// No file descriptor is available.
     pub(crate) fn new() -> io::Result<MigrationQueue> {
         let event = eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?;
         Ok(MigrationQueue { waiting: Mutex::default(), event })
     }
 
-    /// From any thread.
+    /// Queues a connection and wakes the target shard. Any thread may call this.
     pub(crate) fn send(&self, connection: MigratingConnection) {
         lock(&self.waiting).push(connection);
-        // It fails only where the count is full, and each `take` empties that.
+        // The write fails only if the eventfd's counter overflows, and each `take` resets that
+        // counter.
         let _ = rustix::io::write(&self.event, &1_u64.to_le_bytes());
     }
 
-    /// All that have come.
+    /// Removes and returns all queued connections.
     pub(crate) fn take(&self) -> Vec<MigratingConnection> {
-        // Before the list, so that whoever is not on it yet is told of anew. It fails where it is 0.
+        // Reset the eventfd before draining the queue, so that a later connection signals it again.
+        // The read fails harmlessly if the counter is 0.
         let _ = rustix::io::read(&self.event, &mut [0; 8]);
         std::mem::take(&mut lock(&self.waiting))
     }
@@ -161,7 +173,8 @@ mod tests {
     const SECOND_PARTITION: PartitionId = PartitionId::new(0, 0, 2);
     const MIGRATABLE_BYTES_MAX: usize = SLOTS_PER_PARTITION * SLOT_BYTES;
 
-    /// Whole runs in `count` requests, each with a heartbeat behind it.
+    /// Makes `count` requests, each followed by a heartbeat, and returns the number of completed
+    /// streaks.
     fn count_streaks(
         affinity: &mut Affinity,
         partition: PartitionId,

@@ -8,7 +8,7 @@
 //! | `socket` | frames in and out of one connection, plain or encrypted |
 //! | `tcp` | the system calls of one connection |
 //! | `tls` | certificates, and the encryption of a connection |
-//! | `sockets` | readiness notification for all sockets of a shard |
+//! | `poller` | readiness notification for all sockets of a shard |
 //! | `migration` | moves a connection to the shard that owns the partition it uses |
 
 mod connection;

@@ -1,11 +1,12 @@
-//! The sockets of a shard: one epoll set, and a task that wakes whoever waits for one of them.
+//! Readiness notification for a shard's sockets: one epoll set, and a task that wakes the tasks
+//! waiting on them.
 //!
-//! The set is asked without waiting as long as there is something, and between the answers whoever
-//! was woken has his turn. Only when there is nothing the shard's reactor waits for the set as a
-//! whole: a busy shard pays one system call for all its sockets that are ready, and none for each.
+//! While events keep arriving, the task polls the set without blocking, and yields in between so
+//! that the woken tasks run. When there are none, the shard's reactor waits on the epoll
+//! descriptor. A busy shard thus pays one system call for all ready sockets instead of one each.
 //!
-//! The kernel tells of a change once. What it has told is remembered until a call has found the
-//! socket empty, or full.
+//! The set is edge-triggered, so readiness is remembered until a system call finds the socket empty
+//! or full.
 
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
@@ -19,42 +20,43 @@ use rustix::buffer::spare_capacity;
 use rustix::event::{Timespec, epoll};
 use rustix::io::Errno;
 
-/// Changes that are asked for at once.
+/// The limit on events per `epoll_wait` call.
 const EVENTS_MAX: usize = 256;
 
-/// Rounds in a row without the reactor, which has the disk's answers.
+/// The limit on consecutive polls without entering the reactor, which delivers disk completions.
 const CONSECUTIVE_POLLS_MAX: u32 = 8;
 
-/// The sockets of one shard. Local to its thread.
+/// The epoll set of one shard. It is local to the shard's thread.
 pub(crate) struct SocketPoller {
     epoll: OwnedFd,
     table: RefCell<ReadinessTable>,
 }
 
-/// Sockets by the number that the kernel tells of them. A number is used again: who has it then
-/// looks once for nothing.
+/// The sockets' readiness, indexed by their epoll token. Tokens are reused, so a stale event can
+/// cause one harmless spurious wake-up.
 #[derive(Default)]
 struct ReadinessTable {
     slots: Vec<Option<Rc<SocketReadiness>>>,
     free: Vec<usize>,
 }
 
-/// What is known of one socket.
+/// The readiness of one socket.
 struct SocketReadiness {
     reads: DirectionReadiness,
     writes: DirectionReadiness,
-    /// The other side has ended: whatever is left has been told of for the last time.
+    /// Whether the peer has hung up or the socket has failed. No further event will arrive, so the
+    /// socket stays ready.
     has_hung_up: Cell<bool>,
 }
 
-/// One direction.
+/// The readiness for either reading or writing.
 struct DirectionReadiness {
-    /// As long as nobody has found out that it is not.
+    /// True until a system call shows that the socket is not ready.
     is_ready: Cell<bool>,
     waker: RefCell<Option<Waker>>,
 }
 
-/// A socket in the set, until this is dropped.
+/// A socket's registration with the poller, until this is dropped.
 pub(crate) struct PollerRegistration {
     poller: Rc<SocketPoller>,
     token: usize,
@@ -62,19 +64,19 @@ pub(crate) struct PollerRegistration {
 }
 
 impl SocketPoller {
-    /// An empty set that nobody looks into.
+    /// Creates an empty set, without a task that polls it.
     ///
     /// # Errors
-    /// There is no descriptor left.
+    /// No file descriptor is available.
     pub(crate) fn new() -> io::Result<Rc<SocketPoller>> {
         let epoll = epoll::create(epoll::CreateFlags::CLOEXEC)?;
         Ok(Rc::new(SocketPoller { epoll, table: RefCell::default() }))
     }
 
-    /// An empty set; `shard` wakes who waits for its sockets, until the engine closes.
+    /// Creates an empty set, and spawns a task on `shard` that polls it until the engine closes.
     ///
     /// # Errors
-    /// There is no descriptor left.
+    /// No file descriptor is available.
     pub(crate) fn start(shard: &ShardContext) -> io::Result<Rc<SocketPoller>> {
         let sockets = SocketPoller::new()?;
         let (context, watched) = (shard.clone(), Rc::clone(&sockets));
@@ -82,10 +84,10 @@ impl SocketPoller {
         Ok(sockets)
     }
 
-    /// Adds `socket`, which does not block. It leaves the set when it is closed.
+    /// Registers the non-blocking `socket`. Closing the socket removes it from the set.
     ///
     /// # Errors
-    /// The kernel's: no memory, or too many in all sets.
+    /// The kernel is out of memory, or its limit on epoll watches was reached.
     pub(crate) fn add(self: &Rc<Self>, socket: BorrowedFd<'_>) -> io::Result<PollerRegistration> {
         use epoll::EventFlags;
         let side = || DirectionReadiness { is_ready: Cell::new(true), waker: RefCell::default() };
@@ -116,7 +118,8 @@ impl SocketPoller {
         }
     }
 
-    /// Asks what has changed, into `changes`, and wakes who waits for it.
+    /// Collects pending events in `events` without blocking, and wakes the tasks that wait for
+    /// them.
     pub(crate) fn poll_events(&self, events: &mut Vec<epoll::Event>) {
         events.clear();
         let now = Timespec { tv_sec: 0, tv_nsec: 0 };
@@ -125,11 +128,12 @@ impl SocketPoller {
         events.iter().for_each(|event| self.dispatch(event));
     }
 
-    /// Lets the reactor wait for the set.
+    /// Waits in the shard's reactor until the epoll set has events.
     async fn wait(&self, shard: &ShardContext) {
         match shard.readable(self.epoll.as_fd()) {
             Ok(readable) => readable.await,
-            // Without a descriptor for it: others end, and give theirs back.
+            // No descriptor is available for the wait. Sleep instead, until closing connections
+            // free one.
             Err(_) => shard.sleep(std::time::Duration::from_millis(1)).await,
         }
     }
@@ -188,15 +192,15 @@ impl DirectionReadiness {
 }
 
 impl PollerRegistration {
-    /// Takes `socket`, which is the watched one and stays open, out of the set.
+    /// Removes the registered `socket` from the set without closing it.
     ///
     /// # Errors
-    /// The kernel's.
+    /// `epoll_ctl` failed.
     pub(crate) fn deregister(self, socket: BorrowedFd<'_>) -> io::Result<()> {
         Ok(epoll::delete(&self.poller.epoll, socket)?)
     }
 
-    /// True where nobody knows that there is nothing to receive.
+    /// Whether the socket may have data to receive.
     pub(crate) fn is_readable(&self) -> bool {
         self.readiness.reads.is_ready.get()
     }
@@ -206,18 +210,18 @@ impl PollerRegistration {
         self.readiness.reads.ready().await;
     }
 
-    /// Waits until there may be room to send. One task at a time may wait.
+    /// Waits until the send buffer may have free space. One task at a time may wait.
     pub(crate) async fn writable(&self) {
         self.readiness.writes.ready().await;
     }
 
-    /// A call has found nothing to receive, or less than it had room for.
+    /// Records that a receive would have blocked, or did not fill its buffer.
     pub(crate) fn clear_readable(&self) {
-        // After the end there is no further word of anything.
+        // After a hang-up no further event arrives, so the socket must stay ready.
         self.readiness.reads.is_ready.set(self.readiness.has_hung_up.get());
     }
 
-    /// A call has found no room to send, or less than it wanted.
+    /// Records that the socket's send buffer is full.
     pub(crate) fn clear_writable(&self) {
         self.readiness.writes.is_ready.set(self.readiness.has_hung_up.get());
     }

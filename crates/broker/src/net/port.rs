@@ -9,7 +9,7 @@ use rustix::net::{
     AddressFamily, SocketFlags, SocketType, bind, getsockname, listen, socket_with, sockopt,
 };
 
-/// Connections that wait to be accepted, per shard.
+/// The listen backlog of each shard's socket.
 const BACKLOG: i32 = 4096;
 
 /// An address that is bound and accepts no connections yet.
@@ -26,8 +26,8 @@ impl BoundPort {
         Ok(BoundPort { first_socket, address })
     }
 
-    /// One listening socket per shard. The first listens before it allows sharing, which the kernel
-    /// grants to only one of two brokers that start together.
+    /// Returns one listening socket per shard. The first socket listens before it enables
+    /// `SO_REUSEPORT`, so only one of two brokers that start together gets the port.
     pub(crate) fn listen(self, shards: usize) -> io::Result<Vec<OwnedFd>> {
         listen(&self.first_socket, BACKLOG)?;
         sockopt::set_socket_reuseport(&self.first_socket, true)?;

@@ -1,8 +1,10 @@
-//! One connection's socket on a shard: bytes into memory of ours, views out of the engine's.
+//! A connection's socket on a shard. It receives into the broker's buffers, and sends directly from
+//! the engine's.
 //!
-//! A batch is received into the memory that the engine then takes over: where a frame is too long for
-//! what is received at once, its body has memory of its own, and only what came with the header is
-//! moved there. Views go out by `sendmsg`, many in one call. With TLS both directions are copied.
+//! A batch is received into the buffer that the engine then takes over. If a frame does not fit in
+//! the first read, its body gets its own buffer, and only the bytes that arrived with the header
+//! are copied there. Replies are sent with vectored `sendmsg` calls. With TLS, both directions are
+//! copied.
 
 use std::io;
 use std::net::SocketAddr;
@@ -21,23 +23,23 @@ use crate::net::tls::{TlsStream, is_client_hello};
 use crate::wire::foreign::{ForeignProtocol, LEGACY_PING, LEGACY_REFUSAL};
 use crate::wire::frame::HEADER_LEN;
 
-/// Views of one call to `sendmsg`; the kernel takes 1,024.
+/// The limit on buffers per `sendmsg` call. The kernel allows 1,024.
 const VIEWS_MAX: usize = 64;
 
-/// Memory through which passes what nobody wants.
+/// The size of the scratch buffer for bytes that are discarded.
 const DISCARD_BUFFER_BYTES: usize = 64 << 10;
 
-/// What is received, or encrypted, before others have their turn, bytes.
+/// The bytes that are received or encrypted before yielding to other tasks.
 const YIELD_AFTER_BYTES: usize = 256 << 10;
 
 pub(crate) struct Socket {
     tcp: TcpConnection,
     tls: Option<Box<TlsStream>>,
-    /// Received, and not asked for yet.
+    /// Bytes that were received but not consumed yet.
     received: BytesMut,
 }
 
-/// A connection's socket on no shard.
+/// A connection's socket that is not registered with any shard.
 pub(crate) struct DetachedSocket {
     socket: OwnedFd,
     tls: Option<Box<TlsStream>>,
@@ -45,10 +47,10 @@ pub(crate) struct DetachedSocket {
 }
 
 impl DetachedSocket {
-    /// Goes on among `sockets`.
+    /// Registers the socket with a shard's poller.
     ///
     /// # Errors
-    /// Those of [`Sockets::add`].
+    /// The errors of [`SocketPoller::add`].
     pub(crate) fn attach(
         self,
         poller: &Rc<SocketPoller>,
@@ -60,10 +62,10 @@ impl DetachedSocket {
 }
 
 impl Socket {
-    /// Takes over a connection that does not block.
+    /// Wraps an accepted, non-blocking socket.
     ///
     /// # Errors
-    /// Those of the socket.
+    /// The socket cannot be configured or registered.
     pub(crate) fn new(
         socket: OwnedFd,
         poller: &Rc<SocketPoller>,
@@ -73,11 +75,12 @@ impl Socket {
         DetachedSocket { socket, tls: None, received: BytesMut::new() }.attach(poller, activity)
     }
 
-    /// Performs the TLS handshake. False if the client closes without a byte, as a health check does.
-    /// Handshakes take `turns` to compute, so that a burst of them cannot stall other connections.
+    /// Performs the TLS handshake. Returns false if the client closes without sending a byte, as a
+    /// health check does. The expensive step needs one of `permits`, so that a burst of handshakes
+    /// cannot stall other connections.
     ///
     /// # Errors
-    /// Those of the socket, and of the handshake.
+    /// A socket error, or a failed handshake.
     pub(crate) async fn accept_tls(
         &mut self,
         config: Arc<ServerConfig>,
@@ -91,8 +94,8 @@ impl Socket {
                 return if has_begun { Err(closed()) } else { Ok(false) };
             }
             has_begun = true;
-            // The signature is in the first answer. What follows is cheap, and must not wait behind
-            // the signatures of others.
+            // Only the server's first flight needs a signature. The later steps are cheap, and must
+            // not queue for the signatures of other handshakes.
             tcp.activity.set_queued(true);
             let permit = if has_answered { None } else { Some(permits.acquire(1).await) };
             tcp.activity.set_queued(false);
@@ -114,10 +117,10 @@ impl Socket {
         self.tls.is_some()
     }
 
-    /// Leaves its shard, with what was received and not asked for yet.
+    /// Deregisters the socket from its shard, keeping any unconsumed input.
     ///
     /// # Errors
-    /// Those of the kernel.
+    /// `epoll_ctl` failed.
     pub(crate) fn detach(self) -> io::Result<DetachedSocket> {
         Ok(DetachedSocket { socket: self.tcp.detach()?, tls: self.tls, received: self.received })
     }
@@ -130,11 +133,11 @@ impl Socket {
         self.tcp.local()
     }
 
-    /// Refuses the login of a legacy client, which a heartbeat may precede. If it were only disconnected, it
-    /// would reconnect without end and report nothing.
+    /// Refuses the login of a legacy client, which a heartbeat may precede. If it were only
+    /// disconnected, it would reconnect without end and report nothing.
     ///
     /// # Errors
-    /// Those of the socket.
+    /// A socket error.
     pub(crate) async fn refuse_legacy(&mut self) -> io::Result<()> {
         for _ in 0..2 {
             let request = self.receive_body(LEGACY_PING.len()).await?;
@@ -146,16 +149,17 @@ impl Socket {
         self.close_gracefully().await
     }
 
-    /// Receives the header of a frame; `None` where the other side has ended before its first byte.
+    /// Receives a frame header. Returns `None` if the peer closed the connection before its first
+    /// byte. Cancel-safe.
     ///
     /// # Errors
-    /// Those of the socket; `UnexpectedEof` where it ended in the middle. What was received is kept
-    /// where this is dropped. A stranger's bytes may also be [`Foreign`].
+    /// A socket error, or `UnexpectedEof` within the header. An unauthenticated client's bytes may
+    /// also be rejected as [`ForeignProtocol`].
     pub(crate) async fn receive_header(
         &mut self,
         is_unauthenticated: bool,
     ) -> io::Result<Option<Bytes>> {
-        // Of what came with the last frame, this one has begun.
+        // Bytes that arrived with the previous frame mean that this frame has already begun.
         self.tcp.activity.record_received(self.received.len());
         while self.received.len() < HEADER_LEN {
             if self.receive().await? == 0 {
@@ -176,7 +180,7 @@ impl Socket {
     /// Receives a short body of `len` bytes, without a copy if it arrived with its header.
     ///
     /// # Errors
-    /// Those of [`Socket::receive_exact`].
+    /// The errors of [`Socket::receive_exact`].
     pub(crate) async fn receive_body(&mut self, len: usize) -> io::Result<Bytes> {
         if self.received.len() >= len {
             return Ok(self.received.split_to(len).freeze());
@@ -189,7 +193,7 @@ impl Socket {
     /// Overwrites all of `into` with the next bytes.
     ///
     /// # Errors
-    /// Those of the socket, or `UnexpectedEof`. After an error, or if the future is dropped, the
+    /// A socket error, or `UnexpectedEof`. After an error, or if the future is dropped, the
     /// received bytes are lost and the connection must be closed.
     pub(crate) async fn receive_exact(&mut self, into: &mut [u8]) -> io::Result<()> {
         let mut filled = into.len().min(self.received.len());
@@ -212,7 +216,7 @@ impl Socket {
     /// Receives and discards `len` bytes.
     ///
     /// # Errors
-    /// Those of [`Socket::receive_exact`].
+    /// The errors of [`Socket::receive_exact`].
     pub(crate) async fn skip(&mut self, len: usize) -> io::Result<()> {
         let mut memory = vec![0; DISCARD_BUFFER_BYTES.min(len)];
         for skipped in (0..len).step_by(DISCARD_BUFFER_BYTES) {
@@ -222,7 +226,8 @@ impl Socket {
         Ok(())
     }
 
-    /// Receives something, behind what was received before; 0 at the end.
+    /// Appends more bytes to the receive buffer, and returns the count, or 0 at the end of the
+    /// stream.
     async fn receive(&mut self) -> io::Result<usize> {
         let Some(tls) = &mut self.tls else { return self.tcp.receive(&mut self.received).await };
         decrypt(&self.tcp, tls, &mut self.received, None).await
@@ -235,10 +240,10 @@ impl Socket {
         decrypt(&self.tcp, tls, &mut into, Some(remaining)).await
     }
 
-    /// Sends all of `views`, which are dropped one by one as they are gone.
+    /// Sends all of `views`, and drops each one as soon as it is sent.
     ///
     /// # Errors
-    /// Those of the socket. Not cancel-safe: part of a frame may be gone.
+    /// A socket error. Not cancel-safe, because part of a frame may have been sent.
     pub(crate) async fn send(&mut self, views: Vec<Bytes>) -> io::Result<()> {
         let (mut views, mut encrypted) = (views.into_iter(), 0);
         let mut window: Vec<Bytes> = Vec::with_capacity(VIEWS_MAX.min(views.len()));
@@ -263,11 +268,11 @@ impl Socket {
         }
     }
 
-    /// Says that nothing more is sent, and receives until the other side has ended, too: closed with
-    /// something unread, the connection would be reset, and with it what was sent last.
+    /// Shuts down the write side, and discards input until the peer closes too. Closing with unread
+    /// input would reset the connection, and the client could lose the last response.
     ///
     /// # Errors
-    /// Those of the socket.
+    /// A socket error.
     pub(crate) async fn close_gracefully(&mut self) -> io::Result<()> {
         if let Some(tls) = &mut self.tls {
             tls.close();
@@ -282,7 +287,8 @@ impl Socket {
     }
 }
 
-/// Decrypts something; 0 at the end. `room` is what is missing of a body, or `None` between frames.
+/// Decrypts some bytes, and returns the count, or 0 at the end of the stream. `remaining` is the
+/// missing length of a body, or `None` between frames.
 async fn decrypt(
     tcp: &TcpConnection,
     tls: &mut TlsStream,
@@ -297,9 +303,10 @@ async fn decrypt(
         }
         let buffer = tls.buffer(remaining.unwrap_or(1));
         match std::mem::take(&mut is_idle) {
-            // No part of a frame waits for a quick acknowledgement.
+            // Between frames, wait here so that the receive does not request a TCP quick ACK, which
+            // only helps within a frame.
             true => tcp.readable().await,
-            // Records without data must not keep the shard either.
+            // Yield, so that a stream of empty TLS records cannot monopolise the shard.
             false => yield_now().await,
         }
         if tcp.receive_into(buffer).await? == 0 {
@@ -308,7 +315,7 @@ async fn decrypt(
     }
 }
 
-/// Sends the ciphertext that waits.
+/// Sends all pending ciphertext.
 async fn flush(tcp: &TcpConnection, tls: &mut TlsStream) -> io::Result<()> {
     while tls.has_output() {
         tcp.send(|mut tcp| tls.write(&mut tcp)).await?;
@@ -316,7 +323,7 @@ async fn flush(tcp: &TcpConnection, tls: &mut TlsStream) -> io::Result<()> {
     Ok(())
 }
 
-/// Takes `gone` bytes from the front.
+/// Removes `sent` bytes from the front of `window`.
 fn drop_sent(window: &mut Vec<Bytes>, mut sent: usize) {
     let mut whole = 0;
     for view in window.iter_mut() {
@@ -338,7 +345,7 @@ mod tests {
 
     use super::*;
 
-    /// A connection, its other end, and the set that it is in.
+    /// Returns a connected socket, its peer, and the poller that it is registered with.
     fn connected_pair() -> (Socket, std::net::TcpStream, Rc<SocketPoller>) {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let other = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
@@ -347,13 +354,13 @@ mod tests {
         (Socket::new(accepted, &poller, Rc::default()).unwrap(), other, poller)
     }
 
-    /// Bytes of a frame, each of which says where it is.
+    /// Returns a frame in which each byte is derived from its position.
     fn frame(body: usize) -> Vec<u8> {
         (0..HEADER_LEN + body).map(|at| (at % 251) as u8).collect()
     }
 
-    /// How many bytes of a body were moved behind the call that received them, for a client that
-    /// sends a frame in these pieces.
+    /// Sends a frame in the given `pieces`, and returns how many bytes of its body were copied
+    /// after they were received.
     fn copied_bytes(body: usize, pieces: &[usize]) -> usize {
         let (mut socket, mut other, poller) = connected_pair();
         let frame = frame(body);

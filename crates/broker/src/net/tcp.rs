@@ -19,25 +19,25 @@ use crate::net::poller::{PollerRegistration, SocketPoller};
 
 const SEND_FLAGS: SendFlags = SendFlags::DONTWAIT.union(SendFlags::NOSIGNAL);
 
-/// Silence after which the kernel asks whether the other side is still there. Members of groups are
-/// given up by other means, and sooner.
+/// The idle time before the kernel sends TCP keepalive probes. Silent group members are expired
+/// separately, and sooner.
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(60);
-/// Time between such questions, and how many stay without an answer.
+/// The interval between keepalive probes, and how many may go unacknowledged.
 const KEEPALIVE_PROBES: (Duration, u32) = (Duration::from_secs(10), 6);
-/// Time for which a client may leave an answer unread, milliseconds. What it was sent may be memory
-/// of a shard, and clients wait for their answers half as long.
+/// How long a client may leave a response unread, in milliseconds (`TCP_USER_TIMEOUT`). An unsent
+/// response may hold a shard's buffers, and clients themselves time out after half this time.
 const USER_TIMEOUT_MS: u32 = 60_000;
 
 pub(super) struct TcpConnection {
     registration: PollerRegistration,
     socket: OwnedFd,
-    /// Is told of every byte.
+    /// Records every byte that is received or sent.
     pub(super) activity: Rc<ConnectionActivity>,
 }
 
 /// Sets the options of a new connection.
 pub(super) fn configure(socket: &OwnedFd) -> io::Result<()> {
-    // Answers are whole; there is nothing to gather them with.
+    // Responses are written whole, so Nagle's algorithm has nothing to coalesce.
     sockopt::set_tcp_nodelay(socket, true)?;
     enable_dead_peer_detection(socket)
 }
@@ -65,7 +65,7 @@ impl TcpConnection {
         Ok(SocketAddr::try_from(getsockname(&self.socket)?)?)
     }
 
-    /// Receives something, after what `into` holds; 0 at the end.
+    /// Appends received bytes to `into`, and returns the count, or 0 at the end of the stream.
     pub(super) async fn receive(&self, into: &mut BytesMut) -> io::Result<usize> {
         let before = into.len();
         loop {
@@ -99,7 +99,8 @@ impl TcpConnection {
             .await
     }
 
-    /// Repeats `receive`, which has `room` bytes for the rest of a message, until it succeeds.
+    /// Repeats `receive`, whose buffer has `capacity` bytes for the rest of a message, until it
+    /// succeeds.
     async fn receive_more(
         &self,
         capacity: usize,
@@ -120,7 +121,8 @@ impl TcpConnection {
         }
     }
 
-    /// What a call to receive has brought, where it is not to be made again.
+    /// Handles the result of a receive call. Returns the byte count, or `None` if the call must be
+    /// retried.
     fn handle_receive_result(
         &self,
         got: Result<usize, Errno>,
@@ -143,7 +145,7 @@ impl TcpConnection {
         }
     }
 
-    /// Repeats `send` until the socket takes something, and returns how much.
+    /// Repeats `send` until the socket accepts some bytes, and returns the count.
     pub(super) async fn send(
         &self,
         mut send: impl FnMut(&TcpConnection) -> io::Result<usize>,
@@ -191,7 +193,7 @@ impl Write for &TcpConnection {
     }
 }
 
-/// Lets the kernel end a connection whose other side is not there any more, or does not read.
+/// Makes the kernel close a connection whose peer has disappeared or does not read.
 fn enable_dead_peer_detection(socket: impl AsFd) -> io::Result<()> {
     let socket = socket.as_fd();
     sockopt::set_socket_keepalive(socket, true)?;

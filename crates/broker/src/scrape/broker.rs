@@ -1,4 +1,4 @@
-//! The broker's counters as metrics. Their names stand in `docs/broker.md`.
+//! Exports the broker's counters as metrics. `docs/broker.md` lists their names.
 
 use std::sync::atomic::Ordering;
 use std::time::UNIX_EPOCH;
@@ -136,7 +136,7 @@ fn put_shard(families: &MetricFamilies, number: usize, counters: &ShardCounters)
         each(CONNECTIONS_CLOSED, "why", why, count);
     }
     for &(operation, name) in Operation::ALL {
-        // Those are questions, which follow.
+        // Non-replicated requests are counted per query code below.
         if operation != Operation::NonReplicated {
             each(REQUESTS, "command", name, &counters.operations.0[usize::from(operation as u8)]);
         }

@@ -1,4 +1,4 @@
-//! Consumer lag, and the bytes that it keeps from retention.
+//! Metrics for consumer lag, and for the bytes that it blocks retention from deleting.
 
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, HashMap};

@@ -1,5 +1,5 @@
-//! What the connections of a shard have counted. One thread writes, others may look: a load and a
-//! store, no locked instruction.
+//! The connection and request counters of a shard. Only the shard's thread writes them, so an
+//! increment is a load and a store rather than a locked instruction. Other threads may read them.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -9,7 +9,7 @@ use crate::limits::{BudgetStats, CloseReason};
 use crate::wire::operation::{Operation, Query};
 use crate::wire::status::Status;
 
-/// A number that one thread counts up.
+/// A counter with a single writer thread.
 #[derive(Default)]
 pub(crate) struct LocalCounter(AtomicU64);
 
@@ -23,16 +23,16 @@ impl LocalCounter {
     }
 }
 
-/// How a login went.
+/// The result of a login attempt.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum LoginResult {
     Succeeded,
     Refused,
-    /// Nobody looked at it: too many wait, or have failed from there.
+    /// The login was not checked, because too many are queued or have failed from its address.
     Busy,
 }
 
-/// Why a connection ended, with the word of its metric.
+/// The reasons why a connection ends, each with its metric label.
 pub(super) const CLOSE_REASONS: [(&str, Option<CloseReason>); 8] = [
     ("client", None),
     ("error", None),
@@ -44,7 +44,7 @@ pub(super) const CLOSE_REASONS: [(&str, Option<CloseReason>); 8] = [
     ("handshake", Some(CloseReason::Handshake)),
 ];
 
-/// Of one shard. On lines of its own, so that shards do not take them from each other.
+/// The counters of one shard. They are aligned so that shards share no cache line.
 #[derive(Default)]
 #[repr(align(128))]
 pub(crate) struct ShardCounters {
@@ -52,27 +52,27 @@ pub(crate) struct ShardCounters {
     pub(crate) refused: LocalCounter,
     /// Connections taken over from other shards.
     pub(crate) migrated_in: LocalCounter,
-    /// In the order of [`ENDS`].
+    /// In the order of [`CLOSE_REASONS`].
     pub(super) closed: [LocalCounter; CLOSE_REASONS.len()],
     pub(crate) received_bytes: LocalCounter,
     pub(crate) sent_bytes: LocalCounter,
-    /// Frames without an answer.
+    /// Frames that were ignored because their header is invalid.
     pub(crate) ignored_frames: LocalCounter,
-    /// By the number of the operation.
+    /// Requests, indexed by operation code.
     pub(super) operations: CounterArray<256>,
-    /// In the order of [`Query::ALL`]; the last one is for all that are none.
+    /// Queries, in the order of [`Query::ALL`]. The last element counts unknown codes.
     pub(super) queries: [LocalCounter; Query::ALL.len() + 1],
     /// In the order of [`Status::ALL`].
     pub(super) errors: CounterArray<{ Status::ALL.len() }>,
     pub(crate) evictions: LocalCounter,
-    /// In the order of [`Login`].
+    /// In the order of [`LoginResult`].
     pub(super) logins: [LocalCounter; 3],
     pub(crate) frame_budget: Arc<BudgetStats>,
     pub(crate) reply_budget: Arc<BudgetStats>,
     pub(crate) topics: RecentTraffic,
 }
 
-/// More counts than an array has a default for.
+/// An array of counters. The wrapper provides `Default`, which arrays have only up to 32 elements.
 pub(super) struct CounterArray<const N: usize>(pub(super) [LocalCounter; N]);
 
 impl<const N: usize> Default for CounterArray<N> {
@@ -82,7 +82,7 @@ impl<const N: usize> Default for CounterArray<N> {
 }
 
 impl ShardCounters {
-    /// A request that has an answer.
+    /// Counts a request with a valid header.
     pub(crate) fn record_request(&self, operation: Operation, code: u32) {
         if operation != Operation::NonReplicated {
             return self.operations.0[usize::from(operation as u8)].add(1);
@@ -91,7 +91,7 @@ impl ShardCounters {
         self.queries[index.unwrap_or(Query::ALL.len())].add(1);
     }
 
-    /// An answer that is an error.
+    /// Counts an error response.
     pub(crate) fn record_error(&self, code: u32) {
         if let Some(index) = Status::ALL.iter().position(|status| status.0 == code) {
             self.errors.0[index].add(1);
@@ -102,7 +102,8 @@ impl ShardCounters {
         self.logins[how as usize].add(1);
     }
 
-    /// A connection is over: by its client (`Ok`), by this broker, or by an error.
+    /// Counts a closed connection: `Ok` if the client closed it, `Err(Some(_))` if the broker did,
+    /// and `Err(None)` after an error.
     pub(crate) fn closed(&self, how: Result<(), Option<CloseReason>>) {
         let index = match how {
             Ok(()) => 0,

@@ -26,10 +26,10 @@ use crate::sync::lock;
 /// Each connection gets a thread, up to this many. Beyond that, the accepting thread serves it.
 const THREADS_MAX: usize = 32;
 
-/// Longest request, bytes.
+/// The maximum size of a request in bytes.
 const REQUEST_MAX: usize = 8 << 10;
 
-/// Time for a request to come, and for an answer to be taken.
+/// The time limit for receiving a request, and for sending a response.
 const IO_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long a request waits for the shards' statistics.
@@ -45,7 +45,7 @@ struct Inner {
     listener: TcpListener,
     io_timeout: Duration,
     started_at: Instant,
-    /// The partitions that are opened, and all that are to be.
+    /// The progress of recovery: the number of opened partitions, and the total.
     progress: Mutex<Option<(usize, usize)>>,
     started: OnceLock<RunningBroker>,
     is_stopped: AtomicBool,
@@ -63,7 +63,8 @@ struct RunningBroker {
 type Response = (&'static str, &'static str, String);
 
 impl MetricsServer {
-    /// Serves on `listener`. It reports a broker that is starting until [`Exporter::started`] is called.
+    /// Serves on `listener`. It reports a broker that is starting until
+    /// [`MetricsServer::set_started`] is called.
     ///
     /// # Errors
     /// A thread cannot be started.
@@ -107,7 +108,7 @@ impl MetricsServer {
         self.inner.started.get_or_init(|| RunningBroker { client, shared, engine_metrics, topics });
     }
 
-    /// Where it listens.
+    /// The address that the server listens on.
     pub(crate) fn address(&self) -> SocketAddr {
         self.address
     }
@@ -295,7 +296,7 @@ impl RunningBroker {
     }
 }
 
-/// What `future` answers, where it does so in time.
+/// Blocks on `future`, and returns `None` if it does not complete within `time`.
 fn block_on_with_timeout<T>(time: Duration, future: impl Future<Output = T>) -> Option<T> {
     struct Unpark(Thread);
     impl Wake for Unpark {

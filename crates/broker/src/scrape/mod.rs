@@ -4,8 +4,8 @@
 //! | --- | --- |
 //! | `counters` | per-shard connection and request counters |
 //! | `broker` | the broker's and the process's metrics |
-//! | `cluster` | those of a node of a cluster |
-//! | `consumers` | consumer lag, and what it keeps from retention |
+//! | `cluster` | the metrics of a cluster node |
+//! | `consumers` | consumer lag, and the bytes that it blocks retention from deleting |
 //! | `topics` | each topic's size and traffic |
 //! | `traffic` | per-shard counts of each topic's messages |
 //! | `recorder` | the engine's metrics |

@@ -3,10 +3,10 @@
 use corelog::streams::{OptionDescription, OptionKeys, OptionScope};
 use serde_json::{Value, json};
 
-/// An encoded value begins with its kind and its length.
+/// The position of the data in an encoded value, after its kind and its length.
 const VALUE_DATA_POSITION: usize = 5;
 
-/// `None` for an unknown scope.
+/// Returns the options of `scope` as JSON, or `None` for an unknown scope.
 pub(super) fn describe(scope: &str) -> Option<String> {
     let scope = match scope {
         "topic" => OptionScope::Topic,

@@ -20,7 +20,7 @@ pub(super) struct EngineMetrics {
 }
 
 impl EngineMetrics {
-    /// Adds what is new in `stats` and renders the totals.
+    /// Adds the changes in `stats` since the last call, and renders the totals.
     pub(super) fn render(&mut self, stats: &EngineStats) -> String {
         with_local_recorder(&self.recorder, || self.publisher.publish(stats));
         let mut text = self.recorder.families.render();

@@ -49,8 +49,9 @@ impl MetricFamilies {
     }
 }
 
-/// Prepares a label value for the exporter. That escapes quotes and newlines, but takes backslashes to be
-/// escaped already. The format has no escape for other control characters, so they become text like `\u{1b}`.
+/// Prepares a label value for the exporter. The exporter escapes quotes and newlines, but assumes
+/// that backslashes are already escaped. The format has no escape for other control characters, so
+/// they become text like `\u{1b}`.
 fn escape(value: &str) -> String {
     let mut escaped = String::with_capacity(value.len());
     for char in value.chars() {

@@ -66,11 +66,11 @@ const AGGREGATED: Metric = (
 const HALF_LIFE: Duration = Duration::from_secs(300);
 const OTHER_LABELS: [(&str, &str); 2] = [("stream", "other"), ("topic", "other")];
 
-/// What is kept from one scrape to the next.
+/// The per-topic state that is kept between scrapes.
 #[derive(Default)]
 pub(super) struct TopicMetrics {
     topics: BTreeMap<TopicKey, TopicState>,
-    /// The traffic of topics while they were not listed.
+    /// The traffic of topics while they had no series of their own.
     other: Traffic,
     last_scrape: Option<Instant>,
 }
@@ -82,7 +82,7 @@ struct TopicState {
     partitions: u64,
     size: Size,
     by_size: Rank,
-    /// Its traffic while it was listed.
+    /// The topic's traffic while it had its own series.
     traffic: Traffic,
     by_traffic: Rank,
 }
@@ -97,13 +97,13 @@ struct Size {
 #[derive(Default)]
 struct Rank {
     weight: u64,
-    /// `None` until the topic's first scrape.
+    /// Whether the topic has its own series. `None` until its first scrape.
     is_listed: Option<bool>,
 }
 
 impl TopicMetrics {
-    /// Takes the traffic that the shards have counted, and sets the series. `figures` are sorted, and are
-    /// `None` if a shard has not responded.
+    /// Collects the traffic that the shards have counted, and sets the series. `partition_stats` is
+    /// sorted, and is `None` if a shard has not responded.
     pub(super) fn put(
         &mut self,
         families: &MetricFamilies,
@@ -111,7 +111,8 @@ impl TopicMetrics {
         shared: &SharedState,
         partition_stats: Option<&[(PartitionId, Figures)]>,
     ) {
-        // Before the catalog is read, so that a topic which it lacks is known to be deleted.
+        // Collect the traffic before reading the catalog, so that a topic missing from the catalog
+        // is known to be deleted.
         let mut recent = BTreeMap::<TopicKey, Traffic>::new();
         for (key, traffic) in shared.counters.iter().flat_map(|shard| shard.topics.take()) {
             *recent.entry(key).or_default() += traffic;
@@ -182,8 +183,8 @@ impl TopicMetrics {
         }
         select_heaviest(self.topics.values_mut().map(|topic| &mut topic.by_traffic), listed_max);
         for ((key, topic), was_aggregated) in self.topics.iter_mut().zip(was_aggregated) {
-            // `rate()` does not see the first value of a series, so one that takes over from `other`
-            // counts from the next scrape.
+            // Prometheus's `rate()` misses the first value of a series. A topic that leaves `other`
+            // therefore counts in its own series only from the next scrape.
             let is_own = topic.by_traffic.is_listed == Some(true) && !was_aggregated;
             let total = if is_own { &mut topic.traffic } else { &mut self.other };
             *total += recent.get(key).copied().unwrap_or_default();
@@ -233,14 +234,15 @@ impl TopicMetrics {
         }
         put_size(&OTHER_LABELS, other);
         put_traffic(&OTHER_LABELS, self.other);
-        // No topic has an empty name.
+        // Empty names cannot collide with a real topic.
         put_info(OTHER_LABELS, ["", ""]);
         families.put(AGGREGATED, &[("what", "size")], without_size);
         families.put(AGGREGATED, &[("what", "traffic")], without_traffic);
     }
 }
 
-/// Lists the `max` heaviest. A listed topic counts double, so that similar ones do not keep changing places.
+/// Gives the `max` heaviest topics their own series. The weight of an already listed topic counts
+/// double, so that similar topics do not keep swapping.
 fn select_heaviest<'a>(ranks: impl Iterator<Item = &'a mut Rank>, max: usize) {
     let mut ranks = Vec::from_iter(ranks);
     ranks.sort_by_key(|rank| match rank.is_listed {
@@ -261,8 +263,8 @@ mod tests {
         let keys = [0, 1].map(|topic| TopicKey { stream: 0, topic, created_us: 1 });
         let (mut all, mut now) = (TopicMetrics::default(), Instant::now());
         all.topics.extend(keys.map(|key| (key, TopicState::default())));
-        // Half-lives since the last scrape, new bytes of each topic, the listed topic, then each topic's
-        // counter and that of `other`.
+        // The columns are: half-lives since the last scrape, each topic's new bytes, the expected
+        // listed topic, and the expected counters of both topics and `other`.
         for (half_lives, bytes, listed, counters) in [
             (0, [100, 50], 0, [100, 0, 50]),
             (0, [0, 150], 0, [100, 0, 200]),

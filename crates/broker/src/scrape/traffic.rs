@@ -9,7 +9,7 @@ use std::sync::Mutex;
 
 use crate::sync::lock;
 
-/// One topic, distinct from every other that had or will have its ids.
+/// Identifies a topic. The creation time distinguishes it from other topics that reuse its ids.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct TopicKey {
     pub(crate) stream: u32,
@@ -45,15 +45,17 @@ impl AddAssign for Traffic {
     }
 }
 
-/// What one shard has counted since the last scrape, which holds the lock only to take the map.
+/// The traffic that one shard has counted since the last scrape. A scrape holds the lock only to
+/// take the map.
 ///
-/// There is one entry per pair of ids, so deleted topics do not accumulate if nobody scrapes.
+/// There is one entry per pair of ids, so deleted topics do not accumulate if metrics are never
+/// scraped.
 #[derive(Default)]
 pub(crate) struct RecentTraffic(Mutex<BTreeMap<(u32, u32), (TopicKey, Traffic)>>);
 
 impl RecentTraffic {
-    /// Counts a request. If another topic with the same ids has an entry, `exists` tells whether the
-    /// request's topic is the current one.
+    /// Counts a request. If another topic with the same ids has an entry, `exists` returns whether
+    /// the request's topic is the current one.
     pub(crate) fn add(&self, key: TopicKey, more: Traffic, exists: impl FnOnce() -> bool) {
         let mut topics = lock(&self.0);
         let entry = topics.entry((key.stream, key.topic)).or_insert((key, Traffic::default()));

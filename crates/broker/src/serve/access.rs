@@ -18,14 +18,14 @@ use crate::wire::status::{Failure, Status};
 /// A stream, and possibly a topic in it.
 type ResourcePath<'a> = (Identifier<'a>, Option<Identifier<'a>>);
 
-/// A request is allowed. If by a grant on one stream or topic, it must not reach another that takes that
-/// id or name before the request is carried out.
+/// Proof that a request is authorised. If a grant on one stream or topic authorised it, the request
+/// must not reach another one that takes over that id or name before it is executed.
 #[derive(Clone, Copy)]
 pub(super) struct AccessPermit<'a>(Option<(ResourcePath<'a>, Resolved)>);
 
 impl AccessPermit<'_> {
-    /// Checks that it extends to the topic with these ids; if not, the client asks again. Pin the shard
-    /// first.
+    /// Checks that the permit covers the topic with these ids; otherwise the client must retry. Pin
+    /// the shard before calling this.
     pub(super) fn confirm(
         self,
         server: &ShardServer,
@@ -44,7 +44,7 @@ impl AccessPermit<'_> {
             .is_none_or(|((stream, topic), was)| server.router.resolve(stream, topic) == Some(was))
     }
 
-    /// The catalog, for changes that are made only while the permit holds.
+    /// Returns a catalog handle that applies changes only while the permit is still valid.
     pub(super) fn guarded_catalog(self, server: &ShardServer) -> Cow<'_, Catalog> {
         self.0.map_or(Cow::Borrowed(&server.catalog), |((stream, topic), resolved)| {
             Cow::Owned(server.catalog.only_if(stream.into(), topic.map(Into::into), resolved))
@@ -52,7 +52,7 @@ impl AccessPermit<'_> {
     }
 }
 
-/// The permit for a request, or the answer that refuses it.
+/// Authorises a request. Returns its permit, or the response that refuses it.
 pub(super) fn authorize<'a>(
     server: &ShardServer,
     session: &Session,
@@ -97,7 +97,8 @@ fn subject_path(subject: Subject, body: &[u8]) -> Option<ResourcePath<'_>> {
     Some((stream, Some(topic)))
 }
 
-/// `status`, in the place where clients expect it for `command`.
+/// Returns a response with `status` in the header or in the result section, wherever clients expect
+/// it for `command`.
 fn refusal(command: Command, status: Status) -> Response {
     match command {
         Command::Operation(operation) if !operation.is_partition_write() => {
@@ -107,8 +108,8 @@ fn refusal(command: Command, status: Status) -> Response {
     }
 }
 
-/// What any user gets for a stream or topic that does not exist. The handler is not asked, because one
-/// may be created meanwhile.
+/// The response that any user gets for a stream or topic that does not exist. The handler is not
+/// called, because the stream or topic might be created meanwhile.
 fn not_found_response(command: Command, status: Status) -> Response {
     use Query::{GetConsumerOffset, GetStream, GetTopic, GetTopics, SyncConsumerGroup};
     match command {
@@ -123,7 +124,7 @@ fn not_found_response(command: Command, status: Status) -> Response {
     }
 }
 
-/// Brings the session's user up to date, and takes it out of the groups that it may no longer use.
+/// Refreshes the session's user, and removes the client from the groups that it may no longer use.
 pub(super) fn refresh(server: &ShardServer, session: &mut Session) {
     let Some(login) = &mut session.login else { return };
     if !login.principal.refresh(&server.shared.users) {

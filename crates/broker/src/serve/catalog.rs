@@ -12,8 +12,8 @@ use corelog::stats::{Figures, Scope};
 use corelog::streams::{Catalog, OptionKeys, TopicInfo, TopicOptions};
 use corelog::{PartitionId, TopicConfig};
 
-/// What there is in partitions, and in the topics and streams of them. Summed up once: there may be
-/// thousands of streams, and other connections wait.
+/// Partition statistics, with totals per topic and stream. The totals are computed in one pass,
+/// because there may be thousands of streams and this blocks the shard.
 #[derive(Default)]
 struct UsageStats {
     partitions: HashMap<PartitionId, Figures>,
@@ -90,7 +90,7 @@ pub(super) async fn create_topic(
         .map_err(|error| status::from_change_error(&error.into()))?;
     let created = catalog.create_topic(stream, name, options).await;
     let (stream, topic) = created.map_err(|e| server.change_failure(&e))?;
-    // Somebody may have deleted it meanwhile.
+    // Another client may have deleted the topic meanwhile.
     let created = server
         .catalog
         .topic(stream, topic)
@@ -107,8 +107,8 @@ pub(super) async fn update_topic(
 ) -> HandlerResult {
     let UpdateTopic { topic: TopicPath { stream, topic }, name, options } =
         UpdateTopic::decode(body)?;
-    // What no topic could be given is told before it is asked which topic that is: the reference
-    // server looks in this order.
+    // Report options that are invalid for any topic before looking up the topic, as the reference
+    // server does.
     if let Err(error) = TopicOptions::from(TopicConfig::default()).patched(&options)
         && matches!(
             error,
@@ -138,7 +138,7 @@ pub(super) async fn purge_topic(
     change_response(server, catalog.purge_topic(stream, topic).await)
 }
 
-/// Nothing where there is no such stream.
+/// GET_STREAM. The response is empty if the stream does not exist.
 pub(super) async fn get_stream(
     server: &ShardServer,
     keys: OptionKeys,
@@ -150,7 +150,8 @@ pub(super) async fn get_stream(
     let held = collect_usage(server, Scope::Stream(info.id)).await?;
     let topics = server.catalog.topics(info.id).unwrap_or_default();
     let mut out = Vec::new();
-    // As many as follow: one may have come or gone since the stream was looked up.
+    // Count the topics that are actually listed, because one may have been created or deleted since
+    // the stream was looked up.
     let topics_count = u32::try_from(topics.len()).expect("4,096 at most");
     response::encode_stream(&mut out, &info, topics_count, held.stream(info.id));
     topics.iter().for_each(|topic| put_header(&mut out, keys, topic, &held));
@@ -166,7 +167,7 @@ pub(super) async fn get_streams(server: &ShardServer) -> HandlerResult {
     Ok(Response::success(out))
 }
 
-/// Nothing where there is no such topic.
+/// GET_TOPIC. The response is empty if the topic does not exist.
 pub(super) async fn get_topic(
     server: &ShardServer,
     keys: OptionKeys,
@@ -179,7 +180,7 @@ pub(super) async fn get_topic(
     Ok(Response::success(out))
 }
 
-/// None where there is no such stream.
+/// GET_TOPICS. The list is empty if the stream does not exist.
 pub(super) async fn get_topics(
     server: &ShardServer,
     keys: OptionKeys,
@@ -200,7 +201,7 @@ fn put_header(out: &mut Vec<u8>, keys: OptionKeys, info: &TopicInfo, held: &Usag
     response::encode_topic_header(out, keys, info, held.topic(info));
 }
 
-/// A topic with its partitions; without what they hold where it was made just now.
+/// Encodes a topic and its partitions. The statistics are `None` for a topic that was just created.
 fn put_topic(out: &mut Vec<u8>, keys: OptionKeys, info: &TopicInfo, held: Option<&UsageStats>) {
     match held {
         Some(held) => put_header(out, keys, info, held),
@@ -223,7 +224,7 @@ async fn collect_usage(server: &ShardServer, scope: Scope) -> Result<UsageStats,
     Ok(UsageStats::from_partitions(stats))
 }
 
-/// Streams and users have no options.
+/// Rejects any option, because streams and users have none.
 pub(super) fn reject_options(options: &OptionsBlock<'_>) -> Result<(), Failure> {
     match options.iter().next() {
         None => Ok(()),
@@ -231,7 +232,7 @@ pub(super) fn reject_options(options: &OptionsBlock<'_>) -> Result<(), Failure> 
     }
 }
 
-/// A change that has nothing to tell.
+/// Converts the result of a change whose response has no payload.
 pub(super) fn change_response<T>(
     server: &ShardServer,
     created: Result<T, corelog::error::ChangeError>,

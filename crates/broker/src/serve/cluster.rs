@@ -1,4 +1,5 @@
-//! What a node of a cluster does differently: it leads clients to the leader, and replicates writes.
+//! The request handling that is specific to a cluster node: directing clients to the leader, and
+//! replicating writes.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -18,12 +19,13 @@ use crate::wire::response::{self, NodeInfo, Response, encode_confirmation, put_u
 use crate::wire::status::{self, Failure, Status};
 
 const NOT_ACCEPTED: Failure = Failure::Refused(Status::NOT_ACCEPTED);
-/// A request for the metadata waits until the leader has been silent for this long.
+/// A metadata request waits for the leader until the leader has been silent for this long.
 const LEADER_SILENCE_MAX: Duration = Duration::from_secs(4);
 const LEADER_WAIT_MIN: Duration = Duration::from_millis(500);
 const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(25);
 
-/// The answer of a node that does not serve, or `None` for a request that every member answers.
+/// Returns the refusal of a node that is not the serving leader, or `None` for a request that every
+/// member handles.
 pub(super) async fn non_leader_refusal(
     server: &ShardServer,
     session: &Session,
@@ -31,7 +33,7 @@ pub(super) async fn non_leader_refusal(
 ) -> Option<Response> {
     let is_open = [Query::Ping as u32, Query::GetClusterMetadata as u32].contains(&request.code);
     match request.operation {
-        // The connection is closed, and the client moves on.
+        // This status closes the connection, so the client tries another node.
         Operation::Register if refuses_login(server, server.shared.cluster.as_ref()?).await => {
             Some(Response::refused(Status::NOT_DONE))
         }
@@ -41,8 +43,9 @@ pub(super) async fn non_leader_refusal(
     }
 }
 
-/// A node without members knows neither the users nor another node. One without a leader would hold
-/// the clients that it has just dismissed.
+/// Whether to refuse a login. A node outside any cluster knows neither the users nor another node.
+/// A node without a leader refuses too, or the clients that it has just dismissed would reconnect
+/// and stay.
 async fn refuses_login(server: &ShardServer, cluster: &Cluster) -> bool {
     cluster.status().members.is_empty()
         || (dismissal::was_recently_dismissed(&server.shared)
@@ -50,7 +53,8 @@ async fn refuses_login(server: &ShardServer, cluster: &Cluster) -> bool {
             && !cluster.serves())
 }
 
-/// Waits for the leader's next message, until it has been silent for `silence` or this node serves.
+/// Waits for the leader's next message, and returns whether one arrived. Gives up once the leader
+/// has been silent for `silence`, or this node starts serving.
 async fn wait_for_leader_message(
     server: &ShardServer,
     cluster: &Cluster,
@@ -63,14 +67,14 @@ async fn wait_for_leader_message(
         && !server.shared.is_stopping()
     {
         has_heard = cluster.has_heard_leader_since(began);
-        // After that, the status needs a moment to name the leader.
+        // Sleep even after a message, because the status takes a moment to name the leader.
         server.shard.sleep(LEADER_CHECK_INTERVAL).await;
     }
     has_heard
 }
 
-/// GET_CLUSTER_METADATA. A follower first waits for a sign of life from the leader, because a client that
-/// is sent to a dead one loses seconds.
+/// GET_CLUSTER_METADATA. A follower first waits for a message from the leader, because a client
+/// that is directed to a dead leader loses seconds.
 pub(super) async fn metadata(server: &ShardServer, local: SocketAddr) -> Response {
     let Some(cluster) = &server.shared.cluster else {
         let reached = || (local.ip().to_canonical().to_string(), local.port());
@@ -105,13 +109,15 @@ fn node(member: &Member, is_leader: bool) -> NodeInfo {
     }
 }
 
-/// GET_POLL_ROUTING and GET_CONSUMER_OFFSET_ROUTING. Only the leader answers, and it has every partition.
+/// GET_POLL_ROUTING and GET_CONSUMER_OFFSET_ROUTING. Only the leader handles them, and it serves
+/// every partition.
 pub(super) fn route(server: &ShardServer, session: &Session, request: &Request) -> HandlerResult {
     let status = server.shared.cluster.as_ref().ok_or(NOT_ACCEPTED)?.status();
     let own = status.members.iter().find(|member| member.id == status.id).ok_or(NOT_ACCEPTED)?;
     let number = session.login.as_ref().ok_or(NOT_ACCEPTED)?.session;
     let mut out = request.client.to_le_bytes().to_vec();
-    // Replies carry the session number as their commit, so it is also the watermark.
+    // Write the session number twice. Replies carry it as their commit number, so it is also the
+    // watermark.
     [number, number].into_iter().for_each(|number| put_u64(&mut out, number));
     response::encode_node(&mut out, &node(own, true));
     Ok(Response::success(out))
@@ -122,14 +128,14 @@ pub(super) fn attach(server: &ShardServer, session: &mut Session, body: &[u8]) -
     let (chosen, rest) = body.split_first_chunk().ok_or(Undecodable)?;
     let (number, user) = (Reader::new(rest).u64()?, session.user().ok_or(NOT_ACCEPTED)?.id);
     let client = login::client_id(user, u128::from_le_bytes(*chosen));
-    // The client then asks for the route again, on its main connection.
+    // After a refusal, the client requests the route again on its main connection.
     let login =
         session.login.as_mut().filter(|_| server.shared.clients.is_logged_in(client, user, number));
     login.ok_or(NOT_ACCEPTED)?.member_client = client;
     Ok(Response::empty())
 }
 
-/// The incarnation of `partition`, if that is still of the topic at `path`.
+/// Returns the incarnation of `partition`, if it still belongs to the topic at `path`.
 pub(super) fn incarnation(
     server: &ShardServer,
     permit: AccessPermit<'_>,
@@ -155,11 +161,12 @@ pub(super) async fn send(
     }
 }
 
-/// An offset that a call may change in the engine. When this is dropped, it is replicated.
+/// A guard around an engine call that may change a consumer offset. Dropping it replicates the
+/// offset.
 pub(super) struct OffsetReplicationGuard<'a>(Option<(&'a Cluster, PartitionId, ConsumerKey)>);
 
 impl<'a> OffsetReplicationGuard<'a> {
-    /// It does nothing on a single node, or unless `may_move`.
+    /// Creates the guard. It does nothing on a single node, or if `may_move` is false.
     pub(super) fn new(
         server: &'a ShardServer,
         partition: PartitionId,
@@ -176,7 +183,7 @@ impl<'a> OffsetReplicationGuard<'a> {
         )
     }
 
-    /// Nothing has changed if `is_unchanged`.
+    /// Drops the guard, and skips the replication if `is_unchanged`.
     pub(super) fn replicate_unless(mut self, is_unchanged: bool) {
         self.0.take_if(|_| is_unchanged);
     }

@@ -1,7 +1,8 @@
-//! Makes released clients leave a node that cannot serve them.
+//! Makes clients of the released SDKs leave a node that cannot serve them.
 //!
-//! Status 58 moves them only if this node can name the leader, and never after a routing request. A
-//! closed connection makes them reconnect: first to this node, and to another if that login fails.
+//! Status 58 (`NOT_ACCEPTED`) redirects them only if this node can name the leader, and never after
+//! a routing request. A closed connection makes them reconnect: first to this node, and to another
+//! if that login fails.
 
 use std::time::{Duration, Instant};
 
@@ -14,28 +15,31 @@ use crate::wire::operation::{Operation, Query};
 use crate::wire::response::Response;
 use crate::wire::status::Status;
 
-/// How long a client gets status 58 from a node that hears no leader. A handover takes less.
+/// How long a node without contact to a leader responds with `NOT_ACCEPTED` before it closes the
+/// connection. A leader handover takes less time.
 const LEADERLESS_GRACE: Duration = Duration::from_secs(1);
-/// How long logins fail after a dismissal: clients may return once more during the election. A new
-/// client needs a login to learn the other addresses, and repeats it after 5 s.
+/// How long logins are refused after a dismissal, since dismissed clients may reconnect again
+/// during the election. It is below the 5 s after which a new client retries the login that it
+/// needs to learn the other addresses.
 const LOGIN_PAUSE: Duration = Duration::from_secs(4);
 
-/// Why a connection is closed instead of answered.
+/// Why a connection is closed instead of getting a response.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Dismissal {
-    /// Told so, a client would repeat the request, and take the answer of a follower for its outcome.
+    /// If this were reported as a status, the client would retry, and mistake a follower's refusal
+    /// for the request's outcome.
     #[error("this node has no majority or no cluster, so the outcome of a request is unknown")]
     OutcomeUnknown,
     #[error("this node does not lead, so the client must reconnect to another")]
     NotLeader,
 }
 
-/// When a connection's current run of refusals began.
+/// The time at which a connection's current streak of refusals began.
 #[derive(Default)]
 pub(crate) struct RefusalStreak(Option<Instant>);
 
 impl RefusalStreak {
-    /// Fails if the connection must be closed instead of getting `answer`.
+    /// Fails if the connection must be closed instead of getting `response`.
     #[inline]
     pub(crate) fn check(
         &mut self,
@@ -70,7 +74,7 @@ fn is_routing(request: &Request) -> bool {
     request.operation == Operation::NonReplicated && codes.contains(&request.code)
 }
 
-/// True while a login may be that of a dismissed client.
+/// Whether a client was dismissed so recently that a login may be its reconnect.
 pub(super) fn was_recently_dismissed(shared: &SharedState) -> bool {
     lock(&shared.last_dismissal).is_some_and(|at| at.elapsed() < LOGIN_PAUSE)
 }

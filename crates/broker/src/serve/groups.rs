@@ -26,7 +26,8 @@ pub(super) async fn delete(server: &ShardServer, catalog: &Catalog, body: &[u8])
     change_response(server, catalog.delete_group(topic.stream, topic.topic, group).await)
 }
 
-/// Nothing where there is no such group; an error where there is no such topic.
+/// GET_CONSUMER_GROUP. The response is empty if the group does not exist, and an error if the topic
+/// does not.
 pub(super) fn get(server: &ShardServer, body: &[u8]) -> HandlerResult {
     let path = GroupPath::decode(body)?;
     server.topic(path.topic).map_err(Failure::Refused)?;
@@ -45,7 +46,7 @@ pub(super) fn get_all(server: &ShardServer, body: &[u8]) -> HandlerResult {
     let topic = server.topic(path).map_err(Failure::Refused)?;
     let mut out = Vec::new();
     for info in server.catalog.groups(topic.stream, topic.id).unwrap_or_default() {
-        // One that went meanwhile is not told.
+        // Skip a group that was deleted meanwhile.
         if let Ok(details) = server.groups.details(id_of(&info)) {
             response::encode_group(&mut out, &info, details.partitions, details.members.len());
         }
@@ -79,7 +80,7 @@ pub(super) fn leave(
     }
 }
 
-/// Nothing for who is no member, and for what cannot be read.
+/// SYNC_CONSUMER_GROUP. The response is empty for a non-member or an undecodable request.
 pub(super) fn sync(server: &ShardServer, session: &Session, body: &[u8]) -> HandlerResult {
     let assignment = (|| {
         let path = GroupPath::decode(body).ok()?;
@@ -91,7 +92,7 @@ pub(super) fn sync(server: &ShardServer, session: &Session, body: &[u8]) -> Hand
     Ok(Response::success(out))
 }
 
-/// The group of a path.
+/// Looks up the group at `path`.
 fn find(server: &ShardServer, path: &GroupPath<'_>) -> Result<GroupId, Status> {
     let info = server.catalog.group(path.topic.stream, path.topic.topic, path.group);
     let info = match info {

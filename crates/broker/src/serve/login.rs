@@ -18,7 +18,8 @@ use crate::wire::protocol;
 use crate::wire::response::{self, Response};
 use crate::wire::status::Status;
 
-/// A login. A further one of the same user keeps the session; that of another user replaces it.
+/// Handles a login. A repeated login of the same user keeps the session, and a login of another
+/// user replaces it.
 pub(super) async fn login(
     server: &ShardServer,
     session: &mut Session,
@@ -87,10 +88,11 @@ async fn try_login(
     Response::success(response::encode_login(user.id, number))
 }
 
-/// The user and the token that it used, or the reason for the log and the answer.
+/// The user and the token that it used, or else the reason to log and the response to send.
 type AuthenticationResult = Result<(Arc<User>, Option<Token>), (&'static str, Response)>;
 
-/// Tokens cannot be guessed, so failures do not count against the address.
+/// Authenticates with a token. Tokens cannot be guessed, so failures do not count towards the
+/// address's rate limit.
 fn authenticate_token(server: &ShardServer, secret: &[u8]) -> AuthenticationResult {
     match server.shared.users.table().token(secret) {
         Some((user, token)) if user.is_active => Ok((Arc::clone(user), Some(token.clone()))),
@@ -138,7 +140,7 @@ pub(super) fn is_unsupported_version_login(request: &Request, body: &[u8]) -> bo
         && command::Login::decode(body).is_ok_and(|login| !protocol::is_supported(login.version))
 }
 
-/// A logout, answered also where nobody is logged in.
+/// Handles a logout, which also succeeds without a login.
 pub(super) fn logout(session: &mut Session) -> Response {
     session.log_out();
     Response::empty()

@@ -19,18 +19,19 @@ use corelog::consumers::{ConsumerKey, ConsumerKind, GroupId, Member};
 use corelog::format::{Identifier, Partitioning, PollingKind, PollingStrategy};
 use corelog::{Ack, PartitionId, Poll, Records};
 
-/// A poll's partition where a group's member may not poll what it asked for: clients ask anew which
-/// partitions are theirs.
+/// The partition id in the reply when a group member polls a partition that is not assigned to it.
+/// Clients then fetch their assignment again.
 const UNASSIGNED_PARTITION: u32 = u32::MAX;
 
-/// Partitions that one poll looks into: the next one goes on behind them.
+/// The limit on partitions that one round-robin poll tries. The next poll continues after them.
 const ROUND_ROBIN_PARTITIONS_MAX: usize = 64;
 
-/// A send to a new directory waits this many times this long for the first read of the bucket.
+/// A send to a new data directory waits for the first read of the bucket, checking up to this many
+/// times.
 const BUCKET_CHECKS_MAX: usize = 1000;
 const BUCKET_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
-/// SEND_MESSAGES. Answered when the topic says so: durable first with `enforce_fsync`.
+/// SEND_MESSAGES. If the topic has `enforce_fsync`, the batch is durable before it is acknowledged.
 pub(super) async fn send(
     server: &ShardServer,
     session: &mut Session,
@@ -77,8 +78,9 @@ pub(super) async fn send(
     }
 }
 
-/// The topic that `partition` belongs to now, unless there are no metrics to count for. Call it before
-/// the engine, because a new topic may have these ids by the time that the engine responds.
+/// Returns the topic that `partition` belongs to now, or `None` if metrics are disabled. Call this
+/// before the engine request, because a new topic may have the same ids by the time that the engine
+/// responds.
 fn topic_key(server: &ShardServer, partition: PartitionId) -> Option<TopicKey> {
     let PartitionId { stream, topic, .. } = partition;
     server.shared.metrics_topics?;
@@ -97,7 +99,8 @@ fn record_traffic(
     }
 }
 
-/// Why a new directory accepts no message, after its first attempt to read the bucket.
+/// Waits for a new data directory's first attempt to read the bucket. Returns the reason if sends
+/// must still be refused.
 async fn await_bucket(server: &ShardServer) -> Option<String> {
     for _ in 0..BUCKET_CHECKS_MAX {
         let status = server.client.tier_status_if_new()?;
@@ -109,8 +112,8 @@ async fn await_bucket(server: &ShardServer) -> Option<String> {
     Some(server.client.tier_status_if_new()?.ownership_error()?.to_string())
 }
 
-/// How many messages a batch says it has, so that it can be held against what the request says;
-/// admission checks that it is true.
+/// Reads the message count from a batch header, to compare it with the request's. The engine
+/// verifies it when it admits the batch.
 fn batch_message_count(batch: &[u8]) -> Option<u32> {
     let field = batch.get(48..52)?;
     Some(u32::from_le_bytes(field.try_into().expect("four bytes were taken")))
@@ -170,7 +173,8 @@ async fn poll_as_member(
     poll_partition(server, session, command, member, partition).await
 }
 
-/// A member's poll of whichever of its partitions has something, beginning behind the last one.
+/// Polls a member's partitions round-robin until one has messages, starting after the one that was
+/// polled last.
 async fn poll_round_robin(
     server: &ShardServer,
     session: &mut Session,
@@ -239,8 +243,8 @@ impl BatchLimitError for GroupPollError {
     }
 }
 
-/// Runs `poll` with the batch limit that the session's claim covers, and enlarges the claim when the
-/// engine asks for more. If that has to wait, the claim is deferred and the answer is a placeholder.
+/// Runs `poll` with the batch limit that the session's claim covers, and enlarges the claim if the
+/// engine needs more. If that has to wait, the claim is deferred and the response is a placeholder.
 async fn poll_within_budget<E: BatchLimitError, F: Future<Output = Result<Records, E>>>(
     server: &ShardServer,
     session: &mut Session,
@@ -251,7 +255,8 @@ async fn poll_within_budget<E: BatchLimitError, F: Future<Output = Result<Record
 ) -> Result<Response, E> {
     let SharedState { oversized, client_limits, .. } = &*server.shared;
     let (claim, key) = (&mut session.poll_claim, topic_key(server, partition));
-    // The limit does not apply to the search for a timestamp.
+    // The engine's batch limit does not apply to a search by timestamp, so reserve for the largest
+    // frame.
     if command.strategy.kind == PollingKind::Timestamp
         && oversized.batch_max(claim) < client_limits.frame_bytes
     {
@@ -295,7 +300,7 @@ fn group_partition(
     found.ok_or(Failure::Refused(Status::PARTITION_NOT_FOUND))
 }
 
-/// What the engine is asked; nothing where no messages are wanted.
+/// Builds the engine's poll. Returns `None` if zero messages are requested.
 fn build_poll(
     server: &ShardServer,
     command: &PollMessages<'_>,
@@ -315,14 +320,14 @@ fn build_poll(
     (count > 0).then_some(poll)
 }
 
-/// An empty poll that tells how far the partition is.
+/// Returns a poll response without messages that reports the partition's last offset.
 async fn empty_poll_response(server: &ShardServer, partition: PartitionId) -> HandlerResult {
     let last = offsets::last_offset(server, partition).await?;
     Ok(poll_response(partition.partition, last, None))
 }
 
 fn poll_failure(server: &ShardServer, partition: PartitionId, error: &PollError) -> HandlerResult {
-    // The connection repeats a poll that waits for the object store.
+    // Do not log a poll that is waiting for the object store, because the connection retries it.
     if !(server.shared.is_tiered && matches!(error, PollError::Busy)) {
         server.shared.events.poll_failed(partition, error);
     }
@@ -343,7 +348,8 @@ fn poll_response(partition: u32, last_offset: u64, records: Option<Records>) -> 
     Response::Reply { status: 0, body: ResponseBody { head, views, failure: None } }
 }
 
-/// FLUSH_UNSAVED_BUFFER: to the device, and through it where that is asked for.
+/// FLUSH_UNSAVED_BUFFER. Writes the partition's buffered batches, and also syncs them if that is
+/// requested.
 pub(super) async fn flush(server: &ShardServer, body: &[u8]) -> HandlerResult {
     let Flush { topic, partition, is_durable } = Flush::decode(body)?;
     let shard = server.shard.pinned();
@@ -351,7 +357,7 @@ pub(super) async fn flush(server: &ShardServer, body: &[u8]) -> HandlerResult {
     let ack = if is_durable { Ack::Durable } else { Ack::Written };
     let mut flushed = shard.flush(id, ack).await;
     if flushed.is_ok() && is_durable && server.shared.cluster.is_some() {
-        // Only this level drains a replica's automatic journal.
+        // Only a flush with `Ack::Written` drains a replica's automatic journal.
         flushed = shard.flush(id, Ack::Written).await;
     }
     match flushed {

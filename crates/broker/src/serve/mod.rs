@@ -1,18 +1,18 @@
-//! From a request to its answer.
+//! Dispatches each request to its handler, and returns the response.
 //!
-//! | file | what is asked |
+//! | module | handles |
 //! | --- | --- |
 //! | `login` | logins and logouts |
-//! | `rules`, `access` | whether the user may ask for it |
-//! | `questions` | about the broker and its clients |
-//! | `cluster` | where the leader is, and writes that are replicated |
+//! | `rules`, `access` | authorisation |
+//! | `queries` | queries about the broker and its clients |
+//! | `cluster` | leader discovery, and replicated writes |
 //! | `dismissal` | whether the client must reconnect to another node |
 //! | `users` | users, permissions and tokens |
 //! | `catalog` | streams and topics |
 //! | `partitions` | partitions and segments |
 //! | `groups` | consumer groups and their members |
 //! | `messages` | appends, polls, flushes |
-//! | `offsets` | what consumers have stored |
+//! | `offsets` | stored consumer offsets |
 
 mod access;
 mod catalog;
@@ -51,10 +51,10 @@ use corelog::streams::{Catalog, Resolved, Router, TopicInfo};
 use corelog::{Client, PartitionId, ShardContext};
 use corelog_cluster::Cluster;
 
-/// Bytes of a poll's reply: what one frame may have, less its headers.
+/// The maximum size of a poll's reply in bytes: the largest frame, less space for its headers.
 const REPLY_BYTES_MAX: usize = FRAME_MAX - 4096;
 
-/// What serves the connections of one shard.
+/// The state that serves the connections of one shard.
 pub(crate) struct ShardServer {
     pub(crate) shard: ShardContext,
     pub(crate) client: Client,
@@ -63,15 +63,15 @@ pub(crate) struct ShardServer {
     pub(crate) groups: Groups,
     pub(crate) poller: Rc<SocketPoller>,
     pub(crate) shared: Arc<SharedState>,
-    /// Its connections.
+    /// The shard's open connections.
     pub(crate) connections: Rc<ConnectionTracker>,
-    /// Memory for frames that are received and served.
+    /// The memory for request frames that are being received or served.
     pub(crate) frame_memory: FrameMemory,
-    /// Memory for replies that are not taken yet.
+    /// The memory for replies that have not been sent yet.
     pub(crate) reply_memory: Rc<Budget>,
-    /// The turn to compute a step of a TLS handshake.
+    /// A single permit, which serialises the expensive step of TLS handshakes.
     pub(crate) handshake_permits: Rc<Budget>,
-    /// What a poll may get, bytes, or else one batch.
+    /// The most bytes that a poll returns, unless its first batch is longer.
     pub(crate) poll_bytes: usize,
 }
 
@@ -110,13 +110,13 @@ impl ShardServer {
         })
     }
 
-    /// What is counted here.
+    /// This shard's counters.
     pub(crate) fn counters(&self) -> &ShardCounters {
         &self.shared.counters[self.shard.index()]
     }
 }
 
-/// Either the answer, or the failure that is one.
+/// A handler's response, or a failure that is converted to an error response.
 type HandlerResult = Result<Response, Failure>;
 
 impl From<Undecodable> for Failure {
@@ -125,7 +125,7 @@ impl From<Undecodable> for Failure {
     }
 }
 
-/// The answer to one request, in the order of the reference server's checks.
+/// Handles one request. The checks run in the same order as in the reference server.
 pub(crate) async fn handle_request(
     server: &ShardServer,
     session: &mut Session,
@@ -156,7 +156,8 @@ pub(crate) async fn handle_request(
     }
     match request.operation {
         Operation::NonReplicated => handle_query(server, session, request, &body).await,
-        // Boxed, as changes are: their large futures would slow down every send and poll.
+        // Logins and metadata changes are boxed, because their large futures would slow down every
+        // send and poll.
         Operation::Register => Box::pin(login::login(server, session, request, &body)).await,
         Operation::Logout => login::logout(session),
         _ if session.login.is_none() => Response::Evict(Eviction::NoSession),
@@ -170,13 +171,13 @@ pub(crate) async fn handle_request(
     }
 }
 
-/// Its client has logged in elsewhere.
+/// Logs out and evicts a connection whose client has logged in on another one.
 fn evict_fenced(session: &mut Session) -> Response {
     session.log_out();
     Response::Evict(Eviction::Fenced)
 }
 
-/// True for what is answered whoever asks.
+/// Whether the request is served even on a fenced connection.
 fn is_allowed_when_fenced(request: &Request) -> bool {
     match request.operation {
         Operation::NonReplicated => request.code == Query::Ping as u32,
@@ -239,12 +240,13 @@ async fn handle_query(
     };
     match permit.is_still_valid(server) {
         true => result.unwrap_or_else(Response::from),
-        // The answer may be about something else. The client asks again.
+        // The path now refers to another stream or topic than the authorised one, so make the
+        // client retry.
         false => Response::refused(Status::NOT_ACCEPTED),
     }
 }
 
-/// A send or an offset write. One that a released client repeats is not applied again.
+/// Handles a send or an offset write. A retry by a released SDK is not applied again.
 async fn handle_write(
     server: &ShardServer,
     session: &mut Session,
@@ -260,7 +262,7 @@ async fn handle_write(
     let repeats = session.login.as_ref().and_then(|login| login.recent_writes.as_ref());
     let is_repeated = repeats.is_some_and(|repeats| repeats.contains(write));
     let result = match operation {
-        // Its confirmation is not kept; clients take an empty one as success.
+        // The original confirmation is not cached, but clients treat an empty one as success.
         Operation::SendMessages if is_repeated => return Response::empty(),
         _ if is_repeated => return Response::change_succeeded(&[]),
         Operation::SendMessages => messages::send(server, session, permit, body).await,
@@ -274,7 +276,7 @@ async fn handle_write(
     result.unwrap_or_else(Response::from)
 }
 
-/// Carries a change out once, however often it is asked for.
+/// Applies a metadata change once, however often the client retries it.
 async fn handle_change(
     server: &ShardServer,
     session: &mut Session,
@@ -314,7 +316,8 @@ async fn handle_change(
         operation if operation.is_user_change() => {
             users::change(server, session, operation, body).await
         }
-        // A login elsewhere comes before such a change, or behind it.
+        // These run under the registry's lock, so a login of the same client elsewhere is ordered
+        // before or after them.
         Operation::JoinConsumerGroup | Operation::LeaveConsumerGroup => {
             let is_join = change.operation == Operation::JoinConsumerGroup;
             let act = || match is_join {
@@ -331,7 +334,8 @@ async fn handle_change(
         }
         _ => Err(Failure::Refused(Status::FEATURE_UNAVAILABLE)),
     };
-    // What was not carried out is asked again under its number, and must not find its refusal.
+    // Cache only final outcomes. A change that was not applied is retried under the same number,
+    // and must not get its old refusal.
     let is_final = result.as_ref().err().is_none_or(Failure::is_final);
     let answer = result.unwrap_or_else(Response::from);
     if let (Some(login), Response::Reply { body, .. }, true) =
@@ -354,7 +358,8 @@ impl ShardServer {
         key
     }
 
-    /// The failure for a catalog change. Status 1 tells the client nothing, so its cause is logged.
+    /// Converts the error of a catalog change. The generic status 1 gives the client no detail, so
+    /// its cause is logged.
     fn change_failure(&self, error: &ChangeError) -> Failure {
         let failure = status::from_change_error(error);
         if failure == Failure::InResultSection(Status::ERROR) {
@@ -363,14 +368,14 @@ impl ShardServer {
         failure
     }
 
-    /// The topic of a path.
+    /// Looks up the topic at `path`.
     fn topic(&self, path: TopicPath<'_>) -> Result<TopicInfo, Status> {
         self.catalog
             .topic(path.stream, path.topic)
             .ok_or_else(|| self.not_found_status(path.stream))
     }
 
-    /// A partition of a path's topic.
+    /// Looks up a partition of the topic at `path`.
     fn partition(&self, path: TopicPath<'_>, partition: u32) -> Result<PartitionId, Status> {
         let found =
             self.router.route(path.stream, path.topic, &Partitioning::PartitionId(partition));
@@ -380,12 +385,12 @@ impl ShardServer {
         })
     }
 
-    /// What has these ids now.
+    /// Resolves the stream and topic that currently have these ids.
     fn resolve(&self, stream: u32, topic: Option<u32>) -> Option<Resolved> {
         self.router.resolve(Identifier::Numeric(stream), topic.map(Identifier::Numeric))
     }
 
-    /// What is missing where there is no such topic.
+    /// The status for a topic that was not found, depending on whether its stream exists.
     fn not_found_status(&self, stream: Identifier<'_>) -> Status {
         match self.router.resolve(stream, None) {
             Some(_) => Status::TOPIC_NOT_FOUND,

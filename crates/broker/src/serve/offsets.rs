@@ -1,4 +1,4 @@
-//! What consumers and groups have stored.
+//! Stores, deletes and returns the offsets of consumers and groups.
 
 use corelog::error::GroupOffsetError;
 
@@ -12,13 +12,14 @@ use crate::wire::status::{self, Failure, Status};
 use corelog::consumers::{ConsumerKey, ConsumerKind, GroupId, Member};
 use corelog::{Ack, PartitionId};
 
-/// One of all faults of a target: the reference server does not tell them apart.
+/// The failure for any invalid or missing target, because the reference server does not distinguish
+/// them.
 const NO_TARGET: Failure = Failure::Refused(Status::RESOURCE_NOT_FOUND);
 
-/// Whose offset in which partition.
+/// The partition and the consumer that an offset belongs to.
 struct OffsetTarget {
     partition: PartitionId,
-    /// The group, where it is one's.
+    /// The group, if the offset is a group's.
     group: Option<GroupId>,
     consumer: ConsumerKey,
 }
@@ -43,8 +44,9 @@ pub(super) async fn delete(
     write_offset(server, session, permit, &path, None).await
 }
 
-/// Stores an offset, or deletes what is stored where there is none. It is durable before the
-/// acknowledgement with either `consumer_offset_durability`: on this disk, or in a majority's logs.
+/// Stores `offset`, or deletes the stored offset if it is `None`. With either
+/// `consumer_offset_durability`, the change is durable before it is acknowledged: on this disk, or
+/// in the logs of a majority.
 async fn write_offset(
     server: &ShardServer,
     session: &mut Session,
@@ -119,14 +121,15 @@ fn if_group_is_empty<T>(
     })
 }
 
-/// Nothing where nothing is stored, and where there is no such topic or group.
+/// GET_CONSUMER_OFFSET. The response is empty if no offset is stored, or the topic or group does
+/// not exist.
 pub(super) async fn get(server: &ShardServer, body: &[u8]) -> HandlerResult {
     let Ok(mut path) = OffsetPath::decode(body) else { return Ok(Response::empty()) };
     path.partition.get_or_insert(0);
     let shard = server.shard.pinned();
     let Some(OffsetTarget { partition, consumer, .. }) = resolve_target(server, &path) else {
         return match server.topic(path.topic) {
-            // The topic is there, and so is the group of one: its partition is not.
+            // The topic and the consumer exist, so it is the partition that is missing.
             Ok(_) if consumer_exists(server, &path) => {
                 Err(Failure::Refused(Status::PARTITION_NOT_FOUND))
             }
@@ -145,7 +148,8 @@ pub(super) async fn get(server: &ShardServer, body: &[u8]) -> HandlerResult {
     Ok(Response::success(out))
 }
 
-/// The offset of the last message that polls can see; 0 where there is none, as clients know it.
+/// The offset of the last message that polls can see, or 0 for an empty partition, as clients
+/// expect.
 pub(super) async fn last_offset(
     server: &ShardServer,
     partition: PartitionId,
@@ -158,7 +162,7 @@ pub(super) async fn last_offset(
     }
     let marks = server.shard.watermarks(partition).await;
     let marks = marks.map_err(|error| Failure::Refused(status::from_poll_error(&error)))?;
-    // Polls of a topic with `enforce_fsync` end at what is durable.
+    // Polls of a topic with `enforce_fsync` see only durable messages.
     let options = server.catalog.options(partition);
     let is_synced = options.is_some_and(|options| options.config().enforce_fsync);
     let end = if is_synced { marks.durable() } else { marks.appended() };
@@ -181,7 +185,7 @@ fn resolve_target(server: &ShardServer, path: &OffsetPath<'_>) -> Option<OffsetT
     }
 }
 
-/// Whether there is such a consumer at all: plain ones need not be created.
+/// Whether the consumer exists. An individual consumer always does, because it need not be created.
 fn consumer_exists(server: &ShardServer, path: &OffsetPath<'_>) -> bool {
     let (topic, id) = (path.topic, path.consumer.id);
     match path.consumer.kind {
@@ -198,7 +202,7 @@ fn member(session: &Session, group: GroupId) -> Result<Member, Failure> {
 fn group_offset_status(error: GroupOffsetError) -> Status {
     match error {
         GroupOffsetError::Offset(error) => status::from_offset_error(&error),
-        // Not a member, or not its partition.
+        // The client is not a member, or the partition is not assigned to it.
         _ => Status::RESOURCE_NOT_FOUND,
     }
 }

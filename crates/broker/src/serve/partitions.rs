@@ -21,8 +21,8 @@ pub(super) async fn delete(server: &ShardServer, catalog: &Catalog, body: &[u8])
     change_response(server, catalog.remove_partitions(topic.stream, topic.topic, count).await)
 }
 
-/// Refuses a request for fewer partitions than `min`, or too many, before it is asked whose they
-/// are: the reference server looks in this order.
+/// Refuses a partition count below `min` or above the limit. As in the reference server, this is
+/// checked before the topic is looked up.
 pub(super) fn check_count(count: u32, min: u32) -> Result<(), Failure> {
     const MAX: u32 = 1000;
     match (min..=MAX).contains(&count) {
@@ -31,7 +31,8 @@ pub(super) fn check_count(count: u32, min: u32) -> Result<(), Failure> {
     }
 }
 
-/// As in the reference server, this succeeds even if consumers hold the segments, so they are logged.
+/// DELETE_SEGMENTS. As in the reference server, it reports success even if lagging consumers
+/// prevent the deletion, so those consumers are logged.
 pub(super) async fn delete_segments(
     server: &ShardServer,
     permit: AccessPermit<'_>,
@@ -41,7 +42,7 @@ pub(super) async fn delete_segments(
     let client = server.client.pinned();
     let id = server.partition(topic, partition).map_err(Failure::InResultSection)?;
     permit.confirm(server, id.stream, id.topic)?;
-    // If the partition cannot answer, the deletion reports why.
+    // Ignore an error here, because the deletion below reports it.
     for hold in client.log(id).holders(count).await.unwrap_or_default() {
         let name = server.shared.consumer_names.lookup(&client.catalog(), id, hold.consumer);
         server.shared.events.consumer_blocks_deletion(id, hold, name.as_deref());

@@ -1,4 +1,4 @@
-//! About the broker and its clients.
+//! Queries about the broker and its clients.
 
 use super::{HandlerResult, ShardServer};
 use crate::session::Session;
@@ -39,7 +39,7 @@ fn options(keys: OptionKeys, body: &[u8]) -> HandlerResult {
     Ok(Response::success(out))
 }
 
-/// Nothing where there is no such client.
+/// Describes one client. The response is empty if there is no such client.
 fn describe_client(server: &ShardServer, id: u32) -> HandlerResult {
     let Some((connected, client)) = server.shared.clients.find(id) else {
         return Ok(Response::empty());

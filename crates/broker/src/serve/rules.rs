@@ -1,4 +1,5 @@
-//! The one table of what each command needs. A command that it does not list is denied to everyone.
+//! The table of the permissions that each command needs. An unlisted command is denied to all
+//! users.
 
 use crate::users::PermissionFlags;
 use crate::wire::operation::{Command, Operation as O, Query as Q};
@@ -11,24 +12,24 @@ pub(super) enum Rule {
     AnyOf(PermissionFlags, Subject),
 }
 
-/// What a command is about, and where its body names that.
+/// The resource that a command acts on, which determines where its body names that resource.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Subject {
     Broker,
-    /// A user needs no flag for itself.
+    /// A user. No permission is needed to act on one's own account.
     User,
     Stream,
     Topic,
-    /// A topic, after a consumer.
+    /// A topic that the body names after a consumer.
     ConsumedTopic,
-    /// A topic, in the metadata of a send.
+    /// A topic that is named in the metadata of a send.
     ProducedTopic,
 }
 
 const READ_TOPICS: PermissionFlags = PermissionFlags::READ_STREAMS.or(PermissionFlags::READ_TOPICS);
 const MANAGE_TOPICS: PermissionFlags =
     PermissionFlags::MANAGE_STREAMS.or(PermissionFlags::MANAGE_TOPICS);
-/// Also what a member needs to stay in a consumer group.
+/// The permission to use consumer groups, which a member also needs to stay in its group.
 pub(super) const USE_GROUPS: PermissionFlags = READ_TOPICS;
 /// What a user needs to change the offsets of a group that has no members.
 pub(super) const SET_EMPTY_GROUP_OFFSETS: PermissionFlags = MANAGE_TOPICS;

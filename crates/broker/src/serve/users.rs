@@ -27,7 +27,7 @@ pub(super) fn get_all(server: &ShardServer) -> Response {
     Response::success(out)
 }
 
-/// Empty if there is no such user.
+/// GET_USER. The response is empty if there is no such user.
 pub(super) fn get(server: &ShardServer, session: &Session, body: &[u8]) -> HandlerResult {
     let user = find(server, session, Reader::new(body).identifier()?);
     Ok(Response::success(
@@ -83,7 +83,8 @@ async fn update(server: &ShardServer, session: &Session, body: &[u8]) -> Handler
         None => "updated",
     };
     let user = find(server, session, user)?;
-    // Under a name that only another user knows, root would be locked out.
+    // Only root may rename root. Otherwise another user could lock it out by choosing a secret
+    // name.
     if user.id == ROOT_ID && name.is_some() && session_user(session)?.id != ROOT_ID {
         return Err(status::from_user_change_error(&UserChangeError::CannotRestrictRoot));
     }
@@ -96,7 +97,7 @@ async fn delete(server: &ShardServer, session: &Session, body: &[u8]) -> Handler
     empty_response(commit(server, session, "deleted", UserChange::Delete(user.id)).await)
 }
 
-/// A wrong current password counts as a failed login.
+/// CHANGE_PASSWORD. A wrong current password counts as a failed login.
 async fn change_password(server: &ShardServer, session: &Session, body: &[u8]) -> HandlerResult {
     let ChangePassword { user, current, new } = ChangePassword::decode(body)?;
     let user = find(server, session, user)?;
@@ -154,7 +155,8 @@ fn session_user(session: &Session) -> Result<&Arc<User>, Failure> {
     session.user().ok_or(Failure::Refused(Status::UNAUTHORIZED))
 }
 
-/// The session's own user comes first: the request may have been allowed only for that one.
+/// Looks up a user. The session's own user is tried first, because the request may have been
+/// authorised only for that user.
 fn find(
     server: &ShardServer,
     session: &Session,
@@ -217,7 +219,7 @@ fn empty_response(committed: Result<Arc<User>, Failure>) -> HandlerResult {
     committed.map(|_| Response::change_succeeded(&[]))
 }
 
-/// Logs what the operator has to act on.
+/// Converts a refusal, and logs it if the operator has to act on it.
 fn refusal_to_failure(server: &ShardServer, why: &UserChangeError) -> Failure {
     if matches!(why, UserChangeError::Io(_) | UserChangeError::Full) {
         server.shared.events.user_change_failed(why);

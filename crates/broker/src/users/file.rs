@@ -15,7 +15,7 @@ use super::user::User;
 use crate::root::ROOT_ID;
 
 pub(crate) const NAME: &str = USERS_FILE;
-/// Every change rewrites the file, and all of it is kept in memory.
+/// The maximum file size. Every change rewrites the whole file, and all of it is kept in memory.
 pub(super) const BYTES_MAX: usize = 16 << 20;
 
 #[derive(Serialize, Deserialize)]
@@ -70,7 +70,7 @@ pub(crate) fn load(data: &Path) -> Result<UserTable, UsersFileError> {
     table.map_err(|cause| UsersFileError { path, cause })
 }
 
-/// False if the file is damaged. One of a newer release is not.
+/// Whether the file is undamaged. A file from a newer release counts as undamaged.
 pub(crate) fn is_sound(bytes: &[u8]) -> bool {
     !matches!(decode(bytes), Err(UsersFileErrorKind::Corrupt(_)))
 }
@@ -80,7 +80,7 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<UserTable, UsersFileErrorKind> {
         EnvelopeError::Corrupt(how) => UsersFileErrorKind::Corrupt(how),
         EnvelopeError::Newer { .. } => UsersFileErrorKind::Newer(why),
     })?;
-    // The parser's message could quote a hash.
+    // Discard the parser's message, because it could quote a password hash.
     table(serde_json::from_str(json).map_err(|_| UsersFileErrorKind::Corrupt("invalid JSON"))?)
 }
 

@@ -7,8 +7,9 @@ use std::collections::BTreeMap;
 use corelog::streams::{Identity, Resolved};
 use serde::{Deserialize, Serialize};
 
-/// A set of permissions, one bit each in the order of the protocol. A stream has the last six and a topic
-/// the last four, which then mean that stream or topic.
+/// A set of permissions, with one bit each in the protocol's order. A grant on a stream uses the
+/// last six bits and a grant on a topic the last four, which then apply only to that stream or
+/// topic.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub(crate) struct PermissionFlags(pub(crate) u16);
@@ -55,25 +56,29 @@ pub(crate) type Grants = BTreeMap<u32, Grant>;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Grant {
     pub(crate) flags: PermissionFlags,
-    /// `None` if nothing had the id when this was granted; it then never applies.
+    /// The creation time of the stream or topic. `None` if it did not exist when this was granted,
+    /// in which case the grant never applies.
     pub(crate) created_us: Option<u64>,
     #[serde(default, skip_serializing_if = "Grants::is_empty")]
     pub(crate) topics: Grants,
 }
 
-/// When the stream, or the topic in it, that has an id now was created.
+/// A function that returns the creation time of the stream, or of the topic in it, that currently
+/// has the given id.
 pub(crate) trait CreationTimeLookup: Fn(u32, Option<u32>) -> Option<u64> {}
 impl<F: Fn(u32, Option<u32>) -> Option<u64>> CreationTimeLookup for F {}
 
 impl Permissions {
-    /// What applies to `target`.
+    /// The effective permissions on `target`: the global ones, plus the grants on its stream and
+    /// topic.
     pub(crate) fn effective_on(&self, target: Resolved) -> PermissionFlags {
         let stream = find(&self.streams, target.stream);
         let topic = stream.zip(target.topic).and_then(|(grant, topic)| find(&grant.topics, topic));
         stream.into_iter().chain(topic).fold(self.global, |all, grant| all.or(grant.flags))
     }
 
-    /// Ties each grant to what has its id now. Returns how many found nothing.
+    /// Binds each grant to the stream or topic that currently has its id. Returns the number of
+    /// grants whose target does not exist.
     pub(crate) fn bind(&mut self, created: impl CreationTimeLookup) -> usize {
         let mut unbound = 0;
         for (&stream, grant) in &mut self.streams {
@@ -87,8 +92,9 @@ impl Permissions {
         unbound
     }
 
-    /// Without the grants whose id has changed hands. A client that reads, edits and writes permissions
-    /// would otherwise pass them to the new owner.
+    /// Removes the grants whose stream or topic was deleted or replaced. A client that reads, edits
+    /// and writes permissions would otherwise transfer them to a new stream or topic with the same
+    /// id.
     pub(crate) fn without_stale_grants(mut self, created: impl CreationTimeLookup) -> Permissions {
         self.streams.retain(|&stream, grant| {
             grant.topics.retain(|&topic, grant| grant.created_us == created(stream, Some(topic)));

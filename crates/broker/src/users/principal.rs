@@ -22,8 +22,8 @@ impl Principal {
         Principal { user, token, seen_generation: None, is_revoked: false }
     }
 
-    /// The user as of the last refresh. `None`, for good, once it was deleted or deactivated, or the
-    /// token has ended.
+    /// The user as of the last refresh. Permanently `None` once the user was deleted or
+    /// deactivated, or the token has expired or was deleted.
     pub(crate) fn user(&self) -> Option<&Arc<User>> {
         (!self.is_revoked).then_some(&self.user)
     }
@@ -48,7 +48,7 @@ impl Principal {
         !Arc::ptr_eq(&std::mem::replace(&mut self.user, Arc::clone(current)), current)
     }
 
-    /// True if it has the same rights in `table`.
+    /// Whether the login is still valid in `table`, with the same permissions.
     pub(super) fn is_unchanged_in(&self, table: &UserTable) -> bool {
         self.user_in(table).is_some_and(|user| user.permissions == self.user.permissions)
     }

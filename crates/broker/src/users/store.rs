@@ -20,10 +20,11 @@ use crate::root::ROOT_ID;
 use crate::sync::lock;
 use crate::{credentials, private_file};
 
-/// Changes that wait to be stored; more are refused for now.
+/// The capacity of the queue of changes. Further changes get a retryable refusal.
 const QUEUE_CAPACITY: usize = 256;
 
-/// Changes that one user may have under way, so that it cannot hold up logins or its own revocation.
+/// The limit on one user's changes in flight, so that the user cannot delay logins or its own
+/// revocation.
 const CHANGES_PER_USER_MAX: usize = 4;
 
 type ChangeResult = Result<Arc<User>, UserChangeError>;
@@ -32,11 +33,11 @@ type ChangeResult = Result<Arc<User>, UserChangeError>;
 pub(crate) struct UserStore {
     published: Arc<PublishedUsers>,
     changes: SyncSender<(Principal, UserChange, oneshot::Sender<ChangeResult>)>,
-    /// How many changes each user has under way.
+    /// The number of changes that each user has in flight.
     in_flight: Mutex<HashMap<u32, usize>>,
 }
 
-/// One of a user's changes under way.
+/// A guard that counts one in-flight change of a user.
 pub(crate) struct ChangeGuard<'a>(&'a UserStore, u32);
 
 impl Drop for ChangeGuard<'_> {
@@ -48,7 +49,8 @@ impl Drop for ChangeGuard<'_> {
     }
 }
 
-/// Aligned, so that what every request reads shares no cache line with anything that is written often.
+/// The current table of users. It is aligned, because every request reads it and it must share no
+/// cache line with frequently written data.
 #[repr(align(128))]
 struct PublishedUsers {
     table: ArcSwap<UserTable>,
@@ -56,7 +58,8 @@ struct PublishedUsers {
     generation: AtomicU64,
     /// The data directory, while it may be written to.
     data: Mutex<Option<PathBuf>>,
-    /// With it, changes are proposed, and take effect through [`Record::replace`].
+    /// The cluster, if any. Changes are then proposed to it, and take effect through
+    /// [`Record::replace`].
     cluster: Mutex<Option<Cluster>>,
 }
 
@@ -108,7 +111,8 @@ impl UserStore {
         self.published.generation.load(Ordering::Acquire)
     }
 
-    /// To be held from before a password is hashed until the change is made.
+    /// Counts a change against its author's limit. Hold the guard from before any password is
+    /// hashed until the change is made.
     pub(crate) fn begin_change(&self, author: u32) -> Result<ChangeGuard<'_>, UserChangeError> {
         let mut counts = lock(&self.in_flight);
         let count =
@@ -132,8 +136,8 @@ impl PublishedUsers {
         let is_root_password =
             matches!(change, UserChange::UserEdit(ROOT_ID, UserEdit::Password { .. }));
         let before = self.table.load_full();
-        // Otherwise a change that was waiting could undo its author's revocation. It is sent again, and
-        // checked against the new rights.
+        // Refuse the change if its author's rights changed while it was queued, or it could undo
+        // the author's revocation. The client retries it, and it is checked against the new rights.
         if !author.is_unchanged_in(&before) {
             return Err(UserChangeError::Busy);
         }
@@ -181,7 +185,7 @@ impl Record for PublishedUsers {
         with_root_password(&table, &file::encode(&table))
     }
 
-    /// `hash` becomes the root user's.
+    /// Returns `state` with the root user's password hash replaced by `hash`.
     fn amend(&self, state: &[u8], hash: &[u8]) -> io::Result<Vec<u8>> {
         let users = state.iter().position(|byte| *byte == b'\n');
         let users =

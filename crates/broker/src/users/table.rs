@@ -9,7 +9,7 @@ use super::permissions::Permissions;
 use super::user::{Token, User};
 use crate::root::ROOT_ID;
 
-/// Unexpired tokens per user.
+/// The limit on unexpired tokens per user.
 const TOKENS_MAX: usize = 100;
 
 pub(crate) struct UserTable {
@@ -33,7 +33,8 @@ pub(crate) enum UserEdit {
         name: Option<String>,
         is_active: Option<bool>,
     },
-    /// Applies only while the hash that the old password was checked against is stored.
+    /// Changes the password, but only if the stored hash still equals `checked`, against which the
+    /// old password was verified.
     Password {
         checked: String,
         new: String,
@@ -87,7 +88,8 @@ impl UserTable {
         self
     }
 
-    /// This table from another node, with what is not replicated carried over from `before`.
+    /// Copies the deactivation counts, which are not replicated, from `before` into this table from
+    /// another node.
     pub(super) fn with_local_state_from(mut self, before: &UserTable) -> UserTable {
         for user in self.users.values_mut() {
             let Some(earlier) = before.get(user.id) else { continue };
@@ -98,7 +100,7 @@ impl UserTable {
         self
     }
 
-    /// In the order of their ids.
+    /// All users, in the order of their ids.
     pub(crate) fn users(&self) -> impl Iterator<Item = &Arc<User>> {
         self.users.values()
     }
@@ -136,7 +138,7 @@ impl UserTable {
             UserChange::Create(user) => {
                 self.check_name(&user.name, next_id)?;
                 let user = User { id: next_id, ..user };
-                // The highest id means "nobody" in the protocol.
+                // `u32::MAX` is never assigned, because the protocol uses it for "no user".
                 next_id = next_id.checked_add(1).ok_or(UserChangeError::Full)?;
                 user
             }

@@ -21,7 +21,7 @@ pub(crate) struct User {
     pub(crate) password: String,
     pub(crate) permissions: Option<Permissions>,
     pub(crate) tokens: Vec<Token>,
-    /// Deactivations since the broker started. A login does not outlive one.
+    /// The number of deactivations since the broker started. A login is revoked when this changes.
     #[serde(skip)]
     pub(crate) deactivations: u64,
 }

@@ -19,7 +19,7 @@ pub(crate) enum ForeignProtocol {
     Kafka,
 }
 
-/// A request of the legacy protocol begins with its length and its code.
+/// A ping in the legacy protocol, whose requests begin with their length and their code.
 pub(crate) const LEGACY_PING: [u8; 8] = [4, 0, 0, 0, 1, 0, 0, 0];
 /// A legacy reply: status 7 (invalid version) and no payload.
 pub(crate) const LEGACY_REFUSAL: &[u8] = &[7, 0, 0, 0, 0, 0, 0, 0];

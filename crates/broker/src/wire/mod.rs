@@ -6,7 +6,7 @@
 //! | `frame` | the 256-byte request and reply headers |
 //! | `operation` | operation and command codes |
 //! | `command` | request bodies |
-//! | `answer` | response bodies |
+//! | `response` | response bodies |
 //! | `status` | error codes, and how engine errors map to them |
 //! | `protocol` | protocol and server versions |
 

@@ -1,6 +1,6 @@
-//! What a client can ask for, by the numbers of the wire.
+//! The protocol's operation codes and query codes.
 
-/// Declares an enum of the wire's numbers with its lookup.
+/// Declares an enum of protocol codes, with a lookup by number.
 macro_rules! numbers {
     (
         $(#[$doc:meta])*
@@ -12,11 +12,11 @@ macro_rules! numbers {
         pub(crate) enum $name { $($(#[$each])* $variant = $value,)+ }
 
         impl $name {
-            /// All of them, with their names.
+            /// All variants, with their names.
             pub(crate) const ALL: &[($name, &'static str)] =
                 &[$(($name::$variant, stringify!($variant)),)+];
 
-            /// The one with this number.
+            /// Returns the variant with this code.
             pub(crate) const fn of(number: $number) -> Option<$name> {
                 match number {
                     $($value => Some($name::$variant),)+
@@ -32,11 +32,11 @@ macro_rules! numbers {
 }
 
 numbers! {
-    /// Byte 176 of a request.
+    /// The operation code, in byte 176 of a request header.
     Operation: u8 {
         /// A login.
         Register = 1,
-        /// A question: see [`Query`].
+        /// A query, whose own code is a [`Query`].
         NonReplicated = 2,
         Logout = 3,
         CreateStream = 128,
@@ -68,7 +68,8 @@ numbers! {
 }
 
 numbers! {
-    /// Bytes 196..200 of a request that is not replicated.
+    /// The code of a query, which is a non-replicated request. It is in bytes 196..200 of the
+    /// header.
     Query: u32 {
         Ping = 1,
         GetStats = 10,
@@ -103,7 +104,8 @@ numbers! {
 }
 
 impl Operation {
-    /// The byte by which the reply names it: three are prepared as others.
+    /// The operation code in the reply. For three operations the reference server reports an
+    /// internal code instead of the request's.
     pub(crate) const fn reply_code(self) -> u8 {
         match self {
             Operation::CreateTopic => 64,
@@ -125,13 +127,13 @@ impl Operation {
 }
 
 impl Query {
-    /// True for what clients ask only of a cluster. A single node does not know it.
+    /// Whether clients send this query only to a cluster. A single node treats it as unknown.
     pub(crate) const fn is_cluster_only(self) -> bool {
         matches!(self as u32, 14 | 103 | 104 | 123)
     }
 }
 
-/// What a request asks for.
+/// The command of a request: an operation or a query.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Command {
     Operation(Operation),
@@ -147,7 +149,8 @@ impl Command {
     }
 }
 
-/// Codes of operations, where one is asked as a question: those are refused by name.
+/// Whether `code` is the command code of a replicated operation. Sent as a query, such a code is
+/// refused as unavailable rather than as invalid.
 pub(crate) const fn is_replicated_code(code: u32) -> bool {
     matches!(
         code,

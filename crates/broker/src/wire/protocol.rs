@@ -1,20 +1,20 @@
-//! The protocol that is spoken here.
+//! The supported protocol versions, and the differences between SDK versions.
 
 use corelog::streams::OptionKeys;
 
 /// 0.11.0, as a login carries it: `major << 20 | minor << 10 | patch`.
 pub(crate) const VERSION: u32 = 11 << 10;
 
-/// The oldest that may log in: the same without its patches.
+/// The oldest supported version: the same minor version with patch 0.
 pub(crate) const VERSION_MIN: u32 = 11 << 10;
 
-/// Of the reference server that speaks it: clients read features from it.
+/// The reference server's version, which the broker reports because clients infer features from it.
 pub(crate) const SERVER_VERSION: &str = "0.9.0-edge.5";
 
-/// The same as a number, three digits each for minor and patch.
+/// The same server version as a number, with three digits each for minor and patch.
 pub(crate) const SERVER_VERSION_NUMBER: u32 = 9_000;
 
-/// Whether a client of this version is understood: from the oldest on, and not of a later minor.
+/// Whether `version` is supported: at least the oldest version, and not of a later minor version.
 pub(crate) const fn is_supported(version: u32) -> bool {
     version >= VERSION_MIN && version >> 10 <= VERSION >> 10
 }

@@ -1,4 +1,4 @@
-//! The error codes of the wire, and which of them the engine's errors are.
+//! The protocol's error codes, and how the engine's errors map to them.
 
 use corelog::error::{
     AppendError, CatalogItem, ChangeError, ControlError, FailureReason, FormatErrorKind,
@@ -8,7 +8,7 @@ use corelog_cluster::WriteError;
 
 use crate::users::UserChangeError;
 
-/// What went wrong, as a number of the wire. 0 is success and none of these.
+/// A protocol error code. Success is 0, which has no constant here.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Status(pub(crate) u32);
 
@@ -18,7 +18,7 @@ macro_rules! codes {
         impl Status {
             $(pub(crate) const $name: Status = Status($code);)+
 
-            /// All that are answered here.
+            /// All codes that this broker returns.
             pub(crate) const ALL: &[Status] = &[$(Status::$name,)+];
         }
     };
@@ -68,18 +68,18 @@ codes! {
     NOT_A_MEMBER = 5006,
 }
 
-/// Where the reply says that something went wrong: the reference server finds some faults before it
-/// carries a change out, and others while it does.
+/// An error code, and where the reply carries it. The reference server reports errors that it finds
+/// before applying a change in the header, and later ones in the result section.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Failure {
-    /// The header's status; no body.
+    /// The code is the header's status, and there is no body.
     Refused(Status),
-    /// The result section of the body; the header's status is 0.
+    /// The code is in the result section of the body, and the header's status is 0.
     InResultSection(Status),
 }
 
 impl Failure {
-    /// False for what was not carried out, so that the same request may succeed later.
+    /// Whether the outcome is final. If not, a retry of the same request may succeed.
     pub(crate) fn is_final(&self) -> bool {
         match self {
             Failure::Refused(_) => false,
@@ -90,7 +90,7 @@ impl Failure {
     }
 }
 
-/// A change that was not made.
+/// Maps the error of a catalog change.
 pub(crate) fn from_change_error(error: &ChangeError) -> Failure {
     let in_result = |status| Failure::InResultSection(status);
     match error {
@@ -128,7 +128,7 @@ pub(crate) fn from_change_error(error: &ChangeError) -> Failure {
     }
 }
 
-/// A change of users that was not made.
+/// Maps the error of a change to users.
 pub(crate) fn from_user_change_error(why: &UserChangeError) -> Failure {
     Failure::InResultSection(match why {
         UserChangeError::NotFound => Status::RESOURCE_NOT_FOUND,
@@ -146,7 +146,7 @@ pub(crate) fn from_user_change_error(why: &UserChangeError) -> Failure {
     })
 }
 
-/// A batch that was not appended.
+/// Maps the error of an append.
 pub(crate) fn from_append_error(error: &AppendError) -> Status {
     match error {
         AppendError::Refused(error) => match error.kind {
@@ -157,10 +157,10 @@ pub(crate) fn from_append_error(error: &AppendError) -> Status {
             _ => Status::INVALID_COMMAND,
         },
         AppendError::Busy => Status::NOT_ACCEPTED,
-        // The batch may be stored, and 58 promises that it is not.
+        // The batch may have been stored, whereas `NOT_ACCEPTED` would guarantee that it was not.
         AppendError::Closed => Status::NOT_DONE,
         AppendError::UnknownPartition(_) => Status::RESOURCE_NOT_FOUND,
-        // Space and descriptors come back, and the client tries again meanwhile.
+        // A lack of space or descriptors is temporary, so the client should retry.
         AppendError::Storage(
             storage::AppendError::StorageFull(_)
             | storage::AppendError::NoSegment(_)
@@ -174,7 +174,7 @@ pub(crate) fn from_append_error(error: &AppendError) -> Status {
     }
 }
 
-/// A change that the cluster has not acknowledged.
+/// Maps the error of a write that the cluster did not acknowledge.
 pub(crate) fn from_cluster_error(error: WriteError) -> Status {
     match error {
         WriteError::NotAccepted => Status::NOT_ACCEPTED,
@@ -190,19 +190,19 @@ fn lacks_space(reason: &FailureReason) -> bool {
     matches!(&**error, storage::OpenError::Io(error) if error.is_full())
 }
 
-/// A poll that was not served.
+/// Maps the error of a poll.
 pub(crate) fn from_poll_error(error: &PollError) -> Status {
     match error {
         // A partition is closed briefly during each reopening, and such a poll commits nothing.
         PollError::Busy | PollError::Storage(storage::PollError::Closed) => Status::NOT_ACCEPTED,
-        // Its auto-commit may be stored.
+        // The poll's auto-commit may have been stored.
         PollError::Closed => Status::NOT_DONE,
         PollError::UnknownPartition(_) => Status::PARTITION_NOT_FOUND,
         _ => Status::CANNOT_READ,
     }
 }
 
-/// An offset that was not stored, deleted or told.
+/// Maps the error of storing, deleting or reading a consumer offset.
 pub(crate) fn from_offset_error(error: &OffsetError) -> Status {
     match error {
         OffsetError::Storage(error) => match error {
@@ -217,7 +217,7 @@ pub(crate) fn from_offset_error(error: &OffsetError) -> Status {
     }
 }
 
-/// A request that no shard took.
+/// Maps the error of a request that no shard accepted.
 fn from_unavailable(why: &Unavailable) -> Status {
     match why {
         Unavailable::Busy => Status::NOT_ACCEPTED,
@@ -227,7 +227,7 @@ fn from_unavailable(why: &Unavailable) -> Status {
     }
 }
 
-/// Something that the engine was to do or to tell about itself.
+/// Maps the error of a control or statistics request to the engine.
 pub(crate) fn from_control_error(error: &ControlError) -> Status {
     match error {
         ControlError::Unavailable(why) => from_unavailable(why),
@@ -236,7 +236,7 @@ pub(crate) fn from_control_error(error: &ControlError) -> Status {
     }
 }
 
-/// A group that refused a join or a leave.
+/// Maps the error of joining or leaving a group.
 pub(crate) fn from_group_error(error: &GroupError) -> Status {
     match error {
         GroupError::Unknown(_) => Status::GROUP_NOT_FOUND,
@@ -274,7 +274,7 @@ mod tests {
         );
     }
 
-    /// A client sends the very same request again: a reply that was kept would refuse it for ever.
+    /// The client retries the identical request, so a cached refusal would reject it for ever.
     #[test]
     fn a_transient_failure_of_a_change_is_not_final() {
         for transient in [ChangeError::Busy, ChangeError::Closed] {

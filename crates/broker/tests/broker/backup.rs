@@ -36,7 +36,7 @@ fn payload(offset: u64) -> String {
     format!("{offset:020000}")
 }
 
-/// A broker with one topic and `messages` durable messages.
+/// Starts a broker with one topic and `messages` durable messages.
 fn start_source(data: &Path, messages: u64) -> (Process, Client) {
     let (program, mut client) = start(broker(data).env(PASSWORD_VARIABLE, PASSWORD));
     create(
@@ -50,7 +50,7 @@ fn start_source(data: &Path, messages: u64) -> (Process, Client) {
     (program, client)
 }
 
-/// A broker that has only the stored password.
+/// Starts a broker without a password variable, so that only the stored password works.
 fn start_restored(data: &Path) -> (Process, Client) {
     start(broker(data).env_remove(PASSWORD_VARIABLE))
 }
@@ -71,7 +71,7 @@ fn check_and_count(client: &mut Client) -> u64 {
     }
 }
 
-/// The command, in `dir`, which is not the broker's working directory.
+/// Returns the backup command. It runs in `dir`, which is not the broker's working directory.
 fn backup(dir: &TempDir, data: &str, to: &str) -> Launcher {
     program().dir(dir).args(["--data", data, "--backup", to])
 }
@@ -79,7 +79,7 @@ fn backup(dir: &TempDir, data: &str, to: &str) -> Launcher {
 #[test]
 fn a_backup_under_load_restores_messages_offsets_and_users() {
     let dir = directory();
-    // Longer than a socket address.
+    // The path is too long for a Unix socket address.
     let data = dir.path().join("d".repeat(120));
     let (program, mut client) = start_source(&data, 0);
     let consumer = join([&CONSUMER, &topic(), &[1, 0, 0, 0, 0]]);
@@ -190,7 +190,7 @@ fn bad_backup_requests_are_refused_and_a_disconnect_does_not_cancel() {
         if is_closed {
             peer.shutdown(Shutdown::Write).unwrap();
         }
-        // Unread bytes make the close a reset.
+        // If the broker closes the socket with bytes unread, the read fails with a reset.
         let _ = peer.read_to_end(&mut reply);
         let reply = String::from_utf8(reply).unwrap();
         assert!(reply.starts_with("error ") && reply.contains(why), "{why}: {reply}");

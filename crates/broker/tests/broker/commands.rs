@@ -1,22 +1,22 @@
-//! Nothing but a greeting is answered before a login: every operation and every code there is.
+//! Checks for every operation and query code that only a ping is served before a login.
 
 use crate::client::{Client, PASSWORD};
 use crate::running::TestBroker;
 
-/// What a stranger may get.
+/// The broker's response to a client that has not logged in.
 #[derive(Debug, PartialEq, Eq)]
 enum Response {
     Pong,
     Unauthenticated,
     Evicted(u8),
-    /// Passed over: nothing, until something else is asked.
+    /// The request was ignored, without a reply.
     Ignored,
 }
 
-/// The answer to `frame`, told apart from that to the greeting behind it.
+/// Sends `frame` followed by a ping, and classifies the response to `frame`.
 fn response_to(client: &mut Client, frame: &[u8]) -> Response {
     let mut ping = client.frame(2, 1, &[]);
-    // The reply gives the time back.
+    // The reply echoes this timestamp, which identifies it.
     ping[160..168].copy_from_slice(&77_u64.to_le_bytes());
     client.send_raw(&[frame, &ping].concat());
     let reply = client.receive();
@@ -41,9 +41,9 @@ fn every_operation_requires_a_login() {
     for operation in 0..=255_u8 {
         let expected = match operation {
             1 => Response::Evicted(15),
-            // A ping among questions comes below.
+            // The next test covers the individual query codes, including the ping.
             2 => Response::Unauthenticated,
-            // Nobody is logged in then, as before.
+            // A logout without a login succeeds and changes nothing.
             3 => Response::Pong,
             known_one if known.contains(&known_one) => Response::Evicted(1),
             _ => Response::Ignored,

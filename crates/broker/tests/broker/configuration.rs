@@ -1,4 +1,4 @@
-//! Options as people write them: equivalent forms, and errors that name the cause.
+//! Options as users write them: equivalent spellings, and error messages that name the cause.
 
 use std::fs;
 
@@ -6,7 +6,7 @@ use tempfile::TempDir;
 
 use crate::launch::{broker, directory, log_in, program};
 
-/// The program's working directory, with `HOME` at `me` below it.
+/// The program's working directory. `HOME` is its subdirectory `me`.
 struct WorkDir(TempDir);
 
 impl WorkDir {
@@ -16,7 +16,8 @@ impl WorkDir {
         WorkDir(dir)
     }
 
-    /// The exit code, and the output without comments. `file` is the configuration.
+    /// Runs the program with `file` as its configuration file. Returns the exit code and the output
+    /// without comments.
     fn run(&self, file: &[u8], args: &[&str], env: &[(&str, &str)]) -> (i32, String) {
         let home = self.0.path().join("me");
         fs::write(home.join("b.toml"), file).unwrap();
@@ -124,7 +125,8 @@ fn journal_options_can_be_set_by_file_flag_and_variable() {
         ("CORELOG_OPEN_LAZILY", "no"),
     ];
     assert_eq!(work_dir.run(b"", &["--print-config"], &env), expected);
-    // Saved with a value, it would no longer follow `journal`.
+    // If `open_lazily` were printed with a value, a saved configuration would no longer derive it
+    // from `journal`.
     assert!(work_dir.print_config("journal = true").1.contains("# open_lazily is not set"));
 }
 

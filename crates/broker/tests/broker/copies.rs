@@ -1,7 +1,7 @@
-//! How often the bytes of a message are copied between its producer's socket and the device, and
-//! between the log and its consumer's socket, by this process: the kernel's copies between sockets
-//! and the process are not among them. Client and broker are one process here; what the client
-//! copies, it copies before or behind what is counted.
+//! Counts how often this process copies a message's bytes: from the producer's socket to the
+//! device, and from the log to the consumer's socket. The kernel's copies to and from sockets are
+//! not counted. The client runs in the same process, but makes its copies outside the counted
+//! section.
 
 #[path = "../../../../benches/tests/copies/interpose.rs"]
 mod interpose;
@@ -16,8 +16,9 @@ use crate::running::TestBroker;
 /// The tolerance: up to 4 KiB of a batch arrive with its header, and up to 4 KiB are saved for the next write.
 const TOLERANCE: f64 = 0.1;
 
-/// What is sent: messages of 1,000 bytes a batch, batches, and the copies that are due. How often a
-/// lone message's block is written again depends on the disk.
+/// The workloads: messages of 1,000 bytes per batch, the number of batches, and the expected copies
+/// per byte. Batches of one message have no expectation, because how often their block is rewritten
+/// depends on the disk.
 const WORKLOADS: [(u32, usize, Option<f64>); 3] =
     [(1000, 24, Some(1.0)), (100, 100, Some(1.0)), (1, 300, None)];
 
@@ -36,7 +37,8 @@ fn a_message_is_copied_once_from_a_socket_to_the_device_and_never_to_a_socket() 
                 config.metrics = Some("127.0.0.1:0".parse().unwrap());
             });
             let mut client = broker.log_in();
-            // Two shards: some are the connection's own, the others are sent on.
+            // With two shards, some partitions belong to the connection's shard, and the others
+            // need cross-shard requests.
             messages::create(&mut client, 4, &[]);
             let what = format!("{messages} a batch on {runtime}");
             let (bytes, copied) = send_counting_copies(&mut client, messages, batches);
@@ -58,7 +60,7 @@ fn a_message_is_copied_once_from_a_socket_to_the_device_and_never_to_a_socket() 
     }
 }
 
-/// Sends to all partitions in turn, and has all of it written: bytes of messages, and those copied.
+/// Sends to all partitions in turn and flushes them. Returns the bytes sent and the bytes copied.
 fn send_counting_copies(client: &mut Client, messages: u32, batches: usize) -> (u64, u64) {
     let payload = vec![interpose::PAYLOAD_BYTE; 1000];
     let mut batch = BatchBuilder::new();
@@ -84,7 +86,7 @@ fn send_counting_copies(client: &mut Client, messages: u32, batches: usize) -> (
     (batch.len() as u64 * batches as u64, copied)
 }
 
-/// Polls all of it: bytes that came, and those copied.
+/// Polls all partitions to their end. Returns the bytes received and the bytes copied.
 fn poll_counting_copies(client: &mut Client, messages: u32) -> (u64, u64) {
     interpose::count_copied_bytes(|| {
         let mut bytes = 0;

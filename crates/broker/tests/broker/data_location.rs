@@ -1,4 +1,4 @@
-//! Warnings about a `--data` that narrowly misses an existing data directory.
+//! Warnings about a `--data` path that is inside or above an existing data directory.
 
 use std::fs;
 use std::path::Path;
@@ -26,7 +26,7 @@ fn a_parent_or_subdirectory_of_a_data_directory_causes_a_warning() {
             "{line}"
         );
     }
-    // As for a cluster's node, whose directory contains a second engine.
+    // This is the normal layout of a cluster node, whose directory contains a second engine.
     assert_eq!(warnings(dir.path(), "var"), "", "an established directory may contain others");
 }
 

@@ -108,7 +108,8 @@ fn a_send_with_enforce_fsync_is_acknowledged_only_when_durable() {
     let option = [&[2, 13, 0, 0, 0][..], b"enforce_fsync", &[3, 1, 0, 0, 0, 1]].concat();
     create(&mut client, 1, &option);
     send(&mut client, &to_partition(0), &["kept"]);
-    // Polls end at what is durable there, so that it is seen says that it was.
+    // Polls of such a topic return only durable messages, so seeing the message proves that it is
+    // durable.
     assert_eq!(texts(&poll(&mut client, PollFrom::First, 1)), ["kept"]);
 }
 

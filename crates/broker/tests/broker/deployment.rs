@@ -15,7 +15,8 @@ use crate::client::{Client, PASSWORD, join};
 use crate::launch::{PASSWORD_VARIABLE, broker, directory, log_in};
 use crate::messages::create;
 
-/// The program in `dir`. Each of the `words` is an argument, or a variable if it has `=`.
+/// Returns a launcher for a broker in `dir`. Each of the `words` is an argument, or an environment
+/// variable if it contains `=`.
 fn launcher(dir: &TempDir, words: &str) -> Launcher {
     let launcher = broker("data").dir(dir).env_remove(PASSWORD_VARIABLE);
     words.split_whitespace().fold(launcher, |launcher, word| match word.split_once('=') {
@@ -28,7 +29,7 @@ fn start(dir: &TempDir, words: &str) -> Process {
     launcher(dir, words).start()
 }
 
-/// The output of a command that succeeded or failed.
+/// Runs a command and returns its output, as an error if the command failed.
 fn run(dir: &TempDir, words: &str) -> Result<String, String> {
     let exit = launcher(dir, words).run();
     if exit.status.success() { Ok(exit.text()) } else { Err(exit.text()) }

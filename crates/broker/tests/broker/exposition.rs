@@ -1,4 +1,5 @@
-//! Metrics as a server for them reads them: by the rules of the format, each line.
+//! Parses every line of the metrics by the rules of the exposition format, as a Prometheus server
+//! would.
 
 use std::collections::BTreeMap;
 use std::net::TcpStream;
@@ -52,7 +53,7 @@ fn requests_are_counted_in_valid_exposition_format() {
     let samples = http.metrics();
     assert!(samples.sum("process_resident_memory_bytes") > 1e6);
     assert_buckets_are_cumulative(&samples);
-    // Counters go on, they do not begin anew.
+    // Counters keep increasing, and a scrape does not reset them.
     send(&mut client, &to_partition(0), &["c"]);
     http.await_value("corelog_append_batches_total", 11.0);
     http.await_get("/metrics?x", 200, "corelog_build_info");
@@ -102,11 +103,11 @@ fn the_http_endpoint_rejects_bad_requests_and_reports_a_stop() {
     assert_eq!(status("POST /metrics HTTP/1.1\r\n\r\n"), "405");
     assert_eq!(status("anything\r\n\r\n"), "400");
     assert_eq!(status(&format!("GET /{} HTTP/1.1\r\n\r\n", "x".repeat(20_000))), "431");
-    // Who stands in the way does so for a while only, however many they are.
+    // Idle connections delay other HTTP requests only briefly, however many there are.
     let slow: Vec<TcpStream> = (0..3).map(|_| TcpStream::connect(http.0).unwrap()).collect();
     assert_eq!(http.get("/health").0, 200);
     drop(slow);
-    // A broker that stops is not healthy; the figures are told to the end.
+    // A stopping broker reports itself as unhealthy, but serves metrics until it exits.
     let mut busy = broker.connect();
     let frame = busy.frame(2, 1, &[1; 100]);
     busy.send_raw(&frame[..300]);

@@ -1,4 +1,4 @@
-//! What is wrong is answered with its code, and harms nobody else.
+//! Invalid requests get the right error code, and do not affect other clients.
 
 use std::io::Write;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -10,7 +10,7 @@ use crate::messages::{
 };
 use crate::running::TestBroker;
 
-/// Everything but a greeting wants a login.
+/// Every request except a ping requires a login.
 #[test]
 fn requests_other_than_a_ping_are_refused_before_a_login() {
     let broker = TestBroker::start();
@@ -43,7 +43,7 @@ fn invalid_logins_are_evicted_with_the_reason() {
     assert_eq!(log_in(&join([&version(10 << 10), &password])), 14);
     assert_eq!(log_in(&join([&version(12 << 10), &password])), 14);
     assert_eq!(log_in(&join([&version(11_264), &token])), 10);
-    // Of an older protocol.
+    // The login command of an older protocol.
     assert_eq!(client.query(38, &[]).eviction_reason(), 15);
 }
 
@@ -68,7 +68,7 @@ fn an_invalid_batch_is_refused_with_its_error_code() {
     assert_eq!(send(2, &damaged(40)), 4039, "the batch's checksum");
     assert_eq!(send(2, &damaged(256 + 48)), 4027, "a message's checksum");
     assert_eq!(send(2, &[&good[..], &[0]].concat()), 3, "a byte too many");
-    // Nothing of them was stored.
+    // None of the refused batches was stored.
     assert_eq!(send(2, &good), 0);
     let all = client.query(100, &poll_body(&CONSUMER, Some(0), PollFrom::First, 10, false));
     assert_eq!(parse_poll(&all).messages.len(), 2);
@@ -96,20 +96,20 @@ fn invalid_requests_get_the_same_error_codes_as_from_the_reference_server() {
     let poll = poll_body(&CONSUMER, Some(7), PollFrom::First, 1, false);
     assert_eq!(client.query(100, &poll).status(), 3007);
     assert_eq!(send(&mut client, &to_partition(7), &["x"]).status(), 20);
-    // Options and counts.
+    // Invalid options and partition counts.
     let unknown = [&[2, 4, 0, 0, 0][..], b"what", &[3, 1, 0, 0, 0, 1]].concat();
     assert_eq!(client.execute(128, &join([&name("s"), &unknown])).status(), 4041);
     let many = join([&named_id(STREAM), &1001_u32.to_le_bytes(), &name("t")]);
     assert_eq!(client.execute(132, &many).status(), 2015);
     assert_eq!(client.execute(136, &join([&topic(), &0_u32.to_le_bytes()])).status(), 2015);
     assert_eq!(client.execute(137, &join([&topic(), &5_u32.to_le_bytes()])).result(), 2019);
-    // A number that cannot be is told before a place that is not there.
+    // An invalid partition count is reported in preference to a missing stream or topic.
     for operation in [136, 137] {
         assert_eq!(client.execute(operation, &join([&no_stream, &[0; 4]])).status(), 2015);
     }
     let many = join([&named_id("nothing"), &1001_u32.to_le_bytes(), &name("t")]);
     assert_eq!(client.execute(132, &many).status(), 2015);
-    // So is an option that no topic has, or that is fixed, or of another kind.
+    // The same holds for an option that is unknown, immutable or of the wrong type.
     let fixed = join([&[2, 13, 0, 0, 0], b"enforce_fsync", &[3, 1, 0, 0, 0, 1]]);
     let kind = join([&[2, 14, 0, 0, 0], b"message_expiry", &[3, 1, 0, 0, 0, 1]]);
     for (options, code) in [(&unknown, 4041), (&fixed, 4041), (&kind, 4042)] {
@@ -118,7 +118,7 @@ fn invalid_requests_get_the_same_error_codes_as_from_the_reference_server() {
         }
     }
     assert_eq!(client.execute(133, &join([&nowhere, &name("t")])).result(), 2010);
-    // Bytes that are no command.
+    // Malformed or unknown commands.
     assert_eq!(client.execute(128, &[]).status(), 3);
     assert_eq!(client.execute(141, &[]).status(), 3);
     assert_eq!(client.query(9999, &[]).status(), 3);
@@ -132,11 +132,12 @@ fn a_repeated_change_is_applied_only_once() {
     let mut client = broker.log_in();
     let first = client.execute(128, &name("s"));
     first.expect_ok();
-    // The same frame again, as a client sends it whose connection was slow.
+    // Repeat the frame, as a client does after a slow connection.
     let again = client.frame(128, 0, &name("s"));
     client.send_raw(&again);
     assert_eq!(client.receive().body, first.body);
-    // Another change under its number is no answer's.
+    // A different change with the same request number is refused, and does not get the cached
+    // reply.
     for (operation, body) in [(128, name("other")), (130, named_id("s"))] {
         let other = client.frame(operation, 0, &body);
         client.send_raw(&other);
@@ -167,13 +168,13 @@ fn an_invalid_frame_closes_only_its_own_connection() {
         client.send_raw(&frame);
         assert!(client.try_receive().is_err(), "{size}");
     }
-    // A frame that is whole and says nothing is passed over.
+    // A complete frame with an unknown command is ignored.
     let mut client = broker.connect();
     let mut frame = client.frame(2, 1, &[7; 33]);
     frame[60] = 99;
     client.send_raw(&frame);
     assert_eq!(client.query(1, &[]).status(), 0);
-    // One that ends in the middle.
+    // A client disconnects in the middle of a frame.
     let half = client.frame(2, 1, &[7; 33]);
     client.send_raw(&half[..280]);
     drop(client);
@@ -207,7 +208,7 @@ fn a_new_login_with_the_same_client_id_fences_the_old_connection() {
     assert_eq!(parse_poll(&all).messages.len(), 1, "nothing was sent");
 }
 
-/// Frames in pieces, and many at once, are the same frames.
+/// The broker parses the same frames whether they arrive fragmented or coalesced.
 #[test]
 fn frames_may_arrive_fragmented_or_coalesced() {
     let broker = TestBroker::start();
@@ -226,7 +227,8 @@ fn frames_may_arrive_fragmented_or_coalesced() {
     }
 }
 
-/// Requests that never wait for anything, as fast as they go: the others have their turn.
+/// One client pipelines pings, which never block, at full speed. Other clients must still be
+/// served.
 #[test]
 fn a_flood_of_pings_does_not_starve_other_clients() {
     let broker = TestBroker::start();
@@ -243,7 +245,7 @@ fn a_flood_of_pings_does_not_starve_other_clients() {
             }
         });
         scope.spawn(|| std::io::copy(&mut back, &mut std::io::sink()));
-        // On all shards.
+        // Enough logins to reach all shards.
         for _ in 0..16 {
             broker.log_in();
         }

@@ -1,5 +1,5 @@
-//! Floods at a broker process: requests whose answers nobody takes, and connections that come and
-//! go. It stays as small as it was, and the others are served.
+//! Floods a broker process with requests whose replies are never read, and with short-lived
+//! connections. Its memory must stay bounded, and other clients must be served.
 
 use std::io::Write;
 use std::net::{SocketAddr, TcpStream};
@@ -13,7 +13,8 @@ use crate::client::Client;
 use crate::launch::{broker, descriptors, directory, status_kib};
 use crate::messages::{create, send, to_partition};
 
-/// A process, where it listens, and one who works on it.
+/// Starts a broker with a topic. Returns its directory, process and address, and a logged-in
+/// client.
 fn start() -> (TempDir, Process, SocketAddr, Client) {
     let directory = directory();
     let process = broker(&directory).flags("--log-level error --metrics 127.0.0.1:0").start();
@@ -24,7 +25,8 @@ fn start() -> (TempDir, Process, SocketAddr, Client) {
     (directory, process, address, owner)
 }
 
-/// Sends the frame until the sockets are full, or this many bytes are on their way.
+/// Sends `frame` repeatedly until the socket buffers are full or `max_bytes` have been sent.
+/// Returns the bytes sent.
 fn flood(client: &Client, frame: &[u8], max_bytes: usize) -> usize {
     let mut socket = client.socket();
     socket.set_write_timeout(Some(Duration::from_millis(500))).unwrap();
@@ -41,14 +43,14 @@ fn flood(client: &Client, frame: &[u8], max_bytes: usize) -> usize {
 
 #[test]
 fn a_client_that_never_reads_replies_gets_backpressure() {
-    /// Sockets hold some megabytes each way, whatever the kernel's limits are.
+    /// Far more than socket buffers hold, which is some megabytes in each direction.
     const FLOOD_BYTES_MAX: usize = 200 << 20;
     let (_directory, process, address, mut owner) = start();
     let before = status_kib(&process, "VmRSS");
     let floods: Vec<_> = (0..6)
         .map(|number| {
             let client = Client::root(address);
-            // Pings, and questions whose answers are longer than they.
+            // Pings, and queries whose replies are longer than the requests.
             let frame = client.frame(2, if number % 2 == 0 { 1 } else { 10 }, &[]);
             std::thread::spawn(move || (flood(&client, &frame, FLOOD_BYTES_MAX), client))
         })
@@ -80,7 +82,8 @@ fn short_lived_connections_leak_no_memory_or_descriptors() {
         for number in 0..connections {
             let mut client = Client::connect(address);
             match number % 4 {
-                // Nothing, a half header, a header whose body does not come, and a whole question.
+                // Send nothing, part of a header, a header with part of its body, or a complete
+                // ping.
                 0 => {}
                 1 => client.send_raw(&[5; 100]),
                 2 => client.send_raw(&client.frame(160, 0, &[7; 100_000])[..300]),

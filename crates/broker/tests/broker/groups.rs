@@ -1,4 +1,4 @@
-//! Consumer groups over sockets: joins, the partitions that go round, leaving by whatever way.
+//! Consumer groups over sockets: joining, rebalancing partitions, and each way of leaving.
 
 use corelog_testkit::wait::until;
 
@@ -6,7 +6,7 @@ use crate::client::{Client, PASSWORD, join, name, named_id};
 use crate::messages::{PollFrom, create, parse_poll, poll_body, send, to_partition, topic};
 use crate::running::TestBroker;
 
-/// The group as a consumer.
+/// The wire encoding of group `g` as a consumer.
 const GROUP: &[u8] = &[2, 2, 1, b'g'];
 
 fn group_path() -> Vec<u8> {
@@ -21,7 +21,7 @@ fn with_group(partitions: u32) -> (TestBroker, Client) {
     (broker, client)
 }
 
-/// The partitions that a client may poll.
+/// Returns the partitions that are assigned to the client, or `None` if it is not a member.
 fn assigned_partitions(client: &mut Client) -> Option<Vec<u32>> {
     let body = client.query(606, &group_path()).body;
     let numbers = body.get(12..)?.chunks(4);
@@ -49,10 +49,10 @@ fn partitions_are_rebalanced_as_members_join_and_leave() {
         (assigned_partitions(&mut b), assigned_partitions(&mut c)),
         (Some(vec![0, 2]), Some(vec![1, 3]))
     );
-    // One that is cut off leaves as well.
+    // A member that disconnects also leaves the group.
     drop(b);
     until("all partitions", || assigned_partitions(&mut c), |own| *own == Some(vec![0, 1, 2, 3]));
-    // And one that logs out.
+    // So does a member that logs out.
     c.execute(3, &[]);
     c.log_in(PASSWORD).expect_ok();
     assert_eq!(assigned_partitions(&mut c), None);
@@ -84,13 +84,13 @@ fn only_the_assigned_member_can_poll_and_commit_in_a_partition() {
     a.execute(161, &store(own)).expect_ok();
     assert_eq!(a.execute(161, &store(other)).status(), 20);
     assert_eq!(poll(&mut a, own, PollFrom::Next).messages[0].0, 1, "behind what was stored");
-    // Who is no member polls nothing.
+    // A non-member gets no messages.
     let mut non_member = broker.log_in();
     assert_eq!(poll(&mut non_member, own, PollFrom::First).partition, u32::MAX);
 }
 
-/// The reference server answers nothing where no partition is named; here the member gets one of
-/// its own, in turn.
+/// The reference server returns nothing if a poll names no partition. This broker picks one of the
+/// member's partitions, round-robin.
 #[test]
 fn a_poll_without_a_partition_rotates_through_the_assigned_ones() {
     let (_broker, mut a) = with_group(3);
@@ -111,7 +111,7 @@ fn a_poll_without_a_partition_rotates_through_the_assigned_ones() {
     assert!(parse_poll(&a.query(100, &body)).messages.is_empty(), "all of it is done");
 }
 
-/// One request does not look into any number of partitions.
+/// One request checks only a limited number of partitions.
 #[test]
 fn a_round_robin_poll_resumes_after_the_last_partition_checked() {
     let (_broker, mut a) = with_group(100);

@@ -1,5 +1,5 @@
-//! Frames of anything: a hundred thousand of them, from a seed, at a broker process that has to go
-//! on answering, and to stay as small as it was.
+//! Sends a hundred thousand seeded random frames to a broker process. It must keep replying, and
+//! its memory must stay bounded.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
@@ -12,17 +12,17 @@ use crate::messages::{
     CONSUMER, PollFrom, batch, create, poll_body, send_body, to_partition, topic,
 };
 
-/// Frames of each of the clients.
+/// The number of frames per client.
 const FRAMES: usize = 25_000;
 const CLIENTS: u64 = 4;
-/// Frames that are sent before their answers are looked at.
+/// The number of frames that are pipelined before their replies are checked.
 const PIPELINE_DEPTH: usize = 50;
 
 fn pick<T: Clone>(random: &mut Rng, all: &[T]) -> T {
     all[random.usize(..all.len())].clone()
 }
 
-/// Requests that are sound, as something to begin with.
+/// Returns valid requests to mutate, as operation, code and body.
 fn valid_requests() -> Vec<(u8, u32, Vec<u8>)> {
     let group = join([&topic(), &named_id("g")]);
     let ids = join([&[1, 4, 0, 0, 0, 0], &[1, 4, 0, 0, 0, 0]]);
@@ -72,8 +72,8 @@ fn valid_requests() -> Vec<(u8, u32, Vec<u8>)> {
     all
 }
 
-/// A frame of anything: a sound one, bent more or less. Whole at any rate: one that is none ends the
-/// connection, which other tests look at.
+/// Returns a randomly mutated valid request. The frame's size stays correct, because a wrong size
+/// closes the connection, which other tests cover.
 fn mutated_frame(
     random: &mut Rng,
     client: &Client,
@@ -86,7 +86,8 @@ fn mutated_frame(
     if random.usize(..8) == 0 {
         code = pick(random, &[0, 1, 41, 601, 201, 38, 11, 4711]);
     }
-    // Changes that are made take the disk's time: most of these are cut, and are none.
+    // Valid changes are slow because they write to the disk, so truncate most of them to make them
+    // invalid.
     if (128..160).contains(&operation) && random.usize(..40) != 0 {
         body.truncate(random.usize(..body.len().max(1)));
     }
@@ -106,12 +107,13 @@ fn mutated_frame(
             _ => {}
         }
     }
-    // A logout is asked for now and then only, or most of it would be strangers'.
+    // Logins and logouts are rare, because otherwise most requests would be unauthenticated.
     if matches!(operation, 1 | 3) && random.usize(..50) != 0 {
         operation = 2;
     }
     let mut frame = client.frame(operation, code, &body);
-    // A new number each, and a checksum that is none of the body's is refused before anything else.
+    // Use a new request number, and clear the checksum, because a mismatch would be refused before
+    // the body is parsed.
     frame[168..176].copy_from_slice(&random.u64(..).to_le_bytes());
     frame[144..160].fill(0);
     if random.usize(..10) == 0 {
@@ -121,7 +123,8 @@ fn mutated_frame(
     frame
 }
 
-/// Sends frames in runs with a greeting behind each, and reads until its answer is there.
+/// Sends groups of random frames, each followed by a ping, and reads replies until the ping's reply
+/// arrives.
 fn send_mutated_frames(client: &mut Client, seed: u64) {
     let (mut random, sound) = (Rng::with_seed(seed), valid_requests());
     for run in 0..(FRAMES / PIPELINE_DEPTH) as u64 {
@@ -145,7 +148,7 @@ fn send_mutated_frames(client: &mut Client, seed: u64) {
                 }
             }
         });
-        // Whoever was put out or has logged out comes again.
+        // Log in again after an eviction or a logout.
         if client.query(201, &[]).status() == 40 {
             client.log_in("iggy").expect_ok();
         }
@@ -177,7 +180,8 @@ fn the_broker_survives_a_hundred_thousand_mutated_frames() {
     assert!(!log.contains("panicked"), "{log}");
 }
 
-/// Rubbish instead of frames, from many: each connection is ended or waits, and that is all.
+/// Many connections send random bytes instead of frames. The broker must close each one and keep
+/// running.
 #[test]
 fn random_bytes_close_only_their_own_connection() {
     let directory = directory();
@@ -188,12 +192,12 @@ fn random_bytes_close_only_their_own_connection() {
         let mut socket = TcpStream::connect(address).unwrap();
         let mut bytes: Vec<u8> = (0..random.usize(..2000)).map(|_| random.u8(..)).collect();
         if random.usize(..2) == 0 && bytes.len() >= HEADER {
-            // One that may be a frame, of any length.
+            // Give the bytes a frame size near one of the limits, so that they may pass as a frame.
             let size =
                 pick(&mut random, &[0_u32, 255, 256, 300, 1 << 20, 64 << 20, (64 << 20) + 1]);
             bytes[48..52].copy_from_slice(&size.to_le_bytes());
         }
-        // It may be ended before all is sent.
+        // The broker may close the connection before all bytes are sent.
         let _ = socket.write_all(&bytes);
         let _ = socket.shutdown(std::net::Shutdown::Write);
         let mut rest = Vec::new();

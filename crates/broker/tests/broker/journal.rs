@@ -1,4 +1,5 @@
-//! `--journal` and `--open-lazily` with the program: kills, a lost journal, backups and rebuilds.
+//! Tests `--journal` and `--open-lazily` on the broker executable: kills, a lost journal, backups
+//! and rebuilds.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -77,7 +78,7 @@ impl RunningBroker {
         self.http.await_metric("corelog_journal_backlog_bytes", |bytes| bytes > 0.0);
     }
 
-    /// Every used partition has exactly `rounds` messages.
+    /// Checks that every used partition has exactly `rounds` messages.
     fn check(&mut self, rounds: u64) {
         for partition in 0..USED_PARTITIONS {
             let body =
@@ -87,12 +88,12 @@ impl RunningBroker {
         }
     }
 
-    /// Waits until the lines of `event` have a `field` above 0.
+    /// Waits until a log line of `event` has a `field` above 0.
     fn await_nonzero_field(&self, event: &str, field: &str) {
         until(field, || self.program.log(), |log| sum_log_field(log, event, field) > 0);
     }
 
-    /// Stops it cleanly and returns its log.
+    /// Stops the broker cleanly and returns its log.
     fn stop(self) -> String {
         self.program.terminate()
     }
@@ -191,7 +192,8 @@ fn a_lost_journal_leaves_partitions_read_only_until_the_loss_is_accepted() {
     run.program.await_log("partition_read_only");
     // This opens every partition.
     run.check(3);
-    // A reopening cannot help. It would count another fault, and be due after a second.
+    // The broker must not reopen the partitions, which cannot help. A reopen would happen after a
+    // second and count another fault.
     run.http.await_value("corelog_faults_total", f64::from(USED_PARTITIONS));
     run.http.await_rise("corelog_broker_health_checks_total", 4);
     assert_eq!(run.http.metric("corelog_faults_total"), f64::from(USED_PARTITIONS));
@@ -301,7 +303,7 @@ fn a_new_directory_gets_a_journal_on_first_need_and_an_older_one_on_request() {
         let (mut run, mut rounds) =
             (RunningBroker::start(&data, &format!("{second} --journal-bytes 8MiB")), 1);
         assert!(!run.http.scrape().contains("corelog_journal_active"));
-        // The need is a rate of writes, so the load is steady.
+        // The journal starts only at a sustained rate of writes, so send at a steady pace.
         let began = Instant::now();
         while !run.program.log().contains("journal_started") {
             assert!(began.elapsed() < LIMIT, "no journal was needed");

@@ -1,4 +1,5 @@
-//! Clients that are slow, silent or many: they are ended or wait, and the others are served.
+//! Slow, silent and excess clients are disconnected or made to wait, while other clients are
+//! served.
 
 use std::io::ErrorKind;
 use std::time::{Duration, Instant};
@@ -12,7 +13,7 @@ use crate::messages::{
 };
 use crate::running::TestBroker;
 
-/// Short, where a test waits for it.
+/// A timeout that is short enough for a test to wait for.
 const SHORT_TIMEOUT: Duration = Duration::from_millis(300);
 const HOUR: Duration = Duration::from_secs(3600);
 
@@ -31,7 +32,7 @@ fn start_with_limits(change: impl Fn(&mut ClientsMay) + 'static) -> TestBroker {
     })
 }
 
-/// Waits until the broker has ended this connection, without an answer.
+/// Waits until the broker has closed the connection, and asserts that it sent no reply.
 fn assert_closed(client: &mut Client) {
     let kind = client.try_receive().unwrap_err().kind();
     assert_ne!(kind, ErrorKind::WouldBlock, "it is still there");
@@ -40,7 +41,7 @@ fn assert_closed(client: &mut Client) {
 #[test]
 fn an_idle_connection_is_closed_and_an_active_one_is_not() {
     let broker = start_with_limits(|limits| limits.idle_timeout = 4 * SHORT_TIMEOUT);
-    // Without its requests, the older connection would be ended first.
+    // The active client connects first, so without its requests it would time out first.
     let (mut spoke, mut talks, mut silent) = (Instant::now(), broker.log_in(), broker.log_in());
     let mut talk = || {
         let previous = std::mem::replace(&mut spoke, Instant::now());
@@ -67,11 +68,11 @@ fn the_login_timeout_closes_an_unauthenticated_connection_despite_pings() {
     let ended =
         until("the stranger is ended", || unauthenticated.try_query(1, &[]), Result::is_err);
     assert_ne!(ended.unwrap_err().kind(), ErrorKind::WouldBlock);
-    // It connected before the stranger, so its time has passed too.
+    // This client connected before the unauthenticated one, so its login timeout has passed too.
     assert_eq!(logged_in.query(201, &[]).status(), 0, "one that has may stay");
 }
 
-/// Bytes that drip in are no progress: the frame has to be whole.
+/// Trickling bytes does not reset the timeout: the whole frame must arrive in time.
 #[test]
 fn an_incomplete_frame_closes_its_connection_after_the_timeout() {
     let broker = start_with_limits(|limits| limits.frame_timeout = SHORT_TIMEOUT);
@@ -120,7 +121,7 @@ fn connections_beyond_the_limit_are_closed() {
         assert_closed(&mut broker.connect());
         assert!(three.iter_mut().all(|client| client.query(1, &[]).status() == 0));
         drop(three);
-        // One that goes makes room, a little later.
+        // A disconnect frees a slot after a short delay.
         until("room", || broker.connect().try_query(1, &[]), Result::is_ok).unwrap();
     }
 }
@@ -137,8 +138,8 @@ fn a_frame_above_the_size_limit_closes_its_connection() {
     assert_closed(&mut client);
 }
 
-/// Frames above a certain size share what memory there is: the second one waits for the first one,
-/// small ones do not, and one that stands still in the way of another one is ended.
+/// Large frames share a memory budget, so the second waits for the first, while small frames do not
+/// wait. A stalled frame that blocks another loses its connection.
 #[test]
 fn large_frames_wait_for_memory_and_small_ones_do_not() {
     let broker =
@@ -167,8 +168,8 @@ fn large_frames_wait_for_memory_and_small_ones_do_not() {
     broker.http().await_value(SLOW_FRAMES, 1.0);
 }
 
-/// Frames of the usual size have an end, too, however many clients begin one each; what comes in a
-/// connection's own memory goes on, and so do large frames.
+/// The memory of medium-sized partial frames is bounded too, however many clients begin one. Small
+/// frames, which fit a connection's own buffer, and large frames still proceed.
 #[test]
 fn partial_frames_of_many_clients_use_bounded_memory() {
     let broker =
@@ -183,7 +184,7 @@ fn partial_frames_of_many_clients_use_bounded_memory() {
     }
     let http = broker.http();
     http.await_metric(FRAME_BYTES, |bytes| bytes >= 4.0 * 60_000.0);
-    // The fifth one would be beyond a quarter of the memory.
+    // A fifth frame would exceed a quarter of the frame memory.
     let mut waits = broker.log_in();
     let frame = waits.frame(160, 0, &body);
     std::thread::scope(|scope| {
@@ -201,12 +202,12 @@ fn partial_frames_of_many_clients_use_bounded_memory() {
         assert_eq!(send(&mut other, &to_partition(0), &[&large]).status(), 0);
         assert_eq!(sent.join().unwrap(), 0, "in the end it has its turn");
     });
-    // Those that stood still in its way were ended.
+    // The stalled connections that blocked the fifth frame were closed.
     http.await_metric(SLOW_FRAMES, |ended| ended >= 1.0);
 }
 
-/// What polls may get is taken before they begin, so that all replies together stay below their
-/// limit, whoever takes them or not.
+/// A poll reserves its reply memory before it starts, so all replies together stay below the limit
+/// even if clients do not read them.
 #[test]
 fn replies_never_exceed_the_reply_memory_limit() {
     let broker =
@@ -220,7 +221,7 @@ fn replies_never_exceed_the_reply_memory_limit() {
     let body = poll_body(&CONSUMER, Some(0), PollFrom::First, 40, false);
     let mut slow: Vec<Client> = (0..8).map(|_| broker.log_in()).collect();
     for client in &mut slow {
-        // More than sockets hold.
+        // More replies than the socket buffers hold.
         let polls = client.frame(2, 100, &body).repeat(16);
         client.send_raw(&polls);
     }
@@ -241,7 +242,7 @@ fn an_address_with_too_many_failed_logins_is_throttled() {
     for number in 0..5 {
         assert_eq!(broker.connect().log_in(&format!("guess {number}")).eviction_reason(), 9);
     }
-    // Whether it is right or wrong: nobody looks, and the client may try again later.
+    // The password is not checked, whether it is right or wrong. The client may retry later.
     for password in ["guess", PASSWORD] {
         assert_eq!(broker.connect().log_in(password).result(), 58, "{password}");
     }
@@ -249,7 +250,7 @@ fn an_address_with_too_many_failed_logins_is_throttled() {
     assert_eq!(logged_in.query(201, &[]).status(), 0, "who is in stays in");
 }
 
-/// Replies that are not taken are no reason to read more and more for others.
+/// While unread replies fill the reply memory, the broker does not read data for further polls.
 #[test]
 fn polls_wait_while_unread_replies_fill_the_reply_memory() {
     let broker =
@@ -263,12 +264,13 @@ fn polls_wait_while_unread_replies_fill_the_reply_memory() {
     let body = poll_body(&CONSUMER, Some(0), PollFrom::First, 8, false);
     let mut slow: Vec<Client> = (0..2).map(|_| broker.log_in()).collect();
     for client in &mut slow {
-        // More than sockets hold.
+        // More replies than the socket buffers hold.
         let poll = client.frame(2, 100, &body).repeat(64);
         client.send_raw(&poll);
     }
     broker.http().await_metric(REPLY_WAITS, |waits| waits >= 1.0);
-    // What is no poll goes on; and a poll in the end, as those that stand still are ended for it.
+    // Other requests proceed. A poll succeeds eventually, because the stalled clients are
+    // disconnected to free memory.
     for _ in 0..100 {
         assert_eq!(send(&mut client, &to_partition(0), &["y"]).status(), 0);
     }

@@ -1,4 +1,4 @@
-//! The broker over real sockets on real files.
+//! Tests of the broker over real sockets and on real files.
 
 mod backup;
 mod cluster;

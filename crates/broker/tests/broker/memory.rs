@@ -25,8 +25,9 @@ fn start_with_memory_limit(data: &Path, flags: &str) -> Process {
     broker(data).env("CORELOG_MEMORY_LIMIT", format!("{LIMIT_MIB}MiB")).flags(flags).start()
 }
 
-/// Runs `clients` producers beside as many consumers, and the consumers again after a restart. Each
-/// producer sends `batches` batches of `bytes` to its own partition, after one short message.
+/// Runs `clients` producers and as many consumers concurrently, and then the consumers again after
+/// a restart. Each producer sends `batches` batches of `bytes` to its own partition, after one
+/// short message.
 fn assert_memory_below_limit(flags: &str, clients: u32, batches: u64, bytes: usize) {
     let (data, short, long) = (directory(), batch(&["short"]), batch(&[&"x".repeat(bytes)]));
     let produce = &|mut client: Client, partition| {
@@ -36,7 +37,7 @@ fn assert_memory_below_limit(flags: &str, clients: u32, batches: u64, bytes: usi
                 client.send_raw(&frame);
                 client.receive().status()
             };
-            // 58 is backpressure, on which clients send again.
+            // Status 58 is backpressure, after which clients retry.
             assert_eq!(until("an answer", send, |status| *status != 58), 0);
         }
     };
@@ -119,7 +120,7 @@ fn the_pools_are_resident_from_the_start_only_with_prefault() {
     assert!(lazy < 64 && eager >= 64, "{lazy} and {eager} MiB");
 }
 
-/// A broker with memory for one poll of a `LONG` message.
+/// Starts a broker with only enough memory for one poll of a `LONG` message.
 fn start_with_scarce_memory() -> TestBroker {
     TestBroker::start_with(|config| {
         (config.memory_limit, config.metrics) = (Some(32 << 20), "127.0.0.1:0".parse().ok());

@@ -1,5 +1,5 @@
-//! Connections that move to the shard of their partition. Partitions 0 and 1 have different owners,
-//! so whichever shard has accepted a connection, one of the two makes it move.
+//! Connections that migrate to the shard of their partition. Partitions 0 and 1 are on different
+//! shards, so one of the two causes a migration, whichever shard accepted the connection.
 
 use std::io::Write;
 
@@ -10,7 +10,7 @@ use crate::messages::{
 use crate::running::TestBroker;
 
 const MOVES: &str = "corelog_broker_connections_moved_total";
-/// More requests than it takes.
+/// More consecutive requests than are needed to trigger a migration.
 const REQUESTS_TO_MIGRATE: usize = 70;
 
 fn start(connections_per_shard: usize) -> (TestBroker, Client) {
@@ -83,13 +83,13 @@ fn a_connection_that_migrates_during_a_stop_gets_its_reply_and_closes_cleanly() 
     let (mut broker, mut client) = start(usize::MAX);
     keep_sending(&mut client, 0);
     (0..62).for_each(|_| assert_eq!(send(&mut client, &to_partition(1), &["x"]).status(), 0));
-    // The request that moves it has begun when the one before it is answered.
+    // Begin the request that triggers the migration before the previous request gets its reply.
     let body = send_body(&to_partition(1), 1, &batch(&["x"]));
     let frames = [client.frame(160, 0, &body), client.frame(160, 0, &body)].concat();
     let (begun, rest) = frames.split_at(frames.len() - 1);
     client.send_raw(begun);
     assert_eq!(client.receive().status(), 0);
-    // One on the shard that it will move to: its end shows that the stop has arrived there.
+    // An idle connection on the target shard. When it is closed, the stop has reached that shard.
     let mut idle = broker.log_in();
     keep_sending(&mut idle, 3);
     let before = broker.http().metric(MOVES);

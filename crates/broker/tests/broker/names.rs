@@ -1,4 +1,4 @@
-//! A name is kept as it is and never becomes a path.
+//! Names are stored verbatim and are never used as file paths.
 
 use std::path::Path;
 
@@ -6,7 +6,7 @@ use crate::client::{join, name, named_id};
 use crate::messages::{CONSUMER, PollFrom, batch};
 use crate::running::TestBroker;
 
-/// Every file below `dir`, by its path.
+/// Collects the path of every file and directory below `dir`.
 fn files(dir: &Path, into: &mut Vec<String>) {
     for entry in std::fs::read_dir(dir).unwrap().flatten() {
         let path = entry.path();
@@ -61,7 +61,7 @@ fn names_are_stored_verbatim_and_never_used_as_paths() {
         assert!(inside.split('/').all(known), "{inside:?}");
         assert!(!inside.contains("passwd") && !inside.contains('ä'), "{inside:?}");
     }
-    // They are what they were, also for the next broker.
+    // The names are unchanged after a restart.
     drop(client);
     broker.restart();
     let mut client = broker.log_in();

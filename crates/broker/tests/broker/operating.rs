@@ -1,4 +1,4 @@
-//! Restarts, low limits, damage and abandoned consumers, as an operator meets them.
+//! Operational scenarios: restarts, low limits, damage and abandoned consumers.
 
 use std::fs;
 use std::path::Path;
@@ -18,14 +18,15 @@ use crate::running::TestBroker;
 const PARTITION: &str = "streams/0/topics/0/partitions/0";
 const LAG: &str = "corelog_broker_consumer_lag_messages";
 
-/// 40 messages, 11 per segment of 1 MiB.
+/// Sends 40 messages, of which 11 fill a segment of 1 MiB.
 fn send_forty(client: &mut Client) {
     for _ in 0..40 {
         assert_eq!(send(client, &to_partition(0), &[&".".repeat(100_000)]).status(), 0);
     }
 }
 
-/// The offsets that a `Next` consumer gets, and the status that ends them.
+/// Polls with `Next` until an error or an empty reply. Returns the offsets received and the last
+/// status.
 fn consume(broker: &TestBroker, consumer: &str) -> (Vec<u64>, u32) {
     let (mut client, mut offsets) = (broker.log_in(), Vec::new());
     loop {
@@ -73,7 +74,8 @@ fn an_unavailable_partition_fails_polls_and_readiness() {
     assert_eq!(consume(&broker, "a"), (Vec::new(), 4011));
 }
 
-/// A consumer that reads one message and never returns, in a topic that outgrows its limit.
+/// Creates a topic, lets `consumer` read one message, and then fills the topic beyond its size
+/// limit.
 fn abandon_consumer(client: &mut Client, consumer: &[u8]) {
     create(client, 1, &options_block(&[("segment_size", "1MiB"), ("max_topic_size", "1MiB")]));
     send(client, &to_partition(0), &["first"]);
@@ -140,7 +142,8 @@ fn group_lag_includes_partitions_without_a_stored_offset() {
     for (partition, count) in [(0, 5), (1, 40), (2, 60)] {
         send(&mut client, &to_partition(partition), &vec!["x"; count]).expect_ok();
     }
-    // More lags than a shard lists: a total also counts those that are omitted.
+    // The second pass has more lag series than a shard exports. A group's total must include the
+    // omitted ones.
     for groups in [0..2, 2..1100] {
         for group in groups.clone() {
             client.execute(139, &join([&topic(), &name(&format!("g{group}"))])).expect_ok();

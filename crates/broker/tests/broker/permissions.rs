@@ -1,4 +1,5 @@
-//! Every command against every flag, and what becomes of a permission afterwards.
+//! Checks every command against every permission flag, and how grants behave after deletions and
+//! revocations.
 
 use crate::accounts::{self, SECRET, grant, new_user, permissions_of, set_active, set_permissions};
 use crate::client::{Client, Reply, join, name, named_id};
@@ -21,7 +22,8 @@ const LIST_TOPICS: &str = "manage_streams read_streams manage_topics read_topics
     s.manage_stream s.read_stream s.manage_topics s.read_topics";
 const CREATE_TOPIC: &str = "manage_streams manage_topics s.manage_stream s.manage_topics";
 
-/// A question's code or an operation, its body, and who may ask. Deletions come last.
+/// Returns each command as its operation (`Ok`) or query code (`Err`), its body, and the flags that
+/// allow it. Deletions come last.
 fn commands(round: usize) -> Vec<(Result<u8, u32>, Vec<u8>, String)> {
     let get_topic = format!("{LIST_TOPICS} t.manage_topic t.read_topic");
     let poll = format!("{get_topic} poll s.poll t.poll");
@@ -91,7 +93,7 @@ fn send_command(client: &mut Client, code: Result<u8, u32>, body: &[u8]) -> Repl
     }
 }
 
-/// The error code, from the place where clients look for a denial.
+/// Sends a command and returns its error code, from the field in which clients expect a denial.
 fn error_code(client: &mut Client, code: Result<u8, u32>, body: &[u8]) -> u32 {
     let reply = send_command(client, code, body);
     if matches!(code, Ok(..160)) { reply.result() } else { reply.status() }
@@ -209,7 +211,7 @@ fn revocation_reaches_open_connections_and_frees_their_partitions() {
     ];
     for (user, revoke) in ways {
         let first = new_user(&broker, user, &grant(&["t.read_topic", "t.send"], 0, 0));
-        // Enough to be on both shards.
+        // Enough connections to reach both shards.
         let others = (0..7).map(|_| accounts::log_in_as(&broker, &[user, SECRET]));
         let mut clients: Vec<Client> = others.chain([first]).collect();
         for client in &mut clients {
@@ -241,7 +243,8 @@ fn a_user_cannot_fence_another_by_using_its_client_id() {
     }
 }
 
-/// The deletion is checked while the topic exists, and waits in the catalog behind its replacement.
+/// Alice's deletion is authorised while the topic exists, but is queued in the catalog after the
+/// requests that replace the topic.
 #[test]
 fn a_queued_deletion_does_not_apply_to_a_new_topic_with_the_same_id() {
     let broker = TestBroker::start_with(|config| config.shards = Some(1));
@@ -259,7 +262,7 @@ fn a_queued_deletion_does_not_apply_to_a_new_topic_with_the_same_id() {
     ];
     for (client, operation, body) in &mut requests {
         client.send_raw(&client.frame(*operation, 0, body));
-        // The shard has taken the request when it has answered two later ones.
+        // The shard has picked up the request once it has replied to two later ones.
         (0..2).for_each(|_| drop(root.query(1, &[])));
     }
     let codes = requests.map(|(client, ..)| client.receive().result());

@@ -1,4 +1,4 @@
-//! The program itself: what it prints, how it is stopped, what it refuses.
+//! Tests the broker executable: its output, its shutdown, and its startup errors.
 
 use std::time::{Duration, Instant};
 
@@ -43,7 +43,7 @@ fn a_password_is_generated_if_none_is_configured() {
     client.execute(128, &name("s")).expect_ok();
     process.signal(Signal::INT);
     process.wait().success();
-    // It is kept, and not said again; a given one takes its place.
+    // The generated password is stored and is not logged again. A configured password replaces it.
     let process = broker(&directory).env_remove(PASSWORD_VARIABLE).start();
     Client::connect(process.listen()).log_in(password).expect_ok();
     let second_log = process.terminate();
@@ -58,7 +58,7 @@ fn a_password_is_generated_if_none_is_configured() {
     assert!(process.terminate().contains("password_changed"));
 }
 
-/// It is on no command line and in no file but as a hash.
+/// The password appears in neither the command line nor the log, and files hold only its hash.
 #[test]
 fn the_password_is_never_stored_or_logged_in_plain_text() {
     let directory = directory();
@@ -126,7 +126,7 @@ fn startup_fails_with_a_short_password_or_a_busy_port_or_directory() {
         exit.log
     };
     assert!(failure_log(broker(&directory).env(PASSWORD_VARIABLE, "ab")).contains("3 to 100"));
-    // An address that somebody has, and a directory.
+    // An address that is in use, and then a data directory that is in use.
     let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = taken.local_addr().unwrap().to_string();
     let text = failure_log(broker(&directory).args(["--listen", &address]));
@@ -137,7 +137,7 @@ fn startup_fails_with_a_short_password_or_a_busy_port_or_directory() {
     process.terminate();
 }
 
-/// Who has not logged in cannot fill the broker's memory.
+/// Unauthenticated clients cannot fill the broker's memory.
 #[test]
 fn frames_of_unauthenticated_clients_are_not_buffered() {
     let directory = directory();
@@ -163,7 +163,7 @@ fn frames_of_unauthenticated_clients_are_not_buffered() {
     process.terminate();
 }
 
-/// Descriptors that are used up are waited for, and not asked for again and again.
+/// When descriptors run out, the broker waits between accept attempts instead of spinning.
 #[test]
 fn accept_backs_off_without_descriptors_and_then_resumes() {
     let directory = directory();
@@ -184,7 +184,7 @@ fn accept_backs_off_without_descriptors_and_then_resumes() {
     process.terminate();
 }
 
-/// Half of the descriptors is the engine's.
+/// Half of the descriptors are reserved for the engine.
 #[test]
 fn connections_leave_descriptors_for_the_engine() {
     let directory = directory();

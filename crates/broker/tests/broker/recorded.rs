@@ -1,4 +1,4 @@
-//! What a real server and real clients said to one another.
+//! Recorded traffic between the reference server and real clients.
 
 use std::path::{Path, PathBuf};
 

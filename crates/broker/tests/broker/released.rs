@@ -1,4 +1,4 @@
-//! What released and newer Iggy clients send that edge.4 did not.
+//! Requests that released and newer Iggy clients send, but that version 0.11.0-edge.4 did not.
 
 use corelog::format::{HeaderValue, OptionsBuilder};
 

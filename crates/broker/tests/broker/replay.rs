@@ -1,6 +1,6 @@
-//! A recording of the reference server with real clients, asked again request by request: the
-//! replies are the same in command, status, operation and body, but for what no two servers have in
-//! common (see `shapes`).
+//! Replays a recording of the reference server and real clients, request by request. Each reply
+//! must have the recorded command, status, operation and body, except for server-specific fields
+//! (see `reply_fields`).
 
 use std::collections::HashMap;
 
@@ -11,7 +11,8 @@ use crate::recorded::{Exchange, batches, exchanges};
 use crate::reply_fields::fields;
 use crate::running::TestBroker;
 
-/// The poll that needs what the recording left out: the batches behind the first one.
+/// The connection and sequence number of the poll that needs the batches after the first, whose
+/// sends the recording omits.
 const NEEDS_BATCHES: (u64, u64) = (0, 45);
 
 #[test]
@@ -47,7 +48,7 @@ fn replay(runtime: Runtime) {
     assert_eq!(compared, 86);
 }
 
-/// Sends what the recording left out of partition 0.
+/// Sends the batches of partition 0 that the recording omits.
 fn send_omitted_batches(mut client: Client) {
     for batch in batches().iter().skip(1) {
         let count = &batch[48..52];

@@ -1,10 +1,11 @@
-//! Bodies of replies, taken apart into fields with names, so that two can be compared but for what
-//! no two servers have in common: times, checksums over them, texts for people, addresses.
+//! Splits reply bodies into named fields, so that two replies can be compared. It skips the fields
+//! that differ between any two servers: timestamps, checksums over them, descriptions and
+//! addresses.
 
-/// A field that is compared.
+/// The name and bytes of a field that is compared.
 pub(crate) type Field = (String, Vec<u8>);
 
-/// Takes a body apart from the front.
+/// Parses a reply body sequentially, and collects the fields to compare.
 struct FieldParser<'a> {
     rest: &'a [u8],
     fields: Vec<Field>,
@@ -32,13 +33,13 @@ impl<'a> FieldParser<'a> {
         u32::from_le_bytes(self.keep(name, 4).try_into().unwrap()) as usize
     }
 
-    /// `[length: 1][bytes]`.
+    /// Keeps a field that has a length prefix of one byte.
     fn keep_u8_prefixed(&mut self, name: &str) {
         let len = usize::from(self.keep("length", 1)[0]);
         self.keep(name, len);
     }
 
-    /// `[length: 4][bytes]`.
+    /// Keeps a field that has a length prefix of four bytes.
     fn keep_u32_prefixed(&mut self, name: &str) {
         let len = self.u32("length");
         self.keep(name, len);
@@ -88,7 +89,7 @@ impl<'a> FieldParser<'a> {
     }
 }
 
-/// The fields of the body of a reply to `operation`, and to `code` where that is a question.
+/// Returns the fields of a reply to `operation`. `code` applies only if the operation is a query.
 pub(crate) fn fields(operation: u8, code: u32, body: &[u8]) -> Vec<Field> {
     let mut parser = FieldParser::new(body);
     match (operation, code) {
@@ -111,7 +112,7 @@ pub(crate) fn fields(operation: u8, code: u32, body: &[u8]) -> Vec<Field> {
             parser.skip(8 * 8);
             parser.keep("streams, topics, partitions, segments", 16);
             parser.skip(8);
-            // Who is connected is of the moment.
+            // Skip the number of connected clients, which varies.
             parser.skip(4);
             parser.keep("groups", 4);
             return parser.fields;
@@ -152,7 +153,7 @@ pub(crate) fn fields(operation: u8, code: u32, body: &[u8]) -> Vec<Field> {
     parser.finish()
 }
 
-/// A poll's batches, but for what the server stamps by its clock.
+/// Parses a poll's batches, skipping the server's timestamp and the checksum that covers it.
 fn parse_poll(parser: &mut FieldParser<'_>) {
     parser.keep("partition, current offset, messages", 16);
     while !parser.rest.is_empty() {

@@ -1,4 +1,5 @@
-//! SIGTERM under load: what was answered is there afterwards, whatever the answer was worth.
+//! SIGTERM under load: every acknowledged message survives the restart, even if the topic is not
+//! durable.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -13,7 +14,7 @@ use crate::messages::{
     CONSUMER, PollFrom, batch, create, parse_poll, poll_body, send_body, to_partition,
 };
 
-/// Sends until the connection ends, and answers what was confirmed.
+/// Sends until the connection closes, and returns the acknowledged payloads.
 fn send_until_closed(
     address: SocketAddr,
     number: usize,
@@ -24,7 +25,7 @@ fn send_until_closed(
     for turn in 0.. {
         let payload = format!("{number}.{turn}");
         let body = send_body(&to_partition((turn % 2) as u32), 1, &batch(&[&payload]));
-        // An end is one: nothing of an answer, or all of it.
+        // The connection closes between replies, never within one.
         let Ok(reply) = client.try_execute(160, &body) else { break };
         assert_eq!(reply.status(), 0);
         confirmed.push(payload);
@@ -70,7 +71,7 @@ fn messages_acknowledged_before_a_stop_survive_it() {
     assert!(confirmed.len() >= 500);
 }
 
-/// An idle connection is no reason to wait, and one in the middle of a frame is.
+/// A stop does not wait for an idle connection, but waits for one that is in the middle of a frame.
 #[test]
 fn a_stop_waits_for_requests_in_flight_until_a_second_signal() {
     let directory = directory();
@@ -84,7 +85,8 @@ fn a_stop_waits_for_requests_in_flight_until_a_second_signal() {
         let frame = client.frame(160, 0, &send_body(&to_partition(0), 1, &batch(&["x"])));
         client.send_raw(&frame[..300]);
     }
-    // Behind what they have sent, so that the broker has seen it: all are on one shard.
+    // All connections are on one shard, so the reply to this ping shows that the broker has seen
+    // the partial frames.
     assert_eq!(idle.query(1, &[]).status(), 0);
     process.signal(Signal::TERM);
     assert!(idle.try_receive().is_err(), "idle ones are ended");
@@ -92,13 +94,13 @@ fn a_stop_waits_for_requests_in_flight_until_a_second_signal() {
     finishes.send_raw(&frame[300..]);
     assert_eq!(finishes.receive().status(), 0, "what was begun is answered");
     assert!(finishes.try_receive().is_err(), "and is the last one");
-    // Until then the broker listens to it, lest its answer be lost.
+    // The broker keeps reading until the client closes, so that a reset cannot discard the reply.
     drop(finishes);
     assert!(!process.has_exited(), "it waits for the other one");
     process.signal(Signal::TERM);
     let log = process.wait().success().log;
     assert!(log.contains("broker_stopped"), "{log}");
-    // It may not have been seen yet that the one which has finished is over.
+    // The broker may not have noticed yet that the finished connection is closed.
     assert!(log.contains("left=1") || log.contains("left=2"), "{log}");
     drop(hangs);
 }

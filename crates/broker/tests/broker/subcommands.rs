@@ -1,4 +1,5 @@
-//! The subcommands, the released flags that they replace, their help, and options without effect.
+//! The subcommands, the released flags that they replace, their help, and options that have no
+//! effect.
 
 use std::ffi::OsString;
 

@@ -1,4 +1,5 @@
-//! `--tier` and `--restore` with the program, on a directory or, under `scripts/test-s3.sh`, on S3.
+//! Tests `--tier` and `--restore` on the broker executable. The bucket is a directory, or S3 under
+//! `scripts/test-s3.sh`.
 
 mod conditions;
 mod credentials;
@@ -79,7 +80,8 @@ impl TierFixture {
         until(user, || read().escape_ascii().to_string(), |catalog| catalog.contains(user));
     }
 
-    /// A broker with `messages` messages, of which it has evicted all but those of the last segment.
+    /// Starts a broker, sends `messages` messages, and waits until all but the last segment are
+    /// evicted.
     fn start_filled(&self, messages: u64) -> RunningBroker {
         let mut run = self.start("data", "");
         create(
@@ -101,7 +103,7 @@ impl TierFixture {
     }
 }
 
-/// A quarter of a segment.
+/// Returns a payload that fills a quarter of a segment.
 fn payload(offset: u64) -> String {
     format!("{offset:8}").repeat(32 << 10)
 }
@@ -195,7 +197,8 @@ fn kills_during_uploads_evictions_and_restores_lose_nothing() {
     assert_eq!(fixture.start("new", "").check(0), end);
 }
 
-/// A place whose first segment is evicted, and whose store then accepts requests and never responds.
+/// Returns a fixture whose first segment is evicted, and whose store accepts connections but never
+/// responds.
 fn with_silent_store() -> (TierFixture, TcpListener) {
     let mut fixture = TierFixture::new();
     drop(fixture.start_filled(6));
@@ -207,7 +210,7 @@ fn with_silent_store() -> (TierFixture, TcpListener) {
 #[test]
 fn polls_that_wait_for_a_silent_store_hold_no_reply_memory() {
     let (fixture, _silent) = with_silent_store();
-    // Room for one poll.
+    // Enough reply memory for one poll.
     let mut run = fixture.start("data", "--reply-memory 8MiB --tier-poll-timeout 1h");
     let mut waiting: Vec<Client> = (0..4).map(|_| Client::root(run.listen)).collect();
     waiting

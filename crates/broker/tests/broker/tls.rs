@@ -1,4 +1,4 @@
-//! The client port with TLS: traffic, handshakes that go wrong, certificates and their reload.
+//! The client port with TLS: traffic, failed handshakes, certificates and their reload.
 
 mod renewal;
 mod store;
@@ -172,7 +172,8 @@ fn a_bad_certificate_or_key_is_reported_before_anything_is_created() {
         assert!(error.contains(expected) && !error.contains(&good.key[30..60]), "{error}");
     }
     assert!(!config.data.exists());
-    // One file for both, as an editor on Windows saves it.
+    // The key and the certificate in one file, with the BOM and CRLF line endings of a Windows
+    // editor.
     let both = format!("\u{feff}{}{}", good.key, good.cert).replace('\n', "\r\n");
     fs::write(dir.path().join("cert.pem"), both).unwrap();
     config.tls_key.clone_from(&config.tls_cert);

@@ -20,7 +20,7 @@ const CREATE_STREAM: u8 = 128;
 const CREATE_TOPIC: u8 = 132;
 const DELETE_TOPIC: u8 = 134;
 const PURGE_TOPIC: u8 = 135;
-/// The length of a poll's reply before its batches.
+/// The length of a poll reply's header, which precedes its batches.
 const POLL_HEAD: usize = 16;
 
 fn start() -> TestBroker {
@@ -44,7 +44,8 @@ fn traffic(http: Http, topic: &str) -> [usize; 4] {
         .map(|metric| value(&metrics, &format!("{metric}_total"), topic))
 }
 
-/// The sizes of topic 0 in the log and on disk, once they are complete.
+/// Waits until all partitions of topic 0 are measured, and returns its log size and its size on
+/// disk.
 fn sizes(http: Http) -> [usize; 2] {
     let observe = || {
         let metrics = http.metrics();
@@ -75,7 +76,7 @@ fn traffic_counters_survive_a_purge_but_not_a_topic_deletion() {
     assert_eq!((traffic(http, "1"), traffic(http, "other")), ([0; 4], [0; 4]));
     assert_eq!(sizes(http)[0], 0);
 
-    // No scrape sees this send, or the time without the topic.
+    // No scrape happens between this send and the re-creation of the topic.
     assert_eq!(send(&mut client, &to_partition(0), &["d"]).status(), 0);
     client.execute(DELETE_TOPIC, &topic()).expect_ok();
     create_topic(&mut client, TOPIC);

@@ -217,7 +217,7 @@ fn acknowledged_changes_survive_kills_and_no_secret_is_stored_or_logged() {
             assert!(!text.contains(SECRET) && !tokens.iter().any(|token| text.contains(token)));
             break;
         }
-        // The kill meets these while they are being stored.
+        // The kill interrupts these token creations while they are being stored.
         for number in 0..15 {
             client.request += 1;
             let body = join([&name(&format!("{round}-{number}")), &[0; 8]]);

@@ -81,7 +81,7 @@ fn a_change_that_the_previous_release_has_not_published_survives_the_upgrade() {
     run(&new, |client| client.create_topic("brief", 1));
 }
 
-/// Checks all that is stored, then adds a topic and messages, and uploads them.
+/// Checks all stored data, then adds a topic and messages, and uploads them.
 fn serve_and_extend(node: &Node, specimen: &mut Specimen, step: u32, is_new: bool) {
     let ledger = &mut specimen.ledger;
     let broker = node.start(&[]).unwrap();

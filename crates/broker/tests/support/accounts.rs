@@ -1,4 +1,4 @@
-//! Requests about users, permissions and tokens, written by hand.
+//! Hand-encoded requests for users, permissions and tokens.
 
 use crate::client::{Client, Reply, join, name, named_id};
 use crate::running::TestBroker;
@@ -23,7 +23,8 @@ pub(crate) const STREAM_FLAGS: [&str; 6] =
     ["s.manage_stream", "s.read_stream", "s.manage_topics", "s.read_topics", "s.poll", "s.send"];
 pub(crate) const TOPIC_FLAGS: [&str; 4] = ["t.manage_topic", "t.read_topic", "t.poll", "t.send"];
 
-/// Permissions with `flags`, those of the lower levels on the given stream and topic.
+/// Encodes permissions with `flags`. Stream and topic flags apply to the given `stream` and
+/// `topic`.
 pub(crate) fn grant(flags: &[&str], stream: u32, topic: u32) -> Vec<u8> {
     let level = |names: &[&str]| names.iter().map(|it| u8::from(flags.contains(it))).collect();
     let [global, of_stream, of_topic]: [Vec<u8>; 3] =
@@ -68,7 +69,7 @@ pub(crate) fn new_user(broker: &TestBroker, user: &str, permissions: &[u8]) -> C
     log_in_as(broker, &[user, SECRET])
 }
 
-/// Returns the token's secret.
+/// Creates a token and returns its secret.
 pub(crate) fn create_token(client: &mut Client, token: &str, lifetime_us: u64) -> String {
     let reply = client.execute(146, &join([&name(token), &lifetime_us.to_le_bytes()]));
     String::from_utf8(reply.expect_ok()[1..].to_vec()).unwrap()

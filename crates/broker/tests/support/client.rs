@@ -1,4 +1,5 @@
-//! A client of the tests: frames by hand, no crate of the broker or of the reference.
+//! A test client that encodes frames by hand, independently of the broker's and the reference
+//! server's protocol code.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -7,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use corelog::format::checksum::xxh3;
 use corelog_testkit::wait::LIMIT;
 
-/// Length of a header.
+/// The length of a frame header, in bytes.
 pub(crate) const HEADER: usize = 256;
 
 /// The root password of every test broker.
@@ -23,7 +24,7 @@ pub(crate) struct Client {
     pub(crate) request: u64,
 }
 
-/// What came back.
+/// A frame received from the broker.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Reply {
     pub(crate) header: Vec<u8>,
@@ -46,7 +47,7 @@ impl Client {
         client
     }
 
-    /// Another handle of the connection.
+    /// Returns another handle to the connection's socket.
     pub(crate) fn socket(&self) -> TcpStream {
         self.socket.try_clone().unwrap()
     }
@@ -65,31 +66,32 @@ impl Client {
         }
     }
 
-    /// Sends bytes as they are.
+    /// Sends bytes without framing them.
     pub(crate) fn send_raw(&mut self, bytes: &[u8]) {
         self.write_all(bytes).unwrap();
     }
 
-    /// As [`Client::send_raw`]; false where the connection has ended.
+    /// Like [`Client::send_raw`], but returns false if the connection is closed.
     pub(crate) fn try_send_raw(&mut self, bytes: &[u8]) -> bool {
         self.write_all(bytes).is_ok()
     }
 
-    /// As [`Client::question`], of a connection that may have ended.
+    /// Like [`Client::query`], but returns an error if the connection is closed.
     pub(crate) fn try_query(&mut self, code: u32, body: &[u8]) -> std::io::Result<Reply> {
         let frame = self.frame(2, code, body);
         self.write_all(&frame)?;
         self.try_receive()
     }
 
-    /// As [`Client::ask`], of a connection that may have ended.
+    /// Like [`Client::execute`], but returns an error if the connection is closed. It does not
+    /// advance the request number.
     pub(crate) fn try_execute(&mut self, operation: u8, body: &[u8]) -> std::io::Result<Reply> {
         let frame = self.frame(operation, 0, body);
         self.write_all(&frame)?;
         self.try_receive()
     }
 
-    /// The next frame.
+    /// Reads the next frame.
     pub(crate) fn receive(&mut self) -> Reply {
         self.try_receive().unwrap()
     }
@@ -103,7 +105,7 @@ impl Client {
         Ok(Reply { header, body })
     }
 
-    /// The frame of an operation.
+    /// Encodes a request frame.
     pub(crate) fn frame(&self, operation: u8, code: u32, body: &[u8]) -> Vec<u8> {
         let mut frame = vec![0; HEADER];
         frame[48..52].copy_from_slice(&((HEADER + body.len()) as u32).to_le_bytes());
@@ -122,7 +124,8 @@ impl Client {
         frame
     }
 
-    /// An operation and its reply. Each change has a number of its own.
+    /// Sends an operation and returns its reply. Each catalog change and logout gets a new request
+    /// number.
     pub(crate) fn execute(&mut self, operation: u8, body: &[u8]) -> Reply {
         if (128..160).contains(&operation) || operation == 3 {
             self.request += 1;
@@ -132,7 +135,8 @@ impl Client {
         self.receive()
     }
 
-    /// A question and its reply.
+    /// Sends a query, which is a non-replicated operation selected by `code`, and returns its
+    /// reply.
     pub(crate) fn query(&mut self, code: u32, body: &[u8]) -> Reply {
         let frame = self.frame(2, code, body);
         self.send_raw(&frame);
@@ -143,7 +147,7 @@ impl Client {
         self.log_in_with("1.0", &["iggy", password])
     }
 
-    /// `secret` is a name and a password, or a token.
+    /// Logs in with `secret`, which is either a user name and a password, or a token.
     pub(crate) fn log_in_with(&mut self, sdk_version: &str, secret: &[&str]) -> Reply {
         self.try_log_in_with(sdk_version, secret).unwrap()
     }
@@ -169,7 +173,7 @@ impl Client {
 }
 
 impl Client {
-    /// Ends the login and begins another one with the same client id.
+    /// Logs out, and logs in again as root with the same client id.
     pub(crate) fn log_out_and_in(&mut self) {
         assert_eq!(self.execute(3, &[]).status(), 0);
         self.log_in(PASSWORD).expect_ok();
@@ -177,7 +181,7 @@ impl Client {
 }
 
 impl Reply {
-    /// `command`: 8 a reply, 13 an eviction.
+    /// Returns the header's `command` field: 8 for a reply, 13 for an eviction.
     pub(crate) fn command(&self) -> u8 {
         self.header[60]
     }
@@ -190,7 +194,7 @@ impl Reply {
         u32::from_le_bytes(self.header[216..220].try_into().unwrap())
     }
 
-    /// Why a client was put out.
+    /// Asserts that this frame is an eviction, and returns its reason code.
     pub(crate) fn eviction_reason(&self) -> u8 {
         assert_eq!(self.command(), 13, "no eviction: {self:?}");
         self.header[255]
@@ -203,26 +207,26 @@ impl Reply {
         if number(0) == 0 { 0 } else { number(8) }
     }
 
-    /// The payload behind a result section that says success.
+    /// Asserts that the result section reports success, and returns the payload after it.
     pub(crate) fn expect_ok(&self) -> &[u8] {
         assert_eq!(self.result(), 0, "{self:?}");
         &self.body[4..]
     }
 }
 
-/// An identifier by name, as the wire has it.
+/// Encodes an identifier that refers to a resource by name.
 pub(crate) fn named_id(name: &str) -> Vec<u8> {
     let mut bytes = vec![2, name.len() as u8];
     bytes.extend_from_slice(name.as_bytes());
     bytes
 }
 
-/// A name, as the wire has it.
+/// Encodes a name with its length prefix.
 pub(crate) fn name(name: &str) -> Vec<u8> {
     named_id(name)[1..].to_vec()
 }
 
-/// Pieces of a body, put together.
+/// Concatenates the pieces of a request body.
 pub(crate) fn join<const N: usize>(pieces: [&[u8]; N]) -> Vec<u8> {
     pieces.concat()
 }

@@ -1,4 +1,4 @@
-//! This build's broker program, with the settings that most tests want.
+//! Launches this build's broker executable with the settings that most tests need.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -32,8 +32,8 @@ pub(crate) fn directory() -> TempDir {
     tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap()
 }
 
-/// An address that is known before the broker starts. The host belongs to this process, and each test
-/// passes a `port` of its own, below the kernel's ephemeral range.
+/// Returns an address that is known before the broker starts. The loopback IP is unique to this
+/// process, and each test passes its own `port`, below the kernel's ephemeral range.
 pub(crate) fn unique_address(port: u16) -> SocketAddr {
     let [low, middle, high, _] = std::process::id().to_le_bytes();
     SocketAddr::from(([127, 128 | high, middle, low], port))

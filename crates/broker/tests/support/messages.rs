@@ -5,9 +5,9 @@ use corelog_format::UnverifiedBatch;
 use crate::client::{Client, Reply, join, name, named_id};
 use corelog::{BatchBuilder, Message};
 
-/// A topic for a test.
+/// The name of the test topic.
 pub(crate) const TOPIC: &str = "orders";
-/// Its stream.
+/// The name of the test topic's stream.
 pub(crate) const STREAM: &str = "shop";
 
 /// Creates the stream and the topic.
@@ -17,12 +17,12 @@ pub(crate) fn create(client: &mut Client, partitions: u32, options: &[u8]) {
     client.execute(132, &body).expect_ok();
 }
 
-/// The topic's path.
+/// Encodes the identifiers of the test stream and topic.
 pub(crate) fn topic() -> Vec<u8> {
     join([&named_id(STREAM), &named_id(TOPIC)])
 }
 
-/// A producer's batch.
+/// Encodes a batch with one message per payload.
 pub(crate) fn batch(payloads: &[&str]) -> Vec<u8> {
     let mut batch = BatchBuilder::new();
     for payload in payloads {
@@ -31,13 +31,13 @@ pub(crate) fn batch(payloads: &[&str]) -> Vec<u8> {
     batch.finish().unwrap().to_vec()
 }
 
-/// The body of a send; `partitioning` as the wire has it.
+/// Encodes the body of a send. `partitioning` is already in wire format.
 pub(crate) fn send_body(partitioning: &[u8], messages: u32, batch: &[u8]) -> Vec<u8> {
     let metadata = join([&topic(), partitioning, &messages.to_le_bytes()]);
     join([&(metadata.len() as u32).to_le_bytes(), &metadata, batch])
 }
 
-/// To partition `partition`.
+/// Encodes a partitioning that selects `partition`.
 pub(crate) fn to_partition(partition: u32) -> Vec<u8> {
     join([&[2, 4], &partition.to_le_bytes()])
 }
@@ -47,7 +47,7 @@ pub(crate) fn send(client: &mut Client, partitioning: &[u8], payloads: &[&str]) 
     client.execute(160, &send_body(partitioning, payloads.len() as u32, &batch(payloads)))
 }
 
-/// How a poll begins.
+/// The polling strategy, which selects the first message of a poll.
 #[derive(Clone, Copy)]
 pub(crate) enum PollFrom {
     Offset(u64),
@@ -57,7 +57,7 @@ pub(crate) enum PollFrom {
     Next,
 }
 
-/// The body of a poll of consumer `consumer` (as the wire has it).
+/// Encodes the body of a poll. `consumer` is already in wire format.
 pub(crate) fn poll_body(
     consumer: &[u8],
     partition: Option<u32>,
@@ -79,19 +79,19 @@ pub(crate) fn poll_body(
     join([consumer, &topic(), &flagged, &strategy, &end])
 }
 
-/// Consumer 1.
+/// The wire encoding of the consumer with id 1.
 pub(crate) const CONSUMER: [u8; 7] = [1, 1, 4, 1, 0, 0, 0];
 
-/// What a poll answered.
+/// A parsed reply to a poll.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct PollReply {
     pub(crate) partition: u32,
     pub(crate) last_offset: u64,
-    /// Offset and payload.
+    /// The offset and payload of each message.
     pub(crate) messages: Vec<(u64, String)>,
 }
 
-/// Takes a poll's reply apart, every checksum looked at.
+/// Parses a poll's reply and verifies every checksum.
 pub(crate) fn parse_poll(reply: &Reply) -> PollReply {
     assert_eq!(reply.status(), 0, "{reply:?}");
     let body = &reply.body;
@@ -116,7 +116,7 @@ pub(crate) fn parse_poll(reply: &Reply) -> PollReply {
     }
 }
 
-/// An options block of text values.
+/// Encodes an options block with string values.
 pub(crate) fn options_block(options: &[(&str, &str)]) -> Vec<u8> {
     let mut block = corelog::format::OptionsBuilder::new();
     for (key, value) in options {

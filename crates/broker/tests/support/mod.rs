@@ -1,4 +1,4 @@
-//! What the default tier and the system tier share. It holds no tests.
+//! Helpers that the default tests and the system tests share. This module has no tests.
 
 #![allow(dead_code, reason = "each tier uses a part")]
 

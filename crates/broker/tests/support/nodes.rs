@@ -1,7 +1,7 @@
 //! Broker processes that keep their addresses across restarts.
 //!
-//! They have the default election timeout, so on a loaded machine the leader may change at any time.
-//! Only a sole voter is certain to lead. All other requests go through [`leader`].
+//! They have the default election timeout, so on a loaded machine the leader may change at any
+//! time. Only a sole voter is certain to lead. With more voters, send requests through [`leader`].
 
 pub(crate) mod leader;
 pub(crate) mod segments;
@@ -20,7 +20,7 @@ use crate::launch::{PASSWORD_VARIABLE, directory, program};
 
 pub(crate) struct Nodes {
     running: [Option<Process>; 5],
-    /// For every node that starts from now on.
+    /// Command-line options for every node that starts from now on.
     pub(crate) options: Vec<&'static str>,
     pub(crate) variables: &'static [(&'static str, &'static str)],
     /// The offset of each node's client and peer ports.
@@ -31,7 +31,8 @@ pub(crate) struct Nodes {
     pub(crate) token: Option<String>,
     /// The connection that has served the last request to the leader.
     session: Cell<Option<Client>>,
-    /// Its port names the nodes' loopback address. No other process can have it, so fixed ports are free.
+    /// Holds a port from which the nodes' loopback IP is derived. No other process can get the same
+    /// IP, so fixed ports on it are free.
     reservation: TcpListener,
     dir: TempDir,
 }
@@ -39,7 +40,8 @@ pub(crate) struct Nodes {
 impl Nodes {
     pub(crate) fn new() -> Nodes {
         let dir = directory();
-        // As an editor on Windows saves it. Commands use the other file.
+        // The nodes read the secret with the BOM and CRLF of a Windows editor. Commands read the
+        // plain file.
         fs::write(dir.path().join("secret"), "\u{feff}a secret of the tests\r\n").unwrap();
         fs::write(dir.path().join("plain"), "a secret of the tests").unwrap();
         Nodes {
@@ -55,7 +57,7 @@ impl Nodes {
         }
     }
 
-    /// Node 0 gets a `directory` of an archive in `tests/fixtures`.
+    /// Extracts `directory` from an archive in `tests/fixtures` as the data directory of node 0.
     pub(crate) fn from_fixture(archive: &str, directory: &str) -> Nodes {
         let (nodes, root) = (Nodes::new(), Path::new(env!("CARGO_MANIFEST_DIR")));
         let archive = root.join("tests/fixtures").join(archive);
@@ -64,7 +66,7 @@ impl Nodes {
         nodes
     }
 
-    /// Starts `count` voters, which have what node 0 had before.
+    /// Starts `count` nodes and forms a cluster, which begins with the existing data of node 0.
     pub(crate) fn form(&mut self, count: usize) {
         self.start_all(0..count);
         self.join(count);
@@ -104,7 +106,7 @@ impl Nodes {
         self.socket(18090 + self.ports[node])
     }
 
-    /// Where `node` listens for peers and commands.
+    /// Returns the address on which `node` listens for peers and cluster commands.
     pub(crate) fn peer(&self, node: usize) -> String {
         self.socket(18100 + self.ports[node]).to_string()
     }
@@ -183,7 +185,7 @@ impl Nodes {
         self.take(node).kill();
     }
 
-    /// Returns the log of this run of the node.
+    /// Stops the node cleanly and returns the log of this run.
     pub(crate) fn stop(&mut self, node: usize) -> String {
         self.take(node).terminate()
     }
@@ -195,12 +197,13 @@ impl Nodes {
         processes.into_iter().flatten().for_each(|process| drop(process.wait().success()));
     }
 
-    /// Standard output after success, and standard error otherwise.
+    /// Runs the broker executable. Returns its standard output on success, and its standard error
+    /// otherwise.
     pub(crate) fn run(&self, args: &[&str]) -> Result<String, String> {
         output(&self.program().args(args))
     }
 
-    /// The program that sends a `cluster` command to `node`.
+    /// Returns a launcher that sends a `cluster` command to `node`.
     pub(crate) fn administer(&self, node: usize, words: &[&str]) -> Launcher {
         let launcher = self.program().args(["--cluster-listen", &self.peer(node)]);
         launcher.flags("--cluster-secret-file plain cluster").args(words)
@@ -210,7 +213,7 @@ impl Nodes {
         output(&self.administer(node, words))
     }
 
-    /// Waits until one of the running nodes serves.
+    /// Waits until a running node is the leader, and returns that node.
     pub(crate) fn leader(&self) -> usize {
         let observe = || {
             let leader = self.running_nodes().find(|node| self.http(*node).get("/leader").0 == 200);
@@ -247,7 +250,7 @@ impl Nodes {
         self.http(node).await_get("/ready", 503, why)
     }
 
-    /// Makes an entry with `write`, and waits until `node` has stored another checkpoint.
+    /// Calls `write` to create an entry, and waits until `node` has stored a new checkpoint.
     pub(crate) fn await_checkpoint(&self, node: usize, write: impl FnOnce()) {
         let read = || fs::read(self.data(node).join("cluster/checkpoint")).unwrap();
         let before = read();

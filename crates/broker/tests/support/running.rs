@@ -1,4 +1,4 @@
-//! A broker of a test's own: a directory, a port that the kernel chose.
+//! An in-process broker for one test, with a temporary directory and an ephemeral port.
 
 use corelog_broker::{Broker, Config, RootPassword};
 use corelog_testkit::broker::Http;
@@ -6,7 +6,7 @@ use tempfile::TempDir;
 
 use crate::client::{Client, PASSWORD};
 
-/// A broker that runs on a directory which goes with it.
+/// A running in-process broker. Its directory is deleted when this is dropped.
 pub(crate) struct TestBroker {
     broker: Option<Broker>,
     directory: TempDir,
@@ -18,9 +18,9 @@ impl TestBroker {
         TestBroker::start_with(|_| ())
     }
 
-    /// With another configuration.
+    /// Starts a broker whose configuration is adjusted by `change`.
     pub(crate) fn start_with(change: impl Fn(&mut Config) + 'static) -> TestBroker {
-        // Files past the page cache want a real file system.
+        // Direct I/O needs a real file system.
         TestBroker::start_in(env!("CARGO_TARGET_TMPDIR").as_ref(), change)
     }
 
@@ -37,7 +37,7 @@ impl TestBroker {
         self.broker.as_ref().unwrap()
     }
 
-    /// The endpoint of a broker that was configured with one.
+    /// Returns the HTTP endpoint. The broker must be configured with `metrics`.
     pub(crate) fn http(&self) -> Http {
         Http(self.broker().metrics().unwrap())
     }
@@ -52,7 +52,7 @@ impl TestBroker {
         Client::root(self.broker().listen())
     }
 
-    /// Where its files are.
+    /// Returns the temporary directory that holds the broker's files.
     pub(crate) fn directory(&self) -> &std::path::Path {
         self.directory.path()
     }
@@ -67,7 +67,8 @@ impl TestBroker {
         self.restart_with(|_| ());
     }
 
-    /// The same; `between` runs while no broker does, and may configure the next one.
+    /// Restarts the broker. `between` runs while no broker is running, and may change the new
+    /// broker's configuration.
     pub(crate) fn restart_with(&mut self, between: impl Fn(&mut Config)) {
         self.broker.take().unwrap().stop().unwrap();
         self.broker = Some(start(&self.directory, &|config| {

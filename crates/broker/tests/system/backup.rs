@@ -1,4 +1,4 @@
-//! The backup command as root and as a stranger, on another user's data directory.
+//! Runs the backup command as root and as an unrelated user, on another user's data directory.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;

@@ -1,4 +1,4 @@
-//! More connections than 1,024 open files allow.
+//! Tests that need more connections than a limit of 1,024 open files allows.
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
@@ -6,7 +6,8 @@ use crate::client::{Client, PASSWORD, join, name};
 use crate::messages::{From, ME, create, poll_body, polled, send, to};
 use crate::running::Running;
 
-/// Both ends of the connections are in this process, and half of the files is the engine's.
+/// Raises the limit of open files. Both ends of each connection are in this process, and half of
+/// the limit is reserved for the engine.
 fn raise_file_limit() {
     let files = getrlimit(Resource::Nofile);
     let enough = files.maximum.unwrap_or(u64::MAX).min(16_384);

@@ -1,4 +1,4 @@
-//! The broker on file systems in memory, which may lack O_DIRECT.
+//! Tests the broker on in-memory file systems, which may lack O_DIRECT.
 
 use crate::launch::{broker, directory};
 

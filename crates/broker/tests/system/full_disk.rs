@@ -1,5 +1,5 @@
-//! A disk that is full: sends are refused as what clients try again, polls go on, and sends go on when
-//! there is space again. Needs root, as mounting does.
+//! On a full disk, sends are refused with a retryable error and polls still work. Sends resume when
+//! space is freed. Needs root for mounting.
 
 use std::fs;
 use std::process::Command;
@@ -14,11 +14,11 @@ use crate::launch::directory;
 use crate::messages::{From, ME, STREAM, TOPIC, batch, create, poll_body, polled, send_body, to};
 use crate::running::Running;
 
-/// What the disk has, bytes; and what of it somebody else takes.
+/// The size of the disk, and of the filler file that occupies part of it, in bytes.
 const DISK_BYTES: u64 = 96 << 20;
 const FILLER_BYTES: u64 = 48 << 20;
 
-/// Messages of a batch, and their payload.
+/// The number of messages per batch, and the length of each payload.
 const MESSAGES: u32 = 64;
 const PAYLOAD: usize = 4000;
 
@@ -26,14 +26,14 @@ fn payload(number: u64) -> String {
     format!("{number:0PAYLOAD$}")
 }
 
-/// Sends the messages from `number` on; the status of the reply.
+/// Sends a batch whose first message is `number`, and returns the reply's status.
 fn send(client: &mut Client, number: u64) -> u32 {
     let texts: Vec<String> = (number..number + u64::from(MESSAGES)).map(payload).collect();
     let texts: Vec<&str> = texts.iter().map(String::as_str).collect();
     client.ask(160, &send_body(&to(0), MESSAGES, &batch(&texts))).status()
 }
 
-/// Polls all there is, and compares it with what was sent; how many there are.
+/// Polls all messages, compares them with the sent payloads, and returns their number.
 fn check(client: &mut Client) -> u64 {
     let mut next = 0;
     loop {
@@ -51,7 +51,7 @@ fn check(client: &mut Client) -> u64 {
 
 #[test]
 fn a_full_disk_refuses_sends_and_nothing_else() {
-    // Longer than the broker, which is dropped first.
+    // Declared first, so that the directory outlives the broker.
     let dir = directory();
     let (disk, _mounted) = small_disk::ext4(dir.path(), DISK_BYTES >> 20);
     let filler = disk.join("taken");
@@ -69,7 +69,7 @@ fn a_full_disk_refuses_sends_and_nothing_else() {
         sent += u64::from(MESSAGES);
         assert!(sent * (PAYLOAD as u64) < DISK_BYTES, "the disk takes more than it has");
     };
-    // "Not accepted, try again": clients do, with the same request.
+    // Status 58 means "not accepted", and clients retry the same request.
     assert_eq!(status, 58);
     assert!(sent > 0, "there was no space from the start");
     assert_eq!(check(&mut client), sent, "polls go on");
@@ -126,7 +126,7 @@ fn a_first_send_to_a_full_disk_is_refused_until_there_is_space() {
     let filler = disk.join("taken");
     fs::create_dir(&filler).unwrap();
     fs::write(filler.join("file"), vec![1; DISK_BYTES as usize]).expect_err("it fills the disk");
-    // A write leaves some blocks, which directories can take.
+    // The failed write leaves some blocks free, so use them up with directories.
     run(Command::new("sync").arg("-f").arg(&disk));
     let _ =
         (0_u32..100_000).find(|number| fs::create_dir(filler.join(number.to_string())).is_err());
@@ -193,7 +193,7 @@ fn batches_that_a_full_disk_keeps_in_the_journal_are_backed_up() {
     client.catalog().create_stream(STREAM).wait().unwrap();
     client.catalog().create_topic(STREAM, TOPIC, TopicConfig::default()).wait().unwrap();
     let append = |number| {
-        // A burst would go to the segment.
+        // Pace the appends, because a burst would bypass the journal.
         std::thread::sleep(Duration::from_millis(1));
         let batch = BatchBuilder::build([Message::new(payload(number).as_bytes())]).unwrap();
         client.append_blocking(PartitionId::new(0, 0, 0), batch, Ack::Durable).is_ok()

@@ -1,4 +1,5 @@
-//! The broker on small disks, as another user and with many connections. Needs root and 8,192 open files.
+//! Tests the broker on small disks, as another user and with many connections. Needs root and a
+//! limit of 8,192 open files.
 
 mod backup;
 mod cluster;

@@ -16,7 +16,7 @@ fn assert_served(broker: &Process) {
     let mut client = log_in(broker);
     for (partition, expected) in [(0, vec![(0, "kept".to_owned())]), (1, vec![])] {
         let poll = || client.question(100, &poll_body(&ME, Some(partition), From::First, 9, false));
-        // Clients repeat a poll that meets a reopening.
+        // A poll is refused while the partition reopens, and clients retry it.
         let reply = until("an accepted poll", poll, |reply| reply.status() != 58);
         assert_eq!(polled(&reply).messages, expected);
     }

@@ -1,4 +1,4 @@
-//! The decisions for every combination of facts, and over time.
+//! Tests the health decisions for every combination of inputs, and over time.
 
 use super::*;
 
@@ -6,7 +6,8 @@ fn log_id(term: u64, index: u64) -> Option<LogId> {
     Some(LogId::new(LeaderId { term, node_id: 1 }, index))
 }
 
-/// Node 0 in a sound cluster with node 1, which leads unless node 0 does.
+/// Returns the view of node 0 in a healthy two-node cluster. Node 1 is the leader unless `role`
+/// makes node 0 the leader.
 fn healthy_view(role: Role) -> NodeView {
     let other = if role == Role::Leader { Role::Follower } else { Role::Leader };
     let members =

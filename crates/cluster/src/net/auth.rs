@@ -25,14 +25,15 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 use super::frame::{Connection, Duplex, with_timeout};
 use crate::sync::{lock, random};
 
-/// The same at every level, because nodes of level 1 accept no other.
+/// The magic is the same at every cluster level, because nodes that support only level 1 accept no
+/// other.
 const MAGIC: &[u8; 8] = b"CLGPEER1";
-/// For up to four round trips.
+/// The handshake takes up to four round trips.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
 const SECRET_BYTES_MIN: usize = 16;
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
-/// The certificate that a node shows now.
+/// Returns the TLS configuration with the node's current certificate.
 pub(crate) type CertificateProvider = Arc<dyn Fn() -> Arc<ServerConfig> + Send + Sync>;
 
 /// A file of [`Credentials`] cannot be used. The message contains nothing of the secret.
@@ -43,10 +44,11 @@ pub struct CredentialsError {
     why: String,
 }
 
-/// What the nodes of a cluster, and commands, authenticate each other with.
+/// The shared secret and TLS settings with which nodes and administrative clients authenticate each
+/// other.
 #[derive(Clone)]
 pub struct Credentials {
-    /// The first is for dialling. All are accepted.
+    /// Outgoing connections use the first key. Incoming connections may use any of them.
     keys: Vec<hmac::Key>,
     tls: Option<Arc<CaFile>>,
     certificate: Option<CertificateProvider>,
@@ -84,7 +86,8 @@ impl Credentials {
         Ok(self)
     }
 
-    /// A node that uses TLS needs this. `certificate` is called for each connection, so it can be renewed.
+    /// Sets the node's certificate, which a node that uses TLS must have. `certificate` is called
+    /// for each connection, so the certificate can be renewed.
     #[must_use]
     pub fn with_certificate(
         mut self,
@@ -145,7 +148,8 @@ impl Credentials {
             let (mut stream, binding): (Box<dyn Duplex>, _) =
                 match self.tls.as_ref().and(self.certificate.as_ref()) {
                     None => {
-                        // First, so that a dialler that expects TLS can tell what is wrong.
+                        // Send the magic before reading, so that a client that expects TLS can
+                        // detect the mismatch.
                         socket.write_all(MAGIC).await?;
                         (Box::new(socket), [0; 32])
                     }
@@ -172,7 +176,7 @@ impl Credentials {
     }
 }
 
-/// Reads the peer's proof of `signed`, and returns the one of `keys` that made it.
+/// Reads the peer's HMAC of `signed`, and returns the key among `keys` that produced it.
 async fn verify<'k>(
     keys: &'k [hmac::Key],
     stream: &mut Box<dyn Duplex>,
@@ -201,7 +205,7 @@ async fn send(stream: &mut Box<dyn Duplex>, bytes: &[u8]) -> io::Result<()> {
 
 async fn read_greeting<const N: usize>(stream: &mut Box<dyn Duplex>) -> io::Result<[u8; N]> {
     let mut bytes = [0; N];
-    // The first byte alone, because a TLS alert is shorter than the magic.
+    // Check the first byte by itself, because a TLS alert is shorter than the magic.
     stream.read_exact(&mut bytes[..1]).await?;
     if bytes[0] == MAGIC[0] {
         stream.read_exact(&mut bytes[1..]).await?;
@@ -224,7 +228,7 @@ fn permission_denied(why: impl ToString) -> io::Error {
     io::Error::new(io::ErrorKind::PermissionDenied, why.to_string())
 }
 
-/// The file without a byte order mark.
+/// Reads the file, and strips a UTF-8 byte order mark.
 fn read(path: &Path) -> Result<Vec<u8>, String> {
     let read = || {
         let (metadata, mut bytes) = (path.metadata()?, Vec::new());
@@ -237,7 +241,7 @@ fn read(path: &Path) -> Result<Vec<u8>, String> {
     read().map_err(|error| error.to_string())
 }
 
-/// The file of trusted authorities, with its last usable content.
+/// The file of trusted certificate authorities, with its last valid contents.
 struct CaFile {
     path: PathBuf,
     last_valid: Mutex<(Vec<u8>, TlsConnector)>,
@@ -247,7 +251,8 @@ impl CaFile {
     fn load(path: &Path) -> Result<CaFile, String> {
         let pem = read(path)?;
         let connector = connector(&pem)?;
-        // Seeding takes 0.1 s of CPU time, which on a busy machine would make the first handshake time out.
+        // Seed the random generator now. That takes 0.1 s of CPU time, which on a busy machine
+        // would make the first handshake time out.
         aws_lc_rs::rand::fill(&mut [0]).map_err(|_| "cannot seed the random generator for TLS")?;
         Ok(CaFile { path: path.to_owned(), last_valid: Mutex::new((pem, connector)) })
     }

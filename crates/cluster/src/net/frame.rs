@@ -1,4 +1,5 @@
-//! Messages on a connection: a length, a checksum, the postcard bytes, and then any batches as they are.
+//! The framing of messages on a connection: a length, a checksum, the postcard bytes, and then the
+//! raw bytes of any batches.
 
 use std::io::{self, IoSlice};
 use std::time::Duration;
@@ -48,7 +49,7 @@ pub(crate) async fn with_timeout<T>(
 }
 
 impl Writer {
-    /// Fails if no byte is accepted for `patience`.
+    /// Sends `message`, followed by `batches`. Fails if the socket accepts no byte for `timeout`.
     pub(crate) async fn send(
         &mut self,
         message: &(impl Serialize + Sync),
@@ -74,7 +75,7 @@ impl Writer {
 }
 
 impl Reader {
-    /// Waits `patience` for a message to begin.
+    /// Receives one message. Waits up to `timeout` for it to begin.
     pub(crate) async fn receive<T: DeserializeOwned>(
         &mut self,
         timeout: Duration,

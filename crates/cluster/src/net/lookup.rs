@@ -1,5 +1,5 @@
-//! Resolves host names on threads of their own. A lookup cannot be cancelled, so one that hangs must hold
-//! up neither the node's file I/O nor its stop.
+//! Resolves host names on dedicated threads. A lookup cannot be cancelled, and a hung lookup must
+//! not delay the node's file I/O or its shutdown.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -14,7 +14,7 @@ const THREADS_MAX: usize = 32;
 
 type LookupResult = Option<Result<Vec<SocketAddr>, String>>;
 
-/// The lookups in flight. Callers with the same address share one.
+/// The lookups in flight. Callers with the same address share one lookup.
 static LOOKUPS_IN_FLIGHT: Mutex<BTreeMap<String, watch::Receiver<LookupResult>>> =
     Mutex::new(BTreeMap::new());
 

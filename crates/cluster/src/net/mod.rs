@@ -5,11 +5,11 @@
 //! | `auth` | TLS, and the proof that both sides have the secret |
 //! | `frame` | messages on a connection |
 //! | `lookup` | host names |
-//! | `peers` | what the other nodes report, and reads of their copies |
+//! | `peers` | the other nodes' reports, and reads of their batches |
 //!
-//! A connection carries one [`Request`] and its [`Reply`]. After `Appends`, `Queries` and a snapshot it
-//! continues with the messages of that exchange. A node of level 1 closes the connection when it gets a
-//! variant that it does not know.
+//! A connection carries one [`Request`] and its [`Reply`]. After `Appends`, `Queries` and a
+//! snapshot it continues with the messages of that exchange. A node that supports only cluster
+//! level 1 closes the connection when it gets a variant that it does not know.
 
 pub(crate) mod auth;
 pub(crate) mod frame;
@@ -29,7 +29,7 @@ use self::frame::Connection;
 use crate::action::{Action, AttemptOutcome};
 use crate::entry::Types;
 
-/// A connection that makes no progress for this long is given up.
+/// A connection that makes no progress for this long is closed.
 pub(crate) const IO_TIMEOUT: Duration = Duration::from_secs(5);
 /// A node closes a connection without requests after this long. It must be equal on all nodes, so only
 /// tests change it.
@@ -37,30 +37,32 @@ pub(crate) static IDLE_TIMEOUT: LazyLock<Duration> = LazyLock::new(|| {
     let millis = std::env::var("CORELOG_TEST_PEER_IDLE_MS").ok().and_then(|it| it.parse().ok());
     Duration::from_millis(millis.unwrap_or(30_000))
 });
-/// So the dialler replaces it after this long.
+/// The connecting side replaces an idle connection after this long, before the other side closes
+/// it.
 pub(crate) static REDIAL_AFTER: LazyLock<Duration> = LazyLock::new(|| *IDLE_TIMEOUT * 2 / 3);
 
 #[derive(Serialize, Deserialize)]
 pub(crate) enum Request {
-    /// For the node with this id in this cluster, and refused by any other.
+    /// A call for the node `target` of this cluster. Any other node refuses it.
     Raft {
         cluster: u128,
         target: u64,
         call: RaftCall,
     },
-    /// Makes an empty node one of this cluster.
+    /// Makes an empty node a member of this cluster.
     Join {
         cluster: u128,
     },
-    /// `is_repeated` says that an earlier attempt may have taken effect.
+    /// An operator's command. `is_repeated` means that an earlier attempt may have taken effect.
     Admin {
         action: Action,
         is_repeated: bool,
     },
     Levels,
-    /// Members that the node cannot reach may be at these peer addresses.
+    /// A hint that members which the receiver cannot reach may be at these peer addresses.
     Locate(Vec<String>),
-    /// For the leader of this cluster: an export of its catalog with every committed change.
+    /// Requests an export of the catalog, with every committed change, from the leader of this
+    /// cluster.
     Catalog {
         cluster: u128,
     },
@@ -73,7 +75,7 @@ pub(crate) enum RaftCall {
     Transfer(#[serde(with = "crate::codec")] TransferLeaderRequest<Types>),
     Appends,
     Snapshot,
-    /// A snapshot whose sender states the starts.
+    /// A snapshot that includes the partitions' start offsets.
     SnapshotWithStarts,
     Queries,
 }
@@ -92,17 +94,18 @@ pub(crate) enum Reply {
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct LevelInfo {
-    /// The cluster's, or 0 if the node does not know it.
+    /// The cluster's level, or 0 if the node does not know it.
     pub(crate) current: u32,
-    /// The highest that the node's release supports.
+    /// The highest level that the node's release supports.
     pub(crate) supported: u32,
-    /// By member, for the fields that a [`Status`](crate::Status) does not serialize.
+    /// Each member's count of missing messages, by node id. It is sent here because
+    /// [`Status`](crate::Status) does not serialise it.
     #[serde(with = "crate::codec::trailing")]
     pub(crate) missing_messages: Option<BTreeMap<u64, u64>>,
 }
 
-/// Makes a request to `address` as the node `from`, or as a command if that is 0. A refusal is an error
-/// of the kind `PermissionDenied`.
+/// Sends a request to `address` as the node `from`, or as an administrative client if `from` is 0.
+/// A refusal is returned as a `PermissionDenied` error.
 pub(crate) async fn request(
     credentials: &Credentials,
     from: u64,
@@ -118,7 +121,7 @@ pub(crate) async fn request(
     }
 }
 
-/// The levels of the node at `address`.
+/// Queries the current and the highest supported cluster level of the node at `address`.
 pub(crate) async fn query_levels(
     credentials: &Credentials,
     address: &str,

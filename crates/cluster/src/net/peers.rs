@@ -1,4 +1,5 @@
-//! The other nodes outside consensus: what they report about themselves, and reads of their copies.
+//! Queries to the other nodes outside Raft: their status reports, and reads of their copies of
+//! batches.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -20,21 +21,24 @@ use crate::sync::lock;
 use crate::timing::Timing;
 
 const CONCURRENT_READS_MAX: usize = 2;
-/// The shortest of this many round trips counts, so that a busy node does not pass for a distant one.
+/// The round-trip time is the minimum of this many samples, so that a busy node is not mistaken for
+/// a distant one.
 const ROUND_TRIP_SAMPLES: usize = 8;
 
 #[derive(Serialize, Deserialize)]
 pub(crate) enum Query {
-    /// The sender has applied the entries below this index.
+    /// Requests the node's report. The sender has applied the entries below this index.
     Report(u64),
-    /// Committed batches, from the one that holds this offset.
+    /// Requests committed batches, starting with the batch that holds this offset.
     Committed(PartitionIncarnation, u64),
-    /// The batch of the entry at this index, committed or not.
+    /// Requests the batch of the entry at this index, committed or not.
     Batch(u64, Batch),
     StoredRanges,
-    /// The accepted loss that covers this offset. Older releases close the connection.
+    /// Requests the range of offsets that was accepted as lost and covers this offset. Older
+    /// releases close the connection.
     AcceptedLoss(PartitionIncarnation, u64),
-    /// Records that this loss was accepted. Older releases close the connection.
+    /// Makes the node record these offsets as an accepted loss. Older releases close the
+    /// connection.
     AdoptLoss(PartitionIncarnation, Range<u64>),
 }
 
@@ -50,49 +54,52 @@ pub(crate) enum Response {
     AcceptedLoss(Option<Range<u64>>),
 }
 
-/// What a node has of one partition.
+/// The range of offsets that a node stores for one partition.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct StoredRange {
     pub(crate) partition: PartitionIncarnation,
-    /// The committed start, as far as the node remembers it.
+    /// The committed start offset, as far as the node remembers it.
     pub(crate) committed_start: u64,
     pub(crate) stored: Range<u64>,
 }
 
-/// What a node reports about itself.
+/// The status that a node reports to its peers.
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
 pub(crate) struct NodeReport {
-    /// The highest level of its release.
+    /// The highest cluster level that the node's release supports.
     pub(crate) supported: u32,
     pub(crate) clock_us: u64,
     pub(crate) election_timeout_ms: u64,
     pub(crate) is_suspect: bool,
-    /// It knows no reason why another node should lead instead.
+    /// Whether the node knows no reason why another node should lead instead.
     pub(crate) is_fit: bool,
-    /// If it leads, its last entry.
+    /// The node's last log entry, if it is the leader.
     #[serde(with = "crate::codec")]
     pub(crate) last: Option<LogId>,
-    /// Bytes of the entries that it has applied and the sender has not.
+    /// The bytes of the entries that the node has applied and the requester has not. Only a leader
+    /// reports them.
     pub(crate) ahead_bytes: u64,
 }
 
-/// The part of a report that version 0.1.2 lacks.
+/// The fields of a report that were added after version 0.1.2.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct ReportDetails {
-    /// The disk space that it offers for new sends.
+    /// The disk space that the node offers for new sends.
     pub(crate) spare_bytes: u64,
-    /// It stores no committed batches, for lack of space.
+    /// Whether the node is so short of disk space that it stores a batch only if a commit depends
+    /// on it.
     pub(crate) is_exhausted: bool,
-    /// The address that it advertises to clients.
+    /// The address that the node advertises to clients.
     pub(crate) client: String,
     #[serde(with = "crate::codec::trailing")]
     pub(crate) progress: Option<ProgressReport>,
 }
 
-/// The part of a report that version 0.1.3 lacks too.
+/// The fields of a report that were added after version 0.1.3.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct ProgressReport {
-    /// Its next entry to apply, and during a snapshot the sum of its committed offsets.
+    /// The index of the node's next entry to apply and, while it receives a snapshot, the sum of
+    /// its partitions' committed offsets.
     pub(crate) position: (u64, u64),
     pub(crate) missing_messages: u64,
     pub(crate) problem: Option<String>,
@@ -100,21 +107,23 @@ pub(crate) struct ProgressReport {
     pub(crate) applied: Option<ApplyReport>,
 }
 
-/// The part of a report that version 0.1.4 lacks too.
+/// The fields of a report that were added after version 0.1.4.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct ApplyReport {
-    /// See [`Store::apply_steps`](crate::store::Store::apply_steps).
+    /// The node's apply progress counter. See
+    /// [`Store::apply_steps`](crate::store::Store::apply_steps).
     pub(crate) steps: u64,
-    /// The index of the last membership that it has applied, and the ids in it.
+    /// The index of the last membership entry that the node has applied. The next field lists that
+    /// entry's node ids.
     pub(crate) membership_index: u64,
     pub(crate) members: Vec<u64>,
 }
 
-/// It lasts for one run of the node.
+/// The connections to the other members and their last reports, for one run of the node.
 pub(crate) struct Peers {
     credentials: Credentials,
     timing: Timing,
-    /// This node's cluster and id.
+    /// This node's cluster id and node id.
     local_identity: Mutex<(u128, u64)>,
     nodes: Mutex<BTreeMap<u64, PeerState>>,
     read_permits: Semaphore,
@@ -124,14 +133,15 @@ pub(crate) struct Peers {
 struct PeerState {
     /// The peer address in the membership.
     recorded_address: String,
-    /// Where it was found since that was recorded.
+    /// The address at which the peer was found after the recorded one stopped working.
     discovered_address: Option<String>,
-    /// With the cost of the sends that were complete before them.
+    /// The peer's last details, and this node's cumulative bytes of completed sends when it
+    /// requested them.
     details: Option<(ReportDetails, u64)>,
     idle_connections: Vec<(Connection, Instant)>,
     report: Option<(NodeReport, Instant)>,
     round_trips: [Duration; ROUND_TRIP_SAMPLES],
-    /// The highest position that it has reported, and since when.
+    /// The highest position that the peer has reported, and when it first reported it.
     last_advance: Option<((u64, u64), Instant)>,
 }
 
@@ -147,7 +157,7 @@ impl Peers {
         }
     }
 
-    /// Sets this node's cluster and id, and the addresses of all `members`.
+    /// Sets this node's cluster id and node id, and the addresses of all `members`.
     pub(crate) fn update(&self, own: (u128, u64), members: &BTreeMap<u64, &String>) {
         *lock(&self.local_identity) = own;
         let mut nodes = lock(&self.nodes);
@@ -169,7 +179,8 @@ impl Peers {
         lock(&self.nodes).get_mut(&id).map(access)
     }
 
-    /// The report of a node that is reachable. Nodes of level 1 give none.
+    /// Returns the last report of a reachable node. Nodes that support only level 1 send no
+    /// reports.
     pub(crate) fn report(&self, id: u64) -> Option<NodeReport> {
         let (report, at) = self.with_peer(id, |peer_state| peer_state.report)??;
         (at.elapsed() < self.timing.unreachable_timeout()).then_some(report)
@@ -186,7 +197,8 @@ impl Peers {
         })
     }
 
-    /// The addresses of a reachable node. They are the `recorded` ones unless it is known to have others.
+    /// Returns the addresses of a reachable node. They are the `recorded` ones unless the node is
+    /// known to have others.
     pub(crate) fn observed_addresses(&self, id: u64, recorded: &Addresses) -> Option<Addresses> {
         self.report(id)?;
         self.with_peer(id, |peer_state| Addresses {
@@ -199,7 +211,7 @@ impl Peers {
         })
     }
 
-    /// Seeks the unreachable nodes at `addresses`. True if one is found.
+    /// Probes for the unreachable nodes at `addresses`. Returns true if any is found.
     pub(crate) async fn locate(&self, addresses: &[String]) -> bool {
         let probe = async |(id, address): (u64, &String)| {
             self.address(id).filter(|dialled| dialled != address && self.report(id).is_none())?;
@@ -213,7 +225,8 @@ impl Peers {
         join_all(probes).await.contains(&Some(()))
     }
 
-    /// A node's last details, with the `completed` of that [refresh](Peers::refresh).
+    /// Returns a node's last details, with the `completed` argument of the
+    /// [refresh](Peers::refresh) that fetched them.
     pub(crate) fn details(&self, id: u64) -> Option<(ReportDetails, u64)> {
         self.with_peer(id, |peer_state| peer_state.details.clone())?
     }
@@ -232,8 +245,8 @@ impl Peers {
         Some((progress, self.with_peer(id, |peer_state| peer_state.last_advance)??.1))
     }
 
-    /// Bounds a node's current time, unless its clock has jumped since its last report. The node may have
-    /// read its clock at any moment of that round trip.
+    /// Returns bounds on a node's current time, assuming that its clock has not jumped since its
+    /// last report. The node may have read its clock at any moment of that round trip.
     pub(crate) fn clock_us(&self, id: u64) -> Option<Range<u64>> {
         let ((report, at), round_trip) = self
             .with_peer(id, |peer_state| Some((peer_state.report?, peer_state.round_trips[0])))??;
@@ -247,7 +260,8 @@ impl Peers {
         lock(&self.nodes).values().filter_map(shortest).max().unwrap_or_default()
     }
 
-    /// For how long after a request that it has acknowledged the node votes for no rival.
+    /// Returns how long the node refuses to vote for another candidate after it has acknowledged a
+    /// request.
     pub(crate) fn lease(&self, id: u64) -> Duration {
         let Some(report) = self.with_peer(id, |peer_state| peer_state.report) else {
             return self.timing.lease();
@@ -256,8 +270,8 @@ impl Peers {
         theirs.unwrap_or(Timing::DEFAULT).min(self.timing).lease()
     }
 
-    /// Asks a node for its report. This node has applied the entries below `applied`, and `completed` is the
-    /// cost of its completed sends.
+    /// Requests a new report from a node. This node has applied the entries below `applied`, and
+    /// `completed` is the cumulative disk bytes of its completed sends.
     pub(crate) async fn refresh(&self, id: u64, applied: u64, completed: u64) {
         if let Ok((Response::Report(report, details), time)) =
             self.query(id, &Query::Report(applied)).await
@@ -282,7 +296,8 @@ impl Peers {
         }
     }
 
-    /// The batches of the first node that has them. They are not verified.
+    /// Queries the peers in turn, and returns the batches of the first peer that has them. They are
+    /// not verified.
     pub(crate) async fn read(&self, query: &Query) -> Result<Bytes, SourceError> {
         if crate::canary::is_enabled("no-repair") {
             return Err(SourceError::Damaged);
@@ -305,8 +320,9 @@ impl Peers {
                 },
             ));
         }
-        // A node that is down must not keep a repair from using what the others have. One that is up and
-        // has failed to read must not pass for one without the batches.
+        // Choose which error to return. A node that is down must not keep a repair from using the
+        // other nodes' copies. A read error on a reachable node must not be mistaken for the
+        // batches being lost.
         let is_committed = matches!(query, Query::Committed(..));
         let rank = |(id, why): &(u64, SourceError)| match why {
             SourceError::Unavailable(_) if is_committed && self.report(*id).is_some() => 0,
@@ -318,7 +334,8 @@ impl Peers {
         Err(refusals.into_iter().min_by_key(rank).map_or(SourceError::Behind, |it| it.1))
     }
 
-    /// The loss at `offset` that any node has accepted. It is `None` only if all of them could tell.
+    /// Returns the range around `offset` that any peer has accepted as lost. It is `Ok(None)` only
+    /// if every peer has confirmed that it knows of none.
     pub(crate) async fn accepted_loss(
         &self,
         partition: PartitionIncarnation,
@@ -337,13 +354,14 @@ impl Peers {
         result
     }
 
-    /// The error names the node and the remedy.
+    /// Sends a query about an accepted loss. An error message names the node and the remedy.
     pub(crate) async fn query_loss(
         &self,
         id: u64,
         query: &Query,
     ) -> Result<Option<Range<u64>>, String> {
-        // A silent node is named before the engine gives up on all of them.
+        // Use a short timeout for an unresponsive node, so that the error names it before the
+        // engine's own timeout expires.
         let timeout = self.report(id).map_or(Duration::from_secs(1), |_| IO_TIMEOUT);
         match with_timeout(timeout, self.query(id, query)).await {
             Ok((Response::AcceptedLoss(found), _)) => Ok(found),
@@ -394,7 +412,7 @@ impl Peers {
                     });
                     return Ok((response, sent.elapsed()));
                 }
-                // The node may have restarted.
+                // The idle connection may be dead because the peer has restarted, so try another.
                 Err(error) if is_reused && error.kind() != io::ErrorKind::TimedOut => {}
                 Err(error) => return Err(error),
             }

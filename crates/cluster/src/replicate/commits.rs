@@ -18,14 +18,15 @@ type Request = AppendEntriesRequest<Types>;
 struct Pacer<S> {
     requests: stream::Fuse<S>,
     announced_commit: Option<LogId>,
-    /// When the next commit index may be announced.
+    /// The earliest time at which the next commit index may be announced.
     next_announcement_at: Instant,
-    /// A request without entries that announces the latest one.
+    /// A delayed request without entries that announces the latest commit index.
     withheld: Option<Request>,
 }
 
-/// The `requests` with entries, undelayed, and as few others as announce the last commit index in time.
-/// A response also acknowledges all earlier requests, so openraft misses none.
+/// Passes on the `requests` that have entries without delay. Of the empty requests, it passes on
+/// only enough to announce the latest commit index in time. A response also acknowledges all
+/// earlier requests, so openraft misses no acknowledgement.
 pub(super) fn pace_commits(
     requests: impl Stream<Item = Request> + Unpin,
 ) -> impl Stream<Item = Request> {

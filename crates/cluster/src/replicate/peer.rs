@@ -1,4 +1,4 @@
-//! openraft's network: the requests of this node to one other.
+//! openraft's network layer: sends this node's Raft requests to one peer.
 
 use std::io;
 use std::sync::Arc;
@@ -26,9 +26,9 @@ use crate::net::{IO_TIMEOUT, REDIAL_AFTER, RaftCall, Reply, Request, request, un
 use crate::shared::Shared;
 use crate::store::{Checkpoint, Snapshot, Store};
 
-/// Bytes that are sent to a follower and not yet acknowledged.
+/// The maximum bytes that are sent to a follower and not yet acknowledged.
 const WINDOW_BYTES: usize = 16 << 20;
-/// Likewise, requests.
+/// The maximum number of requests that are sent to a follower and not yet acknowledged.
 const WINDOW_REQUESTS: usize = 32;
 
 type VoteResult = Result<VoteResponse<Types>, RPCError<Types>>;
@@ -49,13 +49,14 @@ impl RaftNetworkFactory<Types> for Network {
     }
 }
 
-/// openraft has one for heartbeats, one for entries and one for snapshots, so neither waits for another.
+/// The client for one peer. openraft has separate clients for heartbeats, entries and snapshots, so
+/// that they do not wait for each other.
 pub(crate) struct PeerClient {
     shared: Arc<Shared>,
     store: Store,
     id: u64,
     address: String,
-    /// A connection for appends that has nothing in flight.
+    /// An idle connection for appends, and the time since which it has been idle.
     idle_connection: Option<(Connection, Instant)>,
 }
 
@@ -66,7 +67,7 @@ impl PeerClient {
         request(&self.shared.options.credentials, from, &self.address(), &call, IO_TIMEOUT).await
     }
 
-    /// A member may have been found at another address than the recorded one.
+    /// Returns the peer's current address, which may differ from the recorded one.
     fn address(&self) -> String {
         self.store.peers.address(self.id).unwrap_or_else(|| self.address.clone())
     }
@@ -83,9 +84,10 @@ impl PeerClient {
         }
     }
 
-    /// Sends `requests` without waiting for the responses, which go to `responses` in order. True if they
-    /// have paused, and continue on a new connection before the follower closes this one. The error is the
-    /// last response: a rejection or a failure.
+    /// Sends `requests` without waiting for the responses, which go to `responses` in order.
+    /// Returns true if the stream has been idle for so long that it must continue on a new
+    /// connection, before the follower closes this one. The error is the last response: a rejection
+    /// or a failure.
     async fn pipeline(
         &mut self,
         mut requests: impl Stream<Item = AppendEntriesRequest<Types>> + Unpin,
@@ -93,7 +95,8 @@ impl PeerClient {
     ) -> Result<bool, AppendRpcResult> {
         let idle = self.idle_connection.take().filter(|(_, at)| at.elapsed() < *REDIAL_AFTER);
         let failed = |error: io::Error| Err(self.report_unreachable(&error));
-        // A reused connection may be dead, and openraft sends no heartbeat until the last one has ended.
+        // Use a short timeout for heartbeats on a reused connection. It may be dead, and openraft
+        // sends no heartbeat until the previous one has ended.
         let heartbeat_time = idle.as_ref().map(|_| self.shared.timing().lease() / 2);
         let mut connection = match idle {
             Some((connection, _)) => connection,
@@ -110,7 +113,8 @@ impl PeerClient {
                     Ok(None) => break,
                     Err(_) => return Ok(true),
                 };
-                // openraft purges no entry that a stream has yet to send.
+                // openraft purges no entry that a stream has yet to send, so end the stream of a
+                // follower that lags too far.
                 let (entries, overdue) =
                     (&request.0.entries, self.store.state().purge_overdue_below);
                 if entries.first().is_some_and(|first| first.log_id.index < overdue) {

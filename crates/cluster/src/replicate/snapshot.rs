@@ -17,26 +17,29 @@ use crate::net::unexpected_message;
 use crate::shared::RunningNode;
 use crate::store::{Checkpoint, ReadOutcome, Store};
 
-/// Each side may have to wait for its disk or its object store.
+/// The timeout is long because each side may have to wait for its disk or its object store.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(20);
 const CHUNK_BYTES: usize = 4 << 20;
-/// A receiver that restarts loses at most this much progress.
+/// The receiver syncs after this many bytes, so a restart loses at most this much progress.
 const SYNC_INTERVAL_BYTES: u64 = 256 << 20;
 
 #[derive(Serialize, Deserialize)]
 pub(crate) enum SnapshotMessage {
-    /// The batches of these lengths follow.
+    /// Batches with these lengths follow the message.
     Batches(PartitionIncarnation, Vec<u32>),
     End,
-    /// The committed start, where the receiver wants offsets below it.
+    /// The partition's committed start offset. It is sent if the receiver has requested offsets
+    /// below it.
     Start(PartitionIncarnation, u64),
-    /// No reachable node has a sound copy of these offsets.
+    /// No reachable node has an intact copy of these offsets.
     Gap(PartitionIncarnation, Range<u64>),
 }
 
-/// The offset from which each life is wanted, or the vote of a later leader.
+/// The receiver's response to a checkpoint: the offset from which it needs each partition, or the
+/// vote of a later leader.
 ///
-/// A full node of an older release appends a request to leave out batches, which is ignored.
+/// A node that runs an older release and has a full disk appends a request to leave out batches,
+/// which is ignored.
 pub(crate) type ResumeOffsets = Result<Vec<u64>, Coded<Vote>>;
 
 pub(crate) async fn send(
@@ -110,7 +113,8 @@ pub(crate) async fn send(
     reader.receive(TRANSFER_TIMEOUT).await.map(|Coded(vote)| SnapshotResponse::new(vote))
 }
 
-/// At `level` 1 the sender states no starts, and has deleted whatever it leaves out.
+/// Receives and installs a snapshot. At `level` 1 the sender transmits no start offsets, and any
+/// batch that it omits has been deleted.
 pub(crate) async fn receive(
     Connection { mut reader, mut writer }: Connection,
     node: &RunningNode,
@@ -122,7 +126,8 @@ pub(crate) async fn receive(
     if level >= ClusterLevel::Two {
         snapshot.starts = reader.receive(TRANSFER_TIMEOUT).await?;
     }
-    // From here on, no earlier leader can append entries that contradict what is staged.
+    // Send openraft an empty append with the sender's vote. After that, no earlier leader can
+    // append entries that contradict the staged batches.
     let empty_append =
         AppendEntriesRequest { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };
     if let Err(AppendError::HigherVote(later)) =

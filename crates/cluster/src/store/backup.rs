@@ -10,14 +10,15 @@ use super::forks::may_be_stale;
 use super::identity::Identity;
 use crate::DIRECTORY;
 
-/// What a node's process knows beyond its files. The default describes a stopped node.
+/// The state of a node's process that its files do not show. The default describes a stopped node.
 #[derive(Default)]
 pub(crate) struct ProcessState {
     pub(crate) is_lagging: bool,
-    /// It waits for a peer to confirm its history.
+    /// Whether the node is waiting for a peer to confirm its history.
     pub(crate) is_waiting_for_peer: bool,
-    /// `None` unless it replicates, which it does only after it has proven its history. Entries can complete
-    /// an interrupted snapshot, which the files show only after the next checkpoint.
+    /// Whether a snapshot is still incomplete. It is `None` unless the node is replicating, which
+    /// it does only after it has verified its history. Entries can complete an interrupted
+    /// snapshot, and the files show that only after the next checkpoint.
     pub(crate) is_receiving_snapshot: Option<bool>,
 }
 
@@ -33,7 +34,7 @@ pub(crate) fn backup_requirements(
     let checkpoint = copies.max_by_key(Checkpoint::index);
     let index = checkpoint.as_ref().and_then(Checkpoint::index);
     let problem = match identity {
-        // A single broker's data is complete while it waits for `init`.
+        // A standalone broker's data is complete while it waits for `init`.
         Some(it) if it.cluster.is_none() => {
             client.catalog().streams().is_empty().then_some("is empty and in no cluster")
         }

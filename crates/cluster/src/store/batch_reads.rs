@@ -1,4 +1,4 @@
-//! Reads batches from this node's partitions or from a peer's, and for a peer.
+//! Reads batches from this node's partitions or from a peer's, and serves the peers' reads.
 
 use std::io;
 use std::ops::Range;
@@ -16,9 +16,9 @@ use crate::net::peers::{Query, Response};
 
 const RESPONSE_BYTES: usize = 1 << 20;
 
-/// What a log has at an offset.
+/// The result of reading a partition at an offset.
 pub(crate) enum ReadOutcome {
-    /// The batch that holds it, and possibly more.
+    /// The batch that holds the offset, and possibly later ones.
     Batches(Vec<(BatchHeader, Bytes)>),
     /// Everything below this offset was deleted.
     Deleted(u64),
@@ -26,7 +26,7 @@ pub(crate) enum ReadOutcome {
     Missing(u64),
 }
 
-/// The batches at the start of `bytes` that verify.
+/// Iterates over the batches in `bytes`, up to the first that fails verification.
 pub(crate) fn verified_batches(bytes: Bytes) -> impl Iterator<Item = (BatchHeader, Bytes)> {
     split_batches(bytes).take_while(|(_, batch)| {
         UnverifiedBatch::new(batch).and_then(UnverifiedBatch::verify_stored).is_ok()
@@ -41,7 +41,8 @@ fn split_batches(mut bytes: Bytes) -> impl Iterator<Item = (BatchHeader, Bytes)>
 }
 
 impl Store {
-    /// Reads about `bytes` from this node's partition, hidden batches included.
+    /// Reads about `bytes` from this node's partition, including batches that are not visible to
+    /// consumers yet.
     pub(super) async fn read_local(
         &self,
         partition: PartitionIncarnation,
@@ -53,7 +54,7 @@ impl Store {
         };
         let result = match retry(|| log.read_batches(Poll::offset(offset).max_bytes(bytes))).await {
             Ok(records) if records.first_offset().is_some_and(|first| first <= offset) => {
-                // A copy, because a slow receiver must not hold the engine's buffers.
+                // Copy the bytes, because a slow receiver must not hold the engine's buffers.
                 return Ok(ReadOutcome::Batches(
                     split_batches(records.slices().concat().into()).collect(),
                 ));
@@ -66,7 +67,7 @@ impl Store {
         match result {
             _ if !self.is_current(partition) => Ok(ReadOutcome::Deleted(u64::MAX)),
             _ if offset < start => Ok(ReadOutcome::Deleted(start)),
-            // The local start is all that this level knows.
+            // Level 1 stores no committed start offsets, so the local start offset decides.
             Ok(first) if first > offset && level == ClusterLevel::One => {
                 Ok(ReadOutcome::Deleted(first))
             }
@@ -77,7 +78,7 @@ impl Store {
         }
     }
 
-    /// Reads from the committed `offset`, out of this node's partition or its quarantine.
+    /// Reads committed batches at `offset` from this node's partition, or else from its quarantine.
     async fn read_local_or_quarantined(
         &self,
         partition: PartitionIncarnation,
@@ -89,7 +90,8 @@ impl Store {
         Ok(self.quarantined_committed(partition, offset).await.map_or(local, ReadOutcome::Batches))
     }
 
-    /// Reads about `bytes` from the committed `offset`, out of any sound copy.
+    /// Reads about `bytes` of committed batches at `offset`, from this node or from any peer that
+    /// has an intact copy.
     pub(crate) async fn read_committed(
         &self,
         partition: PartitionIncarnation,
@@ -158,12 +160,13 @@ impl Store {
         }
     }
 
-    /// Has the engine count the messages that it has yet to check or copy.
+    /// Updates the count of messages that the engine still has to verify or copy from the peers.
     pub(crate) async fn count_missing(&self) -> io::Result<()> {
         let before = self.state().missing_messages;
         let stats = retry(|| self.client.stats()).await.map_err(io::Error::other)?;
         let all = || stats.shards.iter().flat_map(|shard| &shard.partitions).map(|(_, it)| it);
-        // A partition that is being reopened has forgotten its holes.
+        // A partition that is being reopened does not report its missing messages, so keep at least
+        // the previous count.
         let least = if all().any(|it| it.condition == Condition::Closed) { before } else { 0 };
         let counted = least.max(all().map(|it| it.missing_messages).sum());
         let mut state = self.state();

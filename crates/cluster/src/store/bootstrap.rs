@@ -1,4 +1,4 @@
-//! Makes a node a cluster of one.
+//! Turns a node into a single-node cluster, for `init` and `force-init`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -17,9 +17,9 @@ use crate::entry::{Addresses, LeaderId, LogEnd, LogId, PartitionIncarnation, Sna
 use crate::sync::random;
 
 impl Store {
-    /// Makes this node, with all that its engine holds, a cluster of one. That state is its first
-    /// checkpoint and has no entries, so every other node begins with a snapshot. It counts from the next
-    /// run.
+    /// Bootstraps a single-node cluster from all data in this node's engine. That state becomes the
+    /// first checkpoint and has no entries, so every other node begins with a snapshot. It takes
+    /// effect in the node's next run.
     pub(crate) async fn bootstrap(&self, addresses: Addresses) -> io::Result<()> {
         let describe = async |&(id, incarnation): &(_, u64)| {
             let (partition, log) =
@@ -61,10 +61,12 @@ impl Store {
         self.assign_new_cluster_id().await
     }
 
-    /// Leaves the cluster for one of its own, with all entries of its log applied. openraft must not run.
-    /// It counts from the next run, and can be repeated after an interruption.
+    /// Leaves the cluster and forms a new single-node cluster, after applying every entry in the
+    /// log. openraft must not be running. It takes effect in the node's next run, and can be
+    /// repeated after an interruption.
     pub(crate) async fn force_new_cluster(&self, addresses: Addresses) -> io::Result<()> {
-        // First, so that the old cluster never meets what is applied without it.
+        // Change the cluster id first, so that the old cluster never sees entries that were applied
+        // without its agreement.
         self.assign_new_cluster_id().await?;
         loop {
             let chunk: Vec<_> = {
@@ -78,7 +80,8 @@ impl Store {
             self.apply_entries(chunk).await?;
         }
         if self.is_suspect() {
-            // The engine may hold more than the entries that are left.
+            // The engine may hold batches whose entries were lost, so bootstrap from the engine's
+            // contents.
             self.bootstrap(addresses).await?;
             let reset = |hard_state: &mut HardState| {
                 (hard_state.is_suspect, hard_state.staging_until) = (false, None)

@@ -22,7 +22,7 @@ use crate::entry::{
 use crate::sync::run_blocking;
 use crate::{codec, events};
 
-/// The two copies of the checkpoint.
+/// The file names of the two copies of the checkpoint.
 pub(crate) const FILE_NAMES: [&str; 2] = ["checkpoint", "checkpoint.copy"];
 
 pub(crate) type Snapshot = SnapshotOf<Types, Arc<Checkpoint>>;
@@ -31,12 +31,14 @@ pub(crate) type Snapshot = SnapshotOf<Types, Arc<Checkpoint>>;
 pub(crate) struct Checkpoint {
     #[serde(with = "codec")]
     pub(crate) meta: SnapshotMeta,
-    /// The catalog's export, and its applied index. That is beyond `meta` while entries are applied again.
+    /// The catalog's applied index and its export. The index is ahead of `meta` while entries are
+    /// reapplied after a restart.
     pub(super) catalog: (Option<u64>, Bytes),
     pub(super) record: (u64, Bytes),
-    /// Those that have had messages.
+    /// Each partition that has ever had messages, with its end and its consumer offsets.
     pub(crate) partitions: Vec<(PartitionIncarnation, LogEnd, BTreeMap<Consumer, u64>)>,
-    /// From level 2 on. They are stored and sent after the rest.
+    /// The partitions' start offsets, from cluster level 2 on. They are stored and sent after the
+    /// other fields.
     #[serde(skip)]
     pub(crate) starts: Option<StartOffsets>,
 }
@@ -54,7 +56,7 @@ impl Checkpoint {
         if self.starts.is_some() { ClusterLevel::Two } else { ClusterLevel::One }
     }
 
-    /// The later of the two copies, which then replaces the other if they differ. Blocks.
+    /// Loads the newer of the two copies, and overwrites the other one if they differ. Blocks.
     ///
     /// # Errors
     /// `InvalidData` if both are damaged.
@@ -69,7 +71,8 @@ impl Checkpoint {
             (Ok(Some(intact)), _) | (_, Ok(Some(intact))) => intact,
             (first, second) => return first.and(second),
         };
-        // On a full disk, the next checkpoint restores the other copy.
+        // A failure, as on a full disk, is ignored. The next checkpoint then restores the other
+        // copy.
         if later.store(dir).is_ok() && is_damaged {
             events::state_repaired("the checkpoint");
         }
@@ -92,7 +95,8 @@ impl Checkpoint {
         Ok(Some(Checkpoint { starts, ..checkpoint }))
     }
 
-    /// Replaces both files, each atomically and durably. The record may hold credentials.
+    /// Replaces both files, each atomically and durably. Only the owner can read them, because the
+    /// embedder's record may hold credentials.
     fn store(&self, dir: &Path) -> io::Result<()> {
         let mut body = postcard::to_stdvec(self).map_err(io::Error::other)?;
         if let Some(starts) = &self.starts {
@@ -104,7 +108,7 @@ impl Checkpoint {
         FILE_NAMES.into_iter().try_for_each(replace)
     }
 
-    /// Makes it the applied state.
+    /// Makes this checkpoint the applied state.
     pub(super) fn restore(&self, state: &mut State) {
         state.partitions.values_mut().for_each(|progress| progress.consumer_offsets.clear());
         for (partition, end, offsets) in &self.partitions {
@@ -122,7 +126,7 @@ impl Checkpoint {
     }
 }
 
-/// A checkpoint that is not durable yet, and the lives to flush before it.
+/// A checkpoint that is not durable yet, and the partitions to flush before it is stored.
 pub(crate) struct PendingCheckpoint(Store, Arc<Checkpoint>, Vec<PartitionIncarnation>);
 
 impl RaftSnapshotBuilder<Types> for PendingCheckpoint {

@@ -1,7 +1,8 @@
-//! The only place that takes batches out of a partition. The caller holds the `disk` lock.
+//! The only module that removes batches from a partition. The caller holds `write_lock`.
 //!
-//! A hidden batch may be the last copy of an acknowledged send, so every truncation states its evidence.
-//! Without evidence, the batches go to the partition's quarantine, where `salvage` finds them.
+//! A batch that is not visible yet may be the last copy of an acknowledged send, so every
+//! truncation must give a reason. Unless the reason proves that the batches are uncommitted, they
+//! are copied to the partition's quarantine, where `salvage` finds them.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -29,14 +30,15 @@ const TEMP_FILE_NAME: &str = "unproven.tmp";
 /// Why batches are truncated.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum DiscardReason {
-    /// The leader has another batch in place of the first one, so none of them is committed.
+    /// The leader has a different batch at the offset of the first one, so none of them is
+    /// committed.
     Contradicted,
-    /// The log ends before them.
+    /// The Raft log ends before these batches.
     BeyondLog,
-    /// The leader has no batches to compare below this offset.
+    /// The leader has no batches below this offset to compare them with, so they may be committed.
     Unproven(u64),
-    /// They have failed the proof at startup, possibly at committed offsets. They may mix two histories,
-    /// so their copy gets a name that `salvage` ignores.
+    /// The batches have failed the history check at startup, possibly at committed offsets. They
+    /// may mix two histories, so their quarantined copy gets a name that `salvage` ignores.
     Stale,
 }
 
@@ -61,8 +63,8 @@ impl Store {
         Ok(())
     }
 
-    /// Truncates every partition to its `end` in the log, but keeps what is committed. A suspect node keeps
-    /// the rest too, as unconfirmed.
+    /// Truncates every partition at the offset that `end` returns, but keeps committed batches. A
+    /// suspect node keeps the other batches too, and marks them as unconfirmed.
     pub(super) async fn truncate_partitions(
         &self,
         end: impl Fn(&PartitionProgress) -> u64,
@@ -87,7 +89,8 @@ impl Store {
         Ok(())
     }
 
-    /// Truncates the partition at `end`, which only for stale batches may be below its committed end.
+    /// Truncates the partition at `end`. Only for stale batches may `end` be below the committed
+    /// offset.
     pub(super) async fn truncate_partition(
         &self,
         partition: PartitionIncarnation,
@@ -112,20 +115,23 @@ impl Store {
         }
         let log = self.client.log(partition.id());
         loop {
-            // A stale tail belongs to an earlier fork.
+            // A stale tail needs no new fork, because it belongs to a fork that is already
+            // recorded.
             if !is_stale {
                 self.begin_fork(partition, end).await?;
             }
             match (retry(|| log.truncate_to(end)).await, why) {
                 (Ok(_), _) => break,
-                // A snapshot's batches have replaced those of entries that can no longer be committed.
+                // `end` is inside a snapshot's batch, which has replaced the batches of entries
+                // that can no longer be committed.
                 (Err(ControlError::Log(LogError::InsideBatch { start, .. })), _)
                     if self.has_staged_batches() =>
                 {
                     end = start
                 }
-                // The partition may know more than the checkpoint does. Tiering evicts only batches that
-                // have been visible, which proves that they are committed, also after a restart.
+                // The batches are already visible, so they are committed although the checkpoint
+                // does not show it. This also happens after a restart, because tiering evicts only
+                // batches that have been visible.
                 (
                     Err(ControlError::Log(LogError::Visible { visible, .. })),
                     DiscardReason::Unproven(gap_end),
@@ -145,8 +151,9 @@ impl Store {
         self.finish_fork(partition).await
     }
 
-    /// Copies the partition's batches from the start of `gap` on to its quarantine, durably. The small batches
-    /// in `gap` follow, because a snapshot purges the entry log. Deleted offsets are left out.
+    /// Durably copies the partition's batches from `gap.start` on to its quarantine. The batches in
+    /// `gap` that are only in the entry log are copied too, because a snapshot purges the entry
+    /// log. Deleted offsets are left out.
     async fn copy_to_quarantine(
         &self,
         partition: PartitionIncarnation,
@@ -218,7 +225,8 @@ impl QuarantineWriter {
         run_blocking(write).await.map_err(|why| io::Error::other(failed(why)))
     }
 
-    /// The name identifies the batches, so a repetition replaces only its own copy.
+    /// Gives the file its final name. The name identifies the batches, so a retry overwrites only a
+    /// copy of the same batches.
     async fn finish(self, why: DiscardReason) -> io::Result<()> {
         let Some((first, LogEnd { offset, timestamp })) = self.span else { return Ok(()) };
         let name = match why {

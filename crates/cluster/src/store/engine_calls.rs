@@ -1,4 +1,4 @@
-//! Engine calls that wait out backpressure.
+//! Helpers that retry engine calls during backpressure.
 
 use std::fmt::Display;
 use std::io;
@@ -14,9 +14,9 @@ use crate::entry::PartitionIncarnation;
 
 const RETRY_DELAY: Duration = Duration::from_millis(1);
 
-/// An error of the engine.
+/// An engine error that may be transient.
 pub(crate) trait RetryableError: Display + Send + 'static {
-    /// True if the call had no effect, and succeeds later.
+    /// Whether the call had no effect and can succeed when it is retried.
     fn is_transient(&self) -> bool;
 }
 
@@ -55,7 +55,7 @@ impl RetryableError for ControlError {
     }
 }
 
-/// Makes a call until it has a result that does not pass.
+/// Repeats a call until it succeeds or fails with an error that is not transient.
 pub(crate) async fn retry<T, E: RetryableError, F>(call: impl Fn() -> F) -> Result<T, E>
 where
     F: IntoFuture<Output = Result<T, E>>,
@@ -69,7 +69,7 @@ where
     }
 }
 
-/// Makes a call until the engine has queued it, so that calls keep their order.
+/// Repeats a call until the engine has queued it, so that calls keep their order.
 pub(super) async fn submit<T, E>(call: impl Fn() -> Call<T, E>) -> Call<T, E>
 where
     E: RetryableError + From<Unavailable>,
@@ -84,7 +84,7 @@ where
     }
 }
 
-/// If `error` reports damage, the offset after it.
+/// If `error` reports damage, returns the first offset after the damage.
 pub(super) fn damage_end(error: &PollError) -> Option<u64> {
     use corelog::error::storage::PollError::{Corrupt, Unreadable};
     match error {
@@ -103,7 +103,7 @@ pub(super) fn partition_error<E: Display>(
 
 type CallFuture = BoxFuture<'static, Result<(), String>>;
 
-/// Calls in flight, each with the life that it is for. The entry log has none.
+/// Engine calls in flight, each with its partition, or with `None` for a call to the entry log.
 #[derive(Default)]
 pub(super) struct PendingCalls {
     calls: Vec<(Option<PartitionIncarnation>, CallFuture)>,
@@ -111,7 +111,7 @@ pub(super) struct PendingCalls {
 }
 
 impl PendingCalls {
-    /// For calls that count towards [`Store::apply_steps`].
+    /// Creates a set whose completed calls count towards [`Store::apply_steps`].
     pub(super) fn for_apply() -> PendingCalls {
         PendingCalls { calls: Vec::new(), is_applying: true }
     }
@@ -131,7 +131,8 @@ impl PendingCalls {
         ));
     }
 
-    /// Waits for all of them. Those of a life that has ended meanwhile may fail.
+    /// Waits for all calls. Errors are ignored for partitions that have been deleted or purged
+    /// meanwhile.
     pub(super) async fn finish(&mut self, store: &Store) -> io::Result<()> {
         for (partition, call) in std::mem::take(&mut self.calls) {
             match (partition, call.await) {
@@ -146,7 +147,7 @@ impl PendingCalls {
         Ok(())
     }
 
-    /// Waits for them if they are many.
+    /// Waits for all calls if too many are in flight.
     pub(super) async fn finish_if_full(&mut self, store: &Store) -> io::Result<()> {
         if self.calls.len() >= 256 { self.finish(store).await } else { Ok(()) }
     }

@@ -1,7 +1,7 @@
 //! Computes the disk space that a leader's batches would take on this node.
 //!
-//! A leader may repeat batches that the node has. Recognising them can take a read, so only a node that is
-//! short of space asks.
+//! A leader may repeat batches that the node has. Recognising them can take a read, so only a node
+//! that is short of space does this.
 
 use std::io;
 
@@ -14,7 +14,7 @@ use super::partition_writes::Comparison;
 use crate::entry::{Batch, LogId, PartitionIncarnation};
 
 impl Store {
-    /// The bytes that `batch` takes when it arrives with the entry `id`.
+    /// Returns the additional disk bytes that `batch` needs when it arrives with the entry `id`.
     pub(crate) async fn bytes_to_append(&self, id: LogId, batch: &Batch) -> io::Result<u64> {
         let is_repeated = {
             let state = self.state();
@@ -29,7 +29,7 @@ impl Store {
         Ok(in_entry_log + self.bytes_in_partition(batch).await?)
     }
 
-    /// The bytes that `batches` take when they arrive with a snapshot.
+    /// Returns the additional disk bytes that `batches` need when they arrive with a snapshot.
     pub(crate) async fn bytes_to_stage(
         &self,
         partition: PartitionIncarnation,

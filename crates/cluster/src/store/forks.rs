@@ -1,9 +1,11 @@
-//! Records where a partition's log has left the history that an earlier copy of its directory may hold.
+//! Records where a partition's log has diverged from the history that an earlier copy of its
+//! directory may hold.
 //!
-//! A log forks when it is truncated, and when it continues without batches that it once held. Each fork has
-//! a higher generation number. The cluster's folder records the fork first, and the partition's directory
-//! gets the number once it holds nothing of the abandoned history. A directory with a lower number is
-//! stale from the fork's offset on. Both records are names of empty files.
+//! A log *forks* when it is truncated, and when it continues without batches that it once held.
+//! Each fork has a higher generation number. The fork is first recorded in the cluster's directory.
+//! The partition's directory gets the number once it holds nothing of the abandoned history. A
+//! directory with a lower number is stale from the fork's offset on. Both records are stored as the
+//! names of empty files.
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
@@ -21,7 +23,7 @@ use crate::sync::run_blocking;
 use crate::{DIRECTORY, clock};
 
 const FORKS_DIR: &str = "forks";
-/// The oldest forks of a partition are merged beyond this number.
+/// If a partition has more forks than this, the oldest ones are merged.
 const FORKS_MAX: usize = 8;
 
 /// A directory of an earlier generation may hold abandoned batches from `offset` on.
@@ -36,14 +38,14 @@ impl Fork {
         format!("{incarnation}-{}-{}", self.generation, self.offset)
     }
 
-    /// Returns the incarnation too.
+    /// Parses a file name into the partition's incarnation and the fork.
     fn parse(name: &str) -> Option<(u64, Fork)> {
         let mut numbers = name.splitn(3, '-').map(|it| it.parse().ok());
         Some((numbers.next()??, Fork { generation: numbers.next()??, offset: numbers.next()?? }))
     }
 }
 
-/// Adds the `latest` fork to the sorted `forks`, and drops those that it implies.
+/// Adds the `latest` fork to the sorted `forks`, and drops the forks that it makes redundant.
 fn with_fork(forks: &[Fork], latest: Fork) -> Vec<Fork> {
     let mut forks: Vec<_> = forks.iter().copied().filter(|it| it.offset < latest.offset).collect();
     forks.push(latest);
@@ -58,7 +60,7 @@ fn stale_from(forks: &[Fork], generation: u64) -> Option<u64> {
     forks.iter().filter(|it| it.generation > generation).map(|it| it.offset).min()
 }
 
-/// What `parse` finds in the names in `dir`, sorted. Blocks.
+/// Returns the values that `parse` extracts from the file names in `dir`, sorted. Blocks.
 fn parse_file_names<T: Ord>(dir: &Path, parse: impl Fn(&str) -> Option<T>) -> io::Result<Vec<T>> {
     let entries = match fs::read_dir(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
@@ -119,7 +121,8 @@ impl Store {
         Ok(())
     }
 
-    /// The offset from which the partition's directory may hold abandoned batches, if it has missed a fork.
+    /// Returns the offset from which the partition's directory may hold abandoned batches, if its
+    /// generation is older than a recorded fork.
     pub(super) async fn stale_from(
         &self,
         partition: PartitionIncarnation,
@@ -138,12 +141,13 @@ impl Store {
         offset: u64,
     ) -> io::Result<()> {
         let generation = self.generation(partition).await?.max(self.latest_generation(partition));
-        // An absent directory may have a generation whose record was lost with the cluster's folder.
+        // Include the clock, because an unmounted directory may have a generation whose record was
+        // lost with the cluster's directory.
         let generation = generation.saturating_add(1).max(clock::now_us());
         self.record_fork(partition, Fork { generation, offset }).await
     }
 
-    /// Marks the partition's directory as the current one.
+    /// Marks the partition's directory as current, by giving it the latest generation.
     pub(super) async fn finish_fork(&self, partition: PartitionIncarnation) -> io::Result<()> {
         let (dir, latest) = (self.partition_dir(partition), self.latest_generation(partition));
         let mark = move || {
@@ -156,8 +160,9 @@ impl Store {
         run_blocking(mark).await.map_err(partition_error(partition))
     }
 
-    /// Moves each partition's latest fork down to its `end`, because the entries above that may be
-    /// abandoned. A stale directory can hold their batches even if the current one has nothing to truncate.
+    /// Lowers each partition's latest fork to the offset that `end` returns, because the entries
+    /// above it may be abandoned. A stale directory can hold their batches even if the current
+    /// directory has nothing to truncate.
     pub(super) async fn lower_forks(
         &self,
         end: impl Fn(&PartitionProgress) -> u64,

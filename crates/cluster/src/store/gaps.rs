@@ -1,7 +1,10 @@
-//! Proves which of this node's batches belong into a gap of a snapshot. They stay, and repair the peers.
+//! Determines which of this node's batches are committed where a snapshot has a gap. These batches
+//! are kept, and the peers repair from them.
 //!
-//! Logs that agree on a batch agree on all earlier entries. A snapshot names its last term, the last batch of
-//! each partition, and the batch after each gap. The second has no checksum, so it decides only in a gap.
+//! Logs that agree on a batch agree on all earlier entries. A snapshot gives three kinds of
+//! evidence: its last term, the last batch of each partition, and the batch after each gap. A
+//! partition's last batch is identified without a checksum, so that evidence is used only within a
+//! gap.
 
 use std::collections::HashMap;
 use std::io;
@@ -50,8 +53,9 @@ impl State {
 }
 
 impl Store {
-    /// Commits the proven batches below `gap_end`, and moves the small ones from the entry log into the
-    /// partition. `next` is the committed batch at `gap_end`. The caller holds the `disk` lock.
+    /// Marks the batches below `gap_end` that are proven to be committed, and copies the small ones
+    /// from the entry log into the partition. `next` is the committed batch at `gap_end`. The
+    /// caller holds `write_lock`.
     pub(super) async fn keep_proven_batches(
         &self,
         partition: PartitionIncarnation,
@@ -60,7 +64,8 @@ impl Store {
     ) -> io::Result<()> {
         let (last, proven, held) =
             self.with_progress(partition, |it| (it.snapshot_end, it.proven_end, it.physical_end()));
-        // A suspect node has no entries for its batches.
+        // Check the partition itself, because a suspect node may have lost the entries for its
+        // batches.
         if (gap_end..=held).contains(&last.offset)
             && let ReadOutcome::Batches(found) =
                 self.read_local(partition, last.offset - 1, 1).await?

@@ -17,7 +17,7 @@ pub(crate) struct StoredHistory {
     pub(crate) id: u64,
     pub(crate) cluster: u128,
     pub(crate) members: BTreeMap<u64, Addresses>,
-    /// A sound catalog has applied at least this index.
+    /// An intact catalog has applied at least this index.
     pub(crate) catalog_applied: Option<u64>,
     /// The checkpoint's catalog, and the changes in the entry log, committed or not.
     pub(crate) catalog_rows: Vec<Bytes>,
@@ -25,7 +25,8 @@ pub(crate) struct StoredHistory {
 }
 
 impl StoredHistory {
-    /// `None` unless the cluster's folder `dir` has a member's identity and checkpoint. Blocks.
+    /// Loads the history from the checkpoint. Returns `None` unless the cluster's directory `dir`
+    /// has a member's identity and a checkpoint. Blocks.
     pub(crate) fn checkpointed(dir: &Path) -> Option<StoredHistory> {
         let (identity, checkpoint) = (Identity::load(dir)?, Checkpoint::load(dir).ok()??);
         let members = checkpoint.meta.last_membership.nodes();

@@ -1,12 +1,15 @@
-//! Proves at startup that a partition's batches belong to the log, before any of them becomes visible.
+//! Verifies at startup that a partition's batches belong to the Raft log, before any of them
+//! becomes visible.
 //!
-//! 1. If the directory has missed a [fork](super::forks), each batch after the fork needs its own proof.
-//!    A later batch proves nothing there, because a journal may have been replayed onto the stale log.
-//! 2. The last remaining batch is compared with the entry log, the checkpoint or a peer. This finds forks
-//!    that have no record, such as those of earlier releases.
+//! 1. If the directory predates a [fork](super::forks), each batch after the fork is verified
+//!    individually. A later matching batch proves nothing there, because a journal may have been
+//!    replayed onto the stale log.
+//! 2. The last remaining batch is compared with the entry log, the checkpoint or a peer. This finds
+//!    forks that were never recorded, such as those of earlier releases.
 //!
-//! What fails is set aside, and recovery leaves a hole for it. No checkpoint is taken before that, and
-//! the directory stays stale until then, so an interrupted proof is repeated.
+//! Batches that fail are quarantined, and recovery leaves a hole in their place. Until then no
+//! checkpoint is taken and the directory stays marked as stale, so an interrupted check is
+//! repeated.
 
 use std::collections::HashMap;
 use std::io;
@@ -30,19 +33,21 @@ const READ_BYTES: usize = 1 << 20;
 enum Verdict {
     Same,
     Different,
-    /// Only the checkpoint contradicts it. That is not conclusive: the timestamp of a partition that has
-    /// had no send since the cluster was initialised may be that of a recovery.
+    /// Only the checkpoint contradicts the batch. That is not conclusive: if a partition has had no
+    /// send since the cluster was initialised, its checkpointed timestamp may have been set by a
+    /// recovery.
     Inconclusive(NoPeerCopy),
     Unknown(NoPeerCopy),
 }
 
-/// The evidence of one startup.
+/// The evidence against which the partitions are checked during one startup.
 pub(super) struct HistoryCheck<'s> {
     store: &'s Store,
-    /// The batches that the entries name above each committed end, in order.
+    /// For each partition, the batches that the entries describe above its committed offset, in
+    /// order.
     entries: HashMap<PartitionIncarnation, Vec<Batch>>,
     peer_evidence: Mutex<PeerEvidence<'s>>,
-    /// The operator has given up the peers, so the node does not wait for them.
+    /// Whether the operator has run `force-init`, so that the node does not wait for its peers.
     is_force_init: bool,
 }
 
@@ -58,17 +63,18 @@ impl<'s> HistoryCheck<'s> {
         HistoryCheck { store, entries, peer_evidence, is_force_init }
     }
 
-    /// Sets aside the tail that fails the proof. The partition has these `bounds`.
+    /// Checks a partition with these `bounds`, and quarantines the tail that fails the check.
     ///
     /// # Errors
-    /// Besides storage errors: the log differs, and only a peer that is unavailable can tell from where.
+    /// A storage error, or the partition diverges from the log and only an unavailable peer can
+    /// show from which offset.
     pub(super) async fn check(
         &self,
         partition: PartitionIncarnation,
         bounds: LogBounds,
     ) -> io::Result<()> {
         let store = self.store;
-        // An earlier run has proven what is visible or evicted.
+        // An earlier run has already verified the batches that are visible or evicted.
         let proven = bounds.visible.max(bounds.local_start);
         let (stale_from, mut end) = (store.stale_from(partition).await?, bounds.end);
         if let Some(fork) = stale_from {
@@ -82,7 +88,8 @@ impl<'s> HistoryCheck<'s> {
                 .await?;
         }
         if stale_from.is_some() || end < bounds.end {
-            // Entries whose batches this directory lacks may have been acknowledged.
+            // Record a loss, because the entries whose batches this directory lacks may have been
+            // acknowledged.
             mark_lost(&store.dir, partition.incarnation())?;
         }
         if end < bounds.end {
@@ -95,11 +102,12 @@ impl<'s> HistoryCheck<'s> {
         Ok(())
     }
 
-    /// The offset of the first batch in `offsets` that has no proof, or else their end.
+    /// Returns the offset of the first batch in `offsets` that cannot be verified, or else
+    /// `offsets.end`.
     ///
-    /// A sole member has the only copy, so it keeps such batches unless a later one is contradicted.
-    /// Deleted batches have no witness, so they stay only if a later one is proven. They are never served, but
-    /// repairs and uploads compare them.
+    /// A cluster's only member has the only copy, so it keeps such batches unless a later one is
+    /// contradicted. No peer can confirm batches below the start offset, so they stay only if a
+    /// later batch is verified. They are never served, but repairs and uploads compare them.
     async fn first_unverified_offset(
         &self,
         partition: PartitionIncarnation,
@@ -110,7 +118,7 @@ impl<'s> HistoryCheck<'s> {
         while next < offsets.end {
             let batches = match self.store.read_local(partition, next, READ_BYTES).await? {
                 ReadOutcome::Batches(batches) => batches,
-                // A later batch may be the last sound copy.
+                // Continue after the damage, because a later batch may be the last intact copy.
                 ReadOutcome::Missing(resume) | ReadOutcome::Deleted(resume) => {
                     first.get_or_insert(next);
                     next = resume.max(next + 1);
@@ -133,14 +141,16 @@ impl<'s> HistoryCheck<'s> {
         Ok(first.filter(|_| !is_sole).unwrap_or(offsets.end))
     }
 
-    /// The offset from which the last batches in `offsets` differ from the log, or else their end.
+    /// Searches backwards for the offset from which the batches in `offsets` differ from the log.
+    /// Returns `offsets.end` if the last batch does not differ.
     async fn first_diverging_offset(
         &self,
         partition: PartitionIncarnation,
         offsets: Range<u64>,
     ) -> io::Result<u64> {
         let store = self.store;
-        // On such a node the entry may be the wrong one, and the leader's batches decide.
+        // On a suspect node or during a snapshot, the entry may be wrong rather than the batch, and
+        // the leader's batches decide.
         let are_entries_sound = !store.is_suspect() && !store.has_staged_batches();
         let last =
             self.entries.get(&partition).and_then(|it| it.last()).filter(|_| are_entries_sound);
@@ -155,7 +165,7 @@ impl<'s> HistoryCheck<'s> {
             let header = &found[0].0;
             match self.classify_batch(partition, header).await {
                 Verdict::Different => end = header.base_offset,
-                // The directory has missed no fork below here, and nothing contradicts it.
+                // Keep the batch: no recorded fork makes it stale, and nothing contradicts it.
                 Verdict::Unknown(_) if end == offsets.end => break,
                 Verdict::Inconclusive(NoPeerCopy::Temporary)
                 | Verdict::Unknown(NoPeerCopy::Temporary)

@@ -1,5 +1,6 @@
-//! What a node must never forget, in two files outside the entry log. They are written after the entry
-//! log or the checkpoint, so if they are ahead of those, something was lost.
+//! The state that a node must never lose, such as its id and vote, in two files outside the entry
+//! log. They are written after the entry log or the checkpoint, so if they are newer than either,
+//! data was lost.
 
 use std::fs::File;
 use std::io;
@@ -17,13 +18,13 @@ use crate::entry::Vote;
 use crate::sync::run_blocking;
 
 const MAGIC: &[u8; 8] = b"CLGNODE1";
-/// Within one sector, so that it is overwritten atomically, and on a full disk too.
+/// The file fits in one sector, so that it can be overwritten atomically, even on a full disk.
 const FILE_BYTES: usize = 256;
 const BODY_POSITION: usize = 16;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct Identity {
-    /// The copy with the higher one is the later.
+    /// Increases with each write, so the copy with the higher number is the newer one.
     pub(super) sequence: u64,
     pub(super) id: u64,
     pub(super) cluster: Option<u128>,
@@ -35,13 +36,14 @@ pub(super) struct Identity {
     pub(super) checkpointed: Option<u64>,
 }
 
-/// One is beside the cluster's folder `dir`, so that it outlives its loss.
+/// Returns the paths of both copies. One is outside the cluster's directory `dir`, so that it
+/// survives the loss of that directory.
 fn paths(dir: &Path) -> [PathBuf; 2] {
     [dir.join("node"), dir.with_file_name("cluster-node")]
 }
 
 impl Identity {
-    /// The later of the copies that can be read.
+    /// Loads the newest readable copy.
     pub(super) fn load(dir: &Path) -> Option<Identity> {
         let read = |path: &PathBuf| {
             let mut bytes = [0; FILE_BYTES];

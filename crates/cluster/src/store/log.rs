@@ -1,7 +1,8 @@
 //! openraft's log store.
 //!
-//! The leader stamps each batch here, as it takes its place. A proposal that openraft refuses therefore
-//! leaves no gap in its partition's offsets. openraft reads entries only through the store.
+//! The leader assigns each batch its offsets and timestamp here, when the entry is appended. A
+//! proposal that openraft refuses therefore leaves no gap in its partition's offsets. openraft
+//! reads entries only through the store.
 
 use std::io;
 use std::time::Instant;
@@ -67,7 +68,8 @@ impl RaftLogStorage<Types> for Store {
     }
 
     async fn purge(&mut self, last: LogId) -> io::Result<()> {
-        // Later entries may wait for a long change of the catalog, and must not hold up the heartbeats.
+        // Wait only for the purged entries. Later ones may be delayed by a long catalog change,
+        // which must not hold up the heartbeats.
         let end = self.state().last().map_or(0, |it| it.index);
         self.wait_until_flushed(last.index.min(end)).await;
         self.state().purge(last);
@@ -112,7 +114,8 @@ impl Store {
         }
     }
 
-    /// Changes what the node knows about itself, durably. Returns the offset of the record.
+    /// Applies `change` to the node's hard state and stores it durably. Returns the offset of its
+    /// record in the entry log.
     pub(crate) async fn save_hard_state(
         &self,
         change: impl FnOnce(&mut HardState),

@@ -1,48 +1,53 @@
-//! Raft's log and state machine, on the engine.
+//! Raft's log and state machine, built on the engine.
+//!
+//! The *entry log* is the Raft log on disk. Its entries describe batches, whose bytes end up in the
+//! partitions.
 //!
 //! | file | job |
 //! | --- | --- |
 //! | `state` | the entries and each partition's positions, in memory |
 //! | `wal`, `wal_files` | the entry log on disk |
-//! | `identity` | the node's id and vote, twice, outside the entry log |
+//! | `identity` | two copies of the node's id and vote, outside the entry log |
 //! | `log`, `writer`, `reader` | openraft's log: appends, their writes, and reads for replication |
-//! | `place` | puts batches into their partitions |
+//! | `partition_writes` | appends batches to their partitions |
 //! | `footprint` | the disk space that a leader's batches would take |
-//! | `discard` | takes batches out of their partitions, and sets the unproven ones aside |
-//! | `machine` | openraft's state machine |
+//! | `discard` | truncates partitions, and quarantines batches that may be committed |
+//! | `state_machine` | openraft's state machine |
 //! | `checkpoint` | the applied state as a file, which is also the snapshot |
 //! | `staging` | receives the batches of a snapshot |
-//! | `gaps` | proves this node's batches where a snapshot has none |
-//! | `starts` | the partitions' replicated starts |
-//! | `copies` | reads batches from this node or a peer, and for a peer |
-//! | `replay` | reads the entry log at a start, and decides whether damage has cost entries |
-//! | `suspect` | a node that may have lost entries |
-//! | `recover` | makes the partitions match the entry log at a start |
-//! | `forks` | tells a partition's current directory from stale copies of it |
-//! | `proof`, `witnesses` | prove each partition's history at a start, with the peers' help if necessary |
-//! | `salvage` | proves quarantined batches, for this node and its peers |
-//! | `shortened` | keeps the evidence of damage across an interrupted start |
-//! | `history` | the members and the catalog's rows, before the engine opens |
-//! | `found` | makes the node a cluster of one |
-//! | `backup` | what a backup of this node must hold |
-//! | `calls` | retries of engine calls |
+//! | `gaps` | proves that local batches are committed where a snapshot lacks them |
+//! | `start_offsets` | the partitions' replicated start offsets |
+//! | `batch_reads` | reads batches from this node or a peer, and serves the peers' reads |
+//! | `replay` | reads the entry log at startup, and decides whether damage has lost entries |
+//! | `suspect` | handles a node that may have lost acknowledged entries |
+//! | `recover` | makes the partitions match the entry log at startup |
+//! | `forks` | distinguishes a partition's current directory from stale copies of it |
+//! | `history_check`, `peer_evidence` | verify each partition's history at startup, with the peers' help if necessary |
+//! | `salvage` | finds the quarantined batches that belong to the log, for this node and its peers |
+//! | `shortened` | keeps the evidence of damage across an interrupted startup |
+//! | `history` | reads the members and the catalog's rows before the engine opens |
+//! | `bootstrap` | turns the node into a single-node cluster |
+//! | `backup` | determines the data that a backup of this node must hold |
+//! | `engine_calls` | retries engine calls |
 //!
 //! # Invariants
 //!
-//! 1. An entry is flushed when its record and its batch are durable. A large batch is only in its
-//!    partition, hidden. A small one is in the entry log, and reaches its partition when it is applied
-//!    or a large one follows it.
-//! 2. An entry is applied only after it is flushed on this node. So whatever was visible is committed, and
-//!    recovery never truncates it.
-//! 3. The entry log is truncated before the partitions. A start truncates them to it, unless
-//!    the node is suspect.
-//! 4. Applying an entry again changes nothing. A start applies all entries after the checkpoint.
-//! 5. No follower holds back retention or deletions. An entry whose batch they removed is sent *hollow*.
-//! 6. At level 2, only a committed start deletes. Committed offsets that are missing above it are a hole,
-//!    which the engine repairs from the peers.
-//! 7. A batch is destroyed only if the leader has another in its place, the log ends before it, or a committed
-//!    start has deleted it.
-//! 8. An offset alone proves nothing. A start makes a partition visible only after it has proven its history.
+//! 1. An entry is flushed when its record and its batch are durable. A large batch is stored only
+//!    in its partition, hidden from consumers. A small batch is stored in the entry log, and
+//!    reaches its partition when it is applied or a large batch follows it.
+//! 2. An entry is applied only after it is flushed on this node. So every batch that was visible is
+//!    committed, and recovery never truncates it.
+//! 3. The entry log is truncated before the partitions. Startup truncates the partitions to match
+//!    the entry log, unless the node is suspect.
+//! 4. Applying an entry again changes nothing. Startup applies all entries after the checkpoint.
+//! 5. No follower holds back retention or deletions. An entry whose batch was deleted is sent
+//!    without payload (`lacks_payload`).
+//! 6. At cluster level 2, only a committed start offset deletes messages. Committed offsets that
+//!    are missing above it are a *hole*, which the engine repairs from the peers.
+//! 7. A batch is destroyed only if the leader has another batch at its offsets, the log ends before
+//!    it, or it is below a committed start offset.
+//! 8. An offset alone does not identify a batch. Startup makes a partition visible only after it
+//!    has verified the partition's history.
 
 pub(crate) mod backup;
 mod batch_reads;
@@ -111,13 +116,14 @@ pub(crate) struct Inner {
     pub(crate) peers: Peers,
     dir: PathBuf,
     state: Mutex<State>,
-    /// Held while calls that change the entry log, a partition or the catalog are made, to order them.
+    /// Held while submitting calls that change the entry log, a partition or the catalog, to keep
+    /// them in order. It also owns the entry log's writer.
     write_lock: tokio::sync::Mutex<Wal>,
     wal_client: Client,
     quarantine: Arc<tokio::sync::Mutex<corelog::Quarantine>>,
     /// Held while the checkpoint file is replaced.
     checkpoint_lock: tokio::sync::Mutex<()>,
-    /// As it is stored.
+    /// The contents of the identity files, as last stored.
     identity: tokio::sync::Mutex<identity::Identity>,
     write_jobs: mpsc::UnboundedSender<writer::WriteJob>,
     /// The entries below this index are flushed.
@@ -138,7 +144,7 @@ impl Store {
         lock(&self.state)
     }
 
-    /// This node's cluster and id.
+    /// Returns this node's cluster id and node id.
     pub(crate) fn identity(&self) -> (Option<u128>, u64) {
         let state = self.state();
         (state.hard_state.cluster, state.hard_state.id)
@@ -152,7 +158,8 @@ impl Store {
         access(self.state().progress_mut(partition))
     }
 
-    /// False for a life that has ended, or whose creation is not applied yet.
+    /// Whether the catalog has this incarnation. It is false after a deletion or purge, and until
+    /// the partition's creation is applied.
     pub(crate) fn is_current(&self, partition: PartitionIncarnation) -> bool {
         self.catalog.incarnation(partition.id()) == Some(partition.incarnation())
     }
@@ -166,13 +173,16 @@ impl Store {
             .collect()
     }
 
-    /// The log of `life`, if that is current. It never reaches the next life.
+    /// Returns the log of `partition`, if that incarnation is current. The handle never accesses a
+    /// later incarnation.
     pub(crate) fn partition_log(&self, partition: PartitionIncarnation) -> Option<Log> {
-        // Pinned before the check.
+        // The handle is pinned to an incarnation before the check, so a concurrent purge cannot
+        // redirect it.
         Some(self.client.log(partition.id())).filter(|_| self.is_current(partition))
     }
 
-    /// Passes `result` on. An error ends this run of the node: memory and disk may disagree after it.
+    /// Returns `result` unchanged. An error also ends this run of the node, because memory and disk
+    /// may disagree after it.
     pub(crate) fn fail_on_error<T>(&self, result: io::Result<T>) -> io::Result<T> {
         if let Err(error) = &result {
             self.failure
@@ -181,7 +191,8 @@ impl Store {
         result
     }
 
-    /// Ends with the first error that [`Store::check`] has seen.
+    /// Waits for the first error that is passed to [`Store::fail_on_error`], and returns its
+    /// message.
     pub(crate) async fn wait_for_failure(&self) -> String {
         let mut failure = self.failure.subscribe();
         let failure = failure.wait_for(Option::is_some).await;

@@ -1,4 +1,4 @@
-//! Puts batches into their partitions. The caller holds the `disk` lock.
+//! Appends batches to their partitions. The caller holds `write_lock`.
 
 use std::io;
 use std::ops::Range;
@@ -13,17 +13,19 @@ use super::engine_calls::{PendingCalls, partition_error, retry};
 use super::wal::InlineBatchReader;
 use crate::entry::{Batch, ClusterLevel, PartitionIncarnation};
 
-/// How a stored batch relates to the one that belongs at its offsets.
+/// The result of comparing a stored batch with the batch that belongs at its offsets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Comparison {
     Same,
-    /// Its offsets lie in a hole, which a repair fills with whatever is committed.
+    /// The stored batch is damaged, missing or deleted. A repair fills a hole with the committed
+    /// batch.
     Unreadable,
     Different,
 }
 
 impl Store {
-    /// True if an entry of `life` is hollow and not applied. Nothing can be placed after it.
+    /// Whether `partition` has an unapplied entry that came without payload. No later batch can be
+    /// appended to the partition until that entry is applied.
     pub(super) fn has_pending_entry_without_payload(
         &self,
         partition: PartitionIncarnation,
@@ -37,7 +39,7 @@ impl Store {
             .is_some_and(|progress| progress.pending_entries.iter().any(lacks_payload))
     }
 
-    /// Appends the batches of `life` that wait, up to the entry at `last`.
+    /// Appends the pending batches of `partition`, up to the entry at index `last`.
     pub(super) async fn append_pending_batches(
         &self,
         partition: PartitionIncarnation,
@@ -95,7 +97,8 @@ impl Store {
         assert!(before < end, "{}: the batch below {end} is stored twice", partition.id());
     }
 
-    /// Continues at `offset` after hollow entries, if the partition ends below it.
+    /// Advances the partition to `offset`, past entries without payload, if it ends below that
+    /// offset.
     pub(super) async fn skip_to(
         &self,
         partition: PartitionIncarnation,
@@ -113,7 +116,8 @@ impl Store {
         }
     }
 
-    /// Continues at `end`, if the partition ends below it. The engine repairs what is missing.
+    /// Advances the partition to `end`, if it ends below that offset. The engine repairs the
+    /// skipped offsets from the peers.
     pub(super) async fn leave_hole(
         &self,
         partition: PartitionIncarnation,
@@ -127,7 +131,8 @@ impl Store {
         Ok(())
     }
 
-    /// Makes `offsets` a hole, which counts as missing from now on.
+    /// Registers `offsets` with the engine as a hole to repair, and counts them as missing
+    /// messages.
     pub(super) async fn mark_missing(
         &self,
         partition: PartitionIncarnation,
@@ -139,13 +144,13 @@ impl Store {
         Ok(())
     }
 
-    /// Compares `batch` with what its partition holds at its offsets.
+    /// Compares `batch` with the batch that its partition stores at the same offsets.
     pub(super) async fn compare_with_stored(&self, batch: &Batch) -> io::Result<Comparison> {
         let (partition, end) = (batch.partition, batch.end.offset);
         if self.with_progress(partition, |progress| progress.physical_end()) < end {
             return Ok(Comparison::Different);
         }
-        // It may still be on its way to the partition.
+        // The stored batch may still be queued for writing.
         retry(|| self.client.flush(partition.id(), Ack::Written))
             .await
             .map_err(partition_error(partition))?;
@@ -158,7 +163,8 @@ impl Store {
         })
     }
 
-    /// Compares `batch` with a batch that is not known to be committed, and truncates there if they differ.
+    /// Compares `batch` with a stored batch that is not known to be committed, and truncates the
+    /// partition there if they differ.
     pub(super) async fn confirm_or_truncate(&self, batch: &Batch) -> io::Result<Comparison> {
         let comparison = self.compare_with_stored(batch).await?;
         match comparison {

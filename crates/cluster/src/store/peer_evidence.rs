@@ -1,4 +1,4 @@
-//! Asks the peers at startup which batches are committed.
+//! Queries the peers at startup for committed batches, to compare the local ones with.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -9,23 +9,24 @@ use super::{Store, verified_batches};
 use crate::entry::{Batch, PartitionIncarnation};
 use crate::net::peers::{Query, Response};
 
-/// Part of the error of a node that waits for a peer. The node refuses requests with that error, by
-/// which other nodes recognise its state, so the text must not change.
+/// Part of the error message of a node that waits for a peer. The node refuses requests with that
+/// message, and other nodes recognise its state by this text, so it must not change.
 pub(crate) const WAITING_FOR_PEER: &str = "waiting for another node to confirm its history";
 
 /// Why no peer has supplied a batch.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum NoPeerCopy {
-    /// One that is down or behind may supply it later.
+    /// A peer that is down or lagging may supply the batch later.
     Temporary,
     /// Waiting would not help.
     Permanent,
 }
 
-/// The other members, during one startup.
+/// Fetches committed batches from the other members during one startup.
 pub(super) struct PeerEvidence<'s> {
     store: &'s Store,
-    /// The peers whose request has failed are not asked again. True if one is [`WAITING`] too.
+    /// The peers whose request has failed, which are not queried again. The value is true if the
+    /// peer refused with [`WAITING_FOR_PEER`].
     failed_peers: BTreeMap<u64, bool>,
     /// The last response, which usually covers the next request too.
     cached_batches: Vec<Batch>,
@@ -48,7 +49,7 @@ impl<'s> PeerEvidence<'s> {
         PeerEvidence { store, failed_peers: BTreeMap::new(), cached_batches: Vec::new() }
     }
 
-    /// The committed batch that holds `offset`.
+    /// Returns the committed batch that holds `offset`.
     pub(super) async fn committed_batch(
         &mut self,
         partition: PartitionIncarnation,
@@ -82,7 +83,8 @@ impl<'s> PeerEvidence<'s> {
         }
         let waiting = self.failed_peers.values().filter(|is_waiting| **is_waiting).count();
         let is_down = waiting < self.failed_peers.len();
-        // A waiting majority would block the cluster for ever.
+        // Do not wait if a majority, including this node, is waiting. That would block the cluster
+        // for ever.
         let is_majority = 2 * (waiting + 1) > self.store.peers.ids().len() + 1;
         match (is_down || is_behind) && !is_deleted && !is_majority {
             true => Err(NoPeerCopy::Temporary),
@@ -92,7 +94,7 @@ impl<'s> PeerEvidence<'s> {
 }
 
 impl Drop for PeerEvidence<'_> {
-    /// The running node sets the peers from openraft's membership.
+    /// Clears the peers. The running node sets them again from openraft's membership.
     fn drop(&mut self) {
         self.store.peers.update(Default::default(), &BTreeMap::new());
     }

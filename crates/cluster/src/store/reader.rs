@@ -16,7 +16,7 @@ use super::wal::InlineBatchReader;
 use crate::entry::{Batch, ClusterLevel, Entry, LogId, Types, Vote, batch_of_mut, estimated_bytes};
 use crate::net::peers::Query;
 
-/// A request to a follower ends with the entry that reaches this many bytes.
+/// A request to a follower includes no further entries once it has this many bytes.
 const REQUEST_BYTES: usize = 1 << 20;
 /// How long a leader waits for the commit of an entry whose batch it cannot find.
 const COMMIT_WAIT: Duration = Duration::from_secs(2);
@@ -69,7 +69,7 @@ impl RaftLogReader<Types> for Store {
                 batch.body = body.as_ref().ok().cloned().flatten();
                 let slot =
                     self.state().slots.get(&entry.log_id.index).map(|slot| slot.entry.log_id);
-                // It was truncated or purged during the read.
+                // The entry was truncated or purged during the read.
                 if slot != Some(entry.log_id) {
                     break;
                 }
@@ -82,7 +82,8 @@ impl RaftLogReader<Types> for Store {
 }
 
 impl Store {
-    /// The bytes of the batch of the entry `id`, from this node or a peer; `None` to send it hollow.
+    /// Reads the batch that the entry `id` refers to, from this node or a peer. `None` means that
+    /// the entry is to be sent without payload.
     async fn read_referenced_batch(&self, id: LogId, batch: &Batch) -> io::Result<Option<Bytes>> {
         let began = Instant::now();
         loop {
@@ -95,7 +96,9 @@ impl Store {
                 _ => {}
             }
             let found = self.peers.read(&Query::Batch(id.index, batch.clone())).await;
-            // After a restart nothing is known to be committed, and even a probe may need this entry.
+            // A peer has the entry too, but not its batch. That is accepted in place of a commit,
+            // because after a restart nothing is known to be committed, and even a probe of a
+            // follower's log may need this entry.
             let is_shared = matches!(found, Err(SourceError::Damaged | SourceError::Deleted));
             if let Some((_, body)) = verified_batches(found.clone().unwrap_or_default())
                 .find(|(it, _)| batch.matches_header(it))
@@ -104,7 +107,8 @@ impl Store {
             }
             {
                 let state = self.state();
-                // The follower then has a hole, like every other node.
+                // Send the entry without payload. The follower then lacks the batch, like every
+                // other node.
                 if state.level >= ClusterLevel::Two
                     && id.index >= state.upgraded_at
                     && (is_shared || id.index < state.next_to_apply())
@@ -112,7 +116,8 @@ impl Store {
                     return Ok(None);
                 }
             }
-            // It may never have been acknowledged. While this node pauses, the others can elect a leader without it.
+            // The entry may never have been acknowledged. Fail, so that this node pauses and the
+            // others can elect a leader that lacks the entry.
             if began.elapsed() > COMMIT_WAIT {
                 let advice = match found {
                     Err(SourceError::Unavailable(why)) => {

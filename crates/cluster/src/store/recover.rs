@@ -25,14 +25,15 @@ use crate::net::peers::Peers;
 use crate::sync::random;
 use crate::{Record, canary, events};
 
-/// The node cannot repair itself.
+/// Returns the error for damage that the node cannot repair by itself.
 fn unrepairable_error(why: impl Display) -> io::Error {
     io::Error::other(format!(
         "this node's data is damaged ({why}); start it on an empty directory and replace it in the cluster"
     ))
 }
 
-/// The engine's advice for a missing directory is that for a single node.
+/// Converts the error of a partition that failed to open. It replaces the engine's advice for a
+/// missing directory, which suits only a standalone broker.
 fn open_error(partition: PartitionIncarnation, error: ControlError) -> io::Error {
     if let ControlError::Unavailable(Unavailable::PartitionFailed(failure)) = &error
         && let FailureReason::Open(cause) = &failure.reason
@@ -47,8 +48,8 @@ fn open_error(partition: PartitionIncarnation, error: ControlError) -> io::Error
 }
 
 impl Store {
-    /// `client` is the engine's, and `wal` that of the entry log in `dir`. A node that `is_forced` to
-    /// leave its cluster waits for no peer.
+    /// Opens and recovers the store. `client` belongs to the main engine, and `wal` to the engine
+    /// of the entry log in `dir`. With `is_forced` (`force-init`), recovery waits for no peer.
     pub(crate) async fn open(
         client: Client,
         wal_client: Client,
@@ -73,13 +74,15 @@ impl Store {
         loss = loss.or(replay.finish(identity).map_err(unrepairable_error)?);
         let Replay { mut state, flushed_below, has_damage, .. } = replay;
         let is_member = state.hard_state.cluster.is_some();
-        // Without its other fields it is stored again, which repairs a damaged copy.
+        // The other fields are left empty, so that the save below sees a change and rewrites both
+        // copies. That repairs a damaged copy.
         let identity = Identity {
             sequence: identity.map_or(0, |it| it.sequence),
             checkpointed: checkpoint.as_ref().and_then(Checkpoint::index).filter(|_| is_member),
             ..Identity::default()
         };
-        // Without a cluster, it is of an initialisation that was interrupted.
+        // Ignore the checkpoint of a node without a cluster id. It is left over from an interrupted
+        // initialisation.
         if let Some(checkpoint) = checkpoint.filter(|_| is_member) {
             checkpoint.restore(&mut state);
             state.purged = checkpoint.meta.last_log_id;
@@ -105,13 +108,13 @@ impl Store {
         let loss = loss
             .or(store.is_older_than_catalog().then_some("the entry log is older than the catalog"));
         let loss = loss.filter(|_| is_member && !canary::is_enabled("trusted-damage"));
-        // Short enough to read and to type.
+        // A node id has 12 digits, which is short enough to read and to type.
         let new_id = 100_000_000_000 + u64::from_le_bytes(random()?) % 900_000_000_000;
         let is_rewritten = has_damage || loss.is_some();
         if is_rewritten && !store.is_suspect() {
             wal_files::preserve_damaged_files(dir)?;
         }
-        // The mark is durable before anything is truncated.
+        // Make the suspect mark durable before anything is truncated.
         store
             .save_hard_state(|hard_state| {
                 hard_state.id = if hard_state.id == 0 { new_id } else { hard_state.id };
@@ -134,7 +137,8 @@ impl Store {
         Ok(store)
     }
 
-    /// The entries below `was_flushed` are known to have been durable, with their batches.
+    /// Makes the partitions match the entry log. The entries below `was_flushed` are known to have
+    /// been durable, with their batches.
     async fn recover(&self, was_flushed: u64, is_forced: bool) -> io::Result<()> {
         self.check_catalog().await?;
         self.check_record().await?;
@@ -172,7 +176,7 @@ impl Store {
 
     async fn check_catalog(&self) -> io::Result<()> {
         if self.catalog.applied().is_some() {
-            // It waits for a change that the run before has left in flight.
+            // This empty change waits for any change that the previous run has left in flight.
             retry(|| self.catalog.apply(0, Vec::new())).await.map_err(io::Error::other)?;
         }
         let needed = self.state().checkpoint.as_ref().and_then(|checkpoint| checkpoint.catalog.0);
@@ -182,8 +186,8 @@ impl Store {
         }
     }
 
-    /// Finds the entry that the embedder's record is from. If none has it, it was lost or changed outside
-    /// the cluster, and is put back.
+    /// Finds the entry from which the embedder's current record came. If there is none, the record
+    /// was lost or changed outside the cluster, and the replicated record is restored.
     async fn check_record(&self) -> io::Result<()> {
         let current = self.record.current();
         let is_source = |slot: &EntrySlot| match &slot.entry.payload {
@@ -205,7 +209,8 @@ impl Store {
         Ok(())
     }
 
-    /// An entry is applied only after it is flushed, so the catalog cannot be ahead after a crash.
+    /// Whether the catalog has applied an entry that the log lacks. A crash cannot cause that,
+    /// because an entry is applied only after it is flushed.
     fn is_older_than_catalog(&self) -> bool {
         let (applied, is_staging, state) =
             (self.catalog.applied(), self.has_staged_batches(), self.state());
@@ -213,8 +218,8 @@ impl Store {
         !is_staging && applied > imported && applied >= Some(state.next_index())
     }
 
-    /// Proves each partition's history, learns where it ends, and shows what is known to be committed.
-    /// Returns those that have lost committed batches.
+    /// Verifies each partition's history, reads its end offset, and makes the batches that are
+    /// known to be committed visible. Returns the partitions that have lost committed batches.
     async fn recover_partitions(
         &self,
         is_forced: bool,
@@ -235,7 +240,8 @@ impl Store {
                 .await?;
             let bounds =
                 retry(|| log.set_visible(committed)).await.map_err(partition_error(partition))?;
-            // The engine may have stayed open since the run before, and then remembers more.
+            // The engine may have stayed open since the previous run. Its visible offset may then
+            // be ahead of the checkpoint.
             self.with_progress(partition, |it| {
                 (it.stored, it.committed) = (bounds.end, committed.max(bounds.visible))
             });
@@ -254,7 +260,8 @@ impl Store {
         let mut shortened = HashSet::new();
         for partitions in self.partitions().chunks(256) {
             try_join_all(partitions.iter().map(&open)).await?;
-            // Appends of the run before may still be queued, and openraft counts every entry as flushed.
+            // Appends of the previous run may still be queued, and openraft counts every entry as
+            // flushed.
             self.flush_partitions(partitions).await?;
             shortened
                 .extend(try_join_all(partitions.iter().map(&measure)).await?.into_iter().flatten());
@@ -262,8 +269,9 @@ impl Store {
         Ok(shortened)
     }
 
-    /// Looks at the entries below `next` whose batches should be in their partitions, and are not. Those that
-    /// damage explains stay, and their batches are repaired. Returns the first that was never durable.
+    /// Checks the entries below `next` whose batches are missing from their partitions. An entry is
+    /// kept if damage explains the loss, and its batch is repaired. Returns the index of the first
+    /// entry that was never durable, or else `next`.
     async fn keep_damaged_entries(
         &self,
         mut next: u64,
@@ -286,8 +294,9 @@ impl Store {
                 if stored >= batch.end.offset {
                     continue;
                 }
-                // A snapshot removes batches only of entries that it covers or contradicts. But a vote must
-                // not go back to an older membership.
+                // A snapshot removes only the batches of entries that it covers or contradicts, so
+                // such entries can be dropped. They are kept if a membership entry follows, because
+                // the node must not vote with an older membership.
                 let is_membership =
                     |slot: &EntrySlot| matches!(slot.entry.payload, EntryPayload::Membership(_));
                 let is_needed =
@@ -310,7 +319,8 @@ impl Store {
         drop(quarantine);
         for (partition, end) in ends {
             self.salvage(partition, end).await?;
-            // The lost batches may return with their volume, followed by some that no entry names.
+            // Record a fork: the lost batches may reappear with their volume, followed by batches
+            // that no entry refers to.
             let logged_end = self.with_progress(partition, |it| it.tail.offset.max(it.committed));
             self.begin_fork(partition, logged_end).await?;
             self.finish_fork(partition).await?;

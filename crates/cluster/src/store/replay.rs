@@ -1,4 +1,5 @@
-//! Rebuilds the entries from the records of the entry log, and decides whether damage has cost any. No I/O.
+//! Rebuilds the entries from the records of the entry log, and decides whether damage has lost any
+//! entries. It does no I/O.
 
 use super::identity::Identity;
 use super::state::{EntrySlot, State};
@@ -9,9 +10,9 @@ use crate::entry::Entry;
 enum Continuity {
     #[default]
     Contiguous,
-    /// The next entry shows whether the damage before it matters.
+    /// A damaged range was skipped. The next entry shows whether it held any entries.
     AfterDamage,
-    /// Entries are missing, so the later ones are of no use.
+    /// Entries are missing, so the later ones cannot be used.
     Broken,
 }
 
@@ -21,12 +22,12 @@ pub(super) struct Replay {
     /// The entries below this index are known to have been durable, with their batches.
     pub(super) flushed_below: u64,
     pub(super) has_damage: bool,
-    /// The first entry after the checkpoint.
+    /// The index of the first entry after the checkpoint.
     first_index: u64,
     continuity: Continuity,
-    /// The offset after the last hole.
+    /// The offset in the entry log after the last damaged range.
     intact_from: u64,
-    /// A hole follows the last `Own`.
+    /// Whether damage follows the last `Record::HardState`, so that a newer hard state may be lost.
     may_lack_hard_state: bool,
 }
 
@@ -73,7 +74,7 @@ impl Replay {
             return;
         }
         let follows = match self.continuity {
-            // A rewrite repeats entries.
+            // An index may go back, because a rewrite of the entry log repeats entries.
             Continuity::Contiguous => id.index <= self.next_index(),
             // Logs that agree on an entry agree on all earlier ones.
             Continuity::AfterDamage => self
@@ -98,7 +99,8 @@ impl Replay {
         self.state.next_index().max(self.first_index)
     }
 
-    /// Completes the node's own record from `identity`. Returns the evidence that entries were lost, if any.
+    /// Completes the node's hard state from `identity`. Returns the reason to believe that entries
+    /// were lost, if there is any.
     ///
     /// # Errors
     /// The vote is lost.

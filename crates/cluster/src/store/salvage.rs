@@ -1,7 +1,10 @@
-//! Proves which quarantined batches belong to the log, so that this node and its peers can use them.
+//! Determines which quarantined batches belong to the log, so that this node and its peers can use
+//! them.
 //!
-//! Above the durable mark, recovery moves everything from the first damaged batch on to quarantine. The
-//! only sound copy of a later batch may be there.
+//! Above the durable mark, recovery moves the first damaged batch and everything after it to
+//! quarantine. The only intact copy of a later batch may be there. A quarantined batch is used only
+//! if consecutive batches lead from it to an *anchor*: a batch whose end offset and timestamp are
+//! known to belong to the log.
 
 use std::io;
 use std::sync::Arc;
@@ -20,7 +23,8 @@ use crate::sync::run_blocking;
 type Batches = Vec<(BatchHeader, Bytes)>;
 
 impl Store {
-    /// Extends the partition to `end`: with its quarantined batches, and with holes for the others.
+    /// Extends the partition to `end` with its quarantined batches, and leaves holes where it has
+    /// none.
     pub(super) async fn salvage(
         &self,
         partition: PartitionIncarnation,
@@ -28,7 +32,8 @@ impl Store {
     ) -> io::Result<()> {
         let (stored, committed) = self.with_progress(partition, |it| (it.stored, it.committed));
         if stored < end && self.has_quarantine(partition).await {
-            // The entries of such a node may contradict what is committed.
+            // On a suspect node or during a snapshot, the entries may contradict the committed
+            // batches.
             let is_in_doubt =
                 (self.has_staged_batches() || self.is_suspect()) && stored < committed;
             for anchor in self.known_batch_ends(partition, if is_in_doubt { 0 } else { u64::MAX }) {
@@ -67,14 +72,14 @@ impl Store {
         Ok(())
     }
 
-    /// The quarantined copy of the batch that an entry names.
+    /// Returns the quarantined copy of the batch that an entry describes.
     pub(super) async fn quarantined_batch(&self, batch: &Batch) -> Option<Bytes> {
         let (header, body) =
             self.read_quarantined(batch.partition, batch.base, batch.end).await.pop()?;
         batch.matches_header(&header).then_some(body)
     }
 
-    /// Quarantined batches that are committed, from the one that holds `offset`.
+    /// Returns quarantined batches that are committed, starting with the batch that holds `offset`.
     pub(crate) async fn quarantined_committed(
         &self,
         partition: PartitionIncarnation,
@@ -83,12 +88,13 @@ impl Store {
         self.has_quarantine(partition).await.then_some(())?;
         let (committed, applied) = {
             let state = self.state();
-            // After a snapshot, the entries that await their purge may be of another history.
+            // After a snapshot, the entries that are not purged yet may belong to another history.
             let last = state.applied.last_log_id?;
             let has_last = state.slots.get(&last.index).is_some_and(|it| it.entry.log_id == last);
             (state.partitions.get(&partition)?.committed, if has_last { last.index + 1 } else { 0 })
         };
-        // The nearest proof is enough, because a run that reaches a later one contains it.
+        // The nearest anchor is enough, because a sequence of batches that reaches a later anchor
+        // contains this one too.
         let mut anchor =
             self.known_batch_ends(partition, applied).into_iter().find(|end| end.offset > offset);
         let mut next = offset;
@@ -105,7 +111,8 @@ impl Store {
         (batches.first()?.0.base_offset <= offset).then_some(batches)
     }
 
-    /// The batches that the checkpoint, the applied state and the entries below `index` name, in order.
+    /// Returns the ends of the batches that the checkpoint, the applied state and the entries below
+    /// `index` refer to, in order.
     fn known_batch_ends(&self, partition: PartitionIncarnation, index: u64) -> Vec<LogEnd> {
         let state = self.state();
         let batches = state.slots.range(..index).filter_map(|(_, slot)| batch_of(&slot.entry));
@@ -123,7 +130,8 @@ impl Store {
         self.with_quarantine(move |it| !it.is_empty(partition.id())).await
     }
 
-    /// See [`Quarantine::read`].
+    /// Returns the verified batches in quarantine that lead from `offset` up to `anchor`. See
+    /// [`Quarantine::read`].
     async fn read_quarantined(
         &self,
         partition: PartitionIncarnation,
@@ -137,7 +145,8 @@ impl Store {
         verified_batches(read.await).collect()
     }
 
-    /// Occupies one thread at most, even if callers give up.
+    /// Runs `read` on a blocking thread. The lock limits this to one thread, even if callers are
+    /// cancelled.
     async fn with_quarantine<T: Default + Send + 'static>(
         &self,
         read: impl FnOnce(&mut Quarantine) -> T + Send + 'static,

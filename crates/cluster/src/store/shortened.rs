@@ -1,5 +1,6 @@
-//! Records which partitions have lost committed batches, until recovery has extended them to their last
-//! entries. After an interrupted start, their ends no longer show the damage. All of it blocks.
+//! Marker files for the partitions that have lost committed batches. A marker stays until recovery
+//! has extended the partition to its last entry, because after an interrupted startup the
+//! partition's end no longer shows the damage. All functions block.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -10,7 +11,8 @@ use crate::entry::PartitionIncarnation;
 
 const MARKER_DIR: &str = "shortened";
 
-/// True if the partition's `end` is below `committed`, or was at an interrupted start. `dir` is the cluster's.
+/// Creates a marker if the partition's `end` is below `committed`. Returns whether it is, or was
+/// during an interrupted startup. `dir` is the cluster's directory.
 pub(super) fn mark_if_shortened(
     dir: &Path,
     partition: PartitionIncarnation,
@@ -24,7 +26,7 @@ pub(super) fn mark_if_shortened(
     write_marker(dir, partition.incarnation(), committed).map(|()| true)
 }
 
-/// Records that a partition has lost its directory, and with it the batches of any entry.
+/// Records that a partition has lost its directory, so that the batch of any entry may be missing.
 pub(crate) fn mark_lost(dir: &Path, incarnation: u64) -> io::Result<()> {
     write_marker(dir, incarnation, 0)
 }
@@ -38,7 +40,7 @@ fn write_marker(dir: &Path, incarnation: u64, committed: u64) -> io::Result<()> 
     Ok(durable::create_marker(&marker_path(dir, incarnation, committed), "")?)
 }
 
-/// Durable, so that a later torn write is not taken for damage.
+/// Removes all markers durably, so that a later torn write is not mistaken for damage.
 pub(super) fn clear(dir: &Path) -> io::Result<()> {
     Ok(durable::remove_matching(dir, |name| name == MARKER_DIR)?)
 }

@@ -1,10 +1,11 @@
-//! Receives a snapshot. Its batches go straight into the partitions, a few at a time, before openraft
-//! installs it.
+//! Receives a snapshot. Its batches are *staged*: they go straight into the partitions, a few at a
+//! time, before openraft installs the snapshot.
 //!
-//! The node keeps its log and its vote meanwhile. Everything in a snapshot is committed, so a transfer that
-//! is never completed only leaves the catalog and some partitions ahead of the applied entries, as a
-//! restart does. The next transfer continues there. A hidden batch is replaced only if it differs, and its
-//! entry can then never be committed. Where the snapshot has a gap, a batch is kept or set aside.
+//! The node keeps its log and its vote meanwhile. Everything in a snapshot is committed, so a
+//! transfer that is never completed only leaves the catalog and some partitions ahead of the
+//! applied entries, as a restart does. The next transfer continues there. A local batch that is not
+//! visible yet is replaced only if it differs, and its entry can then never be committed. Where the
+//! snapshot has a gap, a local batch is kept or quarantined.
 
 use std::io;
 use std::sync::Arc;
@@ -32,7 +33,8 @@ impl Store {
         state.hard_state.staging_until >= Some(state.next_to_apply())
     }
 
-    /// Imports the catalog. Returns the offset at which each of the snapshot's lives is to continue.
+    /// Imports the snapshot's catalog. Returns, for each of its partitions, the offset from which
+    /// this node needs batches.
     pub(crate) async fn begin_staging(&self, snapshot: &Checkpoint) -> io::Result<Vec<u64>> {
         if self.state().hard_state.staging_until < snapshot.index() {
             self.save_hard_state(|hard_state| {
@@ -62,14 +64,16 @@ impl Store {
             .collect())
     }
 
-    /// The sender has deleted the batches below `start`, which is not beyond the snapshot.
+    /// Records that the sender has deleted the batches below `start`, which is not beyond the
+    /// snapshot's end.
     pub(crate) fn stage_start_offset(&self, partition: PartitionIncarnation, start: u64) {
         self.with_progress(partition, |progress| {
             progress.start_offset = progress.start_offset.max(start)
         });
     }
 
-    /// Frees space before the rest of `snapshot` arrives: deletes below its starts, and lets tiering evict.
+    /// Frees space before the rest of `snapshot` arrives: deletes the batches below its start
+    /// offsets, and lets tiering evict segments.
     pub(crate) async fn stage_deletions(&self, snapshot: &Checkpoint) -> io::Result<()> {
         self.sync_staged().await?;
         let (_disk, mut pending) = (self.write_lock.lock().await, PendingCalls::default());
@@ -77,7 +81,8 @@ impl Store {
             for &(partition, start) in snapshot.starts.iter().flatten() {
                 let (committed, held) =
                     self.with_progress(partition, |it| (it.committed, it.physical_end()));
-                // Hidden batches that reach beyond the start may belong to the log.
+                // Local batches that are not visible yet and extend beyond the start offset may
+                // belong to the log, so keep them.
                 let start = if held > start { start.min(committed) } else { start };
                 if self.is_current(partition) {
                     self.stage_start_offset(partition, start);
@@ -90,7 +95,8 @@ impl Store {
         self.fail_on_error(delete.await)
     }
 
-    /// Stores consecutive committed batches. Offsets between the start and them become a hole.
+    /// Stores consecutive committed batches. Missing offsets between the start offset and these
+    /// batches become a hole.
     pub(crate) async fn stage_batches(
         &self,
         partition: PartitionIncarnation,
@@ -120,7 +126,7 @@ impl Store {
         if end <= committed {
             return Ok(());
         }
-        // If this one is here, so are those before it.
+        // If the partition already has this batch, the batches before it match too.
         if base > committed && self.compare_with_stored(&batch).await? != Comparison::Same {
             pending.finish(self).await?;
             self.advance_over_gap(partition, base, Some(&batch)).await?;
@@ -137,9 +143,11 @@ impl Store {
         Ok(())
     }
 
-    /// Continues at `offset`, below which the sender has no more batches. `next` is its batch there.
+    /// Advances the partition to `offset`, below which the sender has no more batches. `next` is
+    /// the sender's batch at `offset`.
     ///
-    /// Offsets above the start become a hole, unless this node has batches for them and can prove those.
+    /// Offsets above the start offset become a hole, unless this node has batches for them that are
+    /// proven to be committed.
     async fn advance_over_gap(
         &self,
         partition: PartitionIncarnation,
@@ -166,7 +174,7 @@ impl Store {
         Ok(())
     }
 
-    /// Makes what was staged durable, and then visible, so that tiering can free the disk.
+    /// Makes the staged batches durable and then visible, so that tiering can free disk space.
     pub(crate) async fn sync_staged(&self) -> io::Result<()> {
         let ahead =
             |(partition, progress): (&PartitionIncarnation, &super::state::PartitionProgress)| {
@@ -191,7 +199,7 @@ impl Store {
         self.fail_on_error(pending.finish(self).await)
     }
 
-    /// All batches that the sender has of `snapshot` are staged.
+    /// Completes the transfer, after all batches that the sender has for `snapshot` are staged.
     pub(crate) async fn finish_staging(&self, snapshot: &Checkpoint) -> io::Result<()> {
         self.wait_until_all_flushed().await;
         let finish = async {
@@ -207,7 +215,8 @@ impl Store {
                 found.map(|slot| slot.entry.log_id) == snapshot.meta.last_log_id
                     || state.applied.last_log_id >= snapshot.meta.last_log_id
             };
-            // Otherwise, what is hidden beyond the snapshot is of entries that conflict with it.
+            // If the log lacks the snapshot's last entry, the batches beyond the snapshot belong to
+            // conflicting entries, so truncate them.
             if has_last { Ok(()) } else { self.truncate_partitions(|_| 0).await }
         };
         self.fail_on_error(finish.await)?;
@@ -219,7 +228,7 @@ impl Store {
         let disk = self.write_lock.lock().await;
         let (version, record) = snapshot.record.clone();
         self.set_record(version, record).await?;
-        // Batches that were applied earlier belong to this checkpoint too.
+        // Flush first, because the checkpoint also covers the batches that were applied earlier.
         let partitions: Vec<_> =
             snapshot.partitions.iter().map(|(partition, ..)| *partition).collect();
         self.flush_partitions(&partitions).await?;

@@ -1,7 +1,8 @@
-//! The partitions' starts, which are replicated state.
+//! The partitions' start offsets, which are replicated state.
 //!
-//! Every node serves a partition from the same start, and deletes the segments that are wholly below it.
-//! Segment boundaries can differ between nodes. Level 1 does not store the starts.
+//! Every node serves a partition from the same start offset, and deletes the segments that are
+//! wholly below it. Segment boundaries can differ between nodes. Cluster level 1 does not store the
+//! start offsets.
 
 use std::collections::HashMap;
 use std::io;
@@ -17,8 +18,9 @@ use crate::entry::{ClusterLevel, Command, Consumer, PartitionIncarnation, StartO
 use crate::net::peers::StoredRange;
 
 impl Store {
-    /// The entry for `plans`, without those that an earlier entry has outdated. Every node applies the same
-    /// entries before it, so this one check on the leader holds for all of them.
+    /// Returns the command for `plans`, without the plans that an earlier entry has invalidated.
+    /// Every node applies the same entries before this one, so a single check on the leader holds
+    /// for all nodes.
     pub(super) fn check_deletion(
         &self,
         state: &mut State,
@@ -57,7 +59,7 @@ impl Store {
         }
     }
 
-    /// False for a group that was deleted.
+    /// Returns false for a consumer group that was deleted. Individual consumers always exist.
     pub(super) fn consumer_exists(
         &self,
         partition: PartitionIncarnation,
@@ -70,7 +72,8 @@ impl Store {
                 .is_some()
     }
 
-    /// Serves from these committed starts. The engine deletes below them in the background.
+    /// Applies committed start offsets. The engine deletes the segments below them in the
+    /// background.
     pub(super) async fn raise_start_offsets(
         &self,
         starts: &[(PartitionIncarnation, u64)],
@@ -89,7 +92,7 @@ impl Store {
         Ok(())
     }
 
-    /// The partitions that have had messages.
+    /// Returns the stored range of each partition that has ever had messages.
     pub(crate) async fn stored_ranges(&self) -> io::Result<Vec<StoredRange>> {
         let find = async |&partition: &PartitionIncarnation| {
             let Some(log) = self.partition_log(partition) else { return Ok(None) };
@@ -113,8 +116,8 @@ impl Store {
         Ok(ranges)
     }
 
-    /// The starts with which level 2 begins. What this node or one of the `others` has deleted by itself
-    /// stays, if another still holds it.
+    /// Returns the start offsets with which level 2 begins. Messages that only this node or only
+    /// one of the `others` has deleted are kept, if another node still holds them.
     pub(crate) async fn initial_start_offsets(
         &self,
         others: &[StoredRange],
@@ -133,8 +136,8 @@ impl Store {
         Ok(starts.filter(|(_, start)| *start > 0).collect())
     }
 
-    /// Has the engine repair the partitions that begin above their committed start. It does nothing until
-    /// the entries that may have trimmed them are applied.
+    /// Makes the engine repair the partitions whose first stored offset is above their committed
+    /// start offset. It does nothing until the entries that may have trimmed them are applied.
     pub(crate) async fn check_start_offsets(&self) -> io::Result<()> {
         let is_due = |state: &State| {
             state.are_start_offsets_unchecked

@@ -17,71 +17,78 @@ use crate::entry::{
     SnapshotMeta, Vote, batch_of, batch_of_mut, estimated_bytes,
 };
 
-/// Bytes of flushed batches that stay in memory for followers that have yet to get them.
+/// The maximum bytes of flushed batches that stay in memory for followers that have not received
+/// them yet.
 const CACHE_BYTES: usize = 64 << 20;
 
-/// What a node knows about itself. The entry log holds it.
+/// The node's own persistent state: its ids, its vote and the progress of a snapshot. It is stored
+/// in the entry log.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct HardState {
-    /// Chosen with the entry log, so a node that has lost its vote is another node.
+    /// The node's id. It is chosen when the entry log is created, so a node that has lost its vote
+    /// becomes a different node.
     pub(crate) id: u64,
     pub(crate) cluster: Option<u128>,
     #[serde(with = "crate::codec")]
     pub(crate) vote: Option<Vote>,
     /// Until a checkpoint reaches this index, partitions may hold batches of a snapshot.
     pub(super) staging_until: Option<u64>,
-    /// How far those batches are durable, and may be visible.
+    /// For each partition, the offset up to which the snapshot's batches are durable and may be
+    /// visible.
     pub(super) staged: Vec<(PartitionIncarnation, u64)>,
-    /// It may have lost entries that it had acknowledged. This has a record of its own.
+    /// Whether the node may have lost entries that it had acknowledged. It is stored as a separate
+    /// record, `Record::Suspect`.
     #[serde(skip)]
     pub(crate) is_suspect: bool,
 }
 
-/// An entry. Its batch, if it has one, keeps its body until it is evicted.
+/// A log entry in memory. Its batch, if it has one, keeps its body until that is evicted from the
+/// cache.
 pub(crate) struct EntrySlot {
     pub(crate) entry: Entry,
-    /// Where its records begin in the entry log; `None` until they are written.
+    /// The offset at which the entry's records begin in the entry log; `None` until they are
+    /// written.
     pub(super) wal_offset: Option<u64>,
-    /// Its batch is at that offset too.
+    /// Whether the entry's batch is stored in the entry log too, at that offset.
     pub(super) is_inline: bool,
 }
 
-/// One life of a partition.
+/// The replication state of one incarnation of a partition.
 #[derive(Default)]
 pub(crate) struct PartitionProgress {
-    /// The end after all entries of the log.
+    /// The partition's end once all entries in the log are applied.
     pub(super) tail: LogEnd,
     pub(super) applied: LogEnd,
     /// The partition's end once the calls in flight are done.
     pub(super) stored: u64,
-    /// What the partition holds below this offset is committed, whatever the log says.
+    /// The partition's batches below this offset are committed, even if the log's entries disagree.
     pub(crate) committed: u64,
-    /// The committed start. At level 1 it is not stored.
+    /// The committed start offset. At cluster level 1 it is not persisted.
     pub(crate) start_offset: u64,
-    /// On a suspect node, the batches from `stored` up to here have lost their entries.
+    /// On a suspect node, the batches from `stored` up to this offset have lost their entries.
     pub(super) unconfirmed_end: u64,
-    /// The end in the last snapshot that has begun to arrive.
+    /// The partition's end in the latest snapshot that has begun to arrive.
     pub(super) snapshot_end: LogEnd,
-    /// A snapshot has proved that the entries for the offsets below this one are committed.
+    /// A snapshot has proved that the entries for the batches below this offset are committed.
     pub(super) proven_end: u64,
     /// The indexes of entries whose batches may not be in the partition yet.
     pub(super) pending_entries: VecDeque<u64>,
-    /// It has applied batches that no checkpoint has flushed.
+    /// Whether the partition has applied batches that no checkpoint has flushed.
     pub(super) is_dirty: bool,
-    /// As they are stored, oldest first.
+    /// The partition's recorded forks, oldest first.
     pub(super) forks: Vec<Fork>,
-    /// The replicated consumer offsets. The engine's follow them.
+    /// The replicated consumer offsets. The engine's offsets are kept in sync with them.
     pub(crate) consumer_offsets: BTreeMap<Consumer, u64>,
 }
 
 impl PartitionProgress {
-    /// Notes that the partition holds committed batches up to `end`.
+    /// Records that the partition holds committed batches up to `end`.
     pub(super) fn commit(&mut self, end: u64) {
         (self.committed, self.stored) = (self.committed.max(end), self.stored.max(end));
         self.is_dirty = true;
     }
 
-    /// The partition's end, with the batches that have lost their entries.
+    /// Returns the partition's end, including the batches that have lost their entries.
     pub(crate) fn physical_end(&self) -> u64 {
         self.stored.max(self.unconfirmed_end)
     }
@@ -95,16 +102,19 @@ pub(crate) struct State {
     pub(crate) partitions: HashMap<PartitionIncarnation, PartitionProgress>,
     /// The last applied entry and membership.
     pub(crate) applied: SnapshotMeta,
-    /// The index of the last entry that this run has finished applying. It is set before the responses.
+    /// The index of the last entry that this run has finished applying. It is set before the
+    /// proposers are notified.
     pub(crate) last_finished_index: u64,
     /// The embedder's record, and the index of the entry that set it.
     pub(crate) record: (u64, Bytes),
-    /// At the start, the embedder had the record of this entry. Earlier ones must not undo it.
+    /// The index of the entry whose record the embedder already had at startup. Reapplying earlier
+    /// entries must not overwrite that record.
     pub(super) startup_record_index: u64,
     pub(crate) checkpoint: Option<Arc<Checkpoint>>,
-    /// Consumer offsets that may differ in the engine.
+    /// The consumer offsets whose value in the engine may differ from the replicated one.
     pub(crate) stale_offsets: HashSet<(PartitionIncarnation, Consumer)>,
-    /// Any of them may differ. They are compared once the entries below this index are applied.
+    /// If set, any consumer offset may differ in the engine. All are compared once the entries
+    /// below this index are applied.
     pub(crate) all_offsets_stale_until: Option<u64>,
     /// Bytes written to the entry log since the last checkpoint began.
     pub(crate) logged_bytes: usize,
@@ -115,22 +125,24 @@ pub(crate) struct State {
     pub(super) upgraded_at: u64,
     /// No entry from this index on changes the catalog.
     pub(super) catalog_end: u64,
-    /// A partition may begin above its committed start.
+    /// Whether a partition's first stored offset may be above its committed start offset.
     pub(crate) are_start_offsets_unchecked: bool,
-    /// The engine's last count of the messages to check or copy, plus the holes that were made since.
+    /// The engine's last count of the messages to verify or copy, plus the messages in holes that
+    /// were created since.
     pub(crate) missing_messages: u64,
-    /// A change of the catalog waits for a backup.
+    /// Whether a change of the catalog is waiting for a backup to finish.
     pub(crate) awaits_backup: bool,
-    /// Followers that need an entry below this index have postponed its purge for too long.
+    /// A follower that still needs an entry below this index has delayed the purge for too long,
+    /// and gets a snapshot instead.
     pub(crate) purge_overdue_below: u64,
-    /// Bounds the timestamps that this node gives.
+    /// The bounds on the timestamps that this node assigns to batches.
     pub(crate) clock_bounds: Option<ClockBounds>,
     /// How long it took to store the last vote.
     pub(crate) vote_save_time: Duration,
-    /// The engine calls that applying entries has completed.
+    /// The number of completed engine calls that were made to apply entries.
     pub(super) applied_calls: u64,
     cached_bytes: usize,
-    /// No entry below this index has a body.
+    /// No entry below this index has its batch's body in memory.
     evicted_below: u64,
 }
 
@@ -146,7 +158,8 @@ impl State {
         batch_of(&self.slots.get(&index)?.entry)
     }
 
-    /// The batches of `life` in the entry log that overlap `offsets`, each with its position there.
+    /// Returns the batches of `partition` that are stored in the entry log and overlap `offsets`,
+    /// each with its offset in the entry log.
     pub(super) fn inline_batches(
         &self,
         partition: PartitionIncarnation,
@@ -225,7 +238,7 @@ impl State {
         self.purged = self.purged.max(Some(last));
     }
 
-    /// Derives each life's tail from the entries that are not applied.
+    /// Recomputes each partition's tail from the entries that are not applied yet.
     pub(super) fn recompute_tails(&mut self) {
         let (first, slots) = (self.next_to_apply(), &self.slots);
         for progress in self.partitions.values_mut() {
@@ -237,7 +250,8 @@ impl State {
         }
     }
 
-    /// Frees the bodies below `unwanted`, and more if the cache is full, but none from `flushed` on.
+    /// Frees the cached bodies of the entries below `unwanted`, and more if the cache is full.
+    /// Entries from `flushed` on keep their bodies.
     pub(super) fn evict(&mut self, unwanted: u64, flushed: u64) {
         for (index, slot) in self.slots.range_mut(self.evicted_below..) {
             if *index >= flushed || (*index >= unwanted && self.cached_bytes <= CACHE_BYTES) {

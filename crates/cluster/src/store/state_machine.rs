@@ -23,10 +23,10 @@ use crate::entry::{
 };
 use crate::sync::run_blocking;
 
-/// Entries that are applied, and then answered, together.
+/// The maximum number of entries that are applied, and then acknowledged, together.
 pub(super) const APPLY_CHUNK_ENTRIES: usize = 256;
 
-/// The lives that have got batches, each with the index of its last one.
+/// The partitions that have received batches, each with the index of the entry of its last batch.
 type TouchedPartitions = HashMap<PartitionIncarnation, u64>;
 
 impl RaftStateMachine<Types> for Store {
@@ -101,7 +101,7 @@ impl Store {
         }
         self.make_visible(&mut touched, &mut pending).await?;
         drop(disk);
-        // Whoever is answered finds its batch with the next poll.
+        // Finish the calls before acknowledging, so that a client's next poll finds its batch.
         pending.finish(self).await?;
         self.state().last_finished_index = last.index;
         for ((_, responder), outcome) in chunk.into_iter().zip(outcomes) {
@@ -110,7 +110,8 @@ impl Store {
         Ok(())
     }
 
-    /// Makes a change of the catalog. While it waits for a backup, appends and votes have the `disk` lock.
+    /// Makes a change of the catalog. While the change waits for a backup, `write_lock` is released
+    /// so that appends and votes can proceed.
     pub(super) async fn change_catalog<'s, F>(
         &'s self,
         mut disk: MutexGuard<'s, Wal>,
@@ -132,7 +133,7 @@ impl Store {
         }
     }
 
-    /// `is_own` says that this run of the node has proposed it.
+    /// Applies one entry. `is_own` means that this run of the node has proposed it.
     async fn apply_one(
         &self,
         entry: &Entry,
@@ -184,7 +185,8 @@ impl Store {
                         Some(offset) => stored.insert(consumer, offset),
                         None => stored.remove(&consumer),
                     };
-                    // The leader's engine has had it first, and may have a later one by now.
+                    // Skip this node's own proposals. Its engine stored the offset before it was
+                    // proposed, and may have a later one by now.
                     state.stale_offsets.extend((!is_own).then_some((partition, consumer)));
                 }
             }
@@ -212,7 +214,8 @@ impl Store {
         Ok(Outcome::Done)
     }
 
-    /// Makes the applied batches of the `touched` lives visible, and places those that wait.
+    /// Makes the applied batches of the `touched` partitions visible, and appends the batches that
+    /// are still only in the entry log.
     async fn make_visible(
         &self,
         touched: &mut TouchedPartitions,
@@ -223,7 +226,8 @@ impl Store {
                 self.client.log(partition.id()),
                 self.state().progress_mut(partition).applied.offset,
             );
-            // First, because only visible batches may use the journal.
+            // Raise the visible offset before appending, because only visible batches may use the
+            // journal.
             pending.submit(Some(partition), || log.set_visible(end)).await;
             self.append_pending_batches(partition, index, pending).await?;
             let mut state = self.state();

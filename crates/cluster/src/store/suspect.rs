@@ -1,8 +1,9 @@
-//! A node that may have lost entries which it had acknowledged.
+//! Handles a *suspect* node: a node that may have lost entries which it had acknowledged.
 //!
-//! Its vote could elect a leader that lacks them, so it takes no part in elections until it has caught up.
-//! Its partitions keep the batches of those entries, which may have been visible or uploaded. Each is
-//! compared with the entry that arrives for its offsets, and is replaced only if they differ.
+//! Its vote could elect a leader that lacks these entries, so it takes no part in elections until
+//! it has caught up. Its partitions keep the batches of the lost entries, which may have been
+//! visible or uploaded. Each batch is compared with the entry that arrives for its offsets, and is
+//! replaced only if they differ.
 
 use std::io;
 
@@ -19,8 +20,8 @@ impl Store {
         self.state().hard_state.is_suspect
     }
 
-    /// The first entry of a partition that holds other batches than the log names. A lost record may have
-    /// truncated it.
+    /// Finds the partitions whose batches differ from the log's entries, and returns the index of
+    /// their earliest entry. A truncation record that was lost may have removed that entry.
     pub(super) async fn first_contradicted_entry(&self) -> io::Result<Option<u64>> {
         let mut spans = std::collections::HashMap::new();
         {
@@ -45,7 +46,8 @@ impl Store {
         Ok(contradicted.into_iter().min())
     }
 
-    /// The node holds every entry that it may have acknowledged.
+    /// Clears the suspect mark. Call it once the node holds every entry that it may have
+    /// acknowledged.
     pub(crate) async fn clear_suspect(&self) -> io::Result<()> {
         let disk = self.write_lock.lock().await;
         for partition in self.partitions() {
@@ -55,20 +57,22 @@ impl Store {
                 self.truncate_partition(partition, stored, DiscardReason::BeyondLog).await?;
             }
         }
-        // Under the lock, so that a truncation from now on removes its batches.
+        // Clear the mark under the lock, so that any later truncation of the log also removes the
+        // batches.
         self.state().hard_state.is_suspect = false;
         drop(disk);
         self.save_hard_state(|hard_state| hard_state.is_suspect = false).await?;
         if self.state().level == ClusterLevel::One {
-            // The mark would prevent a rollback.
+            // Remove the suspect records from the entry log. They would prevent a rollback to an
+            // older release.
             self.rewrite_wal().await?;
         }
         events::node_trusted();
         Ok(())
     }
 
-    /// Writes the current records to a new segment of the entry log, and deletes the earlier segments.
-    /// A crash leaves some entries twice.
+    /// Writes the current records to a new segment of the entry log, and deletes the earlier
+    /// segments. A crash during the rewrite leaves duplicate entries, which replay tolerates.
     pub(super) async fn rewrite_wal(&self) -> io::Result<()> {
         let (mut wal, mut pending) = (self.write_lock.lock().await, PendingCalls::default());
         wal.fill_segment(&mut pending).await?;

@@ -1,5 +1,6 @@
-//! The entry log: one partition of a small engine of its own. Records are only appended, and each is a
-//! message. An inline batch precedes its entry, in messages with the id [`PIECE`].
+//! The entry log (the Raft log on disk), stored as the only partition of a separate small engine.
+//! Records are only appended, and each is one message. An inline batch precedes its entry, in
+//! messages with the id [`CHUNK_ID`].
 
 use std::io;
 
@@ -14,7 +15,8 @@ use crate::entry::{ClusterLevel, Entry};
 use crate::{clock, codec};
 
 pub(super) const WAL_PARTITION: PartitionId = PartitionId::new(0, 0, 0);
-/// A message's id is [`PIECE`], or the version of its record.
+/// The id of a message that holds padding or a chunk of an inline batch. Every other message's id
+/// is the version of its record.
 const CHUNK_ID: u128 = u128::MAX;
 pub(super) const MIB: usize = 1 << 20;
 pub(super) const SEGMENT_BYTES: usize = 32 * MIB;
@@ -25,19 +27,20 @@ pub(super) enum Record {
     Entry {
         #[serde(with = "codec")]
         entry: Entry,
-        /// The offset of its batch, if that is inline.
+        /// The offset of the entry's batch in the entry log, if the batch is stored inline.
         inline_at: Option<u64>,
-        /// The entries below this index were flushed when it was written.
+        /// The entries below this index were flushed when this record was written.
         flushed: u64,
     },
-    /// The entries from this index on are void.
+    /// Discards the entries from this index on.
     Truncate(u64),
-    /// It follows each `Own` of a suspect node.
+    /// Marks the node as suspect. It follows each `Record::HardState` of a suspect node.
     Suspect,
 }
 
 impl Record {
-    /// The version that it is stored with. Releases of a lower level refuse the log.
+    /// Returns the version with which the record is stored. Releases that support only a lower
+    /// level refuse the log.
     fn level(&self) -> ClusterLevel {
         match self {
             Record::Entry { entry, .. } => ClusterLevel::required_by(entry),
@@ -46,7 +49,8 @@ impl Record {
         }
     }
 
-    /// The record in the message with this `id`; `None` for a piece.
+    /// Decodes the record in the message with this `id`. Returns `None` for padding or a chunk of
+    /// an inline batch.
     pub(super) fn decode(id: u128, payload: &[u8]) -> io::Result<Option<Record>> {
         match id {
             CHUNK_ID => Ok(None),
@@ -58,27 +62,28 @@ impl Record {
     }
 }
 
-/// What a replay finds.
+/// An item that is read while the entry log is replayed.
 pub(super) enum ReplayItem {
     /// The log's first offset.
     Start(u64),
     Record(u64, Record),
-    /// Damage that ends at this offset.
+    /// A damaged range that ends at this offset.
     Damage(u64),
 }
 
-/// The writing end.
+/// The writer of the entry log.
 pub(super) struct Wal {
     client: Client,
     batch: BatchBuilder,
     /// The offset of the next message.
     pub(super) next_offset: u64,
-    /// That of the last batch.
+    /// The timestamp of the last batch that was written.
     last_timestamp: u64,
 }
 
 impl Wal {
-    /// Passes the contents to `found`, in order.
+    /// Passes the log's contents to `visit`, in order, and returns a writer that appends after
+    /// them.
     pub(super) async fn replay(
         client: Client,
         mut visit: impl FnMut(ReplayItem),
@@ -113,7 +118,7 @@ impl Wal {
         })
     }
 
-    /// Adds a batch that is inline, and returns its offset.
+    /// Adds a batch for inline storage, and returns its offset.
     pub(super) async fn add_inline_batch(
         &mut self,
         body: &[u8],
@@ -137,7 +142,7 @@ impl Wal {
         self.add_message(record.level() as u128, &bytes, pending).await.map(|()| at)
     }
 
-    /// Adds the records of `own`, and returns their offset.
+    /// Adds the records for `hard_state`, and returns the offset of the first.
     pub(super) async fn add_hard_state(
         &mut self,
         hard_state: &HardState,
@@ -150,7 +155,7 @@ impl Wal {
         Ok(at)
     }
 
-    /// Fills the active segment, so that all records so far can be trimmed.
+    /// Pads the active segment until it is sealed, so that all records so far can be trimmed.
     pub(super) async fn fill_segment(&mut self, pending: &mut PendingCalls) -> io::Result<()> {
         let padding = vec![0xff; MIB];
         for _ in 0..SEGMENT_BYTES / MIB {
@@ -173,10 +178,10 @@ impl Wal {
         Ok(())
     }
 
-    /// Writes what was added. It is durable when `pending` has finished.
+    /// Submits the added messages. They are durable when `pending` has finished.
     ///
-    /// The batch is stamped with its offset. Otherwise it would take the place of an earlier one that the
-    /// engine has refused, as on a full disk.
+    /// The batch is written with an explicit offset. Otherwise it could get the offsets of an
+    /// earlier batch that the engine has refused, as on a full disk.
     pub(super) async fn write(&mut self, pending: &mut PendingCalls) -> io::Result<()> {
         if self.batch.message_count() > 0 {
             let base = self.next_offset - u64::from(self.batch.message_count());
@@ -198,7 +203,8 @@ pub(super) async fn trim(client: &Client, offset: u64) -> io::Result<()> {
     retry(|| client.trim_to(WAL_PARTITION, offset)).await.map(drop).map_err(io::Error::other)
 }
 
-/// At least the message at `offset`, or else the end of the damage there.
+/// Reads messages from `offset` on. If the log is damaged there, the inner error is the offset
+/// after the damage.
 async fn read(client: &Client, offset: u64) -> io::Result<Result<Records, u64>> {
     match retry(|| client.poll(WAL_PARTITION, Poll::offset(offset).max_bytes(MIB))).await {
         Ok(records) if records.first_offset() == Some(offset) => Ok(Ok(records)),
@@ -207,7 +213,7 @@ async fn read(client: &Client, offset: u64) -> io::Result<Result<Records, u64>> 
     }
 }
 
-/// Reads inline batches, ahead of need.
+/// Reads inline batches from the entry log, with read-ahead.
 #[derive(Default)]
 pub(super) struct InlineBatchReader {
     first_offset: u64,

@@ -1,4 +1,5 @@
-//! The files of the entry log: opens their engine, and reads what its recovery has set aside. All of it blocks.
+//! The files of the entry log: opens their engine, and inspects the data that its recovery has
+//! quarantined. All functions block.
 
 use std::fs;
 use std::io;
@@ -14,11 +15,12 @@ use crate::{Options, events};
 
 pub(crate) const DIR_NAME: &str = "log";
 
-/// Opens the engine of the entry log in the cluster's folder `dir`.
+/// Opens the engine of the entry log in the cluster's directory `dir`.
 pub(crate) fn open(dir: &Path, options: &Options) -> io::Result<Engine> {
     let root = dir.join(DIR_NAME);
     if list_files(&partition_dir(&root))?.is_empty() {
-        // It has no record left. The node's identity shows whether it ever had one.
+        // No record is left, so start afresh. The identity files show whether the log ever had
+        // records.
         remove_dir_if_exists(&root)?;
     }
     let engine = match open_engine(&root, options) {
@@ -82,7 +84,8 @@ pub(super) fn has_lost_tail(dir: &Path, end: u64, next_index: u64) -> io::Result
     let quarantine = Quarantine::new(&dir.join(DIR_NAME));
     let mut is_lost = quarantine.altered(WAL_PARTITION)?.contains(&end);
     quarantine.for_each(WAL_PARTITION, |before, batch| {
-        // A user's batch inside a torn record follows the id of a piece, unless that was torn too.
+        // Skip users' batches that are stored inline in a torn record. Such a batch follows a frame
+        // header with `CHUNK_ID`, unless that header was torn too.
         let is_inline = before.len() == FRAME_HEADER_LEN && before[8..24] == [0xff; 16];
         let is_later = !is_inline && batch.first_offset() > end;
         for frame in batch.frames().filter(|frame| is_later && frame.id() > 0) {
@@ -94,7 +97,8 @@ pub(super) fn has_lost_tail(dir: &Path, end: u64, next_index: u64) -> io::Result
     Ok(is_lost)
 }
 
-/// Links the log's files into `damaged/`, in place of those of an earlier damage.
+/// Preserves the log's files as hard links in `damaged/`, replacing any that were kept after
+/// earlier damage.
 pub(super) fn preserve_damaged_files(dir: &Path) -> io::Result<()> {
     let (log, kept) = (partition_dir(&dir.join(DIR_NAME)), dir.join("damaged"));
     remove_dir_if_exists(&kept)?;
@@ -107,7 +111,8 @@ pub(super) fn preserve_damaged_files(dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Deletes what recovery has set aside, so that a later start does not take it as evidence.
+/// Deletes the entry log's quarantine, so that a later startup does not take it as evidence of lost
+/// entries.
 pub(super) fn clear_quarantine(dir: &Path) -> io::Result<()> {
     Ok(durable::remove_matching(&partition_dir(&dir.join(DIR_NAME)), |name| {
         name == QUARANTINE_DIR

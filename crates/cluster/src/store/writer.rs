@@ -13,20 +13,23 @@ use super::partition_writes::Comparison;
 use super::wal::{Record, Wal};
 use crate::entry::{Batch, Types, batch_of, estimated_bytes};
 
-/// A batch of at least this many bytes is written only to its partition. For a smaller one, a second
-/// copy costs less than a sync of its own.
+/// A batch of at least this many bytes is written only to its partition, and its entry refers to
+/// it. A smaller batch is also copied into the entry log, which costs less than a separate sync of
+/// the partition.
 pub(crate) const BY_REFERENCE_BYTES_MIN: u32 = 64 << 10;
-/// Groups of appends whose writes are in flight. Those that wait meanwhile become one group.
+/// The maximum number of groups of appends whose writes are in flight. Appends that arrive
+/// meanwhile form the next group.
 const GROUPS_IN_FLIGHT: usize = 8;
 
-/// One append.
+/// The entries of one append call from openraft, and the callback for when they are durable.
 pub(super) struct WriteJob {
     pub(super) indexes: Vec<u64>,
     pub(super) callback: IOFlushed<Types>,
 }
 
 impl Store {
-    /// Runs until a write fails. openraft bounds the entries that wait in `jobs`.
+    /// Writes the queued jobs until a write fails. openraft bounds the number of entries that wait
+    /// in `jobs`.
     pub(super) async fn run_writer(
         &self,
         mut jobs: mpsc::UnboundedReceiver<WriteJob>,
@@ -68,7 +71,8 @@ impl Store {
         tokio::try_join!(write, report).map(drop)
     }
 
-    /// Frees the cached batches below `unwanted`, and more if the cache is full.
+    /// Frees the cached batches of the entries below index `unwanted`, and more if the cache is
+    /// full.
     pub(crate) fn evict_cached_batches(&self, unwanted: u64) {
         let flushed = *self.flushed.borrow();
         self.state().evict(unwanted, flushed);
@@ -90,7 +94,8 @@ impl Store {
         {
             self.state().progress_mut(batch.partition).pending_entries.push_back(index);
             if let Some(body) = &batch.body {
-                // Once it is durable, a batch that was damaged in transit could never be applied.
+                // Verify the batch first. If it was damaged in transit and became durable, its
+                // entry could never be applied.
                 admit(body).map_err(partition_error(batch.partition))?;
                 inline_at = Some(wal.add_inline_batch(body, pending).await?);
             }
@@ -112,7 +117,8 @@ impl Store {
             && !self.has_pending_entry_without_payload(batch.partition)
     }
 
-    /// False if the batch is small or hollow, or its partition cannot take it before more is applied.
+    /// Writes the batch directly to its partition. Returns false instead if the batch is small or
+    /// has no payload, or if its partition cannot accept it until more entries are applied.
     async fn write_by_reference(
         &self,
         batch: &Batch,

@@ -135,7 +135,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// A process that ends when the one that started it does.
+/// Calls `run` after arranging for this process to be killed when its parent exits.
 fn run_as_child(run: impl FnOnce() -> Result<(), String>) -> Result<(), RoundError> {
     let tied = set_parent_process_death_signal(Some(Signal::KILL));
     tied.map_err(|error| RoundError::Engine { report: error.to_string() })?;
@@ -150,7 +150,7 @@ fn current_program() -> Result<PathBuf, Trouble> {
     })
 }
 
-/// An absolute path, so that it is the same for every process.
+/// Creates the directory and returns its absolute path, which is valid in every process.
 fn create_absolute_dir(path: PathBuf) -> Result<PathBuf, Trouble> {
     let made = std::fs::create_dir_all(&path).and_then(|()| path.canonicalize());
     made.map_err(|error| Trouble::new("make", &path, &error))

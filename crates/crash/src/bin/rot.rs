@@ -103,7 +103,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// True when every promise was kept.
+/// Runs the selected cases. Returns whether all of them passed.
 fn run(args: &Args) -> Result<bool, Error> {
     let dir = args.dir.as_deref().ok_or("--dir is missing")?;
     let endings = args.ending.map_or(vec![End::Clean, End::Killed], |end| vec![end]);

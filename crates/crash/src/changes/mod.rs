@@ -1,17 +1,17 @@
-//! Changes of what there is: topics that are created, renamed, purged and deleted, partitions that
-//! come and go, offsets that consumers store, segments that are deleted. They have a stream of their
-//! own and one operator, who does one thing after the other.
+//! An administrative workload: it creates, renames, purges and deletes topics, adds and removes
+//! partitions, stores consumer offsets and deletes segments. A single simulated operator makes
+//! these changes one at a time, in a dedicated stream.
 //!
-//! | file | holds |
+//! | file | contents |
 //! | --- | --- |
-//! | `operator` | does them to a running engine, and says so before and behind each |
-//! | `look` | what an engine shows of the stream: everything, batch by batch |
-//! | `words` | both as lines of a ledger |
+//! | `operator` | applies changes to a running engine, and writes a ledger entry before and after each |
+//! | `snapshot` | reads the whole stream from an engine, batch by batch |
+//! | `text` | the ledger's text format for changes and snapshots |
 //!
-//! What may be found after a crash is said in `history/world.rs`.
+//! `history/stream_model.rs` defines which states are valid after a crash.
 //!
-//! An acknowledged change is there after a crash; one that was not answered is there as a whole or
-//! not at all; nothing of what was deleted or purged ever comes back.
+//! An acknowledged change survives a crash. An unacknowledged change is applied completely or not
+//! at all. Deleted or purged data never reappears.
 
 mod operator;
 mod snapshot;
@@ -28,104 +28,104 @@ pub use operator::Operator;
 pub use snapshot::read_snapshot;
 pub(crate) use text::{format_snapshot, parse_snapshot};
 
-/// The stream that is changed.
+/// The id of the operator's stream.
 pub const STREAM: u32 = 1;
-/// Topics of it at a time, at most.
+/// The maximum number of topics in the stream at any time.
 const MAX_TOPICS: u32 = 4;
-/// Partitions of a topic at a time, at most.
+/// The maximum number of partitions in a topic at any time.
 const MAX_PARTITIONS: u32 = 3;
-/// Consumers that store offsets, by number.
+/// The number of consumers that store offsets.
 const CONSUMER_COUNT: u32 = 2;
 
-/// One thing that the operator does.
+/// An operation that the operator performs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Change {
-    /// A topic is created, with the lowest id that is free.
+    /// Creates a topic with the lowest free id.
     Create {
-        /// That id.
+        /// The id that the topic must get.
         topic: u32,
-        /// The number in its name.
+        /// The number from which the topic's name is built.
         name: u64,
-        /// Its partitions.
+        /// The number of partitions.
         partitions: u32,
-        /// Its option of that name.
+        /// The topic's `enforce_fsync` option.
         enforce_fsync: bool,
     },
-    /// A topic gets another name.
+    /// Renames a topic.
     Rename {
-        /// Which.
+        /// The topic's id.
         topic: u32,
-        /// The number in its new name.
+        /// The number from which the new name is built.
         name: u64,
     },
-    /// A topic's messages and stored offsets are deleted.
+    /// Deletes a topic's messages and stored offsets.
     Purge {
-        /// Which.
+        /// The topic's id.
         topic: u32,
     },
-    /// A topic is deleted.
+    /// Deletes a topic.
     Delete {
-        /// Which.
+        /// The topic's id.
         topic: u32,
     },
-    /// Partitions are added behind those that there are.
+    /// Adds partitions after the existing ones.
     Add {
-        /// Where.
+        /// The topic's id.
         topic: u32,
-        /// How many.
+        /// The number of partitions to add.
         count: u32,
     },
-    /// The last partitions are removed.
+    /// Removes a topic's last partitions.
     Remove {
-        /// Where.
+        /// The topic's id.
         topic: u32,
-        /// How many.
+        /// The number of partitions to remove.
         count: u32,
     },
-    /// A consumer stores an offset, or takes back what it has stored.
+    /// Stores or deletes a consumer's offset.
     Store {
-        /// Where.
+        /// The partition that the offset refers to.
         partition: PartitionId,
-        /// The consumer's number.
+        /// The consumer's id.
         who: u32,
-        /// The offset; `None`: nothing is stored any more.
+        /// The offset to store, or `None` to delete the stored offset.
         offset: Option<u64>,
-        /// The ack that is asked for.
+        /// The requested acknowledgement level.
         level: Ack,
     },
-    /// The oldest sealed segments are deleted.
+    /// Deletes the oldest sealed segments.
     Trim {
-        /// Where.
+        /// The partition to trim.
         partition: PartitionId,
-        /// How many at most.
+        /// The maximum number of segments to delete.
         count: u32,
     },
 }
 
-/// What an engine shows of the stream: its topics by id.
+/// The complete state of the operator's stream, as an engine serves it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct StreamSnapshot {
-    /// The topics.
+    /// The topics, by id.
     pub topics: BTreeMap<u32, TopicSnapshot>,
 }
 
-/// A topic as it is shown.
+/// The state of a topic in a snapshot.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TopicSnapshot {
-    /// The number in its name.
+    /// The number from which the topic's name is built.
     pub name: u64,
-    /// Its option of that name.
+    /// The topic's `enforce_fsync` option.
     pub enforce_fsync: bool,
-    /// Its partitions.
+    /// The partitions, in the order of their ids.
     pub partitions: Vec<PartitionSnapshot>,
 }
 
-/// A partition as it is shown: all that polls serve, all that consumers have stored.
+/// The state of a partition in a snapshot: its batches and its consumers' stored offsets.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct PartitionSnapshot {
-    /// First retained offset.
+    /// The first retained offset.
     pub start: u64,
-    /// One past the last offset.
+    /// The offset after the last message.
     pub end: u64,
     /// All batches, in order.
     pub batches: Vec<BatchLocation>,
@@ -133,32 +133,31 @@ pub struct PartitionSnapshot {
     pub offsets: BTreeMap<u32, u64>,
 }
 
-/// A batch in a log.
+/// A batch's key, with its offsets and timestamp in a log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct BatchLocation {
-    /// Which.
+    /// The batch's key.
     pub key: BatchKey,
-    /// Its first offset.
+    /// The offset of the first message.
     pub base: u64,
-    /// One past its last offset.
+    /// The offset after the last message.
     pub end: u64,
-    /// Its time, microseconds since the Unix epoch.
+    /// The base timestamp, in microseconds since the Unix epoch.
     pub time: u64,
 }
 
 impl Change {
-    /// Whether it changes the catalog, and is durable when it is answered.
+    /// Whether this changes the catalog. Such a change is always durable once acknowledged.
     pub fn is_catalog_change(&self) -> bool {
         !matches!(self, Change::Store { .. } | Change::Trim { .. })
     }
 }
 
-/// The consumer of a number.
 pub(crate) fn consumer_key(consumer_id: u32) -> ConsumerKey {
     ConsumerKey { kind: ConsumerKind::Consumer, id: consumer_id }
 }
 
-/// The name with a number.
+/// Builds a topic's name from a number.
 fn topic_name(name: u64) -> String {
     format!("name {name}")
 }

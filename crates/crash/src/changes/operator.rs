@@ -1,5 +1,5 @@
-//! Who changes the stream: one thing after the other, each said before it is asked for and again
-//! when it was answered.
+//! The simulated operator. It changes its stream one operation at a time, and writes a ledger entry
+//! before each request and after each acknowledgement.
 
 use std::collections::BTreeSet;
 use std::thread;
@@ -17,34 +17,34 @@ use crate::content::{BatchKey, Content};
 use crate::ledger::Event;
 
 const BUSY_RETRY_DELAY: Duration = Duration::from_micros(200);
-/// Appends in a row, at most.
 const MAX_CONSECUTIVE_APPENDS: u64 = 8;
-/// The operator's number as a producer: no other has it.
+/// The operator's producer id, which no other producer uses.
 const OPERATOR_PRODUCER_ID: u32 = 1_000_000;
 
-/// An operator in one life of an engine.
+/// Makes random administrative changes during one run of an engine.
 pub struct Operator<'a> {
     client: &'a Client,
     content: Content,
     run_number: u32,
     random: Rng,
-    /// Batches that were offered, and names that were given.
+    /// Numbers the batches of this run.
     batches_submitted: u32,
     names_generated: u32,
-    /// It appends so many bytes more.
+    /// The number of bytes that the operator may still append.
     remaining_bytes: u64,
 }
 
-/// Why it ends.
+/// Why the operator stops.
 enum StopReason {
     /// The engine is closed.
     Closed,
-    /// Something is answered that must not be.
+    /// The engine returned a result that it must not return.
     Violation(String),
 }
 
 impl<'a> Operator<'a> {
-    /// For life number `life` of this data directory, in which about `bytes` are appended at most.
+    /// Creates the operator for run `run_number` of a data directory. It appends at most about
+    /// `bytes`.
     #[must_use]
     pub fn new(
         client: &'a Client,
@@ -64,10 +64,10 @@ impl<'a> Operator<'a> {
         }
     }
 
-    /// Changes things until `is_over` or the engine is closed.
+    /// Makes changes until `is_over` returns true or the engine is closed.
     ///
     /// # Errors
-    /// An answer that must not be, in words.
+    /// A description of an invalid response from the engine.
     pub fn run(mut self, is_over: impl Fn() -> bool) -> Result<(), String> {
         match self.ensure_stream() {
             Ok(()) => {}
@@ -84,7 +84,8 @@ impl<'a> Operator<'a> {
         Ok(())
     }
 
-    /// The streams are made once; one may be there from a life that was cut off.
+    /// Creates streams until the operator's stream exists. An interrupted run may have created some
+    /// already.
     fn ensure_stream(&mut self) -> Result<(), StopReason> {
         let catalog = self.client.catalog();
         while catalog.stream(STREAM).is_none() {
@@ -124,7 +125,8 @@ impl<'a> Operator<'a> {
             }
             _ if with_logs.is_empty() => self.create_topic(&topics),
             _ => {
-                // Mostly the same one: a log must grow over segments, so that some can go.
+                // Prefer the first partition: a log must span several segments before any can be
+                // deleted.
                 let far = self.random.once_in(4);
                 let pick = |random: &mut Rng, from: usize| match far {
                     true => random.below(from as u64) as usize,
@@ -159,7 +161,7 @@ impl<'a> Operator<'a> {
         self.change_catalog(Change::Create { topic, name, partitions, enforce_fsync })
     }
 
-    /// Changes the catalog, and sees that it was done.
+    /// Changes the catalog, and checks that the change took effect.
     fn change_catalog(&mut self, change: Change) -> Result<(), StopReason> {
         Event::Changing(change.clone()).print();
         while let Err(error) = self.request_change(&change) {
@@ -204,7 +206,7 @@ impl<'a> Operator<'a> {
         Ok(())
     }
 
-    /// What was answered holds for every later call.
+    /// Checks that an acknowledged change is visible to later calls.
     fn check_applied(&self, change: &Change) -> Result<(), String> {
         match *change {
             Change::Create { topic, .. } | Change::Purge { topic } => {
@@ -264,13 +266,13 @@ impl<'a> Operator<'a> {
             Err(corelog::error::PollError::Closed) => return Err(StopReason::Closed),
             Err(error) => return Err(StopReason::Violation(format!("{partition}: {error}"))),
         };
-        // What polls can have served.
+        // Only store offsets of messages that a poll could have served.
         let info = self.client.catalog().topic(STREAM, partition.topic);
         let sync = info.is_some_and(|topic| topic.options.config().enforce_fsync);
         let end = if sync { marks.durable() } else { marks.appended() };
         let consumer_id = self.random.below(u64::from(CONSUMER_COUNT)) as u32;
         let level = self.random.pick(&[Ack::Appended, Ack::Written, Ack::Durable]);
-        // Mostly near the end, so that it lets segments be deleted.
+        // Usually store an offset near the end, so that it does not prevent trimming.
         let back = if self.random.once_in(12) { end } else { end.min(8) };
         let offset = (end > 0 && !self.random.once_in(5))
             .then(|| end - 1 - self.random.below(back.max(1)).min(end - 1));
@@ -323,8 +325,8 @@ impl<'a> Operator<'a> {
     }
 }
 
-/// An engine that closes answers so; whatever else a change is answered is wrong, as the disk is
-/// sound.
+/// Classifies the error of a change. The disk is healthy, so any error other than a closing engine
+/// is a violation.
 fn stop_reason(error: ChangeError) -> StopReason {
     match error {
         ChangeError::Closed

@@ -1,4 +1,4 @@
-//! Everything that an engine shows of the stream of changes, when it was just opened.
+//! Reads a snapshot of the operator's stream from an engine that has just been opened.
 
 use corelog::error::PollError;
 use corelog::{Client, PartitionId, Poll};
@@ -9,13 +9,13 @@ use super::{
 };
 use crate::content::Content;
 
-/// Bytes a poll asks for.
+/// The maximum number of bytes requested per poll.
 const POLL_BYTES: usize = 1 << 20;
 
-/// Reads it, and sees that nothing else of the stream is served.
+/// Reads the operator's stream, and checks that partitions absent from the catalog are not served.
 ///
 /// # Errors
-/// What is served and cannot be right, whatever was changed.
+/// A description of a state that no sequence of changes could produce.
 pub fn read_snapshot(client: &Client, content: Content) -> Result<StreamSnapshot, String> {
     let mut found = StreamSnapshot::default();
     let topics = client.catalog().topics(STREAM).unwrap_or_default();
@@ -38,10 +38,10 @@ pub fn read_snapshot(client: &Client, content: Content) -> Result<StreamSnapshot
     Ok(found)
 }
 
-/// What is not in the catalog is not served.
+/// Checks that the engine does not serve `id`, a partition that is absent from the catalog.
 ///
 /// # Errors
-/// It is.
+/// The engine treats the partition as existing.
 pub(super) fn check_not_served(client: &Client, id: PartitionId) -> Result<(), String> {
     match client.watermarks_blocking(id) {
         Err(PollError::UnknownPartition(_) | PollError::Closed) => Ok(()),

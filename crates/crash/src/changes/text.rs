@@ -1,4 +1,4 @@
-//! Changes, and what was found, as words of a ledger's lines.
+//! The ledger's text format for changes and snapshots.
 
 use std::fmt;
 use std::str::FromStr;
@@ -33,7 +33,7 @@ impl fmt::Display for Change {
 }
 
 impl Change {
-    /// Reads what is displayed; `None`: something else.
+    /// Parses the `Display` format. Returns `None` for invalid input.
     pub(crate) fn parse<'a>(words: &mut impl Iterator<Item = &'a str>) -> Option<Change> {
         let verb = words.next()?;
         Some(match verb {
@@ -66,7 +66,8 @@ fn parse_next<'a, T: FromStr>(words: &mut impl Iterator<Item = &'a str>) -> Opti
     words.next()?.parse().ok()
 }
 
-/// What was found, in words: a mark before each of its parts, so that they can be counted.
+/// Formats a snapshot as words. A keyword precedes each topic, partition, batch and stored offset,
+/// so no counts are needed.
 pub(crate) fn format_snapshot(found: &StreamSnapshot) -> String {
     let mut text = String::new();
     let mut write = |words: fmt::Arguments<'_>| {
@@ -88,7 +89,7 @@ pub(crate) fn format_snapshot(found: &StreamSnapshot) -> String {
     text
 }
 
-/// Reads [`found_words`]; `None`: something else.
+/// Parses the output of [`format_snapshot`]. Returns `None` for invalid input.
 pub(crate) fn parse_snapshot<'a>(
     words: &mut impl Iterator<Item = &'a str>,
 ) -> Option<StreamSnapshot> {
@@ -123,7 +124,7 @@ pub(crate) fn parse_snapshot<'a>(
     Some(found)
 }
 
-/// The topic that is being read: they come by id.
+/// Returns the topic being parsed. Topics are listed by ascending id, so it is the last one.
 fn last_topic(found: &mut StreamSnapshot) -> Option<&mut TopicSnapshot> {
     found.topics.values_mut().next_back()
 }

@@ -1,4 +1,4 @@
-//! One partition: what may, must and must not be in its log.
+//! The model of one partition: which batches may, must and must not be in its log.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fmt;
@@ -10,62 +10,65 @@ use super::{Crash, Violation, effective_level};
 use crate::content::{BatchKey, Content, IdentifiedBatch, Mismatch};
 use crate::ledger::Event;
 
-/// Where an offered batch is.
+/// The known state of a submitted batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum BatchState {
-    /// Not answered.
+    /// No response has arrived yet.
     Open,
-    /// Answered by an error that says nothing about it.
+    /// The append failed, and the batch may or may not be stored.
     Failed,
     /// In the log, at this base offset.
     Stored(u64),
-    /// Refused, or lost in a crash: it must never be seen.
+    /// Rejected, or lost in a crash. The batch must never be read.
     Nowhere,
 }
 
 #[derive(Debug, Clone)]
 struct Submission {
-    /// Its place in the order of offers.
+    /// The batch's index in the order of submission.
     order: u64,
     level: Ack,
     fate: BatchState,
-    /// It can be in the log below this offset only: there the log ended after a later crash.
+    /// If the batch is stored, its offset is below this one, where the log ended after a later
+    /// crash.
     below: u64,
 }
 
-/// A batch in the log.
+/// A batch that was acknowledged or read, and so is known to be in the log.
 #[derive(Debug, Clone, Copy)]
 struct LoggedBatch {
     key: BatchKey,
-    /// One past its last offset.
+    /// The offset after the last message.
     end: u64,
     time: u64,
 }
 
-/// All that is known of a partition.
+/// Everything that is known about one partition.
 #[derive(Debug, Clone)]
 pub(super) struct LogModel {
     id: PartitionId,
     content: Content,
     enforce_fsync: bool,
     submissions: HashMap<BatchKey, Submission>,
-    /// Offers so far.
     submission_count: u64,
-    /// The keys of this life's offers, and of those before whose crash no reading has followed.
+    /// The keys submitted in this run. The next field has those of earlier runs that have not been
+    /// verified since their crash.
     current_run_keys: Vec<BatchKey>,
     unverified_run_keys: Vec<BatchKey>,
-    /// By base offset: what was answered or read.
+    /// The batches that were acknowledged or read, by base offset.
     batches: BTreeMap<u64, LoggedBatch>,
-    /// A kill, a power cut takes nothing below.
+    /// Everything below this offset must survive a kill. Everything below `durable_end` must
+    /// survive a power cut.
     written_end: u64,
     durable_end: u64,
-    /// Where the log ended when it was opened last, and the highest time given away before.
+    /// The log's end at the last startup. The next field is the highest timestamp assigned before
+    /// that startup.
     end_at_open: u64,
     max_time_at_open: u64,
     max_time: u64,
 }
 
-/// A broken promise of one partition.
+/// A violated guarantee, without the context that `into_violation` adds.
 #[derive(Debug)]
 pub(super) struct LogViolation {
     offset: Option<u64>,
@@ -120,7 +123,7 @@ impl LogModel {
         own.map(|key| key.number).max()
     }
 
-    /// See [`super::History::retold`].
+    /// Returns this partition's part of [`super::History::export_events`].
     pub(super) fn export_events(&self) -> Vec<Event> {
         let (partition, level) = (self.id, Ack::Durable);
         let mut exported: Vec<_> = self
@@ -204,7 +207,8 @@ impl LogModel {
         Ok(())
     }
 
-    /// A batch that was answered. What lies beside it is known from answers only, in any order.
+    /// Adds an acknowledged batch, and checks its offsets and timestamp against its neighbours.
+    /// Acknowledgements may be recorded in any order.
     fn insert(&mut self, base: u64, known: LoggedBatch) -> Result<(), LogViolation> {
         let before = self.batches.range(..=base).next_back();
         let after = self.batches.range(base + 1..).next();
@@ -249,14 +253,15 @@ impl LogModel {
         }
     }
 
-    /// Where polls end at `durable`, what was served is.
+    /// Polls of an `enforce_fsync` topic only return durable data, so everything served must
+    /// survive a power cut.
     pub(super) fn record_served(&mut self, end: u64) {
         if self.enforce_fsync {
             self.record_guarantee(end, Ack::Durable);
         }
     }
 
-    /// The engine was closed in order: everything is durable.
+    /// After a clean shutdown, everything is durable.
     pub(super) fn record_clean_shutdown(&mut self) {
         self.record_guarantee(self.known_end(), Ack::Durable);
     }
@@ -267,7 +272,8 @@ impl LogModel {
         }
     }
 
-    /// A batch was read at `next`, where the one before it ended.
+    /// Checks and records a batch that was read. It must start at `next`, where the previous batch
+    /// ended.
     fn check_read_batch(
         &mut self,
         next: u64,
@@ -329,7 +335,7 @@ impl LogModel {
         Ok(known)
     }
 
-    /// The log was opened after a crash and ends at `end`; what is in it will be read later.
+    /// Records that the log ends at `end` after recovery. Its contents are verified later.
     pub(super) fn record_recovery(&mut self, end: u64) -> Result<(), LogViolation> {
         self.set_recovered_end(end)?;
         for key in self.current_run_keys.drain(..) {
@@ -339,7 +345,7 @@ impl LogModel {
         Ok(())
     }
 
-    /// Everything was read, up to `end`.
+    /// Runs the final checks once the whole log has been read, up to `end`.
     fn finish_verification(&mut self, end: u64) -> Result<(), LogViolation> {
         self.check_no_holes(end)?;
         self.set_recovered_end(end)?;
@@ -352,8 +358,8 @@ impl LogModel {
         Ok(())
     }
 
-    /// The log ends there after a crash: nothing that was promised lies above, and what does is
-    /// gone for good. All the rest is durable, before anyone sees it.
+    /// Checks that a recovered log that ends at `end` has lost nothing guaranteed. Batches above
+    /// `end` are lost for good, and the rest is durable from now on.
     fn set_recovered_end(&mut self, end: u64) -> Result<(), LogViolation> {
         if end < self.written_end {
             let kept = self.written_end;
@@ -373,8 +379,9 @@ impl LogModel {
         Ok(())
     }
 
-    /// What is missing of a producer is the end of what it offered: an offer that was not answered
-    /// took its place when it was made, so none of its later ones can be there without it.
+    /// Checks that each producer has lost only a suffix of its batches. A batch gets its position
+    /// when it is submitted, so a later batch cannot be stored without an earlier one that is still
+    /// unacknowledged.
     fn check_no_holes(&self, end: u64) -> Result<(), LogViolation> {
         let mut last: HashMap<u32, (u64, u64)> = HashMap::new();
         for key in &self.current_run_keys {
@@ -403,14 +410,14 @@ impl LogModel {
     }
 }
 
-/// One reading of a partition from its first offset to its end, batch by batch.
+/// Checks a partition's log against the history, batch by batch from the first offset to the end.
 #[must_use = "`finish` says whether all is there"]
 pub struct LogVerifier<'a> {
     log: &'a mut LogModel,
     context: Violation,
     next: u64,
     last_time: u64,
-    /// Of each producer, the order of the offer that was read last.
+    /// For each producer, the submission index of the batch that was read last.
     last_order_by_producer: HashMap<u32, u64>,
     batches: u64,
 }
@@ -427,15 +434,15 @@ impl<'a> LogVerifier<'a> {
         }
     }
 
-    /// Where the next batch must begin.
+    /// Returns the offset at which the next batch must begin.
     pub fn next_offset(&self) -> u64 {
         self.next
     }
 
-    /// The next batch, as it is stored.
+    /// Checks the next batch, given as its stored bytes.
     ///
     /// # Errors
-    /// It is not what must, or may, be there.
+    /// The history does not allow this batch at this offset.
     pub fn check_batch(&mut self, bytes: &[u8]) -> Result<IdentifiedBatch, Violation> {
         let id = self.log.id;
         self.check(bytes).map_err(|fault| fault.into_violation(id, self.context.clone()))
@@ -463,11 +470,12 @@ impl<'a> LogVerifier<'a> {
         Ok(stored)
     }
 
-    /// Nothing more is served, and the log says that it ends at `end`. From here on, all that was
-    /// read is promised, and what was not read is gone. Answers the number of batches.
+    /// Ends the verification. `end` is the log's end according to the engine. From now on, every
+    /// batch that was read must survive, and all others count as lost. Returns the number of
+    /// batches.
     ///
     /// # Errors
-    /// Something that was promised is missing.
+    /// A guaranteed batch is missing.
     pub fn finish(self, end: u64) -> Result<u64, Violation> {
         let id = self.log.id;
         let fault = match self.next == end {

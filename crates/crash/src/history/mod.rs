@@ -1,23 +1,25 @@
-//! What the judge knows and demands: one data directory through many lives, held to
-//! docs/durability.md. Pure: it is told what was offered, answered and read, and knows no engine.
+//! The checker's model of one data directory across many runs, and the rules of docs/durability.md.
+//! It does not use the engine: the caller reports what was submitted, acknowledged and read.
 //!
-//! | docs/durability.md | here |
+//! | Guarantee in docs/durability.md | Checked by |
 //! | --- | --- |
-//! | `written` survives a kill, `durable` a power cut, with all that precedes it | [`Reading::finish`]: the end |
-//! | what is lost is a suffix, never a batch from the middle | [`Reading::batch`]: offsets are dense, an answered batch is where it was answered; [`Reading::finish`]: no batch of a producer is missing before a later one |
-//! | byte for byte | [`Reading::batch`], by [`Content::identify`] |
-//! | the order of each producer | [`Reading::batch`] |
-//! | times strictly increase, also over lives | [`Reading::batch`], [`History::record`] |
-//! | offsets that were promised are not given away again | [`History::record`] |
-//! | a batch that was refused or lost does not come back | [`Reading::batch`] |
-//! | what an opening serves is durable | [`Reading::finish`] promises it for the next crash |
-//! | polls of `enforce_fsync` topics end at `durable` | [`Event::Served`] promises it |
-//! | a change of the catalog is there as a whole or not at all, and when it was answered it is; stored offsets and the start of a log never go back | [`History::found`] |
+//! | a `written` batch survives a kill and a `durable` one a power cut, with all earlier batches | [`LogVerifier::finish`] checks the log's end |
+//! | only a suffix is lost, never a batch from the middle | [`LogVerifier::check_batch`]: offsets are contiguous, and each acknowledged batch is at its offset; [`LogVerifier::finish`]: no producer's batch is missing before a later one |
+//! | batches are unchanged, byte for byte | [`LogVerifier::check_batch`], using [`Content::identify`] |
+//! | each producer's order is kept | [`LogVerifier::check_batch`] |
+//! | timestamps strictly increase, also across restarts | [`LogVerifier::check_batch`], [`History::record`] |
+//! | guaranteed offsets are not reassigned | [`History::record`] |
+//! | a rejected or lost batch does not reappear | [`LogVerifier::check_batch`] |
+//! | data served after recovery is durable | [`LogVerifier::finish`] requires it to survive the next crash |
+//! | polls of `enforce_fsync` topics end at `durable` | [`Event::Served`] marks the data as durable |
+//! | a catalog change is atomic, and durable once acknowledged; stored offsets and a log's start never move back | [`History::check_snapshot`] |
 //!
-//! A crash is followed by one reading of every partition before anything more is recorded. Or by
-//! [`Event::Recovered`] of each: then the next life goes on, and the reading after it tells what
-//! of both is there.
-//! A history is cheap to clone: several images of one crash are each judged by a clone.
+//! After a crash, every partition must be verified before anything more is recorded. Alternatively,
+//! each partition gets an [`Event::Recovered`]; the next run then continues, and a later
+//! verification covers both runs.
+//!
+//! A history is cheap to clone, so each of several images of one crash can be checked with its own
+//! clone.
 
 mod log;
 mod stream_model;
@@ -40,10 +42,10 @@ pub use log::LogVerifier;
 /// Marks the report of an acknowledged message that was lost.
 pub(crate) const ACKNOWLEDGED: &str = "which was acknowledged";
 
-/// How a life ended.
+/// How a run ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Crash {
-    /// The process died, or ended in order.
+    /// The process died or shut down cleanly.
     Kill,
     /// The power failed.
     PowerCut,
@@ -59,78 +61,79 @@ pub struct History {
     stream_model: StreamModel,
 }
 
-/// A broken promise: what is needed to understand it, and to see it again.
+/// A violated guarantee, with the details needed to understand and reproduce it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Violation {
-    /// Seed of the content.
+    /// The seed of the batch generator.
     pub seed: u64,
-    /// Crashes before it.
+    /// The number of crashes before the violation.
     pub round: u64,
-    /// The partition.
+    /// The affected partition, if any.
     pub partition: Option<PartitionId>,
-    /// The offset.
+    /// The affected offset, if any.
     pub offset: Option<u64>,
-    /// What was promised.
+    /// A description of the expected state.
     pub expected: String,
-    /// What is.
+    /// A description of the actual state.
     pub found: String,
-    /// The command that runs the same again.
+    /// The command that reproduces the run.
     pub replay: String,
 }
 
 impl History {
-    /// Of an empty data directory. `replay` is the command that runs the same again.
+    /// Creates the history of an empty data directory. `replay` is the command that reproduces the
+    /// run.
     pub fn new(content: Content, replay_command: impl Into<String>) -> History {
         let (replay_command, logs, stream_model) =
             (replay_command.into(), BTreeMap::new(), StreamModel::default());
         History { content, replay_command, round: 0, logs, stream_model }
     }
 
-    /// From now on this command runs the same again.
+    /// Sets the command that later violations name for reproducing the run.
     pub fn set_replay_command(&mut self, replay: impl Into<String>) {
         self.replay_command = replay.into();
     }
 
-    /// A partition that may hold something from now on.
+    /// Registers a partition that may be appended to from now on.
     pub fn add_partition(&mut self, id: PartitionId, enforce_fsync: bool) {
         self.logs.entry(id).or_insert_with(|| LogModel::new(id, self.content, enforce_fsync));
     }
 
-    /// The partitions.
+    /// Returns the ids of the registered partitions.
     pub fn partitions(&self) -> Vec<PartitionId> {
         self.logs.keys().copied().collect()
     }
 
-    /// What batches hold.
+    /// Returns the batch generator.
     pub fn content(&self) -> Content {
         self.content
     }
 
-    /// Crashes so far.
+    /// Returns the number of crashes so far.
     pub fn round(&self) -> u64 {
         self.round
     }
 
-    /// Where the log of `id` ends at least, as far as is known, and what a crash may not take.
+    /// Returns the offset after the last batch of `id` that was acknowledged or read.
     pub fn known_end(&self, id: PartitionId) -> u64 {
         self.logs.get(&id).map_or(0, LogModel::known_end)
     }
 
-    /// Takes over what a life has offered and was answered.
+    /// Records all events of a run's ledger.
     ///
     /// # Errors
-    /// An answer that cannot be true beside all others.
+    /// An acknowledgement contradicts the earlier events.
     pub fn record(&mut self, ledger: &Ledger) -> Result<(), Violation> {
         ledger.entries.iter().try_for_each(|entry| self.record_event(&entry.event))
     }
 
-    /// Takes over one event.
+    /// Records one event.
     ///
     /// # Errors
-    /// As [`History::record`].
+    /// The errors of [`History::record`].
     pub fn record_event(&mut self, event: &Event) -> Result<(), Violation> {
         match *event {
-            // What the life before had not made safe may be gone.
+            // The previous run may have been killed, losing anything that was not yet written.
             Event::Opening => {
                 self.stream_model.record_crash(Crash::Kill);
                 Ok(())
@@ -185,26 +188,27 @@ impl History {
         }
     }
 
-    /// An engine was opened and shows this of the stream that is changed. From now on all of it is
-    /// promised.
+    /// Checks a snapshot of the operator's stream that was taken after startup. From now on,
+    /// everything in it must survive.
     ///
     /// # Errors
-    /// It is not what must, or may, be there.
+    /// The snapshot is not a state that the recorded events allow.
     pub fn check_snapshot(&mut self, found: &StreamSnapshot) -> Result<(), Violation> {
         self.update_stream_model(|model| model.check_snapshot(found))
     }
 
-    /// The life is over.
+    /// Records that the current run has ended.
     pub fn record_crash(&mut self, crash: Crash) {
         self.round += 1;
         self.logs.values_mut().for_each(|log| log.record_crash(crash));
         self.stream_model.record_crash(crash);
     }
 
-    /// Begins to read partition `id` after an opening, from its first retained offset `start`.
+    /// Starts verifying partition `id` after a startup. `start` is its first retained offset.
     ///
     /// # Errors
-    /// Nothing of it may be gone from the front, and it is.
+    /// `start` is not 0, although these partitions are never trimmed, or the partition is not
+    /// registered.
     pub fn verify_log(
         &mut self,
         id: PartitionId,
@@ -222,7 +226,7 @@ impl History {
         }
     }
 
-    /// A broken promise that is about no partition.
+    /// Returns a violation that refers to no particular partition.
     pub fn violation(&self, expected: impl fmt::Display, found: impl fmt::Display) -> Violation {
         Violation {
             seed: self.content.seed(),
@@ -235,17 +239,17 @@ impl History {
         }
     }
 
-    /// A key of `producer` that was never offered in any partition of this history: the judge's
-    /// own appends. A life of the process under test has numbers of its own, by `life`.
+    /// Returns a key of `producer` that has not been submitted to any partition, for the checker's
+    /// own appends. The process under test derives its keys from its run number instead.
     pub fn next_key(&self, producer: u32) -> BatchKey {
         let highest =
             self.logs.values().filter_map(|log| log.highest_sequence_number(producer)).max();
         BatchKey { producer, number: highest.map_or(0, |number| number + 1) }
     }
 
-    /// What is known, as the events that tell it to a new history, in another process: what is in
-    /// the logs, durably, and what may be. What is gone is not told, so that the other history takes
-    /// it for something that was never offered.
+    /// Returns events that rebuild this history in another process: the batches that are durably
+    /// stored, and the batches that may be stored. Lost batches are omitted, so the other history
+    /// treats them as never submitted.
     pub fn export_events(&self) -> Vec<Event> {
         let imported = Event::StreamImported(self.stream_model.snapshot());
         self.logs.values().flat_map(LogModel::export_events).chain([imported]).collect()
@@ -281,7 +285,8 @@ impl History {
     }
 }
 
-/// The level that an answer has in a topic: `enforce_fsync` raises it.
+/// Returns the level that an acknowledgement guarantees: always `Durable` in an `enforce_fsync`
+/// topic.
 fn effective_level(enforce_fsync: bool, level: Ack) -> Ack {
     if enforce_fsync { Ack::Durable } else { level }
 }

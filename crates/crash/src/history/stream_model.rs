@@ -1,9 +1,9 @@
-//! The stream whose topics come and go: what must, may and must not be found of it after a crash.
+//! The model of the operator's stream: which states are valid after a crash.
 //!
-//! Its operator does one thing after the other, so the answers are to the first of what was asked,
-//! and a change of the catalog was asked for only when everything before it was answered. What was
-//! not answered may have happened: of the catalog's changes the first so many, and none behind one
-//! that did not; of appends, stored offsets and deleted segments before that, any.
+//! The operator works sequentially, so acknowledgements arrive in request order, and a catalog
+//! change is only requested once all earlier requests are acknowledged. Unacknowledged requests may
+//! have taken effect: any prefix of the catalog changes, and any of the appends, offset stores and
+//! trims before the first catalog change that did not take effect.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -17,17 +17,18 @@ use crate::changes::{
 use crate::content::BatchKey;
 use crate::ledger::Event;
 
-/// A fault and where, if it is somewhere.
+/// A violation and the partition that it concerns, if any.
 pub(super) type StreamViolation = (Option<PartitionId>, LogViolation);
 
-/// What is known of the stream.
+/// Everything that is known about the operator's stream.
 #[derive(Debug, Clone, Default)]
 pub(super) struct StreamModel {
-    /// By what was answered and read.
+    /// The state according to the acknowledgements and the last snapshot.
     topics: Topics,
-    /// What was asked for and not answered, in order.
+    /// The requests that have not been acknowledged, in order.
     unacknowledged: VecDeque<Request>,
-    /// What a crash has left alone since the last reading: what had reached this.
+    /// The level that a batch needed to survive the crashes since the last snapshot, or `None` if
+    /// there was no crash.
     surviving_level: Option<Ack>,
 }
 
@@ -46,32 +47,32 @@ struct TopicModel {
     partitions: Vec<PartitionModel>,
 }
 
-/// A partition in one life: a purge begins another one.
+/// The model of one incarnation of a partition. A purge starts a new one.
 #[derive(Debug, Clone, Default)]
 struct PartitionModel {
     start: u64,
-    /// The log, with the ack that each batch has reached at least.
+    /// The batches in the log, each with the level that it is known to have reached.
     batches: Vec<(BatchLocation, Ack)>,
-    /// The time of its last batch ever.
+    /// The highest timestamp ever assigned in this incarnation.
     max_time: u64,
-    /// What may be behind that, in order.
+    /// The unacknowledged batches that may follow `batches`, in order.
     unacknowledged_keys: Vec<BatchKey>,
-    /// More may be gone from the front.
+    /// Whether an unacknowledged trim may have advanced the start.
     may_be_trimmed: bool,
     offsets: BTreeMap<u32, ConsumerOffset>,
 }
 
-/// What a consumer has stored.
+/// The values that a consumer's stored offset may have.
 #[derive(Debug, Clone, Default)]
 struct ConsumerOffset {
-    /// Durably.
+    /// The last value that was stored durably.
     durable: Option<u64>,
-    /// And since then.
+    /// The values stored since then, any of which may have survived a crash.
     later_values: Vec<Option<u64>>,
 }
 
 impl StreamModel {
-    /// Takes over an event of this stream.
+    /// Records an event of the operator's stream.
     pub(super) fn record_event(&mut self, event: &Event) -> Result<(), StreamViolation> {
         match event {
             Event::Changing(change) => {
@@ -94,7 +95,7 @@ impl StreamModel {
                 let level = effective_level(topic, level);
                 part.record_ack(key, *appended, level).map_err(|fault| (Some(partition), fault))
             }
-            // It stays in doubt.
+            // The append may or may not be stored, so it stays in `unacknowledged`.
             Event::Failed { .. } => Ok(()),
             other => Err((None, LogViolation::new("a valid operator entry", format!("{other:?}")))),
         }
@@ -113,7 +114,7 @@ impl StreamModel {
         }
     }
 
-    /// The engine was closed in order: everything that was answered is durable.
+    /// After a clean shutdown, everything that was acknowledged is durable.
     pub(super) fn record_clean_shutdown(&mut self) {
         let topics = self.topics.values_mut();
         for part in topics.flat_map(|topic| &mut topic.partitions) {
@@ -132,7 +133,7 @@ impl StreamModel {
         self.surviving_level = self.surviving_level.max(Some(kept));
     }
 
-    /// This is how it is, whatever was known before.
+    /// Replaces the model's state with the snapshot, without checking it.
     pub(super) fn import_snapshot(&mut self, found: &StreamSnapshot) {
         *self = StreamModel::default();
         for (id, TopicSnapshot { name, enforce_fsync, partitions }) in &found.topics {
@@ -143,7 +144,7 @@ impl StreamModel {
         self.adopt_snapshot(found);
     }
 
-    /// All that is known to be there, for [`World::told`].
+    /// Returns the known state, in the form that [`StreamModel::import_snapshot`] takes.
     pub(super) fn snapshot(&self) -> StreamSnapshot {
         let part = |part: &PartitionModel| PartitionSnapshot {
             start: part.start,
@@ -169,8 +170,8 @@ impl StreamModel {
         StreamSnapshot { topics: self.topics.iter().map(topic).collect() }
     }
 
-    /// An engine was opened and shows this. From now on all of it is promised, and what is not in
-    /// it is gone for good.
+    /// Checks a snapshot taken after startup. From now on, everything in it must survive, and
+    /// anything absent from it must not reappear.
     pub(super) fn check_snapshot(&mut self, found: &StreamSnapshot) -> Result<(), StreamViolation> {
         let changes =
             self.unacknowledged.iter().filter(|request| request.is_catalog_change()).count();
@@ -183,7 +184,7 @@ impl StreamModel {
                     self.adopt_snapshot(found);
                     return Ok(());
                 }
-                // The reason is told of the world that is most alike.
+                // Report the closest candidate: prefer one that differs only within a partition.
                 Err((partition_id, fault)) => {
                     if violation.as_ref().is_none_or(|(at, _): &StreamViolation| at.is_none()) {
                         violation = Some((partition_id, fault));
@@ -194,7 +195,8 @@ impl StreamModel {
         Err(violation.expect("there is one world at least"))
     }
 
-    /// The world where so many of the catalog's changes that were not answered have happened.
+    /// Returns the state that results if the first `changes` unacknowledged catalog changes took
+    /// effect.
     fn candidate_state(&self, mut changes: usize) -> Result<Topics, StreamViolation> {
         let mut topics = self.topics.clone();
         for request in &self.unacknowledged {
@@ -245,7 +247,7 @@ impl StreamModel {
         Ok(())
     }
 
-    /// What was found is what is known.
+    /// Makes a snapshot that has passed the checks the new known state.
     fn adopt_snapshot(&mut self, found: &StreamSnapshot) {
         for (id, observed) in &found.topics {
             let topic = self.topics.get_mut(id).expect("it fits");
@@ -264,7 +266,7 @@ impl Request {
     }
 }
 
-/// Whether the partition's topic enforces syncs, and the partition.
+/// Returns the topic's `enforce_fsync` option and the partition's model.
 fn find_partition(
     topics: &mut Topics,
     id: PartitionId,
@@ -277,8 +279,9 @@ fn find_partition(
     Ok((sync, part))
 }
 
-/// Does `change`. `answered`: it has happened, and this was the new start of a log; otherwise what
-/// is no change of the catalog may have happened.
+/// Applies `change` to the model. `acked_start` is set if the change was acknowledged, and for a
+/// trim holds the log's new start. An unacknowledged offset store or trim is only recorded as
+/// possible.
 fn apply(
     topics: &mut Topics,
     change: &Change,
@@ -372,7 +375,7 @@ impl PartitionModel {
         Ok(())
     }
 
-    /// Everything below `start` was deleted.
+    /// Checks and records an acknowledged trim that deleted everything below `start`.
     fn record_trim(&mut self, start: u64) -> Result<(), LogViolation> {
         self.check_start(start, start)?;
         let lowest = self.offsets.values().filter_map(ConsumerOffset::latest).min();
@@ -385,7 +388,7 @@ impl PartitionModel {
         Ok(())
     }
 
-    /// A log begins with a batch, and never goes back.
+    /// Checks that `start` is at a batch boundary, and has not moved back.
     fn check_start(&self, start: u64, end: u64) -> Result<(), LogViolation> {
         let known = self.batches.iter().any(|(batch, _)| batch.base == start);
         match start >= self.start && (known || start == end) {
@@ -397,8 +400,8 @@ impl PartitionModel {
         }
     }
 
-    /// Holds what is shown against what must be there after a crash that kept what had reached
-    /// `kept_from`; without one, everything.
+    /// Checks a partition's snapshot against the model. Batches that had reached `surviving_level`
+    /// must be present; if it is `None`, all must be.
     fn check_snapshot(
         &self,
         observed: &PartitionSnapshot,
@@ -409,7 +412,7 @@ impl PartitionModel {
         let first = observed.batches.first();
         let begins = first
             .and_then(|first| self.unacknowledged_keys.iter().position(|key| *key == first.key));
-        // All that was answered may be gone from the front, and some of what was not.
+        // A trim may have deleted all acknowledged batches, and some unacknowledged ones too.
         let gone = begins.filter(|_| self.may_be_trimmed && known.is_empty()).unwrap_or(0);
         if observed.start != self.start {
             if !self.may_be_trimmed {
@@ -451,8 +454,8 @@ impl PartitionModel {
         self.check_consumer_offsets(observed, surviving_level.is_some())
     }
 
-    /// Each consumer has what it stored durably, or something since; put down to the last message
-    /// that there is.
+    /// Checks that each consumer's offset is its last durable value or a later one, clamped to the
+    /// log's last message.
     fn check_consumer_offsets(
         &self,
         observed: &PartitionSnapshot,

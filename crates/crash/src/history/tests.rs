@@ -1,5 +1,5 @@
-//! Histories that lie, each in one way, and the judge finds each. Beside every lie stands the truth
-//! that it departs from, which is accepted.
+//! Each test simulates an engine that violates one guarantee, and checks that the history detects
+//! it. Many also check that the corresponding correct behaviour is accepted.
 
 use corelog::Appended;
 
@@ -10,7 +10,7 @@ const PLAIN: PartitionId = PartitionId::new(0, 0, 0);
 const FSYNC: PartitionId = PartitionId::new(0, 1, 0);
 const CONTENT: fn() -> Content = || Content::new(5);
 
-/// A log as an engine would keep it, and the history that is told about it.
+/// A simulated log, and the history that records its events.
 #[derive(Clone)]
 struct Fixture {
     history: History,
@@ -21,7 +21,7 @@ struct Fixture {
     time: u64,
 }
 
-/// The `nth` batch of producer 0.
+/// Returns the key of the `nth` batch of producer 0.
 fn key(nth: u32) -> BatchKey {
     BatchKey::new(0, 0, nth)
 }
@@ -50,7 +50,8 @@ impl Fixture {
         self.history.record_event(&Event::Offered { partition, key, level }).expect("it is new");
     }
 
-    /// Stores the batch at the end; what would be answered.
+    /// Stores the batch at the log's end, and returns the acknowledgement that an engine would
+    /// give.
     fn store(&mut self, key: BatchKey) -> Appended {
         let sent = CONTENT().batch(self.id, key);
         let (base_offset, base_timestamp) = (self.next, self.time);
@@ -66,7 +67,7 @@ impl Fixture {
         self.history.record_event(&Event::Acked { partition, key, level, appended })
     }
 
-    /// Offers, stores and answers producer 0's batches.
+    /// Submits, stores and acknowledges the given batches of producer 0.
     fn append(&mut self, nths: std::ops::Range<u32>, level: Ack) {
         for nth in nths {
             self.submit(key(nth), level);
@@ -75,7 +76,7 @@ impl Fixture {
         }
     }
 
-    /// The last `count` batches are gone.
+    /// Removes the last `count` batches from the log.
     fn lose_last(&mut self, count: usize) {
         for lost in self.stored.split_off(self.stored.len() - count).iter().rev() {
             let header = corelog_format::BatchHeader::parse(lost).expect("it was stamped");
@@ -96,7 +97,7 @@ impl Fixture {
         self.verify()
     }
 
-    /// The reading fails, at this offset, and says these words.
+    /// Asserts that `result` is a violation at `offset` whose message contains `words`.
     #[track_caller]
     fn assert_violation(result: Result<u64, Violation>, offset: u64, words: &str) {
         let violation = result.expect_err("it is a lie");
@@ -111,10 +112,10 @@ fn a_kill_may_lose_a_suffix_that_was_not_acknowledged_as_written() {
         let mut fixture = Fixture::new(PLAIN);
         fixture.append(0..2, Ack::Written);
         fixture.append(2..4, Ack::Appended);
-        // Offered, stored, and the answer was cut off.
+        // Submitted and stored, but the kill prevented the acknowledgement.
         fixture.submit(key(4), Ack::Durable);
         fixture.store(key(4));
-        // Offered only.
+        // Submitted but not stored.
         fixture.submit(key(5), Ack::Durable);
         fixture.lose_last(lost);
         assert_eq!(fixture.verify_after(Crash::Kill), Ok(5 - lost as u64));
@@ -265,7 +266,7 @@ fn serving_less_than_the_reported_log_end_is_a_violation() {
     Fixture::assert_violation(fixture.verify_after(Crash::Kill), end, "more batches");
 }
 
-/// Offsets are dense, but a batch that took its place before another one is not there.
+/// The offsets are contiguous, but a batch that was submitted before a stored one is missing.
 #[test]
 fn a_hole_in_a_producers_batches_is_a_violation_unless_the_append_failed() {
     let mut fixture = Fixture::new(PLAIN);
@@ -274,7 +275,7 @@ fn a_hole_in_a_producers_batches_is_a_violation_unless_the_append_failed() {
     fixture.store(key(1));
     Fixture::assert_violation(fixture.verify_after(Crash::Kill), 0, "from the middle");
 
-    // One that failed leaves no hole.
+    // A failed append may be missing from the middle.
     let mut fixture = Fixture::new(PLAIN);
     fixture.submit(key(0), Ack::Written);
     let failed = Event::Failed { partition: PLAIN, key: key(0) };
@@ -309,7 +310,7 @@ fn a_stored_rejected_batch_is_a_violation_unless_it_was_resubmitted() {
     fixture.store(key(0));
     Fixture::assert_violation(fixture.verify_after(Crash::Kill), 0, "rejected or lost");
 
-    // Offered again it may be.
+    // A rejected batch may be stored if it is submitted again.
     let mut fixture = Fixture::new(PLAIN);
     fixture.submit(key(0), Ack::Written);
     fixture.history.record_event(&refused).expect("it was offered");
@@ -329,7 +330,8 @@ fn a_lost_batch_that_reappears_is_a_violation() {
     Fixture::assert_violation(fixture.verify_after(Crash::Kill), end, "rejected or lost");
 }
 
-/// Two lives without a reading between them: the second one's opening says what the first one left.
+/// Two runs without a verification between them: the second run's `Recovered` event gives the log's
+/// end after the first.
 #[test]
 fn guarantees_are_checked_across_two_runs_without_a_read_between_them() {
     let opened = |lost: usize| {
@@ -351,7 +353,7 @@ fn guarantees_are_checked_across_two_runs_without_a_read_between_them() {
     }
     let (recovered, fixture) = opened(3);
     Fixture::assert_violation(recovered.map(|()| 0), fixture.next, "which was acknowledged");
-    // What the first crash took comes back behind the second life's batches.
+    // A batch lost in the first crash reappears after the second run's batches.
     for (lost, nth) in [(2, 2), (1, 3)] {
         let (_, mut fixture) = opened(lost);
         fixture.time = 200;
@@ -364,7 +366,7 @@ fn guarantees_are_checked_across_two_runs_without_a_read_between_them() {
             "although it was lost in a crash",
         );
     }
-    // And what the second opening showed is lost.
+    // A batch that survived the first crash is lost in the second.
     let (_, mut fixture) = opened(0);
     fixture.lose_last(1);
     let end = fixture.next;
@@ -406,7 +408,8 @@ fn an_untrimmed_log_starting_above_zero_is_a_violation() {
     assert_eq!(violation.offset, Some(0));
 }
 
-/// Another process may judge the next crash: it knows what is there, and nothing that is gone.
+/// Another process may check the next crash. Its history must know the stored batches, but not the
+/// lost ones.
 #[test]
 fn a_history_rebuilt_from_exported_events_enforces_the_same_guarantees() {
     let mut fixture = Fixture::new(PLAIN);

@@ -1,10 +1,12 @@
-//! Many rounds of a running engine on a disk that misbehaves at random times, from a seed.
+//! Runs an engine for many rounds on a disk that injects random faults, generated from a seed.
 //!
-//! A round is one data directory and some lives of an engine. In each, producers and consumers of
-//! every partition go on through trouble and calm, by turns; some openings and some closes are in
-//! trouble, too. What is demanded: nothing acknowledged is lost, nothing hangs when the trouble has
-//! ended, appends of all levels and polls go on again by themselves or after reopening, nothing
-//! panics, and errors say what the system said and what to do.
+//! A round is one data directory and a few runs of an engine. In each run, every partition's
+//! producer and consumer work through alternating faulty and healthy periods. Some startups and
+//! shutdowns have faults too. The requirements are:
+//!
+//! - Nothing acknowledged is lost, and nothing panics.
+//! - Once the faults end, polls and appends of all levels resume, by themselves or after reopening.
+//! - Error messages name the OS error and a remedy.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -28,57 +30,57 @@ use crate::history::{Crash, History};
 use crate::runtime;
 use crate::setup::{JournalStats, Setup, journal_content};
 
-/// Calm that is not back so long after the trouble's end never comes.
+/// How long the traffic may take to resume after the faults end.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(30);
-/// A round takes a few seconds; one that takes so long hangs.
+/// A round takes a few seconds. After this long it is considered hung.
 const ROUND_TIMEOUT: Duration = Duration::from_secs(240);
-/// What an error tells one to do.
+/// Words that show that an error message suggests a remedy.
 const REMEDY_WORDS: &[&str] = &["retry", "reopen", "again"];
 
 type Histories = Vec<(PartitionId, History)>;
 
-/// What is to be run.
+/// The configuration of a fault-injection campaign.
 #[derive(Debug, Clone)]
 pub struct Campaign {
-    /// Where the disk is mounted (`point`), its files are (`backing`) and what was done in a round is
-    /// said (`log`). All is left when a promise was broken, or when the round hangs.
+    /// The directory for the mount point (`point`), the disk's files (`backing`) and the round's
+    /// log (`log`). They are kept after a violation or a hang.
     pub dir: PathBuf,
-    /// Seed of the first round; each next one has the next seed.
+    /// The seed of the first round. It is incremented for each further round.
     pub seed: u64,
-    /// Rounds at most.
+    /// The maximum number of rounds.
     pub rounds: u64,
-    /// No round begins after this.
+    /// No round begins after this time.
     pub deadline: Option<Instant>,
-    /// Use journals, and draw each life's [`Setup`].
+    /// Whether to use journals, and a random [`Setup`] for each run.
     pub journal: bool,
 }
 
-/// What a campaign has done.
+/// The statistics of a campaign.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Summary {
-    /// Rounds.
+    /// The number of completed rounds.
     pub rounds: u64,
-    /// Times of trouble under a running engine.
+    /// The number of fault periods while an engine was running.
     pub fault_periods: u64,
-    /// Those of an opening, and of a close.
+    /// The number of fault periods during a startup or shutdown.
     pub faulty_startups_and_shutdowns: u64,
-    /// Operations that a rule was applied to.
+    /// The number of file operations that a fault rule was applied to.
     pub affected_ops: u64,
     /// Appends that were acknowledged.
     pub acked: u64,
-    /// Appends that were refused: nothing was stored.
+    /// Appends that were rejected without storing anything.
     pub refused: u64,
-    /// Appends that were answered `Poisoned`.
+    /// Appends that failed with `Poisoned`.
     pub poisoned: u64,
-    /// Partitions that were reopened, and read.
+    /// Partitions that were reopened and verified.
     pub reopened: u64,
-    /// Polls that were answered with an error of the device.
+    /// Polls that failed with an I/O error.
     pub poll_errors: u64,
-    /// Openings of an engine that were refused, clearly.
+    /// Engine startups that failed with a message that names an injected error.
     pub failed_startups: u64,
     /// How much the journals were used.
     pub journal: JournalStats,
-    /// The `hits` that were operations on a journal.
+    /// How many of `affected_ops` were operations on a journal.
     pub affected_journal_ops: u64,
 }
 
@@ -88,17 +90,17 @@ pub struct Summary {
 pub struct Failure {
     replay_command: String,
     message: String,
-    /// What was done in this round, a line each.
+    /// The round's log, with one line per step.
     log: String,
-    /// The engine is to blame, not the machine.
+    /// Whether the engine violated a guarantee, as opposed to a failure of the harness.
     is_violation: bool,
 }
 
 impl Campaign {
-    /// Runs it.
+    /// Runs the campaign and returns its statistics.
     ///
     /// # Errors
-    /// The first [`Failure`], with what was done before.
+    /// The first [`Failure`]. The statistics cover the work up to it.
     pub fn run(&self) -> (Summary, Result<(), Failure>) {
         let mut summary = Summary::default();
         for seed in self.seed.. {
@@ -155,7 +157,7 @@ impl Campaign {
     }
 }
 
-/// An empty directory.
+/// Creates `dir` empty, removing any previous contents.
 fn recreate_dir(dir: &Path) -> io::Result<()> {
     match fs::remove_dir_all(dir) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
@@ -163,19 +165,20 @@ fn recreate_dir(dir: &Path) -> io::Result<()> {
     }
 }
 
-/// One data directory.
+/// The state of one round, which uses one data directory.
 struct Round<'a> {
     disk: &'a Disk,
     dir: &'a Path,
     seed: u64,
     random: Rng,
     journal: bool,
-    /// How the engine of this life is opened.
+    /// How the engine is opened in the current run.
     setup: Setup,
     opened_during_faults: bool,
-    /// What was done, for the report: also where the round hangs.
+    /// The steps of the round, for the failure report. It is a file so that it is also available
+    /// after a hang.
     log: fs::File,
-    /// The system's errors that were answered: those that messages may name.
+    /// The texts of the OS errors injected so far, which the engine's error messages may name.
     injected_errors: BTreeSet<String>,
 }
 
@@ -211,7 +214,7 @@ impl<'a> Round<'a> {
         for run_number in 0..self.random.between(1, 3) as u32 {
             known = self.run_engine(run_number, known, summary)?;
         }
-        // In the end nothing is wrong, so nothing may be.
+        // The last run has no faults, so everything in it must succeed.
         let engine = self.open(false, &known, summary)?;
         self.verify_recovery(&engine, &mut known)?;
         engine.close_blocking().map_err(|error| format!("the last close: {error}"))
@@ -243,7 +246,7 @@ impl<'a> Round<'a> {
             summary.add(counts);
             done = done.and_then(|()| self.check_error_messages(&counters.messages()));
         }
-        // A pair that ended early knows why.
+        // Report the traffic's error first: a worker that stopped early has the root cause.
         let stopped = running.traffic.stop();
         let known = stopped.map_err(|violation| violation.to_string())?;
         done?;
@@ -264,7 +267,7 @@ impl<'a> Round<'a> {
         }
     }
 
-    /// A time of trouble, until everything goes on.
+    /// Injects faults for a while, then waits until all traffic has resumed.
     fn run_fault_period(
         &mut self,
         running: &RunningTraffic,
@@ -289,11 +292,12 @@ impl<'a> Round<'a> {
     }
 
     fn write_log(&mut self, what: String) {
-        // Without it a failure is told all the same.
+        // Ignore write errors: a failure is reported even without the log.
         let _ = writeln!(self.log, "  {what}");
     }
 
-    /// Opens the engine; first, where it is to be, in trouble, which may keep it from opening.
+    /// Opens the engine. With `with_faults`, the first attempt runs under faults, and is repeated
+    /// without them if it fails.
     fn open(
         &mut self,
         with_faults: bool,
@@ -320,7 +324,7 @@ impl<'a> Round<'a> {
             summary.faulty_startups_and_shutdowns += 1;
             let opened = builder.clone().open();
             if let (Ok(engine), true) = (&opened, self.setup.lazy) {
-                // The first request opens a partition; `recover` judges the outcome.
+                // The first request opens a partition. `verify_recovery` checks the outcome.
                 known.iter().for_each(|(id, _)| drop(engine.client().watermarks_blocking(*id)));
             }
             self.disk.end();
@@ -341,7 +345,8 @@ impl<'a> Round<'a> {
         Ok(counted(engine, summary))
     }
 
-    /// Everything that was promised is there, now or after reopening what trouble kept closed.
+    /// Reopens the partitions that faults left closed or read-only, then checks that all guaranteed
+    /// data is present.
     fn verify_recovery(&self, engine: &Engine, known: &mut Histories) -> Result<(), String> {
         let client = engine.client();
         let drained = |id| {
@@ -367,7 +372,7 @@ impl<'a> Round<'a> {
                 reopen(*id)?;
             }
         }
-        // A lazy startup has no reports, so each partition is asked.
+        // A lazy startup has no reports, so query each partition.
         for (id, _) in known.iter().filter(|_| self.setup.lazy && self.opened_during_faults) {
             let has_failed =
                 matches!(client.watermarks_blocking(*id), Err(PollError::PartitionFailed(_)));
@@ -383,7 +388,7 @@ impl<'a> Round<'a> {
         damage::take_reported().map_or(Ok(()), damaged)
     }
 
-    /// Closes the engine, now and then in trouble: then it may say that its end is not in order.
+    /// Closes the engine, sometimes under faults. In that case the close may return an error.
     fn close(&mut self, engine: Engine, summary: &mut Summary) -> Result<(), String> {
         let fails_drains = self.setup.journal_bytes.is_some() && self.random.once_in(2);
         if !fails_drains && !self.random.once_in(3) {
@@ -408,7 +413,7 @@ impl<'a> Round<'a> {
         })
     }
 
-    /// Each message says what the system said, or that too much was asked, and what to do.
+    /// Checks that each message names an injected error or an overload, and suggests a remedy.
     fn check_error_messages(&self, messages: &[String]) -> Result<(), String> {
         for text in messages {
             let is_named = self.injected_errors.iter().any(|known| text.contains(known.as_str()));
@@ -421,7 +426,7 @@ impl<'a> Round<'a> {
     }
 }
 
-/// An engine's traffic.
+/// The traffic of a running engine, with each partition's counters.
 struct RunningTraffic {
     traffic: Traffic,
     counters: Vec<(PartitionId, Arc<TrafficCounters>)>,
@@ -438,7 +443,8 @@ impl RunningTraffic {
         self.counters.iter().map(|(_, counters)| counters.counts()).collect()
     }
 
-    /// Every pair appends at all levels and polls, since `then`.
+    /// Waits until every partition has served polls and acknowledged appends of all levels since
+    /// the counts in `then`.
     fn wait_for_progress(&self, then: &[Counts]) -> Result<(), String> {
         let deadline = Instant::now() + PROGRESS_TIMEOUT;
         loop {
@@ -510,7 +516,7 @@ impl Failure {
         Failure { replay_command, message, log: String::new(), is_violation: false }
     }
 
-    /// Whether the engine is to blame.
+    /// Whether the engine violated a guarantee, as opposed to a failure of the harness.
     pub fn is_violation(&self) -> bool {
         self.is_violation
     }

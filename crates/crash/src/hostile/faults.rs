@@ -1,4 +1,5 @@
-//! Trouble drawn from a seed: which operations are answered how, for how long.
+//! Generates random fault periods from a seed: which operations fail, hang or slow down, and for
+//! how long.
 
 use std::fmt;
 use std::time::Duration;
@@ -8,16 +9,16 @@ use corelog_io::sim::Rng;
 use super::fixture::PARTITIONS;
 use super::{Answer, Kind, Op, Rule, When};
 
-/// Rules that hold together for a while.
+/// A set of fault rules that are active together for some time.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct FaultPeriod {
     pub(super) rules: Vec<Rule>,
     pub(super) duration: Duration,
-    /// Poisoned partitions are reopened while it lasts, not only behind it.
+    /// Whether poisoned partitions are reopened during the period, and not only after it.
     pub(super) allows_reopen: bool,
 }
 
-/// What can be answered with which errors. `Kind::Other` stands for all kinds.
+/// The errors that can be injected, by operation and file kind. `Kind::Other` means all kinds.
 const INJECTABLE_ERRORS: &[(Op, Kind, &[i32])] = {
     use libc::{EACCES, EAGAIN, EDQUOT, EINTR, EIO, EMFILE, ENFILE, ENOSPC, EROFS};
     &[
@@ -45,8 +46,9 @@ const INJECTABLE_ERRORS: &[(Op, Kind, &[i32])] = {
     ]
 };
 
-/// What may hang until the trouble ends. FUSE keeps the inode's lock for syncs and allocations of a
-/// log, so that a whole shard would wait: see docs/testing.md.
+/// The operations that may hang until the fault period ends. Syncs and allocations of a log are
+/// excluded, because FUSE holds the inode's lock during them, which would block a whole shard. See
+/// docs/testing.md.
 const INJECTABLE_HANGS: &[(Op, Kind)] = &[
     (Op::Write, Kind::Log),
     (Op::Read, Kind::Log),
@@ -55,12 +57,12 @@ const INJECTABLE_HANGS: &[(Op, Kind)] = &[
     (Op::Write, Kind::Manifest),
 ];
 
-/// The errors of a journal that is in use.
+/// The errors that can be injected into a journal that is in use.
 const JOURNAL_ERRORS: &[(Op, i32)] = {
     use libc::{EIO, ENOSPC, EROFS};
     &[(Op::Write, EIO), (Op::Write, ENOSPC), (Op::Write, EROFS), (Op::Fdatasync, EIO)]
 };
-/// The errors of a startup that removes the old journals and creates new ones.
+/// The errors that can be injected while a startup removes the old journals and creates new ones.
 const JOURNAL_REPLACEMENT_ERRORS: &[(Op, i32)] = {
     use libc::{EIO, ENOSPC};
     &[(Op::Unlink, EIO), (Op::Create, ENOSPC), (Op::Allocate, ENOSPC), (Op::Write, EIO)]
@@ -68,7 +70,8 @@ const JOURNAL_REPLACEMENT_ERRORS: &[(Op, i32)] = {
 /// Longer than a full journal waits for a drain.
 const JOURNAL_STALL_DURATION: Duration = Duration::from_millis(4_500);
 
-/// A running engine's, if it has journals: half of the time they are affected too.
+/// Generates faults for a running engine with journals. Half of the periods affect the journals
+/// too.
 pub(super) fn while_running_with_journal(random: &mut Rng) -> FaultPeriod {
     let mut period = while_running(random);
     let (op, errno) = random.pick(JOURNAL_ERRORS);
@@ -98,7 +101,7 @@ pub(super) fn failing_drains(random: &mut Rng) -> FaultPeriod {
     FaultPeriod { rules, duration: Duration::from_millis(300), allows_reopen: false }
 }
 
-/// An opening's, if there may be journals to replay and replace.
+/// Generates faults for a startup that may have journals to replay and replace.
 pub(super) fn at_startup_with_journal(random: &mut Rng) -> FaultPeriod {
     let mut period = if random.once_in(3) { failing_drains(random) } else { at_startup(random) };
     if random.once_in(3) {
@@ -108,18 +111,20 @@ pub(super) fn at_startup_with_journal(random: &mut Rng) -> FaultPeriod {
     period
 }
 
-/// A running engine's.
+/// Generates faults for a running engine.
 pub(super) fn while_running(random: &mut Rng) -> FaultPeriod {
     let count = random.pick(&[1, 1, 1, 2, 2, 3, 4]);
     let rules: Vec<Rule> = (0..count).map(|_| random_rule(random)).collect();
     let duration = Duration::from_millis(random.pick(&[1, 10, 50, 200, 500, 1_500]));
-    // What a recovery cannot read it keeps, and goes on behind it: then offsets are not dense.
+    // Do not reopen under faults that hide data: recovery would keep the unreadable data and
+    // continue after it, leaving an offset gap.
     let hides_data = |rule: &Rule| matches!(rule.op, Op::Read | Op::Open | Op::List | Op::Lookup);
     let allows_reopen = random.once_in(2) && !rules.iter().any(hides_data);
     FaultPeriod { rules, duration, allows_reopen }
 }
 
-/// An opening's: everything but what would hide data, which is answered by damage that is named.
+/// Generates faults for a startup. It omits hangs, and faults that hide data, which recovery would
+/// report as damage.
 pub(super) fn at_startup(random: &mut Rng) -> FaultPeriod {
     loop {
         let mut period = while_running(random);

@@ -1,4 +1,5 @@
-//! What runs on a hostile disk: two shards, two topics of three partitions, small segments.
+//! The engine that runs on a faulty disk: two shards, two topics of three partitions, and small
+//! segments.
 
 use std::path::Path;
 
@@ -8,27 +9,27 @@ use corelog::{Client, Engine, EngineBuilder, Limits, PartitionId, TopicConfig};
 use crate::content::Content;
 use crate::history::History;
 
-/// Partitions of each topic: of two shards, one has the first and the third.
+/// The number of partitions per topic. The first and the third belong to the same shard.
 pub const PARTITIONS: u32 = 3;
-/// The topic without `enforce_fsync`.
+/// The id of the topic without `enforce_fsync`.
 pub const PLAIN_TOPIC: u32 = 0;
-/// The topic with it.
+/// The id of the topic with `enforce_fsync`.
 pub const FSYNC_TOPIC: u32 = 1;
 
-/// Limits of which many fit on a machine.
+/// Returns limits small enough for many engines to run on one machine.
 #[must_use]
 pub fn limits() -> Limits {
-    // One thread for file operations: what hangs in it must not hold up the others.
+    // Use a single file thread, to test that one hung operation does not block the others.
     Limits { file_threads: 1, ..crate::checker::small_limits() }
 }
 
-/// Two shards.
+/// Returns a builder for an engine with two shards.
 pub fn builder(dir: &Path) -> EngineBuilder {
     let builder = Engine::builder(dir).runtime(crate::runtime::chosen());
     builder.shards(2).pin(false).huge_pages(false).limits(limits())
 }
 
-/// Histories of empty partitions.
+/// Returns an empty history for each partition.
 #[must_use]
 pub fn histories(seed: u64, replay: &str) -> Vec<(PartitionId, History)> {
     histories_with_content(Content::new(seed).bytes_max(100 << 10), replay)
@@ -50,10 +51,10 @@ pub(super) fn histories_with_content(
     histories
 }
 
-/// Both topics, with the smallest segments, where they are not there yet.
+/// Creates both topics with the smallest segment size, unless they exist.
 ///
 /// # Errors
-/// The engine's.
+/// The engine's error if a creation fails.
 pub fn create_topics(client: &Client) -> Result<(), ChangeError> {
     for topic in [PLAIN_TOPIC, FSYNC_TOPIC] {
         let config = TopicConfig {

@@ -1,11 +1,11 @@
-//! Disks that misbehave on demand, under an engine that runs.
+//! Runs an engine on a FUSE disk that injects I/O faults on demand.
 //!
-//! | file | holds |
+//! | file | contents |
 //! | --- | --- |
-//! | `traffic` | producers and consumers that go on under all that, and judge every answer |
-//! | `stage` | the engine and its topics |
-//! | `trouble` | rules and their times, drawn from a seed |
-//! | `campaign` | a running engine, trouble, calm, and what must be true in each |
+//! | `traffic` | producers and consumers that keep running during faults, and check every response |
+//! | `fixture` | the engine and its topics |
+//! | `faults` | fault rules and their durations, generated from a seed |
+//! | `campaign` | alternates faulty and healthy periods, and checks the guarantees in each |
 
 mod campaign;
 mod faults;

@@ -1,5 +1,5 @@
-//! Producers and consumers that go on whatever the disk does: a pair for each partition, which
-//! judges every answer and counts them, so that a test can wait for what it expects.
+//! A producer and a consumer for each partition, which keep running during disk faults. They check
+//! and count every response, so that a test can wait for the outcome that it expects.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -15,16 +15,16 @@ use crate::content::{BatchKey, Content};
 use crate::history::{Crash, History, Violation};
 use crate::ledger::Event;
 
-/// Appends of a producer that are not answered yet.
+/// The maximum number of unacknowledged appends per producer.
 const MAX_IN_FLIGHT: usize = 3;
 const LEVELS: [Ack; 3] = [Ack::Appended, Ack::Written, Ack::Durable];
-/// After a refusal, or an answer that there is nothing more to read.
+/// The pause after an error or an empty poll.
 const RETRY_DELAY: Duration = Duration::from_millis(2);
 
-/// Longer than any trouble and the retry of a drain after it.
+/// Longer than any fault period plus the retry of a drain after it.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// What a pair has seen, counted.
+/// The live counters and error messages of one partition's producer and consumer.
 #[derive(Debug, Default)]
 pub struct TrafficCounters {
     acked: [AtomicU64; 3],
@@ -37,27 +37,27 @@ pub struct TrafficCounters {
     messages: Mutex<Vec<String>>,
 }
 
-/// The counts of a moment.
+/// A snapshot of one partition's traffic counters.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Counts {
     /// Appends that were acknowledged, by level.
     pub acked: [u64; 3],
-    /// Appends that were refused: nothing was stored.
+    /// Appends that were rejected without storing anything.
     pub refused: u64,
-    /// Appends that were answered `Poisoned`.
+    /// Appends that failed with `Poisoned`.
     pub poisoned: u64,
-    /// Times the partition was reopened and everything was read again.
+    /// How often the partition was reopened and verified.
     pub reopened: u64,
-    /// Batches that reopening took from the journal.
+    /// Batches replayed from the journal when the partition was reopened.
     pub replayed: u64,
-    /// Polls that served something.
+    /// Polls that returned messages.
     pub polls: u64,
-    /// Polls that were answered with an error of the device.
+    /// Polls that failed with an I/O error.
     pub poll_errors: u64,
 }
 
 impl Counts {
-    /// What was seen since `then`.
+    /// Returns the increase of each count since `then`.
     #[must_use]
     pub fn since(&self, then: &Counts) -> Counts {
         Counts {
@@ -71,7 +71,7 @@ impl Counts {
         }
     }
 
-    /// Appends of all levels went on, so many times at least, and polls.
+    /// Whether at least `times` polls, and `times` appends of each level, have succeeded.
     #[must_use]
     pub fn shows_progress(&self, times: u64) -> bool {
         self.acked.iter().all(|acked| *acked >= times) && self.polls >= times
@@ -79,7 +79,7 @@ impl Counts {
 }
 
 impl TrafficCounters {
-    /// The counts now.
+    /// Returns the current counts.
     pub fn counts(&self) -> Counts {
         let of = |count: &AtomicU64| count.load(Ordering::Relaxed);
         Counts {
@@ -93,7 +93,8 @@ impl TrafficCounters {
         }
     }
 
-    /// The message of each kind of error, once for each text without its numbers.
+    /// Returns the distinct error messages seen so far. Messages that differ only in their numbers
+    /// count as one.
     pub fn messages(&self) -> Vec<String> {
         locked(&self.messages).clone()
     }
@@ -115,19 +116,19 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// What a pair shares.
+/// The state shared by one partition's producer and consumer threads.
 struct PartitionWorkers {
     client: Client,
     id: PartitionId,
     content: Content,
     counters: Arc<TrafficCounters>,
     history: Mutex<History>,
-    /// A poisoned partition may be reopened now.
+    /// Whether the producer may reopen the partition if it is poisoned.
     is_reopen_allowed: Arc<AtomicBool>,
     should_stop: Arc<AtomicBool>,
 }
 
-/// A producer and a consumer of each partition, running.
+/// A running producer and consumer for each partition.
 pub struct Traffic {
     workers: Vec<Arc<PartitionWorkers>>,
     threads: Vec<JoinHandle<Result<(), Violation>>>,
@@ -136,7 +137,8 @@ pub struct Traffic {
 }
 
 impl Traffic {
-    /// Starts on `histories`, one for each partition, as far as they have come; `life` is new.
+    /// Starts the threads, which continue `histories` (one per partition). `run_number` must not
+    /// have been used with these histories before.
     #[must_use]
     pub fn start(
         client: &Client,
@@ -166,27 +168,27 @@ impl Traffic {
         Traffic { workers, threads, is_reopen_allowed, should_stop }
     }
 
-    /// What each pair has seen.
+    /// Returns each partition's counters.
     #[must_use]
     pub fn counters(&self) -> Vec<(PartitionId, Arc<TrafficCounters>)> {
         self.workers.iter().map(|pair| (pair.id, Arc::clone(&pair.counters))).collect()
     }
 
-    /// Whether producers reopen what is poisoned, or leave it so.
+    /// Sets whether producers reopen poisoned partitions.
     pub fn allow_reopen(&self, may: bool) {
         self.is_reopen_allowed.store(may, Ordering::Relaxed);
     }
 
-    /// True as long as nobody has ended by a broken promise.
+    /// Whether all threads are still running. A thread exits early when it detects a violation.
     #[must_use]
     pub fn is_running(&self) -> bool {
         self.threads.iter().all(|thread| !thread.is_finished())
     }
 
-    /// Ends it: everything that was asked is answered when this returns.
+    /// Stops the traffic, waits for all outstanding responses, and returns the histories.
     ///
     /// # Errors
-    /// The first broken promise.
+    /// The first violation.
     pub fn stop(mut self) -> Result<Vec<(PartitionId, History)>, Violation> {
         self.should_stop.store(true, Ordering::Relaxed);
         let ended: Vec<_> = self.threads.drain(..).map(JoinHandle::join).collect();
@@ -204,7 +206,7 @@ impl Drop for Traffic {
     }
 }
 
-/// An append on its way.
+/// An append in flight.
 struct PendingAppend {
     key: BatchKey,
     level: usize,
@@ -254,7 +256,7 @@ impl PartitionWorkers {
         Ok(PendingAppend { key, level, call: self.client.append(self.id, batch, LEVELS[level]) })
     }
 
-    /// Takes an answer. True: the partition takes no more appends.
+    /// Waits for an append's response and records it. Returns whether the partition is poisoned.
     fn await_response(&self, pending: PendingAppend) -> Result<bool, Violation> {
         let (partition, key, counters) = (self.id, pending.key, &self.counters);
         let error = match pending.call.wait() {
@@ -289,7 +291,8 @@ impl PartitionWorkers {
         }
     }
 
-    /// Tries to bring the partition back; true where it is, and everything promised is there.
+    /// Tries to reopen the partition, and verifies its data. Returns `false` if it must be tried
+    /// again.
     fn try_reopen(&self) -> Result<bool, Violation> {
         match self.client.reopen_partition_blocking(self.id) {
             Ok(report) if report.damage.is_empty() => {
@@ -318,7 +321,7 @@ impl PartitionWorkers {
         }
     }
 
-    /// Reads what comes, over and over from the front.
+    /// Reads the partition repeatedly from the start, and checks each batch.
     fn consume(&self) -> Result<(), Violation> {
         let mut next = 0;
         while !self.is_stopping() {
@@ -353,7 +356,7 @@ impl PartitionWorkers {
                     increment(&self.counters.poll_errors);
                     thread::sleep(RETRY_DELAY);
                 }
-                // Being reopened, perhaps in vain.
+                // The partition is busy or being reopened, or reopening it has failed.
                 Err(
                     PollError::PartitionFailed(_)
                     | PollError::Busy
@@ -366,8 +369,8 @@ impl PartitionWorkers {
     }
 }
 
-/// Waits until the batches that an opening could not move from the journal to the segment are durable.
-/// False if the partition is poisoned instead.
+/// Waits until the batches that recovery could not move from the journal to the segment are
+/// durable. Returns `false` if the partition is poisoned instead.
 pub(super) fn await_drain(client: &Client, id: PartitionId) -> Result<bool, AppendError> {
     let deadline = Instant::now() + DRAIN_TIMEOUT;
     loop {
@@ -380,10 +383,10 @@ pub(super) fn await_drain(client: &Client, id: PartitionId) -> Result<bool, Appe
     }
 }
 
-/// Reads the whole partition after an opening, and holds it against `history`.
+/// Reads the whole partition after it has been opened, and checks it against `history`.
 ///
 /// # Errors
-/// The first broken promise.
+/// The first violation.
 pub fn verify_partition(
     history: &mut History,
     client: &Client,

@@ -1,4 +1,4 @@
-//! Many rounds: directories, counts, and the evidence of what went wrong.
+//! Runs many rounds of kills, collects statistics, and keeps the files of a failed round.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -20,56 +20,56 @@ use super::plan::{KillPoint, MAX_RUNS_PER_ROUND, Plan, PlannedRun};
 use super::writer::Life;
 use super::{content_for_seed, partitions, supervisor};
 
-/// Rounds on one directory; then the next begins empty, with the next seed.
+/// The number of rounds per data directory. The next directory starts empty, with the next seed.
 const ROUNDS_PER_DIRECTORY: u64 = 8;
 
-/// What is to be run.
+/// The configuration of a kill campaign.
 #[derive(Debug, Clone)]
 pub struct Campaign {
-    /// The program that [`Life`]s are run by: `exe life ARGUMENTS`.
+    /// The program that runs each writer process (a [`Life`]), as `exe life ARGUMENTS`.
     pub exe: PathBuf,
-    /// Where the data directory is made. What is there is left when a promise was broken.
+    /// The parent of the data directory. Its contents are kept after a violation.
     pub dir: PathBuf,
-    /// Seed of the first directory.
+    /// The seed of the first directory.
     pub seed: u64,
-    /// Rounds at most.
+    /// The maximum number of rounds.
     pub rounds: u64,
-    /// No round begins after this.
+    /// No round begins after this time.
     pub deadline: Option<Instant>,
-    /// Partitions of each topic.
+    /// The number of partitions per topic.
     pub partitions: u32,
-    /// Shards of the engine that is killed.
+    /// The number of shards in the engine that is killed.
     pub shards: usize,
-    /// Use journals, and draw each life's [`Setup`] instead of using `shards`.
+    /// Whether to use journals, and a random [`Setup`] for each run instead of `shards`.
     pub journal: bool,
-    /// Producers of each kind.
+    /// The number of producers of each kind: blocking, pipelined and on a shard.
     pub producers: u32,
-    /// Keep a copy of the data directory as the killed process left it, of the last round.
+    /// Whether to keep a copy of the last round's data directory from before recovery.
     pub keep_copy: bool,
 }
 
-/// What a campaign has done.
+/// The statistics of a campaign.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Summary {
-    /// Rounds.
+    /// The number of completed rounds.
     pub rounds: u64,
-    /// Lives that ended at each kind of moment.
+    /// The number of runs, by the phase in which they ended.
     pub runs_by_ending: BTreeMap<&'static str, u64>,
-    /// Batches that were offered, and answered.
+    /// Batches that were submitted.
     pub submitted: u64,
-    /// Batches that were answered.
+    /// Batches that were acknowledged.
     pub acked: u64,
-    /// Changes of the catalog, stored offsets and deletions of segments that were answered.
+    /// Catalog changes, offset stores and trims that were acknowledged.
     pub changed: u64,
-    /// Deletions of segments that found some.
+    /// Trims after which the log started above offset 0.
     pub trimmed: u64,
     /// Batches that were read and compared.
     pub read: u64,
-    /// Partitions in which an opening found something above the durable mark.
+    /// Partitions in which recovery found batches above the durable mark.
     pub recovered: u64,
-    /// Bytes of interrupted writes that were cut.
+    /// Bytes of torn writes that recovery truncated.
     pub truncated_bytes: u64,
-    /// Files that went to quarantine.
+    /// Files that were moved to quarantine.
     pub quarantined: u64,
     /// How much the journals were used.
     pub journal: JournalStats,
@@ -79,15 +79,15 @@ pub struct Summary {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Failure {
-    /// A promise was broken. The directory holds the evidence.
+    /// The engine violated a guarantee. The directory holds the evidence.
     #[error("{0}")]
     Violation(#[source] Box<Violation>),
-    /// The rig itself could not go on.
+    /// The harness itself hit an I/O error.
     #[error("test harness failed: {0}: {1}")]
     Io(PathBuf, #[source] io::Error),
 }
 
-/// One directory and its rounds.
+/// Runs the rounds that share one data directory, seed and history.
 struct DirectoryRounds<'a> {
     campaign: &'a Campaign,
     seed: u64,
@@ -95,10 +95,10 @@ struct DirectoryRounds<'a> {
 }
 
 impl Campaign {
-    /// Runs it.
+    /// Runs the campaign and returns its statistics.
     ///
     /// # Errors
-    /// [`Failure`], with what was done before.
+    /// The first [`Failure`]. The statistics cover the work up to it.
     pub fn run(&self) -> (Summary, Result<(), Failure>) {
         let mut summary = Summary::default();
         let mut directory = 0;
@@ -127,7 +127,7 @@ impl Campaign {
         self.dir.join("ledger")
     }
 
-    /// The rounds of one directory.
+    /// Runs the rounds of one data directory.
     fn run_directory(&self, number: u64, summary: &mut Summary) -> Result<(), Failure> {
         self.clear()?;
         let data = self.data_dir();
@@ -143,7 +143,7 @@ impl Campaign {
         self.clear()
     }
 
-    /// Removes what a directory's rounds have left.
+    /// Removes the data directory, its copy and the ledger.
     fn clear(&self) -> Result<(), Failure> {
         remove_dir_if_exists(&self.data_dir())?;
         remove_dir_if_exists(&self.copy_dir())?;
@@ -155,7 +155,7 @@ impl Campaign {
         }
     }
 
-    /// Keeps what was said: now, since the judge might take us along.
+    /// Appends `text` to the ledger file at once, because the checker might crash this process.
     fn append_to_ledger(&self, text: &str) -> Result<(), Failure> {
         let path = self.ledger_path();
         let file = fs::OpenOptions::new().create(true).append(true).open(&path);
@@ -163,7 +163,7 @@ impl Campaign {
         written.map_err(|error| Failure::Io(path, error))
     }
 
-    /// The command that begins at this directory and ends with this round.
+    /// Returns the command that reruns this directory's rounds, up to and including `round`.
     fn replay_command(&self, seed: u64, round: u64) -> String {
         let Campaign { partitions, shards, producers, .. } = self;
         let setup =
@@ -217,7 +217,7 @@ impl DirectoryRounds<'_> {
         Ok(())
     }
 
-    /// The judge, in a thread: its engine may panic or hang.
+    /// Runs the checker in a separate thread, because its engine may panic or hang.
     fn run_checker(&mut self, checks: CheckOptions) -> Result<CheckStats, Violation> {
         let (history, data) = (&mut self.history, self.campaign.data_dir());
         let hangs = history.violation("a checker that terminates", "it hangs");
@@ -229,7 +229,7 @@ impl DirectoryRounds<'_> {
                 check_directory(history, &data, checks)
             });
             if let Err(RecvTimeoutError::Timeout) = ended.recv_timeout(supervisor::HANG_TIMEOUT) {
-                // It can neither be stopped nor left.
+                // A scoped thread can be neither cancelled nor detached, so exit the process.
                 println!("{hangs}");
                 std::process::exit(1);
             }
@@ -270,7 +270,7 @@ impl DirectoryRounds<'_> {
         }
     }
 
-    /// The directory as the killed process left it, for whoever looks for the reason.
+    /// Copies the data directory as the killed process left it, for debugging.
     fn copy_data(&self) -> Result<(), Failure> {
         let (from, to) = (self.campaign.data_dir(), self.campaign.copy_dir());
         remove_dir_if_exists(&to)?;
@@ -329,7 +329,7 @@ impl fmt::Display for Summary {
 }
 
 impl Failure {
-    /// Whether the engine is to blame.
+    /// Whether the engine violated a guarantee, as opposed to a failure of the harness.
     pub fn is_violation(&self) -> bool {
         matches!(self, Failure::Violation(_))
     }

@@ -1,16 +1,17 @@
-//! Kills: a process that appends is killed at any moment, again and again, on one data directory.
+//! The kill harness: repeatedly kills a writer process at a random moment, on the same data
+//! directory.
 //!
 //! ```text
-//! campaign   draws rounds from the seed, counts, keeps the evidence of a failure
-//!   plan     one round: which lives, and at which moment each is killed
-//!   watch    starts a life as a process, reads its ledger, kills it at that moment
-//!   life     in that process: opens the engine; producers, a reader, a close in order
-//!   judge    what the engine shows afterwards, against everything that was ever answered
-//! once       another campaign: a writer that stores each batch once with conditional appends
+//! campaign     runs rounds from a seed, collects statistics, keeps the files of a failure
+//!   plan       one round: its runs, and the moment at which each is killed
+//!   supervisor starts a writer process, reads its ledger, kills it at that moment
+//!   writer     that process: opens the engine, runs producers and a reader, may shut down
+//!   checker    checks the recovered data against all acknowledgements so far
+//! once         another campaign: a writer that stores each batch once with conditional appends
 //! ```
 //!
-//! A directory is used for some rounds, then the next begins empty with the next seed, so a failure
-//! is replayed from its own directory's seed in a few rounds.
+//! A directory is used for a few rounds, then replaced by an empty one with the next seed. A
+//! failure can therefore be replayed in a few rounds from its directory's seed.
 
 mod campaign;
 mod once;
@@ -31,16 +32,16 @@ use corelog::{PartitionId, TopicConfig};
 use crate::content::Content;
 use crate::setup::journal_content;
 
-/// The stream of all topics.
+/// The id of the stream that the producers append to.
 const STREAM: u32 = 0;
 
-/// What is appended in the directory of `seed`.
+/// Returns the batch generator for the directory of `seed`.
 fn content_for_seed(seed: u64, journal: bool) -> Content {
     if journal { journal_content(seed) } else { Content::new(seed) }
 }
 
-/// The topics: every way in which a log is written. All have the smallest segments, so that rolls
-/// happen all the time.
+/// Returns one topic for each write mode: plain, `enforce_fsync`, and low save thresholds. All have
+/// the smallest segment size, so that segments roll often.
 fn topics(partitions: u32) -> [(u32, TopicConfig); 3] {
     let plain = TopicConfig { partitions, segment_bytes: 1 << 20, ..TopicConfig::default() };
     let synced = TopicConfig { enforce_fsync: true, ..plain.clone() };
@@ -55,7 +56,7 @@ fn topics(partitions: u32) -> [(u32, TopicConfig); 3] {
     [(0, plain), (1, synced), (2, thresholds)]
 }
 
-/// All partitions, and whether each is one of `enforce_fsync`.
+/// Returns all partitions, each with its topic's `enforce_fsync` option.
 fn partitions(count: u32) -> Vec<(PartitionId, bool)> {
     let of = |(topic, config): (u32, TopicConfig)| {
         (0..count).map(move |partition| {

@@ -90,7 +90,8 @@ impl Once {
         Ok((engine, partitions[0]))
     }
 
-    /// Prints a line per batch until it is killed, or until nobody reads them.
+    /// Appends batches and prints a line for each, until the process is killed or its output is
+    /// closed.
     fn write(&self, mut offset: u64) -> Result<(), Box<dyn Error>> {
         let (engine, id) = self.open()?;
         let (client, mut calls) = (engine.client(), VecDeque::new());

@@ -1,4 +1,4 @@
-//! What happens in a round: drawn from the seed, so that a failure names it.
+//! The plan of a round. It is generated from the seed, so a failure can be replayed.
 
 use std::time::Duration;
 
@@ -6,51 +6,53 @@ use corelog_io::sim::Rng;
 
 use crate::setup::Setup;
 
-/// When a life is ended.
+/// When a run is killed, or shuts down.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum KillPoint {
-    /// So long after it began to open the engine: before, in or after recovery and the creation of
-    /// topics.
+    /// This long after the engine starts opening: before, during or after recovery and topic
+    /// creation.
     Opening(Duration),
-    /// So long after this number of answers.
+    /// This long after the given number of acknowledgements.
     Answer(u64, Duration),
-    /// So long after the operator asked for the so many-th change of the catalog.
+    /// This long after the operator requests the nth catalog change.
     Change(u64, Duration),
-    /// So long after it was open.
+    /// This long after the engine has opened.
     Running(Duration),
-    /// It begins to close after this number of answers; so long after that.
+    /// The shutdown starts after the given number of acknowledgements, and the kill follows this
+    /// long after.
     Closing(u64, Duration),
-    /// It closes after this number of answers, and is let.
+    /// The writer shuts down after the given number of acknowledgements, and is not killed.
     Closed(u64),
 }
 
-/// Most lives of a round.
 pub(super) const MAX_RUNS_PER_ROUND: usize = 6;
 
-/// One life: when it ends, and whether it appends, or opens what others left and does nothing more.
+/// The plan for one run of the writer: when it ends, and whether it runs the workload or only
+/// recovers the data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct PlannedRun {
     pub(super) moment: KillPoint,
     pub(super) only_opens: bool,
-    /// `None`: the campaign's shard count, without a journal.
+    /// `None` means the campaign's shard count, without a journal.
     pub(super) setup: Option<Setup>,
 }
 
-/// One round: lives on the same directory, one after the other; then the judge.
+/// The plan of one round: consecutive runs of the writer (`lives`) on the same directory, followed
+/// by a check.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Plan {
     pub(super) lives: Vec<PlannedRun>,
-    /// How the judge opens a second time, if it does.
+    /// How the checker opens the engine a second time, if it does.
     pub(super) reopen: Option<Setup>,
-    /// How the judge opens the engine.
+    /// How the checker opens the engine.
     pub(super) judge: Setup,
 }
 
 impl Plan {
-    /// The plan of `round` in the directory with this seed.
+    /// Generates the plan of `round` for the directory with this seed.
     pub(super) fn generate(seed: u64, round: u64) -> Plan {
         let mut random = Rng::from_words(&[seed, round]);
-        // Opening takes some 20 ms, and ten times as long where the topics are created.
+        // Startup takes about 20 ms, and ten times as long if it creates the topics.
         let opening = Duration::from_millis(if round == 0 { 300 } else { 30 });
         let moment = KillPoint::random(&mut random, opening);
         let mut runs = vec![PlannedRun { moment, only_opens: false, setup: None }];
@@ -70,7 +72,7 @@ impl Plan {
         Plan { lives: runs, reopen, judge: Setup::plain(shards) }
     }
 
-    /// The same round with a drawn setup for each opening.
+    /// Generates the same round with a random setup for each startup.
     pub(super) fn generate_with_journal(seed: u64, round: u64) -> Plan {
         let (mut plan, mut random) =
             (Plan::generate(seed, round), Rng::from_words(&[seed, round, 1]));
@@ -79,7 +81,7 @@ impl Plan {
             match &mut run.moment {
                 // Startup also replays, removes and creates the journals.
                 KillPoint::Opening(after) => *after *= 2,
-                // Long enough for several laps.
+                // Run long enough for the journals to wrap around several times.
                 KillPoint::Answer(acks, _) | KillPoint::Closing(acks, _) => *acks *= 3,
                 KillPoint::Change(..) | KillPoint::Running(_) | KillPoint::Closed(_) => {}
             }
@@ -95,7 +97,7 @@ fn random_duration_below(random: &mut Rng, end: Duration) -> Duration {
 }
 
 impl KillPoint {
-    /// Any moment; `opening` is about as long as an opening takes.
+    /// Picks a random kill point. `opening` is the approximate duration of a startup.
     fn random(random: &mut Rng, opening: Duration) -> KillPoint {
         let acks = random.between(1, 200);
         match random.below(16) {
@@ -111,7 +113,7 @@ impl KillPoint {
             10..=11 => {
                 KillPoint::Running(random_duration_below(random, Duration::from_millis(150)))
             }
-            // A close takes as long as an opening.
+            // A shutdown takes about as long as a startup.
             12..=14 => {
                 KillPoint::Closing(acks, random_duration_below(random, Duration::from_millis(15)))
             }
@@ -121,7 +123,7 @@ impl KillPoint {
 }
 
 impl KillPoint {
-    /// A name for the count of what was reached.
+    /// Returns the label under which the summary counts this kind of kill point.
     pub(super) fn name(self) -> &'static str {
         match self {
             KillPoint::Opening(_) => "while opening",
@@ -133,7 +135,7 @@ impl KillPoint {
         }
     }
 
-    /// After how many answers the life closes the engine, if it does.
+    /// Returns the number of acknowledgements after which the writer shuts down, if it does.
     pub(super) fn close_after(self) -> Option<u64> {
         match self {
             KillPoint::Closing(acks, _) | KillPoint::Closed(acks) => Some(acks),

@@ -1,4 +1,4 @@
-//! Producers: each way to append, and what each is answered.
+//! The producers: one for each way to append. Each records its responses in the ledger.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use super::writer::{AppendRequest, Workload};
 
 const BUSY_RETRY_DELAY: Duration = Duration::from_micros(200);
 
-/// What is said about an answer without the batch.
+/// The parts of an append request that its ledger entry needs, without the batch's bytes.
 #[derive(Clone, Copy)]
 struct AppendInfo {
     partition: PartitionId,
@@ -31,7 +31,7 @@ impl From<&AppendRequest> for AppendInfo {
     }
 }
 
-/// Says what was answered. False where the producer is done.
+/// Records an append's response in the ledger. Returns `false` if the producer must stop.
 fn record_response(
     workload: &Workload,
     info: AppendInfo,
@@ -59,7 +59,7 @@ fn producer_rng(workload: &Workload, producer: u32) -> Rng {
     Rng::from_words(&[workload.content.seed(), u64::from(workload.run_number), u64::from(producer)])
 }
 
-/// One thread, one append at a time; sometimes a flush.
+/// Appends one batch at a time from this thread, and occasionally flushes.
 pub(super) fn run_blocking(number: u32, client: &Client, workload: &Workload) {
     let mut random = producer_rng(workload, number);
     let mut ends: HashMap<PartitionId, u64> = HashMap::new();
@@ -84,7 +84,8 @@ pub(super) fn run_blocking(number: u32, client: &Client, workload: &Workload) {
     }
 }
 
-/// A flush promises what this thread was answered before. False where the producer is done.
+/// Flushes the partition, which guarantees all of this thread's acknowledged appends to it. Returns
+/// `false` if the producer must stop.
 fn flush(
     random: &mut Rng,
     client: &Client,
@@ -104,7 +105,8 @@ fn flush(
     true
 }
 
-/// One thread with several appends in flight, whose order the engine's producer handles keep.
+/// Keeps several appends in flight from this thread. The engine's `Producer` handles preserve their
+/// order.
 pub(super) fn run_pipelined(number: u32, client: &Client, workload: &Workload) {
     let mut random = producer_rng(workload, number);
     let mut handles: HashMap<PartitionId, Producer> = HashMap::new();
@@ -131,7 +133,7 @@ pub(super) fn run_pipelined(number: u32, client: &Client, workload: &Workload) {
     }
 }
 
-/// The rest after a refusal: each says for itself what became of it.
+/// After an append has failed, waits for the others in flight and records each outcome.
 fn record_remaining_responses(in_flight: VecDeque<(AppendInfo, Call<Appended, AppendError>)>) {
     for (AppendInfo { partition, key, level }, call) in in_flight {
         match call.wait() {
@@ -141,10 +143,11 @@ fn record_remaining_responses(in_flight: VecDeque<(AppendInfo, Call<Appended, Ap
     }
 }
 
-/// A task on a shard, whose calls to its own shard's partitions cross no mailbox.
+/// Starts a producer task on a shard. Its appends to that shard's own partitions bypass the
+/// mailbox.
 pub(super) fn start_on_shard(number: u32, engine: &Engine, workload: Arc<Workload>) {
     let shard = number as usize % engine.shards();
-    // Dropping the answer does not stop the code.
+    // Dropping the future does not cancel the task.
     drop(engine.run_on_shard(shard, move |context| run_on_shard(number, context, workload)));
 }
 
@@ -164,7 +167,7 @@ async fn run_on_shard(number: u32, context: ShardContext, workload: Arc<Workload
         }
         for (info, call) in in_flight {
             let response = call.await;
-            // It keeps no order across this, so it does not offer the batch again.
+            // Do not retry: this producer could not keep its batches in order across a retry.
             if let Err(AppendError::Busy) = response {
                 Event::Refused { partition: info.partition, key: info.key }.print();
             } else if !record_response(&workload, info, response) {

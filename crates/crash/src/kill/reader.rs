@@ -1,4 +1,5 @@
-//! A consumer beside the producers: what it is served is what was offered, without a gap.
+//! A consumer that runs alongside the producers. It checks that polls return the submitted batches,
+//! without gaps.
 
 use std::collections::HashMap;
 use std::thread;
@@ -14,7 +15,7 @@ use super::writer::Workload;
 
 const RETRY_DELAY: Duration = Duration::from_micros(300);
 
-/// Polls partitions in turn until the life is over.
+/// Polls random partitions until the run ends.
 pub(super) fn run_reader(client: &Client, workload: &Workload) {
     let mut random =
         Rng::from_words(&[workload.content.seed(), u64::from(workload.run_number), u64::MAX]);
@@ -48,8 +49,8 @@ pub(super) fn run_reader(client: &Client, workload: &Workload) {
     }
 }
 
-/// One past the last offset that `records` hold, which must begin at `from` and be what was
-/// offered.
+/// Checks that `records` begin at `from` and match the submitted batches. Returns the offset after
+/// the last message.
 fn check_records(
     workload: &Workload,
     partition: PartitionId,

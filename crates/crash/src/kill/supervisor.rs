@@ -1,4 +1,4 @@
-//! A life as a process: started, listened to, killed.
+//! Starts a writer process, reads its ledger, and kills it at the planned point.
 
 use std::io::{BufRead, BufReader};
 use std::os::unix::process::ExitStatusExt;
@@ -12,38 +12,38 @@ use crate::ledger::{Entry, Event, Ledger};
 use super::plan::KillPoint;
 use super::writer::Life;
 
-/// A life that says nothing for so long hangs.
+/// A writer that prints nothing for this long is considered hung.
 pub(super) const HANG_TIMEOUT: Duration = Duration::from_secs(60);
-/// One that offers nothing more (it has used up its bytes) is killed although the moment did not
-/// come: so long after it was heard last.
+/// A writer that has used up its byte budget may never reach its kill point, so it is killed after
+/// this much silence.
 const IDLE_TIMEOUT: Duration = Duration::from_millis(300);
 const SIGKILL: i32 = 9;
 
-/// How a life went.
+/// The result of one run of the writer.
 #[derive(Debug)]
 pub(super) struct RunResult {
-    /// All that it said, as it said it.
+    /// The writer's raw standard output.
     pub(super) output: String,
-    /// The same, parsed.
+    /// The ledger parsed from the output.
     pub(super) ledger: Ledger,
-    /// What was wrong with the process itself: it died or hung by itself.
+    /// Set if the process hung, exited unexpectedly or printed an invalid ledger.
     pub(super) process_error: Option<String>,
-    /// The engine was open when it was killed.
+    /// Whether the engine had finished opening when the process was killed.
     pub(super) had_opened: bool,
 }
 
-/// Kills and reaps the process, whatever happens to us.
+/// Kills and reaps the child process when dropped, also during a panic.
 struct KillOnDrop(Child);
 
 impl Drop for KillOnDrop {
     fn drop(&mut self) {
-        // Both fail only where it is dead already.
+        // Both calls only fail if the process is already dead.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
 }
 
-/// Runs `life` by the program `exe` and ends it at `moment`.
+/// Runs `writer` as a child process of the program `exe`, and kills it at `kill_point`.
 ///
 /// # Errors
 /// The process cannot be started.
@@ -71,7 +71,7 @@ pub(super) fn run(exe: &Path, writer: &Life, kill_point: KillPoint) -> std::io::
         child.0.kill()?;
     }
     let status = child.0.wait()?;
-    // What was in the pipe when it died counts: it was answered.
+    // Lines still in the pipe count too: their acknowledgements arrived before the kill.
     while let Ok(line) = monitor.lines.recv() {
         monitor.output.extend(line);
     }
@@ -87,11 +87,11 @@ pub(super) fn run(exe: &Path, writer: &Life, kill_point: KillPoint) -> std::io::
 }
 
 enum WaitOutcome {
-    /// The moment has come.
+    /// It is time to kill the process.
     KillPointReached,
-    /// It said nothing for too long.
+    /// The process printed nothing for too long.
     Hung,
-    /// It ended by itself.
+    /// The process exited by itself.
     Exited,
 }
 
@@ -129,12 +129,12 @@ impl LedgerMonitor {
         }
     }
 
-    /// Whether silence is fine: it is open, and nobody closes it.
+    /// Whether the writer may be silent: its engine is open, and no shutdown is planned.
     fn may_idle(&self) -> bool {
         self.opened && self.kill_point.close_after().is_none()
     }
 
-    /// Takes a line in; where the moment is a time after it, that time.
+    /// Records a ledger line. If the line triggers the kill, returns the delay until the kill.
     fn process_line(&mut self, line: &[u8]) -> Option<Duration> {
         self.output.extend_from_slice(line);
         let entry: Entry = std::str::from_utf8(line).ok()?.trim_end().parse().ok()?;
@@ -161,7 +161,8 @@ impl LedgerMonitor {
     }
 }
 
-/// What is wrong with how the process ended, if anything.
+/// Returns an error message if the process hung, or ended other than by our kill or a clean
+/// shutdown.
 fn describe_unexpected_exit(
     end: &WaitOutcome,
     status: ExitStatus,

@@ -1,4 +1,5 @@
-//! The process that is killed: opens the engine, appends, reads, closes, and says everything.
+//! The writer process that is killed. It opens the engine, appends, reads and may shut down, and
+//! prints every step to the ledger.
 
 use std::os::unix::process::parent_id;
 use std::path::PathBuf;
@@ -21,9 +22,9 @@ use crate::setup::{JournalStats, Setup};
 use super::{STREAM, content_for_seed, partitions, producer, reader, topics};
 use crate::topics::create_topic;
 
-/// A life offers about so many bytes, then it idles: directories stay small.
+/// The producers idle after submitting about this many bytes, which keeps directories small.
 const PRODUCER_BYTES_PER_RUN: u64 = 6 << 20;
-/// The operator appends so many beside them.
+/// The number of bytes that the operator may append in addition.
 const OPERATOR_BYTES_PER_RUN: u64 = 4 << 20;
 const CHECK_INTERVAL: Duration = Duration::from_millis(1);
 
@@ -59,7 +60,7 @@ pub struct Life {
     pub only_open: bool,
 }
 
-/// What all actors of a life share.
+/// The state shared by the producers, the reader and the operator of one run.
 pub(super) struct Workload {
     pub(super) content: Content,
     pub(super) run_number: u32,
@@ -70,7 +71,7 @@ pub(super) struct Workload {
 }
 
 impl Life {
-    /// The arguments that make the same life of a process.
+    /// Returns the command-line arguments that make a child process perform this run.
     pub(super) fn to_args(&self) -> Vec<String> {
         let Life { data, seed, life, partitions, producers, close_after, only_open, .. } = self;
         let mut args = vec![
@@ -88,7 +89,7 @@ impl Life {
         args
     }
 
-    /// Lives, saying everything on the standard output, until it is killed or has closed.
+    /// Runs the writer until it is killed or has shut down. The ledger goes to standard output.
     pub fn run(&self) {
         if self.journal {
             damage::install_subscriber();
@@ -140,7 +141,7 @@ impl Life {
         self.run_workload(engine, &workload);
     }
 
-    /// Starts the actors; then closes, or waits to be killed.
+    /// Starts the producers, the reader and the operator. Then shuts down, or waits to be killed.
     fn run_workload(&self, engine: Engine, workload: &Arc<Workload>) {
         let mut threads = Vec::new();
         for nth in 0..self.producers {
@@ -172,7 +173,8 @@ impl Life {
         while workload.acks.load(Ordering::Relaxed) < acks && workload.has_byte_budget() {
             thread::sleep(CHECK_INTERVAL);
         }
-        // The actors go on: what they ask meanwhile is served or refused, never forgotten.
+        // The workload continues during the shutdown. Each request must succeed or fail, and never
+        // hang.
         Event::Closing.print();
         match engine.close_blocking() {
             Ok(()) => Event::Closed.print(),
@@ -185,7 +187,7 @@ impl Life {
     }
 }
 
-/// Until it is killed; or whoever would do that is gone.
+/// Sleeps until the process is killed. Exits if the parent process is gone.
 fn wait_to_be_killed() -> ! {
     let parent = parent_id();
     while parent_id() == parent {
@@ -211,8 +213,9 @@ impl Workload {
         self.acks.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// The `nth` batch of a producer goes to some partition at some level: says so, and answers
-    /// all that the call needs. `None` where the life has offered enough.
+    /// Picks a partition and level for a producer's `nth` batch, records the submission in the
+    /// ledger, and returns the append's arguments. Returns `None` if the run is stopping or has
+    /// used up its byte budget.
     pub(super) fn next_append(
         &self,
         random: &mut Rng,
@@ -232,7 +235,7 @@ impl Workload {
     }
 }
 
-/// A batch on its way.
+/// The arguments of an append, and its batch's key.
 pub(super) struct AppendRequest {
     pub(super) partition: PartitionId,
     pub(super) key: BatchKey,

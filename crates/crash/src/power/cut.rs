@@ -1,9 +1,9 @@
-//! What a power cut leaves of a device: everything that was flushed, and of the rest any part.
+//! Builds the image that a power cut leaves: all flushed writes, and any subset of the others.
 //!
-//! A write is safe when a flush was asked for after it had been answered. Every other write is
-//! loose: it may have reached the medium whole, in sectors, or not at all, and before or after any
-//! write that was in flight at the same time. Two writes to one place never change their order if
-//! the first had been answered before the second was asked for.
+//! A write is flushed if a flush was submitted after the write completed. Any other write may have
+//! reached the medium completely, in some of its sectors, or not at all, and before or after any
+//! write that was in flight at the same time. Two writes to the same location are never reordered
+//! if the first completed before the second was submitted.
 
 use std::fmt;
 
@@ -12,31 +12,31 @@ use corelog_io::sim::Rng;
 use super::image::Image;
 use super::trace::{DeviceTrace, Write};
 
-/// How the loose writes fare.
+/// Which unflushed writes survive a power cut. Reports call this the cut's "shape".
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LossPattern {
-    /// None is there.
+    /// No write survives.
     None,
-    /// All are there.
+    /// All writes survive.
     All,
-    /// The first ones are there, in the order of asking.
+    /// A prefix of the writes survives, in submission order.
     Prefix,
-    /// Any are there.
+    /// A random subset survives.
     Any,
-    /// All but one are there.
+    /// All writes but one survive.
     AllButOne,
-    /// One is there.
+    /// A single write survives.
     One,
-    /// Of each, any of its aligned pieces of 512 bytes are there: what a sector is to most devices.
-    /// Where a file system does not stand that, of 4096 bytes.
+    /// A random subset of each write's aligned 512-byte sectors survives. Writes that the file
+    /// system needs to be atomic are torn at 4096 bytes instead.
     Torn512,
-    /// Of each, any of its aligned pieces of 4096 bytes are there.
+    /// A random subset of each write's aligned 4096-byte blocks survives.
     Torn4096,
-    /// Any are there, and those that were in flight together took another order.
+    /// A random subset survives, and writes that were in flight together may be reordered.
     Reordered,
 }
 
-/// Every shape, with its name in reports.
+/// Every loss pattern, with its name in reports.
 pub const LOSS_PATTERNS: [(LossPattern, &str); 9] = [
     (LossPattern::None, "none"),
     (LossPattern::All, "all"),
@@ -49,16 +49,17 @@ pub const LOSS_PATTERNS: [(LossPattern, &str); 9] = [
     (LossPattern::Reordered, "reordered"),
 ];
 
-/// One power cut.
+/// The parameters of one simulated power cut.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PowerCut {
-    /// Entries of the journal before it.
+    /// The number of trace entries before the cut. Reports call this the cut's "place".
     pub position: usize,
-    /// How the loose writes fare.
+    /// Which unflushed writes survive.
     pub pattern: LossPattern,
-    /// Draws what the shape leaves open.
+    /// The seed for the pattern's random choices.
     pub seed: u64,
-    /// The rig's own canary: this many last flushes did nothing, like those of a disk that lies.
+    /// For the harness's self-test: this many flushes before the cut have no effect, as on a disk
+    /// that ignores flushes.
     pub ignored_flushes: usize,
 }
 
@@ -75,11 +76,11 @@ impl fmt::Display for PowerCut {
 }
 
 impl PowerCut {
-    /// The device as this cut leaves it, if it held `base` when `journal` began. What does not
-    /// `survive_tearing` is not torn below 4096 bytes.
+    /// Returns the device's contents after this cut, given that it held `base` when `trace` began.
+    /// A write for which `survives_tearing` returns false is only torn at 4096-byte boundaries.
     ///
     /// # Panics
-    /// If the journal does not reach as far as the cut.
+    /// If the trace ends before the cut's position.
     pub fn build_image(
         &self,
         base: &Image,
@@ -91,10 +92,10 @@ impl PowerCut {
         let is_flushed = |write: &Write<'_>| write.is_flushed_by(flushed);
         let mut writes = trace.writes_before(self.position);
         if self.pattern == LossPattern::Reordered {
-            // Each takes effect at some moment between its question and its answer.
+            // Each write takes effect at a random moment between its submission and its completion.
             writes.sort_by_cached_key(|write| {
                 let until = write.completed.unwrap_or(self.position);
-                // Halves of an entry, so that an answer stands before the next question.
+                // Count in half entries, so that a completion sorts before the next submission.
                 2 * write.submitted as u64 + random.below(2 * (until - write.submitted) as u64)
             });
         }
@@ -113,14 +114,14 @@ impl PowerCut {
     }
 }
 
-/// What becomes of the loose writes, one after the other.
+/// Decides for each unflushed write in turn whether it survives.
 struct WriteFilter {
     pattern: LossPattern,
-    /// A write, or a piece of one, is kept this many times of a hundred.
+    /// The probability, in per cent, that a write or a piece of a torn write survives.
     kept_percent: u64,
-    /// The one that `Prefix`, `AllButOne` and `One` speak of, by number.
+    /// The index of the write that `Prefix`, `AllButOne` and `One` refer to.
     chosen_index: u64,
-    /// Number of the next one.
+    /// The index of the next unflushed write.
     next_index: u64,
 }
 
@@ -153,7 +154,7 @@ impl WriteFilter {
         }
     }
 
-    /// Keeps any of the aligned pieces of `size` bytes.
+    /// Applies a random subset of the write's aligned pieces of `size` bytes.
     fn tear(&self, write: &Write<'_>, size: u64, image: &mut Image, random: &mut Rng) {
         let end = write.at + write.bytes.len() as u64;
         let mut from = write.at;

@@ -1,4 +1,4 @@
-//! A recorded device, as a block device of this machine, and file systems on it.
+//! Attaches a recorded device as a loop device, and creates and mounts file systems on it.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -11,7 +11,8 @@ use super::image::Image;
 use super::machine::{Trouble, run};
 use super::recorder::{Recorder, Recording};
 
-/// The UUID of every XFS here, and its bytes, which each block of its metadata has.
+/// The UUID of every XFS created here. Each XFS metadata block contains its bytes, which identifies
+/// such blocks.
 const XFS_UUID: &str = "636f7265-6c6f-672d-706f-776572637574";
 const XFS_UUID_BYTES: &[u8; 16] = b"corelog-powercut";
 
@@ -25,7 +26,7 @@ pub enum FileSystem {
 }
 
 impl FileSystem {
-    /// Its name, as mount(8) knows it.
+    /// Returns the file system's name for mount(8).
     pub fn name(self) -> &'static str {
         match self {
             FileSystem::Ext4 => "ext4",
@@ -33,7 +34,7 @@ impl FileSystem {
         }
     }
 
-    /// The program that makes one.
+    /// Returns the name of the program that creates this file system.
     pub fn mkfs(self) -> &'static str {
         match self {
             FileSystem::Ext4 => "mkfs.ext4",
@@ -41,11 +42,12 @@ impl FileSystem {
         }
     }
 
-    /// Whether `bytes`, a write at `at`, survive being torn in sectors. XFS trusts its device to keep
-    /// blocks of its metadata whole: in a torn one it takes the new header's word that all of it is
-    /// new, and refuses the mount (Linux 6.18: "Metadata CRC error"). ext4 has its journal mend them,
-    /// except for the superblock (bytes 1024 to 2047, so in two sectors), whose checksum comes before
-    /// the journal (Linux 6.18: "invalid superblock checksum").
+    /// Whether the file system tolerates the write of `bytes` at `at` being torn into sectors.
+    ///
+    /// XFS relies on atomic writes of its metadata blocks: it takes a new header to mean that the
+    /// whole block is new, and refuses to mount (Linux 6.18: "Metadata CRC error"). ext4 repairs
+    /// torn blocks from its journal, except for the superblock (bytes 1024 to 2047, two sectors),
+    /// whose checksum is verified before the replay (Linux 6.18: "invalid superblock checksum").
     pub fn survives_tearing(self, at: u64, bytes: &[u8]) -> bool {
         match self {
             FileSystem::Ext4 => at >= 2048,
@@ -62,10 +64,10 @@ impl FileSystem {
         }
     }
 
-    /// A device with a fresh file system.
+    /// Returns the image of a device with a newly created file system.
     ///
     /// # Errors
-    /// The machine cannot do it; it says what it tried.
+    /// A step failed on this host. The error names the step.
     pub fn create_image(self, work: &Path) -> Result<Image, Trouble> {
         let device = Device::attach(Image::new(self.device_bytes()), work, 0)?;
         let mut command = Command::new(self.mkfs());
@@ -83,10 +85,10 @@ impl FileSystem {
     }
 }
 
-/// A device that is attached, and what is mounted on it.
+/// An attached, recorded loop device, and the file system mounted on it.
 #[derive(Debug)]
 pub struct Device {
-    /// First, so that it is unmounted before `dir` is removed.
+    /// Declared first, so that it is unmounted before `dir` is removed.
     block: BlockDevice,
     recording: Recording,
     dir: TempDir,
@@ -96,7 +98,7 @@ impl Device {
     /// Attaches a device that holds `image`, with its mount points below `work`.
     ///
     /// # Errors
-    /// The machine cannot do it.
+    /// The directories, the FUSE mount or the loop device cannot be set up.
     pub fn attach(image: Image, work: &Path, seed: u64) -> Result<Device, Trouble> {
         let dir = tempfile::Builder::new().prefix("device-").tempdir_in(work);
         let dir = dir.map_err(|error| Trouble::new("make a directory", work, &error))?;
@@ -109,30 +111,31 @@ impl Device {
         Ok(Device { block: BlockDevice::attach(recorder, &fuse)?, recording, dir })
     }
 
-    /// Mounts the file system that is on the device; its journal is replayed. Returns where.
+    /// Mounts the device's file system, which replays the file system's journal. Returns the mount
+    /// point.
     ///
     /// # Errors
-    /// The kernel does not take it: it says why in its log.
+    /// The kernel rejects the file system. The kernel log gives the reason.
     pub fn mount(&mut self, fs: FileSystem) -> Result<PathBuf, Trouble> {
         let point = self.dir.path().join("disk");
         let mut arguments = vec!["-t", fs.name()];
         if fs == FileSystem::Xfs {
-            // Other cuts of the same file system may be mounted.
+            // Other images of the same file system, with the same UUID, may be mounted.
             arguments.extend(["-o", "nouuid"]);
         }
         self.block.mount(&arguments, &point)?;
         Ok(point)
     }
 
-    /// What is being recorded.
+    /// Returns a handle to the device's recording.
     pub fn recording(&self) -> Recording {
         self.recording.clone()
     }
 
-    /// Unmounts and detaches, and returns what the device holds.
+    /// Unmounts and detaches the device, and returns its contents.
     ///
     /// # Errors
-    /// Something stays in use.
+    /// The mount or the device is still in use.
     pub fn detach(mut self) -> Result<Image, Trouble> {
         self.block.detach()?;
         Ok(self.recording.image())

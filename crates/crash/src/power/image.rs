@@ -1,5 +1,5 @@
-//! The bytes of a block device, in memory: only blocks that hold something but zeros are kept, and
-//! clones share them, so that a thousand images of one device cost little more than one.
+//! The contents of a block device, in memory. Only non-zero blocks are stored, and clones share
+//! them, so that a thousand images of one device cost little more than one.
 
 use std::collections::HashMap;
 use std::fs::File;
@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 const BLOCK: usize = 4096;
 
-/// A device of a fixed number of bytes, zero where nothing was written.
+/// The contents of a fixed-size device. Unwritten bytes are zero.
 #[derive(Debug, Clone)]
 pub struct Image {
     blocks: HashMap<u64, Arc<[u8; BLOCK]>>,
@@ -27,17 +27,17 @@ impl Image {
         Image { blocks: HashMap::new(), len }
     }
 
-    /// Bytes of the device.
+    /// Returns the device's size in bytes.
     pub fn len(&self) -> u64 {
         self.len
     }
 
-    /// Whether the device has no bytes at all.
+    /// Whether the device's size is zero.
     pub fn is_empty(&self) -> bool {
         self.len == 0
     }
 
-    /// Fills `into` from position `at`; beyond the end there are zeros.
+    /// Fills `into` from position `at`. Bytes beyond the end read as zeros.
     pub fn read(&self, at: u64, into: &mut [u8]) {
         for (block, inside, range) in split_into_blocks(at, into.len()) {
             match self.blocks.get(&block) {
@@ -52,7 +52,7 @@ impl Image {
     /// Stores `bytes` at position `at`.
     ///
     /// # Panics
-    /// Beyond the end of the device: the kernel never asks for that.
+    /// If the write extends beyond the device's end, which the kernel never requests.
     pub fn write(&mut self, at: u64, bytes: &[u8]) {
         assert!(at + bytes.len() as u64 <= self.len, "{} bytes at {at}", bytes.len());
         for (block, inside, range) in split_into_blocks(at, bytes.len()) {
@@ -70,7 +70,7 @@ impl Image {
     /// Writes the device to the sparse file `path`.
     ///
     /// # Errors
-    /// Those of the file.
+    /// The file's I/O errors.
     pub fn save(&self, path: &Path) -> io::Result<()> {
         let file = File::create(path)?;
         file.set_len(self.len)?;
@@ -80,10 +80,10 @@ impl Image {
         Ok(())
     }
 
-    /// Reads what [`Image::save`] has written.
+    /// Reads an image that [`Image::save`] has written.
     ///
     /// # Errors
-    /// Those of the file.
+    /// The file's I/O errors.
     pub fn load(path: &Path) -> io::Result<Self> {
         let file = File::open(path)?;
         let mut image = Image::new(file.metadata()?.len());
@@ -99,8 +99,8 @@ impl Image {
     }
 }
 
-/// `len` bytes from `at` on, block by block: the block, where in it they start, and which of the
-/// bytes they are.
+/// Splits the `len` bytes at position `at` at block boundaries. Yields each piece's block number,
+/// its position in that block, and its range within the `len` bytes.
 fn split_into_blocks(
     at: u64,
     len: usize,
@@ -132,7 +132,7 @@ mod tests {
             image.write(*at as u64, &bytes);
             plain[*at..at + len].copy_from_slice(&bytes);
         }
-        // Zeros over a part of a block, over a whole one, and where nothing was.
+        // Write zeros over part of a block, over a whole block, and over unwritten blocks.
         for (at, len) in [(4_096 + 512, 512), (8_192, 4_096), (32_768, 8_192)] {
             image.write(at as u64, &vec![0; len]);
             plain[at..at + len].fill(0);

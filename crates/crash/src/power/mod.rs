@@ -1,31 +1,31 @@
-//! Power cuts on a real file system.
+//! The power-cut harness, which runs on a real file system.
 //!
 //! ```text
 //!   corelog-powercut write ──────► the engine ──► ext4 or XFS ──► loop device ──► recorder (FUSE)
-//!     says what it was answered                                                     │ every write,
-//!         │ each line with the journal's place when it was read ◄───────────────────┤ answer, flush
-//!         ▼                                                                         ▼
-//!      ledger ─────► judge ◄── the engine ◄── ext4 or XFS ◄── loop device ◄── image that a cut left
+//!     prints its acknowledgements                                                   │ every write,
+//!         │ each line is tagged with the current trace position ◄───────────────────┤ completion
+//!         ▼                                                                         ▼ and flush
+//!      ledger ───► checker ◄── the engine ◄── ext4 or XFS ◄── loop device ◄── image after a cut
 //! ```
 //!
-//! | module | what it is |
+//! | module | purpose |
 //! | --- | --- |
-//! | [`image`] | the bytes of a device |
-//! | [`journal`] | what a device was asked and answered, in order |
-//! | [`cut`] | what a power cut at a place of a journal may leave |
-//! | [`recorder`] | the device: a FUSE file that keeps a journal |
-//! | [`device`] | the loop device on it, the file system on that |
-//! | [`machine`] | what the rig needs of the machine |
-//! | [`plan`] | what a seed draws: engine, topics, load |
+//! | [`image`] | the contents of a device |
+//! | [`trace`] | a device's writes, completions and flushes, in order |
+//! | [`cut`] | builds an image that a power cut at a given trace position may leave |
+//! | [`recorder`] | the device's backing store: a FUSE file that records a trace |
+//! | [`device`] | the loop device on that file, and the file system on the device |
+//! | [`machine`] | the harness's requirements on the host |
+//! | [`plan`] | the engine, topics and load generated from a seed |
 //! | [`writer`] | the process whose power is cut |
-//! | [`watch`] | what that process said, and how far the journal had come then |
-//! | [`verify`] | the process that opens an engine on an image and judges it |
-//! | [`round`] | one recording and its cuts, and cuts of the recoveries from these |
+//! | [`supervisor`] | runs that process, and tags each line of its output with the trace position |
+//! | [`verify`] | the process that opens an engine on an image and checks it |
+//! | [`round`] | one recording, its power cuts, and further cuts during recovery |
 //! | [`replica`] | a second workload: truncations, resets and a backup |
-//! | [`tally`] | what was done, counted |
+//! | [`stats`] | the statistics of the rounds |
 //!
-//! The engine runs in another process than the recorder: a process whose file system is served by
-//! itself can wait for itself, in its end too.
+//! The engine and the recorder run in separate processes, because a process that serves its own
+//! file system can deadlock, even while exiting.
 
 pub mod cut;
 pub mod device;

@@ -1,5 +1,5 @@
-//! What a round does to the engine, drawn from its seed: the recorded process and those that judge
-//! it draw the same.
+//! The engine configuration and workload of a round. They are generated from the seed, so the
+//! writer and the checker processes get the same plan.
 
 use std::time::Duration;
 
@@ -13,39 +13,38 @@ use crate::setup::{Setup, journal_content};
 /// The engine and its load in one round.
 #[derive(Debug, Clone)]
 pub struct Plan {
-    /// What is appended.
+    /// The batch generator.
     pub content: Content,
-    /// Shards of the engine.
+    /// The number of shards in the engine.
     pub shards: usize,
-    /// The topics of stream 0, by number.
+    /// The topics of stream 0, indexed by id.
     pub topics: Vec<TopicConfig>,
-    /// Threads that append to each partition.
+    /// The number of producer threads per partition.
     pub producers: u32,
-    /// Appends that each has in flight.
+    /// The maximum number of appends in flight per producer.
     pub max_in_flight: usize,
-    /// How long each life lasts. All but the last end with a close in order, and so does the last
-    /// if `closes`; else it is killed.
+    /// The duration of each run. All runs but the last end with a clean shutdown.
     pub run_durations: Vec<Duration>,
-    /// The last life ends in order.
+    /// Whether the last run ends with a clean shutdown too. Otherwise it is killed.
     pub ends_cleanly: bool,
-    /// Of how many appends each asks for a level above `appended`, and for `durable`, of a hundred.
+    /// The percentage of appends that request `Ack::Written`.
     pub written_percent: u64,
-    /// See `written_percent`.
+    /// The percentage of appends that request `Ack::Durable`.
     pub durable_percent: u64,
-    /// Beside all that, topics of a stream of their own are changed.
+    /// Whether an operator also changes topics in a separate stream.
     pub has_operator: bool,
-    /// Journals are used, and each start draws its [`Setup`] instead of using `shards`.
+    /// Whether journals are used, with a random [`Setup`] for each start instead of `shards`.
     pub journal: bool,
 }
 
 impl Plan {
-    /// The plan of `seed`.
+    /// Generates the plan for `seed`.
     pub fn generate(seed: u64, journal: bool) -> Plan {
         let mut random = Rng::from_words(&[seed, 1]);
         let content = Content::new(seed).bytes_max(random.pick(&[4 << 10, 30 << 10, 300 << 10]));
         let content = if journal { journal_content(seed) } else { content };
-        // A flush makes everything durable that was answered before it, whoever asked for it. So a
-        // sync that is missing in one partition shows best where no other syncs.
+        // A device flush makes all completed writes durable, whichever partition caused it. A
+        // missing sync is therefore easiest to detect when no other partition syncs.
         let topics: &[bool] = random.pick(&[&[false], &[false], &[true], &[false, true]]);
         let partitions = random.pick(if journal { &[1, 2, 4] } else { &[1, 1, 2] });
         let run_count = random.pick(&[1, 1, 2, 3]);
@@ -64,13 +63,14 @@ impl Plan {
             ends_cleanly: random.once_in(3),
             written_percent: random.pick(&[0, 30, 60]),
             durable_percent: random.pick(&[2, 10, 30, 90]),
-            // What they sync hides what others do not.
+            // Only in some rounds, because the operator's syncs can hide missing syncs elsewhere.
             has_operator: random.once_in(3),
             journal,
         }
     }
 
-    /// How the writer opens the engine in life number `life`. The last life always has journals.
+    /// Returns how the writer opens the engine in the given run. In a plan with journals, the last
+    /// run always has them.
     pub fn setup(&self, run_number: usize) -> Setup {
         if !self.journal {
             return Setup::plain(self.shards);
@@ -84,13 +84,15 @@ impl Plan {
         }
     }
 
-    /// The writer's sync method in run number `life`: each in turn, and `None` for the engine's own choice.
+    /// Returns the writer's sync method for the given run. It cycles through all methods and
+    /// `None`, which lets the engine choose.
     pub fn sync_method(&self, run_number: usize) -> Option<SyncMethod> {
         let turn = (self.content.seed() as usize).wrapping_add(run_number);
         SyncMethod::ALL.get(turn % (SyncMethod::ALL.len() + 1)).copied()
     }
 
-    /// How the checker opens an image, and then opens it again. `image` tells images apart.
+    /// Returns the setups for the checker's first and second startup on an image. `image` is a
+    /// number that varies them between images.
     pub fn checker_setups(&self, image: u64) -> [Setup; 2] {
         let mut random = Rng::from_words(&[self.content.seed(), 5, image]);
         match self.journal {
@@ -99,12 +101,12 @@ impl Plan {
         }
     }
 
-    /// A producer's pause after each append. Bursts would bypass the journal.
+    /// Returns a producer's pause after each append. Without it, bursts would bypass the journal.
     pub fn pause(&self) -> Duration {
         Duration::from_micros(if self.journal { 700 } else { 0 }) * self.producers
     }
 
-    /// All partitions, and whether their topic enforces syncs.
+    /// Returns all partitions, each with its topic's `enforce_fsync` option.
     pub fn partitions(&self) -> impl Iterator<Item = (PartitionId, bool)> + '_ {
         self.topics.iter().zip(0..).flat_map(|(config, topic)| {
             let of = move |partition| PartitionId::new(0, topic, partition);
@@ -112,7 +114,7 @@ impl Plan {
         })
     }
 
-    /// The level that an append asks for.
+    /// Picks the acknowledgement level for an append.
     pub fn random_level(&self, random: &mut Rng) -> Ack {
         match random.below(100) {
             one if one < self.durable_percent => Ack::Durable,
@@ -122,7 +124,8 @@ impl Plan {
     }
 }
 
-/// Options with which everything that syncs happens soon: rolls, index entries, growing files.
+/// Picks topic options that make segment rolls, index entries and file growth frequent, because
+/// these involve syncs.
 fn random_topic_config(random: &mut Rng, partitions: u32, enforce_fsync: bool) -> TopicConfig {
     TopicConfig {
         partitions,

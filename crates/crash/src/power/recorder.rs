@@ -1,5 +1,5 @@
-//! The medium of a block device: every write and every flush is recorded, and
-//! writes are answered late and out of order now and then, as disks with a queue do.
+//! The backing store of a block device. It records every write and flush, and sometimes completes
+//! writes late and out of order, like a disk with a command queue.
 
 use std::io;
 use std::sync::mpsc::{Receiver, Sender};
@@ -14,19 +14,19 @@ use corelog_testkit::block::{Completion, Medium};
 use super::image::Image;
 use super::trace::{DeviceTrace, TraceEntry};
 
-/// Answers that wait for others wait at most this long.
+/// The longest that a completion is held back, so that later ones can overtake it.
 const MAX_COMPLETION_DELAY_US: u64 = 400;
 
-/// What the device holds, and how it came to that.
+/// The device's contents, and the trace that produced them.
 #[derive(Debug)]
 pub struct DeviceState {
-    /// What a read finds now.
+    /// The current contents, including unflushed writes.
     pub image: Image,
-    /// All that has happened.
+    /// All events so far.
     pub trace: DeviceTrace,
 }
 
-/// A record that is still being made.
+/// A shared handle to the state of a device that is being recorded.
 #[derive(Debug, Clone)]
 pub struct Recording(Arc<Mutex<DeviceState>>);
 
@@ -35,44 +35,45 @@ impl Recording {
         self.0.lock().expect("nothing panics while it holds the record")
     }
 
-    /// Where the journal stands: the number of its entries.
+    /// Returns the current position in the trace: the number of its entries.
     pub fn position(&self) -> usize {
         self.lock().trace.entries().len()
     }
 
-    /// Bytes written so far.
+    /// Returns the number of bytes written so far.
     pub fn bytes(&self) -> u64 {
         self.lock().trace.bytes()
     }
 
-    /// What a read finds now.
+    /// Returns the current contents, including unflushed writes.
     pub fn image(&self) -> Image {
         self.lock().image.clone()
     }
 
-    /// The journal so far.
+    /// Returns a copy of the trace so far.
     pub fn trace(&self) -> DeviceTrace {
         self.lock().trace.clone()
     }
 }
 
-/// The medium to attach.
+/// A block device medium that records all writes and flushes.
 pub struct Recorder {
     recording: Recording,
     completions: Sender<PendingCompletion>,
 }
 
-/// A write that was carried out and is to be answered.
+/// A write that has been applied to the image, but not yet reported as complete.
 struct PendingCompletion {
     write: usize,
     completion: Completion,
 }
 
 impl Recorder {
-    /// A device that holds `image`; `seed` draws how late writes are answered.
+    /// Creates a device that holds `image`. `seed` determines the delays and order of write
+    /// completions.
     ///
     /// # Errors
-    /// No thread can be started.
+    /// The completion thread cannot be started.
     pub fn new(image: Image, seed: u64) -> io::Result<(Recorder, Recording)> {
         let record = DeviceState { image, trace: DeviceTrace::default() };
         let recording = Recording(Arc::new(Mutex::new(record)));
@@ -85,9 +86,11 @@ impl Recorder {
     }
 }
 
-/// Answers writes until the file system has ended. What is still unanswered when a flush is read
-/// was not answered before that flush was asked for: the record is exact there. The other way
-/// round a flush may be credited with an answer that was given while it was on its way.
+/// Completes writes until the recorder is dropped.
+///
+/// A write that is incomplete when a flush arrives was also incomplete when the flush was
+/// submitted, so the trace is exact in that case. However, the trace may count a write as flushed
+/// that completed while the flush was on its way to the recorder.
 fn complete_writes(recording: &Recording, waiting: &Receiver<PendingCompletion>, mut random: Rng) {
     while let Ok(first) = waiting.recv() {
         let mut completions = vec![first];
@@ -119,7 +122,7 @@ impl Medium for Recorder {
         record.image.write(at, data);
         let write = record.trace.push(TraceEntry::Write { at, bytes });
         drop(record);
-        // The thread is there until the file system has ended.
+        // The send cannot fail: the completion thread runs until the recorder is dropped.
         let _ = self.completions.send(PendingCompletion { write, completion });
     }
 

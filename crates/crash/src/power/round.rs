@@ -1,5 +1,5 @@
-//! A round: an engine runs on a recorded device, the power is cut at many places of its journal,
-//! and every image that is left is opened and judged. Judging is recorded too, and cut again.
+//! A round runs an engine on a recorded device, cuts the power at many positions of the trace, and
+//! checks each resulting image. The check is recorded too, and is sometimes cut again.
 
 use std::fmt;
 use std::fs;
@@ -22,45 +22,46 @@ use crate::history::ACKNOWLEDGED;
 use crate::ledger::{Event, Ledger};
 use crate::runtime;
 
-/// A process that has not ended after this long never will.
+/// A child process that runs for this long is considered hung.
 pub(super) const PROCESS_TIMEOUT: Duration = Duration::from_secs(120);
-/// A recording ends when so much was written.
+/// A recording ends once this many bytes have been written.
 const MAX_RECORDED_BYTES: u64 = 48 << 20;
-/// Cuts of cuts of cuts of a recording.
+/// The maximum number of consecutive cuts: one of the recording, and the others of the recoveries
+/// that follow.
 const MAX_NESTED_CUTS: usize = 3;
 
-/// Ends the command line and the kept description of a run with journals.
+/// The suffix of the rerun command and of a saved failure's `about` file, if journals are used.
 const JOURNAL_SUFFIX: &str = " --journal";
 
-/// What all rounds share.
+/// The configuration shared by all rounds on one file system.
 #[derive(Debug)]
 pub struct Harness {
     /// This program, which also runs as [`super::writer`] and [`super::verify`].
     pub program: PathBuf,
-    /// Everything temporary goes below here.
+    /// The directory for temporary files.
     pub work_dir: PathBuf,
-    /// What is left of a failure goes below here.
+    /// The directory in which the image and ledger of a failure are saved.
     pub keep: PathBuf,
     /// The file system on the device.
     pub fs: FileSystem,
-    /// A device with it, fresh.
+    /// The image of a device with a newly created file system.
     pub pristine: Image,
-    /// Images of each recording.
+    /// The number of power cuts per recording.
     pub cuts: usize,
-    /// The rig's canary: so many flushes before each cut did nothing.
+    /// For the harness's self-test: the number of flushes before each cut that have no effect.
     pub ignored_flushes: usize,
-    /// The engine uses journals.
+    /// Whether the engine uses journals.
     pub journal: bool,
 }
 
 /// Why a round ended early.
 #[derive(Debug)]
 pub enum RoundError {
-    /// The rig, or a file system, did not do its part: nothing is said about the engine.
+    /// The harness or the file system failed. This says nothing about the engine.
     Harness(Trouble),
-    /// The engine broke a promise.
+    /// The engine violated a guarantee.
     Engine {
-        /// What happened, and how to see it again.
+        /// A description of the violation and of how to reproduce it.
         report: String,
     },
 }
@@ -71,22 +72,22 @@ impl From<Trouble> for RoundError {
     }
 }
 
-/// A device and what it went through.
+/// A process's recorded run: the initial image, the device's trace and the process's output.
 struct RecordedRun {
     base: Image,
     trace: DeviceTrace,
     output: ProcessOutput,
     /// The cuts that led to `base`, for reports.
     cuts: Vec<PowerCut>,
-    /// What `base` was judged by.
+    /// The ledger that `base` was checked against.
     base_ledger: Ledger,
 }
 
 impl Harness {
-    /// Runs the round of `seed` and adds to `tally`.
+    /// Runs the round of `seed` and adds its counts to `stats`.
     ///
     /// # Errors
-    /// A broken promise, or trouble with the machine.
+    /// A violated guarantee, or a failure of the harness.
     pub fn run_round(&self, seed: u64, stats: &mut PowerCutStats) -> Result<(), RoundError> {
         let plan = Plan::generate(seed, self.journal);
         let recorded = self.record(seed, &plan)?;
@@ -133,7 +134,8 @@ impl Harness {
         })
     }
 
-    /// Cuts `recorded` once, judges what is left, and cuts that again now and then.
+    /// Cuts the power once in `recorded` and checks the image. Sometimes it cuts the power again
+    /// during that check.
     fn cut_and_check(
         &self,
         seed: u64,
@@ -179,8 +181,8 @@ impl Harness {
         Ok(())
     }
 
-    /// Draws a cut: most of them right behind an answer or around a flush, where a promise is
-    /// youngest, or where much is loose.
+    /// Picks a random cut. Most are placed right after an acknowledgement, next to a flush, or
+    /// where many writes are unflushed, because bugs are most likely to show there.
     fn random_cut(&self, recorded: &RecordedRun, random: &mut Rng) -> PowerCut {
         let end = recorded.trace.entries().len();
         let ack_positions = recorded.output.ack_positions();
@@ -210,7 +212,7 @@ impl Harness {
         }
     }
 
-    /// Mounts the image, opens the engine on it and holds it against the ledger.
+    /// Mounts the image, and runs the checker process on it with the case's ledger.
     fn check_image(
         &self,
         plan: &Plan,
@@ -243,8 +245,8 @@ impl Harness {
         }
     }
 
-    /// A file system that does not take what a cut has left is the rig's trouble, or its own: to be
-    /// looked at, like a broken promise.
+    /// Adds the saved image's path to a harness error. If the file system rejects an image, the bug
+    /// is in the harness or the file system, and needs investigating too.
     fn add_image_path(&self, failed: RoundError, case: &ImageCase<'_>) -> RoundError {
         match failed {
             RoundError::Harness(Trouble { doing, what }) => {
@@ -256,7 +258,7 @@ impl Harness {
         }
     }
 
-    /// Keeps what is needed to judge once more.
+    /// Saves the image, ledger and parameters needed to repeat the check.
     fn keep(&self, case: &ImageCase<'_>) -> Result<(), Trouble> {
         let dir = self.failure_dir(case.seed);
         let about = format!("{} {}{}\n", self.fs.name(), case.seed, self.journal_suffix());
@@ -317,7 +319,7 @@ impl Harness {
     }
 }
 
-/// An image, and what it is judged by.
+/// An image after a power cut, and the ledger to check it against.
 struct ImageCase<'a> {
     seed: u64,
     cuts: &'a [PowerCut],
@@ -325,10 +327,10 @@ struct ImageCase<'a> {
     ledger: &'a Ledger,
 }
 
-/// Judges once more what a failure has left in `dir`.
+/// Repeats the check of the failure saved in `dir`.
 ///
 /// # Errors
-/// As then.
+/// A violated guarantee, or a failure of the harness.
 pub fn replay(program: &Path, work: &Path, dir: &Path) -> Result<(), RoundError> {
     let unreadable = |error: &dyn fmt::Display| Trouble::new("read what was kept in", dir, error);
     let about = fs::read_to_string(dir.join("about")).map_err(|error| unreadable(&error))?;

@@ -1,37 +1,37 @@
-//! What rounds have done, counted.
+//! The statistics of power-cut rounds.
 
 use std::fmt;
 
 use crate::checker::CheckStats;
 use crate::setup::JournalStats;
 
-/// What rounds have done, summed up.
+/// Counters summed over all rounds.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct PowerCutStats {
-    /// Recordings of an engine at work.
+    /// The number of recorded workloads.
     pub recordings: u64,
-    /// Answers in them.
+    /// The number of acknowledgements in the recordings.
     pub acks: u64,
-    /// Images that were judged.
+    /// The number of images checked.
     pub images: u64,
-    /// Those of them that were cut while an image was being judged.
+    /// How many of the images came from a cut during the check of another image.
     pub nested_cuts: u64,
     /// Writes that no flush covered, in all images.
     pub unflushed_writes: u64,
     /// Batches that were read back.
     pub batches: u64,
-    /// Partitions in which recovery found something above the durable mark.
+    /// Partitions in which recovery found batches above the durable mark.
     pub recovered: u64,
-    /// Bytes of interrupted writes that recovery cut.
+    /// Bytes of torn writes that recovery truncated.
     pub truncated_bytes: u64,
-    /// Files that went to quarantine.
+    /// Files that were moved to quarantine.
     pub quarantined: u64,
     /// How much the journals were used.
     pub journal: JournalStats,
 }
 
 impl PowerCutStats {
-    /// An image was judged.
+    /// Adds the statistics of one image's check.
     pub(super) fn add(&mut self, stats: &CheckStats) {
         let CheckStats { batches, recovered, truncated_bytes, quarantined, replayed } = stats;
         self.journal.replayed += replayed;
@@ -68,13 +68,13 @@ impl fmt::Display for PowerCutStats {
     }
 }
 
-/// The last line of a process that judged, and found everything in order.
+/// Formats the last line that the checker process prints after a successful check.
 pub fn format_check_stats(stats: &CheckStats) -> String {
     let CheckStats { batches, recovered, truncated_bytes, quarantined, replayed } = stats;
     format!("verdict {batches} {recovered} {truncated_bytes} {quarantined} {replayed}")
 }
 
-/// Reads what [`verdict_line`] wrote; `None`: another line.
+/// Parses the output of [`format_check_stats`]. Returns `None` for any other line.
 pub(super) fn parse_check_stats(line: &str) -> Option<CheckStats> {
     let numbers = line.strip_prefix("verdict ")?.split(' ').map(str::parse);
     let numbers: Vec<u64> = numbers.collect::<Result<_, _>>().ok()?;

@@ -1,6 +1,6 @@
-//! Runs a process on a recorded device and notes, for each line that it says, how far the device's
-//! journal had come when the line was read: whatever the line promises must be kept by every cut
-//! from there on.
+//! Runs a process on a recorded device, and tags each line of its output with the trace position at
+//! which the line was read. A guarantee stated in a line must hold for every cut from that position
+//! on.
 
 use std::collections::HashSet;
 use std::io::{BufRead, BufReader, Read};
@@ -12,14 +12,15 @@ use super::recorder::Recording;
 use super::verify::CHECKPOINT_MARKER;
 use crate::ledger::{Entry, Event, Ledger};
 
-/// What a process said. The time of each entry is a place in the journal.
+/// A process's parsed standard output. Each entry's `at_us` holds a trace position instead of a
+/// time.
 #[derive(Debug, Clone, Default)]
 pub struct ProcessOutput {
     /// The entries, in order.
     pub entries: Vec<Entry>,
-    /// Behind which entries it said that this is all that is known, and the place.
+    /// For each checkpoint marker, the number of entries before it and its trace position.
     checkpoints: Vec<(usize, u64)>,
-    /// Lines that are no entries.
+    /// The lines that are not ledger entries.
     pub other_lines: Vec<String>,
 }
 
@@ -34,8 +35,9 @@ impl ProcessOutput {
         }
     }
 
-    /// What a cut at `place` is judged by. What was answered later does not count; what was
-    /// offered, or refused, does at any time, since its line may be read late.
+    /// Returns the ledger that a cut at `position` is checked against. Later acknowledgements are
+    /// omitted. Submissions, rejections and failures are always included, because their lines may
+    /// have been read late.
     pub fn ledger_at(&self, position: usize) -> Ledger {
         let counts = |entry: &&Entry| match entry.event {
             Event::Offered { .. }
@@ -47,8 +49,8 @@ impl ProcessOutput {
         Ledger { entries: self.entries.iter().filter(counts).cloned().collect() }
     }
 
-    /// What a cut at `place` of a process that judges is judged by: the last that it knew before
-    /// it, or `before` where that was nothing, and all that it has offered.
+    /// Returns the ledger for a cut at `position` during a checker's run: its last checkpoint
+    /// before the cut (or `before` if there is none), plus all of its submissions.
     pub fn checker_ledger_at(&self, position: usize, before: &Ledger) -> Ledger {
         let until = self.checkpoints.iter().rposition(|(_, at)| *at <= position as u64);
         let mut entries = match until {
@@ -71,7 +73,7 @@ impl ProcessOutput {
         Ledger { entries }
     }
 
-    /// The places at which something was promised.
+    /// Returns the trace positions of all acknowledgements and checkpoints.
     pub fn ack_positions(&self) -> Vec<usize> {
         let promised = self.entries.iter().filter(|entry| {
             matches!(
@@ -87,34 +89,34 @@ impl ProcessOutput {
     }
 }
 
-/// When a process is killed.
+/// The limits at which a child process is killed.
 #[derive(Debug, Clone, Copy)]
 pub struct KillLimits {
-    /// It has run for so long.
+    /// The total run time after which the process is considered hung.
     pub timeout: Duration,
-    /// So long after it opened its engine.
+    /// How long the process may run after it has opened its engine.
     pub time_after_open: Option<Duration>,
-    /// So many bytes were written to the device.
+    /// The number of bytes that may be written to the device.
     pub max_bytes: u64,
 }
 
-/// A process that has ended.
+/// The output and exit status of a child process.
 #[derive(Debug)]
 pub struct ProcessResult {
-    /// What it said.
+    /// The parsed standard output.
     pub output: ProcessOutput,
-    /// What it wrote to its standard error.
+    /// The text of the standard error.
     pub stderr: String,
-    /// How it ended, if nobody killed it.
+    /// The exit status, or `None` if the harness killed the process.
     pub status: Option<ExitStatus>,
-    /// It was killed for taking too long.
+    /// Whether the process was killed for exceeding the timeout.
     pub hung: bool,
 }
 
-/// Runs `command` until it ends or is killed.
+/// Runs `command` until it exits or reaches one of the limits.
 ///
 /// # Errors
-/// It cannot be started.
+/// The process cannot be started.
 pub fn supervise(
     command: &mut Command,
     recording: &Recording,
@@ -198,7 +200,7 @@ mod tests {
 
     fn record(output: &mut ProcessOutput, position: u64, events: &[Event]) {
         for event in events {
-            // The time that the process itself gives is of no use here.
+            // The line's own timestamp is ignored, and replaced by the trace position.
             output.record(Entry { at_us: 99, event: event.clone() }.to_string(), position);
         }
     }

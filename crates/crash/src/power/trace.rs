@@ -1,28 +1,28 @@
-//! What a device was asked and what it answered, in order: enough to say of any moment what a power
-//! cut there may leave.
+//! A trace of a device's writes, completions and flushes, in order. It determines what a power cut
+//! at any moment may leave.
 
 use bytes::Bytes;
 
-/// One thing that happened at the device.
+/// An event at the device.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum TraceEntry {
-    /// A write was asked for: `bytes` at position `at`.
+    /// A write of `bytes` at position `at` was submitted.
     Write {
-        /// Byte on the device.
+        /// The byte position on the device.
         at: u64,
-        /// What was written.
+        /// The data written.
         bytes: Bytes,
     },
-    /// The write that is entry `write` was answered. A flush covers it only from here on.
+    /// A write completed. Only flushes after this entry cover it.
     Completed {
-        /// Number of the entry of the write.
+        /// The index of the write's entry.
         write: usize,
     },
-    /// A flush was asked for, done and answered.
+    /// A flush was submitted and completed.
     Flush,
 }
 
-/// The life of a device, from the moment it was attached.
+/// All events at a device since it was attached.
 #[derive(Debug, Clone, Default)]
 pub struct DeviceTrace {
     entries: Vec<TraceEntry>,
@@ -30,7 +30,7 @@ pub struct DeviceTrace {
 }
 
 impl DeviceTrace {
-    /// Adds an entry and returns its number.
+    /// Adds an entry and returns its index.
     pub fn push(&mut self, entry: TraceEntry) -> usize {
         if let TraceEntry::Write { bytes, .. } = &entry {
             self.bytes += bytes.len() as u64;
@@ -39,17 +39,18 @@ impl DeviceTrace {
         self.entries.len() - 1
     }
 
-    /// All entries. A place in the journal is the number of entries before it.
+    /// Returns all entries. A position in the trace is the number of entries before it.
     pub fn entries(&self) -> &[TraceEntry] {
         &self.entries
     }
 
-    /// Bytes of all writes.
+    /// Returns the total number of bytes written.
     pub fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// The writes that were asked for before place `place`, as they stood there.
+    /// Returns the writes submitted before `position`, each with its completion state at that
+    /// point.
     pub fn writes_before(&self, position: usize) -> Vec<Write<'_>> {
         let mut writes: Vec<Write<'_>> = Vec::new();
         let mut number_of = vec![usize::MAX; position];
@@ -68,39 +69,40 @@ impl DeviceTrace {
         writes
     }
 
-    /// The last flush before `place`, or the one `lies` before that.
+    /// Returns the index of the last flush before `position`, skipping the latest
+    /// `ignored_flushes`.
     pub fn last_effective_flush(&self, position: usize, ignored_flushes: usize) -> Option<usize> {
         self.flushes_before(position).rev().nth(ignored_flushes)
     }
 
-    /// How many writes before `place` are loose: no flush covers them.
+    /// Returns the number of writes before `position` that no flush covers.
     pub fn count_unflushed_before(&self, position: usize, ignored_flushes: usize) -> usize {
         let flushed = self.last_effective_flush(position, ignored_flushes);
         self.writes_before(position).iter().filter(|write| !write.is_flushed_by(flushed)).count()
     }
 
-    /// Numbers of the flushes before `place`.
+    /// Returns the indices of the flushes before `position`.
     pub fn flushes_before(&self, position: usize) -> impl DoubleEndedIterator<Item = usize> {
         let entries = self.entries[..position].iter().enumerate();
         entries.filter(|(_, entry)| matches!(entry, TraceEntry::Flush)).map(|(number, _)| number)
     }
 }
 
-/// A write, and the entries between which the device carried it out.
+/// A write, with the trace indices of its submission and completion.
 #[derive(Debug, Clone, Copy)]
 pub struct Write<'a> {
-    /// Byte on the device.
+    /// The byte position on the device.
     pub at: u64,
-    /// What was written.
+    /// The data written.
     pub bytes: &'a Bytes,
-    /// Number of its entry.
+    /// The index of the write's submission entry.
     pub submitted: usize,
-    /// Number of the entry that answers it; `None`: it was in flight.
+    /// The index of the write's completion entry, or `None` if it was still in flight.
     pub completed: Option<usize>,
 }
 
 impl Write<'_> {
-    /// Whether the flush that is entry `flushed`, or one before it, covers this write.
+    /// Whether this write completed before the flush at index `flushed`.
     pub fn is_flushed_by(&self, flushed: Option<usize>) -> bool {
         self.completed.is_some() && self.completed < flushed
     }

@@ -1,8 +1,9 @@
-//! The process that opens an engine on what a power cut has left, and judges it.
+//! The process that opens an engine on the image after a power cut, and checks it.
 //!
-//! It says on its standard output what it knows, whenever it knows more: everything that is there
-//! after the opening, what it is about to append, what was answered. Each time the whole, as a
-//! ledger, and then the line `known`: the next power cut is judged by that.
+//! It prints a checkpoint to standard output after reading the recovered data, before its own
+//! appends, and after their acknowledgement. A checkpoint is its whole history as a ledger,
+//! followed by the line `known`. A power cut during the check is verified against the last
+//! checkpoint.
 
 use std::fs;
 use std::path::Path;
@@ -12,13 +13,13 @@ use crate::checker::{CheckOptions, CheckStats, check_directory_with_progress};
 use crate::history::{Crash, History, Violation};
 use crate::ledger::{Event, Ledger};
 
-/// Ends what was known at one moment.
+/// The line that ends a checkpoint.
 pub const CHECKPOINT_MARKER: &str = "known";
 
-/// Judges the data directory `dir` by the ledger in the file `ledger`.
+/// Checks the data directory `dir` against the ledger in the file `ledger`.
 ///
 /// # Errors
-/// The first broken promise, in words.
+/// A description of the first violation.
 pub fn verify(plan: &Plan, dir: &Path, ledger: &Path) -> Result<CheckStats, String> {
     let text = fs::read_to_string(ledger).map_err(|error| error.to_string())?;
     let ledger = Ledger::parse(&text).map_err(|error| error.to_string())?;
@@ -38,7 +39,8 @@ fn check_against_ledger(plan: &Plan, dir: &Path, ledger: &Ledger) -> Result<Chec
     let stats = check_directory_with_progress(&mut history, dir, checks, &mut |history| {
         print_checkpoint(history, created)
     })?;
-    // It appended to every partition that the engine knows.
+    // The checker appended to every existing partition, so an empty history means that the
+    // partition is missing.
     if created
         && let Some(id) = plan.partitions().map(|(id, _)| id).find(|id| history.known_end(*id) == 0)
     {

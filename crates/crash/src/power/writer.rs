@@ -1,5 +1,5 @@
-//! The process whose power is cut: it appends to an engine on the recorded device and says on its
-//! standard output what it offers and what it is answered.
+//! The process whose power is cut. It appends to an engine on the recorded device, and prints its
+//! submissions and acknowledgements to standard output.
 
 use std::collections::VecDeque;
 use std::path::Path;
@@ -20,13 +20,13 @@ use crate::ledger::Event;
 use crate::setup::JournalStats;
 use crate::topics::create_topic;
 
-/// The operator appends so many bytes in a life.
+/// The number of bytes that the operator may append in one run.
 const OPERATOR_BYTES_PER_RUN: u64 = 4 << 20;
 
-/// Lives the lives of `plan` in the data directory `dir`, which is not there yet.
+/// Performs the runs of `plan` in the data directory `dir`, which must not exist yet.
 ///
 /// # Errors
-/// The engine refuses something on a device that does nothing wrong.
+/// The engine returned an error, although the device is healthy.
 pub fn write(plan: &Plan, dir: &Path) -> Result<(), String> {
     for (run_number, duration) in plan.run_durations.iter().enumerate() {
         Event::Opening.print();
@@ -48,7 +48,7 @@ pub fn write(plan: &Plan, dir: &Path) -> Result<(), String> {
         }
         Event::Opened.print();
         let killed = run_number + 1 == plan.run_durations.len() && !plan.ends_cleanly;
-        // Who watches this kills it earlier.
+        // If this run is to be killed, the harness does so long before the hour is over.
         let end = Instant::now() + if killed { Duration::from_secs(3600) } else { *duration };
         produce(plan, &client, run_number as u32, end)?;
         drop(client);
@@ -134,7 +134,7 @@ impl Producer<'_> {
         Ok(())
     }
 
-    /// Waits for the oldest answer.
+    /// Waits for the response to the oldest append in flight, and records it in the ledger.
     fn await_oldest_response(&mut self) -> Result<(), String> {
         let Some((key, level, call)) = self.in_flight.pop_front() else { return Ok(()) };
         let partition = self.partition;
@@ -146,7 +146,8 @@ impl Producer<'_> {
         Ok(())
     }
 
-    /// Flushes and asks how far the log has come, or polls its end where that is a promise.
+    /// Flushes the partition and records its watermarks. In an `enforce_fsync` topic it sometimes
+    /// polls the log's end instead, which proves durability too.
     fn record_watermarks(&mut self, random: &mut Rng) -> Result<(), String> {
         let describe = |error: &dyn std::error::Error| format!("{}: {error}", self.partition);
         let (partition, client) = (self.partition, self.client);

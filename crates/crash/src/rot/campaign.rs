@@ -1,5 +1,5 @@
-//! Cases in rounds: those that harm different partitions share an opening, those that harm the
-//! engine's own files have one each.
+//! Runs cases in rounds. Cases that damage different partitions share a round. A case that damages
+//! one of the engine's own files has a round to itself.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -28,16 +28,17 @@ use super::misplaced;
 use super::reference::ReferenceDir;
 use super::working::WorkingCopy;
 
-/// A round takes some 200 ms; one that takes so long hangs.
+/// A round takes about 200 ms. After this long it is considered hung.
 const ROUND_TIMEOUT: Duration = Duration::from_secs(60);
-/// One round in so many harms the engine's own files.
+/// Random rounds run in cycles of this length. The last round of each cycle damages the engine's
+/// own files.
 const ROUNDS_PER_CYCLE: u64 = 5;
-/// So many of those rounds harm a journal, if the specimen has any.
+/// This many rounds of each cycle damage a journal, if the reference directory has any.
 const JOURNAL_ROUNDS_PER_CYCLE: u64 = 3;
-/// Openings of a harmed data directory, one after the other.
+/// How many times in a row the engine opens each damaged data directory.
 const RUNS_PER_ROUND: u32 = 2;
 
-/// Harms copies of a specimen until something is not as it should be.
+/// Injects faults into copies of a reference directory, and checks how the engine handles them.
 pub struct Campaign<'a> {
     reference: &'a ReferenceDir,
     working_copy: WorkingCopy,
@@ -47,31 +48,32 @@ pub struct Campaign<'a> {
     max_failures: usize,
 }
 
-/// What was done.
+/// The statistics of a campaign.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Summary {
-    /// Cases judged.
+    /// The number of cases checked.
     pub cases: u64,
-    /// Openings of the engine.
+    /// The number of engine startups.
     pub startups: u64,
-    /// Cases of the engine's own files that it refused to open with, naming the file.
+    /// The number of startups that failed. This is allowed if one of the engine's own files is
+    /// damaged and the error names it.
     pub failed_startups: u64,
-    /// What the specimen's writer journaled, and what the openings replayed.
+    /// The batches that the reference directory's writer journaled, and that the startups replayed.
     pub journal: JournalStats,
-    /// Cases that harmed a journal.
+    /// The number of cases that damaged a journal.
     pub journal_cases: u64,
-    /// Those after which lost batches were reported as corrupt.
+    /// The number of journal cases in which lost batches were reported as corrupt.
     pub gap_cases: u64,
-    /// Those after which partitions were read-only until the loss was accepted.
+    /// The number of journal cases in which partitions were read-only until the loss was accepted.
     pub read_only_cases: u64,
 }
 
-/// A case that was not as it should be.
+/// A failed case.
 #[derive(Debug)]
 pub struct Failure {
-    /// What replays it. Cases of the same round harmed other partitions.
+    /// The text that replays the case. Other cases of the same round damaged other partitions.
     pub case: String,
-    /// What was wrong.
+    /// A description of the failure.
     pub reason: String,
 }
 
@@ -82,10 +84,11 @@ impl fmt::Display for Failure {
 }
 
 impl<'a> Campaign<'a> {
-    /// Cases on copies of `specimen` in `scratch`, drawn from `seed`, up to so many failures.
+    /// Creates a campaign that damages a copy of `reference` in `scratch`. It generates cases from
+    /// `seed`, and stops after `max_failures` failures.
     ///
     /// # Errors
-    /// The specimen cannot be listed.
+    /// The reference directory cannot be listed.
     pub fn new(
         reference: &'a ReferenceDir,
         scratch: PathBuf,
@@ -98,20 +101,20 @@ impl<'a> Campaign<'a> {
         Ok(Campaign { reference, working_copy, rng, summary, failures, max_failures })
     }
 
-    /// What was done so far.
+    /// Returns the statistics so far.
     pub fn summary(&self) -> Summary {
         self.summary
     }
 
-    /// What was not as it should be so far.
+    /// Returns the failures so far.
     pub fn failures(&self) -> &[Failure] {
         &self.failures
     }
 
-    /// So many rounds of drawn cases, or fewer when `until` comes first.
+    /// Runs `rounds` rounds of random cases, or fewer if the time `until` is reached.
     ///
     /// # Errors
-    /// The specimen cannot be read.
+    /// The reference directory cannot be read.
     pub fn run_random_cases(&mut self, rounds: u64, until: Option<Instant>) -> io::Result<()> {
         for round in 0..rounds {
             if self.has_reached_failure_limit()
@@ -137,17 +140,17 @@ impl<'a> Campaign<'a> {
                     (false, _) => corruption::random_case(reference, rng)?,
                 });
             }
-            // Those that do not fit into the round are not missed.
+            // Random cases that do not fit into this round are simply dropped.
             self.run_compatible_cases(cases);
         }
         Ok(())
     }
 
-    /// Every case there is: see `wound::every` and `misplaced::every`. `progress` is called between
-    /// rounds with the number of those left.
+    /// Runs all cases: see `corruption::all_cases` and `misplaced::all_cases`. `progress` is called
+    /// after each round with the number of remaining cases.
     ///
     /// # Errors
-    /// The specimen cannot be read.
+    /// The reference directory cannot be read.
     pub fn run_all_cases(&mut self, mut progress: impl FnMut(Summary, usize)) -> io::Result<()> {
         let (reference, rng) = (self.reference, &mut self.rng);
         let mut cases = misplaced::all_cases(reference, rng, false);
@@ -162,7 +165,7 @@ impl<'a> Campaign<'a> {
         Ok(())
     }
 
-    /// One case alone. It must [fit](Case::fits) the specimen.
+    /// Runs a single case, which must [apply to](Case::applies_to) the reference directory.
     pub fn run_case(&mut self, case: Case) {
         self.run_compatible_cases(vec![case]);
     }
@@ -171,7 +174,8 @@ impl<'a> Campaign<'a> {
         self.failures.len() >= self.max_failures
     }
 
-    /// A round of the first of `cases` and of all that go with it; hands the others back.
+    /// Runs one round with the first case and all others that can share the round. Returns the
+    /// remaining cases.
     fn run_compatible_cases(&mut self, cases: Vec<Case>) -> Vec<Case> {
         let mut round: Vec<(Case, Vec<(usize, ExpectedDamage)>)> = Vec::new();
         let (mut rest, mut alone) = (Vec::new(), None);
@@ -214,10 +218,10 @@ impl<'a> Campaign<'a> {
             let applied = case.apply(self.reference, self.working_copy.dir());
             applied.map_err(|error| harness_failure(&case.to_string(), &error))?;
         }
-        // It expects something of every partition, so it has the round to itself.
+        // A journal case has an expectation for every partition, so it is the round's only case.
         let journal_damage = round.first().and_then(|(case, _)| case.as_journal_fault());
         self.summary.journal_cases += u64::from(journal_damage.is_some());
-        // Which case a partition's failure belongs to.
+        // Maps each partition to the case that damaged it, to attribute failures.
         let mut blame: BTreeMap<usize, (String, &ExpectedDamage)> = BTreeMap::new();
         for (case, expects) in round {
             for (number, expect) in expects {
@@ -240,13 +244,15 @@ impl<'a> Campaign<'a> {
             };
             checkers.push((case, PartitionChecker::new(partition, expect, dumped)));
         }
-        // From the case alone, so that replaying it opens the engine in the same ways.
+        // Seed the setups from the cases' names alone, so that a replay opens the engine in the
+        // same ways.
         let mut setups =
             Rng::from_words(&all_case_names.bytes().map(u64::from).collect::<Vec<_>>());
         let has_journals = !self.reference.journals.is_empty();
         let mut setup = || match (has_journals, journal_damage) {
             (false, _) => Setup::plain(1),
-            // Damage to a partition's files is judged by the opening's report.
+            // Checking damage to a partition's files needs the startup's report, so do not open
+            // lazily.
             (true, None) => Setup::random(&mut setups).eager(),
             (true, Some(_)) => Setup::random(&mut setups),
         };
@@ -270,7 +276,8 @@ impl<'a> Campaign<'a> {
         remains.map_err(|reason| Failure { case: all_case_names, reason })
     }
 
-    /// One life of all partitions; false where the engine refused to open with good reason.
+    /// Opens the engine, checks all partitions and closes it. Returns `false` if the engine refused
+    /// to open for a valid reason.
     fn run_engine(
         &mut self,
         checkers: &mut [(String, PartitionChecker<'_>)],
@@ -302,7 +309,8 @@ impl<'a> Campaign<'a> {
                 checker.check_run(&client, self.working_copy.dir(), &opening, &mut self.rng);
             result.map_err(|why| failed(case, format!("{}: {why}", checker.id())))?;
         }
-        // A close names the partitions that are poisoned, and only those in doubt may be.
+        // A close reports poisoned partitions. Only those with an unaccepted journal loss may be
+        // poisoned.
         let is_in_doubt =
             |id| checkers.iter().any(|(_, one)| one.id() == id && one.must_be_read_only());
         match engine.close_blocking() {
@@ -329,21 +337,22 @@ fn open_result<'e>(engine: &'e Engine, checker: &PartitionChecker<'_>) -> OpenRe
     }
 }
 
-/// An operator can see from the error which file it is.
+/// Whether the error message names one of the engine's own files, so that an operator can find it.
 fn names_a_file(error: &OpenError) -> bool {
     let text = error.to_string();
     ENGINE_FILES.iter().any(|file| text.contains(file))
 }
 
-/// The rig itself failed.
+/// Returns the failure for an I/O error in the harness itself.
 fn harness_failure(case: &str, error: &io::Error) -> Failure {
     Failure { case: case.to_owned(), reason: format!("test harness failed: {error}") }
 }
 
-/// Panics on threads of the engine. The catalog's thread contains those of the store below it.
+/// The number of panics on the engine's threads. The catalog's thread is excluded, because it
+/// catches the panics of its database.
 static PANICS: AtomicU64 = AtomicU64::new(0);
 
-/// Counts the engine's panics from now on.
+/// Installs a panic hook that counts the engine's panics.
 pub(super) fn count_panics() {
     static ONCE: std::sync::Once = std::sync::Once::new();
     ONCE.call_once(|| {
@@ -361,7 +370,7 @@ pub(super) fn count_panics() {
     });
 }
 
-/// Ends the process when a round does not end.
+/// Exits the process if a round hangs.
 struct Watchdog(Option<(mpsc::Sender<()>, thread::JoinHandle<()>)>);
 
 impl Watchdog {

@@ -1,4 +1,4 @@
-//! One thing that goes wrong, as a line of text that replays it.
+//! A test case: one injected fault, with a one-line text form that replays it.
 
 use std::fmt;
 use std::io;
@@ -11,7 +11,7 @@ use super::journal_fault::JournalFault;
 use super::misplaced::FileFault;
 use super::reference::ReferenceDir;
 
-/// One thing that goes wrong with a data directory. Its text form replays it.
+/// One fault to inject into a data directory. Its text form replays it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Case(pub(super) Fault);
 
@@ -23,7 +23,7 @@ pub(super) enum Fault {
 }
 
 impl Case {
-    /// False if it damages a journal that `specimen` does not have.
+    /// Returns `false` if the case damages a journal that `reference` does not have.
     pub fn applies_to(&self, reference: &ReferenceDir) -> bool {
         self.as_journal_fault().is_none_or(|fault| fault.applies_to(reference))
     }
@@ -43,7 +43,7 @@ impl Case {
         }
     }
 
-    /// Files and directories, below the data directory, that the case changes.
+    /// Returns the files and directories that the case changes, relative to the data directory.
     pub(super) fn affected_paths(&self, reference: &ReferenceDir) -> Vec<PathBuf> {
         match &self.0 {
             Fault::Corruption(fault) => vec![fault.file().to_owned()],
@@ -52,7 +52,8 @@ impl Case {
         }
     }
 
-    /// What may be wrong after it, by partition; `None` where it harms the engine's own files.
+    /// Returns the damage that the case may cause, by partition index. Returns `None` if it damages
+    /// the engine's own files.
     pub(super) fn expected_damage(
         &self,
         reference: &ReferenceDir,

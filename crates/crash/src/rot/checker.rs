@@ -1,4 +1,4 @@
-//! Opens a harmed data directory and holds what is served to what was stored.
+//! Opens a damaged data directory, and checks the served data against the stored data.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -14,50 +14,53 @@ use super::dump::DumpVerdict;
 use super::expect::ExpectedDamage;
 use super::reference::{Partition, StoredBatch, generate_batch, parse_header};
 
-/// Bytes of one poll.
+/// The maximum number of bytes requested per poll.
 const POLL_BYTES: usize = 1 << 20;
-/// Times that are looked up in a partition, beside those next to the harm.
+/// The number of random batches per partition that are looked up by timestamp, in addition to those
+/// near the damage.
 const RANDOM_TIME_LOOKUPS: usize = 4;
 
-/// An engine as the rig opens it: small, and one shard, as partitions are judged one by one.
+/// Returns a builder for a small engine. One shard is enough, because partitions are checked one at
+/// a time.
 pub(super) fn builder(dir: &Path) -> EngineBuilder {
     let builder = Engine::builder(dir).runtime(crate::runtime::chosen());
     builder.shards(1).pin(false).limits(crate::checker::small_limits())
 }
 
-/// A partition through the lives of one case.
+/// Checks one partition across all engine runs of a case.
 pub(super) struct PartitionChecker<'a> {
     partition: &'a Partition,
     allowed_damage: &'a ExpectedDamage,
-    /// What the dump said of its files before the first life.
+    /// The verdict of `corelog-dump` on the partition's files before the first run.
     dump_verdict: DumpVerdict,
-    /// What is owed: what was stored, without what an opening cut, with what was appended since.
+    /// The batches that the log must hold: the original ones (with their index) that recovery has
+    /// not truncated, and those appended since.
     expected_batches: Vec<(Option<usize>, StoredBatch)>,
-    /// Offsets that the log must not give again are below.
+    /// Offsets below this one must not be assigned again.
     end: u64,
-    /// Every stamp up to now is at most this.
+    /// The highest timestamp assigned so far.
     max_time: u64,
     appended: u64,
     is_first_run: bool,
-    /// A loss in its journal is not accepted yet.
+    /// Whether the partition's journal has a loss that has not been accepted yet.
     must_be_read_only: bool,
 }
 
-/// How the opening of the partition went.
+/// The result of opening a partition.
 pub(super) enum OpenResult<'a> {
     Clean,
-    /// It is opened on first use, so there is no report.
+    /// The partition is opened on first use, so there is no report.
     Deferred,
     Report(&'a OpenReport),
     Refused(&'a ControlError),
 }
 
-/// What reading a partition from its start to its end brought.
+/// The result of reading a partition to its end.
 #[derive(Default)]
 struct ReadResult {
-    /// Base offsets.
+    /// The base offsets of the batches that were served.
     served: BTreeSet<u64>,
-    /// Offsets that an answer named as damaged.
+    /// The offset ranges that polls reported as damaged.
     reported_corrupt: Vec<Range<u64>>,
     end: u64,
 }
@@ -88,18 +91,18 @@ impl<'a> PartitionChecker<'a> {
         self.partition.id
     }
 
-    /// True while it has to be read-only.
+    /// Whether the partition must be read-only because of an unaccepted journal loss.
     pub(super) fn must_be_read_only(&self) -> bool {
         self.must_be_read_only
     }
 
-    /// The operator has accepted the loss in the journal.
+    /// Records that the operator has accepted the loss in the journal.
     pub(super) fn accept_loss(&mut self) {
         self.must_be_read_only = false;
     }
 
-    /// One life: everything is read, something is appended and read again. `dir` is the data
-    /// directory, `rng` draws the times that are looked up.
+    /// Checks the partition in one engine run: reads everything, then appends a batch and reads it
+    /// back. `dir` is the data directory, and `rng` picks the timestamps to look up.
     pub(super) fn check_run(
         &mut self,
         client: &Client,
@@ -143,7 +146,7 @@ impl<'a> PartitionChecker<'a> {
         Ok(())
     }
 
-    /// The opening reports what the journal has lost.
+    /// Checks that the startup's report names the journal's losses.
     fn check_journal_report(&self, report: Option<&OpenReport>) -> Result<(), Violation> {
         let damage = report.map_or(&[][..], |report| &report.damage);
         let is_gap = |damage: &OpenDamage| matches!(damage, OpenDamage::JournaledBatches { .. });
@@ -159,7 +162,8 @@ impl<'a> PartitionChecker<'a> {
         }
     }
 
-    /// Appends are refused with the remedy, also after reopening: they might reuse lost offsets.
+    /// Checks that appends, which might reuse lost offsets, fail with an error that names the
+    /// remedy, also after reopening.
     fn check_read_only(&self, client: &Client) -> Result<(), Violation> {
         let id = self.partition.id;
         let is_refused = || match client.append_blocking(id, generate_batch(id, 0), Ack::Durable) {
@@ -175,7 +179,8 @@ impl<'a> PartitionChecker<'a> {
         is_refused()
     }
 
-    /// What the dump calls clean is served whole, and what it calls harmed is named by the engine.
+    /// Checks that a partition that `corelog-dump` finds clean is served completely, and that the
+    /// engine also reports any damage that the tool finds.
     fn check_agrees_with_dump(
         &self,
         open_result: &OpenResult<'_>,
@@ -195,7 +200,7 @@ impl<'a> PartitionChecker<'a> {
             }
         };
         match &self.dump_verdict {
-            // No file is left that could say so.
+            // After a silent loss, no file is left in which the tool could notice it.
             DumpVerdict::Clean if missing > 0 && !self.allowed_damage.may_lose_silently => {
                 Err(format!("corelog-dump reports it clean, but {missing} batches are not served"))
             }
@@ -232,7 +237,8 @@ impl<'a> PartitionChecker<'a> {
         self.expected_batches.iter().map(|(_, stored)| (stored.base_offset, stored)).collect()
     }
 
-    /// Everything owed was served, or is missing for a reason and named.
+    /// Checks that every expected batch was served, or that its loss is allowed and was reported.
+    /// Truncated batches are no longer expected afterwards.
     fn check_missing_batches(
         &mut self,
         dir: &Path,
@@ -296,7 +302,8 @@ impl<'a> PartitionChecker<'a> {
         Ok(())
     }
 
-    /// Numbers, in what is owed, of batches to look up by time: next to the harm, and some others.
+    /// Returns the indices in `expected_batches` to look up by timestamp: those near the damage,
+    /// the first, the last and some random ones.
     fn pick_lookup_targets(&self, rng: &mut Rng) -> BTreeSet<usize> {
         let last = match self.expected_batches.len().checked_sub(1) {
             Some(last) => last,
@@ -308,7 +315,8 @@ impl<'a> PartitionChecker<'a> {
         near.chain(drawn).chain([0, last]).map(|number| number.min(last)).collect()
     }
 
-    /// The batch of exactly this time is found, or the damage that may hide it is named.
+    /// Checks that a poll at a batch's exact timestamp finds the batch, or reports damage that may
+    /// hide it.
     fn check_lookup_by_time(
         &self,
         client: &Client,
@@ -373,7 +381,7 @@ impl<'a> PartitionChecker<'a> {
         }
     }
 
-    /// Polls from `offset` to the end; every batch is held to what is owed at its offset.
+    /// Polls from `offset` to the end, and compares each batch with the one expected at its offset.
     fn read(&self, client: &Client, offset: u64) -> Result<ReadResult, Violation> {
         let (id, expected) = (self.partition.id, self.expected_by_offset());
         let mut reading = ReadResult { end: offset, ..ReadResult::default() };
@@ -399,7 +407,8 @@ impl<'a> PartitionChecker<'a> {
                 Err(PollError::Storage(storage::PollError::Corrupt { resume_offset, .. })) => {
                     resume_offset
                 }
-                // No file can be read there: whoever knows the segments goes on with the next one.
+                // The segment is unreadable and there is no resume offset, so skip to the next
+                // known segment.
                 Err(PollError::Storage(storage::PollError::Io(_)))
                     if self.allowed_damage.may_report_errors =>
                 {
@@ -425,7 +434,8 @@ fn report_of<'a>(open_result: &OpenResult<'a>) -> Option<&'a OpenReport> {
     }
 }
 
-/// What is served is what was stored; of an appended batch the stamps are the engine's.
+/// Checks that a served batch equals the expected one. The header is skipped for batches that the
+/// checker appended, because the engine has stamped it since.
 fn check_same_bytes(
     expected: Option<&StoredBatch>,
     bytes: &[u8],
@@ -444,7 +454,7 @@ fn check_same_bytes(
     }
 }
 
-/// True where a file in quarantine holds the batch at its place.
+/// Whether a file in quarantine holds the batch at its original position.
 fn is_in_quarantine(dir: &Path, partition: &Partition, stored: &StoredBatch) -> bool {
     let dir = dir.join(&partition.dir).join("quarantine");
     let log = corelog_format::segment_file_name(stored.segment);

@@ -1,4 +1,4 @@
-//! A bit that flips, or a sector that reads as zeros.
+//! Faults within a file: a flipped bit, or a sector that reads as zeros.
 
 use std::fmt;
 use std::fs::{self, OpenOptions};
@@ -15,12 +15,13 @@ use super::expect::ExpectedDamage;
 use super::reference::{Partition, ReferenceDir};
 
 const SECTOR: u64 = 512;
-/// What a slot's fields take: everything behind is zero, and under the checksum all the same.
+/// The number of bytes that a slot's fields occupy. The rest of the slot is zero, but is covered by
+/// the checksum too.
 const SLOT_FIELD_BYTES: u64 = 96;
-/// The engine's own files.
+/// The engine's own files, which belong to no partition.
 pub(super) const ENGINE_FILES: [&str; 3] = ["catalog.redb", "clock", "LOCK"];
 
-/// A place in a file that goes bad.
+/// A flipped bit or a zeroed sector in a file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Corruption {
     Bit { file: PathBuf, byte: u64, bit: u8 },
@@ -57,7 +58,8 @@ impl Corruption {
         }
     }
 
-    /// What it does to which partition; `None` where the file is the engine's.
+    /// Returns the affected partition's index and the damage allowed in it. Returns `None` for the
+    /// engine's own files.
     pub(super) fn expected_damage(
         &self,
         reference: &ReferenceDir,
@@ -100,7 +102,7 @@ impl fmt::Display for Corruption {
     }
 }
 
-/// A drawn wound of a partition.
+/// Returns a random corruption of one of a partition's files.
 pub(super) fn random_case(reference: &ReferenceDir, rng: &mut Rng) -> io::Result<Case> {
     let partition = pick_ref(&reference.partitions, rng);
     let (segment, len) = rng.pick(&partition.logs);
@@ -138,7 +140,7 @@ pub(super) fn random_case(reference: &ReferenceDir, rng: &mut Rng) -> io::Result
     Ok(case_at(file, byte, whole.then_some(()), rng))
 }
 
-/// A drawn wound of one of the engine's own files.
+/// Returns a random corruption of one of the engine's own files.
 pub(super) fn random_engine_file_case(reference: &ReferenceDir, rng: &mut Rng) -> io::Result<Case> {
     let file = PathBuf::from(rng.pick(&ENGINE_FILES));
     let len = fs::metadata(reference.dir.join(&file))?.len();
@@ -146,7 +148,7 @@ pub(super) fn random_engine_file_case(reference: &ReferenceDir, rng: &mut Rng) -
         (true, 0) => rng.below(2) * SLOT_LEN as u64 + rng.below(SLOT_FIELD_BYTES),
         _ => rng.below(len.max(1)),
     };
-    // Most of the store's pages hold nothing: a place with something in it is drawn.
+    // Most of the catalog's pages are empty, so pick a non-zero byte.
     let contents = fs::read(reference.dir.join(&file))?;
     let byte = (0..1_000).map(|_| rng.below(len)).fold(byte, |byte, other| {
         match file.as_os_str() == "catalog.redb" && contents[byte as usize] == 0 {
@@ -165,8 +167,9 @@ fn case_at(file: PathBuf, byte: u64, sector: Option<()>, rng: &mut Rng) -> Case 
     }))
 }
 
-/// Every bit of what decides most: a header of each log, indexes, manifests; every sector of all
-/// logs. A topic's partitions are alike, so each takes its share of the topic's bits.
+/// Returns cases for every bit of the most critical structures (one batch header per segment,
+/// indexes and manifests), and for every sector of the logs. A topic's partitions are alike, so the
+/// cases are divided among them.
 pub(super) fn all_cases(reference: &ReferenceDir) -> io::Result<Vec<Case>> {
     let mut cases = Vec::new();
     for (number, partition) in reference.partitions.iter().enumerate() {
@@ -197,7 +200,7 @@ pub(super) fn all_cases(reference: &ReferenceDir) -> io::Result<Vec<Case>> {
             bits(&partition.log_path(*segment), batch.position..batch.position + header);
             let index = partition.index_path(*segment);
             let len = fs::metadata(reference.dir.join(&index))?.len();
-            // Entries are alike: those of the first 64.
+            // All index entries are alike, so the first 64 are enough.
             bits(&index, 0..len.min(64 * 24));
         }
         for (segment, len) in &partition.logs {
@@ -215,8 +218,8 @@ pub(super) fn all_cases(reference: &ReferenceDir) -> io::Result<Vec<Case>> {
     Ok(cases)
 }
 
-/// Every bit of the clock record's fields and of the lock file, every sector of all three of the
-/// engine's own files, and one bit of each byte of the catalog that holds something.
+/// Returns cases for every bit of the clock record's fields and of the lock file, every sector of
+/// the engine's three own files, and one bit of each non-zero byte of the catalog.
 pub(super) fn all_engine_file_cases(
     reference: &ReferenceDir,
     rng: &mut Rng,

@@ -1,5 +1,5 @@
-//! What `corelog-dump verify` says of a harmed directory, held against what the engine serves of it:
-//! two readers of the same files that share the decoder and nothing above it.
+//! Runs `corelog-dump verify` on a damaged directory, for comparison with the engine. The two read
+//! the same files, and share only the decoder.
 
 use std::path::Path;
 
@@ -7,26 +7,27 @@ use corelog_dump::{FileVerdict, Verdict, verdicts};
 
 use super::reference::Partition;
 
-/// What the dump says of one partition.
+/// The verdict of `corelog-dump verify` on one partition.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum DumpVerdict {
-    /// All of its files are clean.
+    /// All of the partition's files are clean.
     Clean,
-    /// Some are not: which.
+    /// Some files are damaged. The text lists them.
     Damaged(String),
-    /// Nothing that counts: it has no file of the partition to look at, has passed over what stands
-    /// in the place of one, or has found something behind the end of one.
+    /// The result cannot be compared: the tool found no files, ignored an entry named like a log,
+    /// or found damage only after the end of a sealed segment.
     Inconclusive,
 }
 
-/// Looks at each partition below the data directory `root`.
+/// Verifies the files of `partition` below the data directory `root`.
 pub(super) fn dump_verdict(root: &Path, partition: &Partition) -> DumpVerdict {
     let dir = root.join(&partition.dir);
     let report = verdicts(&dir);
     if report.files.is_empty() {
         return DumpVerdict::Inconclusive;
     }
-    // What stands behind the end of a sealed segment is no part of the log: nobody reads it.
+    // Bytes after the end of a sealed segment are not part of the log, and the engine never reads
+    // them.
     let is_inside = |file: &&FileVerdict| {
         let end = file.first_offset.map_or(0, |first| partition.log_end(first));
         let is_sealed = file.first_offset.is_some_and(|first| first < partition.active_segment());

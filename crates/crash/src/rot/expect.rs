@@ -1,35 +1,39 @@
-//! What may be missing after a case, and no more than that.
+//! The most damage that a case is allowed to cause.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
 
 use super::reference::Partition;
 
-/// What a case may do to one partition. By default nothing.
+/// The damage that a case may cause in one partition. The default allows none.
 #[derive(Debug, Clone, Default)]
 pub(super) struct ExpectedDamage {
-    /// Batches, by number, whose bytes are not in their place: not served, but named.
+    /// The indices of the batches whose bytes are changed or missing. They may be reported as
+    /// corrupt instead of being served.
     pub(super) damaged_batches: BTreeSet<usize>,
-    /// Batches from this one on may be cut as a torn tail, which the opening reports: nothing calls
-    /// them durable. Those that are whole go to quarantine.
+    /// Batches from this index on are above the durable mark, so recovery may truncate them as a
+    /// torn tail. It must report that, and keep the intact ones in quarantine.
     pub(super) may_truncate_from: Option<usize>,
-    /// The partition may refuse to be opened, with the reason: it takes a person to mend it.
+    /// The partition may fail to open with an error, because the fault needs manual repair.
     pub(super) may_fail_to_open: bool,
-    /// Nothing of the partition is left: it may begin again, which the opening reports.
+    /// All of the partition's files are gone, so it may be recreated empty. The startup must report
+    /// that.
     pub(super) may_restart_empty: bool,
-    /// Index entries and batches are not where they were: the whole log may need a walk, and polls
-    /// may name what is wrong although all is served in the end.
+    /// Files are misplaced, so the engine may have to scan the whole log, and may report errors
+    /// even if it serves every batch in the end.
     pub(super) may_report_errors: bool,
-    /// A file went without a trace: what no mark calls durable may be missing without a word.
+    /// Data disappeared without a trace, so batches above the durable mark may be missing without a
+    /// report.
     pub(super) may_lose_silently: bool,
-    /// Journaled batches are lost and their offsets are known: the first opening must report them.
+    /// Journaled batches with known offsets are lost. The first startup must report them.
     pub(super) has_journal_gap: bool,
-    /// A journal may have lost the partition's last batches: it must be read-only until that is accepted.
+    /// The journal may have lost the partition's last batches, so the partition must be read-only
+    /// until the loss is accepted.
     pub(super) must_be_read_only: bool,
 }
 
 impl ExpectedDamage {
-    /// Bytes of a log that are not what they were.
+    /// Returns the damage allowed when the given bytes of a segment are changed.
     pub(super) fn for_byte_range(
         partition: &Partition,
         segment: u64,
@@ -57,7 +61,8 @@ impl ExpectedDamage {
         let is_above =
             segment > mark.segment || segment == mark.segment && bytes.end > mark.position;
         if is_above {
-            // The first batch that ends behind the place: also where only zeros were changed.
+            // Find the first batch that ends after this position, even if only zero padding was
+            // changed.
             let from = bytes.start.max(if segment == mark.segment { mark.position } else { 0 });
             let following = all.clone().find(|(_, batch)| {
                 batch.segment > segment || batch.segment == segment && batch.end_position() > from
@@ -69,7 +74,7 @@ impl ExpectedDamage {
         self.damaged_batches.extend(touched);
     }
 
-    /// A whole log is not what it was, or not there.
+    /// Allows for a whole segment being changed or missing.
     pub(super) fn add_whole_segment(&mut self, partition: &Partition, segment: u64) {
         self.add_byte_range(partition, segment, 0..u64::MAX);
     }

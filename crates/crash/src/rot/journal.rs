@@ -1,4 +1,5 @@
-//! A specimen's journal files: where each group and record is, and which batch it holds.
+//! Parses the reference directory's journal files: the position of each group and record, and the
+//! batch that each record holds.
 
 use std::fs;
 use std::io;
@@ -17,24 +18,25 @@ use super::reference::Partition;
 /// One journal, as the writer left it.
 #[derive(Debug)]
 pub(super) struct Journal {
-    /// Its path below the data directory.
+    /// The file's path, relative to the data directory.
     pub(super) file: PathBuf,
     pub(super) bytes: Bytes,
-    /// The numbers of the partitions that its shard owned.
+    /// The indices of the partitions that the journal's shard owned.
     pub(super) partitions: Vec<usize>,
     /// The records that a startup reads, in order.
     pub(super) records: Vec<Record>,
-    /// The byte at which the next group would begin; `None` if the journal was closed.
+    /// The position at which the next group would begin, or `None` if the journal was closed.
     pub(super) next_group: Option<usize>,
 }
 
-/// A record and its bytes in the file.
+/// The byte ranges of one record in the journal file.
 #[derive(Debug)]
 pub(super) struct Record {
     pub(super) group_header: Range<usize>,
     pub(super) header: Range<usize>,
     pub(super) batch: Range<usize>,
-    /// The number of its partition, and of the batch in it.
+    /// The index of the record's partition. `batch_index` is the batch's index within that
+    /// partition.
     pub(super) partition: usize,
     pub(super) batch_index: usize,
 }
@@ -54,7 +56,8 @@ fn scan(bytes: &[u8]) -> io::Result<(JournalHead, JournalScan)> {
     Ok((head, scan_journal(&head, ring, &[])))
 }
 
-/// True if both slots of the head call every record synced, so that no damage can pass for a torn write.
+/// Whether both slots of the journal's head mark every record as synced, so that no damage can be
+/// mistaken for a torn write.
 pub(super) fn is_head_up_to_date(root: &Path, shard: usize) -> io::Result<bool> {
     let bytes = fs::read(root.join(path(shard)))?;
     let Ok((_, scan)) = scan(&bytes) else { return Ok(false) };

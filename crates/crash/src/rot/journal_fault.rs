@@ -1,13 +1,14 @@
-//! Damage to a journal file, and what it must cost.
+//! Faults in a journal file, and their required effects.
 //!
-//! | what changed | its batch, unless the segment has it | the journal's partitions |
+//! | Damaged part | The batch, unless the segment has a copy | The journal's partitions |
 //! | --- | --- | --- |
-//! | one slot of the head, or unused bytes | is served | take appends |
-//! | a batch | is reported as corrupt; its offsets stay taken | take appends |
-//! | one byte of a header | is served | read-only without a record in a later group |
-//! | more of it, the head or the file | as for a batch before a later record, else gone | the same |
+//! | one slot of the head, or unused bytes | is served | accept appends |
+//! | a batch | is reported as corrupt; its offsets stay taken | accept appends |
+//! | one byte of a header | is served | are read-only, unless they have a record in a later group |
+//! | more of a header, the whole head or the file | is reported as corrupt if its partition has a later record, otherwise lost | as in the previous row |
 //!
-//! The expectation comes from comparing the file's bytes, not from the engine's scan of them.
+//! The expected result is derived by comparing the file's bytes, not from the engine's scan of
+//! them.
 
 use std::fmt;
 use std::fs;
@@ -26,12 +27,12 @@ use super::reference::ReferenceDir;
 const SECTOR: usize = 512;
 const BLOCK: usize = 4096;
 const RING_START: usize = JOURNAL_RING_AT as usize;
-/// The bytes of a slot that hold its fields.
+/// The number of bytes at the start of a slot that hold its fields.
 const SLOT_FIELD_BYTES: usize = 72;
-/// The directory by which an operator accepts a loss.
+/// The directory that an operator creates to accept a loss.
 pub(super) const ACCEPT_LOSS: &str = "accept-loss";
 
-/// What happens to the journal of `shard`; `seed` draws the place.
+/// A fault in the journal of `shard`. `seed` determines its position.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct JournalFault {
     kind: FaultKind,
@@ -42,15 +43,15 @@ pub(super) struct JournalFault {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum FaultKind {
     Removed,
-    /// A bit in one slot of the head.
+    /// A bit flips in one slot of the head.
     Slot,
-    /// A bit in each slot.
+    /// A bit flips in both slots of the head.
     Head,
-    /// A bit in a batch that is only in the journal.
+    /// A bit flips in a batch that is only in the journal.
     Batch,
-    /// The same in a partition's last batch.
+    /// A bit flips in a partition's last batch, which is only in the journal.
     LastBatch,
-    /// A bit in a batch that the segment has too.
+    /// A bit flips in a batch that the segment has too.
     DrainedBatch,
     RecordHeader,
     LastRecordHeader,
@@ -60,11 +61,11 @@ enum FaultKind {
     Sector,
     /// The file ends within a record.
     Truncated,
-    /// The file ends before its ring.
+    /// The file ends before its ring buffer begins.
     Emptied,
     /// Both slots read as zeros.
     BlankHead,
-    /// A bit anywhere in the ring.
+    /// A bit flips anywhere in the ring buffer.
     Ring,
 }
 
@@ -86,34 +87,36 @@ const FAULT_KINDS: [(FaultKind, &str); 15] = [
     (FaultKind::Ring, "ring"),
 ];
 
-/// The `nth` drawn wound. The kinds take turns, so a short run has them all.
+/// Returns the `nth` random journal case. The fault kinds rotate, so even a short campaign covers
+/// them all.
 pub(super) fn random_case(reference: &ReferenceDir, rng: &mut Rng, nth: u64) -> Case {
     let kind = FAULT_KINDS[nth as usize % FAULT_KINDS.len()].0;
     let shard = rng.below(reference.journals.len() as u64) as usize;
     Case(Fault::Journal(JournalFault { kind, shard, seed: rng.next_u64() }))
 }
 
-/// Many wounds of each kind; none for a specimen without journals.
+/// Returns many cases of each fault kind, or none if the reference directory has no journals.
 pub(super) fn all_cases(reference: &ReferenceDir, rng: &mut Rng) -> Vec<Case> {
     let count = 32 * FAULT_KINDS.len() * reference.journals.len();
     (0..count as u64).map(|nth| random_case(reference, rng, nth)).collect()
 }
 
-/// What became of a record.
+/// The state of a record after the fault.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum RecordState {
     Intact,
-    /// Its headers still say which batch it was.
+    /// The batch is damaged, but the headers still identify it.
     Damaged,
-    /// It is intact, and found although a header of its group is not.
+    /// The batch is intact, and recovery can find it although a header in its group is damaged.
     Salvaged,
     Unidentified,
 }
 
-/// What a wound has destroyed.
+/// The effect of a fault on a journal's records.
 struct JournalDamage {
     record_states: Vec<RecordState>,
-    /// If something cannot be identified: the records from this one on come after it.
+    /// Set if some loss cannot be attributed to a partition: the index of the first record after
+    /// that loss.
     loss_before: Option<usize>,
 }
 
@@ -125,7 +128,7 @@ impl JournalFault {
         Some(JournalFault { kind, shard: shard.parse().ok()?, seed: seed.parse().ok()? })
     }
 
-    /// False if the specimen has no such journal.
+    /// Returns `false` if the reference directory has no journal for this shard.
     pub(super) fn applies_to(&self, reference: &ReferenceDir) -> bool {
         self.shard < reference.journals.len()
     }
@@ -146,7 +149,7 @@ impl JournalFault {
         }
     }
 
-    /// The record that is aimed at. A closed journal has none.
+    /// Picks the record to damage. A closed journal has none.
     fn target_record<'a>(&self, reference: &'a ReferenceDir, rng: &mut Rng) -> Option<&'a Record> {
         let records = &self.journal(reference).records;
         let is_candidate = |record: &&Record| {
@@ -166,7 +169,7 @@ impl JournalFault {
         }
     }
 
-    /// The file afterwards.
+    /// Returns the file's contents after the fault.
     fn damaged_bytes(&self, reference: &ReferenceDir) -> Vec<u8> {
         let mut bytes = self.journal(reference).bytes.to_vec();
         let (mut rng, ring) = (Rng::new(self.seed), RING_START..bytes.len());
@@ -227,7 +230,7 @@ impl JournalFault {
                 false => RecordState::Intact,
             });
         }
-        // Nothing shows then that no further group was written.
+        // If the file ends too early, nothing proves that no further group was written.
         let is_end_lost = journal.next_group.is_some_and(|at| at + BLOCK > after.len());
         let loss_before = match is_head_lost || is_end_lost {
             true => Some(record_states.len()),
@@ -241,7 +244,7 @@ impl JournalFault {
         JournalDamage { record_states, loss_before }
     }
 
-    /// What it does to each partition.
+    /// Returns the expected damage for each partition.
     pub(super) fn expected_damage(&self, reference: &ReferenceDir) -> Vec<(usize, ExpectedDamage)> {
         let (journal, JournalDamage { record_states, loss_before }) =
             (self.journal(reference), self.assess_damage(reference));
@@ -272,7 +275,8 @@ impl JournalFault {
         (0..reference.partitions.len()).map(of).collect()
     }
 
-    /// After the last life: a damaged file is kept, no other is, and an accepted loss is used up.
+    /// Checks the state after the last run: the journal is in quarantine exactly if it was damaged,
+    /// and `accept-loss` has been removed.
     pub(super) fn check_final_state(
         &self,
         reference: &ReferenceDir,

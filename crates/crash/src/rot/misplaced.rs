@@ -1,4 +1,5 @@
-//! Files that are missing, swapped, doubled, stale, cut, grown, or none of ours.
+//! Faults that affect whole files: missing, swapped, duplicated, stale, truncated, extended or
+//! foreign files.
 
 use std::ffi::OsStr;
 use std::fmt;
@@ -18,40 +19,41 @@ use super::corruption::ENGINE_FILES;
 use super::expect::ExpectedDamage;
 use super::reference::{Partition, ReferenceDir};
 
-/// What happens to which file; `place` says where in it, or which offset.
+/// A fault that affects a whole file. `seed` determines the byte position or offset, if the fault
+/// needs one.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct FileFault {
     kind: FaultKind,
     target: TargetFile,
-    /// Number of the partition; not looked at for the engine's own files.
+    /// The partition's index. It is ignored for the engine's own files.
     partition: usize,
-    /// Number of the segment in it, or of the engine's file.
+    /// The segment's index in the partition, or the index of one of the engine's own files.
     segment: usize,
     seed: u64,
 }
 
-/// Which file.
+/// The file that a fault affects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum TargetFile {
     Log,
     Index,
     Manifest,
-    /// The directory with all that is in it.
+    /// The partition's directory with all its files.
     Partition,
-    /// The data directory's own files.
+    /// One of the engine's own files at the top of the data directory.
     Engine,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum FaultKind {
     Missing,
-    /// Contents exchanged with the next segment's.
+    /// The file is swapped with the next segment's.
     Swapped,
-    /// Contents exchanged with the next partition's of the topic.
+    /// The file is swapped with that of the topic's next partition.
     SwappedAcross,
-    /// The next partition's of the topic in its place.
+    /// The file is replaced by a copy from the topic's next partition.
     Foreign,
-    /// An old copy was put back.
+    /// The file is replaced by an older version of itself.
     Stale,
     Cut,
     Zeros,
@@ -59,17 +61,18 @@ enum FaultKind {
     Directory,
     Link,
     Fifo,
-    /// One more copy under an offset inside of the log.
+    /// A copy of the segment is added, named after an offset inside the segment.
     CopyInside,
-    /// One more copy under an offset behind the log.
+    /// A copy of the segment is added, named after an offset at or beyond the log's end.
     CopyBehind,
-    /// One more, empty, inside of the log.
+    /// An empty segment is added, named after an offset inside an existing segment.
     EmptyInside,
-    /// A file of nothing but a hole, larger than any segment, behind the log.
+    /// A sparse file larger than any segment is added, named after an offset at or beyond the log's
+    /// end.
     HugeBehind,
-    /// Copies with other endings, and names that are nothing at all.
+    /// Stray files are added: copies with other extensions, and files with invalid names.
     Clutter,
-    /// No file of that name may be a log: a pipe and a link under an offset inside of it.
+    /// A FIFO or a symbolic link is added, named like a segment that starts inside an existing one.
     OddInside,
 }
 
@@ -120,7 +123,7 @@ const TARGET_NAMES: [(TargetFile, &str); 5] = [
     (TargetFile::Engine, "engine"),
 ];
 
-/// A drawn one, of a partition's files or of the engine's.
+/// Returns a random case that affects either a partition's files or the engine's own files.
 pub(super) fn random_case(
     reference: &ReferenceDir,
     rng: &mut Rng,
@@ -129,7 +132,7 @@ pub(super) fn random_case(
     loop {
         let (kind, _, targets) = rng.pick(&FAULT_KINDS);
         let target = rng.pick(targets);
-        // To search a file as long as a log can be takes a second.
+        // Pick this case rarely: scanning a file of the maximum segment size takes a second.
         let is_rare = kind == HugeBehind && !rng.once_in(16);
         if (target == TargetFile::Engine) == targets_engine_files && !is_rare {
             let partition = rng.below(reference.partitions.len() as u64) as usize;
@@ -139,7 +142,7 @@ pub(super) fn random_case(
     }
 }
 
-/// All of them, once for each partition and segment.
+/// Returns every fault kind once for each target file, partition and segment.
 pub(super) fn all_cases(
     reference: &ReferenceDir,
     rng: &mut Rng,
@@ -178,7 +181,8 @@ impl FileFault {
         &reference.partitions[self.partition]
     }
 
-    /// The next partition of the topic: batches tell partitions of different numbers apart.
+    /// Returns the index of the topic's next partition. Its batches carry a different partition id,
+    /// so a mix-up is detectable.
     fn sibling_index(&self, reference: &ReferenceDir) -> usize {
         let id = self.target_partition(reference).id;
         let same = |number: &usize| {
@@ -198,7 +202,7 @@ impl FileFault {
         partition.logs[(self.segment + 1) % partition.logs.len()].0
     }
 
-    /// The file, below the data directory; of the partition `of`.
+    /// Returns the path of the target file in partition `owner`, relative to the data directory.
     fn path(&self, owner: &Partition) -> PathBuf {
         match self.target {
             TargetFile::Log => owner.log_path(self.segment(owner)),
@@ -209,7 +213,7 @@ impl FileFault {
         }
     }
 
-    /// An offset inside of the segment, where batches stand on both sides.
+    /// Returns an offset inside the segment that has batches on both sides.
     fn offset_inside_segment(&self, owner: &Partition) -> u64 {
         let segment = self.segment(owner);
         let batches: Vec<_> = owner.batches.iter().filter(|b| b.segment == segment).collect();
@@ -231,7 +235,7 @@ impl FileFault {
         let owner = self.target_partition(reference);
         let path = dir.join(self.path(owner));
         let other = &reference.partitions[self.sibling_index(reference)];
-        // Other partitions need not have as many segments: the one of the same number from the end.
+        // The other partition may have fewer segments, so wrap the index around.
         let across = dir.join(match self.target {
             TargetFile::Log | TargetFile::Index => {
                 let there = FileFault { segment: self.segment % other.logs.len(), ..self.clone() };
@@ -303,14 +307,15 @@ impl FileFault {
         }
     }
 
-    /// Where an old copy of the log ends: behind a batch.
+    /// Returns the length of a stale copy of the segment, which ends at a batch boundary.
     fn stale_end(&self, owner: &Partition) -> u64 {
         let segment = self.segment(owner);
         let batches: Vec<_> = owner.batches.iter().filter(|b| b.segment == segment).collect();
         batches[self.seed as usize % batches.len()].position
     }
 
-    /// What it may do to which partition; `None` where the file is the engine's.
+    /// Returns the damage that the fault may cause, by partition index. Returns `None` for the
+    /// engine's own files.
     pub(super) fn expected_damage(
         &self,
         reference: &ReferenceDir,
@@ -362,7 +367,7 @@ impl FileFault {
             }
             (Directory | Link | Fifo, TargetFile::Log) => {
                 expect.add_whole_segment(owner, segment);
-                // Where the log would go on under just that name.
+                // The log cannot continue if the active segment's name is taken by something else.
                 expect.may_fail_to_open = segment == owner.active_segment();
             }
             (CopyInside | EmptyInside | OddInside, _) => {
@@ -380,7 +385,8 @@ impl FileFault {
             ) => {}
             (kind, target) => unreachable!("{kind:?} of {target:?} is not drawn"),
         }
-        // What is gone without a trace above the mark cannot be told from what never came.
+        // Data above the durable mark that disappears without a trace looks as if it was never
+        // written.
         let is_gone = matches!(self.kind, Missing | Stale | Cut | Directory | Link | Fifo);
         expect.may_lose_silently = is_gone && self.target == TargetFile::Log;
         expect
@@ -421,7 +427,7 @@ fn create_fifo(path: &Path) -> io::Result<()> {
     Ok(mknodat(CWD, path, FileType::Fifo, Mode::from_raw_mode(0o644), 0)?)
 }
 
-/// Both slots hold the older of the two.
+/// Overwrites the manifest's newer slot with the older one.
 fn roll_back_manifest(path: &Path) -> io::Result<()> {
     let bytes = fs::read(path)?;
     let (a, b) = bytes.split_at(SLOT_LEN);
@@ -430,7 +436,7 @@ fn roll_back_manifest(path: &Path) -> io::Result<()> {
         Some(Slot::B) => (a, SLOT_LEN as u64),
         _ => (b, 0),
     };
-    // A manifest that was stored once has no older one.
+    // A manifest that was stored only once has no older slot.
     if older.iter().all(|byte| *byte == 0) {
         return Ok(());
     }
@@ -450,7 +456,7 @@ fn create_stray_files(dir: &Path, owner: &Partition) -> io::Result<()> {
     fs::create_dir(dir.join("lost+found"))?;
     fs::create_dir(dir.join("quarantine"))?;
     fs::write(dir.join("quarantine/notes"), b"nothing")?;
-    // Long paths are no socket's.
+    // The path may be too long for a Unix socket. In that case, do without the socket.
     let socket = UnixListener::bind(dir.join("s")).map(drop);
     socket.or_else(|error| match error.kind() {
         io::ErrorKind::InvalidInput => Ok(()),

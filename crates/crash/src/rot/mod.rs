@@ -1,21 +1,23 @@
-//! Bit rot and misplaced files: one thing at a time goes wrong with a data directory at rest, then
-//! the engine opens it.
+//! The bit-rot harness: injects one fault at a time into an idle data directory, such as a flipped
+//! bit or a misplaced file, and then opens it with the engine.
 //!
 //! | step | file |
 //! | --- | --- |
-//! | a child process writes a data directory, and closes it or is killed | `specimen` |
-//! | what goes wrong: a bit, a sector | `wound` |
-//! | or a file that is missing, swapped, doubled, cut, grown, or none of ours | `misplaced` |
-//! | or damage to a journal, whose records `journal` locates | `journal_wound` |
-//! | what may be missing after it, and no more than that | `expect` |
-//! | a copy is harmed, and put right again for the next case | `working` |
-//! | the engine opens it twice; everything is read, by offset and by time, and appended to | `judge` |
-//! | what `corelog-dump verify` says of it, which is to agree with that | `dumped` |
-//! | cases that harm different partitions share an opening | `campaign` |
+//! | a child process writes a reference data directory, and shuts down or is killed | `reference` |
+//! | the fault is a flipped bit or a zeroed sector | `corruption` |
+//! | or a file that is missing, swapped, duplicated, truncated, extended or foreign | `misplaced` |
+//! | or damage to a journal, whose records `journal` locates | `journal_fault` |
+//! | the data that the fault may cost is computed | `expect` |
+//! | a working copy is damaged, and restored for the next case | `working` |
+//! | the engine opens it twice; everything is read, by offset and by time, and appended to | `checker` |
+//! | the result of `corelog-dump verify` must agree with the engine's | `dump` |
+//! | cases that damage different partitions share an engine startup | `campaign` |
 //!
-//! A case is named by a line of text that replays it. What is demanded: a batch is served byte for
-//! byte or its damage is named, a consumer that steps over it gets all the rest, other partitions
-//! notice nothing, offsets are not used twice, time does not go back, and nothing panics or hangs.
+//! Each case has a one-line text form that replays it. The requirements are:
+//!
+//! - Each batch is served byte for byte, or its damage is reported.
+//! - A consumer that skips the damage gets all other batches, and other partitions are unaffected.
+//! - Offsets are not reused, timestamps do not go back, and nothing panics or hangs.
 
 mod campaign;
 mod case;

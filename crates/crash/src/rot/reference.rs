@@ -1,5 +1,5 @@
-//! The data directory that is harmed: written by the engine in a process of its own, which closes
-//! it or is killed, and then read here without the engine.
+//! The reference data directory, whose copies are damaged. A child process writes it with the
+//! engine, and shuts down or is killed. It is then parsed here without the engine.
 
 use std::fs;
 use std::io::{self, BufRead, BufReader, Write};
@@ -22,63 +22,63 @@ use crate::setup::{JournalStats, Setup};
 
 use super::journal::{Journal, is_head_up_to_date};
 
-/// Batches of each partition: two sealed segments of 1 MiB and a third of some 100 KiB.
+/// Enough batches for two sealed segments of 1 MiB and a third of about 100 KiB.
 const BATCHES_PER_PARTITION: u64 = 500;
 const SEED: u64 = 4;
 const BATCH_BYTES: usize = 12 << 10;
-/// These many of them come after the manifests' marks had time to move.
+/// The number of final batches that are appended after the durable marks have had time to advance.
 const LATE_BATCHES: u64 = 6;
-/// The durable mark lags by a second at most.
+/// A wait that lets the durable mark catch up. It lags by at most a second.
 const MARK_LAG: Duration = Duration::from_millis(1_200);
-/// Appends on their way at a time.
 const MAX_IN_FLIGHT: usize = 32;
-/// The stamps are that far ahead of the machine's clock: only the clock record can tell the next
-/// life where time stands.
+/// The batches' timestamps are this far ahead of the system clock, so the next run depends on the
+/// clock record to keep timestamps increasing.
 const CLOCK_AHEAD_US: u64 = 3_600_000_000;
 
-/// The writer of a specimen with journals. The late batches fill less than half of each, so none is drained.
+/// The writer's setup if journals are used. The late batches fill less than half of each journal,
+/// so they cause no drain.
 const JOURNAL_SETUP: Setup = Setup { shards: 2, journal_bytes: Some(768 << 10), lazy: false };
-/// How long a journal's head may take to catch up; it is stored each second.
+/// How long a journal's head may take to catch up. It is stored once a second.
 const JOURNAL_HEAD_TIMEOUT: Duration = Duration::from_secs(30);
-/// The segment of a batch that is only in a journal: it comes after all others.
+/// The `segment` value of a batch that is only in a journal. It sorts after all real segments.
 const NO_SEGMENT: u64 = u64::MAX;
 
-/// How the life that wrote the data ended.
+/// How the process that wrote the reference directory ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Ending {
     /// The engine was closed.
     Clean,
-    /// The process was killed when everything was answered.
+    /// The process was killed after all appends were acknowledged.
     Killed,
 }
 
-/// A data directory at rest and what is known about it.
+/// An undamaged, idle data directory, and its parsed contents.
 #[derive(Debug)]
 pub struct ReferenceDir {
     pub(super) dir: PathBuf,
     pub(super) partitions: Vec<Partition>,
-    /// By shard; none if it was written without.
+    /// The journals, indexed by shard. Empty if the directory was written without journals.
     pub(super) journals: Vec<Journal>,
-    /// How much its writer used them.
+    /// How much the writer used the journals.
     pub(super) journal_stats: JournalStats,
 }
 
-/// One partition of it.
+/// One partition of the reference directory.
 #[derive(Debug)]
 pub(super) struct Partition {
     pub(super) id: PartitionId,
     pub(super) incarnation: u64,
     has_journal: bool,
-    /// Its directory, below the data directory.
+    /// The partition's directory, relative to the data directory.
     pub(super) dir: PathBuf,
     /// All batches, in order.
     pub(super) batches: Vec<StoredBatch>,
-    /// First offset and length of each log, ascending.
+    /// The first offset and byte length of each segment's log file, in ascending order.
     pub(super) logs: Vec<(u64, u64)>,
     pub(super) mark: Mark,
 }
 
-/// A batch where it lies.
+/// A batch and its location in the reference directory.
 #[derive(Debug, Clone)]
 pub(super) struct StoredBatch {
     pub(super) segment: u64,
@@ -99,7 +99,7 @@ impl StoredBatch {
     }
 }
 
-/// The topics: stream, topic, and what they differ in.
+/// Returns the stream id, topic id and configuration of each topic.
 fn topics() -> [(u32, u32, TopicConfig); 3] {
     let small = TopicConfig { segment_bytes: 1 << 20, ..TopicConfig::default() };
     [
@@ -129,13 +129,14 @@ fn partition_ids() -> Vec<PartitionId> {
     topics().into_iter().flat_map(of).collect()
 }
 
-/// Batch `number` of a partition as its producer sends it.
+/// Generates batch `number` of a partition, as its producer sends it.
 pub(super) fn generate_batch(id: PartitionId, number: u64) -> Bytes {
     Content::new(SEED).bytes_max(BATCH_BYTES).batch(id, BatchKey::new(0, 0, number as u32))
 }
 
-/// Batch `number` of a specimen. With journals some are too large for them, which drains the partition:
-/// all partitions before the late batches, and one of each shard after them.
+/// Returns batch `number` of a partition in the reference directory. With journals, some batches
+/// are too large for the journal, which drains their partition. This happens in all partitions
+/// before the late batches, and in one partition per shard after them.
 fn reference_batch(id: PartitionId, number: u64, journal: bool) -> Bytes {
     let ends_drained = (id.stream, id.topic) == (0, 0) && id.partition < 2;
     let is_large = number == BATCHES_PER_PARTITION - LATE_BATCHES - 1
@@ -148,18 +149,19 @@ fn reference_batch(id: PartitionId, number: u64, journal: bool) -> Bytes {
     batches.find(|batch| batch.len() >= JOURNAL_BATCH_BYTES).expect("some are that large")
 }
 
-/// The child's part: writes the directory, says so on standard output, and closes it, or waits to
-/// be killed.
+/// Runs in the child process: writes the directory and reports completion on standard output.
+/// Depending on `ending`, it closes the engine or waits to be killed.
 ///
 /// # Errors
-/// Whatever the engine answers; nothing is wrong with the disk, so there should be none.
+/// Any error from the engine. The disk is healthy, so none is expected.
 pub fn write_and_wait(
     dir: &Path,
     ending: Ending,
     journal: bool,
 ) -> Result<(), Box<dyn std::error::Error>> {
     let now = SystemTime::now().duration_since(UNIX_EPOCH)?.as_micros() as u64;
-    // While the engine's clock waits for the machine's, all batches count as one burst and bypass a journal.
+    // With journals, do not set the clock ahead: until the system clock caught up, all batches
+    // would count as one burst and bypass the journal.
     let ceiling_us = if journal { now } else { now + CLOCK_AHEAD_US };
     let mut clock = ClockRecord { sequence: 1, ceiling_us }.encode().to_vec();
     clock.resize(2 * SLOT_LEN, 0);
@@ -231,10 +233,11 @@ fn append_round_robin(client: &Client, numbers: Range<u64>) -> Result<(), Append
 }
 
 impl ReferenceDir {
-    /// Lets `program` write a data directory below `parent` (see [`write_and_wait`]) and reads it.
+    /// Runs `program` to write a data directory below `parent` (see [`write_and_wait`]), and parses
+    /// it.
     ///
     /// # Errors
-    /// The child failed, or what it wrote is not what it was told to.
+    /// The child process failed, or the directory does not have the expected contents.
     pub fn create(
         parent: &Path,
         ending: Ending,
@@ -313,7 +316,8 @@ impl Partition {
         Ok(read)
     }
 
-    /// The number of the batch in a journal's record. It is added if no segment has it.
+    /// Returns the index of the batch from a journal record. Adds the batch first if no segment has
+    /// it.
     pub(super) fn add_journaled_batch(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if let Some(number) = self.batches.iter().rposition(|batch| batch.bytes == bytes) {
             return Ok(number);
@@ -322,7 +326,7 @@ impl Partition {
         Ok(self.batches.len() - 1)
     }
 
-    /// Adds the batches of one log, each against what was sent.
+    /// Adds the batches of one log file, and checks each against the batch that was sent.
     fn scan_batches(&mut self, segment: u64, log: &[u8]) -> io::Result<()> {
         let mut rest = log;
         while first_nonzero(rest).is_some() {
@@ -349,12 +353,12 @@ impl Partition {
         Ok(())
     }
 
-    /// Path of a log below the data directory.
+    /// Returns the path of a segment's log file, relative to the data directory.
     pub(super) fn log_path(&self, first: u64) -> PathBuf {
         self.dir.join(corelog_format::segment_file_name(first))
     }
 
-    /// Path of an index below the data directory.
+    /// Returns the path of a segment's index file, relative to the data directory.
     pub(super) fn index_path(&self, first: u64) -> PathBuf {
         self.dir.join(corelog_format::index_file_name(first))
     }
@@ -367,19 +371,18 @@ impl Partition {
         self.batches.last().map_or(0, |last| last.end_offset)
     }
 
-    /// First offset of the active segment.
+    /// Returns the first offset of the active segment.
     pub(super) fn active_segment(&self) -> u64 {
         self.logs.last().map_or(0, |(first, _)| *first)
     }
 
-    /// Where the batches of a log end.
+    /// Returns the byte position after the segment's last batch.
     pub(super) fn log_end(&self, segment: u64) -> u64 {
         let of = self.batches.iter().filter(|batch| batch.segment == segment);
         of.map(StoredBatch::end_position).max().unwrap_or(0)
     }
 }
 
-/// The header of stored or sent bytes.
 pub(super) fn parse_header(bytes: &[u8]) -> Option<BatchHeader> {
     BatchHeader::parse(bytes).ok()
 }

@@ -1,4 +1,5 @@
-//! The copy that is harmed: after a case only what has changed is copied again.
+//! The working copy that faults are injected into. After each case, only the changed files are
+//! copied again.
 
 use std::collections::BTreeMap;
 use std::fs::{self, Metadata};
@@ -9,13 +10,14 @@ use std::path::{Path, PathBuf};
 pub(super) struct WorkingCopy {
     pristine: PathBuf,
     dir: PathBuf,
-    /// What the files looked like when they were copied, by their path below the directory.
+    /// The fingerprint of each file when it was copied, by relative path.
     copied: BTreeMap<PathBuf, FileFingerprint>,
-    /// Every path of the original; directories with `None`.
+    /// The metadata of every path in the original, or `None` for a directory.
     original: BTreeMap<PathBuf, Option<Metadata>>,
 }
 
-/// Differs as soon as a file was touched: nothing can set the change time back.
+/// Metadata that changes whenever a file is modified. Unlike the mtime, the ctime cannot be set
+/// back.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct FileFingerprint {
     inode: u64,
@@ -44,12 +46,13 @@ impl WorkingCopy {
         &self.dir
     }
 
-    /// What is at `path` or below it is about to be changed, perhaps sooner than its stamp can show.
+    /// Forces `path` and everything below it to be copied again. A change soon after the copy might
+    /// not alter the ctime.
     pub(super) fn mark_dirty(&mut self, path: &Path) {
         self.copied.retain(|copied, _| !copied.starts_with(path));
     }
 
-    /// Makes the copy what the original is.
+    /// Makes the copy identical to the original again.
     pub(super) fn restore(&mut self) -> io::Result<()> {
         let mut there = BTreeMap::new();
         list_recursively(&self.dir, Path::new(""), &mut there)?;
@@ -85,7 +88,7 @@ impl WorkingCopy {
     }
 }
 
-/// Everything below `root`; links are not followed.
+/// Collects everything under `root.join(below)`, without following symbolic links.
 fn list_recursively(
     root: &Path,
     below: &Path,

@@ -1,4 +1,5 @@
-//! The judge on a real data directory: accepts what is as it was answered, and finds what is not.
+//! Runs the checker on a real data directory. It must accept data that matches the
+//! acknowledgements, and detect data that does not.
 
 use std::path::{Path, PathBuf};
 
@@ -18,7 +19,8 @@ fn key(nth: u32) -> BatchKey {
     BatchKey::new(0, 0, nth)
 }
 
-/// A data directory with some segments that was closed in order, and its history.
+/// Writes a data directory with a few segments and shuts down cleanly. Returns the directory and
+/// its history.
 fn write_data_dir(name: &str) -> (PathBuf, History) {
     let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join("judge").join(name);
     if dir.exists() {
@@ -70,7 +72,8 @@ fn the_checker_detects_an_acknowledged_batch_that_was_never_stored() {
     assert_eq!((violation.partition, violation.offset), (Some(P), Some(end)), "{violation}");
 }
 
-/// The engine cannot know: the files are sound. Only what was answered tells.
+/// The files are valid, so the engine cannot notice the swap. Only the acknowledged timestamps
+/// reveal it.
 #[test]
 fn the_checker_detects_a_log_replaced_by_one_with_other_timestamps() {
     let (dir, mut history) = write_data_dir("older");

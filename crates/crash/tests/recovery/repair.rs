@@ -1,5 +1,5 @@
-//! The way of an operator from a damaged partition to one that serves: `verify` names what is lost,
-//! `repair` says what it would do, does it, and the engine opens what it leaves.
+//! Follows an operator's steps to repair a damaged partition: `verify` lists the lost offsets,
+//! `repair` shows its plan and applies it, and the engine opens the result.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -13,7 +13,6 @@ use corelog_format::segment_file_name;
 
 const ID: PartitionId = PartitionId { stream: 0, topic: 0, partition: 0 };
 const BATCHES: u64 = 9;
-/// Messages of a batch.
 const MESSAGES_PER_BATCH: u64 = 3;
 
 fn scratch_dir(name: &str) -> PathBuf {
@@ -41,7 +40,7 @@ fn batch(number: u64) -> Vec<u8> {
     builder.finish().expect("a batch")
 }
 
-/// An engine's partition of batches of equal length, closed. Gives the length.
+/// Writes one partition with batches of equal length, and closes the engine. Returns that length.
 fn write_batches(dir: &Path) -> usize {
     let engine = open(dir);
     let client = engine.client();
@@ -54,7 +53,8 @@ fn write_batches(dir: &Path) -> usize {
     batch(0).len()
 }
 
-/// Base offsets that are served, and offsets that are named as damaged: from the first, up to but not with the second.
+/// Returns the base offsets of the served batches, and the half-open offset ranges reported as
+/// corrupt.
 fn read(client: &Client) -> (Vec<u64>, Vec<(u64, u64)>) {
     let (mut served, mut corrupt_ranges, mut at) = (Vec::new(), Vec::new(), 0);
     loop {
@@ -80,14 +80,14 @@ fn base_offsets(numbers: impl IntoIterator<Item = u64>) -> Vec<u64> {
     numbers.into_iter().map(|number| number * MESSAGES_PER_BATCH).collect()
 }
 
-/// TOOL-8.
+/// Covers TOOL-8 in `crates/storage/tests/known-failures.md`.
 #[test]
 fn repair_removes_a_damaged_batch_and_the_partition_serves_the_rest() {
     let dir = scratch_dir("middle");
     let len = write_batches(&dir);
     let log = partition_dir(&dir).join(segment_file_name(0));
     let mut bytes = fs::read(&log).expect("read");
-    // The fourth batch.
+    // Damage the fourth batch.
     bytes[3 * len + 400] ^= 1;
     fs::write(&log, &bytes).expect("written");
 
@@ -122,7 +122,7 @@ fn offsets_of_lost_durable_batches_are_not_reused_after_repair() {
     let len = write_batches(&dir);
     let log = partition_dir(&dir).join(segment_file_name(0));
     let mut bytes = fs::read(&log).expect("read");
-    // All of the last two, which were durable.
+    // Destroy the last two batches, which were durable.
     bytes.truncate(7 * len + 100);
     fs::write(&log, &bytes).expect("written");
     let done = repair(&partition_dir(&dir), true).expect("nobody holds it");
@@ -146,7 +146,7 @@ fn repair_refuses_a_partition_that_an_engine_has_open() {
         let refused = repair(&partition_dir(&dir), apply).expect_err("an engine holds it");
         assert!(refused.contains("held by another process"), "{refused}");
     }
-    // Looking has taken nothing away.
+    // The refused repairs have not disturbed the running engine.
     engine.client().append_blocking(ID, batch(1), Ack::Durable).expect("appended");
     engine.close_blocking().expect("closed");
 }

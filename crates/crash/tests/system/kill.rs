@@ -1,17 +1,19 @@
-//! The rig itself, as a user runs it: the program, its processes, a real file system. Campaigns
-//! side by side, as most of a round is waiting for the device.
+//! Runs `corelog-kill` as a user would, with real processes on a real file system. The campaigns
+//! run in parallel, because a round mostly waits for the device.
 
 use std::path::Path;
 use std::process::Command;
 
 use crate::count;
 
-/// Rounds of a campaign. Fewer do not reach every kind of ending; `scripts/kill.sh` runs more.
+/// The number of rounds per campaign. Fewer would not reach every kind of kill point.
+/// `scripts/kill.sh` runs more.
 const ROUNDS: u64 = 100;
-/// The same with journals: four directories, one for each size of batches.
+/// The number of rounds with journals: enough for four directories, one for each batch size limit.
 const JOURNAL_ROUNDS: u64 = 32;
 
-/// Another seed would be as good; these stay, so that a failure is not gone the next time.
+/// Runs the program and returns its summary. The seeds are arbitrary but fixed, so that a failure
+/// can recur.
 fn run(name: &str, seed: u64, rounds: u64, options: &[&str]) -> String {
     let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join("kills").join(name);
     std::fs::create_dir_all(&dir).expect("the target is writable");
@@ -32,7 +34,7 @@ fn run(name: &str, seed: u64, rounds: u64, options: &[&str]) -> String {
 
 fn campaign(name: &str, seed: u64, options: &[&str]) {
     let stdout = run(name, seed, ROUNDS, options);
-    // A rig that kills nobody, or finds nothing to recover, proves nothing.
+    // The campaign only proves something if it reached every kill point and had data to recover.
     for reached in [
         "runs ended after an acknowledgement",
         "runs ended during a change",

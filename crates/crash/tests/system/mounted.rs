@@ -1,4 +1,4 @@
-//! Temporary directories, and a mounted disk that misbehaves on demand.
+//! Temporary directories, and a mounted FUSE disk that injects faults on demand.
 
 use std::path::PathBuf;
 
@@ -6,18 +6,17 @@ use corelog_crash::hostile::Disk;
 use tempfile::TempDir;
 
 pub(crate) struct MountedDisk {
-    /// First, so that it is unmounted before the directories are removed.
+    /// Declared first, so that it is unmounted before the directories are removed.
     pub(crate) disk: Disk,
     /// The directory that holds the files.
     pub(crate) backing: PathBuf,
-    /// The mount point.
     pub(crate) mount_point: PathBuf,
     /// A path below the mount point that does not exist yet.
     pub(crate) data: PathBuf,
     _dir: TempDir,
 }
 
-/// A directory below the target directory that is removed when dropped.
+/// Creates a directory below Cargo's target directory that is removed when dropped.
 pub(crate) fn temp_dir() -> TempDir {
     let target = env!("CARGO_TARGET_TMPDIR");
     tempfile::Builder::new().prefix("crash-").tempdir_in(target).expect("it is writable")

@@ -1,11 +1,12 @@
-//! Power cuts on ext4 and XFS, a few of each; and the rig finds a disk that lies.
+//! Runs a few power cuts on ext4 and XFS, and checks that the harness detects a disk that ignores
+//! flushes.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
 use crate::count;
 
-/// A directory of the test's own for what is temporary: devices are in memory.
+/// Returns a fresh path for the test's temporary files. The devices themselves are in memory.
 fn work(name: &str) -> PathBuf {
     let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join("powercut").join(name);
     if dir.exists() {
@@ -25,8 +26,8 @@ fn format_output(output: &Output) -> String {
     format!("{status}\n{stdout}{stderr}")
 }
 
-/// Extends a campaign until it has met each of `cases`, which depend on where its cuts fall. Every cut
-/// must keep the promises: a violation fails the test at once.
+/// Repeats a campaign until each of the summary counters in `cases` has been non-zero, which
+/// depends on where the cuts fall. A violation fails the test at once.
 fn run_until_covered(name: &str, args: &[&str], cases: &[&str]) {
     let mut missing = cases.to_vec();
     for _ in 0..6 {
@@ -91,8 +92,8 @@ fn acknowledged_data_survives_power_cuts_with_journals_on_xfs_and_the_ring_runti
     promises_survive_with_journals_on("xfs", "ring", "4");
 }
 
-/// The canary: if the last flush before each cut did nothing, promises are broken, and the rig says
-/// which; what it keeps shows the same again.
+/// The harness's self-test: if the last flush before each cut is ignored, it must report a lost
+/// acknowledgement, and so must a replay of the saved image.
 #[test]
 fn ignored_flushes_are_detected_and_the_saved_image_reproduces_the_failure() {
     lost_flushes_are_noticed("lies", &["--lies", "1"]);

@@ -1,4 +1,4 @@
-//! Bit rot and misplaced files: a sample of the cases, the same each time. `scripts/rot.sh` runs more.
+//! Runs a fixed sample of the bit-rot and misplaced-file cases. `scripts/rot.sh` runs more.
 
 use std::path::Path;
 use std::process::Command;
@@ -8,25 +8,25 @@ use corelog_testkit::campaign_size;
 
 use crate::count;
 
-/// Cases that found something once, or that a drawn sample may miss.
+/// Cases that once found a bug, or that a random sample may miss.
 const REGRESSION_CASES: &[&str] = &[
-    // The index names a place behind the end of the log.
+    // The index points beyond the end of the log.
     "stale log 2 2 17814636881913057633",
-    // Both partitions were begun anew, their data moved away.
+    // Past bug: both partitions restarted empty, and their data was moved away.
     "swapped-across manifest 5 1 2856299928829622799",
     "swapped-across partition 0 0 0",
-    // The log began at its second segment, and nobody said so.
+    // Past bug: the log silently began at its second segment.
     "missing log 3 0 0",
     "link log 3 0 3052914140148379097",
-    // The partition began again, and nobody said so.
+    // Past bug: the partition silently restarted empty.
     "missing partition 1 0 0",
-    // Names that are no log's stopped the opening, or it took for ever.
+    // Past bug: entries that are only named like segments made startup fail or take very long.
     "odd-inside log 5 2 2952073184633757172",
     "odd-inside log 5 2 2952073184633757173",
     "huge-behind log 2 1 8026039648405865606",
-    // An empty catalog was begun beside the data.
+    // Past bug: an empty catalog was created next to the existing data.
     "missing engine 0 0 0",
-    // A pipe was waited for.
+    // Past bug: startup blocked on a FIFO.
     "fifo engine 0 0 0",
     "fifo engine 0 1 0",
     "fifo engine 0 2 0",
@@ -47,13 +47,13 @@ fn campaign(ending: Ending, name: &str) {
     campaign.drawn(rounds, None).expect("the specimen can be read");
     let failures: Vec<String> = campaign.failures().iter().map(ToString::to_string).collect();
     assert!(failures.is_empty(), "{name}: {}", failures.join("\n"));
-    // A rig that judges little proves little.
+    // The campaign only proves something if it checked enough cases.
     let summary = campaign.outcome();
     assert!(summary.cases > ALWAYS.len() as u64 + 5 * rounds, "{summary:?}");
     let _ = std::fs::remove_dir_all(&dir);
 }
 
-/// The program, as a user runs it, briefly: a process has one runtime.
+/// Runs the program instead of the library, because a process can only use one runtime.
 #[test]
 fn corruption_is_reported_and_intact_data_is_served_on_the_ring_runtime() {
     let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join("rot").join("ring");
@@ -85,7 +85,8 @@ fn corruption_after_a_kill_is_reported_and_intact_data_is_served() {
     campaign(Ending::Killed, "killed");
 }
 
-/// Runs the program with journals. Three rounds in five damage a journal, each in the next of 15 ways.
+/// Runs the program with journals. Three rounds in five damage a journal, cycling through the 15
+/// fault kinds.
 fn run_with_journals(ending: &str, runtime: &str, rounds: &str) -> String {
     let name = format!("journal-{ending}-{runtime}");
     let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join("rot").join(name);

@@ -1,4 +1,5 @@
-//! The command line resolved: paths have become segments, flags have become choices.
+//! Resolves the parsed command line into a task, and runs it. Paths are expanded to segments, and
+//! flags are converted to options.
 
 use std::path::PathBuf;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -41,11 +42,11 @@ use crate::session::Session;
 use crate::source::discover::{self, AcceptedInputs, Discovery, Partition};
 use crate::source::{AccessOptions, kind};
 
-/// What to do, ready to be done.
+/// A resolved command that is ready to run.
 pub(crate) struct Job {
     /// How files are opened.
     pub(crate) access: AccessOptions,
-    /// Colours, or none.
+    /// How text output is styled.
     pub(crate) style: Style,
     warnings: Vec<String>,
     task: Task,
@@ -86,7 +87,7 @@ impl Task {
 }
 
 impl Job {
-    /// Looks behind the paths. What does not work comes along and is said when the job runs.
+    /// Finds the files under the given paths. Errors are kept, and reported when the job runs.
     pub(crate) fn resolve(args: Args) -> Job {
         let select = match &args.command {
             Command::Show(args) => Some(&args.select),
@@ -150,7 +151,6 @@ impl Job {
         Job { access, style: Style::for_stdout(args.color, args.wide), warnings, task }
     }
 
-    /// Does it.
     pub(crate) fn run(self, session: &mut Session) -> Result<(), Failure> {
         if self.task.is_check() {
             session.ignore_closed_pipe();
@@ -236,13 +236,13 @@ fn extract_task(extract: ExtractArgs) -> Task {
     Task::Extract { found: topics.discover(&paths, AcceptedInputs::Streams), selection, target }
 }
 
-/// The present, in microseconds: what relative times count from.
+/// Returns the current time in microseconds, which is the reference for relative times.
 fn now_us() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     u64::try_from(since.as_micros()).unwrap_or(u64::MAX)
 }
 
-/// Says what was passed over and what does not work; gives the partitions to work on.
+/// Reports the ignored entries, missing files and failures in `found`, and returns its partitions.
 pub(crate) fn report_discovery(
     session: &mut Session,
     found: Discovery,

@@ -1,4 +1,5 @@
-//! The commands that check, repair, and say something about the program itself.
+//! Resolves and runs the maintenance commands (`verify`, `index`, `repair`) and the commands that
+//! describe the program (`schema`, `completions`, `man`).
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -18,7 +19,7 @@ use crate::scan::records::{self, IncompleteBackup};
 use crate::session::Session;
 use crate::source::discover::{self, AcceptedInputs, Discovery, Partition};
 
-/// One of them, ready to be done.
+/// A resolved command of this module that is ready to run.
 pub(crate) enum MaintenanceTask {
     Verify { found: Discovery, options: verify::VerifyOptions },
     Index { found: Discovery, options: repair::RepairOptions, rebuild: bool },
@@ -30,13 +31,13 @@ pub(crate) enum MaintenanceTask {
 }
 
 impl MaintenanceTask {
-    /// `verify` as it was typed.
+    /// Resolves the arguments of `verify`.
     pub(crate) fn verify(args: VerifyArgs) -> MaintenanceTask {
         let VerifyArgs { paths, topics, json, level, jobs: requested_jobs } = args;
         let options =
             verify::VerifyOptions { json, level, jobs: jobs(requested_jobs), backlogs: true };
         if topics.selects_all() {
-            // The report on a data directory already lists what is missing from it.
+            // The report on a data directory already lists its missing files.
             let found = match paths.iter().any(|it| it.is_dir() && !discover::is_data_dir(it)) {
                 true => topics.discover(&paths, AcceptedInputs::Streams),
                 false => discover::discover(&paths),
@@ -44,7 +45,7 @@ impl MaintenanceTask {
             return MaintenanceTask::Verify { found, options };
         }
         let mut found = topics.discover(&paths, AcceptedInputs::Streams);
-        // As if the selected directories had been named.
+        // Behave as if the user had named the selected partition directories.
         found.data_dirs.clear();
         if found.partitions.is_empty() && found.failures.is_empty() && found.missing.is_empty() {
             let why = "no partition directory matches the selection, so nothing was verified";
@@ -53,7 +54,7 @@ impl MaintenanceTask {
         MaintenanceTask::Verify { found, options }
     }
 
-    /// `index check`, `index rebuild` or `index show`.
+    /// Resolves the arguments of `index check`, `index rebuild` or `index show`.
     pub(crate) fn index(command: IndexCommand) -> MaintenanceTask {
         let (paths, apply, json, rebuild) = match command {
             IndexCommand::Check(args) => (args.paths, false, args.json, false),
@@ -73,7 +74,7 @@ impl MaintenanceTask {
         }
     }
 
-    /// `repair`.
+    /// Resolves the arguments of `repair`.
     pub(crate) fn repair(args: &RepairArgs) -> MaintenanceTask {
         let options = repair::RepairOptions {
             apply: args.apply,
@@ -86,7 +87,6 @@ impl MaintenanceTask {
         }
     }
 
-    /// Does it.
     pub(crate) fn run(self, session: &mut Session) -> Result<(), Failure> {
         match self {
             MaintenanceTask::Verify { found, options } => {
@@ -116,14 +116,14 @@ impl MaintenanceTask {
     }
 }
 
-/// The log beside a named index, if there is one. Any other path is returned unchanged.
+/// Maps the path of an index to its log file, if that exists. Any other path is returned unchanged.
 fn log_of_index(path: PathBuf) -> PathBuf {
     let log = path.with_extension("log");
     let is_index = path.extension().is_some_and(|extension| extension == "index");
     if is_index && !path.is_dir() && log.is_file() { log } else { path }
 }
 
-/// Like [`announced`], but refuses incomplete backups and leaves out their partitions.
+/// Like [`report_discovery`], but refuses incomplete backups and leaves out their partitions.
 fn repairable_partitions(
     session: &mut Session,
     found: Discovery,

@@ -1,8 +1,8 @@
 //! The commands, one folder each, with their flags in `args.rs`.
 //!
-//! `args` defines the top-level command line and `select_args` the shared selection flags. `job` and
-//! `upkeep` resolve parsed arguments and dispatch them. The `index` commands are in `repair`.
-//! `options` records what each option applies to.
+//! `args` defines the top-level command line and `select_args` the shared selection flags. `job`
+//! and `maintenance` resolve parsed arguments and dispatch them. The `index` commands are in
+//! `repair`. `options` records what each option applies to.
 
 pub(crate) mod about;
 pub(crate) mod args;

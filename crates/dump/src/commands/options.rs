@@ -1,8 +1,8 @@
 //! The table of what each option applies to, and the checks that follow from it.
 //!
 //! A test fails for an option that the table lacks. A new combination that makes no sense should be
-//! refused with clap's `conflicts_with` or `requires`. Those that a release has accepted get a rule
-//! here, and cause a warning.
+//! refused with clap's `conflicts_with` or `requires`. A combination that a release has already
+//! accepted gets a rule here instead, and causes a warning.
 
 use std::path::PathBuf;
 
@@ -17,17 +17,19 @@ use Effect::{Always, IgnoredIf, Input, Output};
 
 /// How an argument takes effect.
 enum Effect {
-    /// In every combination that clap accepts.
+    /// The argument takes effect in every combination that clap accepts.
     Always,
-    /// It names something that the command reads.
+    /// The argument names something that the command reads.
     Input,
-    /// It names a file that the command creates.
+    /// The argument names a file that the command creates.
     Output,
-    /// If the function holds, the option is ignored, and the text completes the warning.
+    /// The option is ignored if the function returns true. The text is the end of the resulting
+    /// warning.
     IgnoredIf(fn(&Invocation<'_>) -> bool, &'static str),
 }
 
-/// Commands and argument ids, each separated by commas, and their effect. All rows that match apply.
+/// A comma-separated list of commands, a comma-separated list of argument ids, and their effect.
+/// All matching rows apply.
 type Row = (&'static str, &'static str, Effect);
 
 const SELECTING_COMMANDS: &str = "show,follow,stats,extract";
@@ -103,7 +105,7 @@ const TABLE: &[Row] = &[
             "has no effect on SVG; omit it",
         ),
     ),
-    // The selection.
+    // Selection options.
     ("ls,show,follow,stats,offsets,extract,verify", "stream,topic,partition", Always),
     (SELECTING_COMMANDS, "id,key,grep,not_grep", Always),
     (
@@ -233,7 +235,8 @@ impl<'a> Invocation<'a> {
         if id == "color" { self.has_value(id, "always") } else { self.has_any(id) }
     }
 
-    /// Whether any of `ids` was typed. The command need not have them all.
+    /// Whether any of the comma-separated `ids` was given on the command line. Ids that the command
+    /// does not define are allowed.
     fn has_any(&self, ids: &str) -> bool {
         ids.split(',').any(|id| {
             self.matches.ids().any(|present| present == id)
@@ -260,7 +263,7 @@ mod tests {
     use super::*;
     use crate::commands::args::Args;
 
-    /// Every argument of every command below `parent`, as `command: id`.
+    /// Collects every argument of every subcommand of `parent` into `all`, as `command: id`.
     fn collect_arguments(parent: &Command, prefix: &str, all: &mut BTreeSet<String>) {
         for command in parent.get_subcommands().filter(|it| it.get_name() != "help") {
             let name = format!("{prefix}{}", command.get_name());

@@ -1,4 +1,4 @@
-//! Which batches and messages: the flags that several commands share.
+//! The flags that select batches and messages. Several commands share them.
 
 use std::ops::Range;
 
@@ -38,8 +38,8 @@ pub(crate) struct SelectArgs {
     ignore_case: bool,
 }
 
-/// The two ids that `text` may stand for. Clients store a UUID either as a little-endian number or byte
-/// for byte, so it matches in both byte orders.
+/// Parses a message id into the two values that it may denote. Clients store a UUID either as a
+/// little-endian number or byte for byte, so both byte orders must match.
 fn id(text: &str) -> Result<[u128; 2], String> {
     if let Some(id) = ranges::parse_number(text) {
         return Ok([id, id]);
@@ -54,7 +54,7 @@ fn id(text: &str) -> Result<[u128; 2], String> {
 }
 
 impl SelectArgs {
-    /// Why the flags probably do not select what was meant.
+    /// Returns warnings about flags that probably do not select what the user meant.
     pub(crate) fn warnings(&self, now: u64) -> Vec<String> {
         let warnings = self.time.iter().flat_map(|time| time.warnings(now));
         let empty =
@@ -67,7 +67,7 @@ impl SelectArgs {
         warnings.map(|why| format!("warning: --time: {why}")).chain(empty).collect()
     }
 
-    /// What was selected, `now` being the present in microseconds.
+    /// Converts the flags to a selection. `now` is the current time in microseconds.
     pub(crate) fn resolve(self, now: u64) -> Selection {
         let with_case = |regex: Regex| {
             let built =

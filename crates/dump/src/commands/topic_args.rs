@@ -62,7 +62,7 @@ impl TopicArgs {
                 .or_insert_with(|| Topics::read(&data_dir.join(CATALOG_FILE)));
         }
         for (data_dir, topics) in &catalogs {
-            // Files that were named are read alone.
+            // Skip the checks for missing files if the user named only individual files.
             if !found.data_dirs.contains(data_dir)
                 && !above.contains(&data_dir.as_path())
                 && !found.partitions.iter().any(|it| it.is_whole_dir)
@@ -72,7 +72,8 @@ impl TopicArgs {
             found.missing.extend(IncompleteBackup::at(data_dir).map(|it| it.to_string()));
             let lost =
                 topics.as_ref().map(|it| self.lost_files(&roots, data_dir, it)).unwrap_or_default();
-            // A running engine updates its catalog before it deletes files, so that is read again.
+            // A running engine updates its catalog before it deletes files, so read the catalog
+            // again to confirm the loss.
             if !lost.is_empty()
                 && let Ok(now) = Topics::read(&data_dir.join(CATALOG_FILE))
             {
@@ -110,7 +111,7 @@ impl TopicArgs {
         all.into_iter().map(|(key, _)| key).collect()
     }
 
-    /// Tells whether the partition with a given key is selected.
+    /// Returns a predicate for whether the partition with a given key is selected.
     fn partition_filter(&self, topics: &Topics) -> impl Fn(u64) -> bool {
         let selected = self.selected_topics(topics);
         move |key| {
@@ -119,8 +120,8 @@ impl TopicArgs {
         }
     }
 
-    /// The selected partitions under `paths` that were not `found` because they have never been
-    /// used. With a journal, those have no directory.
+    /// Returns the selected partitions under `paths` that are not in `found` because they have
+    /// never been used. If the engine uses a journal, such partitions have no directory yet.
     pub(crate) fn unused_partitions(
         &self,
         paths: &[PathBuf],
@@ -145,7 +146,8 @@ impl TopicArgs {
         unused
     }
 
-    /// The selected partition directories under `roots`, and the journals, that `home` has lost.
+    /// Returns the selected partition directories under `roots`, and the journal files, that are
+    /// missing from `data_dir`.
     fn lost_files(&self, roots: &[PathBuf], data_dir: &Path, topics: &Topics) -> BTreeSet<PathBuf> {
         let is_selected = &self.partition_filter(topics);
         let dirs = topics.catalog.directories().map(|dir| data_dir.join(dir));
@@ -265,12 +267,13 @@ pub(super) fn add_names(found: &mut Discovery) -> Catalogs {
     catalogs
 }
 
-/// The partition's directory, also for files in its quarantine.
+/// Returns the partition's directory, even if the named files are in its quarantine.
 fn partition_dir(Partition { dir, .. }: &Partition) -> &Path {
     dir.parent().filter(|_| dir.ends_with(discover::QUARANTINE)).unwrap_or(dir)
 }
 
-/// The data directory of `dir`, if that is at a level from `streams` to `partitions`.
+/// Returns the data directory that contains `dir`, if `dir` is at a level from `streams` down to
+/// `partitions`.
 fn enclosing_data_dir(dir: &Path) -> Option<&Path> {
     let data_dir = dir.ancestors().take(5).find(|it| it.ends_with("streams"))?.parent()?;
     (dir.is_dir() && data_dir.join(CATALOG_FILE).exists()).then_some(data_dir)

@@ -1,6 +1,6 @@
-//! The bytes of a batch, sound or not, as named pieces in order: every byte belongs to one piece,
-//! and a piece that breaks a rule says so. Names and places come from the field tables of
-//! corelog-format's `layout`.
+//! Splits the bytes of a batch, valid or damaged, into consecutive named pieces. Every byte belongs
+//! to exactly one piece, and an invalid piece carries its error. Names and positions come from the
+//! field tables in corelog-format's `layout`.
 
 use std::ops::Range;
 
@@ -11,46 +11,46 @@ use crate::output::render::HumanValue;
 use crate::output::style::Colour;
 use crate::output::time::Utc;
 
-/// Bytes of the shortest batch: a header, and the frame of an empty message.
+/// The length of the shortest batch: a header, and the frame of an empty message.
 pub(crate) const BATCH_BYTES_MIN: usize = batch_header::LEN + frame_header::LEN;
 
-/// What a piece is part of.
+/// The structure that a piece belongs to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Part {
     /// The batch's header.
     Batch,
     /// The frame with this index.
     Frame(u32),
-    /// One of many records of a file: an index entry, a manifest's slot.
+    /// The fixed-size record with this index, such as an index entry or a manifest slot.
     Record(u64),
-    /// Bytes that belong to nothing.
+    /// Bytes that could not be parsed.
     Unparsed,
 }
 
-/// Some bytes with a name.
+/// A named range of bytes, usually one field.
 #[derive(Debug, Clone)]
 pub(crate) struct Piece {
-    /// First byte, counted from the start of what is annotated.
+    /// The position of the first byte, relative to the start of the annotated bytes.
     pub(crate) at: usize,
     /// Number of bytes.
     pub(crate) len: usize,
-    /// What they are part of.
+    /// The structure that the bytes belong to.
     pub(crate) part: Part,
-    /// The field.
+    /// The name of the field.
     pub(crate) name: &'static str,
-    /// What they say, for people.
+    /// The decoded value, as text.
     pub(crate) value: String,
-    /// What kind of bytes they are.
+    /// The colour for this kind of field.
     pub(crate) colour: Colour,
-    /// Which rule they break.
+    /// The rule that the bytes violate, if any.
     pub(crate) error: Option<String>,
 }
 
-/// What is called with the pieces.
+/// A callback that receives each piece.
 pub(crate) type OnPiece<'f> = dyn FnMut(Piece) + 'f;
 
-/// The pieces of the batch that `bytes` begins with: all of `bytes`, whatever the header says of
-/// its length. Work is linear in `bytes`; memory is some bytes for each frame.
+/// Annotates the batch at the start of `bytes`. All of `bytes` is covered, regardless of the length
+/// in the header. Takes linear time, and a few bytes of memory per frame.
 pub(crate) fn batch(bytes: &[u8], on: &mut OnPiece<'_>) {
     let Some((header, body)) = bytes.split_at_checked(batch_header::LEN) else {
         on(unparsed_piece(0, bytes.len(), "batch_header", "truncated header"));
@@ -76,7 +76,7 @@ pub(crate) fn batch(bytes: &[u8], on: &mut OnPiece<'_>) {
     }
 }
 
-/// The frames that fit into a batch, counted from the end of its header.
+/// The byte ranges of the complete frames in a batch, relative to the end of its header.
 struct Frames {
     ranges: Vec<Range<usize>>,
     end: usize,
@@ -100,7 +100,7 @@ impl Frames {
         self.ranges.len() as u64 == self.count
     }
 
-    /// Which rule a field of the header breaks.
+    /// Returns the rule that a header field violates, if any.
     fn header_field_error(&self, header: &[u8], body: &[u8], field: &Field) -> Option<String> {
         let value = || read_number(header, field);
         match *field {
@@ -135,7 +135,7 @@ impl Frames {
         }
     }
 
-    /// What the batch's checksum should be, of frames that are all there.
+    /// Computes the batch checksum. All frames must be present.
     fn checksum(&self, header: &[u8], body: &[u8]) -> u64 {
         let count = batch_header::MESSAGE_COUNT;
         let mut covered = header[..batch_header::BATCH_LENGTH.end()].to_vec();
@@ -147,8 +147,8 @@ impl Frames {
     }
 }
 
-/// Reserved bytes that are not all zero: the section of newer producers by its names where it is
-/// announced, and every run of bytes between.
+/// Annotates reserved bytes that are not all zero. If the flag of the newer producer section is
+/// set, its fields are named. The bytes between them become pieces of their own.
 fn annotate_reserved(header: &[u8], on: &mut OnPiece<'_>) {
     let field = batch_header::RESERVED;
     let announced = read_number(header, &producer_section::FLAG) != 0;
@@ -171,7 +171,7 @@ fn annotate_reserved(header: &[u8], on: &mut OnPiece<'_>) {
     gap(at, field.end(), on);
 }
 
-/// The pieces of one frame, which begins at byte `at` of the batch.
+/// Annotates one frame, which starts at byte `at` of the batch.
 fn annotate_frame(bytes: &[u8], at: usize, index: u32, on: &mut OnPiece<'_>) {
     let part = Part::Frame(index);
     for field in frame_header::FIELDS {
@@ -197,7 +197,7 @@ fn annotate_frame(bytes: &[u8], at: usize, index: u32, on: &mut OnPiece<'_>) {
     annotate_user_headers(&body[payload..], at + frame_header::LEN + payload, part, on);
 }
 
-/// Length of the frame that `bytes` begins with, by its header.
+/// Returns the length of the frame at the start of `bytes`, according to its header.
 pub(crate) fn frame_len(bytes: &[u8]) -> Option<usize> {
     let header = bytes.get(..frame_header::LEN)?;
     let payload = read_number(header, &frame_header::PAYLOAD_LENGTH) as usize;
@@ -208,7 +208,7 @@ pub(crate) fn frame_len(bytes: &[u8]) -> Option<usize> {
     )
 }
 
-/// The pieces of a block of user headers, which begins at byte `at` of the batch.
+/// Annotates a block of user headers, which starts at byte `at` of the batch.
 fn annotate_user_headers(block: &[u8], at: usize, part: Part, on: &mut OnPiece<'_>) {
     const NAMES: [[&str; 3]; 2] =
         [["key kind", "key length", "key"], ["value kind", "value length", "value"]];
@@ -249,7 +249,7 @@ fn annotate_user_headers(block: &[u8], at: usize, part: Part, on: &mut OnPiece<'
     }
 }
 
-/// The pieces of records of one kind, back to back.
+/// Annotates consecutive records of `len` bytes each.
 pub(crate) fn records(bytes: &[u8], fields: &[Field], len: usize, on: &mut OnPiece<'_>) {
     for (record, which) in bytes.chunks(len).zip(0..) {
         let at = which as usize * len;
@@ -263,7 +263,7 @@ pub(crate) fn records(bytes: &[u8], fields: &[Field], len: usize, on: &mut OnPie
     }
 }
 
-/// A field of a fixed record that begins at byte `base`.
+/// Creates the piece for a field of a fixed-size record that starts at byte `base`.
 fn field_piece(
     record: &[u8],
     base: usize,
@@ -303,7 +303,7 @@ fn checksum_error(computed: u128) -> String {
     format!("computed checksum is {computed:#018x}")
 }
 
-/// The little-endian number in a field; zero where it is wider than any number.
+/// Reads a field as a little-endian number. Returns zero if it is wider than 16 bytes.
 fn read_number(record: &[u8], field: &Field) -> u128 {
     let bytes = &record[field.at..field.end()];
     if bytes.len() > 16 {
@@ -331,7 +331,7 @@ mod tests {
         pieces
     }
 
-    /// Sound or not, and however short: each byte is in one piece, in order.
+    /// Annotates `bytes`, and asserts that the pieces cover every byte exactly once and in order.
     fn checked_pieces(bytes: &[u8]) -> Vec<Piece> {
         let pieces = pieces(bytes);
         let end = pieces.iter().fold(0, |at, piece| {
@@ -355,7 +355,7 @@ mod tests {
         assert_eq!(value("message_count"), ["2"]);
     }
 
-    /// Every bit of a batch is covered by a rule that says where it is broken.
+    /// Flipping any bit of a batch, or truncating it, must mark at least one piece as invalid.
     #[test]
     fn every_flipped_bit_is_marked_as_invalid() {
         let good = example_batch();

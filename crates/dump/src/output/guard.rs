@@ -1,4 +1,4 @@
-//! Keeps output away from inputs, partitions and data directories.
+//! Prevents output files from being written into inputs, partitions and data directories.
 //!
 //! The checks run before a command reads or writes anything.
 
@@ -72,7 +72,7 @@ fn refusal(output: &Path, location: &str) -> Failure {
     )
 }
 
-/// Describes what a new file in `dir` would become a part of, if that is protected.
+/// Describes the protected directory that a new file in `dir` would be in, if there is one.
 fn protected_location(dir: &Path, is_stored_name: bool, inputs: &[PathBuf]) -> Option<String> {
     let real = dir.canonicalize().ok()?;
     let enclosing = enclosing_dirs(dir);
@@ -96,7 +96,8 @@ fn protected_location(dir: &Path, is_stored_name: bool, inputs: &[PathBuf]) -> O
             return described("input directory", input);
         }
     }
-    // Copies of segments may have other files beside them, but none that would join their log.
+    // A directory with copies of segments may get other files, but none whose name would make it
+    // part of their log.
     let is_input_here = |input: &PathBuf| {
         let is_here = |path: PathBuf| has_log_name(&path) && parent(&path) == real;
         input.canonicalize().is_ok_and(is_here)
@@ -108,7 +109,8 @@ fn protected_location(dir: &Path, is_stored_name: bool, inputs: &[PathBuf]) -> O
     None
 }
 
-/// The real paths of `dir` and of all directories above it, including those that lead to it by a link.
+/// Returns the canonical paths of `dir` and of all its ancestors, including ancestors that reach it
+/// through a link.
 fn enclosing_dirs(dir: &Path) -> Vec<PathBuf> {
     let spelled = std::path::absolute(dir).unwrap_or_else(|_| dir.to_owned());
     let mut dirs = Vec::new();
@@ -143,7 +145,7 @@ fn find_same_file(input: &Path, file: &Metadata) -> Option<PathBuf> {
     if is_same_file(if is_stdin(input) { Path::new("/proc/self/fd/0") } else { input }, file) {
         return Some(input.to_owned());
     }
-    // A file with a single name is identified by its path, without a search.
+    // Search only if the file has several hard links. Otherwise its own path identifies it.
     let mut dirs = if file.nlink() > 1 { vec![input.to_owned()] } else { Vec::new() };
     let mut visited = std::collections::HashSet::new();
     while let Some(dir) = dirs.pop() {

@@ -5,7 +5,7 @@ use std::io::{self, Write};
 
 use serde::{Serialize, Serializer};
 
-/// Where output goes.
+/// The writer that receives output.
 pub(crate) type Out<'w> = &'w mut dyn Write;
 
 /// Writes one value. I/O errors keep their kind, so a closed pipe is still recognised.
@@ -47,7 +47,7 @@ impl List {
         Ok(List { separator: "\n" })
     }
 
-    /// Writes what comes before an item.
+    /// Writes the separator that precedes an item.
     pub(crate) fn before_item(&mut self, out: Out<'_>) -> io::Result<()> {
         out.write_all(std::mem::replace(&mut self.separator, ",\n").as_bytes())
     }
@@ -113,8 +113,8 @@ impl Serialize for Hex<'_> {
     }
 }
 
-/// A number where JSON has one, otherwise `"NaN"`, `"Infinity"` or `"-Infinity"`. Widening a float32
-/// first is exact, so both widths print the value that they hold.
+/// Serialises a float as a JSON number if it is finite, and otherwise as `"NaN"`, `"Infinity"` or
+/// `"-Infinity"`. Widening an `f32` is lossless, so both widths print their exact value.
 pub(crate) struct Float(pub(crate) f64);
 
 impl Serialize for Float {

@@ -1,4 +1,4 @@
-//! How far a long file is read: one line on standard error, where that is a terminal.
+//! Shows the progress of reading a large file, as one line on standard error if that is a terminal.
 
 use std::io::{IsTerminal, Write};
 use std::path::{Path, PathBuf};
@@ -7,12 +7,12 @@ use std::time::{Duration, Instant};
 use crate::failure::EscapedPath;
 use crate::output::units::Bytes;
 
-/// Files up to this length are read before anybody wonders.
+/// Files up to this length are read too quickly to need a progress line.
 const LARGE_FILE_BYTES: u64 = 1 << 30;
 
 const UPDATE_INTERVAL: Duration = Duration::from_millis(200);
 
-/// The progress over one file.
+/// The progress line for one file.
 #[derive(Debug)]
 pub(crate) struct Progress {
     path: PathBuf,
@@ -23,16 +23,16 @@ pub(crate) struct Progress {
 }
 
 impl Progress {
-    /// Progress over a file of `len` bytes, if that is worth a line and anybody could see it.
+    /// Returns `None` unless the file is large and standard error is a terminal.
     pub(crate) fn for_file(path: &Path, len: u64) -> Option<Progress> {
         let shown = len > LARGE_FILE_BYTES && std::io::stderr().is_terminal();
         let path = path.to_path_buf();
         shown.then(|| Progress { path, len, started: Instant::now(), last_printed: None, calls: 0 })
     }
 
-    /// The file is read up to `at`.
+    /// Records that the file has been read up to `at`, and updates the line if it is due.
     pub(crate) fn update(&mut self, at: u64) {
-        // A clock is read for one in a few windows, which may be as small as a batch.
+        // Read the clock only on every 64th call, because there may be one call per batch.
         self.calls = self.calls.wrapping_add(1);
         if !self.calls.is_multiple_of(64) {
             return;

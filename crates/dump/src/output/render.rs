@@ -1,6 +1,7 @@
-//! Values of the wire types as JSON, in the shapes that every command shares.
+//! Renders values of the wire types as JSON, in the formats that all commands share.
 //!
-//! Numbers up to 64 bits are JSON numbers, wider ones and checksums decimal strings, bytes hex.
+//! Numbers of up to 64 bits are JSON numbers. Wider numbers and checksums are decimal strings, and
+//! bytes are hex strings.
 
 use std::fmt::{self, Display};
 
@@ -78,7 +79,7 @@ enum Key<'a> {
 #[derive(Serialize)]
 struct TypedValue<'a> {
     kind: &'static str,
-    /// Only for a kind that has no name.
+    /// The numeric code, present only if the kind is unknown.
     #[serde(skip_serializing_if = "Option::is_none")]
     code: Option<u8>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -127,7 +128,7 @@ fn typed_value(of: HeaderValue<'_>) -> TypedValue<'_> {
     TypedValue { kind, code: of.kind().is_none().then(|| of.code()), value, invalid }
 }
 
-/// One `{"key", "kind", "value"}`.
+/// Renders one header as `{"key", "kind", "value"}`.
 pub(crate) fn header<'a>(key: &'a str, value: HeaderValue<'a>) -> impl Serialize {
     Entry::Pair { key: Key::String(key), value: typed_value(value) }
 }
@@ -195,17 +196,17 @@ pub(crate) fn message<'a>(header: &BatchHeader, frame: &Frame<'a>) -> impl Seria
     }
 }
 
-/// A message's offset. Deltas of a stored batch may be anything: it saturates, never wraps.
+/// Returns a message's offset. The addition saturates, because a stored batch may hold any delta.
 pub(crate) fn offset(header: &BatchHeader, frame: &Frame<'_>) -> u64 {
     header.base_offset.saturating_add(u64::from(frame.offset_delta()))
 }
 
-/// The producer's time of a message, in microseconds; saturates likewise.
+/// Returns a message's producer timestamp in microseconds. The addition saturates.
 pub(crate) fn origin_timestamp(header: &BatchHeader, frame: &Frame<'_>) -> u64 {
     header.origin_timestamp.saturating_add(u64::from(frame.timestamp_delta()))
 }
 
-/// A block of user headers for people: `key=value key=value`, text quoted and escaped.
+/// Displays user headers as `key=value key=value`, with strings quoted and escaped.
 pub(crate) struct HumanHeaders<'a>(pub(crate) UserHeaders<'a>);
 
 impl Display for HumanHeaders<'_> {
@@ -223,14 +224,14 @@ impl Display for HumanHeaders<'_> {
     }
 }
 
-/// One typed value for people.
+/// Displays one header value as text.
 pub(crate) struct HumanValue<'a>(pub(crate) &'a HeaderValue<'a>);
 
 impl Display for HumanValue<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.0 {
             HeaderValue::Raw(bytes) => write!(f, "0x{}", Hex(bytes)),
-            // Debug escapes what could drive a terminal.
+            // Debug formatting escapes terminal control characters.
             HeaderValue::String(text) => write!(f, "{text:?}"),
             HeaderValue::Unknown { code, bytes } => write!(f, "kind {code}:0x{}", Hex(bytes)),
             HeaderValue::Invalid { kind, bytes } => {

@@ -1,5 +1,4 @@
-//! Lines for batches and messages, for people and as NDJSON: what `show`, `follow` and `extract`
-//! print.
+//! Formats batches and messages as lines of text or NDJSON, for `show`, `follow` and `extract`.
 
 use std::borrow::Cow;
 use std::io::{self, Write};
@@ -17,17 +16,17 @@ use crate::output::render::{self, BatchFields, HumanHeaders};
 use crate::output::style::{Colour, Style};
 use crate::output::time::Utc;
 
-/// The version of these lines.
+/// The schema version of the JSON lines.
 const SCHEMA: u64 = 1;
 
-/// What a line looks like.
+/// The format and the context of an output line.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct RowFormat<'a> {
-    /// A line for each message, not for each batch.
+    /// Whether to print one line per message instead of one per batch.
     pub(crate) messages: bool,
-    /// A message's line of text names its partition.
+    /// Whether a message's text line includes its partition id.
     pub(crate) show_partition: bool,
-    /// JSON objects, not text.
+    /// Whether to print JSON objects instead of text.
     pub(crate) ndjson: bool,
     /// The objects are items of a list, so no newline follows them.
     pub(crate) in_list: bool,
@@ -50,7 +49,7 @@ impl RowFormat<'_> {
         self.journal.map(|incarnation| InJournal { incarnation })
     }
 
-    /// Begins a line of text.
+    /// Prefixes a text line with `journal` if its batch comes from a journal.
     fn write_journal_label(self, out: Out<'_>, style: Style) -> io::Result<()> {
         self.journal.map_or(Ok(()), |_| write!(out, "{} ", style.paint(Colour::Title, "journal")))
     }
@@ -116,7 +115,7 @@ fn base64(bytes: &[u8]) -> Base64<'_> {
     DisplayString(Base64Display::new(bytes, &STANDARD))
 }
 
-/// Whether the row of a message needs a warning. Pass it to `Session::note_row`.
+/// Whether the row of a message needs a warning. Pass it to `Session::warn_if_lossy`.
 #[must_use]
 pub(crate) enum RowStatus {
     AsRequested,
@@ -143,7 +142,7 @@ fn encode(payload: &[u8], shape: Payload) -> Option<EncodedPayload<'_>> {
     }
 }
 
-/// A batch at file position `at`.
+/// Prints the line for the batch at file position `at`.
 pub(crate) fn batch(
     out: &mut dyn Write,
     path: &Path,
@@ -184,7 +183,7 @@ pub(crate) fn batch(
     out.write_all(b"\n")
 }
 
-/// One message. `at` is the file position of its batch.
+/// Prints the line for one message. `at` is the file position of its batch.
 pub(crate) fn message(
     out: &mut dyn Write,
     at: u64,
@@ -240,7 +239,7 @@ pub(crate) fn message(
 fn human_payload(out: Out<'_>, payload: &[u8], shape: Payload, style: Style) -> io::Result<()> {
     match encode(payload, shape) {
         None => Ok(()),
-        // Debug escapes what could drive a terminal.
+        // Debug formatting escapes terminal control characters.
         Some(EncodedPayload::Text(text)) => {
             write!(out, " {}", style.paint(Colour::Data, format_args!("{text:?}")))
         }

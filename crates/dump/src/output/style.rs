@@ -22,14 +22,16 @@ pub(crate) enum When {
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Style {
     use_colour: bool,
-    /// Batches and messages omit their origin time, checksum and id. A script always gets them.
+    /// Whether lines omit the origin time, checksum and id. This is never set unless the output is
+    /// a terminal.
     pub(crate) is_brief: bool,
 }
 
-/// What a colour says. Terminals map these sixteen to what their users can read.
+/// The role of a piece of text, which determines its colour. Only basic ANSI colours are used,
+/// which terminals adapt to their theme.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Colour {
-    /// Wrong.
+    /// Errors and damage.
     Error,
     /// A title.
     Title,
@@ -37,13 +39,13 @@ pub(crate) enum Colour {
     Name,
     /// Checksums.
     Checksum,
-    /// Numbers that a server stamps.
+    /// Values that the server assigns, such as offsets and timestamps.
     ServerAssigned,
     /// Lengths and counts.
     Size,
-    /// Bytes of messages.
+    /// Payloads and user headers.
     Data,
-    /// What matters less.
+    /// Secondary information.
     Dim,
 }
 
@@ -72,7 +74,7 @@ impl Style {
         Style { use_colour, is_brief: false }
     }
 
-    /// `what` in a colour.
+    /// Wraps `value` so that it is displayed in `colour`, if colours are enabled.
     pub(crate) fn paint<T: Display>(self, colour: Colour, value: T) -> Painted<T> {
         Painted { code: self.use_colour.then_some(colour.code()), value }
     }
@@ -93,7 +95,7 @@ impl Colour {
     }
 }
 
-/// Something with its colour, padded like the thing itself.
+/// A value that is displayed in a colour. Padding applies to the value, not to the escape codes.
 pub(crate) struct Painted<T> {
     code: Option<&'static str>,
     value: T,

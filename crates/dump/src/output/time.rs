@@ -1,4 +1,4 @@
-//! Microseconds since the Unix epoch as RFC 3339 in UTC, and back.
+//! Converts between microseconds since the Unix epoch and RFC 3339 text in UTC.
 
 use std::fmt;
 use std::ops::Range;
@@ -13,12 +13,13 @@ use regex::Regex;
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Utc(pub(crate) u64);
 
-/// Timestamps that a real clock may have produced: from 1973 to 5138. No number is in this range in two units.
+/// Timestamps that a real clock may have produced: from 1973 to 5138. The range spans a factor of
+/// 1,000, so a number is plausible in at most one of s, ms, us and ns.
 pub(crate) const PLAUSIBLE_US: Range<u64> = 100_000_000_000_000..100_000_000_000_000_000;
 
 const US_PER_SECOND: u64 = 1_000_000;
 const SECONDS_PER_DAY: u64 = 86_400;
-/// Days of 400 Gregorian years: after these the calendar repeats.
+/// The number of days in 400 Gregorian years, after which the calendar repeats.
 const DAYS_PER_ERA: u64 = 146_097;
 const EPOCH: Date = jiff::civil::date(1970, 1, 1);
 
@@ -55,8 +56,8 @@ static RFC_3339: LazyLock<Regex> = LazyLock::new(|| {
     Regex::new(pattern).expect("the pattern is valid")
 });
 
-/// Microseconds of `2026-11-29T20:22:24.844316Z`, of the same with an offset such as `+01:00`, or
-/// of a date alone. The default zone is UTC. Digits finer than a microsecond are dropped. Times
+/// Parses `2026-11-29T20:22:24.844316Z`, the same with an offset such as `+01:00`, or a date alone,
+/// into microseconds. The default zone is UTC. Digits finer than a microsecond are dropped. Times
 /// before 1970 are rejected.
 pub(crate) fn parse(text: &str) -> Option<u64> {
     let parts = RFC_3339.captures(text)?;

@@ -1,8 +1,9 @@
-//! Numbers for people.
+//! Human-readable formatting of sizes, counts and durations.
 
 use std::fmt;
 
-/// A number of bytes, as `17 B`, `705.2 kB`, `1.07 GB`: three digits and powers of 1,000.
+/// Displays a number of bytes as `17 B`, `705 kB` or `1.07 GB`: three significant digits and powers
+/// of 1,000.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Bytes(pub(crate) u64);
 
@@ -60,7 +61,7 @@ fn format_scaled(mut value: f64, units: &[&str], factor: f64) -> String {
     format_three_digits(value, units[unit])
 }
 
-/// Three digits.
+/// Formats `value` with three significant digits, followed by `unit`.
 fn format_three_digits(value: f64, unit: &str) -> String {
     match value {
         v if v < 9.995 => format!("{v:.2} {unit}"),

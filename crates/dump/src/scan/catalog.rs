@@ -13,23 +13,23 @@ use redb::{
 
 use crate::scan::records::read_small_file;
 
-/// A million partitions take about a fifth of this.
+/// The maximum size of a catalog that is read. A million partitions take about a fifth of this.
 const BYTES_MAX: u64 = 512 << 20;
 
-/// How often a catalog that keeps changing is read.
+/// The maximum number of reads of a catalog that keeps changing.
 const READS_MAX: usize = 50;
 
 /// The versions that the engine opens.
 const VERSIONS: RangeInclusive<u64> = 2..=5;
 
-/// What the journals and directories are checked against.
+/// The facts from the catalog that the journals and directories are checked against.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Catalog {
-    /// The number of journals that it lists.
+    /// The number of journals that the catalog lists.
     pub(crate) journal_count: u16,
     /// No partition has this incarnation or a later one.
     pub(crate) next_incarnation: Option<u64>,
-    /// Its version, if the engine of this release does not open it.
+    /// The catalog's version, if the engine of this release cannot open it.
     pub(crate) unknown_version: Option<u64>,
     /// The keys of the partitions that have had a directory: `stream << 32 | topic << 20 | partition`.
     created: Vec<u64>,
@@ -53,8 +53,8 @@ pub(crate) fn partition_directory(key: u64) -> String {
     format!("streams/{stream}/topics/{topic}/partitions/{partition}")
 }
 
-/// The catalog at `path`, or what is wrong with it. The copy of one
-/// that `is_live` may be inconsistent, so only its signature is checked, and it lists nothing.
+/// Reads the catalog at `path`, or describes what is wrong with it. If `is_live`, a copy may be
+/// inconsistent, so only the signature is checked and an empty `Catalog` is returned.
 pub(crate) fn read(path: &Path, is_live: bool) -> Result<Catalog, String> {
     let bytes = read_bytes(path)?;
     if is_live { Ok(Catalog::default()) } else { query(bytes, check) }
@@ -117,7 +117,8 @@ pub(super) fn check(read: &ReadTransaction) -> Result<Catalog, Box<dyn Error>> {
     Ok(Catalog { journal_count, next_incarnation, unknown_version: None, created })
 }
 
-/// The keys of the partitions with an incarnation `below`, except those that get a directory on first use.
+/// Returns the keys of the partitions whose incarnation is less than `below`, except partitions
+/// that get their directory on first use.
 fn created(read: &ReadTransaction, below: u64) -> Result<Vec<u64>, Box<dyn Error>> {
     let unmade = match read.open_table(TableDefinition::<u64, ()>::new("unmade")) {
         Err(TableError::TableDoesNotExist(_)) => None,

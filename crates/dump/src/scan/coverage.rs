@@ -35,15 +35,16 @@ pub(crate) struct Coverage {
     order: Order,
     /// Timestamps increase from this offset on.
     ordered_from: u64,
-    /// Offsets from here on were on the disk when the read began, so their deletion is a gap.
+    /// Offsets from this one on were on the disk when the read began, so their deletion counts as a
+    /// gap.
     expected_from: u64,
     /// Offsets that the journal supplies.
     journaled: Range<u64>,
     /// Requested offsets before the start of the log, until they are reported.
     trimmed: Range<u64>,
-    /// How far the pass has come; `None` if that is unknown.
+    /// The position that the pass has reached, or `None` if it is unknown.
     reached: Option<GapEdge>,
-    /// How far it must come.
+    /// The position that the pass must reach.
     goal: GapEdge,
     accepted_losses: OnceCell<AcceptedLosses>,
 }
@@ -69,7 +70,8 @@ impl Coverage {
             let time = mark.last_timestamp.checked_add(1).filter(|_| ordered_from <= start);
             end = GapEdge { offset: mark.next_offset, time };
         }
-        // Files that were named are a deliberate selection, unless they are all of them, as with `*.log`.
+        // Individually named files are a deliberate subset, unless they are all the partition's
+        // segments, as with `*.log`.
         let bases = |of: &Partition| Vec::from_iter(of.segments.iter().map(|it| it.named_offset));
         let is_whole = partition.is_whole_dir
             || manifest.is_some()
@@ -217,7 +219,8 @@ impl Coverage {
     }
 
     fn report_gap(&self, session: &mut Session, gap: &Range<u64>) -> Result<(), Failure> {
-        // Retention and eviction store the new start before they delete a file, so it is read again.
+        // Retention and eviction store the new log start before they delete a file, so read the
+        // manifest again.
         let evicted = match local_manifest(&self.dir) {
             _ if self.is_replaced() => u64::MAX..u64::MAX,
             Some(now) => now.log_start..now.local.first_offset,
@@ -256,7 +259,8 @@ impl Coverage {
     }
 }
 
-/// The offsets that the names of the listed segments prove; `None` without a segment.
+/// Returns the range from the first to the last base offset in the names of the listed segments, or
+/// `None` if there is no segment.
 pub(crate) fn listed_offsets(partition: &Partition) -> Option<Range<u64>> {
     Some(first_base(partition)..last_base(partition)?)
 }

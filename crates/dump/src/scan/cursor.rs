@@ -1,7 +1,9 @@
-//! Steps through the selected batches of a partition, so that several can be read side by side.
+//! Steps through the selected batches of a partition, so that several partitions can be read side
+//! by side.
 //!
 //! A cursor holds no file open. It lists a number of batches in one pass, and resumes by offset.
-//! The offsets of an export have no order, so each pass reads all of it, and resumes by rank.
+//! The offsets in an export are unordered, so each pass reads the whole export, and resumes by sort
+//! key.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -17,7 +19,7 @@ use crate::session::Session;
 use crate::source::SymlinkPolicy;
 use crate::source::discover::{Partition, Segment};
 
-/// Entries that all cursors hold together, at about 100 bytes each.
+/// The maximum number of entries that all cursors hold together, at about 100 bytes each.
 const ENTRIES_MAX: usize = 1 << 19;
 /// The factor by which each pass is longer than the one before.
 const PASS_GROWTH_FACTOR: usize = 16;
@@ -26,7 +28,7 @@ const PASS_GROWTH_FACTOR: usize = 16;
 pub(crate) struct Entry {
     pub(crate) file: Rc<Segment>,
     pub(crate) position: u64,
-    /// In a journal, the incarnation of its partition.
+    /// For a batch in a journal, the incarnation of its partition.
     pub(crate) journal: Option<u64>,
     pub(crate) header: BatchHeader,
 }
@@ -46,12 +48,12 @@ pub(crate) struct Cursor<'a> {
     entries: VecDeque<Entry>,
     pass_len: usize,
     pass_len_max: usize,
-    /// In an export, the rank of the last entry that was listed.
+    /// In an export, the sort key of the last entry that was listed.
     last_rank: Option<(u64, u64)>,
 }
 
 impl<'a> Cursor<'a> {
-    /// One of `count` cursors that are in use at the same time.
+    /// Creates a cursor. `count` is the number of cursors that share the memory budget.
     pub(crate) fn new(
         partition: &'a Partition,
         selection: &'a Selection,

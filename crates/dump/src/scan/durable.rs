@@ -1,4 +1,4 @@
-//! What a partition's manifest knows to be durable: below that, damage is never a torn tail.
+//! Reads the durable mark from a partition's manifest. Damage below the mark is never a torn tail.
 
 use std::cmp::Ordering;
 use std::path::Path;
@@ -11,23 +11,23 @@ use crate::session::Session;
 use crate::source::discover::{Partition, Segment};
 use crate::source::{AccessOptions, Source, SymlinkPolicy};
 
-/// The durable mark of one partition, if it has a readable one.
+/// A partition's manifest with its durable mark, if the manifest is readable.
 #[derive(Debug)]
 pub(crate) struct DurableState {
     manifest: Option<Manifest>,
 }
 
-/// What to say about a manifest that gives no mark although it is there.
+/// Why an existing manifest provides no durable mark.
 #[derive(Debug)]
 pub(crate) enum ManifestProblem {
-    /// Damaged in both slots: recovery treats the partition like one that has none.
+    /// Both slots are damaged. Recovery treats the partition as having no manifest.
     Damaged(String),
-    /// Of a version that this program does not know; the segments may be newer as well.
+    /// The manifest has an unknown version, so the segments may have a newer format too.
     UnknownVersion(String),
 }
 
 impl DurableState {
-    /// Nothing is known to be durable.
+    /// Returns the state without a manifest, in which nothing is known to be durable.
     pub(crate) const fn unknown() -> DurableState {
         DurableState { manifest: None }
     }
@@ -57,8 +57,8 @@ impl DurableState {
         })
     }
 
-    /// Everything of `segment` below this file position was synced: all of it in the segments
-    /// before the mark's (`u64::MAX`: however long they are), nothing in those behind it.
+    /// Returns the file position below which `segment` was synced: `u64::MAX` for segments before
+    /// the mark's segment, and 0 for segments after it.
     pub(crate) fn durable_len(&self, segment: &Segment) -> u64 {
         match self.compare_with_mark(segment) {
             Some((Ordering::Less, _)) => u64::MAX,
@@ -67,8 +67,8 @@ impl DurableState {
         }
     }
 
-    /// Everything of `segment` from this file position on was written by an engine, not adopted
-    /// from the reference server; none of it where this is `u64::MAX`.
+    /// Returns the file position from which `segment` is known to have been written by an engine,
+    /// not adopted from the reference server. `u64::MAX` if there is no such position.
     pub(crate) fn engine_written_from(&self, segment: &Segment) -> u64 {
         match self.compare_with_mark(segment) {
             Some((Ordering::Greater, _)) => 0,
@@ -77,14 +77,14 @@ impl DurableState {
         }
     }
 
-    /// Whether an engine stamped every batch of `segment`, so that their times rise from one to the
-    /// next. The reference server's may go back, and without a manifest nobody knows.
+    /// Whether an engine stamped every batch of `segment`, so that the timestamps increase. The
+    /// reference server's timestamps may go backwards. False without a manifest.
     pub(crate) fn has_increasing_timestamps(&self, segment: &Segment) -> bool {
         let adopted_end = self.manifest.as_ref().map(|manifest| manifest.adopted_end);
         adopted_end.is_some_and(|end| segment.named_offset.is_some_and(|first| first >= end))
     }
 
-    /// Where `segment` stands beside the mark's.
+    /// Compares `segment` with the segment that contains the mark, and also returns the mark.
     fn compare_with_mark(&self, segment: &Segment) -> Option<(Ordering, Mark)> {
         let mark = self.manifest?.mark;
         Some((segment.named_offset?.cmp(&mark.segment), mark))
@@ -95,12 +95,13 @@ impl DurableState {
         self.manifest.as_ref()
     }
 
-    /// Its mark.
+    /// Returns the durable mark, if there is a readable manifest.
     pub(crate) fn mark(&self) -> Option<Mark> {
         self.manifest.as_ref().map(|manifest| manifest.mark)
     }
 
-    /// The first offset of the segment that the mark stands in, when it has durable bytes.
+    /// Returns the base offset of the segment that contains the mark, if that segment has durable
+    /// bytes.
     pub(crate) fn marked_segment(&self) -> Option<u64> {
         self.manifest.as_ref().filter(|m| m.mark.position > 0).map(|m| m.mark.segment)
     }
@@ -111,7 +112,7 @@ impl DurableState {
     }
 }
 
-/// What is known about a segment from its name, its place and the manifest.
+/// Returns what is known about a segment from its name, its directory and the manifest.
 pub(crate) fn segment_facts(
     partition: &Partition,
     segment: &Segment,
@@ -126,8 +127,8 @@ pub(crate) fn segment_facts(
     }
 }
 
-/// Reads the partition's manifest and says what is wrong with it. A partition without one is fine:
-/// the reference server writes none.
+/// Reads the partition's manifest and reports any problem with it. A missing manifest is not an
+/// error, because the reference server writes none.
 pub(crate) fn load(session: &mut Session, dir: &Path) -> Result<DurableState, Failure> {
     let path = dir.join("manifest");
     match DurableState::read(dir) {

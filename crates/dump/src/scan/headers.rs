@@ -1,5 +1,5 @@
-//! A segment's batch headers, hopped over by their lengths: what `ls` counts. No checksum is
-//! compared, and of the bytes between two headers none is read.
+//! Scans a segment's batch headers for `ls`, skipping from one to the next by their lengths.
+//! Checksums are not verified, and the bytes between headers are not read.
 
 use corelog_format::{
     BATCH_HEADER_LEN, BatchHeader, Expect, FormatError, FormatErrorKind, Scan, Step,
@@ -11,9 +11,9 @@ use crate::source::Source;
 /// Where the headers end, and why.
 #[derive(Debug)]
 pub(crate) struct HeaderScanEnd {
-    /// File position behind the last batch.
+    /// The file position after the last batch.
     pub(crate) end: u64,
-    /// What is there instead of a batch, unless it is the end of the file or zeros up to it.
+    /// The error at that position, unless the file ends there or only zeros follow.
     pub(crate) format_error: Option<FormatError>,
 }
 
@@ -61,7 +61,8 @@ fn refuse_newer_format(source: &mut Source, at: u64) -> Result<(), Failure> {
     }
 }
 
-/// The header at the front of `window`, if `left` bytes of the file are enough for its batch.
+/// Parses the header at the start of `window`, and checks that its batch fits in the `left`
+/// remaining bytes of the file.
 fn parse_complete_batch_header(window: &[u8], left: u64) -> Result<BatchHeader, FormatError> {
     let header = BatchHeader::parse(window)?;
     if header.batch_length > left {

@@ -17,7 +17,8 @@ pub(crate) enum Replacement {
     /// The partition was removed from its topic, and another was added.
     Partition,
     Purge,
-    /// One of the above. A rebuilt catalog has lost the creation times that tell them apart.
+    /// One of the other reasons. A rebuilt catalog has lost the creation times that distinguish
+    /// them.
     Unspecified,
 }
 
@@ -31,9 +32,9 @@ struct Record {
 
 /// The identities in one catalog.
 pub(super) struct Identities {
-    /// The first incarnation that the catalog issued. Its copies have the same.
+    /// The first incarnation that the catalog issued. Copies of a catalog share this value.
     first_incarnation: u64,
-    /// By partition key.
+    /// The partitions, by key.
     partitions: BTreeMap<u64, Record>,
     /// The keys and incarnations of deleted or purged partitions whose files may remain.
     tombstones: BTreeSet<(u64, u64)>,
@@ -79,8 +80,8 @@ impl Identities {
     }
 
     /// Explains why the partition with `key` has two different `incarnations`, one in each catalog.
-    /// Returns `None` unless each catalog lists its own and both describe the same data directory: a
-    /// misplaced directory or another broker's backup is a real difference.
+    /// Returns `None` unless each catalog lists its own incarnation and both describe the same data
+    /// directory: a misplaced directory or another broker's backup is a real difference.
     pub(super) fn replacement(
         &self,
         other: &Identities,

@@ -1,5 +1,5 @@
-//! An index made anew from the batches of its log, by the engine's rule: one entry for the first
-//! batch that begins at or behind each step of the log.
+//! Rebuilds an index from the batches of its log, by the engine's rule: one entry for the first
+//! batch that starts in each `STEP_BYTES` interval of the log.
 
 use std::path::Path;
 
@@ -9,17 +9,18 @@ use crate::failure::Failure;
 use crate::scan::walk::{Flow, SegmentFacts, WalkEvent, walk};
 use crate::source::{AccessOptions, Source, SymlinkPolicy};
 
-/// Bytes of log between two entries, as the engine has it by default.
+/// The number of log bytes per index entry, equal to the engine's default.
 pub(crate) const STEP_BYTES: u64 = 64 << 10;
 
-/// The entries of a log, as its batches come.
+/// Collects the index entries of a log, batch by batch.
 #[derive(Debug, Default)]
 pub(crate) struct IndexBuilder {
     entries: Vec<IndexEntry>,
 }
 
 impl IndexBuilder {
-    /// The batch at file position `at`.
+    /// Adds the batch at file position `at`, which gets an entry if it is the first in its
+    /// interval.
     pub(crate) fn add_batch(&mut self, at: u64, header: &BatchHeader) {
         let last = self.entries.last();
         if last.is_none_or(|last| at / STEP_BYTES > last.position / STEP_BYTES) {
@@ -37,7 +38,8 @@ impl IndexBuilder {
     }
 }
 
-/// The index of the log at `path`, whose lock is ours: of every batch in it that verifies, also behind damage.
+/// Builds the index of the log at `path` from all valid batches, including any after damage. The
+/// caller must hold the file's lock.
 pub(crate) fn build_for_log(path: &Path, known: SegmentFacts) -> Result<IndexBuilder, Failure> {
     let access = AccessOptions { ignore_locks: true, ..AccessOptions::default() };
     let mut source = Source::open_whole(path, SymlinkPolicy::Refuse, access)?;

@@ -13,24 +13,24 @@ use crate::source::{AccessOptions, Source};
 
 const ENTRY_BYTES: u64 = INDEX_ENTRY_LEN as u64;
 
-/// What an index is worth.
+/// The result of checking an index against its log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum IndexState {
-    /// Every entry names the start of a batch, with its offset and time.
+    /// Every entry points to the start of a batch, and has its offset and timestamp.
     Ok,
     /// The file is absent or unfinished, and that is normal: see [`may_be_unfinished`].
     Pending { has_file: bool },
     /// There is no index file.
     Missing,
-    /// True as far as it goes, but out of step with the log: empty beside batches, cut inside an
-    /// entry, padded with zeros, or ahead of the last batch.
+    /// No entry is wrong, but the index is out of step with the log: it is empty although the log
+    /// has batches, ends inside an entry, is padded with zeros, or continues past the last batch.
     Stale,
     /// An entry contradicts the log, or the file cannot be read.
     Bad,
 }
 
 impl IndexState {
-    /// The word in text output.
+    /// Returns the name of the state in text output.
     pub(crate) const fn as_str(self) -> &'static str {
         match self {
             IndexState::Ok => "ok",
@@ -56,7 +56,7 @@ impl IndexState {
     }
 
     /// Adds `index_pending` to a JSON object if the index is pending. The key `index` always
-    /// describes [the file](IndexState::of_file).
+    /// describes [the file](IndexState::file_state).
     pub(crate) fn add_pending_flag(self, mut object: Value) -> Value {
         if let IndexState::Pending { .. } = self {
             object["index_pending"] = true.into();
@@ -76,8 +76,8 @@ pub(crate) fn may_be_unfinished(segment: &Segment, durable: &DurableState) -> bo
     base >= mark.segment || start_now() > Some(base)
 }
 
-/// Compares entries and batches side by side: both ascend, so each is looked at once and memory
-/// does not grow with either.
+/// Compares index entries with batches in a single pass. Both are in ascending order, so memory use
+/// is constant.
 #[derive(Debug)]
 pub(crate) struct IndexCheck<'a> {
     segment: &'a Segment,
@@ -87,8 +87,8 @@ pub(crate) struct IndexCheck<'a> {
     next_entry_position: u64,
     batches: u64,
     next_offset: u64,
-    /// Entries at or behind this log position, before the next batch, point into damage: nothing
-    /// can be said about them.
+    /// The log position at which damage starts. Entries between it and the next batch cannot be
+    /// checked.
     damaged_from: Option<u64>,
     state: IndexState,
     read_error: Option<Failure>,
@@ -122,7 +122,7 @@ impl<'a> IndexCheck<'a> {
         }
     }
 
-    /// The next batch of the log.
+    /// Checks the entries up to the log's next batch, which is at position `at`.
     pub(crate) fn check_batch(&mut self, at: u64, header: &BatchHeader) {
         self.batches += 1;
         self.next_offset = header.end_offset().unwrap_or(u64::MAX);
@@ -137,7 +137,7 @@ impl<'a> IndexCheck<'a> {
                 && entry.base_timestamp == header.base_timestamp;
             let in_damage =
                 entry.position < at && damaged_from.is_some_and(|from| from <= entry.position);
-            // Each batch once: an entry that stands twice was written by mistake.
+            // A batch may have only one entry, so a duplicate is an error.
             if !(is_this && !named || in_damage) {
                 self.state = self.classify_mismatch(&entry);
                 return;
@@ -147,8 +147,8 @@ impl<'a> IndexCheck<'a> {
         }
     }
 
-    /// The state of an index whose next entry is not true: zeros up to the end are padding that
-    /// nobody filled in, anything else is a lie.
+    /// Returns the state of an index whose next entry does not match the log: stale if only zero
+    /// padding remains, and bad otherwise.
     fn classify_mismatch(&mut self, entry: &IndexEntry) -> IndexState {
         let Some(source) = &mut self.source else { return self.state };
         if first_nonzero(&entry.encode()).is_some() {
@@ -164,7 +164,7 @@ impl<'a> IndexCheck<'a> {
         }
     }
 
-    /// Damage at log position `at`.
+    /// Records damage at log position `at`.
     pub(crate) fn record_damage(&mut self, at: u64) {
         self.damaged_from = Some(at);
     }
@@ -174,12 +174,13 @@ impl<'a> IndexCheck<'a> {
     pub(crate) fn finish(mut self, end: u64) -> (IndexState, Option<Failure>) {
         if let (Some(len), IndexState::Ok) = (self.source.as_ref().map(Source::len), self.state) {
             self.state = match self.peek_entry() {
-                // Ahead of the log, as a crash leaves it, if both its fields say so.
+                // A crash can leave the index ahead of the log. Both the position and the offset
+                // are then beyond its end.
                 Some(e) if e.position >= end && e.base_offset >= self.next_offset => {
                     IndexState::Stale
                 }
                 Some(entry) => self.classify_mismatch(&entry),
-                // Empty beside batches it helps nobody; beside an empty log it is as it should be.
+                // An empty index is stale if the log has batches, but correct for an empty log.
                 None if len < ENTRY_BYTES && (len > 0 || self.batches > 0) => IndexState::Stale,
                 None if !len.is_multiple_of(ENTRY_BYTES) => IndexState::Stale,
                 // Reading the entry may just have failed.
@@ -191,7 +192,7 @@ impl<'a> IndexCheck<'a> {
             IndexState::Missing if self.batches == 0 || is_expected() => {
                 IndexState::Pending { has_file: false }
             }
-            // If the log has lost durable batches, the index is stale for that reason.
+            // If the log has lost durable batches, the index stays stale instead of pending.
             IndexState::Stale if end >= self.durable.durable_len(self.segment) && is_expected() => {
                 IndexState::Pending { has_file: true }
             }
@@ -200,7 +201,7 @@ impl<'a> IndexCheck<'a> {
         (state, self.read_error)
     }
 
-    /// The next entry, while there is one and comparing makes sense.
+    /// Returns the next entry, unless the index has ended or a problem was already found.
     fn peek_entry(&mut self) -> Option<IndexEntry> {
         let (Some(source), IndexState::Ok) = (&mut self.source, self.state) else {
             return None;

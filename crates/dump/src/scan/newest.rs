@@ -16,7 +16,8 @@ use crate::source::map::Pattern;
 use crate::source::{AccessOptions, Source};
 
 const OPEN_FILES_MAX: usize = 128;
-/// An open file keeps a buffer for its largest batch, so all are closed after reading this much.
+/// An open file keeps a buffer for its largest batch, so all files are closed after this many
+/// bytes.
 const READ_BYTES_MAX: u64 = 32 << 20;
 
 /// Like [`each_batch`]. Within a partition, offsets descend even if its timestamps do not.
@@ -66,7 +67,8 @@ pub(crate) fn newest_first(
     Ok(())
 }
 
-/// Files without an offset in their name may overlap, so each is a log of its own.
+/// Splits a partition into logs. Files without an offset in their name may overlap, so each is a
+/// separate log.
 fn separate_logs(partition: &Partition) -> Vec<Partition> {
     let mut rest = partition.clone();
     if rest.segments.iter().all(|it| it.named_offset.is_some()) {

@@ -1,8 +1,9 @@
-//! Offsets and byte positions as they are typed, and half-open ranges: `A..B`, `A..`, `..B` or one offset.
+//! Parses offsets, byte positions and half-open ranges (`A..B`, `A..`, `..B` or one offset) from
+//! the command line.
 
 use std::ops::Range;
 
-/// A decimal number, or a hexadecimal one after `0x`. Underscores may group the digits.
+/// Parses a decimal number, or a hexadecimal number after `0x`. Underscores may group the digits.
 pub(crate) fn parse_number(text: &str) -> Option<u128> {
     let digits = text.trim().replace('_', "").to_ascii_lowercase();
     match digits.strip_prefix("0x") {
@@ -17,18 +18,18 @@ fn parse_u64(text: &str, what: &str) -> Result<u64, String> {
         .ok_or_else(|| format!("{text:?} is not {what}; use a 64-bit number such as 256 or 0x100"))
 }
 
-/// One offset.
+/// Parses a single offset.
 pub(crate) fn offset(text: &str) -> Result<u64, String> {
     parse_u64(text, "an offset")
 }
 
-/// A byte position, with or without the `@` that `show` prints before it.
+/// Parses a byte position, with or without the `@` that `show` prints before it.
 pub(crate) fn position(text: &str) -> Result<u64, String> {
     parse_u64(text.strip_prefix('@').unwrap_or(text), "a byte position")
 }
 
-/// Offsets from `start` up to, not including, `end`. `u64::MAX` as the end leaves nothing out: no
-/// message has that offset.
+/// Parses a half-open range of offsets. An open end becomes `u64::MAX`, which excludes nothing
+/// because no message has that offset.
 pub(crate) fn offsets(text: &str) -> Result<Range<u64>, String> {
     match text.split_once("..") {
         None => {
@@ -39,7 +40,7 @@ pub(crate) fn offsets(text: &str) -> Result<Range<u64>, String> {
     }
 }
 
-/// One end of a range, which may be left open.
+/// Parses one bound of a range. Returns `default` if the bound is omitted.
 fn parse_bound(text: &str, default: u64) -> Result<u64, String> {
     if text.trim().is_empty() { Ok(default) } else { offset(text) }
 }

@@ -1,5 +1,5 @@
-//! What stands beside the segments: a partition's manifest and its stored offsets, and the files of
-//! the data directory. Each is reported slot by slot.
+//! Reads the files other than segments: a partition's manifest and consumer offsets, and the data
+//! directory's own files. The state of each slot of a record is reported separately.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read};
@@ -16,35 +16,35 @@ use crate::scan::catalog::{self, Catalog};
 use crate::source::discover::INCOMPLETE_RESTORE_FILE;
 use crate::source::live::{self, FlockStatus};
 
-/// No offset table is longer: two slots of 16 MiB.
+/// The maximum length of an offset table: two slots of 16 MiB.
 const TABLE_BYTES_MAX: u64 = 32 << 20;
-/// Files of the reference server's stored offsets that are looked at in one directory.
+/// The maximum number of the reference server's offset files that are read from one directory.
 const OFFSET_FILES_MAX: usize = 100_000;
 
-/// How one slot of a record is.
+/// The state of one slot of a record.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum SlotState {
     /// Never written.
     Empty,
-    /// Valid, with this sequence.
+    /// Valid, with this sequence number.
     Valid(u64),
-    /// Not to be used, for this reason.
+    /// Unusable, for this reason.
     Damaged(String),
 }
 
-/// A record of two slots: what is there, and the value that counts.
+/// A record that is stored in two slots: the state of its file, and its current value.
 #[derive(Debug)]
 pub(crate) enum StoredRecord<T> {
     /// There is no such file.
     Missing,
-    /// The file cannot be read, in words.
+    /// The file cannot be read. Holds the error message.
     Unreadable(String),
-    /// There is one: slots A and B.
+    /// The states of slots A and B, and the current value if a slot is valid.
     Slots([SlotState; 2], Option<T>),
 }
 
 impl<T> StoredRecord<T> {
-    /// The word in every output.
+    /// The name of the record's state in text and JSON output.
     pub(crate) fn state_name(&self) -> &'static str {
         match self {
             StoredRecord::Missing => "missing",
@@ -55,7 +55,7 @@ impl<T> StoredRecord<T> {
         }
     }
 
-    /// What is wrong with it, in words.
+    /// Returns a message for the read error or for each damaged slot.
     pub(crate) fn problems(&self) -> Vec<String> {
         match self {
             StoredRecord::Missing => Vec::new(),
@@ -72,7 +72,7 @@ impl<T> StoredRecord<T> {
         }
     }
 
-    /// True if the file holds something and no slot of it can be used.
+    /// Whether the file is unreadable or damaged and has no usable slot.
     pub(crate) fn is_lost(&self) -> bool {
         self.value().is_none() && !self.problems().is_empty()
     }
@@ -84,8 +84,9 @@ impl<T> StoredRecord<T> {
         }
     }
 
-    /// From the file at `path`, of which `pick` makes a record; slot B begins at `half` of its length.
-    /// Each slot is also judged alone, as if the other had never been written.
+    /// Reads the file at `path`. `half` maps the file's length to the start of slot B, and `pick`
+    /// decodes the record from both slots. Each slot is also checked alone, as if the other had
+    /// never been written.
     fn read(
         path: &Path,
         len_max: u64,
@@ -114,7 +115,7 @@ impl<T> StoredRecord<T> {
     }
 }
 
-/// The content of a small regular file; `None` where there is none. Links are not followed.
+/// Reads a small regular file, or returns `None` if it does not exist. Links are not followed.
 pub(crate) fn read_small_file(path: &Path, len_max: u64) -> io::Result<Option<Vec<u8>>> {
     match fs::symlink_metadata(path) {
         Err(error) if is_missing(&error) => return Ok(None),
@@ -133,7 +134,7 @@ pub(crate) fn read_small_file(path: &Path, len_max: u64) -> io::Result<Option<Ve
     Ok(Some(bytes))
 }
 
-/// The manifest of the partition in `dir`.
+/// Reads the manifest of the partition in `dir`.
 pub(crate) fn read_manifest(dir: &Path) -> StoredRecord<Manifest> {
     let pick = |a: &[u8], b: &[u8]| Ok(Manifest::pick(a, b)?.map(|(manifest, _)| manifest));
     StoredRecord::read(
@@ -145,9 +146,10 @@ pub(crate) fn read_manifest(dir: &Path) -> StoredRecord<Manifest> {
     )
 }
 
-/// What consumers have stored in the partition in `dir`.
+/// Reads the consumer offsets of the partition in `dir`.
 pub(crate) fn read_offset_table(dir: &Path) -> StoredRecord<OffsetTable> {
-    // Judged together the slots have one length, which alone only the file's half tells.
+    // `OffsetTable::pick` takes the whole file and splits it in half, so pad both slots to the same
+    // length.
     let pick = |a: &[u8], b: &[u8]| {
         let len = a.len().max(b.len());
         let whole = |slot: &[u8]| [slot, &vec![0; len - slot.len()]].concat();
@@ -158,13 +160,13 @@ pub(crate) fn read_offset_table(dir: &Path) -> StoredRecord<OffsetTable> {
     StoredRecord::read(&path, TABLE_BYTES_MAX, |len| len / 2, pick, |table| table.sequence)
 }
 
-/// The reference server's files of stored offsets in `dir`: how many can be read, how far they
-/// reach, and what is wrong with others.
+/// A summary of the reference server's offset files in a partition: the number of readable files,
+/// their highest offset, and the problems with the other files.
 #[derive(Debug, Default)]
 pub(crate) struct ReferenceOffsets {
     pub(crate) files: u64,
     pub(crate) highest: Option<u64>,
-    /// Those whose file is named by an id.
+    /// The offsets from files whose name is a numeric id.
     pub(crate) entries: Vec<OffsetEntry>,
     pub(crate) problems: Vec<String>,
 }
@@ -202,7 +204,8 @@ pub(crate) fn read_reference_offsets(dir: &Path) -> ReferenceOffsets {
     found
 }
 
-/// True if a partition's directory has neither a manifest nor a segment, and nobody has accepted that.
+/// Whether a partition's directory has neither a manifest nor a segment, and the loss has not been
+/// accepted.
 pub(crate) fn is_lost(dir: &Path) -> bool {
     match dir.read_dir() {
         Ok(entries) => !entries.flatten().map(|entry| entry.file_name()).any(|name| {
@@ -212,17 +215,17 @@ pub(crate) fn is_lost(dir: &Path) -> bool {
     }
 }
 
-/// The files of a data directory beside its streams.
+/// The state of a data directory's own files, apart from its streams.
 #[derive(Debug)]
 pub(crate) struct DataDirFiles {
     pub(crate) path: PathBuf,
     pub(crate) lock: LockFileState,
     pub(crate) clock: StoredRecord<ClockRecord>,
-    /// Bytes of the catalog; `None` where there is none.
+    /// The length of the catalog file, or `None` if it is missing.
     pub(crate) catalog_bytes: Option<u64>,
-    /// What is wrong with the catalog.
+    /// The reason why the catalog could not be read.
     pub(crate) catalog_damage: Option<String>,
-    /// Empty if it could not be read.
+    /// Empty if the catalog could not be read.
     pub(crate) catalog: Catalog,
     /// Set if the directory is a backup that was not completed.
     pub(crate) incomplete: Option<IncompleteBackup>,
@@ -239,7 +242,7 @@ pub(crate) struct DataDirFiles {
 pub(crate) struct IncompleteBackup(PathBuf);
 
 impl IncompleteBackup {
-    /// The data directory `home`, if it is one.
+    /// Returns `Some` if the data directory `dir` is marked as an incomplete backup.
     pub(crate) fn at(dir: &Path) -> Option<IncompleteBackup> {
         let is_marked = fs::symlink_metadata(dir.join(INCOMPLETE_BACKUP_FILE)).is_ok();
         is_marked.then(|| IncompleteBackup(dir.to_path_buf()))
@@ -251,19 +254,19 @@ pub(crate) fn enclosing_incomplete_backup(dir: &Path) -> Option<IncompleteBackup
     IncompleteBackup::at(&data_dir(dir)?)
 }
 
-/// The lock file of a data directory.
+/// The state of a data directory's lock file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum LockFileState {
-    /// No engine was ever here.
+    /// There is no lock file: no engine has opened the directory.
     Missing,
-    /// No engine that this process may see has it open.
+    /// No engine that is visible to this process holds the lock.
     Free,
-    /// An engine has.
+    /// An engine holds the lock.
     Held,
 }
 
 impl LockFileState {
-    /// The word in every output.
+    /// The name used in text and JSON output.
     pub(crate) const fn as_str(self) -> &'static str {
         match self {
             LockFileState::Missing => "missing",
@@ -273,9 +276,10 @@ impl LockFileState {
     }
 }
 
-/// The data directory that the partition in `dir` stands in: six names above it.
+/// Returns the data directory that contains the partition in `dir`, six levels above it.
 pub(crate) fn data_dir(dir: &Path) -> Option<PathBuf> {
-    // A partition that is a link to another disk shows its place only in the path as given.
+    // If the partition is a link to another disk, only the unresolved path leads to the data
+    // directory.
     let spellings = [std::path::absolute(dir), fs::canonicalize(dir)];
     fs::canonicalize(spellings.into_iter().flatten().find_map(|dir| data_dir_from_layout(&dir))?)
         .ok()
@@ -290,7 +294,8 @@ fn data_dir_from_layout(dir: &Path) -> Option<PathBuf> {
     if fits { dir.ancestors().nth(6).map(Path::to_path_buf) } else { None }
 }
 
-/// What stands in the data directory at `path`; `None` where it has none of an engine's files.
+/// Reads the files of the data directory at `path`. Returns `None` if it has none of an engine's
+/// files.
 pub(crate) fn read_data_dir_files(path: &Path) -> Option<DataDirFiles> {
     let about = |name: &str| fs::symlink_metadata(path.join(name)).ok();
     let lock = match about("LOCK") {
@@ -318,7 +323,8 @@ pub(crate) fn read_data_dir_files(path: &Path) -> Option<DataDirFiles> {
         || !matches!(clock, StoredRecord::Missing);
     let incomplete = IncompleteBackup::at(path);
     (is_engines || incomplete.is_some()).then(|| {
-        // A backup or restore gets its catalog last, so a missing one is no separate finding.
+        // A backup or restore writes its catalog last, so a missing catalog is not reported
+        // separately.
         let listed = match incomplete.is_some() || is_restoring {
             true => Ok(Catalog::default()),
             false => catalog::read(&path.join("catalog.redb"), lock == LockFileState::Held),

@@ -1,4 +1,4 @@
-//! Behind damage: where does the next batch begin that still verifies? Bounded work on any bytes.
+//! Finds the next batch that verifies after damage. The work is bounded for any input.
 
 use corelog_format::{
     Anchor, BATCH_BYTES_MAX, BATCH_HEADER_LEN, BatchHeader, Continuity, Expect, FRAME_HEADER_LEN,
@@ -11,28 +11,29 @@ use crate::source::Source;
 const HEADER_BYTES: u64 = BATCH_HEADER_LEN as u64;
 const FRAME_HEADER_BYTES: u64 = FRAME_HEADER_LEN as u64;
 
-/// The answer of a search.
+/// The result of a search for the next batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ResyncResult {
-    /// A batch that verifies and goes on from the anchor begins here.
+    /// A batch that verifies and may follow the anchor begins at this position.
     FoundAt(u64),
-    /// There is none up to the end of the file.
+    /// There is no such batch before the end of the file.
     None,
-    /// The work allowed for this file is used up. Nothing at or behind this position was looked at.
+    /// The file's search budget is used up. Nothing at or after this position was checked.
     GaveUp(u64),
 }
 
-/// The work that the searches in one file may spend.
+/// The limits on the work of all searches in one file.
 #[derive(Debug)]
 pub(crate) struct ResyncBudget {
-    /// On what turns out to be no batch.
+    /// The budget for candidates that turn out not to be valid batches.
     false_candidates: SearchBudget,
-    /// On what is a batch and may not be the log's. Where it is used up the first one counts.
+    /// The budget for searching past a valid batch that may be embedded in a payload. Once it is
+    /// used up, the first such batch is accepted.
     ambiguous_candidates: SearchBudget,
 }
 
 impl ResyncBudget {
-    /// That of a file of `len` bytes.
+    /// Returns the budget for a file of `len` bytes.
     pub(crate) fn of_file(len: u64) -> ResyncBudget {
         ResyncBudget {
             false_candidates: SearchBudget::of_file(len),
@@ -41,24 +42,24 @@ impl ResyncBudget {
     }
 }
 
-/// Looks for the first batch at or after `from` that verifies and goes on from `anchor` (any that
-/// verifies, where nothing came before).
+/// Finds the first batch at or after `from` that verifies and may follow `anchor`. Without an
+/// anchor, any batch that verifies is accepted.
 ///
-/// A payload may hold batches of its own (a mirror's), with any offsets, and those are not what is
-/// looked for. So what is known of the place comes first, from the surest to the least sure:
+/// A payload may contain whole batches with any offsets, as in a log that mirrors another. These
+/// must not be returned, so the positions are tried from the most to the least reliable:
 ///
-/// 1. `from` itself: what stands there may be whole and merely not what was expected. One that
-///    belongs elsewhere (a second time, or another partition's) is stepped over.
-/// 2. Where the damaged batch says that it ends, if its header is whole, and what stands there goes
-///    on from it, or has the offset that was due.
-/// 3. Behind the frames that stand where its own must, each whole by its checksum, or, where the
-///    header is whole, as long as it says itself.
-/// 4. Byte by byte. What stands in front of those two ends is the damaged batch's own, unless
-///    batches lead from it across them: no message carries such, so bytes went missing. What is
-///    the payload of a whole frame is stepped over; what stands where the headers of a lost batch
-///    were is in none of its payloads. Of the rest what has not the offset that the lost bytes leave
-///    to it counts where batches lead from it to the end of the file, and otherwise only if nothing
-///    better comes.
+/// 1. `from` itself, where the batch may be intact and merely unexpected. A duplicate or another
+///    partition's batch is skipped.
+/// 2. The end stated in the damaged batch's header, if that header is valid. The batch there must
+///    continue the damaged one or have the expected offset.
+/// 3. The end of the damaged batch's frames. Each frame must have a valid checksum or be consistent
+///    with a valid batch header.
+/// 4. Every later byte. A candidate before the ends from steps 2 and 3 is part of the damaged
+///    batch, unless consecutive batches lead from it past those ends, which means that bytes are
+///    missing. A candidate in the payload of an intact frame is skipped. A candidate where a lost
+///    batch's headers were cannot be in a payload, and is accepted. Any other is accepted if its
+///    offset matches the number of skipped bytes, or if consecutive batches lead from it to the end
+///    of the file. Otherwise it is used only if no better one follows.
 pub(crate) fn find_next_batch(
     source: &mut Source,
     mut from: u64,
@@ -88,7 +89,7 @@ pub(crate) fn find_next_batch(
             return Ok(ResyncResult::FoundAt(next));
         }
     }
-    // It speaks for what follows it only where it states this place.
+    // The damaged batch's header is trusted only if it has the expected offset.
     let has_expected_offset =
         |header: &BatchHeader| anchor.is_none_or(|a| a.next_offset == header.base_offset);
     let header = damaged_header.filter(has_expected_offset);
@@ -96,24 +97,26 @@ pub(crate) fn find_next_batch(
     if frames_end > from && verified_successor(source, frames_end, anchor, misses)?.is_some() {
         return Ok(ResyncResult::FoundAt(frames_end));
     }
-    // A length that leads out of the file says nothing: then the frames have to.
+    // A stated length that passes the end of the file is ignored, which leaves only the end of the
+    // frames.
     let stated_end = header.map(|header| from + header.batch_length);
     let next_batch_at = stated_end.filter(|end| *end <= source.len()).unwrap_or(from);
     let damaged = DamagedBatch { from, known_end: frames_end.max(next_batch_at), next_batch_at };
     search_bytewise(source, damaged, anchor, budget)
 }
 
-/// A damaged batch, as far as its bytes are known.
+/// The known extent of a damaged batch.
 #[derive(Debug, Clone, Copy)]
 struct DamagedBatch {
     from: u64,
-    /// Up to here everything is a part of it.
+    /// All bytes before this position belong to the damaged batch.
     known_end: u64,
-    /// Where the next one begins, if its header says so; else its own first byte.
+    /// The start of the next batch according to the damaged batch's header, or `from` if that is
+    /// unknown.
     next_batch_at: u64,
 }
 
-/// The first batch behind the first byte of the damaged one.
+/// Searches byte by byte for the first batch after the start of the damaged batch.
 fn search_bytewise(
     source: &mut Source,
     damaged: DamagedBatch,
@@ -149,7 +152,8 @@ fn search_bytewise(
         }
         if let Some(first) = first_ambiguous {
             budget.ambiguous_candidates.charge(at - begun);
-            // No batch is longer: what carries others has ended by then.
+            // Past the maximum batch length, any enclosing batch has ended, so no better candidate
+            // will follow.
             if budget.ambiguous_candidates.is_used_up() || at - from > BATCH_BYTES_MAX {
                 return Ok(ResyncResult::FoundAt(first));
             }
@@ -160,21 +164,22 @@ fn search_bytewise(
     }
 }
 
-/// A batch at `at` that verifies, behind a damaged one.
+/// A batch at `at` that verifies and comes after a damaged batch.
 struct Candidate {
     damaged: DamagedBatch,
     at: u64,
     header: BatchHeader,
 }
 
-/// What a batch behind damage is.
+/// Whether a batch found after damage belongs to the log or is embedded in a payload.
 enum CandidateKind {
-    /// One of the log: its offset is one that the lost bytes leave to it, batches lead from it to
-    /// the end of the file, or out of what it would be a part of, or no payload can begin there.
+    /// It belongs to the log: its offset matches the skipped bytes, consecutive batches lead from
+    /// it to the end of the file or out of the damaged batch, or no payload can begin at its
+    /// position.
     LogBatch,
-    /// In a payload, all of it and those that follow it up to here.
+    /// It is inside a payload, as is everything up to `end`.
     Embedded { end: u64 },
-    /// It may be either; it and those that follow it end here.
+    /// It may be either. The consecutive batches that start with it end at `end`.
     Ambiguous { end: u64 },
 }
 
@@ -216,7 +221,7 @@ impl Candidate {
         })
     }
 
-    /// The end of the frame whose payload it begins, if that frame is whole.
+    /// If the candidate starts the payload of an intact frame, returns the end of that frame.
     fn payload_end(
         &self,
         source: &mut Source,
@@ -240,8 +245,8 @@ impl Candidate {
     }
 }
 
-/// Where the batches end that follow one another from the one at `at` on, which has this header; of
-/// those that reach `enough` the first.
+/// Returns the end of the consecutive batches that start with `header` at `at`. Stops at the first
+/// batch that ends at or after `enough`.
 fn consecutive_batches_end(
     source: &mut Source,
     at: u64,
@@ -279,9 +284,10 @@ fn batch_at(source: &mut Source, at: u64, expect: Expect) -> Result<Option<Batch
     Ok(is_batch.then_some(header))
 }
 
-/// The end of the frames that stand where those of a batch at `from` must. Each is whole; or the
-/// batch's `header` is, and the frame's own header fits its place in it. `skip_sound_frames` stops at
-/// such a damaged frame, which here would expose its payload to a search that needs no proof.
+/// Returns the end of the frames of the batch at `from`, or `from` if there are none. A frame
+/// counts if it is intact, or if its header is consistent with the batch's `header`.
+/// `skip_sound_frames` stops at a damaged frame, which here would let the search accept batches
+/// from that frame's payload.
 fn end_of_frames(
     source: &mut Source,
     from: u64,
@@ -306,8 +312,8 @@ fn end_of_frames(
     Ok(if at > from.saturating_add(HEADER_BYTES) { at } else { from })
 }
 
-/// The header at `from`, if one of this partition stands there. What follows it may be damaged, and it
-/// need not be the one that is due.
+/// Returns the header at `from`, if it is valid and belongs to this partition. The rest of the
+/// batch may be damaged, and its offset need not be the expected one.
 fn header_at(
     source: &mut Source,
     from: u64,
@@ -317,12 +323,12 @@ fn header_at(
     Ok(header.filter(|header| anchor.is_none_or(|a| a.partition_id == header.partition_id)))
 }
 
-/// Whether a batch with this header may come behind the anchor.
+/// Whether a batch with this header may come after the anchor.
 fn may_follow_anchor(header: &BatchHeader, anchor: Option<Anchor>) -> bool {
     anchor.is_none_or(|anchor| anchor.precedes(header))
 }
 
-/// The header of the batch at `at`, if it verifies and goes on from the anchor.
+/// Returns the header of the batch at `at`, if the batch verifies and may follow the anchor.
 fn verified_successor(
     source: &mut Source,
     at: u64,
@@ -335,7 +341,8 @@ fn verified_successor(
     }
 }
 
-/// The header of the batch at `at`, if it verifies. What does not is charged to the budget.
+/// Returns the header of the batch at `at`, if the batch verifies. A failed check is charged to the
+/// budget.
 fn verified_batch(
     source: &mut Source,
     at: u64,
@@ -348,7 +355,7 @@ fn verified_batch(
         return Ok(None);
     }
     let (len, read_before) = (source.len(), source.bytes_read());
-    // The scan decides, as it will when the walk goes on from here.
+    // Check with the same `Scan` that the walk will use when it resumes here.
     let expect = Expect {
         partition_id: Some(header.partition_id),
         next_offset: Some(header.base_offset),
@@ -358,10 +365,10 @@ fn verified_batch(
     let window = source.window(at, header.batch_length)?;
     let checked_bytes = match Scan::new(at, len, 0, expect).next(window) {
         Step::Batch { .. } => return Ok(Some(header)),
-        // The walk resumes there, and reports it.
+        // The walk resumes at this batch and reports the newer format.
         Step::Torn { why, .. } if why.is_newer_format() => return Ok(Some(header)),
-        // A checksum is found wrong only after all that it covers; what the frame before it took
-        // is not known here, so the whole batch is charged.
+        // Errors other than a checksum mismatch are charged up to their position. A mismatch costs
+        // the whole batch, because the number of bytes hashed is not known here.
         Step::Torn { why, .. } if !matches!(why.kind, FormatErrorKind::Checksum { .. }) => {
             why.at.saturating_sub(at)
         }

@@ -1,10 +1,10 @@
-//! The batches of a segment from the last to the first, in memory that does not grow with it.
+//! Walks the batches of a segment from last to first, in bounded memory.
 //!
-//! Batches can only be walked forwards. So a stretch is walked once to note where its batches
-//! begin, and then each is looked up, from the last to the first. When there are too many to note,
-//! every second one is forgotten, again and again, and what lies between two that are left is a
-//! stretch of its own. An index that tells the truth makes the stretches short from the start, so
-//! that the last message of a long file is at hand; without it the file is walked once more.
+//! Batches can only be parsed forwards. So a range of the file is walked once to record where its
+//! batches begin, and they are then read in reverse. If there are too many boundaries to record,
+//! every second one is dropped, repeatedly, and the range between two remaining boundaries is
+//! handled recursively. A valid index keeps the ranges short, so the last message of a long file is
+//! found quickly. Without one, the file needs an extra pass.
 
 use corelog_format::Batch;
 
@@ -13,24 +13,24 @@ use crate::scan::seek::Index;
 use crate::scan::walk::{BatchBoundary, Flow, SegmentFacts, WalkEvent, walk_from};
 use crate::source::Source;
 
-/// Batches noted at a time: 65,536 of them, and as many stretches of as many batches, are more
-/// than a tebibyte holds.
+/// The maximum number of batch boundaries recorded per range. Two levels of 65,536 cover more
+/// batches than fit in a tebibyte.
 const BOUNDARIES_MAX: usize = 1 << 16;
 
-/// How long a stretch between two index entries is at first, and at most.
+/// The initial and maximum length of a range between two index entries.
 const RANGE_BYTES_MIN: u64 = 1 << 20;
 const RANGE_BYTES_MAX: u64 = 64 << 20;
 
-/// What is walked in reverse.
+/// The bounds and callbacks of a reverse walk.
 pub(crate) struct ReverseWalk<'a> {
     pub(crate) facts: SegmentFacts,
-    /// Nothing before this is wanted.
+    /// Batches before this boundary are skipped.
     pub(crate) first: BatchBoundary,
-    /// Nothing at or behind this offset is wanted; `u64::MAX` for all.
+    /// Batches at or after this offset are skipped. `u64::MAX` skips none.
     pub(crate) end_offset: u64,
-    /// Damage on the way, each once, in order of position within a stretch.
+    /// Called once for each damaged position, in ascending order within a range.
     pub(crate) on_damage: &'a mut dyn FnMut(WalkEvent<'_>) -> Result<(), Failure>,
-    /// Each batch with its file position.
+    /// Called with each batch and its file position.
     pub(crate) on_batch: &'a mut dyn FnMut(u64, Batch<'_>) -> Result<Flow, Failure>,
 }
 
@@ -50,7 +50,7 @@ impl ReverseWalk<'_> {
                 match entries.seek_at_or_before(log, self.facts, below, offset)? {
                     Some(start) if start.at > self.first.at => from = start,
                     Some(_) => {}
-                    // It has lied once.
+                    // The index has no usable entry here, so stop using it.
                     None => index = None,
                 }
             }
@@ -65,7 +65,7 @@ impl ReverseWalk<'_> {
         }
     }
 
-    /// The batches that begin in `from.at..upto`, the last one first.
+    /// Visits the batches that begin in `from.at..upto`, last first.
     fn walk_range(
         &mut self,
         log: &mut Source,
@@ -126,14 +126,14 @@ impl ReverseWalk<'_> {
         Ok(Flow::Continue)
     }
 
-    /// The batch that was noted; it is verified again, as its bytes are read again.
+    /// Visits the batch at `boundary`. Its bytes are read again, so it is verified again.
     fn visit_batch(&mut self, log: &mut Source, boundary: BatchBoundary) -> Result<Flow, Failure> {
         let mut flow = Flow::Continue;
         let (on_batch, on_damage) = (&mut *self.on_batch, &mut *self.on_damage);
         walk_from(log, self.facts, boundary, &mut |event| {
             match event {
                 WalkEvent::Batch { at, batch, .. } => flow = on_batch(at, batch)?,
-                // It has changed since.
+                // The batch has changed since the forward pass.
                 damage @ WalkEvent::Damage { .. } => on_damage(damage)?,
             }
             Ok(Flow::Stop)
@@ -148,7 +148,6 @@ mod tests {
     use crate::source::{AccessOptions, SymlinkPolicy};
     use crate::testing::{TemporaryFile, batch};
 
-    /// Whatever number of notes is allowed, all batches come, from the last to the first.
     #[test]
     fn all_batches_are_visited_in_reverse_with_any_boundary_limit() {
         let (mut bytes, mut expected) = (Vec::new(), Vec::new());

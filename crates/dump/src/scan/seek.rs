@@ -1,11 +1,11 @@
-//! Where in a segment to begin: what the index says, if the log bears it out.
+//! Uses a segment's index to find where to start reading, and checks the result against the log.
 //!
-//! An index is a hint and may say anything; a payload may hold whole batches of its own (a
-//! mirror's), so that even a batch that verifies where an entry points may be none of this log.
-//! An entry is used when headers, hopped over from a place far enough before it, lead to exactly
-//! that position and offset, and the batch there verifies. Far enough is the length of the longest
-//! batch: a place inside of a payload does not stay in it for longer. On any doubt the answer is
-//! `None`, and the caller walks from the front.
+//! An index is only a hint and may be wrong. A payload may contain whole batches, as in a log that
+//! mirrors another, so a valid batch at an entry's position need not belong to this log. An entry
+//! is used only if the chain of batch headers from an earlier position leads exactly to its
+//! position, and the batch there matches it and verifies. The chain starts at least one maximum
+//! batch length earlier, because a chain inside a payload cannot be longer. If a check fails, the
+//! result is `None` and the caller reads from the start.
 
 use corelog_format::{
     BATCH_BYTES_MAX, BATCH_HEADER_LEN, BatchHeader, INDEX_ENTRY_LEN, IndexEntry, UnverifiedBatch,
@@ -20,17 +20,18 @@ use crate::source::{AccessOptions, Source, SymlinkPolicy};
 
 const ENTRY_BYTES: u64 = INDEX_ENTRY_LEN as u64;
 
-/// From this length of a batch on, reading only headers beats reading everything.
+/// From this batch length on, reading only the headers is faster than reading everything.
 const SPARSE_BATCH_BYTES: u64 = 128 * 1024;
 
-/// The index beside a log.
+/// The index file of a segment.
 pub(crate) struct Index {
     source: Source,
     entries: u64,
 }
 
 impl Index {
-    /// Opens it. One that is not there or cannot be read says nothing; `verify` tells about it.
+    /// Opens the index of `log`. Returns `None` if it is missing, empty or unreadable, which
+    /// `verify` reports.
     pub(crate) fn open(
         log: &std::path::Path,
         links: SymlinkPolicy,
@@ -43,8 +44,8 @@ impl Index {
         (entries > 0).then_some(Index { source, entries })
     }
 
-    /// The latest place in `log` that the index knows with nothing selected before it.
-    /// `times_rise`: batches come in order of time as well.
+    /// Returns the last indexed boundary in `log` with nothing selected before it. `times_rise`
+    /// means that the batches are also ordered by timestamp.
     pub(crate) fn seek_to_selection(
         &mut self,
         log: &mut Source,
@@ -64,7 +65,7 @@ impl Index {
         }
     }
 
-    /// The last place that the index knows at or below log position `at` and `offset`.
+    /// Returns the last indexed boundary at or before both the file position `at` and `offset`.
     pub(crate) fn seek_at_or_before(
         &mut self,
         log: &mut Source,
@@ -78,7 +79,7 @@ impl Index {
         }
     }
 
-    /// The number of the last entry that is `low`, as far as they ascend.
+    /// Returns the number of the last entry that satisfies `predicate`, by binary search.
     fn last_entry_where(&mut self, predicate: impl Fn(&IndexEntry) -> bool) -> Option<u64> {
         let (mut from, mut to) = (0, self.entries);
         while from < to {
@@ -97,7 +98,7 @@ impl Index {
         window.first_chunk().map(IndexEntry::decode)
     }
 
-    /// The place that an entry names, if it is one.
+    /// Returns the batch boundary that entry `number` points to, if the log confirms it.
     fn verified_boundary(
         &mut self,
         log: &mut Source,
@@ -128,7 +129,7 @@ impl Index {
     }
 }
 
-/// Hops over headers from `from` to exactly `to`; `None` where they do not lead there.
+/// Follows the chain of batch headers from `from`. Returns `None` unless it leads exactly to `to`.
 fn follow_headers(
     log: &mut Source,
     from: BatchBoundary,
@@ -154,7 +155,7 @@ fn follow_headers(
     Ok((here.at == to).then_some(here))
 }
 
-/// Whether the batch that an entry names verifies and is the one it names.
+/// Whether the batch at the entry's position matches the entry and verifies.
 fn entry_matches_batch(
     log: &mut Source,
     facts: SegmentFacts,

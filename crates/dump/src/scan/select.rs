@@ -1,4 +1,4 @@
-//! Which batches and messages somebody wants to see.
+//! Filters that select batches and messages.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -10,22 +10,23 @@ use regex::bytes::Regex;
 
 use crate::output::render;
 
-/// A selection: all of it must hold.
+/// A set of filters. A message is selected if it passes all of them.
 #[derive(Debug, Clone)]
 pub(crate) struct Selection {
-    /// Offsets of messages; `u64::MAX` as the end leaves nothing out.
+    /// The range of message offsets. An end of `u64::MAX` means no upper bound.
     pub(crate) offsets: Range<u64>,
-    /// The user asked for `offsets`.
+    /// Whether the user specified `offsets`.
     pub(crate) is_range_explicit: bool,
-    /// `base_timestamp` of their batch, in microseconds; likewise.
+    /// The range of the batch's `base_timestamp`, in microseconds. An end of `u64::MAX` means no
+    /// upper bound.
     pub(crate) times: Range<u64>,
-    /// Any of these ids, if there is one.
+    /// A message must have one of these ids, unless the list is empty.
     pub(crate) ids: Vec<u128>,
-    /// All of these user headers.
+    /// A message must have all of these user headers.
     pub(crate) keys: Vec<KeyMatch>,
-    /// Payloads that match.
+    /// A pattern that the payload must match.
     pub(crate) grep: Option<Regex>,
-    /// Payloads that do not match.
+    /// A pattern that the payload must not match.
     pub(crate) not_grep: Option<Regex>,
     /// Only this many of the newest selected messages are wanted. The commands with `--tail` apply it.
     pub(crate) last: Option<u64>,
@@ -41,7 +42,7 @@ pub(crate) struct KeyMatch {
 }
 
 impl Selection {
-    /// Everything.
+    /// Returns a selection that matches every message.
     pub(crate) fn everything() -> Selection {
         let (offsets, times) = (0..u64::MAX, 0..u64::MAX);
         let (ids, keys) = (Vec::new(), Vec::new());
@@ -64,7 +65,7 @@ impl Selection {
         Selection { offsets: self.offsets.start..end, ..self.clone() }
     }
 
-    /// Whether a batch with this header may hold what is selected.
+    /// Whether a batch with this header may contain selected messages.
     pub(crate) fn may_match_batch(&self, header: &BatchHeader) -> bool {
         let end = header.end_offset().unwrap_or(u64::MAX);
         self.offsets.start < end
@@ -73,14 +74,14 @@ impl Selection {
             && (header.base_timestamp < self.times.end || self.times.end == u64::MAX)
     }
 
-    /// Whether nothing selected can stand behind a batch with this header. `times_rise`: batches
-    /// come in order of time as well.
+    /// Whether no selected message can come after the batch with this header. `times_rise` means
+    /// that the batches are also ordered by timestamp.
     pub(crate) fn ends_at_batch(&self, header: &BatchHeader, times_rise: bool) -> bool {
         header.end_offset().is_none_or(|end| end >= self.offsets.end)
             || times_rise && header.base_timestamp >= self.times.end
     }
 
-    /// Whether a message of a batch that [`Selection::may_be_in`] is selected.
+    /// Whether a message is selected. Its batch must have passed [`Selection::may_match_batch`].
     pub(crate) fn matches(&self, header: &BatchHeader, frame: &Frame<'_>) -> bool {
         let offset = render::offset(header, frame);
         self.offsets.start <= offset
@@ -110,7 +111,7 @@ impl Selection {
 }
 
 impl KeyMatch {
-    /// `K` or `K=V`: the key ends at the first `=`.
+    /// Parses `K` or `K=V`. The key ends at the first `=`.
     pub(crate) fn parse(text: &str) -> Result<KeyMatch, String> {
         let (key, value) = match text.split_once('=') {
             Some((key, value)) => (key, Some(value.to_string())),
@@ -130,8 +131,8 @@ impl KeyMatch {
     }
 }
 
-/// Whether `text` is a way to write this value: text as it is, numbers in decimal, `true` and
-/// `false`, bytes in hex with or without `0x` and spaces.
+/// Whether `text` represents `value`: a string verbatim, a number in decimal, `true` or `false`, or
+/// bytes in hex with optional `0x` and spaces.
 fn value_matches_text(value: &HeaderValue<'_>, text: &str) -> bool {
     match *value {
         HeaderValue::String(string) => string == text,

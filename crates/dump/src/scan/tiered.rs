@@ -16,14 +16,14 @@ pub(crate) struct TieringState {
     dir: PathBuf,
     /// Retained offsets that have no local files.
     pub(crate) evicted: Range<u64>,
-    /// What is wrong with the local copy of the bucket's manifest.
+    /// The reason why the local copy of the bucket manifest is unusable.
     pub(crate) copy_damage: Option<String>,
     published: PublishedSegments,
 }
 
 #[derive(Debug)]
 enum PublishedSegments {
-    /// The segments of this history that were sound when they were uploaded.
+    /// The segments of the log's current history that were intact when they were uploaded.
     Known(Vec<RemoteSegment>),
     /// The partition is tiered and has no usable list. Any offset below this may be in the bucket.
     UnknownBelow(u64),
@@ -58,7 +58,8 @@ impl TieringState {
         }
     }
 
-    /// How to get back the offsets `lost`, if the bucket has any of them and no repair has given them up.
+    /// Returns advice on recovering the offsets `lost`, if the bucket has any of them and no repair
+    /// has accepted their loss.
     pub(crate) fn remedy(&self, lost: &Range<u64>) -> Option<String> {
         let (start, end, verb) = match &self.published {
             PublishedSegments::Known(segments) => {

@@ -1,4 +1,4 @@
-//! Time ranges as they are typed: `A..B`, `A..`, `..B` or a single day.
+//! Parses time ranges from the command line: `A..B`, `A..`, `..B` or a single day.
 
 use std::ops::Range;
 
@@ -15,7 +15,7 @@ enum TimeBound {
     At(u64),
     /// Microseconds before the program was started.
     Ago(u64),
-    /// Midnight in UTC, this many days after the one that began today.
+    /// Midnight in UTC, this many days after the start of today.
     Midnight(i64),
 }
 
@@ -24,12 +24,12 @@ enum TimeBound {
 pub(crate) struct TimeRange {
     start: TimeBound,
     end: TimeBound,
-    /// Bounds that are valid but probably not what was meant.
+    /// Warnings about bounds that are valid but probably not what the user meant.
     bound_warnings: Vec<String>,
 }
 
 impl TimeRange {
-    /// The range in microseconds, `now` being the present.
+    /// Returns the range in microseconds. `now` is the current time.
     pub(crate) fn resolve(&self, now: u64) -> Range<u64> {
         let resolve = |moment| match moment {
             TimeBound::At(us) => us,
@@ -39,7 +39,7 @@ impl TimeRange {
         resolve(self.start)..resolve(self.end)
     }
 
-    /// Why the range probably does not select what was meant.
+    /// Returns warnings if the range probably does not select what the user meant.
     pub(crate) fn warnings(&self, now: u64) -> Vec<String> {
         let range = self.resolve(now);
         let empty = (range.start == range.end).then(|| {
@@ -131,7 +131,7 @@ fn parse_bound(text: &str, warnings: &mut Vec<String>) -> Result<TimeBound, Stri
     }
 }
 
-/// Microseconds of a span such as `90s`, `1h30m` or `1.5 hours`.
+/// Parses a duration such as `90s`, `1h30m` or `1.5 hours` into microseconds.
 fn parse_duration(text: &str) -> Result<u64, &'static str> {
     if text.split(|c: char| !c.is_alphabetic()).any(|unit| unit == "M") {
         return Err("is ambiguous; write m for minutes, or months");

@@ -15,7 +15,7 @@ const RECORD_VERSION: [u8; 2] = 2_u16.to_le_bytes();
 
 /// The topics of one data directory.
 pub(crate) struct Topics {
-    /// By `stream << 12 | topic`.
+    /// The names of each topic, keyed by `stream << 12 | topic`.
     names: HashMap<u32, Arc<Names>>,
     incarnations: Vec<(u64, u64)>,
     pub(crate) catalog: Catalog,
@@ -56,8 +56,8 @@ impl Topics {
         rows.map(|(key, _)| (*key, self.names.get(&((key >> 20) as u32)).cloned()))
     }
 
-    /// The names of the partition in `dir`. Ids are reused, so a directory of another incarnation
-    /// than the catalog's has none.
+    /// Returns the stream and topic names of the partition in `dir`. Ids are reused, so this is
+    /// `None` if the directory's incarnation differs from the catalog's.
     pub(crate) fn names_of(&self, dir: &Path) -> Option<Arc<Names>> {
         let key = partition_key(dir)?;
         let row = self.incarnations.binary_search_by_key(&key, |(key, _)| *key).ok()?;
@@ -84,7 +84,8 @@ fn key_from_path(dir: &Path) -> Option<u64> {
     Some(id(4, 20)? << 32 | id(2, 12)? << 20 | id(0, 20)?)
 }
 
-/// The name in each record of `table`. `docs/format.md` has the positions.
+/// Reads the name from each record of `table`. The field positions are documented in
+/// `docs/format.md`.
 fn read_names<K: Ord + for<'a> Key<SelfType<'a> = K> + 'static>(
     read: &ReadTransaction,
     table: &str,

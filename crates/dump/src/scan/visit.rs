@@ -1,5 +1,5 @@
-//! The batches that a selection may want, over all segments, forwards or backwards: what `show`,
-//! `stats` and `extract` have in common.
+//! Visits the batches that may match a selection, over all segments, forwards or backwards. Shared
+//! by `show`, `stats` and `extract`.
 
 use std::ops::Range;
 use std::path::Path;
@@ -21,7 +21,7 @@ use crate::source::Source;
 use crate::source::discover::{self, Partition, Segment};
 use crate::source::export;
 
-/// In which order.
+/// The order in which batches are visited.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Order {
     /// From the first to the last.
@@ -30,16 +30,16 @@ pub(crate) enum Order {
     Backwards,
 }
 
-/// Where a batch stands.
+/// The location of a batch.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct BatchLocation<'a> {
-    /// Its segment or journal.
+    /// The segment or journal file that contains the batch.
     pub(crate) path: &'a Path,
-    /// File position of its first byte.
+    /// The file position of the batch's first byte.
     pub(crate) position: u64,
-    /// In a journal, the incarnation of its partition.
+    /// The incarnation of the batch's partition, if the batch is in a journal.
     pub(crate) journal: Option<u64>,
-    /// Its stream and topic, if they are known.
+    /// The names of the batch's stream and topic, if known.
     pub(crate) names: Option<&'a Names>,
 }
 
@@ -49,13 +49,13 @@ impl<'a> BatchLocation<'a> {
     }
 }
 
-/// What is called with each batch.
+/// The callback for each batch.
 pub(crate) type OnBatch<'f> =
     dyn FnMut(&mut Session, BatchLocation<'_>, Batch<'_>) -> Result<Flow, Failure> + 'f;
 
-/// Calls `on` with every batch that verifies and may hold what is selected. Damage, missing
-/// offsets and unreadable files are reported. `order` applies within a partition. Memory does not grow
-/// with the segments. A partition in a data directory includes its backlog.
+/// Calls `on` with every batch that verifies and may contain selected messages. Damage, missing
+/// offsets and unreadable files are reported. `order` applies within a partition. Memory does not
+/// grow with the segments. A partition in a data directory includes its backlog.
 pub(crate) fn each_batch(
     session: &mut Session,
     partitions: &[Partition],
@@ -79,7 +79,8 @@ pub(crate) fn each_batch(
     Ok(())
 }
 
-/// Visits the segments and the backlog of one partition. `expected` is passed to [`Coverage::expect`].
+/// Visits the segments and the backlog of one partition. `expected` is passed to
+/// [`Coverage::expect_offsets`].
 pub(super) fn visit_partition(
     session: &mut Session,
     partition: &Partition,
@@ -109,7 +110,7 @@ pub(super) fn visit_partition(
         match visited {
             Ok(Flow::Stop) => return Ok(Flow::Stop),
             Ok(Flow::Continue) => {}
-            // The coverage names the offsets of a deleted segment.
+            // `coverage` reports the offsets of a deleted segment.
             Err(failure) if partition.is_whole_dir && segment.has_vanished(&failure) => {
                 if partition.segments.last() == Some(segment) {
                     coverage.last_segment_deleted(session)?;
@@ -126,7 +127,7 @@ pub(super) fn visit_partition(
     merge.visit_before(session, None, on)
 }
 
-/// The segments that can hold selected offsets, by what their names say.
+/// Returns the segments that may hold selected offsets, based on their file names.
 pub(crate) fn selected_segments<'a>(
     partition: &'a Partition,
     selection: &Selection,
@@ -141,7 +142,7 @@ pub(crate) fn selected_segments<'a>(
     wanted.map(|(_, segment)| segment).collect()
 }
 
-/// One segment.
+/// The context for visiting one segment.
 struct SegmentVisit<'a> {
     session: &'a mut Session,
     partition: &'a Partition,
@@ -151,13 +152,14 @@ struct SegmentVisit<'a> {
     coverage: &'a mut Coverage,
 }
 
-/// How far a segment was shown: where to go on in one that was cut meanwhile.
+/// How far a segment has been visited, so that the visit can resume if the file is truncated
+/// meanwhile.
 struct VisitProgress {
-    /// Behind the last batch, forwards.
+    /// Forwards: the boundary after the last visited batch.
     resume_at: Option<BatchBoundary>,
-    /// Only what is before this offset is wanted still, backwards.
+    /// Backwards: only batches before this offset remain to be visited.
     end_offset: u64,
-    /// The last damage that was said, forwards.
+    /// Forwards: the position of the last reported damage.
     last_damage_at: Option<u64>,
 }
 
@@ -172,13 +174,14 @@ impl SegmentVisit<'_> {
         };
         let flow = source.retry_if_truncated(|source| {
             let flow = self.read_segment(source, order, &mut progress, on)?;
-            // Damage was damage, and the end the end, only if the file is still as long.
+            // Any damage or end of data that was seen is real only if the file has not shrunk.
             if flow == Flow::Continue {
                 source.check_not_truncated()?;
             }
             Ok(flow)
         })?;
-        // Under a mapping zeros may have been shown for what was cut.
+        // Fails if the file was truncated while mapped, because zeros may have been output for the
+        // lost part.
         source.refresh()?;
         Ok(flow)
     }
@@ -261,7 +264,7 @@ impl SegmentVisit<'_> {
         on: &mut OnBatch<'_>,
     ) -> Result<Flow, Failure> {
         let SegmentVisit { session, segment, selection, coverage, .. } = self;
-        // Both callbacks speak to the session, one at a time.
+        // Both callbacks need the session, but never at the same time.
         let session = std::cell::RefCell::new(&mut **session);
         let mut reversed = ReverseWalk {
             facts,
@@ -289,7 +292,7 @@ impl SegmentVisit<'_> {
     }
 }
 
-/// Says where a segment is damaged.
+/// Reports `event` if it is damage.
 pub(crate) fn report_segment_damage(
     session: &mut Session,
     segment: &Segment,

@@ -1,5 +1,5 @@
-//! The one walk over a segment: batch after batch as corelog-format's scan finds them, past damage
-//! to what is still readable. Decides what the damage means; knows no bytes itself.
+//! Walks a segment batch by batch with corelog-format's scan, and resumes after damage at the next
+//! readable batch. This module classifies the damage and leaves all parsing to corelog-format.
 
 use corelog_format::{
     Anchor, BATCH_HEADER_LEN, Batch, BatchHeader, Expect, Findings, FormatError, FormatErrorKind,
@@ -10,41 +10,41 @@ use crate::failure::Failure;
 use crate::scan::resync::{self, ResyncBudget, ResyncResult};
 use crate::source::Source;
 
-/// What is known about a segment before its first byte is read.
+/// The facts that are known about a segment before it is read.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct SegmentFacts {
-    /// The partition whose batches it must hold.
+    /// The partition that all of the segment's batches must belong to.
     pub(crate) partition_id: Option<u64>,
-    /// The offset it must begin with.
+    /// The offset that the segment must begin with.
     pub(crate) first_offset: Option<u64>,
-    /// Everything below this file position was synced; `u64::MAX`: all of the file, however long.
+    /// Everything below this file position was synced. `u64::MAX` means the whole file.
     pub(crate) durable_to: u64,
-    /// From this file position on base timestamps must rise: an engine stamped those batches.
-    /// Before it one that does not is a finding, as the reference server's clock may go back.
+    /// From this file position on, an engine stamped the batches, so base timestamps must rise.
+    /// Before it, a timestamp that does not rise is only a finding, because the reference server's
+    /// clock may go back.
     pub(crate) time_rises_from: u64,
     /// The file is an export, so a batch implies nothing about the next one.
     pub(crate) is_export: bool,
 }
 
-/// What the walk meets, in order of position.
+/// A batch or damage found by a walk. Events come in order of position.
 #[derive(Debug)]
 pub(crate) enum WalkEvent<'a> {
     /// A batch that verified.
     Batch {
-        /// Its file position.
+        /// The file position of the batch.
         at: u64,
-        /// The batch.
         batch: Batch<'a>,
-        /// What is odd about it without being damage.
+        /// Irregularities of the batch that are not damage.
         findings: Findings,
     },
-    /// Bytes that are not the batch that should stand here.
+    /// Bytes that are not the expected batch.
     Damage {
-        /// File position where the readable part before it ends.
+        /// The file position where the readable data before the damage ends.
         at: u64,
-        /// The offset that should come here, if anything says so.
+        /// The offset that was expected here, if known.
         offset: Option<u64>,
-        /// Which rule is broken; its position is the file's.
+        /// The format rule that is violated. The error's position is relative to the file.
         why: FormatError,
     },
 }
@@ -61,7 +61,7 @@ pub(crate) enum Level {
 }
 
 impl Level {
-    /// The word in every output.
+    /// The name used in text and JSON output.
     pub(crate) const fn as_str(self) -> &'static str {
         match self {
             Level::Layout => "layout",
@@ -71,73 +71,72 @@ impl Level {
     }
 }
 
-/// Go on or stop.
+/// Whether a walk continues after a callback.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Flow {
-    /// Go on.
     Continue,
-    /// Stop here: enough was shown.
+    /// The caller needs no more batches.
     Stop,
 }
 
-/// What a file is, after its last byte.
+/// The state of a file, after all of it has been checked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {
-    /// Batches up to the end, or up to zeros that reach the end.
+    /// Valid batches up to the end of the file, or up to trailing zeros.
     Clean,
-    /// Damage with nothing readable behind it, above everything known to be durable.
+    /// Damage above everything known to be durable, with no readable batch after it.
     TornTail,
-    /// Damage with readable batches behind it, or in what was durable.
+    /// Damage in durable data, or with readable batches after it.
     Corrupt,
 }
 
-/// How a walk ended.
+/// The result of a walk.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct WalkResult {
-    /// The verdict, of as much as was walked.
+    /// The verdict on the part that was walked.
     pub(crate) verdict: Verdict,
-    /// File position behind the last readable batch.
+    /// The file position after the last readable batch.
     pub(crate) end: u64,
-    /// Zeros from there to the end of the file, when nothing else is there.
+    /// The number of bytes from `end` to the end of the file if they are all zeros, otherwise 0.
     pub(crate) zero_tail: u64,
-    /// Where a search behind damage gave up; nothing behind it was looked at.
+    /// The position where a search after damage gave up. Nothing after it was checked.
     pub(crate) unchecked_from: Option<u64>,
 }
 
-/// A place between two batches, and what the batch that ends there says about the next one.
+/// A position between two batches, and what the preceding batch implies about the next.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct BatchBoundary {
-    /// File position.
+    /// The file position.
     pub(crate) at: u64,
-    /// The partition whose batches these are.
+    /// The partition that the batches belong to.
     pub(crate) partition_id: Option<u64>,
-    /// Offset of the batch that begins here.
+    /// The offset of the batch that begins here.
     pub(crate) next_offset: Option<u64>,
-    /// `base_timestamp` of the batch before.
+    /// The `base_timestamp` of the preceding batch.
     pub(crate) last_timestamp: Option<u64>,
 }
 
 impl BatchBoundary {
-    /// The first byte of a segment.
+    /// Returns the boundary at the first byte of a segment.
     pub(crate) fn segment_start(facts: SegmentFacts) -> BatchBoundary {
         let SegmentFacts { partition_id, first_offset: next_offset, .. } = facts;
         BatchBoundary { at: 0, partition_id, next_offset, last_timestamp: None }
     }
 
-    /// Behind the batch with this header, which begins at `at`.
+    /// Returns the boundary after the batch that has this header and begins at `at`.
     pub(crate) fn after_batch(at: u64, header: &BatchHeader) -> BatchBoundary {
         BatchBoundary {
             at: at + header.batch_length,
             partition_id: Some(header.partition_id),
-            // A batch at the very end of the offsets has no next one; nothing can follow it.
+            // If the end offset overflows, no batch can follow.
             next_offset: Some(header.end_offset().unwrap_or(u64::MAX)),
             last_timestamp: Some(header.base_timestamp),
         }
     }
 }
 
-/// Walks a whole segment. Memory: one window, at most a batch; time: linear in the file (see
-/// [`Effort`] for what hostile bytes can add).
+/// Walks a whole segment. Memory use is one read window, which grows to at most a batch. Time is
+/// linear in the file's length, and [`ResyncBudget`] bounds the extra work for crafted input.
 pub(crate) fn walk(
     source: &mut Source,
     facts: SegmentFacts,
@@ -146,7 +145,8 @@ pub(crate) fn walk(
     walk_at_level(source, facts, Level::Full, on)
 }
 
-/// [`walk`] with fewer checks. What is looked for behind damage always has to verify in full.
+/// Like [`walk`], with the checks of `level`. The search after damage always verifies batches in
+/// full.
 pub(crate) fn walk_at_level(
     source: &mut Source,
     facts: SegmentFacts,
@@ -156,7 +156,7 @@ pub(crate) fn walk_at_level(
     walk_part(source, facts, level, BatchBoundary::segment_start(facts), on)
 }
 
-/// Walks the part of a segment from `start` on, which stands between two batches.
+/// Walks a segment from the batch boundary `start` to its end.
 pub(crate) fn walk_from(
     source: &mut Source,
     facts: SegmentFacts,
@@ -186,7 +186,8 @@ fn walk_part(
             ScanOutcome::ReachedEnd { end } => return Ok(state.result(source.len() - end, None)),
             ScanOutcome::Damaged { at } => at,
         };
-        // Never twice from one place: a file that changes under us must not keep us for ever.
+        // Never resume twice at one position, or a file that keeps changing could cause an endless
+        // loop.
         let search_from = if resumed_at == Some(broken) { broken + 1 } else { broken };
         match resync::find_next_batch(source, search_from, state.anchor, &mut budget)? {
             ResyncResult::FoundAt(next) => resumed_at = Some(next),
@@ -197,7 +198,7 @@ fn walk_part(
     }
 }
 
-/// Where the walk stands and what it has seen.
+/// The position of a walk, its verdict so far, and what it expects of the next batch.
 #[derive(Debug)]
 struct WalkState {
     verdict: Verdict,
@@ -211,7 +212,8 @@ struct WalkState {
 impl WalkState {
     fn starting_at(start: BatchBoundary) -> WalkState {
         let anchor = match (start.partition_id, start.next_offset) {
-            // Only behind a batch: what a name says is expected, but anchors no search.
+            // Only a preceding batch anchors the search after damage. Values from the file's path
+            // do not.
             (Some(partition_id), Some(next_offset)) if start.last_timestamp.is_some() => {
                 Some(Anchor { partition_id, next_offset })
             }
@@ -232,12 +234,13 @@ impl WalkState {
             partition_id: self.expect_id,
             next_offset: self.expect_offset,
             after_timestamp: self.last_timestamp,
-            // Where it may not, `misfit` looks itself: the rule changes at the mark.
+            // `manifest_conflict` checks the timestamps, because the rule changes at the durable
+            // mark.
             time_may_go_back: true,
         }
     }
 
-    /// A scan from file position `from` on.
+    /// Starts a scan at file position `from`.
     fn scan(&self, from: u64, len: u64, facts: SegmentFacts, level: Level) -> Scan {
         let scan = Scan::new(from, len, facts.durable_to, self.expectation());
         match level {
@@ -249,7 +252,7 @@ impl WalkState {
 
     fn record_batch(&mut self, at: u64, batch: &Batch<'_>) {
         let header = batch.header();
-        // A batch at the very end of the offsets has no next one; nothing can follow it.
+        // If the end offset overflows, no batch can follow.
         let next_offset = header.end_offset().unwrap_or(u64::MAX);
         self.anchor = Some(Anchor { partition_id: header.partition_id, next_offset });
         self.last_timestamp = Some(header.base_timestamp);
@@ -261,15 +264,17 @@ impl WalkState {
         (self.expect_id, self.expect_offset) = (None, None);
     }
 
-    /// A scan that begins behind the last batch expects its successor, not what the run began with.
+    /// Prepares to restart the scan after the last batch, which replaces the expectations from the
+    /// walk's start.
     fn expect_successor_of_last_batch(&mut self) {
         if let Some(Anchor { partition_id, next_offset }) = self.anchor {
             (self.expect_id, self.expect_offset) = (Some(partition_id), Some(next_offset));
         }
     }
 
-    /// Why a batch that continues the log cannot be what stood here, by the manifest. It is read
-    /// and counted all the same. Recovery refuses both as well.
+    /// Returns an error if a valid batch contradicts the manifest: it spans the durable mark, or
+    /// its timestamp does not rise where it must. Recovery refuses both. The walk still reads and
+    /// counts the batch.
     fn manifest_conflict(
         &self,
         facts: SegmentFacts,
@@ -279,7 +284,7 @@ impl WalkState {
     ) -> Option<FormatError> {
         let end = at + header.batch_length;
         if at < facts.durable_to && facts.durable_to < end && facts.durable_to != u64::MAX {
-            // The mark stands between two batches, always.
+            // The durable mark must be at a batch boundary.
             let kind = FormatErrorKind::Mismatch { expected: facts.durable_to, found: end };
             return Some(FormatError::new(at, "durable_mark", kind));
         }
@@ -298,8 +303,9 @@ impl WalkState {
         }
     }
 
-    /// Readable batches stand behind the damage, so it is no torn tail; and the next run takes its
-    /// partition and offset from the first of them, as the search has compared both already.
+    /// Records that readable batches follow the damage, so it is not a torn tail. The next scan
+    /// takes its offset from the first of them, which the search has already checked against the
+    /// anchor.
     fn resume_after_damage(&mut self) {
         self.verdict = Verdict::Corrupt;
         self.expect_id = self.anchor.map(|a| a.partition_id);
@@ -307,16 +313,17 @@ impl WalkState {
     }
 
     fn result(&self, zero_tail: u64, unchecked_from: Option<u64>) -> WalkResult {
-        // What was not looked at may hold readable batches: never call that a torn tail.
+        // The unchecked part may hold readable batches, so the damage must not count as a torn
+        // tail.
         let verdict = if unchecked_from.is_some() { Verdict::Corrupt } else { self.verdict };
         WalkResult { verdict, end: self.end, zero_tail, unchecked_from }
     }
 }
 
-/// How a run of batches ended.
+/// The reason why a scan of consecutive batches ended.
 enum ScanOutcome {
     Stopped,
-    /// At the end of the file, or at zeros that reach it: `end` is where the batches end.
+    /// It reached the end of the file or trailing zeros. `end` is the end of the last batch.
     ReachedEnd {
         end: u64,
     },
@@ -325,7 +332,8 @@ enum ScanOutcome {
     },
 }
 
-/// Batches from file position `from` until something is none.
+/// Scans consecutive batches from file position `from` until damage, the end of the data, or a stop
+/// by `on`.
 fn scan_until_damage(
     source: &mut Source,
     facts: SegmentFacts,
@@ -339,8 +347,8 @@ fn scan_until_damage(
     let mut end = from;
     let mut need = BATCH_HEADER_LEN as u64;
     loop {
-        // Zeros are being passed over. Where the file system knows of a hole they need not be read:
-        // a sparse tebibyte costs nothing.
+        // The scan is skipping zeros. Holes that the file system reports are not read, so a huge
+        // sparse file is cheap.
         if scan.position() > end {
             let data = source.next_data(scan.position());
             if data >= len && end >= facts.durable_to {
@@ -380,7 +388,7 @@ fn scan_until_damage(
         if why.is_newer_format() {
             return Err(Failure::unusable_path(source.path(), why.to_string()));
         }
-        // The tail of a file that is being written may have been seen half way: look again.
+        // In a file that is being written, this may be a partial write, so read it again.
         if source.wait_if_being_written()? {
             len = source.len();
             if end > from {

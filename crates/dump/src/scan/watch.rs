@@ -1,6 +1,6 @@
 //! Reads partitions that a running engine may roll, purge or delete at any moment.
 //!
-//! Each partition is listed again just before it is read. What the read reports counts only if the
+//! Each partition is listed again just before it is read. The results of the read count only if the
 //! directory still holds the same log afterwards.
 
 use std::collections::HashMap;
@@ -24,7 +24,8 @@ use crate::source::live::{FlockStatus, flock_status_at};
 
 /// A partition just before it is read.
 pub(crate) struct Snapshot {
-    /// Read before the segments were listed, so they reach at least to its mark. Named files have none.
+    /// Read before the segments were listed, so they reach at least to its durable mark. `None` for
+    /// files that were named individually.
     pub(crate) manifest: Option<TieredManifest>,
     pub(crate) partition: Partition,
 }
@@ -39,14 +40,14 @@ impl Snapshot {
     }
 }
 
-/// The result of [`Watch::read`].
+/// The result of [`PartitionWatcher::read`].
 pub(crate) enum Outcome<T> {
     Read(T),
     /// The partition at this index was created, purged or deleted after the command began.
     Replaced(usize),
 }
 
-/// A catalog, if it was readable, and the modification time that its file had before.
+/// The modification time of a catalog file before it was read, and the catalog if it was readable.
 type CachedCatalog = (SystemTime, Option<Rc<Identities>>);
 
 /// Remembers which log each directory held when the command began.
@@ -79,7 +80,8 @@ impl<'a> PartitionWatcher<'a> {
             return Ok(Outcome::Replaced(index));
         }
         let snapshots = listed.map(|it| it.map(Snapshot::take));
-        // Earlier output comes before the messages. A write error recurs at the next write.
+        // Flush so that earlier output precedes any diagnostics. A write error will recur at the
+        // next write.
         let _ = session.out.flush();
         let mut attempt = Session::new(session.access, session.style);
         attempt.journals = session.journals.clone();
@@ -97,7 +99,8 @@ impl<'a> PartitionWatcher<'a> {
             return Ok(Outcome::Replaced(index));
         }
         if attempt.has_failed() {
-            // A failure outranks everything else in the exit code, so its session takes over.
+            // A failure has the highest priority in the exit code, so the failed session replaces
+            // the outer one.
             std::mem::swap(&mut attempt.out, &mut session.out);
             *session = attempt;
         } else if !attempt.is_clean() {
@@ -173,7 +176,8 @@ impl<'a> PartitionWatcher<'a> {
     }
 }
 
-/// The present manifest of a partition. Files that were named alone have none.
+/// Reads the current manifest of a partition. Returns `None` for files that were named
+/// individually.
 pub(crate) fn manifest(partition: &Partition) -> Option<TieredManifest> {
     partition.is_whole_dir.then(|| local_manifest(&partition.dir)).flatten()
 }

@@ -1,9 +1,9 @@
-//! From the paths that were named to the segment files behind them, partition by partition.
+//! Finds the segment files under the paths on the command line, grouped by partition.
 //!
-//! A file that the user names is judged by its content. What is found in a directory must
-//! carry exactly the name of a segment and be a regular file: quarantined copies, leftovers and
-//! planted links are named on standard error and never read as data. A quarantine directory is read
-//! only if it is named itself.
+//! A file that the user names is identified by its content. A file found in a directory must be a
+//! regular file with exactly the name of a segment. Quarantined copies, leftovers and planted links
+//! are reported on standard error and never read as data. A quarantine directory is read only if
+//! the user names it.
 
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
@@ -28,22 +28,22 @@ use crate::source::{AccessOptions, Source, SymlinkPolicy};
 /// A segment file that a command works on.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Segment {
-    /// Where it is.
     pub(crate) path: PathBuf,
-    /// The first offset that its name states; none for a copy under another name.
+    /// The first offset according to the file name, or `None` for a copy under another name.
     pub(crate) named_offset: Option<u64>,
-    /// Whether its path may be a symbolic link.
+    /// Whether the path may be a symbolic link.
     pub(crate) links: SymlinkPolicy,
-    /// Its content, if it is a pipe or compressed.
+    /// A temporary copy of the content, if the file is a pipe or compressed.
     pub(crate) spool: Option<Spool>,
-    /// It is an index, not a log. Only with [`Accept::Indexes`].
+    /// Whether the file is an index, not a log. Only with [`AcceptedInputs::Indexes`].
     pub(crate) is_index: bool,
-    /// It is an export whose batches are not consecutive, so they may come in any order.
+    /// Whether the file is an export whose batches are not consecutive, so they may come in any
+    /// order.
     pub(crate) is_export: bool,
 }
 
 impl Segment {
-    /// A log in a partition directory.
+    /// A log file that was found by listing a partition directory.
     pub(crate) fn listed(path: PathBuf, offset: u64) -> Segment {
         let (named_offset, links) = (Some(offset), SymlinkPolicy::Refuse);
         Segment { path, named_offset, links, spool: None, is_index: false, is_export: false }
@@ -54,7 +54,7 @@ impl Segment {
         Segment { path, named_offset: None, links, spool: None, is_index: false, is_export: false }
     }
 
-    /// Opens its content.
+    /// Opens the file, or its temporary copy if it has one.
     pub(crate) fn open(&self, access: AccessOptions) -> Result<Source, Failure> {
         match &self.spool {
             Some(spool) => spool.open(&self.path, access),
@@ -62,52 +62,51 @@ impl Segment {
         }
     }
 
-    /// Opens its content for one pass, like [`Source::open_whole`].
+    /// Opens the file or its temporary copy for one pass, like [`Source::open_whole`].
     pub(crate) fn open_whole(&self, access: AccessOptions) -> Result<Source, Failure> {
         Ok(self.open(AccessOptions { map: false, ..access })?.for_one_pass(access))
     }
 
-    /// Whether `failure` says that this file, which was there when its directory was listed, is
-    /// gone. One that was named by the user was never listed: there it is an error.
+    /// Whether `failure` means that this file was deleted after its directory was listed. Always
+    /// false for a file that the user named, whose absence is an error.
     pub(crate) fn has_vanished(&self, failure: &Failure) -> bool {
         self.links == SymlinkPolicy::Refuse && failure.is_not_found() && self.is_subject_of(failure)
     }
 
-    /// Whether `failure` is about this file, and not about what is made of it.
+    /// Whether `failure` concerns this file, and not, for example, the output.
     pub(crate) fn is_subject_of(&self, failure: &Failure) -> bool {
         failure.path() == Some(&self.path)
     }
 }
 
-/// Segment files of one directory, by first offset.
+/// The segment files of one directory, sorted by first offset.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Partition {
-    /// The directory.
     pub(crate) dir: PathBuf,
-    /// The partition's id, where the directory says it: `partitions/{id}`.
+    /// The partition's id, if the directory's path ends in `partitions/{id}`.
     pub(crate) id: Option<u64>,
-    /// Its stream and topic, if they were looked up and the catalog has them.
+    /// The stream and topic names, if they were looked up and the catalog has them.
     pub(crate) names: Option<Arc<Names>>,
-    /// Its segments: all of them, or the ones that were named.
+    /// All segments in the directory, or only the files that the user named.
     pub(crate) segments: Vec<Segment>,
     /// Whether `segments` is all that the directory holds.
     pub(crate) is_whole_dir: bool,
-    /// Entries of the directory that were passed over, one line each.
+    /// One message for each directory entry that was skipped.
     pub(crate) ignored: Vec<String>,
 }
 
-/// What was found.
+/// The partitions and problems that were found under the given paths.
 #[derive(Debug, Default)]
 pub(crate) struct Discovery {
-    /// In the order of the paths named; below a directory, by id.
+    /// In the order of the given paths. Partitions under one directory are sorted by id.
     pub(crate) partitions: Vec<Partition>,
-    /// Entries that were passed over, one line each.
+    /// One message for each directory entry that was skipped.
     pub(crate) ignored: Vec<String>,
-    /// The named paths that are an engine's data directory, canonical.
+    /// The canonical form of each given path that is an engine's data directory.
     pub(crate) data_dirs: BTreeSet<PathBuf>,
     /// Lost partition directories, lost journals and incomplete backups, one line each.
     pub(crate) missing: Vec<String>,
-    /// Paths that do not work.
+    /// The errors for paths that could not be used.
     pub(crate) failures: Vec<Failure>,
 }
 
@@ -117,8 +116,8 @@ const LEVELS: [&str; 3] = ["streams", "topics", "partitions"];
 /// The directory for damaged files, in a partition and in `journal/`.
 pub(crate) const QUARANTINE: &str = corelog_format::QUARANTINE_DIR;
 
-/// Files beside the segments of a partition that are known, so that nobody is told about them.
-/// `quarantine` holds what recovery put aside: copies, and no part of the log.
+/// The other files of a partition directory, which are skipped without a message. `quarantine`
+/// holds copies that recovery set aside, and is not part of the log.
 const KNOWN_IN_PARTITION: [&str; 13] = [
     "manifest",
     "tier-manifest",
@@ -138,7 +137,7 @@ const KNOWN_IN_PARTITION: [&str; 13] = [
 /// A data directory that holds a file of this name is a restore that was not completed.
 pub(crate) const INCOMPLETE_RESTORE_FILE: &str = "RESTORE-INCOMPLETE";
 
-/// Files of a data directory in which nothing was stored yet.
+/// Files that identify a data directory even if it has no streams yet.
 const KNOWN_IN_DATA_DIR: [&str; 5] =
     ["LOCK", "catalog.redb", OWNER_FILE, INCOMPLETE_BACKUP_FILE, INCOMPLETE_RESTORE_FILE];
 
@@ -153,12 +152,12 @@ pub(crate) enum AcceptedInputs {
     Indexes,
 }
 
-/// Finds the segments behind `paths`, for reading.
+/// Finds the segments under `paths`, for reading.
 pub(crate) fn discover(paths: &[PathBuf]) -> Discovery {
     discover_accepting(paths, AcceptedInputs::Streams)
 }
 
-/// The partition in `dir` as it is now; `None` if it is gone.
+/// Lists the partition in `dir` again. Returns `None` if it is gone.
 pub(crate) fn relist(dir: &Path) -> Option<Partition> {
     let mut found = Discovery::default();
     found.add_partition(dir).ok()?;
@@ -174,7 +173,7 @@ pub(crate) fn is_quarantine(dir: &Path) -> bool {
     dir.canonicalize().is_ok_and(|dir| dir.ends_with(QUARANTINE))
 }
 
-/// Finds the files behind `paths`.
+/// Finds the files of the accepted kinds under `paths`.
 pub(crate) fn discover_accepting(paths: &[PathBuf], accept: AcceptedInputs) -> Discovery {
     let mut found = Discovery::default();
     for path in paths {
@@ -194,7 +193,7 @@ impl Discovery {
         self.ignored.push(format!("{}: ignored, {why}", EscapedPath(path)));
     }
 
-    /// A path that was named and is not a directory.
+    /// Adds a path that the user named and that is not a directory.
     fn add_named_file(&mut self, path: &Path, accept: AcceptedInputs) -> Result<(), Failure> {
         let Input { kind, spool, read_error } =
             input::open(path, accept == AcceptedInputs::InPlace)?;
@@ -252,7 +251,8 @@ impl Discovery {
         }
     }
 
-    /// A directory that was named: any level of a data directory, or any place with segments.
+    /// Adds a directory that the user named: any level of a data directory, or any directory with
+    /// segments.
     fn add_directory(&mut self, dir: &Path, accept: AcceptedInputs) -> Result<(), Failure> {
         let has_journals = [LEVELS[0], JOURNAL_DIR].iter().all(|name| dir.join(name).is_dir());
         if has_journals || KNOWN_IN_DATA_DIR.iter().any(|name| dir.join(name).exists()) {
@@ -272,7 +272,7 @@ impl Discovery {
         self.add_partition(dir)?;
         let empty = self.partitions.last().is_none_or(|found| found.segments.is_empty());
         if empty && !has(&KNOWN_IN_PARTITION) {
-            // Some other directory: what else is in it is no news.
+            // This is not a partition, so do not report its entries as ignored.
             self.partitions.pop();
             self.ignored.truncate(ignored);
             let why = match list(dir)?
@@ -302,7 +302,7 @@ impl Discovery {
         exports.into_iter().for_each(|export| self.add_file(dir, export, true));
     }
 
-    /// A partition's quarantine. Its copies may overlap, so they are read as separate files.
+    /// Adds a partition's quarantine. Its copies may overlap, so they are read as separate files.
     fn add_quarantine(&mut self, dir: &Path, accept: AcceptedInputs) -> Result<(), Failure> {
         if accept == AcceptedInputs::InPlace {
             let why = "quarantined files can only be read; pass the partition's directory";
@@ -341,13 +341,13 @@ impl Discovery {
         Ok(())
     }
 
-    /// A `streams`, `topics` or `partitions` directory: its numbered children, in order of number.
+    /// Adds the children of a `streams`, `topics` or `partitions` directory, in order of id.
     fn add_numbered_children(&mut self, dir: &Path) -> Result<(), Failure> {
         let is_partitions = dir.file_name() == Some(OsStr::new("partitions"));
         let mut children = Vec::new();
         for (entry, kind) in list(dir)? {
             match entry.file_name().to_str().and_then(parse_id) {
-                // The engine follows links to directories; one that dangles is an error.
+                // The engine follows links to directories. A dangling link is an error.
                 Some(id) if kind.is_dir() || entry.path().is_dir() => {
                     children.push((id, entry.path()))
                 }
@@ -361,10 +361,11 @@ impl Discovery {
         }
         children.sort();
         for (_, child) in children {
-            // One that cannot be read does not hide the others.
-            // Only deeper levels count, so links cannot form a cycle.
+            // An unreadable child does not hide the others. Only deeper levels are entered, so
+            // links cannot form a cycle.
             let mut deeper = LEVELS.iter().skip_while(|level| !dir.ends_with(level)).skip(1);
-            // A level that cannot be examined is not absent, so its listing reports the error.
+            // Treat a level that cannot be examined as present, so that listing it reports the
+            // error.
             let may_be_dir = |path: PathBuf| path.is_dir() || path.try_exists().is_err();
             let result = match deeper.find(|level| may_be_dir(child.join(level))) {
                 _ if is_partitions => self.add_partition(&child),
@@ -377,7 +378,7 @@ impl Discovery {
         Ok(())
     }
 
-    /// A directory that holds segments itself.
+    /// Adds a directory that directly contains segments.
     fn add_partition(&mut self, dir: &Path) -> Result<(), Failure> {
         let (mut segments, mut indexes) = (Vec::new(), Vec::new());
         let ignored_before = self.ignored.len();
@@ -419,13 +420,12 @@ impl Partition {
         self.segments.iter().any(|segment| segment.is_export)
     }
 
-    /// Adds a segment that was named, once, at its place.
+    /// Inserts a segment that the user named, in order of offset. Duplicates are ignored.
     fn add(&mut self, segment: Segment) {
         if self.segments.iter().any(|other| other.path == segment.path) {
             return;
         }
-        // Copies without an offset in their name have no order; they stay as they were named,
-        // behind the others.
+        // Copies without an offset in their name come last, in the order in which they were given.
         let key = |s: &Segment| (s.named_offset.is_none(), s.named_offset);
         let index = self.segments.partition_point(|other| key(other) <= key(&segment));
         self.segments.insert(index, segment);
@@ -454,7 +454,8 @@ pub(crate) fn has_reserved_name(path: &Path) -> bool {
         || path.parent().is_some_and(is_internal)
 }
 
-/// True for the record of a gap, a generation, a fork or damage, and for a repaired segment that is not yet in place.
+/// Whether `name` is that of a marker file for a gap, generation, fork or damage, or of a repaired
+/// segment that is not yet installed.
 fn is_named_by_offset(name: &str) -> bool {
     parse_gap_file_name(name).is_some()
         || corelog_format::parse_generation_file_name(name).is_some()
@@ -462,14 +463,14 @@ fn is_named_by_offset(name: &str) -> bool {
         || SegmentNote::parse(name).is_some()
 }
 
-/// The entries of a directory with their types, which do not follow symbolic links.
+/// Lists a directory's entries with their types, sorted by name. Symbolic links are not followed.
 pub(crate) fn list(dir: &Path) -> Result<Vec<(DirEntry, FileType)>, Failure> {
     let mut entries = Vec::new();
     for entry in std::fs::read_dir(dir).map_err(Failure::io(dir, "list"))? {
         let entry = entry.map_err(Failure::io(dir, "list"))?;
         match entry.file_type() {
             Ok(kind) => entries.push((entry, kind)),
-            // Gone between the listing and the look at it: an engine works here.
+            // A running engine deleted the entry after it was listed.
             Err(e) if e.kind() == std::io::ErrorKind::NotFound => {}
             Err(e) => return Err(Failure::io(&entry.path(), "stat")(e)),
         }
@@ -478,16 +479,16 @@ pub(crate) fn list(dir: &Path) -> Result<Vec<(DirEntry, FileType)>, Failure> {
     Ok(entries)
 }
 
-/// The id of the partition whose directory this is, when its place says so: `partitions/7`.
+/// Returns the partition id if the path of `dir` ends in `partitions/{id}`.
 pub(crate) fn partition_id(dir: &Path) -> Option<u64> {
-    // A relative name (".", "0") hides the place; its absolute path shows it.
+    // A relative path such as "." or "0" does not include the parent's name, so make it absolute.
     [std::path::absolute(dir), std::fs::canonicalize(dir)].into_iter().flatten().find_map(|dir| {
         (dir.parent()?.file_name()? == "partitions")
             .then(|| parse_id(dir.file_name()?.to_str()?))?
     })
 }
 
-/// An id as we write it: decimal digits, no sign, no leading zero.
+/// Parses an id in canonical form: decimal digits, no sign, no leading zero.
 fn parse_id(text: &str) -> Option<u64> {
     let plain = text.bytes().all(|b| b.is_ascii_digit()) && (text == "0" || !text.starts_with('0'));
     if plain { text.parse().ok() } else { None }

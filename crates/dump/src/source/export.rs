@@ -1,9 +1,10 @@
-//! Tells raw exports from segments.
+//! Distinguishes raw exports from segments.
 //!
-//! `extract` writes batches one after the other without framing. If they are consecutive, the file is
-//! a valid segment and needs no special treatment. Otherwise its content looks like a segment that has
-//! lost batches, so it counts as an export only if nothing indicates a segment: neither its name, nor
-//! an index beside it, nor preallocated zeros. An export with a segment's name has a marker file.
+//! `extract` writes batches one after the other without framing. If they are consecutive, the file
+//! is a valid segment and needs no special treatment. Otherwise its content looks like a segment
+//! that has lost batches, so it counts as an export only if nothing indicates a segment: neither
+//! its name, nor an index beside it, nor preallocated zeros. An export with a segment's name has a
+//! marker file.
 
 use std::path::{Path, PathBuf};
 
@@ -21,7 +22,7 @@ const MARKER_EXTENSION: &str = "export";
 /// From this batch length on, reading only the headers is faster than reading everything.
 const SPARSE_BATCH_BYTES: u64 = 128 << 10;
 
-/// What readers report about an export.
+/// The notice that commands print when they read an export.
 pub(crate) const NOTICE: &str =
     "read as an export, because its batches are not consecutive; gaps are not checked";
 
@@ -71,17 +72,17 @@ fn is_standalone(path: &Path) -> bool {
 fn has_discontinuity(file: &Segment) -> Result<bool, Failure> {
     // Looking up the file's lock is slow, and makes no difference here.
     let mut source = file.open(AccessOptions { ignore_locks: true, ..AccessOptions::default() })?;
-    // All readers of a temporary copy share its flags.
+    // All readers of a temporary copy share its file status flags, so do not set O_DIRECT on one.
     if file.spool.is_none() {
         source.bypass_page_cache();
     }
     source.set_pattern(Pattern::Sparse);
     let (mut at, mut has_jump) = (0, false);
     let mut previous: Option<BatchHeader> = None;
-    // That of the first intact batch.
+    // The partition id of the first intact batch.
     let mut partition = None;
     let mut budget = ResyncBudget::of_file(source.len());
-    // A shorter rest may be the start of a header that was truncated.
+    // Fewer bytes than a header may be a truncated header, and are ignored.
     while source.len() - at >= BATCH_HEADER_LEN as u64 {
         let parsed = BatchHeader::parse(source.window(at, BATCH_HEADER_LEN as u64)?);
         let Some(header) = parsed.ok().filter(|it| it.batch_length <= source.len() - at) else {

@@ -20,7 +20,7 @@ use super::map::Pattern;
 use super::{AccessOptions, Source, SymlinkPolicy};
 use crate::failure::{EscapedPath, Failure};
 
-/// How long a named pipe may be without a writer.
+/// How long to wait for a named pipe to get a writer.
 const WRITER_TIMEOUT: Timespec = Timespec { tv_sec: 3, tv_nsec: 0 };
 
 const CHUNK_BYTES: u64 = 256 << 10;
@@ -28,11 +28,12 @@ const CHUNK_BYTES: u64 = 256 << 10;
 /// A named file and what it contains.
 #[derive(Debug)]
 pub(crate) struct Input {
-    /// What the content is.
+    /// The kind of content.
     pub(crate) kind: Kind,
-    /// The content, if it cannot be read from the path.
+    /// A temporary copy of the content, if it cannot be read directly from the path.
     pub(crate) spool: Option<Spool>,
-    /// Why the spool holds only the beginning of the content.
+    /// The error that ended the copy early, so that the spool holds only the beginning of the
+    /// content.
     pub(crate) read_error: Option<Failure>,
 }
 
@@ -49,7 +50,7 @@ impl PartialEq for Spool {
 impl Eq for Spool {}
 
 impl Spool {
-    /// Opens the content. Messages call it `path`.
+    /// Opens the temporary copy. Error messages refer to it as `path`.
     pub(crate) fn open(&self, path: &Path, access: AccessOptions) -> Result<Source, Failure> {
         let file = self.0.try_clone().map_err(Failure::io(path, "open"))?;
         Source::of_file(
@@ -65,7 +66,7 @@ impl Spool {
     }
 }
 
-/// Whether `path` stands for standard input.
+/// Whether `path` is `-`, which means standard input.
 pub(crate) fn is_stdin(path: &Path) -> bool {
     path.as_os_str() == "-"
 }

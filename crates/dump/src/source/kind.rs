@@ -1,4 +1,4 @@
-//! Tells from its content what a named file is. The name matters only if the content is unrecognisable.
+//! Identifies a file by its content. The name matters only if the content is unrecognisable.
 
 use std::path::Path;
 
@@ -11,12 +11,12 @@ use super::Source;
 use crate::failure::Failure;
 use crate::output::time::PLAUSIBLE_US;
 
-/// How far a batch header is searched for: beyond a damaged first batch of any size.
+/// How far to search for a batch header: far enough to pass a damaged first batch of any size.
 pub(super) const SEARCH_BYTES: u64 = 2 * BATCH_BYTES_MAX;
 
-/// What is said of a file whose content is not recognised.
+/// The message for a file whose content is not recognised.
 pub(crate) const NO_HEADER: &str = "no batch header found";
-/// What is said of gzip inside gzip.
+/// The message for gzip data inside gzip data.
 pub(crate) const COMPRESSED_TWICE: &str = "it is compressed twice; pipe it in with gzip -dc";
 
 /// Each slot of a journal's head begins with this.
@@ -24,7 +24,7 @@ const JOURNAL_MAGIC: &[u8] = b"CLOGJRNL";
 const HEAD_BYTES: usize = 4096;
 const WINDOW_BYTES: u64 = 1 << 20;
 
-/// Position and bytes of a signature, and what to tell the user.
+/// Other file formats: the position and bytes of each signature, and the message for the user.
 const FOREIGN_SIGNATURES: [(usize, &[u8], &str); 7] = [
     (0, b"\x28\xb5\x2f\xfd", "it is compressed with zstd; pipe it in with zstd -dc"),
     (0, b"\xfd7zXZ\0", "it is compressed with xz; pipe it in with xz -dc"),
@@ -35,7 +35,7 @@ const FOREIGN_SIGNATURES: [(usize, &[u8], &str); 7] = [
     (0, b"redb\x1a", "it is a catalog; pass the data directory"),
 ];
 
-/// What a file contains.
+/// The kind of content in a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kind {
     /// Batches, possibly damaged, or nothing but zeros.
@@ -46,7 +46,7 @@ pub(crate) enum Kind {
     Journal,
     /// A gzip stream.
     Gzip,
-    /// Something else, and how that shows.
+    /// Anything else, with a description for the user.
     Other(&'static str),
 }
 
@@ -61,13 +61,14 @@ pub(crate) fn has_index_name(path: &Path) -> bool {
         || kind_from_name(path) == Some(FileKind::Index)
 }
 
-/// The kind of partition file whose name this one begins with.
+/// Returns the kind of partition file that the start of this file's name denotes.
 fn kind_from_name(path: &Path) -> Option<FileKind> {
     parse_file_name(original_name(path)?).map(|(_, kind)| kind)
 }
 
-/// What a file in a partition's quarantine was copied from: `{original}[.{part}].{n}`, or
-/// `{offset}.altered` for the tail of a log. Unfinished copies have other endings.
+/// Returns the kind of file that a quarantined copy was made from. Copies are named
+/// `{original}[.{part}].{n}`, or `{offset}.altered` for the tail of a log. Unfinished copies have
+/// other endings.
 pub(super) fn quarantined_kind(path: &Path) -> Option<FileKind> {
     match path.extension()?.to_str()? {
         "altered" => kind_from_name(&path.with_extension("log")),
@@ -81,7 +82,8 @@ pub(super) fn is_altered_tail(path: &Path) -> bool {
         && quarantined_kind(path).is_some()
 }
 
-/// The shard whose journal has this name or is the original of this copy, `{shard}.journal.{time}`.
+/// Returns the shard number if the name is that of a journal or of a copy of one,
+/// `{shard}.journal.{time}`.
 pub(crate) fn journal_shard(path: &Path) -> Option<u32> {
     parse_journal_file_name(original_name(path)?)
 }
@@ -122,7 +124,7 @@ pub(super) fn identify(path: &Path, source: &mut Source) -> Result<Kind, Failure
     if !is_text && (has_index_name(path) || is_index(&head)) {
         return Ok(Kind::Index);
     }
-    // The reserved bytes of a header that is damaged or cut short.
+    // A run of zeros may be the reserved bytes of a damaged or truncated header.
     let header = &head[..head.len().min(BATCH_HEADER_LEN)];
     let has_reserved = header.windows(64).any(|run| first_nonzero(run).is_none());
     let is_log = path.extension().is_some_and(|extension| extension == "log");
@@ -136,7 +138,7 @@ pub(super) fn identify(path: &Path, source: &mut Source) -> Result<Kind, Failure
 fn is_text(head: &[u8]) -> bool {
     let is_utf8 = str::from_utf8(head).map_or_else(|error| error.error_len().is_none(), |_| true);
     let is_control = |byte: &u8| *byte < b' ' && !b"\t\n\r\x0c\x1b".contains(byte);
-    // One byte may be the start of a partition id.
+    // A single byte does not count as text, because it may be the start of a partition id.
     head.len() > 1 && is_utf8 && !head.iter().any(is_control)
 }
 
@@ -156,7 +158,8 @@ fn has_header_or_is_blank(source: &mut Source) -> Result<bool, Failure> {
         is_blank &= first_nonzero(window).is_none();
         if window.contains(&0) {
             while let Some(found) = next_header(window) {
-                // Small numbers before padding are common in other formats; a checksum is not small.
+                // Small numbers followed by padding are common in other formats, so require a large
+                // checksum value.
                 let header = BatchHeader::parse(&window[found..]);
                 if header.is_ok_and(|header| header.batch_checksum >> 48 != 0) {
                     return Ok(true);

@@ -1,8 +1,8 @@
-//! Is a process holding this file? Asked of /proc/locks, so that asking takes no lock itself.
+//! Detects whether a process has locked a file. It reads /proc/locks, so it takes no lock itself.
 //!
-//! An engine holds an flock on each segment it may still write or cut. Trying the lock would tell
-//! as well, but for that moment it would be ours, and an engine that opens just then would be
-//! refused its own file: an inspector must not be able to do that.
+//! An engine holds an flock on each segment that it may still write or truncate. Trying the lock
+//! would also work, but would hold it for a moment. An engine that started just then would fail to
+//! lock its own file, and an inspector must never cause that.
 
 use std::fs::{self, File};
 use std::path::Path;
@@ -10,26 +10,26 @@ use std::path::Path;
 use rustix::fs::{AtFlags, CWD, Statx, StatxFlags, statx};
 use rustix::io::Errno;
 
-/// What is known about the holder of a file.
+/// Whether a process holds an flock on a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum FlockStatus {
-    /// Nobody that this process may see has locked it.
+    /// No process that is visible to this one has locked the file.
     Unlocked,
-    /// Somebody has.
+    /// A process has locked the file.
     Locked,
-    /// Neither /proc/locks nor the file can be asked: treat the file as held.
+    /// /proc/locks or the file's metadata is unreadable. Treat the file as locked.
     Unknown,
 }
 
 /// Whether a process has an flock on this file.
 ///
-/// Locks of processes outside of our pid namespace are not listed, and those are not seen.
+/// Locks of processes outside this pid namespace are not listed, so they are not detected.
 pub(crate) fn flock_status(file: &File) -> FlockStatus {
     look_up_lock(statx(file, "", AtFlags::EMPTY_PATH, statx_mask()))
 }
 
-/// [`held`], of the file of this name, or of the link itself; one that is not there is held by
-/// nobody.
+/// Like [`flock_status`], for a path. A symbolic link is not followed, and a missing file is
+/// unlocked.
 pub(crate) fn flock_status_at(path: &Path) -> FlockStatus {
     look_up_lock(match statx(CWD, path, AtFlags::SYMLINK_NOFOLLOW, statx_mask()) {
         Err(Errno::NOENT) => return FlockStatus::Unlocked,
@@ -54,26 +54,26 @@ fn look_up_lock(stat: Result<Statx, Errno>) -> FlockStatus {
     if inode.is_listed(&locks, mounts) { FlockStatus::Locked } else { FlockStatus::Unlocked }
 }
 
-/// A device, major and minor.
+/// The major and minor number of a device.
 type Device = (u32, u32);
 
-/// A file, as far as it can be told from others.
+/// The values that identify a file.
 #[derive(Debug, Clone, Copy)]
 struct Inode {
     number: u64,
-    /// As stat says.
+    /// The device that stat reports.
     device: Device,
-    /// None before Linux 5.8.
+    /// The mount id, which is not available before Linux 5.8.
     mount: Option<u64>,
 }
 
 impl Inode {
-    /// Whether the text of /proc/locks has a lock on it. Disks that were formatted alike have the
-    /// same inode numbers, so the device must fit as well; where it is not known what the file
-    /// system calls it there, any lock on the number may be on this file.
+    /// Whether the text of /proc/locks lists a lock on this file. Different disks may have the same
+    /// inode numbers, so the device must match too. If the mount's device is unknown, any lock on
+    /// the inode number counts.
     fn is_listed(self, locks: &str, mounts: impl FnOnce() -> Option<String>) -> bool {
         let mut devices = devices_with_flock(locks, self.number).peekable();
-        // Rarely more than one file has the number: the mounts are not read for nothing.
+        // Usually no lock has this inode number, and the mount table need not be read.
         if devices.peek().is_none() {
             return false;
         }
@@ -82,9 +82,9 @@ impl Inode {
     }
 }
 
-/// The devices on which the text of /proc/locks has an flock that is held (not merely waited for) on
-/// this inode. A line reads `1: FLOCK  ADVISORY  WRITE 708 fe:00:4294 0 EOF`, the device in
-/// hexadecimal; a waiter has `->` after `1:`.
+/// Returns the devices on which /proc/locks lists a held flock for this inode number. A line reads
+/// `1: FLOCK ADVISORY WRITE 708 fe:00:4294 0 EOF`, with the device in hexadecimal. A waiter has
+/// `->` after `1:` and is skipped.
 fn devices_with_flock(locks: &str, inode: u64) -> impl Iterator<Item = Device> {
     locks.lines().filter_map(move |line| {
         let mut words = line.split_ascii_whitespace().skip(1);
@@ -99,8 +99,8 @@ fn devices_with_flock(locks: &str, inode: u64) -> impl Iterator<Item = Device> {
     })
 }
 
-/// What the file system of a mount calls its device in /proc/locks. That is not what stat says on
-/// btrfs. A line reads `27 1 254:0 / / rw,relatime - ext4 /dev/vda rw`.
+/// Returns the device number that /proc/locks uses for a mount. On btrfs it differs from the one
+/// that stat reports. A line of `mounts` reads `27 1 254:0 / / rw,relatime - ext4 /dev/vda rw`.
 fn device_of_mount(mounts: &str, mount: u64) -> Option<Device> {
     mounts.lines().find_map(|line| {
         let mut words = line.split_ascii_whitespace();
@@ -150,9 +150,9 @@ mod tests {
         };
         assert!(is_listed((254, 0), Some(27)));
         assert!(!is_listed((8, 16), Some(31)));
-        // What stat says is the subvolume's, the lock names the file system's.
+        // On btrfs, stat reports the subvolume's device, but the lock has the file system's device.
         assert!(is_listed((0, 44), Some(40)));
-        // Nobody knows: it may be.
+        // If the mount is unknown, any lock on the inode number counts.
         assert!(is_listed((8, 16), None) && is_listed((8, 16), Some(99)));
         let alone = Inode { number: 4295, device: (254, 0), mount: Some(27) };
         assert!(!alone.is_listed(LOCKS, || panic!("no lock has this number")));

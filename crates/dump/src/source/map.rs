@@ -9,12 +9,12 @@ use memmap2::{Advice, Mmap, MmapOptions};
 
 use crate::source::sigbus::SigbusGuard;
 
-/// In what order a file is looked at.
+/// The expected access pattern of a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Pattern {
-    /// From front to back.
+    /// From start to end, with read-ahead.
     Sequential,
-    /// A few bytes here and there: nothing is read ahead.
+    /// Small scattered reads, without read-ahead.
     Sparse,
 }
 
@@ -22,23 +22,23 @@ pub(crate) enum Pattern {
 ///
 /// # Safety contract
 ///
-/// Rust asks that the bytes behind a `&[u8]` do not change while it lives, and the kernel answers
-/// a touch beyond the end of the file with SIGBUS. Neither can be enforced against another
-/// process; this is what keeps both away, and what is left:
+/// Rust requires that the bytes of a `&[u8]` do not change while it is borrowed, and an access
+/// beyond the end of the file raises SIGBUS. Neither can be ruled out if another process modifies
+/// the file. These measures limit the risk:
 ///
-/// - A mapping is read-only and private to one pass over one file; it is dropped with the pass.
-/// - It never reaches beyond the length that fstat gave when the file was opened.
-/// - Only [`crate::source`] makes one, and only for files that no process holds an flock on
-///   (`live.rs`): an engine locks every segment that it may still write to or cut, from before its
-///   recovery until the file is sealed. Such files are read instead, with O_DIRECT.
-/// - The reference server takes no lock, but it only ever appends to a segment or unlinks it:
-///   bytes below the length taken at open stay, and an unlinked file lives as long as its mapping.
-/// - Nothing decides on a byte that it has read before without its check: the decoder bounds every
-///   length by the slice, so bytes that change under it give a wrong verdict, never a bad access.
-/// - A file that is cut all the same (by hand, or by an engine that opens the directory during the
-///   pass) gives zeros, not SIGBUS (`signals.rs`), and the pass ends in an error that says so.
+/// - A mapping is read-only, belongs to one pass over one file, and is dropped after that pass.
+/// - It never extends beyond the length that fstat returned when the file was opened.
+/// - Only [`crate::source`] creates mappings, and only for files that no process holds an flock on
+///   (`live.rs`). An engine locks every segment that it may still write or truncate, from before
+///   recovery until the file is sealed. Such files are read with O_DIRECT instead.
+/// - The reference server takes no lock, but it only appends to a segment or unlinks it. Bytes
+///   below the length at open do not change, and an unlinked file exists as long as its mapping.
+/// - The decoder checks every length against the slice each time it is used. Bytes that change
+///   during a read can therefore cause a wrong verdict, but never an invalid access.
+/// - If the file is truncated anyway (by hand, or by an engine that starts during the pass), reads
+///   return zeros instead of raising SIGBUS (`sigbus.rs`), and the pass ends with an error.
 pub(crate) struct Mapping {
-    // In this order: the guard goes before what it guards.
+    // Field order matters: the guard must be dropped before the mapping.
     guard: SigbusGuard,
     map: Mmap,
 }
@@ -46,8 +46,8 @@ pub(crate) struct Mapping {
 impl Mapping {
     /// Maps the first `len` bytes of `file`. `len` is not zero (the kernel refuses that).
     pub(crate) fn new(file: &File, len: usize) -> io::Result<Mapping> {
-        // SAFETY: the contract above; the caller has looked at the locks and passes the length
-        // that fstat gave.
+        // SAFETY: see the contract above. The caller has checked the locks and passes the length
+        // that fstat returned.
         let map = unsafe { MmapOptions::new().len(len).map(file)? };
         let start = map.as_ptr().addr();
         let guard = SigbusGuard::register(start, start + len)
@@ -57,7 +57,8 @@ impl Mapping {
         Ok(mapping)
     }
 
-    /// Reads ahead and drops accordingly. Advice only: a kernel that does not take it is fine.
+    /// Passes the access pattern to the kernel with madvise. It is only a hint, so errors are
+    /// ignored.
     pub(crate) fn advise(&self, pattern: Pattern) {
         let _ = self.map.advise(match pattern {
             Pattern::Sequential => Advice::Sequential,
@@ -65,7 +66,7 @@ impl Mapping {
         });
     }
 
-    /// Whether a byte was asked for that the file had lost by then: zeros were given for it.
+    /// Whether an access hit a truncated part of the file and was given zeros.
     pub(crate) fn was_truncated(&self) -> bool {
         self.guard.was_truncated()
     }

@@ -35,44 +35,45 @@ use map::{Mapping, Pattern};
 use reader::{BlockReader, FileRef};
 use whole::WholeFileReader;
 
-/// Bytes read ahead by one read, and the longest window of a mapping that nobody asked to be
-/// longer. One read of this size is far cheaper than the checksums over what it brings.
+/// The number of bytes that one read fetches, and the default length of a window into a mapping. A
+/// read of this size costs far less than checksumming its data.
 const STEP_BYTES: u64 = 1 << 20;
 
-/// The same while a few bytes are looked at here and there.
+/// The read size for [`Pattern::Sparse`] access.
 const SPARSE_STEP_BYTES: u64 = 4096;
 
-/// How often a file is looked at that becomes shorter meanwhile.
+/// The number of attempts to read a file that shrinks during the read.
 const ATTEMPTS_IF_TRUNCATED: u32 = 3;
 
-/// How often, and how soon, what may be a write under way is looked at again.
+/// How many times, and at what interval, data that may be a write in progress is read again.
 const REREADS_MAX: u32 = 100;
 const REREAD_INTERVAL: Duration = Duration::from_millis(10);
 
 /// How files are opened.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct AccessOptions {
-    /// Map files that nobody holds. Otherwise all are read.
+    /// Whether to map files that are not locked. Otherwise all files are read with `pread`.
     pub(crate) map: bool,
-    /// Read everything with O_DIRECT, so that the page cache is left alone.
+    /// Whether to read everything with O_DIRECT, so that the page cache is not disturbed.
     pub(crate) use_direct_io: bool,
-    /// The locks are our own, so nobody else writes: not to be treated as in motion.
+    /// Whether to skip the lock lookup and assume that no other process writes, as when this
+    /// process holds the locks.
     pub(crate) ignore_locks: bool,
-    /// Say on standard error how far a long file is read, where that is a terminal.
+    /// Whether to show the progress through a long file on standard error, if that is a terminal.
     pub(crate) progress: bool,
 }
 
-/// Whether the last part of a path may be a symbolic link. What a user names may be one; what we
-/// found in a directory may not, so that a planted link never leads out of the data directory.
+/// Whether the last component of a path may be a symbolic link. A path that the user names may be
+/// one. An entry found in a directory may not, so that a planted link never leads out of the data
+/// directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum SymlinkPolicy {
-    /// Follow it.
     Follow,
-    /// Refuse it.
     Refuse,
 }
 
-/// One open file. Its length is taken once, at open; nothing beyond it is ever looked at.
+/// An open file that is read through windows. Nothing is read beyond its length at open or at the
+/// last `refresh`.
 #[derive(Debug)]
 pub(crate) struct Source {
     path: PathBuf,
@@ -93,14 +94,14 @@ enum Backend {
 }
 
 impl Source {
-    /// Opens a regular file. Anything else (a directory, a pipe, a device) is refused by name,
-    /// without blocking on it.
+    /// Opens a regular file. Anything else (a directory, a pipe, a device) is refused without
+    /// blocking.
     pub(crate) fn open(
         path: &Path,
         links: SymlinkPolicy,
         access: AccessOptions,
     ) -> Result<Source, Failure> {
-        // NONBLOCK: opening a pipe without a writer would wait for one. It changes nothing for
+        // Without NONBLOCK, opening a pipe would wait for a writer. The flag has no effect on
         // regular files.
         let mut flags = OFlags::RDONLY | OFlags::CLOEXEC | OFlags::NOCTTY | OFlags::NONBLOCK;
         if links == SymlinkPolicy::Refuse {
@@ -130,7 +131,8 @@ impl Source {
         };
         let backend = match mapping {
             Some(mapping) => Backend::Mapped(mapping),
-            // A file system that cannot map (or an address space that is too small) can read.
+            // Plain reads also work if the file system cannot map files or the address space is too
+            // small.
             None => Backend::Read(BlockReader::new()),
         };
         let progress = access.progress.then(|| Progress::for_file(path, len)).flatten();
@@ -150,10 +152,9 @@ impl Source {
         })
     }
 
-    /// Opens a file for one pass over all of it: read ahead of its use and never mapped, so that
-    /// neither a page cache nor a file that is cut meanwhile suffers. What the device does not give
-    /// back is stepped over, see [`Source::unreadable`]. One that an engine holds is read as by
-    /// [`Source::open`].
+    /// Opens a file for one sequential pass. It is read ahead and never mapped, which spares the
+    /// page cache and is safe if the file is truncated. Unreadable blocks are skipped, see
+    /// [`Source::unreadable`]. A file that an engine has locked is read as by [`Source::open`].
     pub(crate) fn open_whole(
         path: &Path,
         links: SymlinkPolicy,
@@ -169,8 +170,8 @@ impl Source {
         self
     }
 
-    /// Blocks that the device did not give back, in ascending order; in the windows every byte of
-    /// them is 0xFF, which no batch begins with.
+    /// Returns the ranges that the device failed to read, in ascending order. In windows they are
+    /// filled with 0xFF, which is never a valid batch header.
     pub(crate) fn unreadable(&self) -> Vec<Range<u64>> {
         match &self.backend {
             Backend::Mapped(_) | Backend::Read(_) => Vec::new(),
@@ -178,17 +179,17 @@ impl Source {
         }
     }
 
-    /// Length of the file when it was opened.
+    /// The length of the file at open or at the last `refresh`.
     pub(crate) fn len(&self) -> u64 {
         self.len
     }
 
-    /// Whether a process holds the file, so that its tail may be in motion.
+    /// Whether a process has locked the file, so that its tail may be changing.
     pub(crate) fn is_live(&self) -> bool {
         self.lock_status == FlockStatus::Locked
     }
 
-    /// Bytes that were read from the file so far, beyond what a mapping brings by itself.
+    /// The number of bytes read from the file so far. Access through a mapping is not counted.
     pub(crate) fn bytes_read(&self) -> u64 {
         match &self.backend {
             Backend::Mapped(_) => 0,
@@ -197,9 +198,10 @@ impl Source {
         }
     }
 
-    /// What comes next: one window after the other, or a few bytes here and there.
+    /// Sets the expected access pattern, which determines how much is read ahead.
     pub(crate) fn set_pattern(&mut self, pattern: Pattern) {
-        // Said for each header that is hopped over; a system call only where something changes.
+        // This is called for each header in a scan, so make a system call only if the pattern
+        // changes.
         if self.pattern == pattern {
             return;
         }
@@ -213,9 +215,9 @@ impl Source {
         };
     }
 
-    /// The bytes from file position `at`: at least `len` of them, fewer only where the file ends.
-    /// Costs no read and no copy where they are at hand, and memory of about
-    /// `max(len, 1 MiB)` where they are not.
+    /// Returns at least `len` bytes from file position `at`, or fewer at the end of the file.
+    /// Buffered or mapped bytes cost no read or copy. Otherwise this needs about `max(len, 1 MiB)`
+    /// of memory.
     pub(crate) fn window(&mut self, at: u64, len: u64) -> Result<&[u8], Failure> {
         let at = at.min(self.len);
         let end = at.saturating_add(len).min(self.len);
@@ -239,8 +241,8 @@ impl Source {
         }
     }
 
-    /// Refuses what was read, if the file became shorter since it was opened: then zeros may have
-    /// been seen that never stood in it. Asked wherever a pass would speak of damage or of the end.
+    /// Fails if the file has shrunk since it was opened, because reads may then have returned zeros
+    /// that it never contained. Call this before reporting damage or the end of the data.
     pub(crate) fn check_not_truncated(&self) -> Result<(), Failure> {
         let metadata = self.file.metadata().map_err(Failure::io(&self.path, "stat"))?;
         let was_truncated = matches!(&self.backend, Backend::Mapped(map) if map.was_truncated());
@@ -250,7 +252,7 @@ impl Source {
         Ok(())
     }
 
-    /// Reads around the page cache from here on, where the file system lets us.
+    /// Switches to O_DIRECT for later reads, if the file system supports it.
     pub(crate) fn bypass_page_cache(&self) {
         let _ = enable_direct_io(&self.file, &self.path, false);
     }
@@ -267,8 +269,8 @@ impl Source {
         there.is_ok_and(|there| self.file.metadata().is_ok_and(|own| same(&there, &own)))
     }
 
-    /// Looks at the file again: its length now, and none of the bytes that were read before. One
-    /// that was cut under its mapping stays an error: zeros may have been taken for its bytes.
+    /// Updates the file's length and discards buffered bytes. Fails if the file was truncated while
+    /// mapped, because zeros may have been mistaken for its content.
     pub(crate) fn refresh(&mut self) -> Result<(), Failure> {
         let metadata = self.file.metadata().map_err(Failure::io(&self.path, "stat"))?;
         let len = metadata.len();
@@ -277,7 +279,7 @@ impl Source {
                 return Err(shrank_error(&self.file, &self.path, self.len));
             }
             Backend::Mapped(_) if len == self.len => {}
-            // It is in motion now: from here on it is read.
+            // The file is changing, so switch from the mapping to reads.
             Backend::Mapped(_) => {
                 self.bypass_page_cache();
                 self.backend = Backend::Read(BlockReader::new());
@@ -289,9 +291,9 @@ impl Source {
         Ok(())
     }
 
-    /// Whether what was read may be a write under way: somebody holds the file, or it has become
-    /// longer. Then a moment has passed, and the next window reads what stands there now. What is
-    /// damage still, after a second in all, is damage: no write is under way for longer.
+    /// Whether invalid data may be a write in progress, because the file is locked or has grown. If
+    /// so, sleeps briefly and refreshes, so that the next window has the current content. Returns
+    /// false after one second of waiting in total, as no write takes longer.
     pub(crate) fn wait_if_being_written(&mut self) -> Result<bool, Failure> {
         self.check_not_truncated()?;
         let has_grown = |metadata: &std::fs::Metadata| metadata.len() > self.len;
@@ -307,9 +309,9 @@ impl Source {
         Ok(true)
     }
 
-    /// What `look` finds. Where the file becomes shorter meanwhile, `look` is called again for what
-    /// is left of it: an engine that seals its segment takes the preallocated end off, and one that
-    /// opens its directory cuts a torn tail. The one rule for every command that reads.
+    /// Calls `read`, and calls it again if the file shrinks meanwhile. An engine truncates the
+    /// preallocated space when it seals a segment, and a torn tail during recovery. All commands
+    /// that read use this.
     pub(crate) fn retry_if_truncated<T>(
         &mut self,
         mut read: impl FnMut(&mut Source) -> Result<T, Failure>,
@@ -323,8 +325,8 @@ impl Source {
         read(self)
     }
 
-    /// The first position at or after `at` that may hold something other than zeros, as the file
-    /// system tells; the length where only a hole is left. `at` itself where it does not tell.
+    /// Returns the first position at or after `at` that is not in a hole, or the file's length if
+    /// only a hole remains. Returns `at` if the file system does not report holes.
     pub(crate) fn next_data(&self, at: u64) -> u64 {
         match rustix::fs::seek(&self.file, SeekFrom::Data(at)) {
             Ok(data) => data.clamp(at, self.len.max(at)),
@@ -349,9 +351,9 @@ impl Source {
     }
 }
 
-/// Reads of `file` go around the page cache from here on: an engine that writes with O_DIRECT
-/// leaves old pages there. Where the file system refuses that, the engine's own writes went through
-/// the page cache as well and a plain read is right, unless O_DIRECT was `asked` for.
+/// Enables O_DIRECT on `file`, because an engine that writes with O_DIRECT may leave stale pages in
+/// the cache. If the file system refuses, the engine's writes also went through the cache and a
+/// plain read is correct. A refusal is therefore an error only if `is_required`.
 fn enable_direct_io(file: &File, path: &Path, is_required: bool) -> Result<(), Failure> {
     match rustix::fs::fcntl_setfl(file, OFlags::DIRECT) {
         Ok(()) => Ok(()),
@@ -363,7 +365,7 @@ fn enable_direct_io(file: &File, path: &Path, is_required: bool) -> Result<(), F
     }
 }
 
-/// What to say of a file that is shorter than it was.
+/// Returns the error for a file that has become shorter than `was`.
 fn shrank_error(file: &File, path: &Path, old_len: u64) -> Failure {
     let new_len = file.metadata().map_or(0, |metadata| metadata.len());
     Failure::Shrank { path: path.to_path_buf(), old_len, new_len }

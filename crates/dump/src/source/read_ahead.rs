@@ -1,10 +1,8 @@
-//! Bytes of one file in order, read ahead of their use: several O_DIRECT reads in flight, by threads
-//! that do nothing else.
+//! Sequential read-ahead for one file. Dedicated threads keep several O_DIRECT reads in flight.
 //!
-//! One read at a time leaves a device idle between two of them, and reads through the page cache
-//! push out what a production server keeps there. Both are avoided here, and whoever asks for the
-//! bytes finds them in memory, one copy away. Where the file system has no O_DIRECT the same reads
-//! go through the cache.
+//! A single read at a time leaves the device idle between reads, and buffered reads evict a
+//! production server's data from the page cache. This module avoids both, at the cost of one copy.
+//! If the file system does not support O_DIRECT, the reads go through the cache.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -15,29 +13,29 @@ use std::thread::{self, JoinHandle};
 
 use rustix::fs::{Mode, OFlags};
 
-/// Bytes of one read. Larger ones gain nothing, and smaller ones cost more calls.
+/// The size of one read. Larger reads are no faster, and smaller ones need more system calls.
 pub(crate) const CHUNK_BYTES: u64 = 1 << 20;
-/// Reads in flight.
+/// The number of reader threads, each with one read in flight.
 const THREADS: usize = 4;
-/// Chunks in memory, those in flight included: so much memory a file takes, in MiB.
+/// The maximum number of chunks in memory per file, including chunks being read.
 const CHUNKS_AHEAD: u64 = 8;
-/// A thread only reads into memory that is there.
+/// A small stack is enough, because the threads only read into heap buffers.
 const STACK_BYTES: usize = 64 << 10;
-/// What O_DIRECT asks of positions, lengths and memory.
+/// The alignment that O_DIRECT requires of positions, lengths and buffers.
 const BLOCK: usize = 4096;
 
-/// A stream of chunks from one position on.
+/// A sequential reader of a file that prefetches chunks in background threads.
 #[derive(Debug)]
 pub(crate) struct ReadAhead {
     shared: Arc<Shared>,
     threads: Vec<JoinHandle<()>>,
-    /// The chunk that is being used.
+    /// The chunk that is being consumed.
     current: Option<Chunk>,
-    /// Where the next byte comes from.
+    /// The file position of the next byte to return.
     position: u64,
 }
 
-/// One chunk: what a read brought, from `start` on.
+/// The data of one read, beginning at file position `start`.
 #[derive(Debug)]
 struct Chunk {
     start: u64,
@@ -45,7 +43,7 @@ struct Chunk {
     buffer: ChunkBuffer,
 }
 
-/// Memory that begins at a multiple of `BLOCK`.
+/// A buffer that is aligned to `BLOCK`.
 #[derive(Debug)]
 struct ChunkBuffer {
     bytes: Vec<u8>,
@@ -58,15 +56,15 @@ struct Shared {
     buffered_file: File,
     len: u64,
     state: Mutex<State>,
-    /// Something was read, or there is room to read on.
+    /// Signalled when a chunk has been read or consumed, and on shutdown.
     changed: Condvar,
 }
 
 #[derive(Debug)]
 struct State {
-    /// Position of the next chunk that nobody reads yet.
+    /// The position of the next chunk that no thread has started to read.
     next: u64,
-    /// Chunks from here on have not been taken.
+    /// The position of the chunk that the consumer requested last. It limits the read-ahead.
     consumer_position: u64,
     ready: BTreeMap<u64, io::Result<Chunk>>,
     free: Vec<ChunkBuffer>,
@@ -85,7 +83,7 @@ impl ChunkBuffer {
     }
 }
 
-/// Another description of the same file, with O_DIRECT; `None` where there is no such thing.
+/// Opens the same file again with O_DIRECT. Returns `None` if that is not possible.
 fn reopen_direct(file: &File) -> Option<File> {
     use std::os::fd::AsRawFd;
     let path = format!("/proc/self/fd/{}", file.as_raw_fd());
@@ -94,7 +92,7 @@ fn reopen_direct(file: &File) -> Option<File> {
 }
 
 impl ReadAhead {
-    /// A stream over the first `len` bytes of `file`, beginning at `position`.
+    /// Starts reading ahead in the first `len` bytes of `file`, beginning at `position`.
     pub(crate) fn new(file: &File, len: u64, position: u64) -> io::Result<ReadAhead> {
         let next = position / CHUNK_BYTES * CHUNK_BYTES;
         let state = State {
@@ -121,12 +119,13 @@ impl ReadAhead {
         Ok(ReadAhead { shared, threads, current: None, position })
     }
 
-    /// Where the next byte comes from.
+    /// The file position of the next byte to return.
     pub(crate) fn position(&self) -> u64 {
         self.position
     }
 
-    /// The next bytes, as many as are at hand and fit; waits for the first. 0 only at the end.
+    /// Copies the next bytes from one chunk, and waits for that chunk if necessary. Returns 0 only
+    /// at the end of the file.
     pub(crate) fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         let holds = |chunk: &Chunk, at: u64| at < chunk.start + CHUNK_BYTES;
         if self.current.as_ref().is_none_or(|chunk| !holds(chunk, self.position)) {
@@ -148,7 +147,7 @@ impl Drop for ReadAhead {
         self.shared.lock().is_stopped = true;
         self.shared.changed.notify_all();
         for thread in self.threads.drain(..) {
-            // It has no panics of its own to tell.
+            // The reader threads do not panic, so there is no result to report.
             let _ = thread.join();
         }
     }
@@ -159,7 +158,8 @@ impl Shared {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The chunk at `start`, once it was read; gives `before` back to the readers.
+    /// Waits for the chunk at `start` and returns it. The buffer of the previous chunk, `before`,
+    /// is recycled.
     fn take_chunk(&self, before: Option<Chunk>, start: u64) -> io::Result<Option<Chunk>> {
         let mut state = self.lock();
         state.free.extend(before.map(|chunk| chunk.buffer));
@@ -176,7 +176,7 @@ impl Shared {
         }
     }
 
-    /// One thread's work: the next chunk, as long as there is room for it.
+    /// The loop of a reader thread: reads the next chunk whenever the read-ahead limit allows it.
     fn run_reader(&self) {
         let mut state = self.lock();
         loop {
@@ -198,12 +198,13 @@ impl Shared {
         }
     }
 
-    /// Reads the chunk at `start`: fewer bytes only where the file ends.
+    /// Reads the chunk at `start`. It is short only at the end of the file.
     fn read(&self, mut buffer: ChunkBuffer, start: u64) -> io::Result<Chunk> {
         let want = CHUNK_BYTES.min(self.len - start) as usize;
         let mut len = 0;
         while len < want {
-            // A direct read that came short ends inside a block: what follows is no block's start.
+            // After a short direct read the position is unaligned, so continue with a buffered
+            // read.
             let file = self
                 .direct_file
                 .as_ref()
@@ -213,7 +214,7 @@ impl Shared {
                 Ok(0) => break,
                 Ok(n) => len += n,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                // A file system may open for O_DIRECT and refuse to read so.
+                // A file system may accept O_DIRECT at open but reject the read.
                 Err(error) if error.kind() == io::ErrorKind::InvalidInput && len % BLOCK == 0 => {
                     match self
                         .buffered_file
@@ -226,7 +227,7 @@ impl Shared {
                 Err(error) => return Err(error),
             }
         }
-        // Bytes that came to the file after it was opened are not looked at.
+        // Ignore bytes that were appended after the file was opened.
         Ok(Chunk { start, len: len.min(want), buffer })
     }
 }

@@ -1,4 +1,4 @@
-//! The part of a file that was read last, in whole blocks, so that O_DIRECT takes them as well.
+//! A buffered reader that reads whole aligned blocks, so that it also works with O_DIRECT.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -8,18 +8,18 @@ use corelog_io::{AlignedBuf, BLOCK, align_down, align_up};
 
 use crate::failure::Failure;
 
-/// A window of the file: blocks that were read, from `start` on.
+/// A buffer with the most recently read blocks of a file.
 pub(super) struct BlockReader {
     buffer: AlignedBuf,
-    /// File position of the first byte of `buffer`: a multiple of the block.
+    /// The file position of the first byte of `buffer`, a multiple of the block size.
     start: u64,
-    /// Bytes of `buffer` that hold the file's.
+    /// The number of valid bytes in `buffer`.
     filled: usize,
-    /// Bytes that were read, all together.
+    /// The total number of bytes read from the file.
     pub(super) bytes_read: u64,
 }
 
-/// What one window is made of: the file, what it is called, and how long it is.
+/// The file to read from, with its path and length.
 pub(super) struct FileRef<'a> {
     pub(super) file: &'a File,
     pub(super) path: &'a Path,
@@ -27,7 +27,7 @@ pub(super) struct FileRef<'a> {
 }
 
 impl BlockReader {
-    /// A window of nothing.
+    /// Creates a reader with an empty buffer.
     pub(super) fn new() -> BlockReader {
         BlockReader { buffer: AlignedBuf::new(BLOCK), start: 0, filled: 0, bytes_read: 0 }
     }
@@ -40,8 +40,8 @@ impl BlockReader {
         }
     }
 
-    /// The bytes from `at` on: up to `end` at least, up to `ahead` when they have to be read
-    /// (`at <= end <= ahead <= of.len`).
+    /// Returns the bytes from `at` up to at least `end`. If they are not buffered, reads up to
+    /// `ahead`. Requires `at <= end <= ahead <= input.len`.
     pub(super) fn window(
         &mut self,
         input: &FileRef<'_>,
@@ -57,11 +57,12 @@ impl BlockReader {
         Ok(&self.buffer.as_ref()[from.min(to)..to])
     }
 
-    /// Brings the blocks of `at..ahead` in. What is there of them already is moved, not read again.
+    /// Loads the blocks that cover `at..ahead`. Blocks that are already buffered are moved, not
+    /// read again.
     fn fill(&mut self, input: &FileRef<'_>, at: u64, ahead: u64) -> Result<(), Failure> {
         let start = align_down(at);
         let bytes = ((align_up(ahead) - start) as usize).max(BLOCK);
-        // Whole blocks of what we have, from `start` on.
+        // Keep the complete buffered blocks from `start` on.
         let whole = self.start + (self.filled - self.filled % BLOCK) as u64;
         let kept = match start >= self.start && start < whole {
             true => (start - self.start) as usize..(whole - self.start) as usize,
@@ -83,7 +84,7 @@ impl BlockReader {
                     self.filled += n;
                     self.bytes_read += n as u64;
                     let new_len = position + n as u64;
-                    // Only the end of a file ends a read inside a block.
+                    // A read may end inside a block only at the end of the file.
                     if new_len >= input.len {
                         break;
                     }

@@ -10,10 +10,10 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use libc::{c_int, c_void, siginfo_t};
 
-/// Mappings that can be guarded at a time; one that finds no place is not made.
+/// The maximum number of guarded mappings. If no slot is free, the file is not mapped.
 const SLOTS: usize = 256;
 
-/// A mapping that the handler knows. A place is free while `start` is zero.
+/// The address range of a mapping, for the signal handler. A slot is free while `start` is zero.
 struct GuardSlot {
     start: AtomicUsize,
     end: AtomicUsize,
@@ -30,32 +30,32 @@ static TABLE: [GuardSlot; SLOTS] = [const {
 
 static PAGE_BYTES: AtomicUsize = AtomicUsize::new(4096);
 
-/// Keeps SIGBUS in one range of memory from ending the process: a touch of a page that the file
-/// behind it has lost finds zeros, and [`Guard::was_cut`] says so from then on.
+/// Prevents SIGBUS in one address range from killing the process. An access to a page that was
+/// truncated from the file reads zeros, and [`SigbusGuard::was_truncated`] is true from then on.
 ///
 /// # Safety contract
 ///
-/// The range is a private, read-only mapping that is owned by whoever owns the guard, and the
-/// guard is dropped before it is unmapped: so the handler only ever replaces pages of a mapping
-/// that is still there. It replaces all of it from the page that was missing, by one system call.
-/// The handler takes no lock and allocates nothing; what it reads are atomics.
+/// The range must be a private, read-only mapping with the same owner as the guard, and the guard
+/// must be dropped before the range is unmapped. The handler therefore only replaces pages of a
+/// live mapping. It replaces everything from the missing page to the end of the range in one system
+/// call. It takes no lock, allocates nothing and reads only atomics.
 #[derive(Debug)]
 pub(crate) struct SigbusGuard {
     slot: usize,
 }
 
 impl SigbusGuard {
-    /// Guards `start..end`, or nothing where too many are guarded already.
+    /// Guards `start..end`. Returns `None` if all slots are in use.
     pub(crate) fn register(start: usize, end: usize) -> Option<SigbusGuard> {
         static INSTALLED: Once = Once::new();
         INSTALLED.call_once(|| {
-            // SAFETY: asks for a constant of the system.
+            // SAFETY: `sysconf` only queries a system constant.
             let page_bytes = unsafe { libc::sysconf(libc::_SC_PAGESIZE) };
             PAGE_BYTES.store(usize::try_from(page_bytes).unwrap_or(4096), Ordering::Relaxed);
             install_handler(libc::SIGBUS, on_bus_error as *const () as usize, libc::SA_SIGINFO);
         });
         let slot = TABLE.iter().position(|slot| {
-            // Taken with an empty range, which the handler finds nothing in.
+            // Claim the slot with an empty range, which matches no address in the handler.
             slot.start.compare_exchange(0, usize::MAX, Ordering::AcqRel, Ordering::Relaxed).is_ok()
         })?;
         TABLE[slot].was_truncated.store(false, Ordering::Relaxed);
@@ -64,7 +64,7 @@ impl SigbusGuard {
         Some(SigbusGuard { slot })
     }
 
-    /// Whether a touch met a page that is not there any more.
+    /// Whether an access hit a page that was truncated from the file.
     pub(crate) fn was_truncated(&self) -> bool {
         TABLE[self.slot].was_truncated.load(Ordering::Acquire)
     }
@@ -77,7 +77,8 @@ impl Drop for SigbusGuard {
     }
 }
 
-/// SIGBUS: zeros in the place of what is missing, if it is ours; else what would happen without us.
+/// The SIGBUS handler. Maps zeros over the missing pages of a guarded range. For any other address,
+/// it restores the default action.
 extern "C" fn on_bus_error(signal: c_int, info: *mut siginfo_t, _context: *mut c_void) {
     // SAFETY: the kernel passes a valid siginfo to a handler installed with SA_SIGINFO.
     let address = unsafe { (*info).si_addr() }.addr();
@@ -89,8 +90,8 @@ extern "C" fn on_bus_error(signal: c_int, info: *mut siginfo_t, _context: *mut c
         if is_one_range && start <= address && address < end {
             let page = address & !(PAGE_BYTES.load(Ordering::Relaxed) - 1);
             let flags = libc::MAP_PRIVATE | libc::MAP_ANONYMOUS | libc::MAP_FIXED;
-            // SAFETY: the range is part of a mapping that its owner keeps while it is in the table
-            // (see `Guard`), is read by nobody but the owner, and stays readable memory.
+            // SAFETY: the range is part of a mapping that stays alive while it is in the table (see
+            // `SigbusGuard`). Only its owner reads it, and it remains readable.
             let zeros = unsafe {
                 let page = ptr::without_provenance_mut(page);
                 libc::mmap(page, end - page.addr(), libc::PROT_READ, flags, -1, 0)
@@ -101,19 +102,19 @@ extern "C" fn on_bus_error(signal: c_int, info: *mut siginfo_t, _context: *mut c
             }
         }
     }
-    // The instruction is run again on return and ends the process as the system does.
+    // On return the faulting instruction runs again, and the default action kills the process.
     install_handler(signal, libc::SIG_DFL, 0);
 }
 
-/// Installs `handler`, [`on_bus_error`] or SIG_DFL.
+/// Installs `handler`, which is [`on_bus_error`] or SIG_DFL.
 fn install_handler(signal: c_int, handler: usize, flags: c_int) {
-    // SAFETY: all zeros is a valid sigaction; the handler does only what a handler may.
+    // SAFETY: all zeros is a valid sigaction, and the handler is async-signal-safe.
     unsafe {
         let mut action: libc::sigaction = std::mem::zeroed();
         action.sa_sigaction = handler;
         action.sa_flags = flags;
         libc::sigemptyset(&raw mut action.sa_mask);
-        // Fails only for numbers that are no signals.
+        // This fails only for an invalid signal number.
         libc::sigaction(signal, &raw const action, ptr::null_mut());
     }
 }

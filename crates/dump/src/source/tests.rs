@@ -1,4 +1,4 @@
-//! Windows of both kinds, links, holes, and files that become shorter.
+//! Tests of `Source`: mapped and buffered windows, links, holes, and files that shrink.
 
 use std::io::Write;
 
@@ -22,7 +22,8 @@ fn mapped_and_buffered_windows_return_the_same_bytes() {
         let mut source = Source::open(&file.0, SymlinkPolicy::Refuse, access).expect("opened");
         source.set_pattern(pattern);
         assert_eq!(source.len(), bytes.len() as u64);
-        // Forwards by little, forwards over the step, backwards, longer than a step, the end.
+        // A small step forwards, across the read-ahead limit, longer than the read-ahead,
+        // backwards, and at the end.
         for (at, len) in [
             (0, 256),
             (100, 256),
@@ -52,7 +53,7 @@ fn a_file_that_shrinks_is_an_error_when_read() {
     assert!(matches!(error, Failure::Shrank { old_len: 5000, new_len: 100, .. }), "{error}");
 }
 
-/// Without the handler the touch beyond the cut would end this process with SIGBUS.
+/// Without the signal handler, the access beyond the new end would kill this process with SIGBUS.
 #[test]
 fn truncating_a_mapped_file_is_an_error_instead_of_sigbus() {
     let file = TemporaryFile::create("cut", &vec![7; 1 << 20]);
@@ -109,7 +110,7 @@ fn a_read_of_a_truncated_file_is_retried_a_limited_number_of_times() {
         });
         assert!(done.is_err() && attempts == 1, "only for what was cut");
     }
-    // What was read as zeros under a mapping is not made good by a second look.
+    // Once a mapping has returned zeros for truncated pages, a retry does not clear the error.
     File::create(&file.0).and_then(|mut f| f.write_all(&vec![7; 1 << 20])).expect("written");
     let mut source = Source::open(&file.0, SymlinkPolicy::Refuse, MAPPED).expect("opened");
     let done = source.retry_if_truncated(|source| {
@@ -146,7 +147,7 @@ fn next_data_skips_a_trailing_hole() {
     File::options().write(true).open(&file.0).and_then(|f| f.set_len(len)).expect("sparse");
     let source = Source::open(&file.0, SymlinkPolicy::Refuse, MAPPED).expect("opened");
     assert_eq!(source.next_data(0), 0);
-    // A file system without SEEK_DATA says that there may be data: allowed, only slower.
+    // A file system without SEEK_DATA reports data everywhere, which is correct but slower.
     let next = source.next_data(1 << 20);
     assert!(next == len || next == 1 << 20, "{next}");
 }

@@ -1,5 +1,5 @@
-//! Windows of a file that is read from its start to its end: what was read last is kept, what comes
-//! next is read ahead, and what the device does not give back is stepped over.
+//! A reader for one pass over a whole file. It buffers the latest data, reads ahead, and skips
+//! blocks that the device cannot read.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -11,37 +11,41 @@ use super::read_ahead::ReadAhead;
 use super::reader::FileRef;
 use crate::failure::Failure;
 
-/// A pass over a shorter file starts no threads.
+/// Files shorter than this are read without read-ahead threads.
 const READ_AHEAD_FILE_BYTES_MIN: u64 = 8 << 20;
-/// After a jump so many bytes in order bring the threads back: a search behind damage jumps often.
+/// After a seek, read-ahead restarts once this many bytes have been read in order. A search after
+/// damage seeks often.
 const SEQUENTIAL_BYTES_MIN: u64 = 4 << 20;
-/// Where one block cannot be read its neighbours still may.
+/// The unit in which a range is retried after a read error, because the neighbouring blocks may be
+/// readable.
 const BLOCK: u64 = 4096;
-/// Stands in the place of bytes that could not be read. As a number it is no length of a batch.
+/// The byte that replaces unreadable data. Repeated, it never forms a valid batch length.
 const UNREADABLE_FILL: u8 = 0xFF;
-/// Blocks that could not be read and are told apart: 256 MiB of them. Of more only that there are.
+/// The maximum number of unreadable blocks that are recorded (256 MiB). Further ones are skipped
+/// without being listed.
 const UNREADABLE_BLOCKS_MAX: usize = 65_536;
 
-/// The part of a file that was read last.
+/// A buffer with the most recently read part of a file, and the state of its read-ahead.
 #[derive(Debug)]
 pub(super) struct WholeFileReader {
     /// File position of the first byte of `buffer`.
     start: u64,
     buffer: Vec<u8>,
-    /// So many bytes of `buffer` count.
+    /// The number of valid bytes in `buffer`.
     filled: usize,
-    /// Bytes that were read, all together.
+    /// The total number of bytes read from the file.
     bytes_read: u64,
-    /// `None`: nobody wants to read ahead.
+    /// `None` if the file is too short for read-ahead, and `Some(None)` while the threads are not
+    /// running.
     read_ahead: Option<Option<ReadAhead>>,
-    /// Bytes read in order since the last jump.
+    /// The number of bytes read in order since the last seek.
     sequential_bytes: u64,
     /// Numbers of blocks that could not be read.
     unreadable_blocks: BTreeSet<u64>,
 }
 
 impl WholeFileReader {
-    /// A window of nothing, of a file of `len` bytes.
+    /// Creates a reader with an empty buffer for a file of `len` bytes.
     pub(super) fn new(len: u64) -> WholeFileReader {
         let read_ahead = (len >= READ_AHEAD_FILE_BYTES_MIN).then_some(None);
         let (buffer, unreadable_blocks) = (Vec::new(), BTreeSet::new());
@@ -56,7 +60,7 @@ impl WholeFileReader {
         }
     }
 
-    /// Forgets what was read, of a file that is `len` bytes long now.
+    /// Discards the buffered data. `len` is the file's current length.
     pub(super) fn reset(&mut self, len: u64) {
         self.filled = 0;
         self.read_ahead = (len >= READ_AHEAD_FILE_BYTES_MIN).then_some(None);
@@ -66,7 +70,7 @@ impl WholeFileReader {
         self.bytes_read
     }
 
-    /// Blocks that could not be read, neighbours as one range.
+    /// Returns the byte ranges that could not be read, with adjacent blocks merged.
     pub(super) fn unreadable(&self) -> Vec<Range<u64>> {
         let mut ranges: Vec<Range<u64>> = Vec::new();
         for block in &self.unreadable_blocks {
@@ -79,7 +83,8 @@ impl WholeFileReader {
         ranges
     }
 
-    /// The bytes from `at`, up to `end` at least; where something must be read, up to `ahead`.
+    /// Returns the bytes from `at` up to at least `end`. If they are not buffered, reads up to
+    /// `ahead`.
     pub(super) fn window(
         &mut self,
         input: &FileRef<'_>,
@@ -97,7 +102,7 @@ impl WholeFileReader {
     fn fill(&mut self, input: &FileRef<'_>, at: u64, end: u64) -> Result<(), Failure> {
         let have = self.start + self.filled as u64;
         if at >= self.start && at < have {
-            // The rest of what we have comes to the front; only what is new is read.
+            // Move the buffered bytes from `at` on to the front, so that only new bytes are read.
             let used = (at - self.start) as usize;
             self.buffer.copy_within(used..self.filled, 0);
             self.filled -= used;
@@ -129,7 +134,7 @@ impl WholeFileReader {
         Ok(())
     }
 
-    /// Some bytes from `position` into the free part of the buffer, up to `want` bytes of it in all.
+    /// Reads from `position` into the free part of the buffer, filling it to at most `want` bytes.
     fn read_some(
         &mut self,
         input: &FileRef<'_>,
@@ -138,13 +143,13 @@ impl WholeFileReader {
     ) -> Result<usize, Failure> {
         if let Some(ahead) = &mut self.read_ahead {
             if ahead.is_none() && self.sequential_bytes >= SEQUENTIAL_BYTES_MIN {
-                // Without threads it is read all the same, only slower.
+                // If the threads cannot be started, fall back to slower synchronous reads.
                 *ahead = ReadAhead::new(input.file, input.len, position).ok();
             }
             if let Some(stream) = ahead.as_mut().filter(|stream| stream.position() == position) {
                 match stream.read(&mut self.buffer[self.filled..want]) {
                     Ok(n) => return Ok(n),
-                    // What cannot be read is looked at more closely, without the threads.
+                    // Stop the read-ahead and retry synchronously, to find the unreadable blocks.
                     Err(_) => (*ahead, self.sequential_bytes) = (None, 0),
                 }
             }
@@ -160,8 +165,8 @@ impl WholeFileReader {
         }
     }
 
-    /// One block of a range of which some cannot be read; where it is this one, it is noted, and
-    /// stood in for.
+    /// Reads one block of a range whose read failed. If this block is unreadable, records it and
+    /// fills it with `UNREADABLE_FILL`.
     fn read_block_or_fill(&mut self, file: &File, position: u64, want: usize) -> usize {
         let to_next = (BLOCK - position % BLOCK) as usize;
         let len = to_next.min(want - self.filled);
@@ -179,7 +184,8 @@ impl WholeFileReader {
     }
 }
 
-/// An error about these bytes, not about the way to them.
+/// Whether the error means that this data is unreadable, as opposed to a problem with accessing the
+/// file.
 fn is_unreadable(error: &io::Error) -> bool {
     use rustix::io::Errno;
     let unreadable = [Errno::IO, Errno::NODATA, Errno::ILSEQ, Errno::BADMSG, Errno::REMOTEIO];
@@ -191,7 +197,7 @@ mod tests {
     use super::*;
     use std::path::Path;
 
-    /// The kernel answers EIO to reads of addresses that nobody has mapped, such as the first.
+    /// Reading an unmapped address, such as 0, from /proc/self/mem fails with EIO.
     #[test]
     fn unreadable_data_is_skipped_block_by_block() {
         let path = Path::new("/proc/self/mem");
@@ -204,7 +210,7 @@ mod tests {
                 && window.iter().all(|byte| *byte == UNREADABLE_FILL)
         );
         assert_eq!(whole.unreadable(), [Range { start: 0, end: 3 * BLOCK }]);
-        // Looked at again it is no more than it was.
+        // Reading the same blocks again adds no range.
         whole.reset(input.len);
         whole.window(&input, 0, 100, 100).expect("stepped over");
         assert_eq!(whole.unreadable().len(), 1);

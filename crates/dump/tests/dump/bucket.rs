@@ -19,7 +19,7 @@ pub(crate) fn unpack_tiered_fixture() -> (Scratch, PathBuf) {
     (scratch, bucket)
 }
 
-/// The report on the first partition.
+/// Runs `bucket --json` and returns the report on the first partition.
 fn first_partition_report(bucket: &Path, flags: &[&str], code: i32) -> Value {
     let report =
         dump(with_path(&[&["bucket", "--json"], flags].concat(), bucket)).expect_exit(code).json();

@@ -1,7 +1,7 @@
-//! Segments damaged in every way we know of: the verdict, what is still counted, and where.
+//! Checks the verdict, the counts and the fault positions for every known kind of segment damage.
 //!
-//! The rule: damage with readable batches behind it is corruption; damage with none is a torn
-//! tail; zeros up to the end are no damage. What a manifest adds is in `mark.rs`.
+//! Damage with readable batches after it is corruption. Damage with none after it is a torn tail.
+//! Trailing zeros are not damage. `mark.rs` tests the effect of a manifest.
 
 use std::ops::Range;
 
@@ -48,7 +48,7 @@ fn zeroed(bytes: &[u8], hole: Range<usize>) -> Vec<u8> {
 
 #[test]
 fn a_bit_flip_in_the_middle_of_the_recorded_segment_is_corruption() {
-    // Batch 3 of 20 stands at 462,659; its offset is 1021. The flip is in a payload.
+    // Batch 3 of 20 is at position 462,659 and has offset 1021. The flipped bit is in a payload.
     let report = verify_bytes(&flipped(&recorded_log(), 462_659 + 256 + 48 + 20));
     assert_verdict(&report, "corrupt", 19, Some(462_659));
     assert_eq!(report["messages"], 1548 - 11);
@@ -81,7 +81,8 @@ fn damage_in_the_last_batch_is_a_torn_tail() {
 
 #[test]
 fn truncation_anywhere_inside_the_last_batch_is_a_torn_tail() {
-    // Partition 0's header begins with zeros: the first of them alone are no torn batch.
+    // Use partition 5: a header of partition 0 begins with zeros, so its first bytes would look
+    // like a clean end.
     let segment = Segment::new(5, 0, &[2, 1, 3]);
     let last = segment.batches[2].clone();
     for len in [1, 255, 256, 300, 303, last.len() - 1] {
@@ -120,7 +121,7 @@ fn a_sparse_tebibyte_is_verified_without_reading_the_hole() {
     let report = verify_one(&path, 0);
     assert_verdict(&report, "clean", 2, None);
     assert_eq!(report["zero_tail"], (1_u64 << 40) - segment.bytes.len() as u64);
-    // With rubbish in front of the hole, the search behind the damage does not read it either.
+    // With garbage before the hole, the search after the damage does not read the hole either.
     std::os::unix::fs::FileExt::write_all_at(&file, &[7; 5000], segment.bytes.len() as u64)
         .expect("written");
     let report = verify_one(&path, 1);
@@ -161,12 +162,12 @@ fn a_zeroed_range_loses_only_the_batches_that_it_overlaps() {
         let first = if lost.start == 0 { lost.end * 4 } else { 0 };
         assert_eq!(report["first_offset"], first);
     }
-    // The same up to the end of the file is not damage: nobody can tell it from a shorter log.
+    // Zeros up to the end of the file are not damage, because they look the same as a shorter log.
     let report = verify_bytes(&zeroed(&segment.bytes, at(4, 0)..segment.bytes.len()));
     assert_verdict(&report, "clean", 4, None);
 }
 
-/// Every byte of a header in the middle counts: wrong, it hides its own batch and no other.
+/// Covers each byte of the batch header and of the first frame header.
 #[test]
 fn a_flip_in_any_header_byte_loses_only_that_batch() {
     let scratch = Scratch::new();
@@ -181,13 +182,12 @@ fn a_flip_in_any_header_byte_loses_only_that_batch() {
     }
 }
 
-/// A page or a sector of the last write that never arrived is a torn tail in every case
-/// (etcd 6515).
+/// Simulates sectors of the last write that never reached the disk (etcd issue 6515).
 #[test]
 fn losing_any_sectors_of_the_last_batch_is_a_torn_tail() {
     let segment = Segment::new(0, 0, &[3, 8]);
     let last = segment.batches[1].clone();
-    // Whole sectors that hold a part of the last batch and nothing of the one before.
+    // The sectors that hold part of the last batch and nothing of the previous batch.
     let sectors: Vec<Range<usize>> = (last.start.next_multiple_of(512)..last.end)
         .step_by(512)
         .map(|start| start..(start + 512).min(last.end))
@@ -206,7 +206,7 @@ fn losing_any_sectors_of_the_last_batch_is_a_torn_tail() {
     }
 }
 
-/// The search reads a mebibyte at a time: a header may lie across two of its windows.
+/// The search reads one mebibyte at a time, so a header may span two of its windows.
 #[test]
 fn a_batch_is_found_after_garbage_longer_than_a_search_window() {
     let segment = Segment::new(0, 0, &[2, 2, 2]);
@@ -227,12 +227,12 @@ fn two_separate_damaged_batches_are_two_faults() {
     assert_verdict(&report, "corrupt", 4, Some(segment.batches[1].start));
     assert_eq!(report["faults"][1]["position"], segment.batches[4].start);
     assert_eq!(report["faults"][1]["offset"], 8);
-    // Neighbours are one unreadable place.
+    // Adjacent damaged batches count as one fault.
     let bytes = flipped(&bytes, segment.batches[2].start + 320);
     let report = verify_bytes(&bytes);
     assert_verdict(&report, "corrupt", 3, Some(segment.batches[1].start));
     assert_eq!(report["faults"].as_array().expect("a list").len(), 2);
-    // Corruption in the middle and a torn tail: the worse word stands.
+    // With both corruption and a torn tail, the more severe verdict is reported.
     let report = verify_bytes(&bytes[..bytes.len() - 1]);
     assert_verdict(&report, "corrupt", 2, Some(segment.batches[1].start));
 }
@@ -275,7 +275,8 @@ fn a_file_name_that_contradicts_the_first_offset_is_corruption() {
     }
 }
 
-/// A mirror's payloads hold whole batches. Behind damage they are not what is looked for.
+/// In a log that mirrors another, payloads hold whole batches. The search after damage must skip
+/// them.
 #[test]
 fn batches_inside_a_damaged_payload_are_not_counted() {
     let mut segment = Segment::new(0, 0, &[1]);
@@ -288,9 +289,9 @@ fn batches_inside_a_damaged_payload_are_not_counted() {
     assert_eq!((&report["messages"], &report["last_offset"]), (&json!(2), &json!(2)));
 }
 
-/// A mirror's log: one of its batches carries whole batches of the same partition, one a message, with
-/// the very offsets that its own messages have. Whatever is damaged of it, what is read behind is
-/// the log's and nothing that a message carries.
+/// Each message of one batch contains a whole batch of the same partition, with the same offset as
+/// the message. Whichever part of the outer batch is damaged, reading must resume at a real batch
+/// of the log.
 #[test]
 fn embedded_batches_are_never_mistaken_for_log_batches() {
     let time = 1_700_000_000_000_500;
@@ -326,7 +327,7 @@ fn embedded_batches_are_never_mistaken_for_log_batches() {
         let resumes = report["faults"][0]["resumes_at"].as_u64().map(|at| at as usize);
         assert_eq!(resumes, Some(rest[lost - 1].start), "{name}: {report}");
     }
-    // A tail that a crash tore, with zeros behind it that were allocated: still a torn tail.
+    // A tail that was torn by a crash and is followed by preallocated zeros is still a torn tail.
     for len in [300, 420, frame_len + 400, 2 * frame_len + 300, 3 * frame_len] {
         let mut bytes = segment.bytes[..frames + len].to_vec();
         bytes.resize(bytes.len() + 5000, 0);
@@ -335,14 +336,15 @@ fn embedded_batches_are_never_mistaken_for_log_batches() {
     }
 }
 
-/// The last batch of a mirror, torn where a crash may: anywhere, with zeros that were allocated behind
-/// it or not, or with a sector that never arrived. What its messages carry whole, up to the tear, is
-/// no batch of this log, whatever offset it has.
+/// The last batch has whole batches in its payloads. It is torn as by a crash: truncated anywhere,
+/// with or without preallocated zeros after it, or missing a sector. The embedded batches must not
+/// count, whatever their offsets.
 #[test]
 fn a_torn_message_that_embeds_a_whole_batch_is_still_a_torn_tail() {
     let scratch = Scratch::new();
     let time = 1_700_000_000_000_500;
-    // The offsets that come next in this log, others, and those that lost ones might have.
+    // The embedded batch has the log's next offset, one that could follow lost batches, or an
+    // unrelated one.
     for embedded in [2, 3, 4, 900] {
         let inner = batch(0, embedded, time, &[vec![9; 90]]);
         let follows = batch(0, embedded + 1, time + 1, &[vec![8; 70]]);
@@ -375,8 +377,8 @@ fn a_torn_message_that_embeds_a_whole_batch_is_still_a_torn_tail() {
     }
 }
 
-/// Damage that a search behind it must not mistake for what a payload carries: batches that stand
-/// twice, elsewhere, or not in their place. All that can be read is.
+/// Inserted, duplicated or missing bytes shift the later batches. The search after damage must not
+/// mistake those batches for payload content.
 #[test]
 fn batches_shifted_by_inserted_or_missing_bytes_are_still_read() {
     let segment = Segment::new(0, 0, &[2, 3, 2, 1, 2]);
@@ -390,7 +392,7 @@ fn batches_shifted_by_inserted_or_missing_bytes_are_still_read() {
         copy[..256].fill(0x77);
         copy
     };
-    // What stands there twice says which one it is, and is damaged behind that.
+    // A duplicate with a valid header and damage after the header.
     let torn_copy = flipped(&segment.bytes[second.clone()], 300);
     let put_and_damage_the_fourth =
         |bytes: &[u8]| flipped(&put(third.start, bytes), fourth.start + bytes.len() + 300);
@@ -405,7 +407,8 @@ fn batches_shifted_by_inserted_or_missing_bytes_are_still_read() {
         ("rubbish between", put(third.start, &[0xA5; 700]), 5, third.start),
         ("a second copy", put(third.start, &segment.bytes[second.clone()]), 5, third.start),
         ("a damaged second copy", put(third.start, &damaged_copy), 5, third.start),
-        // Its header says that it reaches over the next one, which reaches further.
+        // The damaged batch's stated length overlaps the next batch, which extends beyond that
+        // length.
         ("the end of one is missing", without(second.end - 40..second.end), 4, second.start),
         ("the middle is missing", without(second.end - 400..second.end - 300), 4, second.start),
         ("the end of one, and the header behind", without(second.end - 40..third.start + 9), 3, {
@@ -419,13 +422,15 @@ fn batches_shifted_by_inserted_or_missing_bytes_are_still_read() {
         ),
         ("a few bytes, and damage behind", put_and_damage_the_fourth(&[0xA5; 9]), 4, third.start),
         ("a torn copy, and damage behind", put_and_damage_the_fourth(&torn_copy), 4, third.start),
-        // What stands behind it does not follow it, but is due.
+        // The batch after the copy does not continue the copy, but has the expected offset.
         ("a torn copy of the first", put_and_damage_the_fourth(&torn_first), 4, third.start),
-        // The frames behind a header that says nothing lead to the batch itself, which is due.
+        // The frames after the unusable header lead to the original batch, which has the expected
+        // offset.
         ("a copy ahead, its header damaged", put_and_damage_the_fourth(&headless_copy), 4, {
             third.start
         }),
-        // What follows does not lead to the end: it may be a payload's, and is better than nothing.
+        // The later batches do not reach the end of the file, so they could be embedded. They are
+        // accepted for lack of a better candidate.
         ("rubbish between, and a torn end", put_and_tear_the_end(&[0xA5; 400]), 4, third.start),
     ] {
         eprintln!("{name}");
@@ -443,7 +448,7 @@ fn offsets_near_integer_limits_are_verified_correctly() {
         let report = verify_bytes_at_offset(first, &flipped(&segment.bytes, 300));
         assert_verdict(&report, "corrupt", 1, Some(0));
     }
-    // The last message's offset would be beyond u64: not a batch of any log.
+    // The last message's offset would overflow u64, so the batch is invalid.
     let past = batch(0, u64::MAX - 1, 5, &[vec![1], vec![2], vec![3]]);
     assert_eq!(verify_bytes_at_offset(u64::MAX - 1, &past)["batches"], 0);
 }
@@ -463,9 +468,9 @@ fn a_timestamp_that_goes_back_is_only_a_finding_without_a_manifest() {
     );
 }
 
-/// Bytes made to look like a header at every 256th place, each of a batch that spans nearly all of
-/// the file and fails only at its checksum: n candidates of n bytes. The search ends all the same,
-/// and says what it did not look at.
+/// The file has a fake header every 256 bytes. Each describes a long batch that fails only at its
+/// checksum, which would make the search quadratic. The search must give up and report the
+/// unchecked part.
 #[test]
 fn a_crafted_file_exhausts_the_search_budget() {
     const HEADERS: usize = 16_384;
@@ -473,14 +478,15 @@ fn a_crafted_file_exhausts_the_search_budget() {
     let mut bytes = vec![0_u8; len];
     let mut batch_length = 0;
     for i in (0..HEADERS).rev() {
-        // Its one frame: 48 bytes of the next header, then "user headers" as long as that batch.
+        // The batch's only frame is 48 bytes of the next header, followed by "user headers" as long
+        // as the next batch.
         batch_length = if i + 1 == HEADERS { 304 } else { 304 + batch_length };
         let at = i * 256;
         bytes[at + 8..at + 16].copy_from_slice(&(i as u64).to_le_bytes());
         bytes[at + 32..at + 40].copy_from_slice(&(batch_length as u64).to_le_bytes());
         bytes[at + 48] = 1;
     }
-    // The first says nothing, or all the others would be its own bytes.
+    // Invalidate the first header. Otherwise all the others would count as part of its batch.
     bytes[200] = 1;
     let report = verify_bytes(&bytes);
     assert_verdict(&report, "corrupt", 0, Some(0));

@@ -144,7 +144,7 @@ fn an_unused_partition_of_a_journaled_engine_needs_no_directory() {
     let engine = builder().open().unwrap();
     engine.client().catalog().create_topic("s", "idle", TopicConfig::default()).wait().unwrap();
     engine.close_blocking().unwrap();
-    // A startup records that the creation is complete.
+    // The next startup records that the topic's creation is complete.
     builder().open().unwrap().close_blocking().unwrap();
     assert!(!scratch.path().join("streams/0/topics/1/partitions/0").exists());
     verify(scratch.path(), 0);

@@ -1,4 +1,4 @@
-//! `decode`: every row of the vectors, and the contract of its lines and exit codes.
+//! Tests `decode` against all test vectors, and checks its output lines and exit codes.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -51,7 +51,7 @@ fn a_single_value_is_decoded_from_the_command_line() {
     let ran = dump(["decode", "identifier", "010401000000"]).expect_exit(0);
     assert_eq!(ran.out, "{\"kind\":\"numeric\",\"value\":1}\n");
     assert_eq!(dump(["decode", "user_headers", ""]).expect_exit(0).out, "[]\n");
-    // Refusals are on standard output, and exit code 1: of the decoder, and of what is no hex.
+    // Decoder errors and invalid hex are both reported on standard output, with exit code 1.
     for hex in ["0104010000", "01040100000000", "zz", "0"] {
         let ran = dump(["decode", "identifier", hex]).expect_exit(1);
         assert!(ran.json()["error"].is_string() && ran.err.is_empty(), "{ran:?}");
@@ -71,7 +71,7 @@ fn every_input_line_gets_a_reply_even_if_blank_or_invalid() {
             list => assert_eq!(*reply, list),
         }
     }
-    // No end of line at the end of the input, capitals, an end of line of two bytes.
+    // Covers upper-case digits, CRLF, and a missing final newline.
     let replies = decode("optional_partition", "01FFffFFff\r\n0100000000").json_lines();
     assert_eq!(replies, [json!({"partition_id": u32::MAX}), json!({"partition_id": 0})]);
     assert!(decode("name", "").out.is_empty());
@@ -87,7 +87,7 @@ fn each_line_is_decoded_before_the_next_is_sent() {
         .expect("the binary starts");
     let mut stdin = child.stdin.take().expect("a pipe");
     let replies = BufReader::new(child.stdout.take().expect("a pipe"));
-    // A reader of its own, so that an answer that does not come fails the test, not hangs it.
+    // Read in a separate thread, so that a missing reply fails the test instead of hanging it.
     let (sender, receiver) = std::sync::mpsc::channel();
     let reader = std::thread::spawn(move || {
         replies.lines().map_while(Result::ok).try_for_each(|line| sender.send(line))
@@ -120,7 +120,7 @@ fn non_finite_large_and_invalid_header_values_are_encoded_in_json() {
     header("inf", HeaderValue::Float64(f64::INFINITY), float64("Infinity".into()));
     header("-inf", HeaderValue::Float64(f64::NEG_INFINITY), float64("-Infinity".into()));
     header("nan32", HeaderValue::Float32(f32::NAN), json!({"kind": "float32", "value": "NaN"}));
-    // A float32 prints the value that it holds, which is not 0.1.
+    // A float32 is printed with its exact value, which is not 0.1.
     let tenth = json!({"kind": "float32", "value": 0.10000000149011612});
     header("tenth", HeaderValue::Float32(0.1), tenth);
     let u64_max = json!({"kind": "uint64", "value": u64::MAX});
@@ -142,7 +142,7 @@ fn non_finite_large_and_invalid_header_values_are_encoded_in_json() {
 #[test]
 fn a_non_string_header_key_in_a_batch_is_rejected() {
     let mut builder = BatchBuilder::new();
-    // Key kind 1 (raw), then a uint8: the structure is right, so admission takes it.
+    // A key of kind 1 (raw) and a uint8 value. The structure is valid, so the builder accepts it.
     let block = [1, 1, 0, 0, 0, b'k', 9, 1, 0, 0, 0, 7];
     builder.push(Message::new(b"payload").user_headers_block(&block)).expect("structure holds");
     let bytes = builder.finish().expect("a batch");

@@ -1,4 +1,5 @@
-//! `diff`: equal logs in any files, and the name of the first difference.
+//! `diff`: logs are equal however they are split into files, and the first difference is
+//! identified.
 
 use std::fs;
 use std::io::Read;
@@ -56,7 +57,7 @@ fn a_changed_byte_is_reported_with_its_position_and_field() {
     let scratch = Scratch::new();
     let good = recorded_log();
     let log = |bytes: &[u8]| scratch.file("00000000000000000000.log", bytes);
-    // In the second batch: its header, the header of its frame 0, its payload.
+    // Bytes of the second batch: in its header, in the header of frame 0, and in a payload.
     let positions =
         [(426 + 18, "base_timestamp", 1), (426 + 256 + 9, "id", 4), (9549, "payload", 20)];
     for (at, field, offset) in positions {
@@ -71,7 +72,7 @@ fn a_changed_byte_is_reported_with_its_position_and_field() {
         } else {
             assert_eq!(a["field"], field);
         }
-        // The other side does not verify there.
+        // The changed batch does not verify, so side B has no field name.
         assert!(
             b["field"].is_null()
                 && b["hex"].as_str().expect("hex")[..2] != a["hex"].as_str().expect("hex")[..2]
@@ -89,7 +90,7 @@ fn a_longer_log_differs_where_the_shorter_one_ends() {
     let document = expect_difference(&a, &b);
     assert_eq!((&document["a"]["ended"], &document["b"]["ended"]), (&false.into(), &true.into()));
     assert_eq!(document["a"]["offset"], 4);
-    // So, too, where zeros follow in place of more batches.
+    // The result is the same if the shorter log is padded with zeros.
     short.bytes.resize(200_000, 0);
     let c = short.write(&scratch, "c");
     assert_eq!(expect_difference(&c, &a)["b"]["offset"], 4);
@@ -143,7 +144,7 @@ fn logs_that_only_share_an_id_are_not_compared() {
         assert!(dump([Path::new("diff"), &a, &b]).expect_exit(1).out.contains(text));
     }
 
-    // Another broker's data, and a directory in the wrong place, are real differences.
+    // Another broker's data and a misplaced partition directory are real differences.
     let (other, _engine) = populated_engine(false);
     assert!(
         diff_shared(&[], other.path(), backup.path())
@@ -163,7 +164,7 @@ fn logs_that_only_share_an_id_are_not_compared() {
 
 pub(crate) const GAPPED_LOG_END: u64 = 179;
 
-/// Stores a manifest for [`sparse_log`].
+/// Stores a manifest for [`write_log_with_gaps`].
 pub(crate) fn store_manifest(dir: &Path, incarnation: u64, log_start: u64, first_offset: u64) {
     let mark = Mark { segment: GAPPED_LOG_END - 1, next_offset: GAPPED_LOG_END, ..Mark::default() };
     let local = Manifest { sequence: 1, incarnation, first_offset, adopted_end: 0, mark };
@@ -182,8 +183,8 @@ pub(crate) fn write_log_with_gaps(dir: &Path) {
     store_manifest(dir, 1, 0, 0);
 }
 
-/// Runs a command on a [`sparse_log`], and calls `meanwhile` while the command is blocked on its
-/// standard error in the middle of that log.
+/// Runs a command on a log from [`write_log_with_gaps`], and calls `meanwhile` while the command is
+/// blocked on its standard error in the middle of that log.
 pub(crate) fn run_paused_midway(words: &str, dir: &Path, meanwhile: impl FnOnce()) -> RunOutput {
     let (mut reader, writer) = std::io::pipe().unwrap();
     rustix::pipe::fcntl_setpipe_size(&writer, 4096).unwrap();

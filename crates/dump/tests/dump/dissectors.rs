@@ -1,4 +1,5 @@
-//! The Wireshark dissector and the ImHex pattern: made from the field tables and checked in as made.
+//! Checks that the committed Wireshark dissector and ImHex pattern match the field tables that they
+//! are generated from.
 
 #[path = "../../../format/examples/dissectors/hexpat.rs"]
 mod hexpat;
@@ -17,7 +18,8 @@ fn the_committed_dissectors_match_the_generator_output() {
     assert!(HEXPAT == hexpat::pattern(), "corelog.hexpat is not what they make: {make}");
 }
 
-/// Name, offset and size of each field of a struct of the pattern, by the widths of its types.
+/// Returns the name, offset and size of each field of a struct in the ImHex pattern, computed from
+/// its types.
 fn fields_of(name: &str) -> Vec<(String, usize, usize)> {
     let begin = format!("struct {name} {{\n");
     let text = HEXPAT.split(&begin).nth(1).expect("the struct");

@@ -1,4 +1,4 @@
-//! The readers accept every raw export, and judge segments as strictly as before.
+//! Commands accept every raw export, without checking real segments any less strictly.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -9,7 +9,8 @@ use crate::inputs::gzip;
 use crate::schema::assert_matches_schema;
 use crate::support::{Scratch, Segment, batch, binary, dump, dump_with_input, with_path};
 
-/// Three partitions with two batches of two messages each. Their timestamps alternate.
+/// Writes three partitions, each with two batches of two messages. Their timestamps are
+/// interleaved.
 fn write_topic(scratch: &Scratch) -> PathBuf {
     for id in 0..3 {
         let batches = [0, 2].map(|base| {
@@ -98,7 +99,7 @@ fn damage_in_an_export_is_reported_and_skipped() {
     let flipped = scratch.file("flipped", &bytes);
     assert_eq!(payloads(&["--offset", "2"], &flipped, 1), "0-2 2-2");
     assert!(dump(with_path(&["verify"], &flipped)).expect_exit(1).out.starts_with("corrupt"));
-    // The header before the first change of partition.
+    // Damage the last batch header before the first change of partition.
     bytes[batch_len..2 * batch_len - 8].fill(0xff);
     assert_eq!(payloads(&["--offset", "0"], &scratch.file("header", &bytes), 1), "0-0 1-0 2-0");
 }

@@ -1,4 +1,5 @@
-//! `extract`: what comes out is a segment again, the lines of `show`, or what a command made of it.
+//! `extract`: the output is a valid segment, the same lines as `show`, or the output of a piped
+//! command.
 
 use std::fs;
 use std::path::Path;
@@ -27,19 +28,19 @@ fn extracted_batches_form_a_valid_segment() {
     fs::create_dir(&dir).expect("created");
     let name = dir.to_str().expect("UTF-8");
     let ran = extract(&["--offset", "30..1100", "-o", name], &real).expect_exit(0);
-    // Whole batches, under the name of the first one's offset.
+    // Whole batches are extracted, and the file is named after the first batch's offset.
     let path = dir.join("00000000000000000001.log");
     assert!(ran.out.is_empty() && ran.err.contains("00000000000000000001.log"), "{ran:?}");
     let report = verify_one(&path, 0);
     assert_eq!(report["first_offset"], 1);
     assert!(report["last_offset"].as_u64().expect("a number") >= 1099);
     assert!(fs::read(&path).expect("read") == extract_raw(&["--offset", "30..1100"], &real));
-    // Never over something that is there.
+    // An existing file is never overwritten.
     let before = fs::read(&path).expect("read");
     extract(&["--offset", "30..31", "-o", name], &real).expect_exit(2);
     extract(&["-o", path.to_str().expect("UTF-8")], &real).expect_exit(2);
     assert!(fs::read(&path).expect("read") == before);
-    // Nothing selected leaves nothing behind.
+    // An empty selection creates no file.
     let none = scratch.path().join("none.log");
     extract(&["--offset", "5000..", "-o", none.to_str().expect("UTF-8")], &real).expect_exit(0);
     assert!(!none.exists());
@@ -82,7 +83,8 @@ fn payloads_are_piped_through_a_command() {
     assert_eq!(pipe("tr a-z A-Z", &["--grep", "^t"]).expect_exit(0).out, "TWO\nTHREE\nLINES\n\n");
     let framed = pipe("od -An -v -tx1 | tr -d ' \\n'", &["--framing", "length", "--offset", "..3"]);
     assert_eq!(framed.expect_exit(0).out, "030000006f6e650300000074776f00000000");
-    // One that has seen enough is no failure; one that fails is, and what it printed stays.
+    // A command that stops reading early is not an error. A command that fails is, and its output
+    // is kept.
     assert_eq!(pipe("head -n 1", &[]).expect_exit(0).out, "one\n");
     let ran = pipe("cat; exit 3", &[]).expect_exit(2);
     assert!(ran.out.starts_with("one") && ran.err.contains("exit code 3"), "{ran:?}");
@@ -91,7 +93,8 @@ fn payloads_are_piped_through_a_command() {
     pipe("cat", &["-o", "x"]).expect_exit(2);
 }
 
-/// A command that reads slowly or not at all holds no memory of ours: 64 MiB through 32 MiB.
+/// Payloads are not buffered for a command that reads slowly or not at all: 64 MiB pass under a 24
+/// MiB data limit.
 #[test]
 fn piping_to_a_command_uses_bounded_memory() {
     let scratch = Scratch::new();
@@ -112,7 +115,7 @@ fn piping_to_a_command_uses_bounded_memory() {
     assert!(run("sleep 0.1").status.success());
 }
 
-/// That an output cannot be made is no word about the segment that is copied to it.
+/// The error must be reported once, and not as a problem of each input segment.
 #[test]
 fn failure_to_create_the_output_ends_the_command() {
     let scratch = Scratch::new();

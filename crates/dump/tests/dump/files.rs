@@ -1,4 +1,4 @@
-//! Which files are looked at, what is said of the others, and the exit codes.
+//! Which files are read, how the other files are reported, and the exit codes.
 
 use std::ffi::OsStr;
 use std::fs;
@@ -26,12 +26,12 @@ const COMMANDS: [&[&str]; 13] = [
     &["index", "rebuild"],
 ];
 
-/// The path in a report.
+/// Returns the path from a file's report.
 fn path_of(file: &Value) -> &Path {
     Path::new(file["path"].as_str().expect("a path"))
 }
 
-/// One corrupt, one empty, one without index, three good (aeron 2100).
+/// One segment is corrupt, one is empty, one has no index, and three are intact (Aeron issue 2100).
 #[test]
 fn each_segment_in_a_directory_gets_its_own_verdict() {
     let scratch = Scratch::new();
@@ -62,7 +62,7 @@ fn each_segment_in_a_directory_gets_its_own_verdict() {
     assert_eq!(ran.out.lines().count(), 8, "{ran:?}");
 }
 
-/// Segments that do not follow one another, although each is clean by itself.
+/// Each remaining segment is clean by itself, but their offsets are not consecutive.
 #[test]
 fn a_missing_middle_segment_is_corruption() {
     let scratch = Scratch::new();
@@ -74,7 +74,7 @@ fn a_missing_middle_segment_is_corruption() {
     assert_eq!(verdicts, ["corrupt", "clean", "clean"]);
     let fault = &files[0]["faults"][0];
     assert_eq!((&fault["expected"], &fault["found"]), (&4.into(), &8.into()));
-    // Files that were named one by one are not all of the partition: no chain is asked of them.
+    // Individually named files are not a whole partition, so their continuity is not checked.
     assert_eq!(
         verify_one(&scratch.path().join("p/00000000000000000000.log"), 0)["verdict"],
         "clean"
@@ -121,7 +121,7 @@ fn files_that_are_not_segments_are_reported_and_ignored() {
     let target = scratch.file("elsewhere", &segment.bytes);
     symlink(target, scratch.path().join("p/00000000000000000006.log")).expect("linked");
     scratch.file("p/00000000000000000008.index", b"");
-    // Known, so not worth a word.
+    // These names are known, so they are not reported.
     let known = [
         "manifest",
         "superblock.a",
@@ -153,7 +153,7 @@ fn files_that_are_not_segments_are_reported_and_ignored() {
     assert!(path_of(&files[0]).ends_with("00000000000000000000.log"));
 }
 
-/// A planted link leads nowhere: neither for a log nor for the index beside it.
+/// A planted link is followed neither for a log nor, as tested here, for its index.
 #[test]
 fn a_link_in_a_directory_is_not_followed() {
     let scratch = Scratch::new();
@@ -198,7 +198,7 @@ fn verify_accepts_every_level_of_a_data_directory() {
         .map(|name| name.to_str().expect("UTF-8"))
         .collect();
     assert_eq!(partitions, ["0", "1", "2", "10"]);
-    // The directory says whose batches these must be.
+    // The directory's name determines the partition id that the batches must have.
     Segment::new(7, 0, &[1, 1]).write(&scratch, &partition_dir(3, 0, 0));
     let report = verify_one(&scratch.path().join("streams/3"), 1);
     assert_eq!((&report["verdict"], &report["batches"]), (&"corrupt".into(), &2.into()));
@@ -217,7 +217,7 @@ fn a_segment_copied_under_another_name_is_verified() {
     scratch.file("copy of segment.index", &segment.index_bytes());
     let report = verify_one(&path, 0);
     assert_eq!((&report["first_offset"], &report["index"]), (&700.into(), &"ok".into()));
-    // Named twice it is verified once; a link that the user names is followed.
+    // A file that is named twice is verified once. A link that the user names is followed.
     let path = path.as_os_str();
     let twice =
         dump([OsStr::new("verify"), OsStr::new("--json"), path, path]).expect_exit(0).json();
@@ -248,7 +248,7 @@ fn unusable_paths_and_invalid_arguments_exit_with_code_2() {
             assert_eq!(ran.err.lines().count(), 1, "{ran:?}");
         }
     }
-    // No path, no verb, an unknown flag: usage, with exit code 2 as well.
+    // A missing path, a missing command or an invalid flag prints the usage, also with exit code 2.
     for args in [&["verify"][..], &[], &["verify", "--wat", "x"], &["show", "--limit", "-1", "x"]] {
         let ran = dump(args).expect_exit(2);
         assert!(ran.err.contains("Usage"), "{ran:?}");
@@ -270,7 +270,6 @@ fn an_empty_segment_is_clean() {
     assert_eq!(line.split_whitespace().next(), Some("42"));
 }
 
-/// One path that fails does not hide the damage, or the soundness, of the others.
 #[test]
 fn a_failing_path_does_not_hide_the_verdicts_of_other_paths() {
     let scratch = Scratch::new();
@@ -341,7 +340,6 @@ fn read_only_commands_modify_no_file() {
     assert_eq!(before, snapshot());
 }
 
-/// A name that would drive a terminal is shown escaped.
 #[test]
 fn control_characters_in_file_names_are_escaped() {
     let scratch = Scratch::new();
@@ -356,7 +354,7 @@ fn a_stream_that_cannot_be_examined_is_an_error() {
     let scratch = Scratch::new();
     let stream = scratch.path().join("streams/1");
     fs::create_dir_all(&stream).expect("created");
-    // Unlike permissions, a loop stops root too.
+    // Unlike missing permissions, a symlink loop also causes an error for root.
     symlink("topics", stream.join("topics")).expect("linked");
     let ran = dump([OsStr::new("verify"), scratch.path().as_os_str()]).expect_exit(2);
     assert!(ran.err.contains("streams/1/topics"), "{ran:?}");

@@ -1,8 +1,9 @@
-//! No flag hides a row: as many are printed as were appended, whatever else is asked for.
+//! Formatting flags never hide a row: every batch or message that was appended is printed.
 
 use crate::support::{Scratch, Segment, dump};
 
-/// Every subset of `show`'s flags that says how, and not which (kafka #4396).
+/// Tries every subset of the `show` flags that affect presentation and not selection (Kafka PR
+/// 4396).
 #[test]
 fn every_combination_of_flags_prints_every_row() {
     let scratch = Scratch::new();

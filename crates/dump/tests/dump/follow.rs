@@ -1,5 +1,5 @@
-//! `follow` of a partition that is written as an engine writes it: allocated ahead, in blocks, over
-//! rolls.
+//! Tests `follow` on a partition that is written as an engine writes it: preallocated, in pieces,
+//! and with segment rolls.
 
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader};
@@ -16,10 +16,10 @@ use serde_json::Value;
 use crate::schema::assert_matches_schema;
 use crate::support::{Scratch, Segment, binary, direct_flags_of_open_logs, dump, with_path};
 
-/// A program that follows; it ends with the test.
+/// A running `follow` process, which is killed on drop.
 pub(crate) struct Follower {
     child: Child,
-    /// Taken where nobody reads any more.
+    /// The process's standard output. A test takes it to close the pipe.
     lines: Option<BufReader<ChildStdout>>,
 }
 
@@ -37,7 +37,7 @@ impl Follower {
         Follower { child, lines }
     }
 
-    /// The offset of the next line.
+    /// Waits for the next output line and returns its offset.
     fn next_offset(&mut self) -> u64 {
         let mut line = String::new();
         let lines = self.lines.as_mut().expect("a pipe");
@@ -54,8 +54,8 @@ impl Follower {
         }
     }
 
-    /// Waits until it has its log open with O_DIRECT, and has then polled it at least twice. A poll
-    /// blocks at most three times.
+    /// Waits until the process has opened its log with O_DIRECT and then polled it at least twice.
+    /// One poll blocks at most three times.
     fn wait_for_two_polls(&self) {
         until(
             "a direct read",
@@ -81,7 +81,7 @@ impl Follower {
         kill_process(pid, Signal::CONT).expect("a signal");
     }
 
-    /// Ends it as Ctrl-C does; gives its exit code and what it said.
+    /// Sends SIGINT, as Ctrl-C does, and returns the exit code and standard error.
     pub(crate) fn interrupt(mut self) -> (Option<i32>, String) {
         let pid = Pid::from_child(&self.child);
         kill_process(pid, Signal::INT).expect("a signal");
@@ -100,7 +100,7 @@ impl Drop for Follower {
     }
 }
 
-/// The active segment of a partition, allocated ahead and held.
+/// The active segment of a partition, preallocated and locked.
 struct ActiveSegment {
     file: File,
     path: PathBuf,
@@ -142,7 +142,7 @@ fn new_messages_are_printed_across_segment_rolls() {
     let mut all = Follower::start(&dir, &["--from", "start"]);
     let mut from_four = Follower::start(&dir, &["--from", "4"]);
     all.expect_offsets(0..2);
-    // Half a batch is none, and none is lost.
+    // A half-written batch is not printed, and is not lost once it is complete.
     active.write(&first, first.batches[1].start + 100);
     all.wait_for_two_polls();
     active.write(&first, first.batches[1].end);
@@ -156,7 +156,7 @@ fn new_messages_are_printed_across_segment_rolls() {
     all.expect_offsets(5..10);
     from_four.expect_offsets(5..10);
     let mut tail = Follower::start(&dir, &[]);
-    // Everybody follows; what is behind is no matter to the one who begins at the end.
+    // Deleting an old segment affects no follower, including the one that started at the end.
     tail.wait_for_two_polls();
     fs::remove_file(sealed).expect("retention took it");
     let third = Segment::new(0, 10, &[2]);
@@ -236,8 +236,7 @@ fn persistent_damage_is_reported_and_skipped() {
     assert!(code == Some(1) && err.contains("damage at"), "{code:?} {err}");
 }
 
-/// Whoever reads goes away while nothing comes: it ends all the same, and not only with the next
-/// message.
+/// `follow` must notice the closed pipe without waiting for another message to print.
 #[test]
 fn a_closed_pipe_ends_an_idle_follow() {
     let scratch = Scratch::new();
@@ -254,7 +253,6 @@ fn a_closed_pipe_ends_an_idle_follow() {
     assert_eq!(status.and_then(|status| status.code()), Some(0));
 }
 
-/// Lines of `follow` are as their schemas say.
 #[test]
 fn follow_output_matches_its_schemas() {
     let scratch = Scratch::new();

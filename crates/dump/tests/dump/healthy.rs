@@ -186,7 +186,7 @@ fn large_offsets_fit_the_tables() {
     assert_no_alarm("large", &scratch, &commands, &dir);
 }
 
-/// A command sees this state if retention overtakes it.
+/// A command sees this state if retention runs while it lists the segments.
 #[test]
 fn segments_that_retention_is_deleting_are_not_a_loss() {
     let scratch = Scratch::new();

@@ -1,8 +1,9 @@
-//! What the program says about itself: completions, manual pages, and help with an example each.
+//! The program's own documentation: completions, manual pages, and help with an example for each
+//! command.
 
 use crate::support::{binary, dump};
 
-/// Every command, as its words.
+/// The command-line words of every command.
 const COMMANDS: [&[&str]; 20] = [
     &["ls"],
     &["show"],
@@ -56,7 +57,7 @@ fn help_wraps_to_the_terminal() {
     }
 }
 
-/// The scripts are run by the shells themselves where a shell is there: bash always is.
+/// Only the bash script is also executed, because bash is always installed.
 #[test]
 fn shell_completions_list_every_command() {
     for shell in ["bash", "zsh", "fish", "elvish", "powershell"] {
@@ -66,7 +67,7 @@ fn shell_completions_list_every_command() {
         }
     }
     let script = dump(["completions", "bash"]).expect_exit(0).out;
-    // The function's name is the generator's affair.
+    // The generator chooses the completion function's name, so look it up.
     let request = format!(
         "{script}\nCOMP_WORDS=(corelog-dump ver); COMP_CWORD=1\n\
          function=$(complete -p corelog-dump | sed 's/.*-F \\([^ ]*\\).*/\\1/')\n\

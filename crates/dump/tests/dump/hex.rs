@@ -1,4 +1,4 @@
-//! `hex`: what was asked for is found, sound or damaged, and what is wrong is marked.
+//! `hex`: the requested message is found whether intact or damaged, and invalid fields are marked.
 
 use std::fs::File;
 use std::io::Read;
@@ -41,7 +41,7 @@ fn a_message_is_found_by_offset_or_by_byte_position() {
             document["fields"].as_array().expect("a list").iter().all(|f| f["wrong"].is_null())
         );
     }
-    // The same message by a byte of its payload, in one file.
+    // The position of a byte in its payload finds the same message.
     let document = hex(&["--json", "--offset", "23"], &real).expect_exit(0).json();
     let at = fields_named(&document, "payload")[0]["position"].as_u64().expect("a number") + 1;
     let by_byte = hex(&["--json", "--at", &at.to_string()], &real).expect_exit(0);
@@ -66,7 +66,7 @@ fn the_damaged_field_is_marked() {
             assert!(marked.iter().any(|field| field["wrong"].is_string()), "{field_name}: {ran:?}");
         }
     };
-    // What the header says, what the checksums say, and rubbish.
+    // Damage to header fields, checksums and reserved bytes.
     assert_marked(&|batch| batch[0] ^= 1, "batch_checksum");
     assert_marked(&|batch| batch[8] ^= 1, "batch_checksum");
     assert_marked(&|batch| batch[33] ^= 0x40, "batch_length");
@@ -78,7 +78,7 @@ fn the_damaged_field_is_marked() {
     assert_marked(&|batch| batch[256] ^= 1, "checksum");
     assert_marked(&|batch| batch[310] ^= 1, "checksum");
     assert_marked(&|batch| batch[296] ^= 1, "reserved");
-    // A sound batch in a place where another belongs.
+    // An intact batch of another partition replaces the expected batch.
     let mut misplaced = good.clone();
     let other = crate::support::batch(9, 102, 1, &[b"x".to_vec()]);
     drop(misplaced.bytes.splice(second.clone(), other));
@@ -87,13 +87,13 @@ fn the_damaged_field_is_marked() {
     let wrong = fields_named(&document, "partition_id")[0]["wrong"].as_str().expect("marked");
     assert!(wrong.contains("expected 3, found 9"), "{wrong}");
     assert_marked(&|batch| batch.fill(0xA5), "batch_length");
-    // For people: carets and the word, whatever the colours.
+    // The text output marks damage with carets, even without colours.
     let text = hex(&["--at", &second.start.to_string()], &scratch.path().join("partitions/3"));
     assert!(text.expect_exit(1).out.contains("^^ ^^ ^^ ^^ ^^ ^^ ^^ ^^"));
 }
 
-/// Damage that takes several batches: of them the one is shown that was asked for, where those in front
-/// of it say how long they are.
+/// The requested batch is located through the lengths in the headers of the damaged batches before
+/// it.
 #[test]
 fn the_requested_batch_is_shown_among_several_damaged_ones() {
     let scratch = Scratch::new();
@@ -127,7 +127,7 @@ fn a_missing_or_ambiguous_target_is_an_error() {
         let ran = hex(&args, &path).expect_exit(2);
         assert!(ran.out.is_empty() && ran.err.contains(args[1]), "{ran:?}");
     }
-    // A byte of which file?
+    // With two segments, a byte position is ambiguous.
     Segment::new(0, 4, &[1]).write(&scratch, "p");
     assert!(
         hex(&["--at", "0"], &scratch.path().join("p"))
@@ -159,8 +159,8 @@ fn index_entries_and_manifest_slots_are_annotated() {
     hex(&["--at", "9999"], &manifest).expect_exit(2);
 }
 
-/// What is printed was read before: a file that is cut meanwhile does not turn into zeros on the way
-/// out, and is no reason to fail.
+/// The batch is read before it is printed, so truncating the file meanwhile causes neither zeros in
+/// the output nor an error.
 #[test]
 fn truncation_during_printing_does_not_change_the_output() {
     let scratch = Scratch::new();
@@ -175,7 +175,8 @@ fn truncation_during_printing_does_not_change_the_output() {
         .spawn()
         .expect("it starts");
     let mut out = child.stdout.take().expect("a pipe");
-    // More than a pipe and a buffer hold is to come: it waits in the middle of the batch.
+    // The output exceeds the pipe and the output buffer, so the program blocks in the middle of the
+    // batch.
     let mut text = vec![0; 1000];
     out.read_exact(&mut text).expect("it prints");
     File::options().write(true).open(&path).and_then(|file| file.set_len(0)).expect("cut");

@@ -1,4 +1,4 @@
-//! Vast and changing files: sparse tebibytes, files that shrink under the map.
+//! Huge and changing files: sparse files of a tebibyte, and files that shrink while mapped.
 
 use std::fs::File;
 use std::io::Read;
@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 
 use crate::support::{RunOutput, Scratch, Segment, binary, dump, with_path};
 
-/// What reads, in as many ways as there are.
+/// Commands that cover every way of reading a file.
 const COMMANDS: [&[&str]; 9] = [
     &["ls", "--json"],
     &["show", "--messages", "--ndjson"],
@@ -47,7 +47,6 @@ fn run_skipping_holes(setup: &str, args: &[&str], path: &Path) -> RunOutput {
     ran
 }
 
-/// A tebibyte of hole behind a few batches costs neither time nor memory.
 #[test]
 fn a_trailing_hole_of_a_tebibyte_is_not_read() {
     let scratch = Scratch::new();
@@ -55,7 +54,7 @@ fn a_trailing_hole_of_a_tebibyte_is_not_read() {
     File::options().write(true).open(&path).and_then(|f| f.set_len(1 << 40)).expect("sparse");
     for command in COMMANDS {
         for flags in [&[][..], &["--no-mmap"], &["--direct"]] {
-            // A mapping takes as much of the address space.
+            // A mapping needs a tebibyte of address space, so the limit applies only without mmap.
             let setup = if flags.is_empty() { "" } else { "ulimit -v 65536 &&" };
             let ran = run_skipping_holes(setup, &[command, flags].concat(), &path);
             assert_eq!(ran.code, Some(0), "{command:?} {flags:?}: {ran:?}");
@@ -67,7 +66,7 @@ fn a_trailing_hole_of_a_tebibyte_is_not_read() {
     assert!(diff.out.starts_with("identical"));
 }
 
-/// A tebibyte that begins with rubbish: a search behind damage is bounded as well.
+/// The search after the damage must also be bounded.
 #[test]
 fn garbage_before_a_tebibyte_hole_is_reported_as_damage() {
     let scratch = Scratch::new();
@@ -83,7 +82,7 @@ fn garbage_before_a_tebibyte_hole_is_reported_as_damage() {
     assert!(diff.out.starts_with("identical"));
 }
 
-/// The hole is in the middle: what stands behind it is found, in no time and no memory.
+/// The hole itself must not be read.
 #[test]
 fn a_batch_after_a_huge_hole_is_found() {
     let scratch = Scratch::new();
@@ -95,14 +94,14 @@ fn a_batch_after_a_huge_hole_is_found() {
     file.set_len(1 << 40).expect("sparse");
     for command in COMMANDS {
         let ran = run_skipping_holes("", command, &path);
-        // The hole is damage for whoever comes to it.
+        // A command that reaches the hole reports it as damage.
         assert!(ran.code < Some(2) && !ran.err.contains("panicked"), "{command:?}: {ran:?}");
     }
     let ran = dump(with_path(&["show", "--ndjson"], &path)).expect_exit(1);
     assert_eq!(ran.json_lines().len(), 3, "{ran:?}");
 }
 
-/// The program waits for us to read, and finds the file cut when it goes on.
+/// The file is truncated while the program is blocked on its output.
 #[test]
 fn truncation_during_a_read_is_an_error_if_mapped_and_damage_otherwise() {
     let scratch = Scratch::new();
@@ -121,7 +120,8 @@ fn truncation_during_a_read_is_an_error_if_mapped_and_damage_otherwise() {
             .spawn()
             .expect("it starts");
         let mut out = child.stdout.take().expect("a pipe");
-        // It is under way; the pipe holds far less than all lines.
+        // The program has started and will block, because the pipe holds only a small part of the
+        // output.
         let mut front = [0; 1000];
         out.read_exact(&mut front).expect("lines");
         File::options().write(true).open(&path).and_then(|f| f.set_len(3 << 20)).expect("cut");
@@ -134,8 +134,8 @@ fn truncation_during_a_read_is_an_error_if_mapped_and_damage_otherwise() {
             assert!(err.contains("shrank") && !err.contains("damage"), "{err}");
             continue;
         }
-        // What is read is looked at again as it is now: the batch that the cut went through is
-        // damage, and what was printed is not printed twice.
+        // Without mmap, the read resumes in the truncated file. The partial batch at its end is
+        // damage, and no message is printed twice.
         assert_eq!(output.status.code(), Some(1), "{flags:?}: {err}");
         assert_eq!(err.matches("damage at").count(), 1, "{flags:?}: {err}");
         let whole = segment.batches.iter().filter(|batch| batch.end <= 3 << 20).count();
@@ -151,7 +151,6 @@ fn truncation_during_a_read_is_an_error_if_mapped_and_damage_otherwise() {
     }
 }
 
-/// What --direct asks for is refused where it cannot be had, not forgotten.
 #[test]
 fn direct_reads_give_the_same_output() {
     let scratch = Scratch::new();

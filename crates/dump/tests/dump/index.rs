@@ -1,11 +1,12 @@
-//! The state of an index, and that it never decides a verdict or an exit code.
+//! The reported state of an index, which never affects the verdict or exit code of `verify`.
 
 use corelog_format::IndexEntry;
 
 use crate::schema::assert_matches_schema;
 use crate::support::{Scratch, Segment, dump, recorded_log, recorded_partition, verify_one};
 
-/// The state that `verify` and `ls` report for a log of five batches beside these index bytes.
+/// Returns the index state that `verify` and `ls` report for a log of `log_batches` batches (at
+/// most five) with this index file.
 fn index_state(log_batches: usize, index: Option<Vec<u8>>) -> String {
     let scratch = Scratch::new();
     let mut segment = Segment::new(0, 0, &[2, 2, 2, 2, 2]);
@@ -40,7 +41,7 @@ fn encode_entries(entries: &[IndexEntry]) -> Vec<u8> {
 fn a_correct_index_is_ok() {
     let all = entries();
     assert_eq!(index_state(5, Some(encode_entries(&all))), "ok");
-    // Sparse ones do as well: each entry counts, not their number.
+    // A sparse index is also fine: every entry must be correct, but not every batch needs an entry.
     assert_eq!(index_state(5, Some(encode_entries(&[all[0], all[3]]))), "ok");
     assert_eq!(index_state(5, Some(encode_entries(&all[4..]))), "ok");
     assert_eq!(index_state(0, Some(Vec::new())), "ok");
@@ -62,7 +63,7 @@ fn an_absent_or_outdated_index_is_missing_pending_or_stale() {
             "{zeros}"
         );
     }
-    // Ahead of a log that lost its last batches.
+    // The index is ahead of a log that has lost its last batches.
     assert_eq!(index_state(3, Some(encode_entries(&all))), "stale");
     assert_eq!(index_state(0, Some(encode_entries(&all[1..]))), "stale");
 }
@@ -81,7 +82,7 @@ fn an_index_with_a_wrong_entry_is_bad() {
     assert_eq!(state_after(&|e| e[2].base_timestamp += 1), "bad");
     assert_eq!(state_after(&|e| e.swap(1, 2)), "bad");
     assert_eq!(state_after(&|e| e.insert(1, e[1])), "bad");
-    // Behind the end by position, but not by offset.
+    // The entry's position is beyond the end of the log, but its offset is not.
     assert_eq!(state_after(&|e| e[4].position = 1 << 40), "bad");
     assert_eq!(state_after(&|e| e[0].position = u64::MAX), "bad");
 }
@@ -91,7 +92,7 @@ fn a_zeroed_entry_in_the_middle_makes_the_index_bad() {
     let all = entries();
     let zero = IndexEntry { base_offset: 0, base_timestamp: 0, position: 0 };
     assert_eq!(index_state(5, Some(encode_entries(&[all[0], zero, all[2]]))), "bad");
-    // Nothing but zeros is an index that was never filled in.
+    // An index of only zeros was never filled in.
     assert_eq!(index_state(5, Some(encode_entries(&[zero]))), "stale");
 }
 
@@ -112,7 +113,7 @@ fn damage_to_the_recorded_segments_index_is_detected() {
     assert_eq!(check(&wrong), "bad");
 }
 
-/// Entries that point into damage cannot be judged; those around it can.
+/// Entries that point into damage cannot be checked, but the other entries can.
 #[test]
 fn the_index_of_a_damaged_log_is_checked_outside_the_damage() {
     let scratch = Scratch::new();
@@ -121,7 +122,7 @@ fn the_index_of_a_damaged_log_is_checked_outside_the_damage() {
     assert_eq!(verify_one(&segment.write(&scratch, "p"), 1)["index"], "ok");
     segment.index[3].base_offset += 1;
     assert_eq!(verify_one(&segment.write(&scratch, "p"), 1)["index"], "bad");
-    // Into a torn tail: the index is ahead of what is readable.
+    // An entry that points into a torn tail means that the index is ahead of the readable data.
     let mut segment = Segment::new(0, 0, &[2, 2, 2]);
     segment.bytes.truncate(segment.bytes.len() - 1);
     assert_eq!(verify_one(&segment.write(&scratch, "p"), 1)["index"], "stale");
@@ -139,7 +140,7 @@ fn a_directory_in_place_of_the_index_is_reported_as_unreadable() {
     assert_eq!(report["findings"][0]["finding"], "index_unreadable");
 }
 
-/// What stands in the file is printed, whatever `check` says about it.
+/// The entries are printed even if `index check` would reject them.
 #[test]
 fn index_show_prints_the_entries_as_stored() {
     let scratch = Scratch::new();

@@ -1,4 +1,5 @@
-//! Named files are judged by their content: any name, gzip, pipes and standard input.
+//! Files on the command line are identified by their content: any name, gzip, pipes and standard
+//! input.
 
 use std::fs;
 use std::io::Write;

@@ -1,4 +1,4 @@
-//! Journals that are built by hand, as a crash or damage leaves them, under every command.
+//! Runs every command on hand-built journals that simulate crashes and damage.
 
 use std::fs::{self, File};
 use std::io::Write;
@@ -41,7 +41,7 @@ impl Journal {
         Journal { head, bytes: vec![0; RING_START + RING_BYTES as usize], end: 0 }
     }
 
-    /// Adds a group. It states the `synced` of the head.
+    /// Appends a group with one record. The group's header carries the head's current `synced`.
     fn push(&mut self, incarnation: u64, batch: &[u8]) {
         let header = BatchHeader::parse(batch).unwrap();
         let record = self.head.record_header(self.end + 28, incarnation, &header);
@@ -62,8 +62,9 @@ impl Journal {
     }
 }
 
-/// A partition of five batches with two messages each. The mark covers the first and the segment also
-/// has the second. The journal has all but the first, then one batch of a deleted partition.
+/// A partition of five batches with two messages each. The durable mark covers the first and the
+/// segment also has the second. The journal has all but the first, then one batch of a deleted
+/// partition.
 struct Fixture {
     scratch: Scratch,
     log: Segment,
@@ -71,7 +72,7 @@ struct Fixture {
 }
 
 impl Fixture {
-    /// The first `synced` of the journal's five groups are synced.
+    /// Creates the fixture with the first `synced` of the journal's five groups marked as synced.
     fn new(synced: u64) -> Fixture {
         let (scratch, log) = (Scratch::new(), Segment::new(0, 0, &[2; 5]));
         Segment::new(0, 0, &[2; 2]).write(&scratch, PARTITION);
@@ -106,7 +107,7 @@ impl Fixture {
         journal_report(self.scratch.path(), code)
     }
 
-    /// The offsets that `show --messages` prints of the partition.
+    /// Returns the offsets that `show --messages` prints for the partition.
     fn shown_offsets(&self, flags: &[&str], code: i32) -> Vec<u64> {
         let rows =
             self.run(&[&["show", "--messages", "--ndjson"], flags].concat(), PARTITION, code);
@@ -114,7 +115,7 @@ impl Fixture {
     }
 }
 
-/// The report on the only journal behind `path`, with its records.
+/// Returns the JSON report on the only journal under `path`, including its records.
 pub(crate) fn journal_report(path: &Path, code: i32) -> Value {
     let document =
         dump(with_path(&["journal", "--json", "--records"], path)).expect_exit(code).json();
@@ -195,7 +196,8 @@ fn a_journal_copy_is_read_under_any_name_and_from_a_pipe() {
 
 #[test]
 fn damage_is_torn_above_the_synced_position_and_corrupt_below() {
-    // In a payload, a record header and a group header of the batch with offsets 6 and 7.
+    // Flip a bit in a payload, the record header or the group header of the batch with offsets 6
+    // and 7.
     for (at, what) in [(400, "record"), (40, "unidentified"), (3, "unidentified")] {
         let mut torn = Fixture::new(2);
         torn.journal.flip(2, at);
@@ -252,7 +254,8 @@ fn one_valid_head_slot_suffices_and_losing_both_is_a_fault() {
 
 #[test]
 fn a_locked_journal_tolerates_writes_in_flight_but_not_corruption() {
-    // The last group was read after a sync that covers a group which was read before it landed.
+    // Simulate a racing read: the last group records the sync of an earlier group that was read
+    // before it was written.
     let mut data = Fixture::new(2);
     data.journal.flip(2, 3);
     data.journal.head.synced = 5 * 4096;

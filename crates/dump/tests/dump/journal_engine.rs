@@ -22,7 +22,7 @@ fn open(scratch: &Scratch) -> Engine {
     builder.journal(true).journal_bytes(RING_BYTES).journal_above(0).open().unwrap()
 }
 
-/// An engine with two partitions, of which the second has no directory until it is used.
+/// Opens an engine with two partitions. The second has no directory until it is used.
 fn open_with_topic(scratch: &Scratch) -> Engine {
     with_topic(open(scratch))
 }

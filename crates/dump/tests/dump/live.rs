@@ -1,4 +1,4 @@
-//! Files that a process holds: read, not mapped, and said so.
+//! Files that another process has locked are read instead of mapped, and are reported as held.
 
 use std::fs::File;
 use std::io::Read;
@@ -10,7 +10,8 @@ use rustix::fs::{FlockOperation, flock};
 
 use crate::support::{Scratch, Segment, binary, direct_flags_of_open_logs, verify_one};
 
-/// A child that another test starts just now has this process's files until it runs its program.
+/// Waits until `path` is unlocked. A child that another test is spawning shares this process's file
+/// descriptors, and so its locks, until it calls exec.
 fn wait_until_unlocked(path: &Path) {
     let other = File::open(path).expect("opened");
     let lock = || flock(&other, FlockOperation::NonBlockingLockExclusive).err();
@@ -26,15 +27,15 @@ fn a_locked_file_is_verified_and_reported_as_held() {
     let report = verify_one(&path, 0);
     assert_eq!((&report["verdict"], &report["batches"]), (&"clean".into(), &2.into()));
     assert_eq!(report["findings"][0]["finding"], "held");
-    // Looking took no lock and left none.
+    // `verify` took no lock and left none.
     drop(engine);
     wait_until_unlocked(&path);
     assert_eq!(verify_one(&path, 0)["findings"], serde_json::json!([]));
     wait_until_unlocked(&path);
 }
 
-/// The second look at a tail that an engine may be writing begins in the middle of the log: it must
-/// expect what continues it, and not the segment's first batch once more.
+/// The tail of a locked file is read again, starting in the middle of the log. That read must
+/// expect the next offset, not the segment's first offset.
 #[test]
 fn rereading_a_locked_tail_expects_the_next_offset() {
     let scratch = Scratch::new();
@@ -52,12 +53,12 @@ fn rereading_a_locked_tail_expects_the_next_offset() {
     }
 }
 
-/// A page cache may hold old pages of what an engine writes around it: a file that is held is read
-/// around it too, by every command, and one that nobody holds is mapped.
+/// The page cache may hold stale pages of a file that an engine writes with O_DIRECT. So every
+/// command reads a locked file with O_DIRECT, and maps an unlocked file.
 #[test]
 fn a_locked_file_is_read_with_o_direct() {
     let scratch = Scratch::new();
-    // More than a pipe and a buffer hold: nobody reads, so it waits with the file open.
+    // The output exceeds the pipe and the output buffer, so the program blocks with the file open.
     let path = Segment::new(0, 0, &[100; 40]).write(&scratch, "p");
     let is_direct = |is_held: bool, args: &[&str]| {
         let engine = is_held.then(|| File::open(&path).expect("opened"));
@@ -65,7 +66,7 @@ fn a_locked_file_is_read_with_o_direct() {
             flock(engine, FlockOperation::LockExclusive).expect("locked");
         }
         let BlockedProcess(child) = &mut BlockedProcess::start(args, &path);
-        // Once it prints, it has chosen how to read.
+        // Once the program prints, it has chosen how to read the file.
         child.stdout.as_mut().expect("a pipe").read_exact(&mut [0]).expect("it prints");
         until("the log is open", || direct_flags_of_open_logs(child), |logs| !logs.is_empty())
             .contains(&true)
@@ -77,7 +78,7 @@ fn a_locked_file_is_read_with_o_direct() {
     }
 }
 
-/// A program whose output nobody reads; it ends with the test.
+/// A child process whose output is not read. It is killed on drop.
 struct BlockedProcess(Child);
 
 impl BlockedProcess {

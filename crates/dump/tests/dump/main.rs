@@ -1,4 +1,4 @@
-//! The real binary on real and on damaged files: one module a theme.
+//! Runs the real binary on intact and damaged files. Each module covers one topic.
 
 mod argument_syntax;
 mod backup;

@@ -1,11 +1,11 @@
-//! What a partition's manifest adds: below its mark damage is corruption, wherever it stands.
+//! The effect of a partition's manifest: any damage below its durable mark is corruption.
 
 use corelog_format::{Manifest, Mark, segment_file_name};
 use serde_json::{Value, json};
 
 use crate::support::{Scratch, Segment, dump, verify, verify_one};
 
-/// A partition of one segment of three batches, with a manifest and damage in the last batch.
+/// Writes a partition with one segment of three batches, a manifest, and damage in the last batch.
 fn torn_with_mark(mark: impl Fn(&Segment) -> usize) -> (Scratch, std::path::PathBuf) {
     let scratch = Scratch::new();
     let mut segment = Segment::new(0, 0, &[2, 2, 2]);
@@ -21,7 +21,7 @@ fn tail_damage_is_corrupt_below_the_mark_and_torn_above() {
     for (below, verdict) in [(false, "torn_tail"), (true, "corrupt")] {
         let (scratch, path) =
             torn_with_mark(|s| if below { s.bytes.len() } else { s.batches[2].start });
-        // However the partition is named: its file, or its directory.
+        // The result is the same for the segment file and for its directory.
         for path in [path, scratch.path().join("p")] {
             let report = verify_one(&path, 1);
             assert_eq!((&report["verdict"], &report["batches"]), (&json!(verdict), &json!(2)));
@@ -29,7 +29,8 @@ fn tail_damage_is_corrupt_below_the_mark_and_torn_above() {
     }
 }
 
-/// A log cut exactly between two batches looks whole; the mark knows better.
+/// A log that is truncated exactly between two batches looks intact. Only the durable mark reveals
+/// the loss.
 #[test]
 fn a_log_that_ends_before_its_mark_is_corrupt() {
     for tail in [0, 5000, 8 << 20] {
@@ -39,7 +40,7 @@ fn a_log_that_ends_before_its_mark_is_corrupt() {
         segment.bytes.truncate(segment.batches[2].start);
         segment.index.truncate(2);
         let path = segment.write(&scratch, "p");
-        // Zeros that were never written: a hole, where the file system has holes.
+        // Extend the file with unwritten zeros, which are a hole if the file system supports that.
         let file = std::fs::File::options().write(true).open(&path).expect("opened");
         file.set_len((segment.bytes.len() + tail) as u64).expect("longer");
         let report = verify_one(&path, 1);
@@ -62,7 +63,8 @@ fn segments_before_the_marks_segment_are_durable_and_later_ones_are_not() {
         verify(&scratch.path().join("p"), code).iter().map(|r| r["verdict"].clone()).collect()
     };
     assert_eq!(verdicts(0), ["clean", "clean", "clean"]);
-    // Named by itself the first file has nothing behind it, but the mark is in a later one.
+    // When the first file is named alone, no batch follows its damage, but the mark is in a later
+    // segment.
     let mut torn = first.clone();
     torn.bytes.truncate(first.bytes.len() - 1);
     let path = torn.write(&scratch, "p");
@@ -74,7 +76,6 @@ fn segments_before_the_marks_segment_are_durable_and_later_ones_are_not() {
     assert_eq!(verdicts(1), ["clean", "clean", "torn_tail"]);
 }
 
-/// What stands in the place of a segment is none: a directory, say.
 #[test]
 fn a_directory_in_place_of_a_durable_segment_is_corruption() {
     let scratch = Scratch::new();
@@ -87,7 +88,7 @@ fn a_directory_in_place_of_a_durable_segment_is_corruption() {
     assert_eq!((&reports[0]["verdict"], &reports[0]["batches"]), (&json!("corrupt"), &json!(0)));
 }
 
-/// The mark is in a later segment; the manifest says where the log begins.
+/// The mark is in a later segment. The manifest's first offset shows that a segment is missing.
 #[test]
 fn a_missing_first_segment_is_reported() {
     let scratch = Scratch::new();
@@ -99,7 +100,7 @@ fn a_missing_first_segment_is_reported() {
     let verdicts: Vec<_> = reports.iter().map(|report| report["verdict"].clone()).collect();
     assert_eq!(verdicts, ["clean", "corrupt"]);
     assert_eq!(reports[1]["faults"][0]["offset"], 0);
-    // One that was trimmed away is not missed.
+    // A segment that was trimmed is not reported as missing.
     let picked = Manifest::pick(&stored[..4096], &stored[4096..]).expect("it is sound");
     let trimmed = Manifest { first_offset: 4, ..picked.expect("it is there").0 };
     scratch.file("p/manifest", &[trimmed.encode(), [0; 4096]].concat());
@@ -121,8 +122,8 @@ fn a_missing_durable_segment_is_reported() {
     assert_eq!(files[1]["faults"][0]["found"], "missing");
 }
 
-/// The mark is at the start of a segment, so nothing of that one was durable, but all before it was:
-/// whether the segment is there, and empty, or not.
+/// The mark is at the start of a segment, so everything before that segment was durable. This holds
+/// whether the segment is empty or missing.
 #[test]
 fn a_log_that_ends_before_the_marks_segment_is_corrupt() {
     let mark = Mark { segment: 6, position: 0, next_offset: 6, last_timestamp: 0 };
@@ -179,13 +180,13 @@ fn an_empty_manifest_is_ignored_and_a_damaged_one_is_reported() {
     let (scratch, path) = torn_with_mark(|s| s.bytes.len());
     let manifest = scratch.path().join("p/manifest");
     let args = ["verify", "--json", path.to_str().expect("UTF-8")];
-    // Never written: as if there were none.
+    // A manifest that was never written is treated as missing.
     for empty in [&[][..], &[0; 8192]] {
         std::fs::write(&manifest, empty).expect("written");
         let ran = dump(args).expect_exit(1);
         assert!(ran.err.is_empty() && ran.out.contains("torn_tail"), "{ran:?}");
     }
-    // Damaged in both slots: recovery has no mark either, and neither have we.
+    // With both slots damaged there is no durable mark, as in recovery.
     std::fs::write(&manifest, [7; 8192]).expect("written");
     let ran = dump(args).expect_exit(1);
     assert!(ran.err.contains("manifest") && ran.out.contains("torn_tail"), "{ran:?}");
@@ -195,7 +196,7 @@ fn an_empty_manifest_is_ignored_and_a_damaged_one_is_reported() {
 fn a_manifest_of_a_newer_version_is_an_error() {
     let (scratch, path) = torn_with_mark(|s| s.bytes.len());
     let mut slot = std::fs::read(scratch.path().join("p/manifest")).expect("read");
-    // Version u32 at 16; the checksum u64 at 8 is over what follows it.
+    // The version is a u32 at byte 16. The u64 checksum at byte 8 covers the rest of the slot.
     slot[16] = 3;
     let sum = corelog_format::checksum::xxh3(&slot[16..4096]);
     slot[8..16].copy_from_slice(&sum.to_le_bytes());
@@ -219,7 +220,7 @@ fn leftovers_below_the_first_retained_offset_are_a_finding() {
     assert_eq!(files[1]["findings"], json!([]));
 }
 
-/// Recovery refuses both: a mark inside of a batch, and an engine's clock that went back.
+/// Recovery refuses both cases: a mark inside a batch, and an engine's timestamp that goes back.
 #[test]
 fn a_mark_inside_a_batch_or_a_timestamp_regression_above_it_is_corruption() {
     let scratch = Scratch::new();
@@ -230,7 +231,8 @@ fn a_mark_inside_a_batch_or_a_timestamp_regression_above_it_is_corruption() {
     let path = segment.write(&scratch, "p");
     let second = segment.batches[1].clone();
     for (mark, verdict, fault) in [
-        // Below the mark batches may be adopted from the reference server.
+        // Batches below the mark may have been adopted from the reference server, whose clock may
+        // go back.
         (segment.bytes.len(), "clean", None),
         (segment.batches[3].start, "clean", None),
         (second.end, "corrupt", Some(("base_timestamp", second.end))),

@@ -1,4 +1,4 @@
-//! Incomplete input or a closed pipe never passes for a complete result.
+//! Missing input or a closed pipe never produces a result that looks complete.
 
 use std::fs;
 use std::path::Path;
@@ -14,7 +14,8 @@ use crate::names::{populated_engine, run};
 use crate::schema::assert_matches_schema;
 use crate::support::{RunOutput, Scratch, Segment, binary, dump};
 
-/// A partition with the durable offsets 0 to 11 in three segments, without the one at `base`.
+/// Writes a partition with the durable offsets 0 to 11 in three segments, then deletes the segment
+/// at `base`.
 fn partition_without_segment(base: u64) -> Scratch {
     let scratch = Scratch::new();
     for segment in [0, 4, 8].map(|base| Segment::new(0, base, &[2, 2])) {

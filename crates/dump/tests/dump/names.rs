@@ -7,7 +7,8 @@ use corelog::{Ack, BatchBuilder, Engine, Message, PartitionId, TopicConfig};
 use crate::schema::assert_matches_schema;
 use crate::support::{RunOutput, Scratch, dump, recorded_partition, with_path};
 
-/// An open engine with one message in each partition, whose payload is the three ids.
+/// Opens an engine with one message in each partition. The payload is the stream, topic and
+/// partition id.
 pub(crate) fn populated_engine(has_journal: bool) -> (Scratch, Engine) {
     let scratch = Scratch::new();
     let builder = Engine::builder(scratch.path()).shards(1).journal_bytes(256 << 10);

@@ -1,4 +1,4 @@
-//! The recorded segment of the reference server, whole.
+//! Tests on the intact segment that was recorded from the reference server.
 
 use std::ffi::OsStr;
 
@@ -34,7 +34,7 @@ fn ls_reports_the_recorded_segments_offsets_and_counts() {
     assert!(words[10].ends_with("00000000000000000000.log") && ran.err.is_empty(), "{ran:?}");
 }
 
-/// Whatever flags are combined, the lines are as many as what they stand for (kafka PR 4396).
+/// With any combination of flags, there is one line per batch or message (Kafka PR 4396).
 #[test]
 fn show_prints_every_batch_or_message_with_any_flags() {
     let partition = recorded_partition();

@@ -1,5 +1,5 @@
-//! What `repair` and `index` promise to scripts: nothing is done beside an engine, and said by the
-//! exit code; no old file is written over.
+//! The guarantees of `repair` and `index`: they refuse to change files while an engine runs, report
+//! that in the exit code, and never overwrite an original file.
 
 use std::fs::{self, File};
 
@@ -48,8 +48,8 @@ fn a_rebuild_keeps_the_old_index_in_quarantine() {
     dump(["index", "check", path]).expect_exit(0);
 }
 
-/// The first batch is lost, so the log begins elsewhere: its old name goes, and with it the index
-/// that would lie about a later file of that name. Both are kept.
+/// The first batch is lost, so the repaired log gets a new name. The old index would be wrong for a
+/// later file with the old name, so both old files are moved to the quarantine.
 #[test]
 fn a_repair_that_renames_a_log_also_quarantines_its_index() {
     let scratch = Scratch::new();
@@ -67,7 +67,8 @@ fn a_repair_that_renames_a_log_also_quarantines_its_index() {
     assert_eq!(fs::read(kept("index")).expect("kept"), segment.index_bytes());
 }
 
-/// A copy in a directory of its own is all of its log: cut, salvaged and indexed as one.
+/// A copy that is alone in its directory counts as a whole log, so it is truncated, salvaged and
+/// indexed.
 #[test]
 fn a_segment_alone_in_its_directory_is_repaired() {
     let scratch = Scratch::new();
@@ -92,13 +93,14 @@ fn a_segment_alone_in_its_directory_is_repaired() {
     }
     let kept = log.with_file_name("quarantine").join(format!("{:020}.log.0", 40));
     assert_eq!(fs::read(kept).expect("kept"), segment.bytes);
-    // It has a neighbour now; both together are all of the log again.
+    // The repair left two files, which can now only be repaired together.
     let both = [path, second.to_str().expect("UTF-8")];
     dump(["repair", path]).expect_exit(3);
     dump([&["repair"][..], &both].concat()).expect_exit(0);
 }
 
-/// Beside others nobody knows what is right for one: refused, with what to do instead.
+/// The right repair depends on the other files of the log, so the command refuses and explains what
+/// to do instead.
 #[test]
 fn a_segment_that_is_not_a_whole_log_is_not_repaired_alone() {
     let scratch = Scratch::new();
@@ -134,14 +136,14 @@ fn a_segment_that_is_not_a_whole_log_is_not_repaired_alone() {
     let held = scratch.path().join("f/00000000000000000000.log");
     let ran = dump(["repair", "--apply", held.to_str().expect("UTF-8")]).expect_exit(3);
     assert!(ran.err.contains("held by another process"), "{ran:?}");
-    // An index can be made for a name that says where it begins, and for no other.
+    // An index can be rebuilt only for a log whose name states its first offset.
     let ran =
         dump(["index", "rebuild", "--apply", unnamed.to_str().expect("UTF-8")]).expect_exit(1);
     assert!(ran.err.contains("rename it to"), "{ran:?}");
 }
 
-/// What a repair makes of damage in a mirror's log: its own batches, and none of those that its
-/// messages carry.
+/// In a log that mirrors another, a repair keeps the log's own batches and none that are embedded
+/// in messages.
 #[test]
 fn a_repair_salvages_no_batch_out_of_a_payload() {
     let scratch = Scratch::new();
@@ -150,7 +152,7 @@ fn a_repair_salvages_no_batch_out_of_a_payload() {
     let embedded = |offset| batch(7, offset, time + offset, &[vec![5; 90]]);
     segment.push(7, &[embedded(2), embedded(3), embedded(4)]);
     segment.push(7, &[vec![6; 70]]);
-    // The header is gone that says how long it is.
+    // Destroy the batch header, so that the batch's length is unknown.
     let start = segment.batches[1].start;
     segment.bytes[start..start + 256].fill(0xA5);
     let log = segment.write(&scratch, DIR);

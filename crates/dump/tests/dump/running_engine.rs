@@ -1,5 +1,5 @@
-//! Every command that reads, beside a real engine that appends, rolls and lets retention delete:
-//! files grow, are cut where they are sealed, and are gone, and no command fails for it.
+//! Runs every read command while a real engine appends, rolls segments and applies retention. Files
+//! grow, are truncated when sealed and are deleted, and no command may fail because of that.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -13,12 +13,12 @@ use crate::diff::{GAPPED_LOG_END, store_manifest};
 use crate::support::{Scratch, Segment, binary, dump};
 
 const SEGMENT_BYTES: u64 = 1 << 20;
-/// Six segments, then the oldest goes.
+/// Retention deletes the oldest segment beyond six.
 const TOPIC_BYTES: u64 = 6 * SEGMENT_BYTES;
-/// A payload: seventy batches of one fill a segment.
+/// About seventy single-message batches of this size fill a segment.
 const PAYLOAD_BYTES: usize = 15_000;
 
-/// Appends until told to stop; gives the number of messages.
+/// Appends until `stop` is set, and returns the number of messages.
 fn append_until_stopped(client: &Client, stop: &AtomicBool) -> u64 {
     let partition = PartitionId::new(0, 0, 0);
     let mut batch = BatchBuilder::new();
@@ -72,7 +72,7 @@ fn no_command_fails_while_an_engine_rolls_segments() {
     let (mut runs, mut failed) = (0, BTreeMap::new());
     let messages = std::thread::scope(|scope| {
         let appender = scope.spawn(|| append_until_stopped(&client, &stop));
-        // A segment's name is the number of its first message.
+        // A segment is named after the offset of its first message.
         let rolls = || dump(["ls", "--wide", dir]).out.matches(".log").count() as u64;
         until("three segments", rolls, |segments| *segments >= 3);
         let first = newest_segment_offset(dir);
@@ -81,11 +81,13 @@ fn no_command_fails_while_an_engine_rolls_segments() {
             for command in commands {
                 let ran = dump(command);
                 runs += 1;
-                // What is compared grows, and an index comes later than its log.
+                // Exit code 1 is allowed here: the logs grow while `diff` compares them, and an
+                // index lags behind its log.
                 let is_acceptable = match command[0] {
                     "diff" => ran.code < Some(2) || ran.err.contains("run the command again"),
                     "index" => ran.code < Some(2),
-                    // Retention may overtake a reader, which then names the offsets and nothing else.
+                    // Retention may overtake a reader, which must then report the deleted offsets
+                    // and nothing else.
                     _ if ran.code == Some(1)
                         && !["ls", "verify"].iter().any(|it| command.contains(it)) =>
                     {

@@ -21,13 +21,13 @@ impl Schema {
         Schema(schemas, index)
     }
 
-    /// Why `value` is invalid, if it is.
+    /// Returns the reason why `value` is invalid, if it is.
     fn validation_error(&self, value: &Value) -> Option<String> {
         self.0.validate(value, self.1).err().map(|error| format!("{error:#}"))
     }
 }
 
-/// Fails where `value` is not as the schema of `output` says.
+/// Asserts that `value` matches the schema named `output`.
 pub(crate) fn assert_matches_schema(value: &Value, output: &str) {
     thread_local!(static COMPILED: RefCell<HashMap<String, Schema>> = RefCell::default());
     let error = COMPILED.with_borrow_mut(|compiled| {
@@ -64,7 +64,7 @@ fn the_validator_rejects_invalid_documents() {
     }
 }
 
-/// A data directory with everything that an output can speak of.
+/// Writes a data directory with every kind of problem that the commands can report.
 fn damaged_data_dir() -> (Scratch, String) {
     let scratch = Scratch::new();
     let dir = "streams/0/topics/0/partitions/7";
@@ -95,7 +95,7 @@ fn verify_output_matches_its_schema() {
         assert_matches_schema(&document, "verify");
         let (files, partition) = (&document["files"], &document["partitions"][0]);
         assert_eq!(files[0]["level"], level);
-        // A payload's byte shows only where every frame's checksum is compared.
+        // A damaged payload byte is detected only at the level that checks frame checksums.
         let verdict = if level == "full" { "corrupt" } else { "clean" };
         assert_eq!(files[0]["verdict"], verdict, "{level}");
         assert_eq!(ran.code, Some(1), "the records are junk at every level");

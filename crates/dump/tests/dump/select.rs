@@ -1,4 +1,4 @@
-//! `show` with selections: each against a filter over everything, and with an index that lies.
+//! Tests the selections of `show` against filtering the full output, and with incorrect indexes.
 
 use std::ffi::OsStr;
 use std::fs;
@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use crate::support::{RunOutput, Scratch, Segment, batch, dump, recorded_partition};
 
-/// `show --ndjson` with these flags.
+/// Runs `show --ndjson` with these flags.
 fn show(path: &Path, flags: &[&str]) -> RunOutput {
     let args = ["show", "--ndjson"].iter().chain(flags).map(OsStr::new);
     dump(args.chain([path.as_os_str()])).expect_exit(0)
@@ -56,7 +56,7 @@ fn the_time_filter_uses_the_server_timestamp() {
         all.iter().filter(|line| (from..to).contains(&number(line, "base_timestamp"))).collect();
     let some = messages(&real, &["--time", &format!("{from}..{to}")]);
     assert_eq!(some.iter().collect::<Vec<_>>(), expected);
-    // The same instants as dates; and everything was stamped before the present.
+    // Times may also be given as dates, or relative to the present.
     let day = messages(&real, &["--time", "2026-11-29T20:22:24Z..2026-11-29T21:22:27+01:00"]);
     assert_eq!(day.len(), 1548);
     assert!(messages(&real, &["--time", "..2026-11-29"]).is_empty());
@@ -95,13 +95,13 @@ fn id_key_and_grep_filters_select_the_matching_messages() {
             assert_eq!(some.iter().collect::<Vec<_>>(), expected, "{flag}");
             assert!(!some.is_empty(), "{flag}");
         }
-        // Another value of a key that is there is not meant.
+        // An existing key with a different value does not match.
         let other = format!("{name}={value}77777");
         assert!(messages(&real, &["--key", &other]).is_empty(), "{other}");
     }
     assert!(messages(&real, &["--key", "no such key"]).is_empty());
 
-    // A payload's own first bytes find it; a batch is shown when one of its messages is meant.
+    // A pattern of a payload's own bytes finds it. A batch is shown if any of its messages matches.
     let payload = all[700]["payload"].as_str().expect("hex");
     let escaped: String =
         (0..payload.len()).step_by(2).map(|at| format!("\\x{}", &payload[at..at + 2])).collect();
@@ -169,7 +169,7 @@ fn reverse_prints_the_same_rows_backwards_for_any_selection() {
         ] {
             let forwards = show(&path, flags).json_lines();
             let mut backwards = show(&path, &[flags, &["--reverse"]].concat()).json_lines();
-            // What is skipped and what is left out are counted from where it begins.
+            // `--skip` and `--limit` count in the reversed order.
             let some =
                 show(&path, &[flags, &["--reverse", "--skip", "2", "--limit", "3"]].concat());
             assert_eq!(
@@ -195,8 +195,9 @@ fn damage_is_reported_once_in_reverse_order() {
     assert_eq!(ran.err.matches("damage at").count(), 1, "{ran:?}");
 }
 
-/// A log of 40 batches, of which one holds whole batches in its payloads (as a mirror's log does)
-/// that even go on where the log does; and the entries that name those.
+/// A log of 41 batches, one of which has whole batches in a payload, as when it mirrors another
+/// log. Their offsets lead up to the log's next batch. `embedded_entries` are index entries that
+/// point to them.
 struct MirrorLog {
     segment: Segment,
     embedded_entries: Vec<IndexEntry>,
@@ -214,7 +215,8 @@ impl MirrorLog {
             let payloads = [b"not".to_vec(), b"this".to_vec(), b"log".to_vec()];
             chain.extend_from_slice(&batch(5, outer - 8 + 3 * number, time + number, &payloads));
         }
-        // The last of them ends where the outer batch ends: behind it the log goes on.
+        // The last embedded batch ends where the outer batch ends, so the log appears to continue
+        // it.
         let position = segment.bytes.len();
         segment.push(5, &[b"x".to_vec(), b"y".to_vec(), b"z".to_vec(), chain.clone()]);
         let inside = segment.bytes.len() - chain.len();
@@ -235,7 +237,7 @@ impl MirrorLog {
     }
 }
 
-/// Whatever stands in an index, every question has the answer that it has without one.
+/// Whatever the index contains, every query has the same result as without an index.
 #[test]
 fn an_incorrect_index_does_not_change_query_results() {
     let MirrorLog { segment, embedded_entries } = MirrorLog::new();
@@ -281,7 +283,8 @@ fn an_incorrect_index_does_not_change_query_results() {
     let scratch = Scratch::new();
     let name = segment_file_name(0);
     let log = scratch.file(&format!("partitions/5/{name}"), &segment.bytes);
-    // A manifest that says that all is ours lets times be looked up as well.
+    // This manifest shows that an engine wrote every batch, so the index is also used for time
+    // lookups.
     scratch.file("partitions/5/manifest", &segment.manifest_at(0));
     let queries = build_queries(&segment);
     fs::write(log.with_extension("index"), b"").expect("written");
@@ -319,8 +322,8 @@ fn build_queries(segment: &Segment) -> Vec<Vec<String>> {
     queries
 }
 
-/// The reference server's clock may go back: its index is not asked for times, and nothing is left
-/// out behind a batch that is later than what was asked for.
+/// The reference server's clock may go back. So its index is not used for time lookups, and the
+/// scan does not stop at a batch that is later than the requested range.
 #[test]
 fn the_time_filter_finds_batches_with_unordered_timestamps() {
     let scratch = Scratch::new();
@@ -358,7 +361,6 @@ fn an_invalid_flag_value_is_a_usage_error() {
     }
 }
 
-/// Colours on demand, never in a pipe by themselves.
 #[test]
 fn piped_output_is_coloured_only_on_request() {
     let real = recorded_partition();

@@ -1,4 +1,4 @@
-//! `show`: the shapes of its lines, what it does at damage, and that it streams.
+//! `show`: the format of its lines, its handling of damage, and its bounded memory use.
 
 use std::process::Command;
 
@@ -54,7 +54,7 @@ fn batch_and_message_lines_have_the_expected_fields() {
     }
     assert_eq!(messages, expected);
 
-    // For people: times as dates, and nothing that drives a terminal.
+    // The text output shows times as dates and contains no terminal escape sequences.
     let text = dump(["show", "--messages", path]).expect_exit(0).out;
     assert!(text.starts_with("offset 50 time 1970-01-01T00:00:05.000000Z "), "{text}");
     assert!(text.contains("\"k\"=7") && !text.contains('\u{1b}'), "{text}");
@@ -73,11 +73,11 @@ fn damage_is_reported_and_skipped() {
     assert_eq!(offsets, [0, 1, 2, 6, 7, 8, 9, 10, 11]);
     let damage = format!("damage at {}", segment.batches[1].start);
     assert!(ran.err.contains(path) && ran.err.contains(&damage), "{ran:?}");
-    // What stands before the damage is shown without ever meeting it.
+    // If the limit is reached before the damage, the damage is not reported.
     assert!(dump(["show", "--messages", "--limit", "3", path]).expect_exit(0).err.is_empty());
 }
 
-/// 64 MiB of segment through an address space of 32 MiB: what is shown does not stay in memory.
+/// Reads a segment of 64 MiB under a smaller memory limit.
 #[test]
 fn memory_does_not_grow_with_the_file() {
     let scratch = Scratch::new();
@@ -89,7 +89,8 @@ fn memory_does_not_grow_with_the_file() {
     }
     let path = segment.write(&scratch, "p");
     for command in ["show", "verify", "ls"] {
-        // Of writable memory, which leaves out the program's code; verify's threads have stacks as well.
+        // `ulimit -d` limits writable memory, which excludes the program's code. `verify` needs
+        // more for its thread stacks.
         let limit = if command == "verify" { 57_344 } else { 24_576 };
         let script = format!("ulimit -d {limit} && exec \"$@\"");
         let output = Command::new("sh")

@@ -1,13 +1,14 @@
-//! What each command prints, held against files in `tests/dump/expected`. To accept a change, look
-//! at it and run the tests once with `CORELOG_UPDATE=1` in the environment.
+//! Compares each command's output with the files in `tests/dump/expected`. To accept a change,
+//! review it and run the tests once with `CORELOG_UPDATE=1` in the environment.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use crate::support::{Scratch, Segment, dump, recorded_partition};
 
-/// Runs `corelog-dump ARGS` (`REAL` and `OURS` stand for the recorded partition and for one of
-/// ours) and compares what it printed, its messages and its exit code with the file of this name.
+/// Runs `corelog-dump ARGS` and compares its standard output, standard error and exit code with the
+/// snapshot `name`. The argument `REAL` is replaced by the recorded partition, and `OURS` by the
+/// path `ours`.
 fn assert_snapshot(name: &str, ours: &Path, args: &[&str]) {
     let real = recorded_partition();
     let substitute = |arg: &&str| match *arg {
@@ -36,7 +37,7 @@ fn assert_snapshot(name: &str, ours: &Path, args: &[&str]) {
     assert!(text == expected, "{name}: expected\n{expected}\nfound\n{text}");
 }
 
-/// Two segments: the first sealed, the second with zeros behind its last batch.
+/// Writes two segments: the first sealed, the second with zeros after its last batch.
 fn write_generated_partition(scratch: &Scratch) -> PathBuf {
     let first = Segment::new(4, 0, &[1, 2, 3]);
     first.write(scratch, "partitions/4");

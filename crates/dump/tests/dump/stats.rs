@@ -1,4 +1,4 @@
-//! `stats`: the figures, held against what `show` prints of the same.
+//! `stats`: checks the statistics against the output of `show` for the same data.
 
 use serde_json::Value;
 
@@ -91,7 +91,7 @@ fn the_svg_chart_is_written_and_never_overwrites_a_file() {
         assert!(drawing.contains(&format!(">{label}</text>")), "no axis label {label}");
     }
     assert_eq!(dump(with_path(&["stats", "--svg", "-"], &log)).expect_exit(0).out, drawing);
-    // Neither over a drawing nor, by a slip, over a segment.
+    // Neither an existing chart nor a segment that is named by mistake is overwritten.
     let before = std::fs::read(&log).expect("read");
     for path in [name, log.to_str().expect("UTF-8")] {
         assert!(

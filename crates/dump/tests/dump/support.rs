@@ -1,4 +1,4 @@
-//! Directories, segments that can be damaged on purpose, and runs of the binary.
+//! Test helpers: temporary directories, segments that tests can damage, and running the binary.
 
 use std::ffi::OsStr;
 use std::fs;
@@ -12,7 +12,7 @@ use corelog_format::{
 };
 use serde_json::Value;
 
-/// A directory of one test, removed with it.
+/// A temporary directory for one test, removed on drop.
 pub(crate) struct Scratch(tempfile::TempDir);
 
 impl Scratch {
@@ -25,7 +25,7 @@ impl Scratch {
         self.0.path()
     }
 
-    /// Writes a file, and the directories above it.
+    /// Writes a file, creating its parent directories.
     pub(crate) fn file(&self, name: &str, bytes: &[u8]) -> PathBuf {
         let path = self.path().join(name);
         fs::create_dir_all(path.parent().expect("a parent")).expect("directories");
@@ -34,7 +34,7 @@ impl Scratch {
     }
 }
 
-/// What a run of the binary left.
+/// The exit code and output of one run of the binary.
 #[derive(Debug)]
 pub(crate) struct RunOutput {
     pub(crate) code: Option<i32>,
@@ -59,7 +59,7 @@ impl RunOutput {
         self.out.replace(":\n          ", ": ")
     }
 
-    /// That the run ended with `code` and told people so in words, not in a panic.
+    /// Asserts that the run exited with `code` and did not panic.
     pub(crate) fn expect_exit(self, code: i32) -> RunOutput {
         assert_eq!(self.code, Some(code), "{self:?}");
         assert!(!self.err.contains("panicked"), "{self:?}");
@@ -70,12 +70,12 @@ impl RunOutput {
 /// The binary under test.
 pub(crate) fn binary() -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_corelog-dump"));
-    // The help wraps to this width.
+    // `COLUMNS` would change the width of the help text.
     command.env_remove("COLUMNS");
     command
 }
 
-/// Arguments and then a path.
+/// Returns `args` followed by `path`.
 pub(crate) fn with_path<'a>(args: &[&'a str], path: &'a Path) -> Vec<&'a OsStr> {
     args.iter().map(|arg| OsStr::new(*arg)).chain([path.as_os_str()]).collect()
 }
@@ -99,13 +99,13 @@ pub(crate) fn dump_with_input<A: AsRef<OsStr>>(
         .expect("the binary starts");
     let mut stdin = child.stdin.take().expect("a pipe");
     let input = input.to_vec();
-    // Beside the reading of the answers: both pipes are short.
+    // Write the input in another thread while the output is read, because either pipe may fill up.
     let feeder = std::thread::spawn(move || stdin.write_all(&input));
     let output = child.wait_with_output().expect("it ends");
     let _ = feeder.join().expect("the feeder ends");
     RunOutput {
         code: output.status.code(),
-        // Only raw batches are no text.
+        // Lossy, because `extract` writes raw batches. All other output is UTF-8.
         out: String::from_utf8_lossy(&output.stdout).into_owned(),
         err: String::from_utf8(output.stderr).expect("UTF-8"),
     }
@@ -128,7 +128,8 @@ pub(crate) fn direct_flags_of_open_logs(child: &Child) -> Vec<bool> {
     all
 }
 
-/// Runs `verify --json` on a path, mapped and with pread, and gives both runs' one answer.
+/// Runs `verify --json` on a path with and without mmap, asserts that the outputs are equal, and
+/// returns the file reports.
 pub(crate) fn verify(path: &Path, code: i32) -> Vec<Value> {
     let path = path.as_os_str();
     let mapped = dump([OsStr::new("verify"), OsStr::new("--json"), path]).expect_exit(code);
@@ -139,14 +140,14 @@ pub(crate) fn verify(path: &Path, code: i32) -> Vec<Value> {
     document["files"].as_array().expect("a list").clone()
 }
 
-/// `verify` of one file: its report.
+/// Runs `verify` on a path with a single segment and returns its report.
 pub(crate) fn verify_one(path: &Path, code: i32) -> Value {
     let mut files = verify(path, code);
     assert_eq!(files.len(), 1, "{files:?}");
     files.remove(0)
 }
 
-/// A segment as the engine writes it, and where its batches are.
+/// A segment as the engine writes it, with the byte range of each batch.
 #[derive(Clone)]
 pub(crate) struct Segment {
     pub(crate) first_offset: u64,
@@ -158,7 +159,8 @@ pub(crate) struct Segment {
 }
 
 impl Segment {
-    /// Batches of these numbers of messages, from `first_offset` on.
+    /// Builds a segment that starts at `first_offset`. `batches` has the message count of each
+    /// batch.
     pub(crate) fn new(partition_id: u64, first_offset: u64, batches: &[u32]) -> Segment {
         let mut segment = Segment {
             first_offset,
@@ -166,7 +168,8 @@ impl Segment {
             batches: Vec::new(),
             index: Vec::new(),
             next_offset: first_offset,
-            // Segments of one partition are made in order of offset: their times ascend as well.
+            // Derived from the offset, so that timestamps ascend across the segments of a
+            // partition.
             last_timestamp: 1_700_000_000_000_000 + first_offset % (1 << 40),
         };
         for count in batches {
@@ -197,14 +200,15 @@ impl Segment {
         self.index.iter().flat_map(IndexEntry::encode).collect()
     }
 
-    /// Writes log and index into `dir` (relative to the scratch directory); gives the log's path.
+    /// Writes the log and index into `dir` (relative to the scratch directory), and returns the
+    /// log's path.
     pub(crate) fn write(&self, scratch: &Scratch, dir: &str) -> PathBuf {
         let name = |file: String| format!("{dir}/{file}");
         scratch.file(&name(index_file_name(self.first_offset)), &self.index_bytes());
         scratch.file(&name(segment_file_name(self.first_offset)), &self.bytes)
     }
 
-    /// A manifest whose mark stands at `position` of this segment.
+    /// Encodes a manifest whose durable mark is at `position` in this segment.
     pub(crate) fn manifest_at(&self, position: usize) -> Vec<u8> {
         let mark = Mark {
             segment: self.first_offset,
@@ -218,7 +222,7 @@ impl Segment {
     }
 }
 
-/// A stamped batch.
+/// Encodes a batch with this partition id, base offset and base timestamp.
 pub(crate) fn batch(
     partition_id: u64,
     base_offset: u64,
@@ -245,17 +249,17 @@ fn payload(i: u32, count: u32) -> Vec<u8> {
     (0..len).map(|b| (b.wrapping_mul(2_654_435_761).wrapping_add(i) >> 13) as u8 | 1).collect()
 }
 
-/// The recorded segment of the reference server.
+/// The path of the partition that was recorded from the reference server.
 pub(crate) fn recorded_partition() -> PathBuf {
     vectors_dir().join("iggy-0.11/partition-0")
 }
 
-/// The bytes of its log.
+/// The bytes of the recorded partition's log.
 pub(crate) fn recorded_log() -> Vec<u8> {
     fs::read(recorded_partition().join(segment_file_name(0))).expect("the recorded segment")
 }
 
-/// The vectors that this repository carries.
+/// The directory of the test vectors in this repository.
 pub(crate) fn vectors_dir() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../format/tests/vectors")
 }

@@ -1,4 +1,4 @@
-//! What only a terminal gets: the progress over a long file, and short lines.
+//! Output that appears only on a terminal: progress through a long file, and shortened lines.
 
 use std::fs::File;
 use std::io::Read;
@@ -11,11 +11,11 @@ use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 
 use crate::support::{Scratch, batch, binary, dump};
 
-/// Longer than a GiB, so that there is something to wait for.
+/// Longer than a GiB, so that reading takes long enough to show progress.
 const LONG_LOG_BYTES: u64 = 3 << 30;
 const PAYLOAD_BYTES: usize = 1 << 20;
 
-/// Batches of one message of zeros each, which the file system need not store.
+/// Writes a sparse log in which each batch has one message of zeros.
 fn long_log(scratch: &Scratch) -> PathBuf {
     let path = scratch.file("00000000000000000000.log", b"");
     let file = File::options().write(true).open(&path).expect("opened");
@@ -41,7 +41,7 @@ fn open_terminal() -> (File, File) {
 
 fn read_terminal(mut master: File) -> String {
     let mut shown = Vec::new();
-    // Once nobody has the terminal open, a read fails with EIO.
+    // Once the other end of the terminal is closed, a read fails with EIO.
     if let Err(error) = master.read_to_end(&mut shown) {
         assert_eq!(error.raw_os_error(), Some(5));
     }
@@ -87,7 +87,7 @@ fn progress_is_shown_on_a_terminal_and_then_cleared() {
     assert!(shown.starts_with(clear) && shown.ends_with(clear), "{shown:?}");
     assert!(shown.contains(" % of ") && shown.contains("/s"), "{shown:?}");
     assert!(!out.contains(" % of ") && out.contains("\"verdict\":\"clean\""), "{out:?}");
-    // Where it is none nobody is told anything.
+    // Without a terminal, no progress is shown.
     let ran = dump(["verify", path.to_str().expect("UTF-8")]).expect_exit(0);
     assert_eq!(ran.err, "");
 }

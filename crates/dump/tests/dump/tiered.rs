@@ -16,7 +16,8 @@ fn manifest(dir: &Path) -> TieredManifest {
     TieredManifest::pick(&slots[..SLOT_LEN], &slots[SLOT_LEN..]).unwrap().unwrap().0
 }
 
-/// The partition, evicted up to `local_start`, with the published segment `base` on disk.
+/// Unpacks a partition that is evicted up to `local_start`, and copies the published segment `base`
+/// to its directory.
 fn evicted_partition(local_start: u64, base: u64) -> (Scratch, PathBuf) {
     let (scratch, bucket) = unpack_tiered_fixture();
     let dir = scratch.path().join("closed/streams/0/topics/0/partitions/0");

@@ -1,5 +1,5 @@
-//! The zoo: a damaged partition for each row of the table of damage, what `verify --json` says of it
-//! (compared with `zoo.txt`), and what holds of every repair.
+//! A collection ("zoo") of damaged partitions, one for each kind of damage. The tests compare the
+//! output of `verify --json` with `zoo.txt`, and check the invariants of every repair.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -14,13 +14,13 @@ use crate::schema::assert_matches_schema;
 use crate::support::{Scratch, Segment, batch, dump};
 
 const PARTITION: u64 = 7;
-/// So the partition's place says whose it is.
+/// The path ends in the partition id, so `verify` checks the batches against it.
 const DIR: &str = "streams/0/topics/0/partitions/7";
 
-/// Makes one damaged partition.
+/// A function that writes one damaged partition.
 type CaseBuilder = Box<dyn Fn(&Scratch)>;
 
-/// Names of the cases and how each is made.
+/// The builder of each case, by name.
 struct DamageCases(BTreeMap<String, CaseBuilder>);
 
 impl DamageCases {
@@ -29,7 +29,7 @@ impl DamageCases {
         assert!(before.is_none(), "two cases of one name");
     }
 
-    /// A case that changes one segment of three batches.
+    /// Adds a case that modifies a single segment of three batches.
     fn add_segment_case(
         &mut self,
         name: impl Into<String>,
@@ -43,7 +43,7 @@ impl DamageCases {
     }
 }
 
-/// Three batches of two messages.
+/// Returns a segment of three batches with two messages each.
 fn three_batches() -> Segment {
     Segment::new(PARTITION, 0, &[2, 2, 2])
 }
@@ -53,7 +53,8 @@ fn flip(segment: &mut Segment, number: usize, at: usize) {
     segment.bytes[start + at] ^= 0x10;
 }
 
-/// Every field of both headers, in the middle and at the end.
+/// Adds a bit flip in each field of the batch and frame headers, in the middle batch and in the
+/// last.
 fn add_field_cases(cases: &mut DamageCases) {
     let mut each = |record: &str, base: usize, fields: &[Field]| {
         for field in fields {
@@ -74,7 +75,8 @@ fn add_field_cases(cases: &mut DamageCases) {
     });
 }
 
-/// The last batch cut at each boundary, and the same with zeros that were allocated behind it.
+/// Adds truncations of the last batch at each boundary, with and without preallocated zeros after
+/// it.
 fn add_torn_cases(cases: &mut DamageCases) {
     let len = three_batches().batches[2].len();
     for kept_bytes in [0, 1, 52, 255, 256, 257, 303, 304, 305, len / 2 + 99, len - 1] {
@@ -114,7 +116,7 @@ fn add_zeroed_cases(cases: &mut DamageCases) {
     });
 }
 
-/// Batches that stand where they do not belong.
+/// Adds duplicated, foreign, missing and misordered batches and segments.
 fn add_misplaced_cases(cases: &mut DamageCases) {
     let insert = |segment: &mut Segment, at: usize, bytes: Vec<u8>| {
         segment.bytes.splice(at..at, bytes);
@@ -171,7 +173,7 @@ fn add_misplaced_cases(cases: &mut DamageCases) {
     });
 }
 
-/// Indexes that lie, each in its own way.
+/// Adds each kind of incorrect index.
 fn add_index_cases(cases: &mut DamageCases) {
     cases.add_segment_case("index/position", |s| s.index[1].position += 1);
     cases.add_segment_case("index/offset", |s| s.index[1].base_offset += 1);
@@ -212,7 +214,7 @@ fn add_index_cases(cases: &mut DamageCases) {
     });
 }
 
-/// What stands beside the segments.
+/// Adds cases for the files other than segments: manifests, consumer offsets and unknown names.
 fn add_metadata_cases(cases: &mut DamageCases) {
     let marked = |position: usize, damage: fn(&mut Vec<u8>)| {
         move |scratch: &Scratch| {
@@ -272,7 +274,7 @@ fn all_cases() -> DamageCases {
     cases
 }
 
-/// The document without what differs from run to run.
+/// Runs `verify --json` and returns its document, with the temporary path replaced by ".".
 fn verify_report(scratch: &Scratch) -> Value {
     let path = scratch.path().to_str().expect("UTF-8");
     let ran = dump(["verify", "--json", path]);
@@ -315,13 +317,14 @@ fn verify_output_for_every_kind_of_damage_matches_the_snapshot() {
     }
 }
 
-/// Batches that verify, by what verify counts.
+/// Returns the total number of valid batches in a `verify` document.
 fn readable_batches(document: &Value) -> u64 {
     let files = document["files"].as_array().expect("a list").iter();
     files.map(|file| file["batches"].as_u64().expect("a number")).sum()
 }
 
-/// A repair keeps every readable batch once, leaves nothing to do, and leaves nothing but holes.
+/// A repair keeps one copy of every readable batch and is idempotent. The only remaining faults are
+/// gaps in the offsets.
 #[test]
 fn repairs_keep_readable_batches_and_leave_only_gaps() {
     let mut repaired = 0;
@@ -344,7 +347,8 @@ fn repairs_keep_readable_batches_and_leave_only_gaps() {
         let again = dump(["repair", path]).expect_exit(0);
         assert!(again.out.contains("nothing to repair"), "{name}: {again:?}");
         let after = verify_report(&scratch);
-        // Twice the same batch is one too many; two whole files that disagree are left alone.
+        // The count may change where batches are duplicated, or where whole files overlap or are
+        // swapped.
         let twice =
             ["duplicate/", "swapped/", "overlap/"].iter().any(|kind| name.starts_with(kind));
         assert!(
@@ -352,7 +356,7 @@ fn repairs_keep_readable_batches_and_leave_only_gaps() {
             "{name}: {before}\n{after}"
         );
         for file in after["files"].as_array().expect("a list") {
-            // Logs of another partition, or under each other's names, are no repair's to change.
+            // A repair does not change another partition's log, or logs whose names are swapped.
             let is_left = ["foreign/all", "swapped/segments"].contains(&name.as_str());
             assert!(is_left || file["index"] == "ok" || file["batches"] == 0, "{name}: {file}");
             for fault in file["faults"].as_array().expect("a list") {

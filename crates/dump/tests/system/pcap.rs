@@ -1,10 +1,10 @@
-//! Captures as a test needs them: written by hand, so that nobody has to be root.
+//! Builds packet captures by hand, so that the tests need no root privileges to capture traffic.
 
-/// Raw IPv4 packets, and the first of the link types that are free for users.
+/// The pcap link types for raw IPv4 packets and for the first user-defined protocol.
 pub(crate) const RAW_IP: u32 = 101;
 pub(crate) const USER0: u32 = 147;
 
-/// Bytes of a TCP segment: a frame of the protocol takes several.
+/// The payload size of a TCP segment. A protocol frame may span several segments.
 const TCP_SEGMENT_BYTES: usize = 1400;
 const SERVER_PORT: u16 = 8090;
 
@@ -14,7 +14,7 @@ pub(crate) struct Capture {
     packets: u32,
 }
 
-/// Both directions of one connection.
+/// The client port and the sequence numbers in both directions of one TCP connection.
 pub(crate) struct Connection {
     port: u16,
     sent: [u32; 2],
@@ -42,7 +42,7 @@ impl Capture {
         self.bytes.extend_from_slice(packet);
     }
 
-    /// Bytes from the client to the server, or back.
+    /// Records `bytes` as TCP packets from the client to the server, or in the other direction.
     pub(crate) fn send(&mut self, connection: &mut Connection, to_server: bool, bytes: &[u8]) {
         let (from, to) = match to_server {
             true => (usize::from(false), usize::from(true)),
@@ -64,7 +64,7 @@ impl Connection {
     }
 }
 
-/// An IPv4 packet with a TCP segment. The network's numbers have the other order of bytes.
+/// Builds an IPv4 packet with a TCP segment. Header fields are big-endian.
 fn tcp_packet(from: u16, to: u16, sequence: u32, ack: u32, payload: &[u8]) -> Vec<u8> {
     let network = |value: u64, len: usize| -> Vec<u8> {
         value.to_le_bytes().into_iter().take(len).rev().collect()
@@ -72,7 +72,7 @@ fn tcp_packet(from: u16, to: u16, sequence: u32, ack: u32, payload: &[u8]) -> Ve
     let mut packet = vec![0x45, 0];
     packet.extend(network(40 + payload.len() as u64, 2));
     packet.extend([0, 0, 0, 0, 64, 6, 0, 0]);
-    // One host talks to itself: the ports tell the two sides apart.
+    // Both addresses are the loopback address, so the ports distinguish the two sides.
     packet.extend([127, 0, 0, 1, 127, 0, 0, 1]);
     packet.extend(network(u64::from(from), 2));
     packet.extend(network(u64::from(to), 2));

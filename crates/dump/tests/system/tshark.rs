@@ -1,5 +1,5 @@
-//! The dissector in tshark, on captures that the tests write: what it shows is what the decoder of
-//! corelog-format reads from the same bytes.
+//! Runs the dissector in tshark on generated captures, and checks that it shows the same values as
+//! corelog-format decodes from those bytes.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -40,7 +40,7 @@ fn exchanges() -> Vec<Exchange> {
     .collect()
 }
 
-/// Batches back to back.
+/// Parses a sequence of concatenated batches.
 fn parse_batches(mut bytes: &[u8]) -> Vec<Batch<'_>> {
     let mut batches = Vec::new();
     while !bytes.is_empty() {
@@ -51,7 +51,8 @@ fn parse_batches(mut bytes: &[u8]) -> Vec<Batch<'_>> {
     batches
 }
 
-/// The batches in a frame: of a send behind its metadata, of a poll's reply behind 16 bytes.
+/// Returns the batches of an exchange. They follow the metadata in a send request, and a 16-byte
+/// prefix in a poll reply.
 fn batches_in_exchange(exchange: &Exchange) -> Vec<Batch<'_>> {
     let body = &exchange.request[256..];
     match (exchange.operation, exchange.code) {
@@ -64,7 +65,7 @@ fn batches_in_exchange(exchange: &Exchange) -> Vec<Batch<'_>> {
     }
 }
 
-/// Runs tshark with the dissector; of each packet that has them the values of these fields.
+/// Runs tshark with the dissector, and returns the values of `fields` for each packet.
 fn tshark(capture: &Capture, name: &str, fields: &[&str]) -> Vec<BTreeMap<String, Vec<String>>> {
     let dir = Path::new(env!("CARGO_TARGET_TMPDIR"));
     let path: PathBuf = dir.join(format!("{name}-{}.pcap", std::process::id()));
@@ -104,7 +105,7 @@ const FIELDS: [&str; 9] = [
     "corelog.malformed",
 ];
 
-/// What the row of a packet with these batches must show.
+/// Asserts that tshark's row for a packet shows exactly these batches.
 fn assert_shows(row: &BTreeMap<String, Vec<String>>, batches: &[Batch<'_>]) {
     let texts = |values: Vec<u64>| values.iter().map(u64::to_string).collect::<Vec<_>>();
     let headers = || batches.iter().map(Batch::header);
@@ -175,7 +176,7 @@ fn raw_batches_are_dissected_and_malformed_ones_flagged() {
     let first = small[0].bytes();
     capture.packet(&first[..first.len() - 1]);
     capture.packet(&[0xFF; 300]);
-    // Lengths inside that do not fit, and a count that is one too many.
+    // A message count that is one too high for the batch's length.
     let mut count = first.to_vec();
     count[48] += 1;
     capture.packet(&count);

@@ -23,7 +23,7 @@ pub struct Backup {
     receiver: Result<oneshot::Receiver<BackupResult>, BackupError>,
 }
 
-/// Allows deletions and the next backup when it is dropped.
+/// Clears the engine's `backing_up` flag when dropped, which allows deletions and the next backup.
 struct BackupRunningGuard(Arc<AtomicBool>);
 
 impl Drop for BackupRunningGuard {

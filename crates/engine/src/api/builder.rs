@@ -1,4 +1,4 @@
-//! How an engine is opened.
+//! The builder that configures and opens an engine.
 
 mod journal;
 mod syncs;
@@ -38,9 +38,10 @@ use crate::limits::{FOREVER, InvalidLimit, Limits};
 use crate::machine::Resources;
 use crate::observe::{Events, PanicStats, ScaledDefaults, is_clean, ticks};
 
-/// What a device that is well takes for nothing, a write of 16 MiB behind others included.
+/// The default threshold for logging a file operation as slow. A healthy device never takes this
+/// long, even for a queued 16 MiB write.
 const DEFAULT_SLOW_IO_THRESHOLD: Duration = Duration::from_millis(500);
-/// More shards than this are a mistake.
+/// The maximum shard count. A higher value is assumed to be a mistake.
 const SHARDS_MAX: usize = 1024;
 
 /// Configures and opens an engine. Create one with [`Engine::builder`].
@@ -239,7 +240,8 @@ impl EngineBuilder {
         self
     }
 
-    /// Never guess when the catalog and the directories disagree. Default false.
+    /// Whether startup refuses to guess when the catalog and the directories disagree. Default
+    /// false.
     ///
     /// | case | false | true |
     /// | --- | --- | --- |
@@ -280,16 +282,17 @@ impl EngineBuilder {
         self
     }
 
-    /// Uploads sealed segments to an object store, evicts them from the disk and reads them back: see
-    /// [`tier`](crate::tier). Opening does not wait for the store. A replica can use it only as a
-    /// [state machine](Self::state_machine). Without it, polls of messages that were evicted earlier fail.
+    /// Uploads sealed segments to an object store, evicts them from the disk and reads them back:
+    /// see [`tier`](crate::tier). Opening does not wait for the store. A replica can use it only as
+    /// a [state machine](Self::state_machine). Without a tier, polls of messages that were evicted
+    /// earlier fail.
     pub fn tier(mut self, tier: Tier) -> Self {
         (self.tier, self.open_rules.tiered) = (Some(tier), true);
         self
     }
 
-    /// Declares that the catalog will not be changed, as for an offline backup. A tiered directory then needs no
-    /// store, and only reads one that it is given.
+    /// Declares that the catalog will not be changed, as for an offline backup. A tiered directory
+    /// can then be opened without an object store. If a store is given, it is only read.
     #[doc(hidden)]
     pub fn pause_tier(mut self) -> Self {
         self.is_tier_paused = true;
@@ -303,14 +306,14 @@ impl EngineBuilder {
         self
     }
 
-    /// What polls do at offsets that cannot be served. Default: [`OnGap::Fail`].
+    /// Sets how polls behave at offsets that cannot be served. Default: [`OnGap::Fail`].
     pub fn on_gap(mut self, on_gap: OnGap) -> Self {
         self.open_rules.policy.on_gap = on_gap;
         self
     }
 
-    /// Lets retention delete messages that consumers have not read. Default false: the lowest stored
-    /// offset holds it back.
+    /// Lets retention delete messages that consumers have not read. Default false: retention stops
+    /// at the lowest stored consumer offset.
     pub fn retention_ignores_consumers(mut self, ignore: bool) -> Self {
         self.open_rules.policy.ignore_consumers = ignore;
         self
@@ -349,7 +352,8 @@ impl EngineBuilder {
             return Err(OpenError::OnShard);
         }
         let began = Instant::now();
-        // From here on it means a replica that may truncate anything.
+        // From here on, `replica` means a replica that may truncate any batch, which excludes a
+        // state machine.
         self.replica &= !self.open_rules.state_machine;
         self.limits.validate()?;
         let resources = self.resources.unwrap_or_else(Resources::detect);
@@ -384,7 +388,7 @@ impl EngineBuilder {
         let options = self.runtime_options(&dir, floor_us, &shards, &job_queues, &panics, &events);
         let runtime = ShardThreads::start(options, main)?;
         let facts = runtime.facts().clone();
-        // From here on an error closes what runs: see `Starting`.
+        // From here on, an early return drops this guard, which shuts the shards down.
         let guard = StartupGuard { shards: &shards, runtime: Some(runtime) };
         fail_if_catalog_lost(&dir, self.open_rules.strict_directories)?;
         discard::expire_stale_marker(&dir).map_err(OpenError::Directory)?;
@@ -402,7 +406,8 @@ impl EngineBuilder {
             self.open_rules.accept_journal_loss,
             &catalog.model(),
         )?;
-        // A replica needs old journals gone before it can truncate.
+        // A replica cannot truncate until the old journals are replayed, which requires opening the
+        // partitions.
         self.open_rules.open_lazily &= !self.replica || journals.is_done();
         let runtime = guard.disarm();
 
@@ -460,7 +465,7 @@ impl EngineBuilder {
         opened.log(&control.events, count, began.elapsed());
         let client_limits = self.limits.client_limits().scaled(count);
         let engine = Engine::new(Arc::new(control), runtime, lock, client_limits, opened);
-        // Dropped, it closes what was opened.
+        // An error below drops `engine`, which closes everything that was opened.
         if meter.is_cancelled() {
             return Err(OpenError::Cancelled);
         }
@@ -498,7 +503,7 @@ impl EngineBuilder {
         Ok(settings)
     }
 
-    /// The shard count, and the number of usable CPUs.
+    /// Returns the shard count and the number of usable CPUs.
     fn shard_and_cpu_counts(&self, resources: &Resources) -> Result<(usize, usize), OpenError> {
         let usable =
             corelog_runtime::usable_cpus(self.cpus.as_deref()).map_err(StartError::Cpus)?;
@@ -554,7 +559,7 @@ impl EngineBuilder {
                 Rc::new(crate::observe::Meter::new(shard, io_events.clone()))
             }),
             on_clock_jump: Arc::new(move |by_ms| clock_events.clock_jumped(by_ms)),
-            // An executor that died cannot answer any more: everyone who waits hears `Closed`.
+            // A dead executor cannot respond, so all its pending requests fail with `Closed`.
             on_shard_exit: Arc::new(move |shard| {
                 watched.fail_all(shard);
                 job_queues[shard].close_and_cancel();
@@ -563,7 +568,7 @@ impl EngineBuilder {
     }
 }
 
-/// Shards that run while the rest is opened. Dropped, it closes them.
+/// Shuts the running shards down when dropped, in case a later step of startup fails.
 struct StartupGuard<'a> {
     shards: &'a Shards,
     runtime: Option<ShardThreads>,

@@ -46,7 +46,8 @@ pub struct Catalog {
     pub(super) proposer: Option<Proposer>,
 }
 
-/// A path, and what it must refer to.
+/// The precondition of [`Catalog::only_if`]: a stream or topic path, and the identity that it must
+/// still resolve to.
 #[derive(Clone)]
 struct Precondition {
     stream: Ident,
@@ -68,9 +69,10 @@ impl Catalog {
         Catalog { control, precondition: None, proposer: None }
     }
 
-    /// A handle whose changes fail with [`ChangeError::Unknown`] unless, when their turn comes, the path
-    /// still refers to what [`Router::resolve`] returned for it. A permission that was checked for one
-    /// topic then cannot reach another that has taken its id or name. Lookups are not affected.
+    /// Returns a handle whose changes fail with [`ChangeError::Unknown`] unless, when they are
+    /// applied, the path still refers to what [`Router::resolve`] returned for it. A permission
+    /// check for one topic then cannot apply to another topic that has taken its id or name.
+    /// Lookups are not affected.
     #[must_use]
     pub fn only_if(&self, stream: Ident, topic: Option<Ident>, expected: Resolved) -> Catalog {
         Catalog { precondition: Some(Precondition { stream, topic, expected }), ..self.clone() }
@@ -291,7 +293,7 @@ impl Catalog {
         })
     }
 
-    /// The stream, if there is one.
+    /// Returns the stream, if it exists.
     pub fn stream(&self, stream: impl Into<Ident>) -> Option<StreamInfo> {
         self.control.catalog.model().stream_info(stream.into().identifier().ok()?)
     }
@@ -301,14 +303,15 @@ impl Catalog {
         self.control.catalog.model().stream_infos()
     }
 
-    /// The topic, if there is one.
+    /// Returns the topic, if it exists.
     pub fn topic(&self, stream: impl Into<Ident>, topic: impl Into<Ident>) -> Option<TopicInfo> {
         let (stream, topic) = (stream.into(), topic.into());
         let model = self.control.catalog.model();
         model.topic_info(stream.identifier().ok()?, topic.identifier().ok()?)
     }
 
-    /// The options of a partition's topic. Unlike [`Catalog::topic`], this copies no list.
+    /// Returns the options of a partition's topic. Unlike [`Catalog::topic`], this does not copy
+    /// the list of partitions.
     pub fn options(&self, partition: PartitionId) -> Option<Arc<TopicOptions>> {
         self.control.catalog.model().options(partition.stream, partition.topic).cloned()
     }
@@ -318,7 +321,7 @@ impl Catalog {
         self.control.catalog.model().topic_infos(stream.into().identifier().ok()?)
     }
 
-    /// The consumer group, if there is one.
+    /// Returns the consumer group, if it exists.
     pub fn group(
         &self,
         stream: impl Into<Ident>,
@@ -330,7 +333,7 @@ impl Catalog {
         self.control.catalog.model().group_info(stream, topic, group.identifier().ok()?)
     }
 
-    /// A router for one thread, such as a shard.
+    /// Creates a lock-free router for use on one thread, such as a shard.
     pub fn router(&self) -> Router {
         Router::new(Arc::clone(&self.control))
     }
@@ -346,7 +349,7 @@ impl Catalog {
         model.group_infos(stream.identifier().ok()?, topic.identifier().ok()?)
     }
 
-    /// A partition's address, if there is such a partition.
+    /// Returns a partition's id, if the partition exists.
     pub fn partition(
         &self,
         stream: impl Into<Ident>,

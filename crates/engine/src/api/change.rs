@@ -1,4 +1,4 @@
-//! The answer to a change of the catalog, for tasks and for threads.
+//! The pending result of a catalog change, which can be awaited or waited for.
 
 use std::future::{Future, IntoFuture};
 use std::pin::Pin;

@@ -41,7 +41,7 @@ use crate::lifecycle::tier::worker::TierStatus;
 pub struct Client {
     pub(super) shard_client: corelog_shard::Client,
     pub(super) control: Arc<EngineControl>,
-    /// Kept so that the calls of a group member write to no shared reference count.
+    /// Cached here, so that a group member's calls do not update a shared reference count.
     groups: Groups,
 }
 
@@ -136,9 +136,9 @@ impl Client {
         self.shard_client.append_if(partition, position, batch.into(), ack)
     }
 
-    /// A clone whose calls fail with `UnknownPartition` for every partition that is deleted from now
-    /// on, even after its id is reused. Pin before looking up an id in the [`Catalog`], and the id
-    /// cannot come to mean another topic. A [`Producer`] is always pinned.
+    /// Returns a clone whose calls fail with `UnknownPartition` for every partition that is deleted
+    /// from now on, even after its id is reused. If the client is pinned before an id is looked up
+    /// in the [`Catalog`], that id can never reach another topic. A [`Producer`] is always pinned.
     #[must_use]
     pub fn pinned(&self) -> Client {
         Client::new(self.shard_client.pinned(), Arc::clone(&self.control))
@@ -521,12 +521,13 @@ impl Client {
     }
 }
 
-/// The shard has nothing to recover in place: the partition was not opened, or failed since.
+/// Whether the partition failed to open or has failed since, so that its shard has no open log to
+/// recover.
 fn is_not_served(error: &ControlError) -> bool {
     matches!(error, ControlError::Unavailable(Unavailable::PartitionFailed(_)))
 }
 
-/// The responses of several shards, sorted by id.
+/// Awaits the partition statistics of several shards, and merges them, sorted by id.
 async fn merge_partition_stats(
     calls: Vec<Call<Vec<(PartitionId, Figures)>, ControlError>>,
 ) -> Result<Vec<(PartitionId, Figures)>, ControlError> {

@@ -1,4 +1,4 @@
-//! The engine from inside a shard.
+//! The engine's API for code that runs on a shard.
 
 use std::future::Future;
 use std::io;
@@ -24,7 +24,7 @@ use crate::groups::Member;
 use crate::jobs::run::{self, RunError};
 use crate::jobs::user_tasks::UserTasks;
 
-/// Lends a shard's buffers by the runtime's leases.
+/// Lends a shard's buffers to poll results, using the runtime's leases.
 #[derive(Clone)]
 pub(crate) struct BufferLender {
     pub(crate) disk: RealDisk,
@@ -70,13 +70,14 @@ impl ShardContext {
         ShardContext::new(self.inner.pinned(), self.user_tasks.clone())
     }
 
-    /// A clone whose polls end before a batch of more than `bytes`, instead of loading it.
+    /// Returns a clone whose polls stop before a batch that is larger than `bytes`, instead of
+    /// loading it.
     ///
     /// If that leaves nothing to return, the poll fails, and
     /// [`PollError::batch_too_long`](crate::error::PollError::batch_too_long) gives the length.
-    /// Reserve the memory, and poll again with a higher limit. The search for a timestamp still reads
-    /// the batches that it passes, one at a time, and batches from a bucket or a repair source are measured
-    /// after they are fetched.
+    /// Reserve the memory, and poll again with a higher limit. The search for a timestamp still
+    /// reads the batches that it passes, one at a time, and batches from a bucket or a repair
+    /// source are measured after they are fetched.
     #[must_use]
     pub fn with_batch_limit(&self, bytes: usize) -> ShardContext {
         ShardContext::new(self.inner.with_batch_limit(bytes), self.user_tasks.clone())
@@ -222,7 +223,7 @@ impl ShardContext {
         self.inner.platform().disk().memory()
     }
 
-    /// What the shard's runtime tells.
+    /// Returns the memory, latency and I/O statistics of the shard's runtime.
     pub(crate) fn runtime_stats(&self) -> ShardRuntimeStats {
         let (latencies, io) = crate::observe::Meter::of(self.inner.platform().disk()).report();
         ShardRuntimeStats { memory: self.memory(), latencies, io }
@@ -234,8 +235,8 @@ impl ShardContext {
         self.inner.spawn(self.user_tasks.track(task));
     }
 
-    /// Like [`ShardContext::spawn`], and returns a future of the task's result. The task runs whether
-    /// or not that is polled or dropped.
+    /// Like [`ShardContext::spawn`], and returns a future of the task's result. The task runs even
+    /// if that future is never polled or is dropped.
     ///
     /// # Errors
     /// `Panicked`, or `Closed` if the engine was closed before the task finished.

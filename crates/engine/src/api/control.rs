@@ -1,4 +1,4 @@
-//! What is done once for the whole engine: the catalog is changed, and everything is asked how it is.
+//! Engine-wide operations: changing the catalog, and collecting statistics from all shards.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -19,7 +19,7 @@ use crate::lifecycle::scrub_record::ScrubStatus;
 use crate::lifecycle::tier::worker::TierWorker;
 use crate::observe::{Events, IoStats, Latencies, PanicStats};
 
-/// The engine behind its clients.
+/// The engine state that all clients share.
 pub(crate) struct EngineControl {
     pub(crate) shards: Shards,
     pub(crate) job_queues: Arc<[JobQueue<ShardContext>]>,
@@ -28,7 +28,7 @@ pub(crate) struct EngineControl {
     pub(crate) reconciler: Arc<Reconciler>,
     pub(crate) panics: Arc<PanicStats>,
     pub(crate) coordinator: corelog_storage::CoordinatorSlot,
-    /// A backup is running, so no partition may be deleted or purged.
+    /// Whether a backup is running, during which no partition may be deleted or purged.
     pub(crate) backing_up: Arc<AtomicBool>,
     pub(crate) scrub: Mutex<Option<ScrubStatus>>,
     pub(crate) direct_io: bool,
@@ -36,13 +36,13 @@ pub(crate) struct EngineControl {
     pub(crate) events: Events,
 }
 
-/// What one shard is asked about itself, and will answer.
+/// A pending request for one shard's statistics.
 pub(crate) struct PendingShardStats {
     stats: Call<ShardStats, ControlError>,
     runtime_stats: oneshot::Receiver<ShardRuntimeStats>,
 }
 
-/// What the runtime of one shard tells.
+/// The statistics of one shard's runtime.
 pub(crate) struct ShardRuntimeStats {
     pub(crate) memory: MemoryUse,
     pub(crate) latencies: Latencies,
@@ -66,8 +66,8 @@ impl PendingShardStats {
 }
 
 impl EngineControl {
-    /// Queues a change of the catalog. The catalog commits first; then, on the same thread, the
-    /// partitions follow, so that an answer that nobody waits for leaves nothing half done.
+    /// Queues a catalog change. The catalog's thread commits it and then opens or removes the
+    /// affected partitions, so the change completes even if the caller drops the result.
     pub(crate) fn change<T: Send + 'static>(
         &self,
         plan: impl FnOnce(&CatalogModel) -> Result<(T, ChangePlan), ChangeError> + Send + 'static,
@@ -80,7 +80,7 @@ impl EngineControl {
         self.commit(plan, |response, _, _| response)
     }
 
-    /// As [`Control::change`], for rows from another node.
+    /// Like [`EngineControl::change`], for rows that another node has planned.
     pub(crate) fn replicate(
         &self,
         plan: impl FnOnce(&CatalogModel) -> Result<ChangePlan, ChangeError> + Send + 'static,
@@ -91,7 +91,8 @@ impl EngineControl {
         self.commit(plan, |touched, model, plan| touched.complete_plan(model, plan))
     }
 
-    /// `complete` sees the model after the commit, before the partitions follow.
+    /// Queues a job that plans, commits and applies a change. `complete` is called with the updated
+    /// model after the commit, before any partition is opened or removed.
     fn commit<S, T: Send + 'static>(
         &self,
         plan: impl FnOnce(&CatalogModel) -> Result<(S, ChangePlan), ChangeError> + Send + 'static,
@@ -122,8 +123,7 @@ impl EngineControl {
         }
     }
 
-    /// Queues the opening of a partition that its shard does not serve: it could not be opened, or
-    /// not be recovered.
+    /// Queues a job that opens a partition whose earlier open or recovery failed.
     pub(crate) fn open_failed_partition(
         &self,
         id: PartitionId,
@@ -131,7 +131,8 @@ impl EngineControl {
         let (done, response) = oneshot::channel();
         let (reconciler, backing_up) = (Arc::clone(&self.reconciler), Arc::clone(&self.backing_up));
         let job = move |writer: &CatalogWriter| {
-            // Opened anew, the partition would not know that a backup needs its files to stay.
+            // A newly opened partition would not know that the running backup needs its files to be
+            // kept.
             let _ = done.send(match backing_up.load(Ordering::Acquire) {
                 true => Err(Unavailable::Busy.into()),
                 false => open_failed_partition(writer, &reconciler, id),
@@ -144,7 +145,7 @@ impl EngineControl {
         }
     }
 
-    /// A reopening succeeds only if the whole log is durable. Otherwise the partition stays readable.
+    /// Fails a reopen unless the whole log is durable. The partition stays readable in either case.
     pub(crate) fn require_durable(
         &self,
         id: PartitionId,
@@ -157,7 +158,7 @@ impl EngineControl {
         }
     }
 
-    /// Asks the shards that own partitions of `scope` what those hold.
+    /// Requests the statistics of the partitions in `scope` from the shards that own them.
     pub(crate) fn request_partition_stats(
         &self,
         scope: Scope,
@@ -169,12 +170,13 @@ impl EngineControl {
         shards.map(|shard| self.shards.figures(shard, scope)).collect()
     }
 
-    /// Asks every shard how it is, and each of its partitions where these are wanted, too.
+    /// Requests the statistics of every shard, including those of each partition if `partitions` is
+    /// true.
     pub(crate) fn request_stats(&self, partitions: bool) -> Vec<PendingShardStats> {
         let request = |(shard, job_queue): (usize, &JobQueue<_>)| {
             let (done, runtime_stats) = oneshot::channel();
             let send_stats = move |context: ShardContext| drop(done.send(context.runtime_stats()));
-            // Refused or dropped, it shows as an answer that never comes.
+            // If the job is rejected or dropped, the receiver sees a closed channel.
             let _ =
                 job_queue.push(Box::new(|context| Box::pin(async move { send_stats(context) })));
             let stats = match partitions {

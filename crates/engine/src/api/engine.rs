@@ -1,4 +1,5 @@
-//! The engine as its owner holds it: opened, asked for clients, closed.
+//! The handle that owns an open engine: it creates clients, runs code on shards and closes the
+//! engine.
 
 use std::future::Future;
 use std::io;
@@ -38,7 +39,7 @@ pub struct Engine {
     opened: OpenSummary,
 }
 
-/// What runs.
+/// The resources that an engine holds until it closes.
 struct RunningEngine {
     control: Arc<EngineControl>,
     runtime: ShardThreads,
@@ -164,8 +165,8 @@ impl Engine {
         self.running.as_ref().expect("only closing takes it, and closing consumes the engine")
     }
 
-    /// Closes on a thread of its own. On a shard's thread the answer may never be awaited: the
-    /// shard that awaits it has to end first.
+    /// Closes the engine on a new thread. On a shard's thread this returns `OnShard` instead of a
+    /// receiver, because closing waits for that shard to exit.
     fn close_in_background(
         &mut self,
     ) -> Result<oneshot::Receiver<Result<(), CloseError>>, CloseError> {
@@ -193,15 +194,17 @@ fn shutdown_thread_panicked() -> CloseError {
     CloseError::Thread(io::Error::other("the shutdown thread panicked"))
 }
 
-/// The end, in order: no new topics; the shards serve what they have and close their partitions;
-/// their threads leave; only then the lock is let go.
+/// Shuts the engine down in order: the catalog stops accepting changes, the shards finish their
+/// requests and close their partitions, their threads exit, and finally the directory lock is
+/// released.
 fn close(open: RunningEngine) -> Result<(), CloseError> {
     let RunningEngine { control, runtime, lock } = open;
     let (began, events) = (Instant::now(), control.events.clone());
     if let Some(keeper) = &control.tiering {
         keeper.stop();
     }
-    // A tombstone that outlived its deletion would condemn a directory restored from a backup.
+    // Drop the tombstones of completed deletions. A leftover tombstone would delete a directory
+    // that is later restored from a backup.
     let reconciler = Arc::clone(&control.reconciler);
     let _ = control.catalog.submit(move |writer| {
         reconciler.run_deferred_work(writer, true);
@@ -212,7 +215,7 @@ fn close(open: RunningEngine) -> Result<(), CloseError> {
     control.reconciler.stop_background_work();
     control.reconciler.close();
     let reports = close_shards(&control.shards);
-    // A shard whose thread died has not closed its door.
+    // A shard whose thread died has not closed its job queue.
     control.job_queues.iter().for_each(JobQueue::close);
     let ends = runtime.join();
 
@@ -242,7 +245,7 @@ fn close(open: RunningEngine) -> Result<(), CloseError> {
     result
 }
 
-/// Asks all shards to close, then waits for all.
+/// Sends a close request to every shard, then waits for all responses.
 fn close_shards(shards: &Shards) -> Vec<Result<CloseReport, ControlError>> {
     let request_close = |shard| loop {
         let call = shards.close_all(shard);

@@ -1,5 +1,5 @@
-//! A member's polls and stores on their way: the group is asked when the call is made, and told when
-//! it is answered.
+//! The futures of a group member's polls and offset stores. The group authorises each call when it
+//! is made, and is notified when it completes.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -11,7 +11,8 @@ use corelog_storage as storage;
 
 use crate::groups::{ClientId, GroupOffsetError, GroupPollError, OwnershipEpoch, PartitionSlot};
 
-/// What a member has begun with a partition.
+/// A member's authorised call on one partition: the state needed to report its completion to the
+/// group.
 pub(super) struct MemberCall {
     pub(super) slot: Arc<PartitionSlot>,
     pub(super) client: ClientId,
@@ -36,15 +37,15 @@ enum MemberPollState {
 
 struct InFlight {
     poll: PollCall,
-    /// What the group has stored: asked before the poll, where it is not known.
+    /// The lookup of the group's stored offset, sent before the poll if that offset is not known.
     offset_lookup: Option<Call<Option<u64>, OffsetError>>,
     guard: PollGuard,
 }
 
-/// Tells the group that the poll is over, whatever becomes of it.
+/// Reports the end of a poll to the group, even if the poll fails or is dropped.
 struct PollGuard {
     member_call: MemberCall,
-    /// The partition stores for the group what the poll serves.
+    /// Whether the poll also stores the offset of the messages that it returns.
     auto_commit: bool,
     is_reported: bool,
 }
@@ -88,7 +89,7 @@ impl Future for MemberPoll {
     type Output = Result<Records, GroupPollError>;
 
     /// # Panics
-    /// When polled after it has answered.
+    /// If polled after it has completed.
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         if let MemberPollState::InFlight(InFlight { poll, offset_lookup, guard }) = &mut self.state
         {
@@ -125,7 +126,8 @@ impl PollGuard {
         self.is_reported = true;
         let MemberCall { slot, client, ownership_epoch } = &self.member_call;
         match slot.end_poll(*client, *ownership_epoch, last, self.auto_commit) {
-            // What is stored as done nobody else gets any more.
+            // The partition was reassigned, but the offset is already committed, so no other member
+            // would receive these messages.
             Err(_) if self.auto_commit && last.is_some() => Ok(records),
             ended => ended.map(|()| records).map_err(GroupPollError::Group),
         }
@@ -140,7 +142,8 @@ impl Drop for PollGuard {
         let MemberCall { slot, client, ownership_epoch } = &self.member_call;
         let _ = slot.end_poll(*client, *ownership_epoch, None, false);
         if self.auto_commit {
-            // It may have served and stored something all the same.
+            // The abandoned poll may still have committed an offset, so the stored offset is now
+            // unknown.
             slot.end_store(*ownership_epoch, None);
         }
     }
@@ -162,7 +165,8 @@ enum MemberStoreState {
     Done,
 }
 
-/// Tells the group what is stored, or that nobody knows.
+/// Reports the stored offset to the group. If it is dropped first, it reports the offset as
+/// unknown.
 pub(super) struct StoreGuard {
     member_call: MemberCall,
     offset: Option<u64>,
@@ -179,7 +183,8 @@ impl MemberStore {
         offset: Option<u64>,
         call: Call<(), OffsetError>,
     ) -> MemberStore {
-        // What was not even sent changes nothing.
+        // A request that was rejected before it was sent changes nothing, so there is nothing to
+        // report.
         let is_reported = call.refusal().is_some();
         MemberStore {
             state: MemberStoreState::InFlight(
@@ -208,7 +213,7 @@ impl Future for MemberStore {
     type Output = Result<(), GroupOffsetError>;
 
     /// # Panics
-    /// When polled after it has answered.
+    /// If polled after it has completed.
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         let result = match &mut self.state {
             MemberStoreState::InFlight(call, _) => Some(ready!(Pin::new(call).poll(cx))),
@@ -228,14 +233,14 @@ impl StoreGuard {
     fn finish(mut self, result: Result<(), OffsetError>) -> Result<(), GroupOffsetError> {
         let MemberCall { slot, ownership_epoch, .. } = &self.member_call;
         match &result {
-            // In force, whether it is durable or not.
+            // The offset is in effect, even if it is not durable.
             Ok(()) | Err(OffsetError::Storage(storage::OffsetError::Io(_))) => {
                 slot.end_store(*ownership_epoch, Some(self.offset));
                 self.is_reported = true;
             }
-            // The partition has changed nothing.
+            // The partition rejected the request, so the stored offset is unchanged.
             Err(OffsetError::Storage(_)) => self.is_reported = true,
-            // Nobody knows.
+            // The outcome is unknown, which `drop` reports.
             Err(_) => {}
         }
         result.map_err(GroupOffsetError::Offset)

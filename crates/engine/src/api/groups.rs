@@ -115,7 +115,8 @@ impl Groups {
         self.of(client).iter().filter(|group| left(group)).count()
     }
 
-    /// A member's poll: `offset` and `poll` ask the partition.
+    /// Starts a member's poll, if the group allows it. `offset` looks up the stored offset, and
+    /// `send_request` sends the poll to the partition.
     pub(crate) fn poll(
         &self,
         member: Member,
@@ -143,7 +144,8 @@ impl Groups {
         }
     }
 
-    /// A member stores `offset`, or deletes what is stored where that is `None`: `ask` does.
+    /// Stores `offset` for a member, or deletes the stored offset if it is `None`. `send_request`
+    /// sends the request to the partition.
     pub(crate) fn store(
         &self,
         member: Member,
@@ -192,7 +194,8 @@ impl Groups {
         group: GroupId,
         operation: impl FnOnce(&Roster) -> Result<T, GroupError>,
     ) -> Result<T, GroupError> {
-        // Held until the answer: nobody joins what is being deleted.
+        // The lock is held during the call, so that no client can join a group that is being
+        // deleted.
         let model = self.control.catalog.model();
         operation(model.roster(group).ok_or(GroupError::Unknown(group))?)
     }

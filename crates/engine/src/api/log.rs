@@ -35,11 +35,12 @@ impl Client {
         Log { client: self.shard_client.pinned(), id: partition }
     }
 
-    /// From now on retention deletes nothing by itself: it notifies `coordinator`, which agrees on a
-    /// start with the other replicas ([`Log::plan_start`], [`Log::set_start`]). Partitions without a
-    /// [source of their own](Log::set_repair_source) are repaired from the coordinator's.
+    /// Disables local retention decisions. Retention instead notifies `coordinator`, which agrees
+    /// on a new start offset with the other replicas ([`Log::plan_start`], [`Log::set_start`]).
+    /// Partitions without a [source of their own](Log::set_repair_source) are repaired from the
+    /// coordinator's source.
     ///
-    /// It is not stored. Call it before anything is made visible.
+    /// The setting is not persisted. Call this before any message is made visible.
     pub fn set_coordinator(&self, coordinator: Arc<dyn Coordinator>) {
         self.control.coordinator.set(coordinator);
     }
@@ -76,7 +77,8 @@ impl Log {
         self.client.offsets(self.id)
     }
 
-    /// Where the log would begin after `deletion`; `None` if that releases no segment. Deletes nothing.
+    /// Returns where the log would begin after `deletion`, or `None` if no segment would be
+    /// deleted. This call deletes nothing.
     pub fn plan_start(&self, deletion: Deletion) -> Call<Option<PlannedStart>, ControlError> {
         self.client.plan_start(self.id, deletion)
     }
@@ -90,7 +92,7 @@ impl Log {
     /// Hides the messages below `start` from polls, and deletes the segments wholly below it in the
     /// background. A value below an earlier one has no effect.
     ///
-    /// It is not stored: after the engine opens, polls begin at the first segment again.
+    /// The start is not persisted: after the engine opens, polls begin at the first segment again.
     pub fn set_start(&self, start: u64) -> Call<LogBounds, ControlError> {
         self.client.set_start(self.id, start)
     }
@@ -152,8 +154,8 @@ impl Log {
         Ok(accepted.into_iter().map(|loss| loss.offsets).collect())
     }
 
-    /// Records durably that the loss of `offsets` was accepted on another replica. Nothing is verified or
-    /// deleted, and polls skip only what no copy can serve.
+    /// Records durably that the loss of `offsets` was accepted on another replica. Nothing is
+    /// verified or deleted, and polls skip only the messages that no copy can serve.
     ///
     /// # Errors
     /// The partition is unavailable, or cannot store the decision.
@@ -173,7 +175,7 @@ impl Log {
     }
 }
 
-/// Supplies the visible batches.
+/// Serves this log's visible batches to repair another log.
 impl RepairSource for Log {
     fn read(&self, offset: u64) -> Pin<Box<dyn Future<Output = Result<Bytes, SourceError>>>> {
         use corelog_storage::PollError::{Corrupt, Unreadable};

@@ -8,7 +8,7 @@
 //! | `groups`, `group_calls` | consumer group membership; a member's polls and stores |
 //! | `stats`, `error` | engine statistics; errors of closing and reopening |
 //! | `poll`, `change` | poll parameters; the result of a catalog change |
-//! | `hand_over` | runs an engine until its bucket has everything |
+//! | `hand_over` | runs an engine until all its data is uploaded to its bucket |
 //! | `tail` | a partition as a stream of messages |
 //! | `log`, `backup` | the primitives for replication; online backups |
 //! | `scrubber` | periodic verification of all partitions |

@@ -1,10 +1,10 @@
-//! What a poll asks for.
+//! The parameters of a poll.
 
 use std::time::Duration;
 
 use corelog_storage::{ConsumerKey, From as Start, PollQuery};
 
-/// Bytes of a poll that does not say.
+/// The default size limit of a poll, in bytes.
 const DEFAULT_MAX_BYTES: usize = 1 << 20;
 
 /// The parameters of a poll: its start position and its limits.
@@ -68,7 +68,8 @@ impl Poll {
         self
     }
 
-    /// The same for a member of the group `who`, whoever it named.
+    /// Returns the query with every consumer key in it replaced by `who`, the key of the polling
+    /// group.
     pub(crate) fn into_query_for(mut self, who: ConsumerKey) -> PollQuery {
         if let Start::Next(named) = &mut self.query.from {
             *named = who;

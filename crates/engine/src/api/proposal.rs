@@ -57,27 +57,28 @@ impl Proposal {
         (self.0)(Ok(()))
     }
 
-    /// Gives the caller `error`.
+    /// Fails the change: its caller receives `error`.
     pub fn refuse(self, error: ChangeError) {
         (self.0)(Err(error));
     }
 }
 
 impl Planned {
-    /// The change, for [`Catalog::apply`] on every node.
+    /// Returns the encoded change, to pass to [`Catalog::apply`] on every node.
     pub fn rows(&self) -> &[u8] {
         &self.rows
     }
 
-    /// Gives the caller the outcome.
+    /// Completes the change: its caller receives `result`.
     pub fn finish(self, result: Result<(), ChangeError>) {
         (self.finish)(result);
     }
 }
 
 impl Catalog {
-    /// A handle that passes its changes to `proposer` instead of making them: see
-    /// [`replication`](crate::replication). `proposer` runs on the caller's thread and must not block.
+    /// A handle that passes its changes to `proposer` instead of applying them: see
+    /// [`replication`](crate::replication). `proposer` runs on the caller's thread and must not
+    /// block.
     #[must_use]
     pub fn proposing(&self, proposer: impl Fn(Proposal) + Send + Sync + 'static) -> Catalog {
         let mut catalog = self.clone();
@@ -85,8 +86,9 @@ impl Catalog {
         catalog
     }
 
-    /// Makes the change of [`Planned::rows`], and records `index`, its position in the embedder's log, in
-    /// the same transaction. An `index` at or below [`Catalog::applied`] changes nothing.
+    /// Applies the change encoded in [`Planned::rows`], and records `index`, its position in the
+    /// embedder's log, in the same transaction. An `index` at or below [`Catalog::applied`] changes
+    /// nothing.
     ///
     /// # Errors
     /// `Outdated` if it was not planned on this state of the catalog; see also [`ChangeError`].
@@ -105,15 +107,17 @@ impl Catalog {
         self.control.reconciler.progress()
     }
 
-    /// The whole catalog with [`Catalog::applied`], or with 0 if it has none.
+    /// Returns the whole catalog, encoded, with the index from [`Catalog::applied`] (0 if there is
+    /// none).
     pub fn export(&self) -> Vec<u8> {
         self.control.catalog.model().export()
     }
 
-    /// Makes this catalog equal to an exported one, in one transaction. **Partitions that it does not
-    /// list are deleted**; the others keep their messages. Group memberships end.
+    /// Makes this catalog equal to an exported one, in one transaction. **Partitions that it does
+    /// not list are deleted**; the others keep their messages. Group memberships end.
     ///
-    /// Importing its own export makes a catalog a replicated one, which older releases refuse to open.
+    /// Importing a catalog's own export marks it as replicated, after which older releases refuse
+    /// to open it.
     pub fn import(&self, export: Vec<u8>) -> Change<()> {
         Change::new(self.control.replicate(move |model| model.plan_import(&export)))
     }

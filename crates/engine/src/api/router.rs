@@ -1,4 +1,4 @@
-//! One thread's copy of the catalog entries that it routes by, so that sends and polls take no lock.
+//! A per-thread cache of catalog lookups, so that sends and polls are routed without a lock.
 
 use std::cell::{Cell, RefCell, RefMut};
 use std::collections::BTreeMap;
@@ -12,7 +12,7 @@ use crate::api::control::EngineControl;
 use crate::catalog::{Resolved, TopicRoute};
 use crate::groups::GroupId;
 
-/// Topics in one snapshot; it starts over beyond that.
+/// The maximum number of entries in each cache. Beyond it, all caches are cleared.
 const CACHE_ENTRIES_MAX: usize = 4096;
 
 /// Routes as [`Catalog`](crate::streams::Catalog) does, for one thread, without locking or allocating
@@ -59,7 +59,8 @@ impl Router {
         route.choose(partitioning)
     }
 
-    /// What `stream`, and `topic` in it, refer to now; `None` if either does not exist.
+    /// Returns the current identities of `stream` and of `topic` in it, or `None` if either does
+    /// not exist.
     pub fn resolve(
         &self,
         stream: Identifier<'_>,
@@ -91,7 +92,8 @@ impl Router {
         Some(*known.entry(key.clone()).or_insert(GroupId::new(info.stream, info.topic, info.id)))
     }
 
-    /// The key of `path`, after dropping the entries that may be outdated.
+    /// Returns the cache key of `path`. It first clears the caches if the catalog has changed or
+    /// they are full.
     fn key<'a>(&self, path: impl IntoIterator<Item = Identifier<'a>>) -> RefMut<'_, Vec<u8>> {
         let (mut topics, mut resolved) = (self.topics.borrow_mut(), self.resolved.borrow_mut());
         let mut groups = self.groups.borrow_mut();
@@ -105,7 +107,7 @@ impl Router {
         let mut key = self.key.borrow_mut();
         key.clear();
         for part in path {
-            // Names have 1 to 255 bytes, so a length of 0 marks a number.
+            // Names have 1 to 255 bytes, so a length of 0 marks a numeric id.
             match part {
                 Identifier::Numeric(id) => key.extend([0].into_iter().chain(id.to_le_bytes())),
                 Identifier::String(name) => {

@@ -1,4 +1,4 @@
-//! A thread that has every partition verified, one segment at a time.
+//! A thread that requests the verification of every partition, one segment at a time.
 
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
@@ -17,7 +17,7 @@ use crate::lifecycle::scrub_record::{ScrubProgress, ScrubReport, ScrubStatus};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 const SAVE_PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
-/// Attempts at a partition that is busy or being reopened.
+/// The maximum number of attempts to scrub a partition that is busy or being reopened.
 const ATTEMPTS_MAX: usize = 8;
 
 /// When and how fast a [`Scrubber`] reads.
@@ -27,7 +27,8 @@ pub struct ScrubOptions {
     /// The time from the start of one pass to the next, and before the first; `None` to scrub only on
     /// request. Default one week.
     pub every: Option<Duration>,
-    /// The limit for the whole engine. Default 16 MiB, which covers about 9 TiB in a week.
+    /// The read rate limit for the whole engine. Default 16 MiB, which covers about 9 TiB in a
+    /// week.
     pub bytes_per_second: u64,
 }
 
@@ -113,8 +114,8 @@ impl Drop for Scrubber {
 }
 
 impl EngineControl {
-    /// The partitions and their incarnations, in order. Those that were never used are left out, because
-    /// a request would create their directories.
+    /// Returns the partitions and their incarnations, sorted by id. Partitions that were never used
+    /// are left out, because a request would create their directories.
     pub(crate) fn used_partitions(&self) -> Vec<(PartitionId, u64)> {
         let model = self.catalog.model();
         let all = model.incarnations().into_iter();
@@ -129,8 +130,9 @@ impl EngineControl {
         all.into_iter().map(|(id, incarnation, _)| (id, incarnation)).collect()
     }
 
-    /// True if the partition was deleted or purged. The catalog records that before the partition closes,
-    /// so a check that calls this after its last read can discard whatever the deletion has caused.
+    /// Whether the partition was deleted or purged. The catalog records a deletion before the
+    /// partition closes, so a check that calls this after its last read can discard errors that the
+    /// deletion caused.
     pub(crate) fn is_deleted(&self, id: PartitionId, incarnation: u64) -> bool {
         self.catalog.model().incarnation(id) != Some(incarnation)
     }
@@ -229,7 +231,7 @@ impl ScrubWorker {
                 Err(ControlError::Unavailable(Unavailable::Closed)) => return None,
                 _ if self.control.is_deleted(id, incarnation) => return Some(skipped),
                 Ok(step) => return Some(step),
-                // It is still being created.
+                // The partition is still being created.
                 Err(ControlError::Unavailable(Unavailable::UnknownPartition(_))) => {
                     return Some(skipped);
                 }
@@ -253,7 +255,8 @@ impl ScrubWorker {
         }
     }
 
-    /// On a full disk the pass continues, and is repeated after a restart.
+    /// Persists the progress. If that fails, as on a full disk, the pass continues, and is repeated
+    /// after a restart.
     fn save_progress(&self) {
         let _ = self.progress.store(self.control.reconciler.dir());
     }

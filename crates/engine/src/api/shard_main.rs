@@ -1,4 +1,5 @@
-//! What runs on a shard's thread: its partitions, the embedder's tasks, and their end in order.
+//! The main task of a shard's thread: it serves the partitions, runs the embedder's tasks, and
+//! shuts both down in order.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -17,7 +18,7 @@ use crate::jobs::user_tasks::{JobQueue, UserTasks};
 use crate::limits::Limits;
 use crate::observe::{Meter, PanicStats, ShardObserver};
 
-/// What kind of partitions the shards have.
+/// The replication, sync and tiering settings that every shard applies to its partitions.
 #[derive(Clone, Default)]
 pub(crate) struct ShardSettings {
     pub(crate) is_replica: bool,
@@ -27,7 +28,7 @@ pub(crate) struct ShardSettings {
     pub(crate) ownership: Arc<Ownership>,
 }
 
-/// The main function of all shards: shard `n` takes seat `n` and the door `n`.
+/// Returns the main function of all shards. Shard `n` uses endpoint `n` and job queue `n`.
 pub(crate) fn main(
     endpoints: Vec<Seat>,
     job_queues: Arc<[JobQueue<ShardContext>]>,
@@ -65,7 +66,7 @@ async fn run_shard(
     panics: Arc<PanicStats>,
 ) {
     let _mark = ShardThread::enter();
-    // However this ends, nobody waits at the door for ever.
+    // Close the job queue however this task ends, so that no caller waits for ever.
     let _closed = JobQueueGuard { job_queues: Arc::clone(&job_queues), index };
     let lender = BufferLender { disk: platform.disk().clone() };
     let spawn = platform.spawn().clone();
@@ -92,7 +93,8 @@ async fn run_shard(
             while let Some(job) = job_queues[index].next().await {
                 let context = ShardContext::new(context.clone(), user_tasks.clone());
                 let host = context.clone();
-                // The job makes its future inside of the task: a panic of either is the task's.
+                // The job's future is created inside the task, so that a panic while creating it
+                // also ends only that task.
                 host.spawn(async move { job(context).await });
             }
         }

@@ -21,7 +21,8 @@ use crate::api::poll::Poll;
 const LONG_POLL_TIMEOUT: Duration = Duration::from_secs(60);
 /// The pause before a retry doubles from 1 ms up to this.
 const BACKOFF_MAX: Duration = Duration::from_millis(100);
-/// Retries, about two seconds in all, for a partition that is in the catalog but not open.
+/// The number of retries, about two seconds in total, for a partition that is in the catalog but
+/// not open.
 const NOT_OPEN_RETRIES: u32 = 25;
 
 /// Why a [`Tail`] ended early.
@@ -64,9 +65,9 @@ pub struct Tail {
     query: PollQuery,
     buffered: Messages,
     state: TailState,
-    /// Consecutive pauses.
+    /// The number of consecutive retries, which determines the backoff.
     retries: u32,
-    /// Consecutive polls that found the partition not open.
+    /// The number of consecutive polls that found the partition not open.
     not_open_retries: u32,
 }
 
@@ -134,8 +135,8 @@ impl Tail {
     fn send_request(&mut self) {
         let (shard, id) = (&self.client.shard_client, self.partition);
         self.state = match self.query.from {
-            // A poll would resolve this only after later appends, and so miss them. The bounds are
-            // read in call order; a visible end of 0 changes nothing.
+            // A poll could resolve `Last` after later appends, and so miss them. Reading the bounds
+            // keeps call order. Setting a visible end of 0 changes nothing and returns the bounds.
             Start::Last(before_end) => {
                 TailState::ReadingBounds { call: shard.set_visible(id, 0), before_end }
             }
@@ -153,7 +154,8 @@ impl Tail {
         self.state = TailState::BackingOff(Delay::new(pause.min(BACKOFF_MAX)));
     }
 
-    /// The catalog changes before the shard does, so after a poll this proves whose records they are.
+    /// Fails if the partition was deleted or purged. The catalog changes before the shard does, so
+    /// passing this check after a poll proves that the records belong to the original incarnation.
     fn check_incarnation(&self) -> Result<(), TailError> {
         match (self.incarnation, self.client.incarnation(self.partition)) {
             (None, _) => Err(PollError::UnknownPartition(self.partition).into()),
@@ -180,7 +182,7 @@ impl Tail {
         match error {
             PollError::Busy => self.back_off(),
             PollError::Closed => self.state = TailState::Ended,
-            // It is still being created, or it is closing along with the engine.
+            // The partition is still being created, or is closing along with the engine.
             PollError::UnknownPartition(_)
             | PollError::Storage(corelog_storage::PollError::Closed)
                 if self.not_open_retries < NOT_OPEN_RETRIES =>

@@ -16,11 +16,13 @@ use crate::topic::{
 };
 
 type Directories = [(PartitionId, DirContents)];
-/// By stream and topic, the number of partitions that have no directory and start empty.
+/// The adopted topics, by stream and topic id. Each value is the number of the topic's partitions
+/// that have no directory and start empty.
 type AdoptedTopics = BTreeMap<(u32, u32), u32>;
 
 impl CatalogModel {
-    /// Records that every incarnation below `uncreated` has its directory, and adds `groups`.
+    /// Plans the rows to write after partitions were opened. They record that every incarnation
+    /// below `uncreated` has its directory, and add the `groups` that the catalog has never issued.
     pub(crate) fn plan_after_open(
         &self,
         uncreated: Option<u64>,
@@ -43,8 +45,9 @@ impl CatalogModel {
         plan
     }
 
-    /// Makes the catalog list every directory in `found`, which is sorted by id. Returns the topics
-    /// that change. `is_sparse` says that any number of partitions may never have had a directory.
+    /// Plans the rows that make the catalog list every directory in `found`, which is sorted by id.
+    /// Returns the topics that change. If `is_sparse` is true, any number of partitions may lack a
+    /// directory.
     pub(crate) fn adopt(
         &self,
         found: &Directories,
@@ -67,7 +70,8 @@ impl CatalogModel {
                         };
                         return Err(CatalogError::NotAdopted { partition, why });
                     }
-                    // It may be a backup of a deleted partition.
+                    // The directory may be a backup of a deleted partition, so drop any tombstone
+                    // for it.
                     None => plan.rows.push(Row::DirectoryTombstoneDropped(EndedIncarnation {
                         id: partition,
                         incarnation,
@@ -95,9 +99,9 @@ impl CatalogModel {
         Ok((topics, plan))
     }
 
-    /// Gives a listed stream a neutral name unless `dirs`, its unlisted directories, provably belong
-    /// to it. A listed partition that survives proves that the id has not passed to another stream
-    /// since it was created, which covers every later incarnation.
+    /// Renames a listed stream to a placeholder unless `dirs`, its unlisted directories, provably
+    /// belong to it. If a listed partition still exists, the stream's id has not been reused since
+    /// that partition was created, so every later incarnation belongs to the same stream.
     fn rename_stream_unless_owner(
         &self,
         dirs: &Directories,
@@ -124,7 +128,8 @@ impl CatalogModel {
         Some(Row::Stream { id, record: Some(StreamRecord { name, ..listed.clone() }) })
     }
 
-    /// Adds the rows for the unlisted directories of one topic; returns how many are missing.
+    /// Adds the rows for the unlisted directories of one topic. Returns the number of added
+    /// partitions that have no directory.
     fn adopt_topic(
         &self,
         dirs: &Directories,
@@ -138,8 +143,9 @@ impl CatalogModel {
         let PartitionId { stream, topic: id, partition } = last;
         let topics = self.streams.get(stream).map(|stream| &stream.topics);
         let listed = topics.and_then(|topics| topics.get(id)).map(|topic| &topic.record);
-        // If partition 0 was replaced, the id may have passed to another topic, which must inherit
-        // neither name, retention, groups nor partitions without a directory.
+        // If partition 0 was replaced, the id may now belong to another topic. That topic must not
+        // inherit the listed topic's name, retention or groups, or its partitions that have no
+        // directory.
         let is_replaced = dirs[0].0.partition == 0;
         let mut before = listed.map_or(0, TopicRecord::partitions);
         if let Some(topic) = topics.and_then(|topics| topics.get(id)).filter(|_| is_replaced) {
@@ -194,7 +200,7 @@ impl CatalogModel {
     }
 }
 
-/// `topic-3`, or `topic-3-2` if that is taken.
+/// Returns an unused placeholder name, such as `topic-3`, or `topic-3-2` if that is taken.
 fn unused_name<T: HasName>(siblings: Option<&NamedMap<T>>, kind: &str, id: u32) -> Arc<str> {
     let others = (2_u64..).map(|copy| format!("{kind}-{id}-{copy}"));
     let mut names = std::iter::once(format!("{kind}-{id}")).chain(others);

@@ -1,5 +1,5 @@
-//! A bit of the catalog rots while nobody has it open, after a kill: a change that was answered is
-//! there, or the damage is named. It is never taken for a change that the kill has cut off.
+//! Tests bit rot in the catalog file of a killed process. Either every acknowledged change is still
+//! there, or the damage is reported. It must never be mistaken for an interrupted transaction.
 
 use std::fs;
 use std::path::Path;
@@ -10,11 +10,12 @@ use super::*;
 use crate::groups::GroupLimits;
 use crate::topic::{TopicConfig, TopicOptions};
 
-/// Of the bytes of a page that hold something so many are tried: each costs an opening.
+/// About this many non-zero bytes of each page are corrupted. Each attempt has to open the catalog.
 const FLIPS_PER_PAGE: usize = 4;
 const PAGE_BYTES: usize = 4096;
 
-/// Two streams with a topic each; the file as a kill leaves it is copied to `killed`.
+/// Creates two streams with one topic each, and copies the still open file to `killed`, as a kill
+/// would leave it.
 fn write_killed_catalog(path: &Path, killed: &Path) {
     let catalog = CatalogHandle::open(path, GroupLimits::default(), &Events::for_test()).unwrap();
     for stream in 0..2 {
@@ -45,8 +46,8 @@ fn a_bit_flip_after_a_kill_never_silently_undoes_a_change() {
         Ok::<_, CatalogError>(catalog.model().entries().len())
     };
     assert_eq!(entries(&killed).unwrap(), 6);
-    // The first block says which of two slots counts, and which layout: a bit of it is not covered
-    // by any checksum of the store.
+    // Skip the first page. It selects the current commit slot and the layout, and the database's
+    // checksums do not cover all its bits.
     let mut tried: Vec<usize> = Vec::new();
     for page in 1..whole.len() / PAGE_BYTES {
         let held: Vec<usize> =

@@ -1,4 +1,4 @@
-//! The catalog at one moment, to be written into a backup or a bucket.
+//! A snapshot of the catalog, to be written to a backup or a bucket.
 
 use std::path::Path;
 
@@ -13,8 +13,9 @@ pub(crate) struct CatalogCopy {
 impl CatalogCopy {
     pub(crate) fn from_model(model: &CatalogModel) -> CatalogCopy {
         let mut rows = model.rows();
-        // A backup has no deleted directories, one for every partition, and its batches in segments.
-        // It belongs to no cluster and owns no bucket.
+        // Omit the rows that describe only this data directory. A backup has no pending deletions
+        // and no journals, and has a directory for every partition. It belongs to no cluster and
+        // owns no bucket.
         rows.retain(|row| {
             !matches!(
                 row,

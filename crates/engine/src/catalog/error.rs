@@ -1,4 +1,4 @@
-//! What can go wrong with the catalog.
+//! Errors of the catalog.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -29,14 +29,15 @@ pub enum CatalogError {
          release that wrote it or a newer one"
     )]
     Newer {
-        /// What is newer: the catalog or one of its records.
+        /// The part that is newer: the catalog or one of its records.
         what: &'static str,
         /// Its version.
         found: u32,
         /// The newest version that this build reads.
         known: u32,
     },
-    /// Written by an early release, before streams had names; nothing was changed.
+    /// The catalog has version 1, which predates stream names and cannot be read; nothing was
+    /// changed.
     #[error(
         "the catalog has version {found}, from a release before 0.2, which this build cannot \
          read; use that release to copy the logs into a new topic"
@@ -50,7 +51,7 @@ pub enum CatalogError {
     NotAdopted {
         /// The partition that the directory's path refers to.
         partition: PartitionId,
-        /// What is wrong, and what to do.
+        /// The problem, and how to resolve it.
         why: String,
     },
     /// The catalog's contents are invalid.
@@ -61,7 +62,7 @@ pub enum CatalogError {
     Damaged {
         /// The file, if known.
         path: PathBuf,
-        /// What is wrong.
+        /// A description of the damage.
         why: String,
     },
 }
@@ -81,7 +82,7 @@ pub enum CatalogItem {
 }
 
 impl CatalogItem {
-    /// All that there can be of it in one place.
+    /// Returns the plural with the scope of its limit, for error messages.
     fn plural(self) -> &'static str {
         match self {
             CatalogItem::Stream => "streams",
@@ -212,7 +213,8 @@ impl From<InvalidTopic> for ChangeError {
 }
 
 impl CatalogError {
-    /// Damage that was found; the file's name comes in where it is known.
+    /// Creates a `Damaged` error with the default file name. A caller that knows the full path
+    /// substitutes it.
     pub(super) fn damaged(why: String) -> CatalogError {
         CatalogError::Damaged { path: PathBuf::from("catalog.redb"), why }
     }

@@ -1,5 +1,5 @@
-//! Disk space that is set aside so that a deletion can be recorded on a full disk. Best effort: a
-//! catalog without it works until the disk is full.
+//! Reserves disk space so that a deletion can be recorded on a full disk. This is best effort:
+//! without the reserve, the catalog works until the disk is full.
 
 use std::fs::{self, File};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
@@ -11,8 +11,9 @@ use rustix::fs::{FallocateFlags, fallocate, statfs};
 const RESERVE_BYTES: u64 = 8 << 20;
 const BTRFS_MAGIC: u32 = 0x9123_683E;
 
-/// Allocates the catalog's file and as much again, since the store grows by doubling. A
-/// copy-on-write file system needs free space even to overwrite, so it gets a reserve file instead.
+/// Preallocates twice the size of the catalog file, because the database grows by doubling. Btrfs
+/// is copy-on-write and needs free space even to overwrite, so a reserve file is created there
+/// instead.
 pub(super) fn reserve(catalog: &Path) {
     let Ok(disk) = statfs(catalog) else { return };
     let mut options = File::options();
@@ -31,8 +32,8 @@ pub(super) fn reserve(catalog: &Path) {
     }
 }
 
-/// Frees half of the reserve file if the disk is full. Appends may take what is freed, so the rest
-/// is kept for later changes.
+/// Frees half of the reserve file if the disk is full. Appends may use up the freed space, so the
+/// other half is kept for later changes.
 pub(super) fn release(catalog: &Path) {
     let path = catalog.with_extension("reserve");
     if let Ok(metadata) = fs::symlink_metadata(&path)

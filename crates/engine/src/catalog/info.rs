@@ -52,7 +52,8 @@ pub struct GroupInfo {
     pub created_us: u64,
 }
 
-/// One stream or topic, distinct from every other that had or will have its id.
+/// The identity of a stream or topic, which distinguishes it from every other that had or will have
+/// its id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Identity {
     /// Its id.
@@ -61,7 +62,7 @@ pub struct Identity {
     pub created_us: u64,
 }
 
-/// What the path of a stream or a topic refers to at one moment.
+/// The stream and topic that a path resolved to at one moment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Resolved {
     /// The stream.

@@ -1,11 +1,11 @@
-//! The numbers that the catalog's rows stand under: ids packed so that a topic's partitions follow
-//! each other.
+//! The keys of the catalog's rows. Ids are packed into integers so that a topic's partitions are
+//! adjacent.
 
 use corelog_shard::PartitionId;
 
-/// Bits of a topic id: below 4,096.
+/// The number of bits for a topic id, which is below 4,096.
 const TOPIC_BITS: u32 = 12;
-/// Bits of a partition id: below 1,048,576, of which 1,000,000 are used.
+/// The number of bits for a partition id. Of the 1,048,576 values, 1,000,000 are used.
 const PARTITION_BITS: u32 = 20;
 
 /// `stream << 12 | topic`.
@@ -13,7 +13,7 @@ pub(super) fn topic(stream: u32, topic: u32) -> u32 {
     stream << TOPIC_BITS | topic
 }
 
-/// Stream and topic of a topic's key.
+/// Unpacks a topic's key into the stream and topic ids.
 pub(super) fn topic_ids(key: u32) -> (u32, u32) {
     (key >> TOPIC_BITS, key & ((1 << TOPIC_BITS) - 1))
 }
@@ -23,9 +23,10 @@ pub(super) fn partition(id: PartitionId) -> u64 {
     u64::from(topic(id.stream, id.topic)) << PARTITION_BITS | u64::from(id.partition)
 }
 
-/// The partition of a partition's key.
+/// Unpacks a partition's key.
 pub(super) fn partition_id(key: u64) -> PartitionId {
-    // A key of ours has 52 bits; what is above them is cut off, and the partitions of a topic are counted.
+    // A valid key has 52 bits, and higher bits are ignored. Loading the model detects an invalid
+    // key by counting each topic's partitions.
     let (stream, topic) = topic_ids((key >> PARTITION_BITS) as u32);
     PartitionId { stream, topic, partition: (key & ((1 << PARTITION_BITS) - 1)) as u32 }
 }
@@ -35,7 +36,7 @@ pub(super) fn group(stream: u32, topic_id: u32, group: u32) -> u64 {
     u64::from(topic(stream, topic_id)) << 32 | u64::from(group)
 }
 
-/// Stream, topic and group of a group's key.
+/// Unpacks a group's key into the stream, topic and group ids.
 pub(super) fn group_ids(key: u64) -> (u32, u32, u32) {
     let (stream, topic) = topic_ids((key >> 32) as u32);
     (stream, topic, key as u32)

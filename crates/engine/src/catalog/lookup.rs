@@ -1,4 +1,4 @@
-//! Lookups in the catalog, as embedders get them.
+//! Catalog lookups and partition routing for the public API.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -10,7 +10,7 @@ use corelog_shard::PartitionId;
 use super::info::{GroupInfo, Identity, Resolved, StreamInfo, TopicInfo};
 use super::model::{CatalogModel, Group, Stream, Topic};
 
-/// What is needed to choose a partition of one topic without the catalog's lock.
+/// The data needed to choose a partition of one topic without locking the catalog.
 pub(crate) struct TopicRoute {
     stream: u32,
     topic: u32,
@@ -124,7 +124,8 @@ impl CatalogModel {
     }
 }
 
-/// One of `count` partitions; `routed` counts the balanced batches of the topic.
+/// Chooses one of `count` partitions. `round_robin` counts the topic's batches that were routed
+/// with `Balanced`.
 fn choose(partitioning: &Partitioning<'_>, count: u32, round_robin: &AtomicU32) -> Option<u32> {
     match partitioning {
         Partitioning::PartitionId(id) => Some(*id).filter(|id| *id < count),

@@ -1,7 +1,7 @@
-//! Merges the catalog of a directory with that of its bucket. Pure.
+//! Merges a data directory's catalog with the catalog in its bucket. Does no I/O.
 //!
-//! The result has every stream, topic and partition of either side, except where both use one id for
-//! different things. The caller decides those clashes.
+//! The result has every stream, topic and partition of either side, except where the sides use the
+//! same id for different items. The caller resolves those conflicts.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
@@ -25,7 +25,7 @@ pub(crate) enum MergeSide {
 pub(crate) struct IdConflict {
     pub(crate) local: Vec<u64>,
     pub(crate) remote: Vec<u64>,
-    /// The bucket's is the same partition after a purge.
+    /// Whether the bucket's partition is the same as the local partition, but was purged later.
     pub(crate) is_purge: bool,
 }
 
@@ -33,7 +33,8 @@ pub(crate) struct MergedCatalog {
     pub(crate) model: CatalogModel,
     /// The previous and the new name of each item whose name was taken.
     pub(crate) renamed: Vec<(String, String)>,
-    /// Ids that the sides gave to different groups. The newer side's group has the id now.
+    /// The ids that the two sides assigned to different groups. The newer side's group keeps each
+    /// id.
     pub(crate) conflicting_groups: BTreeSet<GroupId>,
 }
 
@@ -69,7 +70,7 @@ impl MergeItem for Topic {
     }
 }
 
-/// One item of the result.
+/// A stream, topic or group of the merged catalog, with its local and remote versions.
 struct ItemVersions<'a, T> {
     id: u32,
     local: Option<&'a T>,
@@ -80,7 +81,8 @@ struct ItemVersions<'a, T> {
 
 struct Merger<'a> {
     newer: MergeSide,
-    /// Incarnations that the directory has deleted with full knowledge of the bucket.
+    /// Incarnations that were deleted locally while the local catalog was up to date with the
+    /// bucket.
     deleted: HashSet<u64>,
     resolve_conflict: &'a mut dyn FnMut(&IdConflict) -> MergeSide,
     rows: Vec<Row>,
@@ -128,7 +130,8 @@ impl CatalogModel {
         Ok(MergedCatalog { model, renamed, conflicting_groups })
     }
 
-    /// The rows about directories that still apply to a catalog with the partitions `live`.
+    /// Returns the rows about local directories that still apply to a catalog with the partitions
+    /// `live`.
     fn local_rows(&self, live: &HashMap<u64, PartitionId>) -> Vec<Row> {
         let unmade =
             self.pending_directories.iter().filter(|incarnation| live.contains_key(incarnation));
@@ -141,7 +144,7 @@ impl CatalogModel {
             .collect()
     }
 
-    /// True if both descend from one catalog.
+    /// Whether both catalogs descend from the same original catalog.
     pub(crate) fn has_same_origin(&self, other: &CatalogModel) -> bool {
         self.first_incarnation == other.first_incarnation
     }
@@ -171,7 +174,8 @@ impl Merger<'_> {
                 let conflict =
                     IdConflict { local: local_ones, remote: theirs.incarnations(), is_purge };
                 if conflict.remote.iter().any(|incarnation| shared.contains(incarnation)) {
-                    // The later record comes from a rebuild, which knows neither name nor options.
+                    // Both records describe the same item. The later record was created by a
+                    // rebuild, which does not know the name or options, so the earlier record wins.
                     let is_original = ours.created_us() < theirs.created_us();
                     side = if is_original { MergeSide::Local } else { MergeSide::Bucket };
                 } else if (self.resolve_conflict)(&conflict) == MergeSide::Local {
@@ -186,7 +190,7 @@ impl Merger<'_> {
         self.assign_unique_names(T::KIND, pairs)
     }
 
-    /// Gives each item a unique name. Those of the newer side keep theirs.
+    /// Gives each item a unique name. Items from the newer side keep their names.
     fn assign_unique_names<'a, T: HasName>(
         &mut self,
         kind: &str,
@@ -249,7 +253,8 @@ impl Merger<'_> {
             if !is_rebuilt && local.zip(remote).is_some_and(|(a, b)| a.name() != b.name()) {
                 self.conflicting_groups.insert(GroupId::new(stream, topic.id, id));
             }
-            // Ids are never reused, so a catalog that has issued this one and lacks it has deleted it.
+            // Group ids are never reused, so a catalog that has issued this id but lacks the group
+            // must have deleted it.
             let is_alive =
                 |(_, of): &(&Group, MergeSide)| *of == side || id >= chosen_topic.next_group;
             let chosen = prefer(side, local, remote).filter(is_alive);
@@ -262,7 +267,7 @@ impl Merger<'_> {
     }
 }
 
-/// The version of `side`, or else the other one.
+/// Returns the version from `side` if it exists, and otherwise the other side's version.
 fn prefer<T>(side: MergeSide, local: Option<T>, remote: Option<T>) -> Option<(T, MergeSide)> {
     let (local, remote) = (local.zip(Some(MergeSide::Local)), remote.zip(Some(MergeSide::Bucket)));
     if side == MergeSide::Local { local.or(remote) } else { remote.or(local) }

@@ -1,14 +1,15 @@
-//! The catalog: which streams, topics and partitions there are, in `{data}/catalog.redb`.
+//! The catalog: the record of all streams, topics and partitions, stored in `{data}/catalog.redb`.
 //!
-//! The catalog commits first: a partition exists when its row does, and its directory follows.
-//! Every partition has an incarnation that is never used again; the directory's manifest names the
-//! one it belongs to. [`CatalogKeeper`] is the way to the thread that does the file I/O.
+//! The catalog commits first: a partition exists once its row does, and its directory is created
+//! afterwards. Every partition has an incarnation number that is never reused, and the manifest in
+//! its directory records that number. [`CatalogHandle`] sends jobs to the thread that does the file
+//! I/O.
 //!
-//! | file | what it is |
+//! | file | contents |
 //! | --- | --- |
-//! | `model`, `named` | all of it in memory; `look` reads it for embedders |
-//! | `plan` | what a change comes to: `row`s, and lives that end and begin |
-//! | `protocol` | what directories do then, and at an opening |
+//! | `model`, `named_map`, `lookup` | the catalog in memory, and lookups in it for embedders |
+//! | `plan`, `row` | the effects of a change: rows to write, and incarnations that end and begin |
+//! | `protocol` | the directory operations after a change, and at startup |
 //! | `adopt` | rows for directories and groups that the catalog does not list |
 //! | `merge`, `offline` | the union with a bucket's catalog; access without an engine |
 //! | `copy` | the catalog of a backup |
@@ -16,7 +17,7 @@
 //! | `replicated`, `restored` | plans, and a whole catalog, from the rows of another node |
 //! | `tiered` | tombstones for the bucket, and the comparison with its catalog |
 //! | `headroom` | disk space that lets a deletion be recorded on a full disk |
-//! | `store`, `record`, `key` | the tables, the bytes of their rows, their keys |
+//! | `store`, `record`, `key` | the database tables, the encoding of their rows, and their keys |
 
 mod adopt;
 mod copy;
@@ -67,13 +68,15 @@ use crate::data_dir::{DataDir, DirContents};
 use crate::groups::{GroupLimits, MembershipRegistry};
 use crate::observe::Events;
 
-/// Jobs that wait for the catalog's thread; more are answered `Busy`.
+/// The capacity of the catalog thread's job queue. Further jobs fail with `Busy`.
 const JOBS_MAX: usize = 256;
 
-/// No catalog reaches this incarnation, so higher ones cannot collide with its own.
+/// A catalog never issues an incarnation this high, so higher ones found on disk cannot collide
+/// with its own.
 const INCARNATION_MAX: u64 = 1 << 63;
 
-/// Refuses to start an empty catalog beside data that it would hide.
+/// Fails if the catalog file is missing although partition directories hold data, because a new,
+/// empty catalog would hide that data.
 pub(crate) fn fail_if_catalog_lost(dir: &DataDir, strict: bool) -> Result<(), CatalogError> {
     let path = dir.catalog_path();
     if path.exists() {
@@ -90,7 +93,7 @@ pub(crate) fn fail_if_catalog_lost(dir: &DataDir, strict: bool) -> Result<(), Ca
     })
 }
 
-/// A partition as the catalog knows it.
+/// A partition's id, incarnation and settings, as recorded in the catalog.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct PartitionEntry {
     pub(crate) id: PartitionId,
@@ -99,21 +102,22 @@ pub(crate) struct PartitionEntry {
     pub(crate) topic_state: Follow,
 }
 
-/// What the catalog's thread is to do.
+/// A job that runs on the catalog's thread.
 type CatalogJob = Box<dyn FnOnce(&CatalogWriter) + Send>;
 
-/// The way to the catalog's thread, which does one job after the other; and the catalog in memory,
-/// for everybody to read.
+/// A handle to the catalog. It queues jobs for the catalog's thread, which runs them one at a time,
+/// and lets any thread read the in-memory model.
 #[derive(Debug)]
 pub(crate) struct CatalogHandle {
     model: Arc<RwLock<CatalogModel>>,
-    /// Counts the changes of the model, so that a snapshot can tell that it is stale.
+    /// The number of changes made to the model, so that caches can detect that they are stale.
     pub(crate) change_count: Arc<AtomicU64>,
     jobs: CatalogJobQueue,
     thread: Mutex<Option<JoinHandle<()>>>,
 }
 
-/// The queue of the catalog's thread; `None` once closed. A clone does not keep the thread alive.
+/// The job queue of the catalog's thread; `None` once closed. A clone does not keep the thread
+/// alive.
 #[derive(Debug, Clone)]
 pub(crate) struct CatalogJobQueue(Arc<Mutex<Option<SyncSender<CatalogJob>>>>);
 
@@ -122,7 +126,7 @@ impl CatalogJobQueue {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).is_none()
     }
 
-    /// Queues `job` behind all others. Never waits.
+    /// Appends `job` to the queue without blocking.
     pub(crate) fn submit(
         &self,
         job: impl FnOnce(&CatalogWriter) + Send + 'static,
@@ -136,16 +140,16 @@ impl CatalogJobQueue {
     }
 }
 
-/// What the catalog's thread works with.
+/// Write access to the catalog's file and model. Only the catalog's thread has it.
 #[derive(Debug)]
 pub(crate) struct CatalogWriter {
     store: CatalogStore,
     model: Arc<RwLock<CatalogModel>>,
-    /// Counts the changes of the model, so that a snapshot can tell that it is stale.
+    /// The number of changes made to the model, so that caches can detect that they are stale.
     change_count: Arc<AtomicU64>,
 }
 
-/// Why a job was not taken.
+/// Why a job could not be queued.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum CatalogQueueError {
     Busy,
@@ -162,7 +166,8 @@ impl CatalogWriter {
         let model = CatalogModel::load(store.rows()?, memberships);
         let mut model =
             model.map_err(|why| CatalogError::Damaged { path: path.to_owned(), why })?;
-        // An old copy of the catalog must not reissue the incarnations of the one it replaces.
+        // If this is an old copy of the catalog, it must not reissue incarnations that the lost,
+        // newer catalog has issued.
         model.next_incarnation = model.next_incarnation.max(now_us());
         Ok(CatalogWriter {
             store,
@@ -171,13 +176,14 @@ impl CatalogWriter {
         })
     }
 
-    /// Makes the change that `plan` comes to: it is durable, and everybody sees it, when this
-    /// returns. What has to happen to partitions is left to do.
+    /// Plans a change with `plan` and commits it. On return the change is durable and visible to
+    /// all threads. The caller must still open and remove the affected partitions.
     pub(crate) fn change<T>(
         &self,
         plan: impl FnOnce(&CatalogModel) -> Result<(T, ChangePlan), ChangeError>,
     ) -> Result<(T, ChangePlan), ChangeError> {
-        // Nobody else changes the model, so what was planned stays true.
+        // Only this thread changes the model, so the plan stays valid after the read lock is
+        // released.
         let (value, mut plan) = plan(&read_model(&self.model))?;
         if plan.is_empty() {
             return Ok((value, plan));
@@ -214,7 +220,8 @@ impl CatalogWriter {
         Ok(())
     }
 
-    /// Keeps the ids and incarnations of directories that the catalog does not list from being issued.
+    /// Reserves the ids and incarnations of directories that the catalog does not list, so that
+    /// they are not issued again.
     pub(crate) fn reserve_unlisted(&self, found: &[(PartitionId, DirContents)]) {
         let mut model = self.model.write().unwrap_or_else(PoisonError::into_inner);
         for (id, contents) in found {
@@ -235,7 +242,8 @@ fn read_model(model: &RwLock<CatalogModel>) -> RwLockReadGuard<'_, CatalogModel>
 }
 
 impl CatalogHandle {
-    /// Opens the catalog at `path`, creating it where it is missing. Its groups have no members.
+    /// Opens the catalog at `path`, creating it if it is missing. All consumer groups start without
+    /// members.
     pub(crate) fn open(
         path: &Path,
         groups: GroupLimits,
@@ -251,7 +259,7 @@ impl CatalogHandle {
                 let writer = match catch_panic(|| CatalogWriter::open(&file, memberships, events)) {
                     Ok(Ok(writer)) => writer,
                     Ok(Err(error)) => return drop(opened.send(Err(error))),
-                    // The store's own checks let some damage through, and panic over it later.
+                    // Some damage passes the database's own checks, and makes it panic later.
                     Err(why) => {
                         return drop(opened.send(Err(CatalogError::Damaged { path: file, why })));
                     }
@@ -268,12 +276,12 @@ impl CatalogHandle {
         Ok(CatalogHandle { model, change_count, jobs, thread })
     }
 
-    /// What there is now. Held for a look, never across a wait.
+    /// Locks the in-memory model for reading. Hold the guard only briefly, and never while waiting.
     pub(crate) fn model(&self) -> RwLockReadGuard<'_, CatalogModel> {
         read_model(&self.model)
     }
 
-    /// Queues `job` behind all others. Never waits.
+    /// Appends `job` to the queue without blocking.
     pub(crate) fn submit(
         &self,
         job: impl FnOnce(&CatalogWriter) + Send + 'static,
@@ -281,7 +289,8 @@ impl CatalogHandle {
         self.jobs.submit(job)
     }
 
-    /// Differs from that of every other catalog whose groups still exist.
+    /// Returns a number that distinguishes this catalog from every other catalog in the process
+    /// whose groups still exist.
     pub(crate) fn identity(&self) -> usize {
         Arc::as_ptr(&self.model).addr()
     }
@@ -290,7 +299,7 @@ impl CatalogHandle {
         self.jobs.clone()
     }
 
-    /// Runs `job` on a catalog that nobody else uses yet, and waits for its result.
+    /// Runs `job` and waits for its result. Only for startup, while the job queue is empty.
     pub(crate) fn run_at_startup<T: Send + 'static>(
         &self,
         job: impl FnOnce(&CatalogWriter) -> T + Send + 'static,
@@ -300,7 +309,7 @@ impl CatalogHandle {
         result.recv().expect("the job does not panic")
     }
 
-    /// Takes no more jobs, does those that wait, and ends the thread.
+    /// Stops accepting jobs, runs the queued jobs, and joins the thread.
     pub(crate) fn close(&self) {
         drop(self.jobs.0.lock().unwrap_or_else(PoisonError::into_inner).take());
         let thread = self.thread.lock().unwrap_or_else(PoisonError::into_inner).take();
@@ -318,13 +327,13 @@ impl Drop for CatalogHandle {
 
 fn run_jobs(writer: &CatalogWriter, inbox: &Receiver<CatalogJob>) {
     for job in inbox {
-        // Whoever waits for the job sees its answer's end dropped. A transaction that was open is
-        // taken back by the same unwinding.
+        // If the job panics, unwinding drops its result sender, which wakes the caller, and rolls
+        // back any open transaction.
         let _ = catch_panic(|| job(writer));
     }
 }
 
-/// Runs `work`; the message of its panic is the error.
+/// Runs `work`. If it panics, returns the panic message as the error.
 fn catch_panic<T>(work: impl FnOnce() -> T) -> Result<T, String> {
     catch_unwind(AssertUnwindSafe(work)).map_err(|panic| {
         let text = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());

@@ -1,5 +1,5 @@
-//! The catalog in memory: made from its rows, and changed by the rows of each change once they are
-//! durable. Everybody looks things up here; only the catalog's thread changes it.
+//! The in-memory catalog. It is built from the stored rows, and updated with the rows of each
+//! change once they are durable. Any thread may read it, but only the catalog's thread changes it.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -16,36 +16,36 @@ use crate::data_dir::DirContents;
 use crate::groups::{GroupId, MembershipRegistry, Roster};
 use crate::topic::TopicOptions;
 
-/// Streams with all that is below them.
+/// The in-memory catalog: all streams with their topics, partitions and consumer groups.
 #[derive(Debug, Default)]
 pub(crate) struct CatalogModel {
     pub(super) streams: NamedMap<Stream>,
-    /// The first incarnation that this catalog gave.
+    /// The first incarnation that this catalog issued.
     pub(super) first_incarnation: u64,
     pub(super) next_incarnation: u64,
     /// One above the highest incarnation that this catalog has stored as issued.
     pub(super) issued_below: u64,
-    /// See [`Row::CreatedBelow`].
+    /// See [`Row::DirectoriesCreatedBelow`].
     pub(super) directories_created_below: u64,
-    /// See [`Row::Unmade`].
+    /// See [`Row::DirectoryPending`].
     pub(super) pending_directories: BTreeSet<u64>,
-    /// See [`Row::Journals`].
+    /// See [`Row::JournalCount`].
     journal_count: u32,
-    /// See [`Row::Applied`]. `None` unless the catalog is replicated.
+    /// See [`Row::AppliedIndex`]. `None` unless the catalog is replicated.
     pub(crate) applied_index: Option<u64>,
-    /// Tombstones: the only directories that may be deleted.
+    /// The directories that are marked for deletion. No other directory may be deleted.
     directory_tombstones: BTreeSet<EndedIncarnation>,
-    /// See [`Row::Ended`].
+    /// See [`Row::BucketTombstone`].
     bucket_tombstones: BTreeSet<u64>,
-    /// See [`Row::EndedSince`].
+    /// See [`Row::GracePeriodStart`].
     pub(super) grace_period_starts: BTreeMap<u64, u64>,
     /// See [`Row::Claim`].
     pub(super) claim: Option<OwnerClaim>,
-    /// The directory has or had a bucket. Not stored.
+    /// Whether the data directory has or had a bucket. Not persisted.
     pub(super) is_tiered: bool,
-    /// Ids whose directories hold data that the catalog does not list. Not stored.
+    /// Ids whose directories hold data that the catalog does not list. Not persisted.
     pub(super) reserved_ids: BTreeSet<PartitionId>,
-    /// Memberships in consumer groups, all of them.
+    /// The memberships of all consumer groups.
     memberships: Arc<MembershipRegistry>,
 }
 
@@ -60,16 +60,17 @@ pub(super) struct Topic {
     pub(super) record: TopicRecord,
     pub(super) partitions: Vec<PartitionRecord>,
     pub(super) groups: NamedMap<Group>,
-    /// Batches that went round its partitions.
+    /// The number of batches that were distributed round-robin over the topic's partitions.
     pub(super) round_robin: Arc<AtomicU32>,
-    /// Its options without retention, which apply if the stored ones may be outdated. Not stored.
+    /// The topic's options without retention. They override the stored options while those may be
+    /// outdated. Not persisted.
     pub(super) options_without_retention: Option<Arc<TopicOptions>>,
 }
 
 #[derive(Debug)]
 pub(super) struct Group {
     pub(super) record: GroupRecord,
-    /// Who is in it. Not a part of the catalog's rows.
+    /// The group's current members. Not persisted.
     pub(super) roster: Arc<Roster>,
 }
 
@@ -92,8 +93,8 @@ impl HasName for Group {
 }
 
 impl CatalogModel {
-    /// The catalog of all its rows, in the order streams, topics, partitions, groups, each by id.
-    /// The error says what no sound catalog has.
+    /// Builds the model from all rows of a catalog, in the order streams, topics, partitions,
+    /// groups, each sorted by id. The error describes an inconsistency in the rows.
     pub(super) fn load(
         rows: impl IntoIterator<Item = Row>,
         memberships: Arc<MembershipRegistry>,
@@ -115,7 +116,8 @@ impl CatalogModel {
         Ok(model)
     }
 
-    /// Takes one row in. The error says why it fits nowhere; rows of a plan always fit.
+    /// Applies one row. The error describes why the row is inconsistent with the model. A plan's
+    /// rows never fail.
     pub(super) fn apply(&mut self, row: Row) -> Result<(), String> {
         match row {
             Row::FirstIncarnation(first) => self.first_incarnation = first,
@@ -178,7 +180,7 @@ impl CatalogModel {
         Ok(())
     }
 
-    /// All rows, in the order that [`Model::load`] wants.
+    /// Returns all rows, in the order that [`CatalogModel::load`] requires.
     pub(super) fn rows(&self) -> Vec<Row> {
         let mut rows = vec![
             Row::FirstIncarnation(self.first_incarnation),
@@ -239,7 +241,7 @@ impl CatalogModel {
         let (index, count) = (id.partition as usize, partitions.len());
         match record {
             Some(record) if index == count => partitions.push(record),
-            // Another life under the same id: it was emptied.
+            // A new incarnation under the same id means that the partition was purged.
             Some(record) if index < count => {
                 partitions[index] = record;
                 topic.groups.iter().for_each(|(_, group)| group.roster.on_purge(id.partition));
@@ -268,7 +270,7 @@ impl CatalogModel {
         &self.memberships
     }
 
-    /// The members of a consumer group, where there is such a group.
+    /// Returns the members of a consumer group, if the group exists.
     pub(crate) fn roster(&self, id: GroupId) -> Option<&Arc<Roster>> {
         let topic = self.streams.get(id.stream)?.topics.get(id.topic)?;
         topic.groups.get(id.group).map(|group| &group.roster)
@@ -310,12 +312,12 @@ impl CatalogModel {
         }
     }
 
-    /// True if the directory of this incarnation is known to have existed.
+    /// Whether the directory of this incarnation is known to have been created.
     pub(crate) fn was_directory_created(&self, incarnation: u64) -> bool {
         incarnation < self.directories_created_below && !self.is_directory_pending(incarnation)
     }
 
-    /// True if this incarnation gets its directory on first use, and is not known to have it.
+    /// Whether this incarnation's directory is created on first use, and is not yet known to exist.
     pub(crate) fn is_directory_pending(&self, incarnation: u64) -> bool {
         self.pending_directories.contains(&incarnation)
     }
@@ -352,7 +354,7 @@ impl CatalogModel {
         self.streams.get(stream).is_some()
     }
 
-    /// True where there is such a partition.
+    /// Whether the partition exists.
     pub(crate) fn has_partition(&self, id: PartitionId) -> bool {
         let topic = self.streams.get(id.stream).and_then(|stream| stream.topics.get(id.topic));
         topic.is_some_and(|topic| (id.partition as usize) < topic.partitions.len())
@@ -399,7 +401,7 @@ impl Stream {
 }
 
 impl Topic {
-    /// The options that its partitions follow.
+    /// Returns the options that currently apply to the topic's partitions.
     fn options(&self) -> &Arc<TopicOptions> {
         self.options_without_retention.as_ref().unwrap_or(&self.record.options)
     }
@@ -412,7 +414,7 @@ impl Topic {
         }
     }
 
-    /// The partitions from number `from` on.
+    /// Returns the entries of the partitions numbered `from` and higher.
     pub(super) fn entries(
         &self,
         stream: u32,
@@ -429,7 +431,8 @@ impl Topic {
         })
     }
 
-    /// What its partitions are told of it.
+    /// Returns the topic state that its partitions need: the retention policy and the consumer
+    /// groups.
     fn state_for_partitions(&self) -> Follow {
         let groups = self.groups.iter().map(|(id, _)| id).collect();
         let retention = self.options().config().retention();

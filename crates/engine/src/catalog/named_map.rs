@@ -1,11 +1,11 @@
-//! Things with an id and a name, both unique among their like. Ids are the lowest free ones.
+//! A map of items that each have a unique id and a unique name. It tracks the lowest free id.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 use corelog_format::Identifier;
 
-/// What stands under an id and a name.
+/// An item that can be stored in a `NamedMap`.
 pub(super) trait HasName {
     fn name(&self) -> &Arc<str>;
 }
@@ -37,7 +37,8 @@ impl<T: HasName> NamedMap<T> {
         self.by_id.get_mut(&id)
     }
 
-    /// The id of what `identifier` means; a name of digits is a name.
+    /// Returns the id of the item that `identifier` refers to. A name that consists of digits is
+    /// not treated as an id.
     pub(super) fn find(&self, identifier: Identifier<'_>) -> Option<u32> {
         match identifier {
             Identifier::Numeric(id) => self.by_id.contains_key(&id).then_some(id),
@@ -67,7 +68,8 @@ impl<T: HasName> NamedMap<T> {
         self.by_id.iter().map(|(id, item)| (*id, item))
     }
 
-    /// Puts `item` under `id`. False, with nothing changed, if the id or the name is taken.
+    /// Inserts `item` under `id`. Returns false, and changes nothing, if the id or the name is
+    /// taken.
     pub(super) fn insert(&mut self, id: u32, item: T) -> bool {
         if self.by_id.contains_key(&id) || self.ids_by_name.contains_key(item.name()) {
             return false;
@@ -80,8 +82,8 @@ impl<T: HasName> NamedMap<T> {
         true
     }
 
-    /// Changes what stands under `id`, its name too. False, with nothing changed, where there is
-    /// nothing or the new name is another one's.
+    /// Updates the item with this `id`, whose name becomes `name`. Returns false, and changes
+    /// nothing, if there is no such item or another item has that name.
     pub(super) fn update(&mut self, id: u32, name: &Arc<str>, change: impl FnOnce(&mut T)) -> bool {
         if self.ids_by_name.get(name).is_some_and(|other| *other != id) {
             return false;

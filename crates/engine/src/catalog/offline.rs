@@ -19,7 +19,7 @@ use crate::observe::Events;
 use crate::topic::TopicConfig;
 
 impl CatalogModel {
-    /// The catalog of `dir`. Opening a catalog writes to it, so this opens a copy.
+    /// Reads the catalog of `dir`. Opening a catalog writes to it, so this opens a temporary copy.
     pub(crate) fn read(dir: &DataDir) -> Result<CatalogModel, CatalogError> {
         let (path, copy) = (dir.catalog_path(), dir.root().join("catalog.copy.redb"));
         let damaged = |why| CatalogError::Damaged { path: dir.catalog_path(), why };
@@ -39,7 +39,7 @@ impl CatalogModel {
         }
     }
 
-    /// The catalog with these rows of a bucket.
+    /// Builds the model from the encoded rows of a bucket's catalog.
     pub(crate) fn from_remote(rows: &[u8]) -> Result<CatalogModel, CatalogError> {
         let rows = CatalogCopy::from_remote(rows)?.rows;
         CatalogModel::load(rows, Arc::default()).map_err(CatalogError::damaged)
@@ -61,7 +61,7 @@ impl CatalogModel {
         load([model.rows(), model.plan_after_open(None, groups).rows].concat())
     }
 
-    /// What this catalog last sent to its bucket.
+    /// Returns the ownership claim that this catalog last published to its bucket.
     pub(crate) fn claim(&self) -> Option<OwnerClaim> {
         self.claim
     }

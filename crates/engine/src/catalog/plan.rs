@@ -1,5 +1,5 @@
-//! Changes of the catalog as pure functions: from what there is and what is asked for to the rows
-//! that have to be written and to the partitions that end and begin with them. Nothing happens here.
+//! Plans catalog changes. Each function takes the current model and a request, and returns the rows
+//! to write and the partition incarnations that end and begin. Nothing here has side effects.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -19,21 +19,22 @@ use crate::topic::{
     TopicOptions, TopicUpdate,
 };
 
-/// What a change comes to. The rows are one transaction; when they are durable, what ended is taken
-/// out of service and its directory goes, and what began is opened. An id may end and begin: its
-/// log is emptied, in a life of its own.
+/// The effects of one catalog change. The rows are written in one transaction. Once they are
+/// durable, the ended incarnations are closed and their directories deleted, and the new
+/// incarnations are opened. A purge does both for the same id, which gives the partition an empty
+/// log.
 #[derive(Debug, Default)]
 pub(crate) struct ChangePlan {
     pub(super) rows: Vec<Row>,
-    /// Lives that end, in the order of their rows.
+    /// The incarnations that end, in the order of their rows.
     pub(crate) ended: Vec<EndedIncarnation>,
-    /// Lives that begin.
+    /// The new incarnations to open.
     pub(crate) created: Vec<PartitionEntry>,
-    /// What partitions that go on are told of their topic.
+    /// The updated topic state to send to partitions that stay open.
     pub(crate) topic_updates: Vec<(PartitionId, Follow)>,
 }
 
-/// A partition's life that is over.
+/// An incarnation of a partition that was deleted or purged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct EndedIncarnation {
     pub(crate) id: PartitionId,
@@ -43,7 +44,7 @@ pub(crate) struct EndedIncarnation {
 type PlanResult<T> = Result<(T, ChangePlan), ChangeError>;
 
 impl CatalogModel {
-    /// A new stream; answers its id.
+    /// Plans a new stream, and returns its id.
     pub(crate) fn create_stream(&self, name: &str, now_us: u64) -> PlanResult<u32> {
         let name = validate_name(name)?;
         if let Some(id) = self.streams.id_of(&name) {
@@ -78,7 +79,7 @@ impl CatalogModel {
         Ok(((), ChangePlan { rows: vec![Row::Stream { id, record }], ..ChangePlan::default() }))
     }
 
-    /// A stream with all that is in it goes.
+    /// Plans the deletion of a stream with all its topics.
     pub(crate) fn delete_stream(&self, stream: Identifier<'_>) -> PlanResult<()> {
         let (id, stream) = self.require_stream(stream)?;
         let mut plan = ChangePlan::default();
@@ -89,7 +90,7 @@ impl CatalogModel {
         Ok(((), plan))
     }
 
-    /// All partitions of a stream are emptied.
+    /// Plans the purge of all partitions of a stream.
     pub(crate) fn purge_stream(&self, stream: Identifier<'_>) -> PlanResult<()> {
         let (id, stream) = self.require_stream(stream)?;
         let mut plan = ChangePlan::default();
@@ -101,7 +102,7 @@ impl CatalogModel {
         Ok(((), plan))
     }
 
-    /// A new topic; answers the stream's id and its own.
+    /// Plans a new topic, and returns the ids of the stream and the topic.
     pub(crate) fn create_topic(
         &self,
         stream: Identifier<'_>,
@@ -121,7 +122,8 @@ impl CatalogModel {
         self.new_topic(stream_id, &stream.topics, name, options, now_us)
     }
 
-    /// The partitions of a topic, which is created with its stream if necessary.
+    /// Returns the partitions of a topic, and plans the creation of the topic and its stream if
+    /// they do not exist.
     pub(crate) fn ensure_topic(
         &self,
         stream: &str,
@@ -149,7 +151,7 @@ impl CatalogModel {
         Ok((ids(id, options.config().partitions), plan))
     }
 
-    /// Adds a topic to `topics`, none of which has its name.
+    /// Plans a new topic among `topics`. The caller has checked that `name` is unused.
     fn new_topic(
         &self,
         stream_id: u32,
@@ -160,7 +162,7 @@ impl CatalogModel {
     ) -> PlanResult<(u32, u32)> {
         options.config().validate()?;
         let count = options.config().partitions;
-        // A topic may begin without partitions.
+        // A topic may be created with no partitions.
         check_partitions_per_request(count, 0)?;
         let is_reserved = |id| {
             let next = self.first_reserved_from(PartitionId::new(stream_id, id, 0));
@@ -179,7 +181,7 @@ impl CatalogModel {
         Ok(((stream_id, id), plan))
     }
 
-    /// A topic's name and those of its options that the block names.
+    /// Plans setting a topic's name, and the options that `patch` contains.
     pub(crate) fn update_topic(
         &self,
         stream: Identifier<'_>,
@@ -228,8 +230,8 @@ impl CatalogModel {
         Ok(((), plan))
     }
 
-    /// All partitions of a topic are emptied; offsets begin at 0 again, stored ones are gone,
-    /// groups stay.
+    /// Plans the purge of all partitions of a topic. Offsets restart at 0 and stored consumer
+    /// offsets are deleted, but the groups are kept.
     pub(crate) fn purge_topic(
         &self,
         stream: Identifier<'_>,
@@ -244,7 +246,7 @@ impl CatalogModel {
         Ok(((), plan))
     }
 
-    /// `count` partitions behind those that there are.
+    /// Plans `count` new partitions after the existing ones.
     pub(crate) fn add_partitions(
         &self,
         stream: Identifier<'_>,
@@ -276,7 +278,7 @@ impl CatalogModel {
         Ok(((stream_id, id), plan))
     }
 
-    /// The last `count` partitions go.
+    /// Plans the deletion of the last `count` partitions.
     pub(crate) fn remove_partitions(
         &self,
         stream: Identifier<'_>,
@@ -298,8 +300,8 @@ impl CatalogModel {
         Ok(((stream_id, id), plan))
     }
 
-    /// A new consumer group; answers the stream's id, the topic's and its own, which no other group
-    /// of the topic ever had.
+    /// Plans a new consumer group, and returns the ids of the stream, the topic and the group. The
+    /// group's id was never used before in this topic.
     pub(crate) fn create_group(
         &self,
         stream: Identifier<'_>,
@@ -369,7 +371,7 @@ impl ChangePlan {
         self.rows.is_empty()
     }
 
-    /// Refuses to end a partition while a backup may still have to copy it.
+    /// Fails if the plan deletes or purges a partition while a backup is running.
     pub(crate) fn check_backup(&self, backing_up: &AtomicBool) -> Result<(), ChangeError> {
         match !self.ended.is_empty() && backing_up.load(Ordering::Acquire) {
             true => Err(ChangeError::BackupRunning),
@@ -377,13 +379,13 @@ impl ChangePlan {
         }
     }
 
-    /// This plan, which also drops the tombstones of completed deletions.
+    /// Adds rows that drop the tombstones of the completed deletions in `removed`.
     pub(crate) fn with_tombstones_dropped(mut self, removed: Vec<EndedIncarnation>) -> ChangePlan {
         self.rows.splice(..0, removed.into_iter().map(Row::DirectoryTombstoneDropped));
         self
     }
 
-    /// This plan, which also records that these incarnations have their directories.
+    /// Adds rows that clear the pending-directory mark of these incarnations.
     pub(crate) fn with_pending_directories_cleared(mut self, incarnations: Vec<u64>) -> ChangePlan {
         self.rows.extend(
             incarnations.into_iter().map(|incarnation| Row::DirectoryPending(incarnation, false)),
@@ -391,13 +393,14 @@ impl ChangePlan {
         self
     }
 
-    /// This plan, which also records the number of journal files if one is given.
+    /// Adds a row with the number of journal files, if `count` is given.
     pub(crate) fn with_journal_count(mut self, count: Option<u32>) -> ChangePlan {
         self.rows.extend(count.map(Row::JournalCount));
         self
     }
 
-    /// This plan, with new partitions that get their directories on first use if `is_lazy`.
+    /// If `is_lazy`, marks the directories of the new partitions as pending, to be created on first
+    /// use. Always clears that mark for the incarnations that end.
     pub(crate) fn with_pending_directories(
         mut self,
         model: &CatalogModel,
@@ -441,14 +444,17 @@ impl ChangePlan {
         }
     }
 
-    /// New partitions learn of the groups. The others only need their share of a size limit.
+    /// Queues the updates for a change of the partition count. New partitions need the list of
+    /// groups. Existing partitions need an update only if the topic has a size limit, because their
+    /// share of it changes.
     fn notify_resized(&mut self, stream: u32, id: u32, topic: &Topic, record: &TopicRecord) {
         let is_limited = record.options.config().max_topic_size.is_some();
         let first = if is_limited { 0 } else { topic.record.partitions() };
         self.notify_partitions(stream, id, topic, record, first..record.partitions());
     }
 
-    /// Tells the partitions `whom` what `record` says now; the groups are those of `topic`.
+    /// Queues an update for each of `partitions`, with the settings of `record` and the groups of
+    /// `topic`.
     fn notify_partitions(
         &mut self,
         stream: u32,
@@ -471,7 +477,8 @@ impl ChangePlan {
         }));
     }
 
-    /// The partitions from number `from` on end, the last one first.
+    /// Deletes the partitions numbered `from` and higher. Their rows are removed in descending
+    /// order.
     fn delete_partitions(&mut self, stream: u32, topic: u32, item: &Topic, from: u32) {
         let first = self.ended.len();
         for PartitionEntry { id, incarnation, .. } in item.entries(stream, topic, from) {
@@ -506,7 +513,7 @@ impl ChangePlan {
     }
 }
 
-/// Gives incarnations out, each once.
+/// Allocates unique incarnation numbers for one plan.
 struct IncarnationAllocator {
     first: u64,
     next: u64,
@@ -522,7 +529,7 @@ impl IncarnationAllocator {
         self.next - 1
     }
 
-    /// What was given must never be given again.
+    /// Adds the new value of the counter to `plan`, so that no allocated number is ever reused.
     fn finish(self, plan: &mut ChangePlan) {
         if self.next != self.first {
             plan.rows.push(Row::NextIncarnation(self.next));

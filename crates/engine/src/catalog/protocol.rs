@@ -1,34 +1,36 @@
-//! How the directories follow the catalog: pure functions from what changed, or from what an opening
-//! finds, to steps. `works.rs` takes them, in order.
+//! The protocol that keeps the directories consistent with the catalog. Pure functions turn a
+//! committed change, or the catalog at startup, into steps. `lifecycle/reconcile.rs` executes the
+//! steps in order.
 //!
-//! The catalog commits before the first step, so a crash between any two leaves one of these:
+//! The catalog commits before the first step, so a crash between any two steps leaves one of these
+//! states:
 //!
-//! | left behind | the next opening |
+//! | state after the crash | the next startup |
 //! | --- | --- |
-//! | a row whose directory is not there | makes it, empty |
+//! | a row without a directory | creates an empty directory |
 //! | a directory that has a tombstone | moves it to the trash |
 //! | an entry of the trash that has a tombstone | removes it |
 //!
-//! A tombstone names an id and an incarnation. Nothing is deleted without one.
+//! A tombstone names an id and an incarnation. Nothing is deleted without a tombstone.
 
 use corelog_shard::PartitionId;
 
 use super::plan::{ChangePlan, EndedIncarnation};
 use super::{CatalogModel, PartitionEntry};
 
-/// One thing to do. Each may be done again after a crash.
+/// One operation on a partition or its directory. Every step can safely be repeated after a crash.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum DirectoryStep {
-    /// The partition is no longer served, and its files are closed.
+    /// Stops serving the partition, and closes its files.
     Close(PartitionId),
-    /// The directory goes to the trash, durably, where it is one of this life.
+    /// Durably moves the directory to the trash, if it belongs to this incarnation.
     MoveToTrash(EndedIncarnation),
-    /// The partition is served; its directory is made where there is none.
+    /// Starts serving the partition, and creates its directory if it is missing.
     Open(PartitionEntry),
 }
 
-/// What a change that is in the catalog now asks for. A life begins when the one before it is out
-/// of the way.
+/// Returns the steps that apply a committed change. Old incarnations are closed and moved to the
+/// trash before new ones are opened.
 pub(crate) fn steps_after_change(plan: &ChangePlan) -> Vec<DirectoryStep> {
     let closes = plan.ended.iter().map(|ended| DirectoryStep::Close(ended.id));
     let moves = plan.ended.iter().map(|ended| DirectoryStep::MoveToTrash(*ended));
@@ -36,7 +38,7 @@ pub(crate) fn steps_after_change(plan: &ChangePlan) -> Vec<DirectoryStep> {
     closes.chain(moves).chain(opens).collect()
 }
 
-/// What startup has to do: complete recorded deletions, then open every partition.
+/// Returns the steps of startup: complete the recorded deletions, then open every partition.
 pub(crate) fn startup_steps(model: &CatalogModel) -> Vec<DirectoryStep> {
     model
         .directory_tombstones()

@@ -1,7 +1,8 @@
-//! The catalog's records as bytes: fixed places, little-endian, then what has a length of its own;
-//! each with a version.
+//! The encoding of the catalog's records. Each has a version, little-endian fields at fixed
+//! positions, and then its variable-length parts.
 //!
-//! `docs/format.md`, "The catalog", has the tables; a test compares it with the places here.
+//! The layouts are in `docs/format.md`, "The catalog". A test compares them with the positions
+//! defined here.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +16,7 @@ use crate::topic::{LegacyRetention, NO_LIMIT, PARTITIONS_MAX, TopicConfig, Topic
 /// The version that this build writes and the only one it reads.
 pub(super) const VERSION: u16 = 2;
 
-/// A record's field: its first byte and its length.
+/// The byte position and length of a field in a record.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Field {
     at: usize,
@@ -26,7 +27,7 @@ const fn field(at: usize, len: usize) -> Field {
     Field { at, len }
 }
 
-/// The fields of a stream's record and of a group's. The name follows.
+/// The fixed fields of a stream record or a group record. The name follows them.
 mod named {
     use super::{Field, field};
     pub(super) const VERSION: Field = field(0, 2);
@@ -74,31 +75,31 @@ const VERIFY_READS: u64 = 4;
 const ROLL_BY_AGE: u64 = 8;
 const EXACT_SIZE: u64 = 16;
 
-/// What the catalog keeps of a stream.
+/// The stored record of a stream.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct StreamRecord {
     pub(crate) created_us: u64,
     pub(crate) name: Arc<str>,
 }
 
-/// What the catalog keeps of a topic.
+/// The stored record of a topic.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct TopicRecord {
     pub(crate) created_us: u64,
     pub(crate) name: Arc<str>,
     pub(crate) options: Arc<TopicOptions>,
-    /// The id that the next consumer group gets. Only ever grows.
+    /// The id of the next consumer group. It never decreases.
     pub(crate) next_group: u32,
 }
 
-/// What the catalog keeps of a partition.
+/// The stored record of a partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct PartitionRecord {
     pub(crate) incarnation: u64,
     pub(crate) created_us: u64,
 }
 
-/// What the catalog keeps of a consumer group.
+/// The stored record of a consumer group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct GroupRecord {
     pub(crate) created_us: u64,
@@ -119,7 +120,8 @@ impl Field {
     }
 }
 
-/// The version of a record, its fixed part's length, and its zeros.
+/// Checks a record's version, that it has at least `len` bytes, and that its reserved bytes are
+/// zero.
 fn check_fixed_part(
     record: &'static str,
     bytes: &[u8],
@@ -148,7 +150,7 @@ fn check_fixed_part(
     Ok(())
 }
 
-/// What follows a record's fixed part: a name of `name_len` bytes, and the rest.
+/// Splits the bytes after a record's fixed part into a name of `name_len` bytes and the rest.
 fn name_and_rest<'a>(
     record: &'static str,
     tail: &'a [u8],
@@ -161,7 +163,7 @@ fn name_and_rest<'a>(
     name.ok_or_else(|| CatalogError::damaged(format!("a {record} record has an invalid name")))
 }
 
-/// A record of a time and a name.
+/// Encodes a stream or group record, which consists of a creation time and a name.
 fn encode_named(created_us: u64, name: &str) -> Vec<u8> {
     let mut bytes = vec![0; named::LEN];
     named::VERSION.put(&mut bytes, u64::from(VERSION));
@@ -233,7 +235,7 @@ impl TopicRecord {
         put(topic::NAME_LEN, self.name.len() as u64);
         put(topic::COMPRESSION, u64::from(config.compression_algorithm.code()));
         put(topic::BYTES_REQUIRED_TO_SAVE, config.size_of_messages_required_to_save);
-        // Durations: validated before they came here.
+        // The durations were validated earlier, so they fit into 64 bits.
         put(topic::FLUSH_AFTER_US, config.flush_after.as_micros() as u64);
         put(topic::INDEX_STEP, config.index_step);
         let expiry_us = config.message_expiry.map_or(NO_LIMIT, |expiry| expiry.as_micros() as u64);

@@ -1,4 +1,5 @@
-//! The catalog's rows as bytes, for the bucket and for replicas. Each is a tag, a key, a length and the stored record.
+//! The encoding of the catalog's rows for the bucket and for replicas. Each row is a tag, a key, a
+//! length and the stored record.
 
 use std::collections::HashSet;
 use std::path::Path;
@@ -18,11 +19,11 @@ const STREAM: u8 = 3;
 const TOPIC: u8 = 4;
 const PARTITION: u8 = 5;
 const GROUP: u8 = 6;
-/// Only between replicas.
+/// This tag is exchanged only between replicas, and is never written to the bucket.
 const APPLIED: u8 = 7;
 
 impl CatalogCopy {
-    /// The partitions and rows for the bucket.
+    /// Returns the partitions and encoded rows to publish to the bucket.
     pub(crate) fn to_remote(&self) -> RemoteCatalog {
         let rows = encode(&self.rows);
         let partitions = self.partitions.iter().map(|entry| {
@@ -32,7 +33,8 @@ impl CatalogCopy {
         RemoteCatalog { partitions: partitions.collect(), rows, ..RemoteCatalog::default() }
     }
 
-    /// The catalog of a restored directory, in which every partition has been created.
+    /// Decodes the bucket's rows as the catalog of a restored data directory, in which every
+    /// partition's directory counts as created.
     pub(crate) fn from_remote(bytes: &[u8]) -> Result<CatalogCopy, CatalogError> {
         let damaged =
             |why: String| CatalogError::Damaged { path: Path::new(CATALOG_KEY).into(), why };
@@ -43,7 +45,8 @@ impl CatalogCopy {
     }
 }
 
-/// Those of `rows` that do not describe local files. A row that goes has an empty record.
+/// Encodes the rows that do not describe local files. A deleted row is encoded with an empty
+/// record.
 pub(super) fn encode(rows: &[Row]) -> Vec<u8> {
     let mut bytes = Vec::new();
     for row in rows {
@@ -125,7 +128,8 @@ pub(super) fn includes(ours: &[u8], theirs: &[u8]) -> bool {
     items.all(|row| ours.contains(&row))
 }
 
-/// Identifies the catalog that `rows` descend from.
+/// Returns the first incarnation in `rows`, which identifies the original catalog that they descend
+/// from.
 pub(super) fn first_incarnation(rows: &[u8]) -> Option<u64> {
     encoded_rows(rows).find(|(tag, ..)| *tag == FIRST_INCARNATION).map(|(_, first, _)| first)
 }
@@ -135,7 +139,7 @@ fn encoded_rows(bytes: &[u8]) -> impl Iterator<Item = (u8, u64, &[u8])> {
     rows.map(|(tag, key, record, _)| (tag, key, record))
 }
 
-/// The first row's tag, key and record, and the rest.
+/// Splits off the first row. Returns its tag, key and record, and the remaining bytes.
 fn split_first_row(bytes: &[u8]) -> Option<(u8, u64, &[u8], &[u8])> {
     let (tag, bytes) = bytes.split_first()?;
     let (key, bytes) = bytes.split_first_chunk()?;

@@ -1,4 +1,4 @@
-//! Plans from rows that another node has planned or exported. Pure.
+//! Builds plans from rows that another node has planned or exported. Does no I/O.
 
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
@@ -9,20 +9,21 @@ use super::row::Row;
 use super::{CatalogError, CatalogModel, ChangeError, ChangePlan, EndedIncarnation, remote};
 
 impl CatalogModel {
-    /// `plan` for every replica. It begins with the position that it was planned at.
+    /// Encodes `plan` for the replicas. The first row is the log index at which it was planned.
     pub(crate) fn encode_proposal(&self, plan: &ChangePlan) -> Vec<u8> {
         let base = remote::encode(&[Row::AppliedIndex(self.applied_index.unwrap_or(0))]);
         [base, remote::encode(&plan.rows)].concat()
     }
 
-    /// The rows that all replicas share.
+    /// Encodes the rows that are the same on all replicas.
     pub(crate) fn export(&self) -> Vec<u8> {
         let mut rows = self.rows();
         rows.extend(self.applied_index.is_none().then_some(Row::AppliedIndex(0)));
         remote::encode(&rows)
     }
 
-    /// The plan for [`Model::proposed`] rows at `index` of the log; an empty one if they are applied.
+    /// Returns the plan for rows from [`CatalogModel::encode_proposal`] at `index` of the log. The
+    /// plan is empty if they were already applied.
     pub(crate) fn plan_proposed(
         &self,
         index: u64,
@@ -57,7 +58,8 @@ impl CatalogModel {
             .map(|it| EndedIncarnation { id: it.id, incarnation: it.incarnation });
         let ended = incarnations
             .filter(|candidate| target.incarnation(candidate.id) != Some(candidate.incarnation));
-        // Every row goes first, since names may have changed places.
+        // Remove every row before inserting the imported rows, because items may have swapped
+        // names.
         let removals = self.rows().into_iter().rev().filter_map(|row| match row {
             Row::Stream { id, .. } => Some(Row::Stream { id, record: None }),
             Row::Topic { stream, id, .. } => Some(Row::Topic { stream, id, record: None }),
@@ -71,7 +73,8 @@ impl CatalogModel {
     }
 
     fn replicated_plan(&self, mut rows: Vec<Row>, ended: Vec<EndedIncarnation>) -> ChangePlan {
-        // Another node's incarnations may be below what this one would have issued.
+        // Incarnations from another node may be lower than the next incarnation that this node
+        // would issue.
         let lowest = self.new_incarnations(&rows).map(|(_, incarnation)| incarnation).min();
         rows.extend(
             lowest
@@ -82,7 +85,7 @@ impl CatalogModel {
         ChangePlan { rows, ended, ..ChangePlan::default() }
     }
 
-    /// The partitions and incarnations that `rows` begin.
+    /// Returns the partitions that get a new incarnation in `rows`, each with that incarnation.
     fn new_incarnations<'a>(&'a self, rows: &'a [Row]) -> impl Iterator<Item = (PartitionId, u64)> {
         let put = rows.iter().filter_map(|row| match row {
             Row::Partition { id, record: Some(record) } => Some((*id, record.incarnation)),
@@ -92,14 +95,16 @@ impl CatalogModel {
     }
 }
 
-/// What a replicated plan begins and touches. The details are known once its rows are in the model.
+/// The partitions that a replicated plan creates, and the topics that it changes. Their settings
+/// are known only after its rows are applied to the model.
 pub(crate) struct AffectedItems {
     created_partitions: Vec<PartitionId>,
     topics: BTreeSet<(u32, u32)>,
 }
 
 impl ChangePlan {
-    /// This replicated plan, with new partitions that get their directories on first use if `is_lazy`.
+    /// Collects the items that this replicated plan affects. If `is_lazy`, also marks the
+    /// directories of new partitions as pending, to be created on first use.
     pub(crate) fn collect_affected_items(
         self,
         model: &CatalogModel,
@@ -126,7 +131,8 @@ impl ChangePlan {
 }
 
 impl AffectedItems {
-    /// Adds to `plan` the partitions that it opens and notifies, from the `model` after it.
+    /// Adds to `plan` the partitions to open and to notify. `model` must already include the plan's
+    /// rows.
     pub(crate) fn complete_plan(self, model: &CatalogModel, plan: &mut ChangePlan) {
         plan.created = self.created_partitions.iter().filter_map(|id| model.entry(*id)).collect();
         let created_partitions: HashSet<_> = self.created_partitions.into_iter().collect();

@@ -11,15 +11,16 @@ use super::row::Row;
 use super::{CatalogError, CatalogModel, EndedIncarnation, OwnerClaim, remote, store};
 use crate::data_dir::DirContents;
 
-/// The sources of the rows that an export lacks, because they describe local files.
+/// The local state from which a restore rebuilds the rows that describe local files, which an
+/// export lacks.
 pub(crate) struct SurvivingState<'a> {
-    /// Those that hold anything, sorted by id.
+    /// The partition directories that are not empty, sorted by id.
     pub(crate) directories: &'a [(PartitionId, DirContents)],
     /// Earlier exports and planned rows.
     pub(crate) history: &'a [&'a [u8]],
     pub(crate) journal_count: u32,
     pub(crate) saved_bucket_catalog: Option<SavedCatalog>,
-    /// That of the previous catalog, if it can be read.
+    /// The previous catalog's claim, if that catalog is readable.
     pub(crate) claim: Option<OwnerClaim>,
 }
 
@@ -55,7 +56,8 @@ impl CatalogModel {
                 rows.push(Row::DirectoryTombstone(EndedIncarnation { id, incarnation }));
             }
         }
-        // A known partition without a directory counts as lost. The others have yet to be created.
+        // A partition that is in the history but has no directory counts as lost. Other partitions
+        // without a directory have not been created yet.
         let is_unmade = |(incarnation, id): &(&u64, &PartitionId)| match directories
             .binary_search_by_key(*id, |it| it.0)
             .map(|at| directories[at].1)

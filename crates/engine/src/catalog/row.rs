@@ -1,12 +1,11 @@
-//! A row of the catalog as a value: what a change writes, and what the catalog in memory is made
-//! from.
+//! A row of the catalog. Changes write rows, and the in-memory model is built from them.
 
 use corelog_shard::PartitionId;
 
 use super::record::{GroupRecord, PartitionRecord, StreamRecord, TopicRecord};
 use super::{EndedIncarnation, OwnerClaim};
 
-/// One row; without a record, the row goes.
+/// One row of the catalog. A `record` of `None` deletes the row.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Row {
     Stream {
@@ -28,7 +27,7 @@ pub(crate) enum Row {
         id: u32,
         record: Option<GroupRecord>,
     },
-    /// The first incarnation that this catalog gave; written when it was made.
+    /// The first incarnation that this catalog issued. It is written when the catalog is created.
     FirstIncarnation(u64),
     /// The incarnation that the next partition gets.
     NextIncarnation(u64),
@@ -36,19 +35,20 @@ pub(crate) enum Row {
     DirectoriesCreatedBelow(u64),
     /// The number of journal files that may hold batches.
     JournalCount(u32),
-    /// Whether this incarnation is an exception to [`Row::CreatedBelow`]: it gets its directory on
-    /// first use.
+    /// Whether this incarnation's directory is still to be created, on first use. This is an
+    /// exception to [`Row::DirectoriesCreatedBelow`].
     DirectoryPending(u64, bool),
-    /// The position, in a replicated log, of the last change.
+    /// The index, in the replicated log, of the last applied change.
     AppliedIndex(u64),
-    /// A tombstone: this directory is to be deleted.
+    /// Marks this incarnation's directory for deletion.
     DirectoryTombstone(EndedIncarnation),
-    /// The deletion is complete: its tombstone goes.
+    /// Removes a directory's tombstone, because the deletion is complete.
     DirectoryTombstoneDropped(EndedIncarnation),
     /// Whether this incarnation was deleted and may still have objects in the bucket.
     BucketTombstone(u64, bool),
-    /// When the grace period of its objects began, in microseconds. Any [`Row::Ended`] removes it.
+    /// When the grace period for this deleted incarnation's objects began, in microseconds. Any
+    /// [`Row::BucketTombstone`] for the incarnation removes it.
     GracePeriodStart(u64, u64),
-    /// What was last sent to the bucket.
+    /// The ownership claim that was last published to the bucket.
     Claim(OwnerClaim),
 }

@@ -1,11 +1,12 @@
-//! The catalog's tables in redb. Synchronous file I/O: for the catalog's own thread only.
+//! The catalog's tables in redb. The file I/O is synchronous, so only the catalog's thread may use
+//! them.
 //!
-//! Every change is one transaction, durable when it has returned. A file appears under its name
-//! only when it is complete, so a crash during the first open leaves nothing half made.
+//! Every change is one transaction, which is durable on return. A new file is renamed into place
+//! only when it is complete, so a crash during the first open leaves no partial catalog.
 //!
-//! After an error the file is not trusted again: what a write or a sync that failed has left in it,
-//! and in the kernel's cache, is unknown, and a sync that succeeds later says nothing about it. All
-//! rows are written anew beside it, from memory, and take its place before the next change.
+//! After an error the file is no longer trusted. A failed write or sync leaves the file and the
+//! page cache in an unknown state, and a later successful sync proves nothing. Before the next
+//! change, all rows are therefore written from memory to a new file, which replaces the old file.
 
 use std::cell::{Cell, RefCell};
 use std::fs;
@@ -25,18 +26,19 @@ use super::{CatalogError, EndedIncarnation, OwnerClaim, headroom, key};
 use crate::data_dir::durable;
 use crate::observe::Events;
 
-/// The catalog's version: which tables there are and what their keys mean.
+/// The newest catalog version, which replicated catalogs use. A version defines the tables and
+/// their keys.
 const VERSION: u64 = 5;
-/// The version of a catalog that is not replicated.
+/// The version of a catalog that has journals or pending directories, but is not replicated.
 const VERSION_JOURNALED: u64 = 4;
 /// The version of a catalog without journals or partitions that have no directory yet.
 const VERSION_PLAIN: u64 = 3;
-/// The oldest version that is read. It has no tombstones; its first change upgrades it.
+/// The oldest readable version. It has no tombstones, and its first change upgrades it.
 const VERSION_MIN: u64 = 2;
-/// Pages of the catalog in memory.
+/// The size of the database's page cache.
 const CACHE_BYTES: usize = 16 << 20;
 
-/// Numbers of the catalog as a whole.
+/// Catalog-wide values, such as the version and the incarnation counters.
 const META: TableDefinition<'_, &str, u64> = TableDefinition::new("meta");
 const STREAMS: TableDefinition<'_, u32, &[u8]> = TableDefinition::new("streams");
 const TOPICS: TableDefinition<'_, u32, &[u8]> = TableDefinition::new("topics");
@@ -46,47 +48,51 @@ const GROUPS: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("groups");
 /// Tombstones: a partition's key and its incarnation.
 const DIRECTORY_TOMBSTONES: TableDefinition<'_, (u64, u64), ()> = TableDefinition::new("deleted");
 
-/// See [`Row::Unmade`]. Since version 4.
+/// See [`Row::DirectoryPending`]. Since version 4.
 const PENDING_DIRECTORIES: TableDefinition<'_, u64, ()> = TableDefinition::new("unmade");
 
-/// See [`Row::Ended`]. Only a tiered directory has it, in any version; older releases ignore it.
+/// See [`Row::BucketTombstone`]. Only a tiered directory has this table, in any version; older
+/// releases ignore it.
 const BUCKET_TOMBSTONES: TableDefinition<'_, u64, ()> = TableDefinition::new("tier_ended");
-/// See [`Row::EndedSince`]. Likewise.
+/// See [`Row::GracePeriodStart`]. Only a tiered directory has this table.
 const GRACE_PERIOD_STARTS: TableDefinition<'_, u64, u64> = TableDefinition::new("tier_ended_since");
-/// The fields of [`Row::Claim`]. Likewise.
+/// The keys of the fields of [`Row::Claim`]. Only a tiered directory has them.
 const META_CLAIM: [&str; 4] = ["tier_owner", "tier_sequence", "tier_generation", "tier_fenced"];
 
-/// See [`Row::Journals`]. Absent for 0.
+/// See [`Row::JournalCount`]. Absent if the count is 0.
 const META_JOURNALS: &str = "journals";
-/// See [`Row::Applied`]. Only version 5 has it.
+/// See [`Row::AppliedIndex`]. Only version 5 has it.
 const META_APPLIED: &str = "applied";
-/// See [`Row::CreatedBelow`].
+/// See [`Row::DirectoriesCreatedBelow`].
 const META_CREATED_BELOW: &str = "created_below";
 const META_VERSION: &str = "version";
-/// The first incarnation that was given. Directories of older ones are not this catalog's.
+/// The first incarnation that this catalog issued. Directories with a lower incarnation belong to
+/// another catalog.
 const META_FIRST_INCARNATION: &str = "first_incarnation";
-/// The incarnation that the next partition gets. Only ever grows.
+/// The incarnation of the next partition. It never decreases.
 const META_NEXT_INCARNATION: &str = "next_incarnation";
 
 /// The catalog file.
 #[derive(Debug)]
 pub(crate) struct CatalogStore {
-    /// `None` since a change failed: the file is to be written anew.
+    /// `None` after a failed change, until the file has been rewritten.
     database: RefCell<Option<Database>>,
-    /// The file was read-only, so `database` is a copy in memory. A change must write the file anew.
+    /// Whether `database` is an in-memory copy, because the file was read-only. A change must then
+    /// rewrite the file.
     is_memory_copy: Cell<bool>,
     path: PathBuf,
     events: Events,
 }
 
 impl CatalogStore {
-    /// Opens the catalog at `path`; creates an empty one where none is.
+    /// Opens the catalog at `path`, creating an empty catalog if the file does not exist.
     pub(super) fn open(
         path: &Path,
         now_us: u64,
         events: Events,
     ) -> Result<CatalogStore, CatalogError> {
-        // Not followed: a link that leads nowhere is no reason to begin an empty catalog.
+        // Do not follow symbolic links: a dangling link must not cause an empty catalog to be
+        // created.
         match fs::symlink_metadata(path) {
             Ok(meta) if meta.is_file() => {}
             Ok(_) => return Err(damaged(path, "it is not a regular file")),
@@ -135,7 +141,7 @@ impl CatalogStore {
         }
     }
 
-    /// All rows, in the order that [`super::model::Model::load`] wants.
+    /// Returns all rows, in the order that [`super::model::CatalogModel::load`] requires.
     pub(super) fn rows(&self) -> Result<Vec<Row>, CatalogError> {
         let database = self.database.borrow();
         let database = database.as_ref().expect("rows are read before anything is changed");
@@ -251,11 +257,11 @@ impl CatalogStore {
         Ok(rows)
     }
 
-    /// Writes `rows` in one durable transaction: all of them or none. `all` gives every row as it
-    /// stands without them.
+    /// Writes `rows` in one atomic, durable transaction. `all` returns every row of the catalog
+    /// before this change.
     ///
-    /// After an error the file may hold them, as a whole, until it is written anew; that is tried
-    /// at once, and again with each change.
+    /// After an error the file may contain the whole change until it is rewritten. The rewrite is
+    /// attempted immediately, and again with each later change.
     pub(super) fn commit(
         &self,
         rows: &[Row],
@@ -266,7 +272,8 @@ impl CatalogStore {
         }) {
             headroom::release(&self.path);
         }
-        // Put back only when all is well: a panic leaves nothing that is half done behind either.
+        // Take the database out, and put it back only on success, so that a panic also forces a
+        // rewrite.
         let database = match self.database.take().filter(|_| !self.is_memory_copy.take()) {
             Some(database) => database,
             None => self.rewrite_file(&all())?,
@@ -283,7 +290,7 @@ impl CatalogStore {
         changed.map_err(|error| self.convert_error(error))
     }
 
-    /// A file of `rows` in place of the one that is there.
+    /// Replaces the catalog file with a new file that contains `rows`, and opens it.
     fn rewrite_file(&self, rows: &[Row]) -> Result<Database, CatalogError> {
         let renewed = create(&self.path, rows).and_then(|()| open(&self.path));
         match &renewed {
@@ -301,7 +308,7 @@ impl CatalogStore {
         CatalogError::Damaged { path: self.path.clone(), why }
     }
 
-    /// A record's error with the file's name in it.
+    /// Adds the catalog's path to an error from decoding a record.
     fn add_path(&self, error: CatalogError) -> CatalogError {
         match error {
             CatalogError::Damaged { why, .. } => self.damaged(why),
@@ -314,8 +321,8 @@ impl CatalogStore {
 fn commit_rows(database: &Database, rows: &[Row]) -> Result<(), redb::Error> {
     let mut write = database.begin_write()?;
     write.set_durability(Durability::Immediate)?;
-    // In two steps: what counts is whole before it counts, so that damage to it, after a kill, is
-    // not taken for a change that was cut off and undone without a word.
+    // A two-phase commit syncs the data before it becomes current. Damage found after a kill then
+    // cannot be mistaken for an interrupted transaction and silently rolled back.
     write.set_two_phase_commit(true);
     put_rows(&write, rows)?;
     Ok(write.commit()?)
@@ -392,7 +399,8 @@ fn put_rows(write: &WriteTransaction, rows: &[Row]) -> Result<(), redb::Error> {
             }
         }
     }
-    // Older releases must refuse exactly the catalogs whose data they would miss.
+    // Use the lowest version that suffices, so that older releases refuse only the catalogs whose
+    // data they would miss.
     let mut version = VERSION_PLAIN;
     if let Some(unmade) = unmade {
         match unmade.first()?.is_some() || meta.get(META_JOURNALS)?.is_some() {
@@ -425,8 +433,8 @@ fn builder() -> Builder {
 }
 
 fn open(path: &Path) -> Result<Database, CatalogError> {
-    // The check reads all of it. Without it, a file that was changed by someone else is trusted,
-    // and the store may panic over it later.
+    // The integrity check reads the whole file. Without it, a corrupted file would be trusted, and
+    // the database might panic later.
     let opened = builder().set_check_integrity_on_open(true).open(path);
     opened.map_err(|error| convert_error(path, error))
 }
@@ -441,7 +449,7 @@ fn open_memory_copy(path: &Path) -> Result<Database, CatalogError> {
     opened.map_err(|error| convert_error(path, error))
 }
 
-/// A catalog of `rows` under that name, complete and durable, whatever was there.
+/// Atomically and durably creates a catalog with `rows` at `path`, replacing any existing file.
 pub(super) fn create(path: &Path, rows: &[Row]) -> Result<(), CatalogError> {
     let temporary = path.with_extension("tmp");
     match fs::remove_file(&temporary) {
@@ -456,10 +464,10 @@ pub(super) fn create(path: &Path, rows: &[Row]) -> Result<(), CatalogError> {
     Ok(durable::install(&temporary, path)?)
 }
 
-/// The rows of an empty catalog.
+/// Returns the rows of an empty catalog.
 ///
-/// Incarnations begin at the time of creation: after a catalog was lost and a new one is made, no
-/// old directory passes for a partition of the new one.
+/// Incarnations start at the creation time, so that if a lost catalog is replaced, no old directory
+/// is mistaken for a partition of the new catalog.
 fn empty_catalog_rows(now_us: u64) -> [Row; 3] {
     [Row::FirstIncarnation, Row::NextIncarnation, Row::DirectoriesCreatedBelow]
         .map(|row| row(now_us.max(1)))
@@ -474,7 +482,7 @@ fn write_new_database(path: &Path, rows: &[Row]) -> Result<(), redb::Error> {
     Ok(())
 }
 
-/// redb's error in our words. Those of the disk keep the number that the system gave.
+/// Converts a redb error to a `CatalogError`. I/O errors keep their OS error code.
 fn convert_error(path: &Path, error: impl Into<redb::Error>) -> CatalogError {
     match error.into() {
         redb::Error::Io(source) if source.raw_os_error().is_some() => {

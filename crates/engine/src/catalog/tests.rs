@@ -1,4 +1,4 @@
-//! The catalog on a real file.
+//! Tests of the catalog on a real file.
 
 use std::fs;
 
@@ -21,7 +21,7 @@ fn change<T: Send + 'static>(
     receiver.recv().unwrap()
 }
 
-/// Creates a stream and a topic in it, both called `name`; answers the partitions.
+/// Creates a stream and a topic in it, both called `name`, and returns the partitions.
 fn create_stream_and_topic(
     catalog: &CatalogHandle,
     name: &'static str,
@@ -64,7 +64,7 @@ fn created_items_survive_a_reopen_and_have_unique_incarnations() {
             == ids_and_incarnations(&[&first[..], &second[..]].concat())
     );
     assert_eq!(entries(&catalog)[3].topic_state.groups[..], [0], "it is told of the group");
-    // Opening moves the counter up to the clock.
+    // Opening advances the incarnation counter to the current time.
     let moved = catalog.model().next_incarnation;
     assert!(moved >= next);
     let field = |value| format!("next_incarnation: {value}");
@@ -78,7 +78,7 @@ fn created_items_survive_a_reopen_and_have_unique_incarnations() {
     assert_eq!(incarnations.len(), 1_004);
 }
 
-/// What a file that is written anew gets is the whole catalog.
+/// Rewriting the file relies on `rows` returning the whole catalog.
 #[test]
 fn loading_the_rows_of_a_model_reproduces_the_model() {
     let dir = tempfile::tempdir().unwrap();
@@ -100,7 +100,7 @@ fn loading_the_rows_of_a_model_reproduces_the_model() {
     );
 }
 
-/// Maps are printed in no order.
+/// Returns the sorted words of a `Debug` text, because hash maps are printed in arbitrary order.
 fn sorted_words(text: &str) -> Vec<&str> {
     let mut words: Vec<_> = text.split([',', '{', '}', ' ']).collect();
     words.sort_unstable();
@@ -126,7 +126,7 @@ fn a_deleted_stream_stays_deleted_after_a_reopen() {
     assert_eq!(id, 0, "the lowest free one");
 }
 
-/// A catalog that is lost and made anew does not take old directories for its own.
+/// A catalog that replaces a lost catalog must not mistake the old directories for its own.
 #[test]
 fn a_recreated_catalog_issues_higher_incarnations() {
     let dir = tempfile::tempdir().unwrap();
@@ -173,8 +173,9 @@ fn a_panicking_job_does_not_stop_the_catalog_thread() {
     assert_eq!(create_stream_and_topic(&catalog, "a", 2).len(), 2);
 }
 
-/// Every 64th byte of a catalog, changed: either it opens with what was in it (the byte is in free
-/// space), or it is refused by name. Nothing panics through, nothing else is served.
+/// Corrupts every 64th byte of a catalog in turn. The catalog must either open unchanged (the byte
+/// was in free space) or fail with an error that names the file. It must never panic or serve other
+/// contents.
 #[test]
 fn a_corrupted_byte_is_harmless_or_reported_with_the_file_name() {
     let dir = tempfile::tempdir().unwrap();
@@ -233,7 +234,7 @@ fn a_catalog_with_an_unsupported_version_fails_to_open() {
     version(3).unwrap();
 }
 
-/// A change whose rows cannot be made durable changes nothing in memory.
+/// A rejected change leaves the in-memory model unchanged.
 #[test]
 fn a_rejected_change_leaves_the_model_unchanged() {
     let dir = tempfile::tempdir().unwrap();

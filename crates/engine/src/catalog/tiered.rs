@@ -13,19 +13,20 @@ use super::{
     CatalogCopy, CatalogError, CatalogHandle, CatalogModel, CatalogWriter, now_us, remote,
 };
 
-/// A second copy of the owner record. It is stored with the rows, so it also dates them.
+/// The catalog's copy of the record of which data directory owns the bucket. It is committed with
+/// the rows, so it also shows how current they are.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct OwnerClaim {
     pub(crate) owner: u64,
-    /// The rows include every change of the bucket's catalogs up to this sequence.
+    /// The rows include every change that was published to the bucket up to this sequence number.
     pub(crate) sequence: u64,
-    /// The last generation that the directory held, or 0.
+    /// The last ownership generation that this data directory held, or 0.
     pub(crate) generation: u64,
-    /// Another owner has been seen since.
+    /// Whether another owner of the bucket has been seen since this claim was made.
     pub(crate) is_fenced: bool,
 }
 
-/// The local catalog at one moment, in the bucket's terms.
+/// A snapshot of the local catalog in the bucket's format, for comparing and publishing.
 pub(crate) struct TierCatalogView {
     /// The partitions, rows and tombstones.
     pub(crate) catalog: RemoteCatalog,
@@ -37,7 +38,8 @@ pub(crate) struct TierCatalogView {
 impl TierCatalogView {
     pub(crate) fn from_model(model: &CatalogModel) -> TierCatalogView {
         let mut catalog = CatalogCopy::from_model(model).to_remote();
-        // A rebuild or a take-over may have brought a deleted partition back.
+        // A rebuild or a take-over may have restored a deleted partition, whose tombstone must not
+        // be published.
         let live: HashSet<u64> = catalog.partitions.iter().map(|p| p.incarnation).collect();
         catalog.ended = model.bucket_tombstones().filter(|ended| !live.contains(ended)).collect();
         let pending_directories = model.pending_directories.iter().copied().collect();
@@ -82,9 +84,9 @@ impl TierCatalogView {
 }
 
 impl CatalogHandle {
-    /// If this catalog is behind `saved`, suspends retention and reserves the ids that only `saved` has, so
-    /// that a rebuild loses nothing. Both last for this run. Call it before any partition opens.
-    /// Returns whether it is behind.
+    /// If this catalog is older than `saved`, suspends retention and reserves the ids that only
+    /// `saved` has, so that a rebuild loses nothing. Both last until the engine closes. Call it
+    /// before any partition opens. Returns whether the catalog is older.
     pub(crate) fn protect_if_behind(&self, saved: &RemoteCatalog) -> bool {
         let mut model = self.model.write().unwrap_or_else(PoisonError::into_inner);
         if !TierCatalogView::from_model(&model).is_behind(saved, true) {
@@ -122,8 +124,8 @@ impl CatalogWriter {
         self.set_claim(OwnerClaim { owner, is_fenced: true, ..claim })
     }
 
-    /// Applies a decision to discard in one transaction: the `unknown` incarnations get tombstones, and
-    /// `claim` records that this catalog is no longer behind the bucket's.
+    /// Discards the bucket's extra partitions in one transaction: the `unknown` incarnations get
+    /// tombstones, and `claim` records that this catalog is up to date with the bucket.
     pub(crate) fn discard_unknown(
         &self,
         unknown: &[u64],
@@ -140,7 +142,8 @@ impl CatalogWriter {
         )
     }
 
-    /// How long each of `ended` has been in its grace period. It starts now for those without one.
+    /// Returns how long each incarnation in `ended` has been in its grace period, and starts the
+    /// periods that have not begun.
     pub(crate) fn start_grace_periods(&self, ended: &[u64]) -> Vec<(u64, Duration)> {
         let (now_us, mut rows, mut ages) = (now_us(), Vec::new(), Vec::new());
         for &ended in ended {
@@ -156,7 +159,8 @@ impl CatalogWriter {
         ages
     }
 
-    /// Commits rows without counting a change, which would be published in turn.
+    /// Commits rows without incrementing the change count, because a counted change would be
+    /// published to the bucket again.
     fn commit_uncounted(&self, rows: Vec<Row>) -> Result<(), CatalogError> {
         self.store.commit(&rows, || self.model().rows())?;
         let mut model = self.model.write().unwrap_or_else(PoisonError::into_inner);

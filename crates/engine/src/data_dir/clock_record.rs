@@ -1,5 +1,5 @@
-//! Reads `{data}/clock`, which format 1 kept above every timestamp it had issued. Where the file
-//! exists, timestamps start at its value until the wall clock has passed it.
+//! Reads `{data}/clock`, in which format 1 stored an upper bound for all timestamps that it had
+//! issued. If the file exists, timestamps start at that bound until the wall clock has passed it.
 
 use std::fs::File;
 use std::io;
@@ -18,24 +18,26 @@ pub enum ClockError {
     /// The record cannot be read or written.
     #[error("{0}")]
     Io(#[source] IoError),
-    /// The record is not one that this version can use.
+    /// The record is damaged, or has a version that this build cannot read.
     #[error("{path}: {why}{}", advice(.why))]
     Record {
-        /// The file that holds it.
+        /// The file that holds the record.
         path: PathBuf,
-        /// What is wrong with it.
+        /// The reason why the record cannot be used.
         #[source]
         why: SlotError,
     },
 }
 
-/// The most that one startup advances the record: room for 3.6 billion batches per partition.
+/// The most that one startup advances the record by. It is enough for 3.6 billion batches per
+/// partition.
 const STEP_MAX_US: u64 = 3_600_000_000;
 
-/// The lowest timestamp that the record at `path` allows; 0 without one.
+/// Returns the lowest timestamp that the record at `path` allows, or 0 if there is no record.
 ///
-/// While the record leads the clock, timestamps count up from it by one per batch. It is advanced
-/// here so that the next run starts above them, even if their batches are lost.
+/// While the record is ahead of the wall clock, timestamps count up from its value by one per
+/// batch. This function advances the record, so that the next run starts above those timestamps
+/// even if their batches are lost.
 pub(crate) fn reserve_timestamp_floor_us(path: &Path, now_us: u64) -> Result<u64, ClockError> {
     let slots = read_small(path, 2 * SLOT_LEN)?;
     let (a, b) = slots.split_at(SLOT_LEN.min(slots.len()));
@@ -50,7 +52,7 @@ pub(crate) fn reserve_timestamp_floor_us(path: &Path, now_us: u64) -> Result<u64
     Ok(record.ceiling_us)
 }
 
-/// Writes both slots, the current one last.
+/// Advances the record by `step_us`. Writes both slots, the current slot last.
 fn advance(path: &Path, mut record: ClockRecord, current: Slot, step_us: u64) -> io::Result<()> {
     let file = File::options().write(true).open(path)?;
     record.ceiling_us = record.ceiling_us.saturating_add(step_us);

@@ -164,8 +164,8 @@ impl EntryKind {
     }
 }
 
-/// The paths whose last change was followed by a failed directory sync. They belong to the process, because reopening
-/// an engine does not make them durable.
+/// Locks the set of paths whose last change was followed by a failed directory sync. The set is
+/// process-wide, because reopening an engine does not make those changes durable.
 fn unsynced_paths() -> MutexGuard<'static, BTreeMap<PathBuf, EntryKind>> {
     static PATHS: Mutex<BTreeMap<PathBuf, EntryKind>> = Mutex::new(BTreeMap::new());
     PATHS.lock().unwrap_or_else(PoisonError::into_inner)
@@ -225,7 +225,7 @@ fn create_entry(
     let directory = Directory::open(parent(path)).map_err(to_io_error(op, path))?;
     if unsynced_paths().contains_key(path) {
         match ignore_missing(kind.remove(path)) {
-            // A directory that is in use cannot be created again.
+            // A directory that already has entries cannot be recreated, so only sync again.
             Err(error) if error.kind() == ErrorKind::DirectoryNotEmpty => {
                 return directory.sync_and_record(&[(path, kind)]);
             }
@@ -233,7 +233,8 @@ fn create_entry(
         }
     }
     match make() {
-        // It is never undone: an earlier call may have succeeded, and its caller relies on it.
+        // An existing entry is never removed after a failed sync: an earlier call may have created
+        // it, and that caller relies on it.
         Err(error) if error.kind() == ErrorKind::AlreadyExists => directory.sync(),
         Err(error) => Err(IoError::new(op, path, error)),
         Ok(()) => {
@@ -242,8 +243,9 @@ fn create_entry(
     }
 }
 
-/// Returns what there is to remove at `path`. If the sync of an earlier removal failed, the entry is first created
-/// again, empty, so that the next sync has a removal to cover.
+/// Returns the kind of entry to remove at `path`, if there is one. If the sync of an earlier
+/// removal failed, the entry is first created again, empty, so that the next sync has a removal to
+/// cover.
 fn prepare_removal(path: &Path) -> Result<Option<EntryKind>, IoError> {
     match fs::symlink_metadata(path) {
         Ok(found) => Ok(Some(if found.is_dir() { EntryKind::Directory } else { EntryKind::File })),

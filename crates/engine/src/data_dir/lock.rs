@@ -1,10 +1,11 @@
-//! The lock that keeps a second engine out of a data directory.
+//! The lock that prevents a second engine from opening a data directory.
 //!
-//! Two locks, taken in this order: flock on the directory itself, which nobody can replace while it
-//! holds files (deleting `LOCK` must not let a second engine in), and flock on `LOCK`, which is
-//! what other tools look at and which holds our process id for the error message. Both belong to
-//! open file descriptions, so they work between threads of one process too, and a dead process
-//! loses them with its last descriptor. `LOCK` itself is never removed.
+//! Two `flock` locks are taken, in this order. The first is on the directory itself, which cannot
+//! be replaced while it holds files, so deleting `LOCK` does not admit a second engine. The second
+//! is on `LOCK`, which other tools check, and which holds the process id for the error message.
+//!
+//! Both locks belong to open file descriptions, so they also work between threads of one process,
+//! and are released when a dead process's last descriptor closes. `LOCK` itself is never removed.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Write};
@@ -16,7 +17,7 @@ use rustix::fs::{FlockOperation, OFlags, flock};
 
 use crate::data_dir::{DataDir, is_disk_full, is_read_only};
 
-/// A process id has at most 10 digits; more than this is not read from a lock file.
+/// The maximum number of bytes read from a lock file. A process id has at most 10 digits.
 const PID_BYTES_MAX: u64 = 32;
 
 /// Held while an engine has the data directory open.
@@ -48,12 +49,13 @@ pub enum LockError {
 }
 
 impl DirLock {
-    /// Locks `dir`; fails at once where it is locked.
+    /// Locks `dir`. Fails immediately if it is already locked.
     pub(crate) fn acquire(dir: &DataDir) -> Result<DirLock, LockError> {
         DirLock::acquire_with(dir, true)
     }
 
-    /// As [`DirLock::take`]. Unless the caller `must_write`, an existing data directory may be read-only.
+    /// Like [`DirLock::acquire`]. If `must_write` is false, an existing data directory may be
+    /// read-only.
     pub(crate) fn acquire_with(dir: &DataDir, must_write: bool) -> Result<DirLock, LockError> {
         let flags = (OFlags::DIRECTORY | OFlags::CLOEXEC).bits() as i32;
         let root = dir.root();
@@ -74,7 +76,7 @@ impl DirLock {
         {
             return Err(LockError::Held { dir: root.to_owned(), pid: read_holder_pid(&path) });
         }
-        // The process id only improves an error message; a full disk must still open.
+        // The process id only improves an error message, so a full disk must not prevent opening.
         if is_writable
             && let Some(Err(source)) = file.as_ref().map(write_pid)
             && !is_disk_full(&source)
@@ -86,11 +88,11 @@ impl DirLock {
 }
 
 impl Drop for DirLock {
-    /// Unlocks by hand, `LOCK` first: a child of this process has copies of the descriptors until it
-    /// runs another program, for ever where it never does, and closing ours would keep the lock.
+    /// Unlocks explicitly, `LOCK` first. A forked child has copies of the descriptors until it
+    /// calls `exec`, which may be never, so closing the descriptors would not release the locks.
     fn drop(&mut self) {
         for file in self.file.iter().chain([&self.dir]) {
-            // Nobody can use the error; the descriptor goes all the same.
+            // The error is ignored, because the descriptor is closed anyway.
             let _ = flock(file, FlockOperation::Unlock);
         }
     }
@@ -103,7 +105,7 @@ fn open_lock_file(path: &Path, write: bool) -> Result<File, IoError> {
     how.open(path).map_err(|source| IoError::new(IoOp::Open, path, source))
 }
 
-/// True when the lock was taken, false when another has it.
+/// Tries to lock `file`. Returns false if it is already locked.
 fn try_lock(file: &File, path: &Path) -> Result<bool, IoError> {
     match flock(file, FlockOperation::NonBlockingLockExclusive) {
         Ok(()) => Ok(true),
@@ -119,7 +121,7 @@ fn write_pid(mut file: &File) -> io::Result<()> {
 
 /// The process id in a lock file, if it holds one.
 fn read_holder_pid(path: &Path) -> Option<u32> {
-    // A pipe of that name is not waited for.
+    // `NONBLOCK` prevents a hang if `LOCK` is a named pipe.
     let flags = (OFlags::NOFOLLOW | OFlags::NONBLOCK).bits() as i32;
     let file = OpenOptions::new().read(true).custom_flags(flags).open(path).ok()?;
     let mut text = String::new();
@@ -158,7 +160,7 @@ mod tests {
     fn inherited_descriptors_do_not_keep_a_dropped_lock_held() {
         let dir = tempfile::tempdir().unwrap();
         let lock = lock_dir(dir.path()).unwrap();
-        // As after a fork: second descriptors of the same open file descriptions.
+        // Duplicate the descriptors, as a fork would. They share the open file descriptions.
         let inherited =
             [lock.file.as_ref().unwrap().try_clone().unwrap(), lock.dir.try_clone().unwrap()];
         assert!(lock_dir(dir.path()).is_err());

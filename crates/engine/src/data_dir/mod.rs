@@ -1,4 +1,5 @@
-//! The data directory: what lies where, and the few directory operations the engine does itself.
+//! The layout of the data directory, and the few directory operations that the engine performs
+//! itself.
 //!
 //! ```text
 //! {data}/LOCK            held while the engine is open
@@ -31,7 +32,7 @@ use corelog_storage::MANIFEST_FILE;
 pub(crate) const CATALOG_FILE: &str = "catalog.redb";
 const LOCK_FILE: &str = "LOCK";
 
-/// What a partition's directory holds.
+/// The kind of data that a partition's directory holds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum DirContents {
     /// No messages and no manifest, or no directory.
@@ -40,7 +41,7 @@ pub(crate) enum DirContents {
     SegmentsWithoutManifest,
     /// A manifest that cannot be decoded.
     Damaged,
-    /// This incarnation.
+    /// A manifest with this incarnation.
     Incarnation(u64),
 }
 
@@ -52,8 +53,8 @@ pub(crate) struct DataDir {
 }
 
 impl DataDir {
-    /// The directory at `path`, created with its parents where it is missing. What is created is
-    /// durable when this returns.
+    /// Creates the directory at `path` and its parents if they are missing. New directories are
+    /// durable on return.
     pub(crate) fn create(path: &Path) -> Result<DataDir, IoError> {
         let failed = |source| IoError::new(IoOp::CreateDir, path, source);
         let root = std::path::absolute(path).map_err(failed)?;
@@ -111,9 +112,9 @@ impl DataDir {
         })
     }
 
-    /// The partitions that have a directory, whoever made it. What has no number for a name is no
-    /// partition's.
-    /// A directory that cannot be listed is an error in its place.
+    /// Returns the partitions that have a directory, whether or not the catalog lists them, and an
+    /// error for each directory that cannot be listed. Entries whose names are not numbers are
+    /// ignored.
     pub(crate) fn list_partitions(&self) -> (Vec<PartitionId>, Vec<IoError>) {
         let (mut found, mut errors) = (Vec::new(), Vec::new());
         let mut ids = |dir: &Path| {
@@ -134,8 +135,8 @@ impl DataDir {
         (found, errors)
     }
 
-    /// Removes the directories above a partition's that are empty now. As far as it goes: they are
-    /// no harm.
+    /// Removes the parent directories of a partition that are now empty. This is best effort,
+    /// because empty directories are harmless.
     pub(crate) fn remove_empty_parents(&self, id: PartitionId) {
         let partition = self.partition_dir(id);
         let above = partition.ancestors().skip(1);
@@ -146,7 +147,7 @@ impl DataDir {
         }
     }
 
-    /// The directory of a partition. Made of numbers only: no name ever becomes a path.
+    /// Returns the directory of a partition. The path is built from ids only, never from names.
     pub(crate) fn partition_dir(&self, id: PartitionId) -> PathBuf {
         self.root.join(partition_path(id))
     }
@@ -171,8 +172,9 @@ pub(crate) fn is_disk_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
-/// True if the data directory `root` has a catalog, on a read-only file system. The mount flags do not show that:
-/// after an error, ext4 refuses writes but may remain mounted read-write.
+/// Whether the data directory `root` has a catalog that is on a read-only file system. The mount
+/// flags are not a reliable sign: after an error, ext4 refuses writes but may remain mounted
+/// read-write.
 pub(crate) fn is_read_only(root: &Path) -> bool {
     let flags = libc::O_NOFOLLOW | libc::O_NONBLOCK;
     let opened = File::options().write(true).custom_flags(flags).open(root.join(CATALOG_FILE));
@@ -188,7 +190,7 @@ pub(crate) fn probe_fallback(root: &Path, error: &io::Error) -> Option<&'static 
 /// The first `max` bytes of a regular file; empty if it does not exist.
 pub(crate) fn read_small(path: &Path, max: usize) -> Result<Vec<u8>, IoError> {
     let mut bytes = Vec::new();
-    // Opening a pipe would block.
+    // Without `O_NONBLOCK`, opening a named pipe would block.
     let flags = libc::O_NOFOLLOW | libc::O_NONBLOCK;
     let read =
         File::options().read(true).custom_flags(flags).open(path).and_then(|file| {
@@ -205,11 +207,12 @@ pub(crate) fn read_small(path: &Path, max: usize) -> Result<Vec<u8>, IoError> {
     }
 }
 
-/// What a file system may keep in its top directory, often readable only by root.
+/// Entries that a file system may keep in its root directory, often readable only by root.
 const FILE_SYSTEM_ENTRIES: [&str; 6] =
     ["lost+found", ".snapshot", ".snapshots", ".zfs", "aquota.user", "aquota.group"];
 
-/// The entries of `dir`, without the file system's own; none if there is no such directory.
+/// Returns the entries of `dir`, except those that belong to the file system. The list is empty if
+/// `dir` does not exist.
 pub(crate) fn list(dir: &Path) -> Result<Vec<fs::DirEntry>, IoError> {
     use io::ErrorKind::{NotADirectory, NotFound};
     let is_listed = |entry: &io::Result<fs::DirEntry>| {
@@ -224,7 +227,7 @@ pub(crate) fn list(dir: &Path) -> Result<Vec<fs::DirEntry>, IoError> {
     }
 }
 
-/// The directories, and links to directories, in `dir` whose names are ids.
+/// Returns the sorted ids that name a directory, or a link to a directory, in `dir`.
 fn numeric_subdirectories(dir: &Path) -> Result<Vec<u32>, IoError> {
     let mut numbers = Vec::new();
     for entry in list(dir)? {

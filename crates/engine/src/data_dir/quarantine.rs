@@ -1,7 +1,9 @@
-//! Reads what recovery and repairs have taken out of the partitions. It changes nothing, and it blocks.
+//! Reads the data that recovery and repairs have moved into the partitions' quarantines. It only
+//! reads, with blocking I/O.
 //!
-//! A quarantined batch may be of an abandoned history. But logs that agree on a batch agree on all earlier
-//! ones, so a batch that the caller can name proves the consecutive batches before it.
+//! A quarantined batch may belong to a history that was abandoned. However, logs that agree on a
+//! batch agree on all earlier batches. So if the caller can identify one batch as valid (the
+//! *proof*), the consecutive batches before it are valid too.
 
 use std::cell::RefCell;
 use std::collections::HashMap;
@@ -20,10 +22,12 @@ use corelog_shard::PartitionId;
 
 use super::partition_path;
 
-/// A read returns about this much, and looks in this many files: those that begin closest to its proof.
+/// The approximate size limit of a read. A read searches at most `FILES_MAX` files, those that
+/// begin closest to the caller's known batch.
 const READ_BYTES: u64 = 1 << 20;
 const FILES_MAX: usize = 16;
-/// The distance between index entries, and the number of them above which all are dropped.
+/// The distance in bytes between index entries. All indexes are dropped when they exceed
+/// `INDEX_ENTRIES_MAX` entries in total.
 const INDEX_STEP: u64 = 16 << 10;
 const INDEX_ENTRIES_MAX: usize = 2 << 20;
 const BATCH_HEADER_BYTES: u64 = BATCH_HEADER_LEN as u64;
@@ -33,29 +37,30 @@ const FRAME_HEADER_BYTES: u64 = FRAME_HEADER_LEN as u64;
 #[derive(Debug)]
 pub struct Quarantine {
     root: PathBuf,
-    /// So that each version of a file is searched once.
+    /// The runs found in each file, by path and modification time, so that each version of a file
+    /// is scanned only once.
     runs: HashMap<(PathBuf, SystemTime), Vec<BatchRun>>,
     index_entries: usize,
 }
 
 /// A file in a partition's quarantine.
 struct QuarantinedFile {
-    /// It holds no batch below this offset.
+    /// The file holds no batch below this offset.
     offset: u64,
     path: PathBuf,
 }
 
-/// Sound batches whose offsets and positions are consecutive.
+/// A run of intact batches whose offsets and file positions are consecutive.
 #[derive(Debug, Default)]
 struct BatchRun {
-    /// The base offsets and positions of the first and of some others.
+    /// A sparse index of base offsets and file positions. It always includes the first batch.
     index: Vec<(u64, u64)>,
-    /// The offset and the position after the last.
+    /// The offset and the file position after the last batch.
     end: (u64, u64),
 }
 
 impl Quarantine {
-    /// `root` is the data directory.
+    /// Creates a reader for the quarantines of the data directory `root`.
     pub fn new(root: &Path) -> Quarantine {
         Quarantine { root: root.to_owned(), runs: HashMap::new(), index_entries: 0 }
     }
@@ -65,7 +70,7 @@ impl Quarantine {
         self.files(id, Some(QuarantineKind::Batches)).is_ok_and(|files| files.is_empty())
     }
 
-    /// The offsets at which recovery has truncated bytes that no crash explains.
+    /// Returns the offsets at which recovery has truncated damage that a crash cannot explain.
     ///
     /// # Errors
     /// The quarantine cannot be listed.
@@ -73,7 +78,8 @@ impl Quarantine {
         Ok(self.files(id, Some(QuarantineKind::Altered))?.iter().map(|file| file.offset).collect())
     }
 
-    /// Visits every sound batch, proven or not, with up to a frame header's length of the bytes before it.
+    /// Calls `visit` for every intact batch, including those of an abandoned history. It also
+    /// passes the bytes before the batch, up to the length of a frame header.
     ///
     /// # Errors
     /// A file cannot be read.
@@ -87,8 +93,9 @@ impl Quarantine {
         })
     }
 
-    /// The first consecutive batches that end after `offset` and lead up to the batch whose end offset and
-    /// timestamp are `proof`. The caller verifies them. Files that cannot be read are reported and skipped.
+    /// Returns consecutive batches, starting with the earliest available batch that ends after
+    /// `offset`. They come from a run that contains the batch whose end offset and timestamp are
+    /// `proof`. The caller must verify them. Unreadable files are passed to `report` and skipped.
     pub fn read(
         &mut self,
         id: PartitionId,
@@ -115,7 +122,7 @@ impl Quarantine {
         earliest.1.into()
     }
 
-    /// Returns the first offset too.
+    /// Like `read`, for one file. Also returns the base offset of the first batch.
     fn read_file(
         &mut self,
         id: PartitionId,
@@ -126,7 +133,7 @@ impl Quarantine {
         let reader = QuarantineReader::open(path)?;
         let key = (path.to_owned(), reader.file.metadata()?.modified()?);
         if !self.runs.contains_key(&key) {
-            // After an error, the runs before it stay usable.
+            // If the scan fails, the runs found before the error stay cached and usable.
             let runs = self.runs.entry(key.clone()).or_default();
             reader.scan(id, |at, _, batch| {
                 let header = batch.header();
@@ -158,7 +165,7 @@ impl Quarantine {
         self.root.join(partition_path(id)).join(QUARANTINE_DIR)
     }
 
-    /// The files of one `kind`, or all of them, by offset.
+    /// Returns the files of one `kind`, or all files, sorted by offset.
     fn files(
         &self,
         id: PartitionId,
@@ -178,7 +185,8 @@ impl Quarantine {
     }
 }
 
-/// One quarantined file. Its offsets are unknown, and it may begin with damage.
+/// A reader of one quarantined file. The file's range of offsets is unknown, and it may begin with
+/// damage.
 struct QuarantineReader {
     file: File,
     len: u64,
@@ -189,7 +197,8 @@ impl QuarantineReader {
     fn open(path: &Path) -> io::Result<QuarantineReader> {
         let file = File::open(path)?;
         let len = file.metadata()?.len();
-        // A false header can state the longest length, however short the file is.
+        // Bytes that merely look like a header can claim the maximum batch length, even in a short
+        // file, so the budget allows for that.
         Ok(QuarantineReader {
             file,
             len,
@@ -220,8 +229,9 @@ impl QuarantineReader {
         Ok(())
     }
 
-    /// Prefers the damaged batch's header and sound frames to a search, because a payload may contain batches.
-    /// `Walk` does the same, but needs the first and last offset.
+    /// Returns the position at which to resume after the damaged batch at `at`. It uses the batch's
+    /// header and intact frames before it resorts to a search, because a payload may itself contain
+    /// batches. `Walk` does the same, but needs the first and last offset.
     fn skip_damage(&self, at: u64, header: Option<BatchHeader>) -> io::Result<u64> {
         if let Some(header) = header
             && let Some(next) = self.header(at + header.batch_length)?
@@ -256,7 +266,8 @@ impl QuarantineReader {
         Ok(BatchHeader::parse_any(&self.read(at, BATCH_HEADER_BYTES)?).ok())
     }
 
-    /// Pads with zeros, because a copy lacks its trailing ones.
+    /// Reads `len` bytes at `at`. It pads with zeros, because trailing zeros were stripped from the
+    /// copy.
     fn read(&self, at: u64, len: u64) -> io::Result<Vec<u8>> {
         self.budget.borrow_mut().charge(len);
         let mut bytes = vec![0; len as usize];

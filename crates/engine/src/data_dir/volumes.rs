@@ -9,17 +9,17 @@ use std::time::{Duration, Instant};
 use super::list;
 
 const RESCAN_INTERVAL: Duration = Duration::from_secs(30);
-/// The levels from `streams` down to a partition's directory.
+/// The number of directory levels from `streams` down to a partition's directory.
 const PARTITION_DEPTH: usize = 5;
 
-/// The space of one file system.
+/// The size and free space of one file system.
 #[derive(Debug)]
 pub struct Volume {
-    /// A directory on it.
+    /// A directory on the file system.
     pub path: PathBuf,
     /// The bytes that are available without privileges.
     pub free_bytes: u64,
-    /// Its size.
+    /// The file system's size.
     pub total_bytes: u64,
 }
 
@@ -27,13 +27,14 @@ pub struct Volume {
 pub struct Volumes {
     data_dirs: Vec<PathBuf>,
     other_dirs: Vec<PathBuf>,
-    /// One directory per device.
+    /// One directory on each file system, by device number.
     dirs_by_device: BTreeMap<u64, PathBuf>,
     last_scan: Option<Instant>,
 }
 
 impl Volumes {
-    /// For the partitions of these `data` directories, and for the `others` themselves.
+    /// Tracks the file systems that hold the partitions of the `data` directories, and those that
+    /// hold the `others` directories.
     pub fn new(data_dirs: Vec<PathBuf>, other_dirs: Vec<PathBuf>) -> Volumes {
         Volumes { data_dirs, other_dirs, dirs_by_device: BTreeMap::new(), last_scan: None }
     }

@@ -25,7 +25,7 @@ pub type Result<T, E = Error> = std::result::Result<T, E>;
 /// ```
 pub struct Error(Box<dyn StdError + Send + Sync>);
 
-/// True if `$error` has the type of one of the patterns, and matches it.
+/// Whether `$error` downcasts to the type of one of the patterns, and matches that pattern.
 macro_rules! is {
     ($error:expr, $($pattern:pat),+ $(,)?) => {
         $(matches!($error.downcast_ref(), Some($pattern)))||+

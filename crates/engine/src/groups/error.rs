@@ -1,4 +1,4 @@
-//! Why a consumer group refused.
+//! The errors of consumer group operations.
 
 use corelog_shard::{OffsetError, PollError};
 

@@ -1,11 +1,11 @@
-//! Memberships of the whole engine: how many there may be, and which ones a client has.
+//! The group memberships of the whole engine: their limits, and the groups of each client.
 //!
-//! A [`Roster`] is one group's members with the lock around them. It lives in the catalog's model,
-//! beside the group's record, so that a group's members end with the group, and hear of its topic's
-//! partitions in the same moment as everybody else does.
+//! A [`Roster`] holds one group's members under a lock. It is kept in the catalog's model, next to
+//! the group's record. The memberships therefore end when the group is deleted, and the group sees
+//! a change of its topic's partitions at the same moment as other readers of the catalog.
 //!
-//! Locks are taken in this order: the catalog's model (to read), a group, then either the memberships or
-//! the group's slots and one of those. None is held across a wait.
+//! Locks are taken in this order: the catalog's model (for reading), a group, and then either the
+//! membership registry or the group's slot map followed by one slot. No lock is held while waiting.
 
 use std::collections::{BTreeSet, HashMap};
 use std::fmt;
@@ -15,14 +15,14 @@ use std::time::{Duration, Instant};
 use super::group::{FencingReason, Group, OwnershipEpoch};
 use super::{Assignment, ClientId, GroupDetails, GroupError, GroupId, Member, PartitionSlot};
 
-/// What consumer groups may use, in the whole engine.
+/// The engine-wide limits of consumer groups.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct GroupLimits {
-    /// Memberships.
+    /// The maximum number of memberships.
     pub(crate) members: usize,
-    /// Partitions of the topics of all groups that have members, each group's counted apart.
+    /// The maximum number of partitions, summed over all groups that have members.
     pub(crate) partitions: usize,
-    /// So long a member may keep a partition that is to go to another one.
+    /// How long a member may keep a partition that is being reassigned to another member.
     pub(crate) reassignment_timeout: Duration,
 }
 
@@ -89,7 +89,8 @@ impl MembershipRegistry {
         }
     }
 
-    /// A group that has counted `before` partitions counts `after` from now on, if there is room.
+    /// Changes a group's share of the partition total from `before` to `after`. Fails if an
+    /// increase would exceed the limit.
     fn update_partition_count(&self, before: u32, after: u32) -> Result<(), GroupError> {
         let mut usage = self.lock();
         let others = usage.partitions - before as usize;
@@ -110,15 +111,15 @@ impl MembershipRegistry {
     }
 }
 
-/// Who is a member is no part of the catalog, which is shown without.
+/// Omits the members, because they are not part of the catalog, whose `Debug` output includes this
+/// type.
 impl fmt::Debug for MembershipRegistry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("MembershipRegistry").finish_non_exhaustive()
     }
 }
 
-/// A group's members. None of them outlives the engine: who is connected to a broker that starts
-/// anew has to join anew, too.
+/// A group's members. Membership is not persisted, so clients must join again after a restart.
 pub(crate) struct Roster {
     id: GroupId,
     registry: Arc<MembershipRegistry>,
@@ -197,7 +198,7 @@ impl Roster {
         self.lock_partition(partition).record_offset_lookup(partition, turn, stored);
     }
 
-    /// Refused where the partition went elsewhere meanwhile.
+    /// Ends a poll. Fails if the partition was reassigned while the poll was in flight.
     pub(crate) fn end_poll(
         &self,
         client: ClientId,
@@ -245,8 +246,8 @@ impl Roster {
         }
     }
 
-    /// The group's topic has so many partitions now. Where there is no room for that, the group's
-    /// members have to join again, who are told why it cannot be.
+    /// Sets the partition count of the group's topic. If that exceeds the engine-wide limit, all
+    /// members are removed, and get the limit error when they try to join again.
     pub(crate) fn set_partitions(&self, count: u32) {
         let mut group = self.lock_all();
         if !group.is_empty()
@@ -257,12 +258,13 @@ impl Roster {
         group.set_partitions(count);
     }
 
-    /// A partition of the group's topic was emptied.
+    /// Records that a partition of the group's topic was purged.
     pub(crate) fn on_purge(&self, partition: u32) {
         self.lock_partition(partition).on_purge(partition);
     }
 
-    /// The group is deleted. Calls that are on their way find nobody here.
+    /// Removes all members because the group was deleted. Calls in flight then fail with
+    /// `NotMember`.
     pub(crate) fn close(&self) {
         let mut group = self.lock_all();
         if !group.is_empty() {
@@ -286,7 +288,8 @@ impl Roster {
         Member { group: self.id, client }
     }
 
-    /// The slot of `partition`. It is empty unless the partition is stable.
+    /// Returns the slot of `partition`. The slot is empty unless the partition has an owner and is
+    /// not being reassigned.
     pub(crate) fn slot(self: &Arc<Self>, partition: u32) -> Arc<PartitionSlot> {
         let group = self.lock();
         let new = |state| PartitionSlot::new(self, self.id, partition, state);
@@ -300,14 +303,14 @@ impl Roster {
         self.slots.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Locks the group with all partitions checked in.
+    /// Locks the group, after moving the state of all partitions from their slots back into it.
     fn lock_all(&self) -> MutexGuard<'_, Group> {
         let mut group = self.lock();
         std::mem::take(&mut *self.slots()).values().for_each(|slot| slot.check_in_to(&mut group));
         group
     }
 
-    /// Locks the group with `partition` checked in.
+    /// Locks the group, after moving the state of `partition` from its slot back into it.
     fn lock_partition(&self, partition: u32) -> MutexGuard<'_, Group> {
         let mut group = self.lock();
         if let Some(slot) = self.slots().remove(&partition) {
@@ -326,7 +329,7 @@ impl Roster {
     }
 }
 
-/// As that of [`Seats`].
+/// Omits the members, as the implementation for [`MembershipRegistry`] does.
 impl fmt::Debug for Roster {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Roster").field("id", &self.id).finish_non_exhaustive()

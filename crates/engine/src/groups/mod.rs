@@ -1,15 +1,15 @@
 //! Consumer group state: the members, and which of them owns each partition.
 //!
 //! The catalog stores which groups exist and partitions store their offsets. Membership is kept in
-//! memory only: clients rejoin after a restart, so a dead member cannot keep a partition. The public
-//! calls are in `api::groups`.
+//! memory only: clients rejoin after a restart, so a dead member cannot keep a partition. The
+//! public calls are in `api::groups`.
 //!
 //! | file | contents |
 //! | --- | --- |
 //! | `group` | one group as a state machine without I/O or clock: members, assignment, fencing, generation |
-//! | `flight` | polls and stores in flight in one partition |
+//! | `progress` | one partition's polls in flight and uncommitted messages |
 //! | `slot` | one partition's state under its own lock, so that polls do not share the group's |
-//! | `seats` | the lock around each group, and the limits on all groups |
+//! | `membership` | the lock around each group, and the limits on all groups |
 
 mod error;
 mod group;

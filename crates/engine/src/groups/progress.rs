@@ -1,15 +1,16 @@
-//! What is under way in one partition of a group: polls that run, and messages that were served and
-//! not stored as done.
+//! A group's progress in one partition: the polls in flight, and the messages that were delivered
+//! but whose offset is not stored yet.
 
-/// What the group has stored for a partition, as far as is known here. The partition has the truth.
+/// The group's cached view of its stored offset for a partition. The partition's own value is
+/// authoritative.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) enum StoredOffsetState {
-    /// Nobody has looked so far, or a store was given up before its answer came.
+    /// The offset has not been looked up yet, or a store was abandoned before it completed.
     #[default]
     Unknown,
-    /// Nothing.
+    /// No offset is stored.
     Absent,
-    /// This offset.
+    /// This offset is stored.
     Offset(u64),
 }
 
@@ -19,18 +20,19 @@ impl From<Option<u64>> for StoredOffsetState {
     }
 }
 
-/// A partition's polls and stores, of its present owner.
+/// The polls and stores of a partition's current owner.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct PartitionProgress {
-    /// Polls that are not answered: what they will have served nobody knows.
+    /// The number of polls in flight, each of which may deliver more messages.
     polls_in_flight: u32,
-    /// The highest offset that was served.
+    /// The highest offset that was delivered to the owner.
     last_delivered: Option<u64>,
     stored: StoredOffsetState,
 }
 
 impl PartitionProgress {
-    /// True where the owner has messages, or may be getting some, that it has not stored as done.
+    /// Whether the owner has a poll in flight, or has received messages whose offset it has not
+    /// stored.
     pub(super) fn has_uncommitted_work(&self) -> bool {
         let all_done = match (self.last_delivered, self.stored) {
             (None, _) => true,
@@ -46,7 +48,8 @@ impl PartitionProgress {
         self.stored == StoredOffsetState::Unknown
     }
 
-    /// Ends a poll that has served messages up to `last`, and committed them if it `has_stored`.
+    /// Ends a poll that delivered messages up to offset `last`. `has_stored` is true if the poll
+    /// also committed that offset.
     pub(super) fn end_poll(&mut self, last: Option<u64>, has_stored: bool) {
         self.polls_in_flight = self.polls_in_flight.checked_sub(1).expect("each poll ends once");
         self.last_delivered = self.last_delivered.max(last);
@@ -55,7 +58,8 @@ impl PartitionProgress {
         }
     }
 
-    /// What was stored when somebody looked; what is known already is younger.
+    /// Records the result of an offset lookup. It is ignored if the offset is already known,
+    /// because that value is newer.
     pub(super) fn record_offset_lookup(&mut self, stored: Option<u64>) {
         if self.stored == StoredOffsetState::Unknown {
             self.stored = stored.into();
@@ -66,7 +70,7 @@ impl PartitionProgress {
         self.stored = stored;
     }
 
-    /// As a poll that stores what it serves does: never back.
+    /// Raises the stored offset to `to`. Like auto-commit, it never lowers the offset.
     fn raise_stored(&mut self, to: u64) {
         self.stored = match self.stored {
             StoredOffsetState::Offset(stored) => StoredOffsetState::Offset(stored.max(to)),
@@ -74,12 +78,13 @@ impl PartitionProgress {
         };
     }
 
-    /// Another owner, who has polled nothing; what is stored is the group's and stays.
+    /// Resets the state for a new owner, which has polled nothing. The stored offset belongs to the
+    /// group and is kept.
     pub(super) fn reset_for_new_owner(&mut self) {
         *self = PartitionProgress { stored: self.stored, ..PartitionProgress::default() };
     }
 
-    /// The partition was emptied, with what was stored.
+    /// Resets the state after a purge, which also deleted the stored offset.
     pub(super) fn reset_after_purge(&mut self) {
         *self =
             PartitionProgress { stored: StoredOffsetState::Absent, ..PartitionProgress::default() };

@@ -1,9 +1,10 @@
-//! The fast path of a member's polls and stores, which writes nothing that other partitions share.
+//! The fast path for a member's polls and offset stores. It writes no memory that other partitions
+//! share.
 //!
-//! While a partition is not being reassigned, its state is checked out of the group into a slot with its
-//! own lock. The group empties the slot, for good, before it needs that state. Calls that find it empty go
-//! to the group. Deleting the group or the partition empties it too, so a thread that has cached a full
-//! slot need not consult the catalog.
+//! While a partition is not being reassigned, its state is checked out of the group into a slot
+//! with its own lock. The group empties the slot permanently before it needs that state. Calls that
+//! find the slot empty fall back to the group. Deleting the group or the partition also empties the
+//! slot, so a thread that has cached a full slot need not consult the catalog.
 
 use std::cell::RefCell;
 use std::collections::HashMap;
@@ -13,17 +14,17 @@ use super::group::{Group, StablePartition};
 use super::progress::{PartitionProgress, StoredOffsetState};
 use super::{ClientId, GroupError, GroupId, Member, OwnershipEpoch, Roster};
 
-/// Slots in one thread's cache; it starts over beyond that.
+/// The maximum number of slots in one thread's cache. A full cache is cleared.
 const CACHED_SLOTS_MAX: usize = 1 << 14;
 
-/// The identity of a catalog, a group in it, and a partition.
+/// The cache key: a catalog's identity, a group in that catalog, and a partition number.
 type SlotCacheKey = (usize, GroupId, u32);
 
 thread_local! {
     static CACHE: RefCell<HashMap<SlotCacheKey, Weak<PartitionSlot>>> = RefCell::default();
 }
 
-/// One partition of one group. Its methods match those of [`Roster`].
+/// The checked-out state of one partition in one group. Its methods mirror those of [`Roster`].
 #[repr(align(128))]
 pub(crate) struct PartitionSlot {
     roster: Weak<Roster>,
@@ -43,12 +44,13 @@ impl PartitionSlot {
         Arc::new(PartitionSlot { roster, group, partition, state })
     }
 
-    /// The slot from this thread's cache if it is still current, and otherwise from `find`.
+    /// Returns the slot from this thread's cache if it is still current, and otherwise calls
+    /// `find`.
     pub(crate) fn cached<E>(
         key: SlotCacheKey,
         find: impl FnOnce() -> Result<Arc<PartitionSlot>, E>,
     ) -> Result<Arc<PartitionSlot>, E> {
-        // The cache may be gone if the thread is exiting.
+        // The thread-local cache may already be destroyed if the thread is exiting.
         if let Ok(Some(slot)) = CACHE.try_with(|cache| cache.borrow().get(&key)?.upgrade())
             && slot.roster.strong_count() > 0
             && slot.lock().is_some()
@@ -133,7 +135,7 @@ impl PartitionSlot {
         state.as_mut().filter(|it| it.epoch == epoch).map(|it| then(&mut it.progress)).is_some()
     }
 
-    /// A group that is gone has no members.
+    /// Returns the group's roster, or `NotMember` if the group has been deleted.
     fn roster(&self, client: ClientId) -> Result<Arc<Roster>, GroupError> {
         self.roster.upgrade().ok_or(GroupError::NotMember(Member { group: self.group, client }))
     }

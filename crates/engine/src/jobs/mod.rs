@@ -2,7 +2,7 @@
 //!
 //! | file | contents |
 //! | --- | --- |
-//! | `guests` | each shard's job queue (`Door`) and its running user tasks (`Guests`) |
+//! | `user_tasks` | each shard's job queue (`JobQueue`) and its running user tasks (`UserTasks`) |
 //! | `run` | wraps a closure as a job and returns its result or its panic |
 
 pub(crate) mod run;

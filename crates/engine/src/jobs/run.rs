@@ -1,4 +1,4 @@
-//! A closure and the place of its answer, as a job that a shard's door takes.
+//! Wraps a closure and its reply channel as a job for a shard's job queue.
 
 use std::future::Future;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -29,15 +29,16 @@ pub enum RunError {
     Panicked,
 }
 
-/// Where code on a shard answers. Code and door share it: an executor that dies never drops the code,
-/// and whoever waits for the answer is to hear of it all the same.
+/// The sending side of a job's result channel. The job and the queue share it: an executor that
+/// dies never drops its jobs, so the queue must be able to wake the waiting caller.
 pub(crate) struct ReplySlot<T> {
     sender: Mutex<Option<oneshot::Sender<T>>>,
 }
 
-/// An answer that will not come.
+/// A type-erased reply that can be cancelled.
 pub(crate) trait CancelReply: Send + Sync {
-    /// Tells whoever waits, if the answer was not given.
+    /// Drops the sender, which wakes the waiting caller with an error. Does nothing if the reply
+    /// was sent.
     fn cancel(&self);
 }
 
@@ -48,7 +49,7 @@ impl<T> ReplySlot<T> {
 
     fn send(&self, reply: T) {
         if let Some(sender) = self.take_sender() {
-            // Nobody waits any more where this fails.
+            // Sending fails only if the caller has stopped waiting.
             let _ = sender.send(reply);
         }
     }
@@ -64,7 +65,7 @@ impl<T: Send> CancelReply for ReplySlot<T> {
     }
 }
 
-/// `code`, which answers at `answer`, or drops it.
+/// Returns a job that runs `code` and sends its result, or `Panicked`, to `reply`.
 pub(crate) fn job<C, T, F>(
     code: impl FnOnce(C) -> F + Send + 'static,
     reply: &Arc<ReplySlot<Result<T, RunError>>>,

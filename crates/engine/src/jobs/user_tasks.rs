@@ -1,8 +1,9 @@
-//! Code of the embedder on a shard: how it gets there, and how it is ended.
+//! Sends the embedder's code to a shard, and cancels it at shutdown.
 //!
-//! [`Door`] is seen from other threads: jobs are put in, the shard takes them out. [`Guests`] lives
-//! on the shard: the tasks that came through the door or were spawned by others. When the shard has
-//! closed they are dropped, on their own thread, before its executor goes.
+//! Other threads push jobs into a [`JobQueue`], and the shard pops them. [`UserTasks`] is local to
+//! the shard, and tracks the tasks that came from that queue or were spawned by other user tasks.
+//! When the shard has closed, these tasks are dropped on its thread, before its executor is
+//! destroyed.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -15,15 +16,16 @@ use std::task::{Poll, Waker};
 
 use crate::jobs::run::{CancelReply, ReplySlot};
 
-/// Jobs that wait for one shard; more are answered `Busy`.
+/// The maximum number of queued jobs per shard. Further jobs are rejected with `Busy`.
 const QUEUED_JOBS_MAX: usize = 1024;
 
-/// A job: called on the shard with its context `C`; the future runs there.
+/// A closure that is called on the shard with its context `C`. The returned future runs on that
+/// shard.
 pub(crate) type Job<C> = Box<dyn FnOnce(C) -> UserTask + Send>;
-/// A task of a guest.
+/// The future of a user task.
 pub(crate) type UserTask = Pin<Box<dyn Future<Output = ()>>>;
 
-/// The way onto a shard from other threads.
+/// A bounded queue through which other threads send jobs to one shard.
 pub(crate) struct JobQueue<C> {
     state: Mutex<JobQueueState<C>>,
 }
@@ -47,7 +49,8 @@ struct JobQueueState<C> {
     jobs: VecDeque<Job<C>>,
     waker: Option<Waker>,
     closed: bool,
-    /// Where jobs answer that went in. Those that are gone are taken off when there are `looked_at`.
+    /// The reply slots of submitted jobs. Dead references are pruned when the length reaches
+    /// `prune_at_len`.
     replies: Vec<Weak<dyn CancelReply>>,
     prune_at_len: usize,
 }
@@ -62,7 +65,7 @@ impl<C> JobQueueState<C> {
     }
 }
 
-/// Why a job did not get in.
+/// The reason why a job was not queued.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum EnqueueError {
     Busy,
@@ -70,7 +73,7 @@ pub(crate) enum EnqueueError {
 }
 
 impl<C> JobQueue<C> {
-    /// Puts a job in. Never waits.
+    /// Queues a job. Never waits.
     pub(crate) fn push(&self, job: Job<C>) -> Result<(), EnqueueError> {
         let mut state = self.lock();
         if state.closed {
@@ -86,19 +89,21 @@ impl<C> JobQueue<C> {
         Ok(())
     }
 
-    /// [`Door::enter`], for a job that answers at `answer`: [`Door::fail`] tells whoever waits there.
+    /// As [`JobQueue::push`], for a job that sends its result to `reply`.
+    /// [`JobQueue::close_and_cancel`] wakes the caller that waits for that result.
     pub(crate) fn push_with_reply<T: Send + 'static>(
         &self,
         job: Job<C>,
         reply: &Arc<ReplySlot<T>>,
     ) -> Result<(), EnqueueError> {
-        // Before the job goes in: the shard may end at any time behind that.
+        // Register the reply first, because the shard may stop at any time after the job is queued.
         let weak = Arc::downgrade(reply);
         self.lock().register_reply(weak);
         self.push(job)
     }
 
-    /// The next job; `None` once the door is closed. One task at a time may await this.
+    /// Returns the next job, or `None` once the queue is closed. Only one task at a time may await
+    /// this.
     pub(crate) async fn next(&self) -> Option<Job<C>> {
         poll_fn(|cx| {
             let mut state = self.lock();
@@ -116,7 +121,7 @@ impl<C> JobQueue<C> {
         .await
     }
 
-    /// Lets nobody in any more and drops who waits. Callable from any thread, any number of times.
+    /// Rejects further jobs and drops the queued ones. May be called repeatedly, from any thread.
     pub(crate) fn close(&self) {
         let mut state = self.lock();
         state.closed = true;
@@ -126,8 +131,8 @@ impl<C> JobQueue<C> {
         waker.into_iter().for_each(Waker::wake);
     }
 
-    /// Closes, and answers for the jobs that went in and were not dropped: their shard is gone, or
-    /// dead. Callable from any thread, any number of times.
+    /// Closes the queue and cancels the replies of all unfinished jobs, for a shard that has
+    /// stopped or died without dropping them. May be called repeatedly, from any thread.
     pub(crate) fn close_and_cancel(&self) {
         self.close();
         let replies = std::mem::take(&mut self.lock().replies);
@@ -148,7 +153,7 @@ pub(crate) struct UserTasks {
 #[derive(Default)]
 struct TaskRegistry {
     closed: Cell<bool>,
-    /// Wakers of the tasks that are here, by their places.
+    /// The waker of each live task, indexed by the task's slot.
     slots: RefCell<Vec<TaskSlot>>,
     free_slots: RefCell<Vec<usize>>,
     live_tasks: Cell<usize>,
@@ -163,8 +168,8 @@ enum TaskSlot {
 }
 
 impl UserTasks {
-    /// `task` as one that [`Guests::leave`] ends. Its panics pass through, for the spawner's own
-    /// containment; what it owns is dropped when it ends, and a panic of that is contained here.
+    /// Wraps `task` so that [`UserTasks::cancel_all`] cancels it. A panic while polling propagates,
+    /// for the spawner to catch. A panic while dropping the cancelled task is caught here.
     pub(crate) fn track<F>(&self, task: F) -> impl Future<Output = ()> + use<F>
     where
         F: Future<Output = ()> + 'static,
@@ -189,7 +194,8 @@ impl UserTasks {
         }
     }
 
-    /// Ends all tasks, and is done when all of them are dropped. Later ones end at once.
+    /// Cancels all tasks and waits until they have been dropped. Tasks that are added later end
+    /// immediately.
     pub(crate) async fn cancel_all(&self) {
         self.registry.closed.set(true);
         let slots = std::mem::take(&mut *self.registry.slots.borrow_mut());
@@ -234,7 +240,7 @@ impl TaskRegistry {
     }
 }
 
-/// A task's stay, which ends when this is dropped.
+/// A task's entry in the registry. Dropping it frees the task's slot.
 struct TaskRegistration {
     registry: Rc<TaskRegistry>,
     slot: usize,
@@ -329,7 +335,7 @@ mod tests {
         queue.close_and_cancel();
         assert!(reply.recv().is_err());
         drop(slot);
-        // Answers of jobs that are gone are forgotten.
+        // The reply slots of dropped jobs are pruned.
         let queue = JobQueue::default();
         for _ in 0..1_000 {
             queue.push_with_reply(job(), &ReplySlot::new(oneshot::channel::<u8>().0)).unwrap();

@@ -1,8 +1,8 @@
-//! Copies a running engine's data directory. Blocks.
+//! Copies a running engine's data directory. All functions block.
 //!
-//! The marker of an incomplete backup is the first thing to become durable and the last to go. Until
-//! the end the catalog is an invalid file, so that releases that do not know the marker refuse it too.
-//! If the source lacks messages, everything else is copied and only the marker stays.
+//! The marker of an incomplete backup is made durable first and removed last. Until the end, the
+//! backup's catalog is an invalid file, so that releases that do not know the marker also refuse
+//! the directory. If the source lacks messages, everything else is copied and the marker is kept.
 
 mod remote;
 mod shortfall;
@@ -34,7 +34,7 @@ use crate::data_dir::{DataDir, create_dirs, durable, list, sync_dir};
 use crate::lifecycle::reconcile::Reconciler;
 use crate::limits::BUSY_RETRY_DELAY;
 
-/// Partitions that flush at a time.
+/// The maximum number of concurrent snapshot requests. Each one flushes a partition.
 const SNAPSHOTS_IN_FLIGHT: usize = 64;
 
 const MARKER_TEXT: &str =
@@ -46,21 +46,22 @@ const MARKER_TEXT: &str =
 pub struct BackupReport {
     /// The backup's directory, as an absolute path.
     pub path: PathBuf,
-    /// The partitions in it.
+    /// The number of partitions in the backup.
     pub partitions: usize,
-    /// Bytes of sealed segments that it shares with the engine by hard link.
+    /// The bytes of sealed segments that the backup shares with the engine through hard links.
     pub linked_bytes: u64,
     /// Bytes that were copied.
     pub copied_bytes: u64,
     /// Bytes that a self-contained backup downloaded from the bucket.
     pub downloaded_bytes: u64,
-    /// Evicted messages that are only in the bucket, and not in this backup.
+    /// The number of evicted messages that are only in the bucket, and not in this backup.
     pub omitted_messages: u64,
-    /// Their bytes. A lower bound if a partition's `tier-manifest` is outdated, as on a full disk.
+    /// The size of the omitted messages in bytes. It is a lower bound if a partition's
+    /// `tier-manifest` is outdated, as on a full disk.
     pub omitted_bytes: u64,
 }
 
-/// What a backup does with evicted segments.
+/// Whether a backup omits evicted segments or downloads them.
 pub(crate) enum EvictedSegments {
     Omit,
     Download(Option<Box<Tier>>),
@@ -70,7 +71,7 @@ pub(crate) enum EvictedSegments {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum BackupError {
-    /// The destination has entries. Nothing was written.
+    /// The destination is not empty. Nothing was written.
     #[error("{} is not empty; back up to a new or empty directory", path.display())]
     NotEmpty {
         /// The destination.
@@ -103,20 +104,20 @@ pub enum BackupError {
     /// The engine was closed.
     #[error("the engine was closed before the backup was complete")]
     Closed,
-    /// A blocking call on a shard's own thread. The backup continues.
+    /// A blocking call was made on a shard's thread. The backup continues.
     #[error("{}", Unavailable::OnShard)]
     OnShard,
-    /// A self-contained backup needs evicted segments, and was given no store.
+    /// A self-contained backup needs evicted segments, but no object store is configured.
     #[error("{partition} has messages that are only in a bucket, and no tier is configured")]
     NoTier {
         /// The partition.
         partition: PartitionId,
     },
-    /// A self-contained backup could not read the store.
+    /// A self-contained backup could not read from the object store.
     #[error("the backup failed: {0}; retry when the store is available")]
     Store(#[from] StoreError),
-    /// The bucket has no sound copy of evicted messages that a self-contained backup needs, and their
-    /// loss was not accepted.
+    /// The bucket has no intact copy of evicted messages that a self-contained backup needs, and
+    /// their loss was not accepted.
     #[error(
         "cannot back up offsets {} to {} of {partition}: {object} is missing or damaged; check \
          the tier's URL, put the object back, or run `corelog-broker losses --full` with the same \
@@ -126,7 +127,7 @@ pub enum BackupError {
     Object {
         /// The partition.
         partition: PartitionId,
-        /// The messages.
+        /// The offsets of the affected messages.
         offsets: Range<u64>,
         /// The store's location and the object's key.
         object: String,
@@ -135,9 +136,9 @@ pub enum BackupError {
     /// was saved, and the backup opens once `marker` is removed.
     #[error("the backup is incomplete: {shortfall}. Everything else was saved; to use it anyway, remove {}", marker.display())]
     Incomplete {
-        /// What the backup lacks.
+        /// The data that the backup lacks.
         shortfall: Shortfall,
-        /// The file that marks it as incomplete.
+        /// The file that marks the backup as incomplete.
         marker: PathBuf,
     },
 }
@@ -149,7 +150,8 @@ pub(crate) fn refuse_incomplete(dir: &DataDir) -> Result<(), OpenError> {
     }
 }
 
-/// Copies `from` to `to`. The caller keeps partitions from being deleted meanwhile.
+/// Copies the data directory to `to`. The caller must prevent partitions from being deleted
+/// meanwhile.
 pub(crate) fn back_up(
     reconciler: &Reconciler,
     to: &Path,
@@ -161,7 +163,7 @@ pub(crate) fn back_up(
     let from = reconciler.dir();
     let to = create_destination(from, to)?;
     let catalog = copy_catalog(jobs)?;
-    // All at the start, so that the partitions are of nearly one moment.
+    // Take all snapshots before copying, so that they show nearly the same point in time.
     let mut snapshots = Vec::with_capacity(catalog.partitions.len());
     for entries in catalog.partitions.chunks(SNAPSHOTS_IN_FLIGHT) {
         snapshots
@@ -192,7 +194,7 @@ pub(crate) fn back_up(
     };
     let copied = catalog.partitions.iter().zip(snapshots).try_for_each(copy);
     let copied = copied.and_then(|()| Ok(copy_top_level_files(&mut copier, from, &to)?));
-    // Once this engine is closed, another one may change the files.
+    // Once this engine is closed, another engine may change the source files.
     if is_closed() {
         return Err(BackupError::Closed);
     }
@@ -235,7 +237,7 @@ fn create_destination(from: &DataDir, to: &Path) -> Result<DataDir, BackupError>
     let to = DataDir::create(&path)?;
     write_new_file(&to.root().join(INCOMPLETE_BACKUP_FILE), MARKER_TEXT.as_bytes())?;
     if let (true, Ok(source)) = (is_new, fs::metadata(from.root())) {
-        // As private as the source, if the file system has permissions.
+        // Give the backup the source's permissions, if the file system supports them.
         let _ = fs::set_permissions(to.root(), source.permissions());
     }
     sync_dir(to.root())?;
@@ -243,13 +245,13 @@ fn create_destination(from: &DataDir, to: &Path) -> Result<DataDir, BackupError>
     Ok(to)
 }
 
-/// `path` with the links of its existing part followed.
+/// Returns `path` with the symbolic links in its existing prefix resolved.
 fn resolve_symlinks(path: &Path) -> PathBuf {
     let resolve = |part: &Path| Some(part.canonicalize().ok()?.join(path.strip_prefix(part).ok()?));
     path.ancestors().find_map(resolve).unwrap_or_else(|| path.to_owned())
 }
 
-/// The catalog between two changes, when every partition in it has been opened.
+/// Copies the catalog between two changes, when every partition in it has been opened.
 pub(super) fn copy_catalog(jobs: &CatalogJobQueue) -> Result<CatalogCopy, BackupError> {
     read_model(jobs, CatalogCopy::from_model)
 }
@@ -284,7 +286,8 @@ fn is_unused(
         && list(&reconciler.dir().partition_dir(id)).is_ok_and(|files| files.iter().all(is_blank))
 }
 
-/// True for what an interrupted creation leaves in a file: zeros, or only the first slot of an empty log's manifest.
+/// Whether `bytes` is what an interrupted partition creation leaves in a file: zeros, or only the
+/// first slot of an empty log's manifest.
 fn is_from_incomplete_creation(bytes: &[u8], incarnation: u64) -> bool {
     let (first, second) = bytes.split_at(SLOT_LEN.min(bytes.len()));
     let is_zero = |bytes: &[u8]| bytes.iter().all(|byte| *byte == 0);
@@ -303,7 +306,8 @@ fn create_empty_partition(incarnation: u64, to: &Path) -> Result<(), IoError> {
     sync_dir(to)
 }
 
-/// `None` for an unused partition that cannot get its directory, as on a full disk.
+/// Takes a snapshot of each partition. An entry is `None` for an unused partition whose directory
+/// cannot be created, as on a full disk.
 fn take_snapshots(
     client: &Client,
     entries: &[PartitionEntry],
@@ -333,7 +337,7 @@ fn take_snapshots(
     Ok(snapshots)
 }
 
-/// Copies the regular files beside the catalog, such as a broker's credentials.
+/// Copies the other regular files at the top of the data directory, such as a broker's credentials.
 fn copy_top_level_files(
     copier: &mut Copier<'_>,
     from: &DataDir,
@@ -343,10 +347,10 @@ fn copy_top_level_files(
         let (name, path) = (entry.file_name(), entry.path());
         let begins = |prefix: &str| name.as_encoded_bytes().starts_with(prefix.as_bytes());
         let is_own = path == from.lock_path() || begins("catalog.") || begins(OWNER_FILE);
-        // A copy must not take the identity of a cluster's member.
+        // A backup must not inherit the identity of a cluster member.
         if !is_own && name != "cluster-node" && path.is_file() {
             match copier.copy_file(&path, &to.root().join(name), None) {
-                // A temporary file that was renamed meanwhile.
+                // The source was a temporary file that has been renamed since the listing.
                 Err(error) if error.is_not_found() && !path.exists() => {}
                 copied => copied?,
             }

@@ -1,4 +1,4 @@
-//! Copies one partition's files into a backup. Blocks.
+//! Copies one partition's files into a backup. All functions block.
 
 use std::fs::{self, File};
 use std::io::{self, BufWriter, Write};
@@ -12,16 +12,16 @@ use corelog_storage::Snapshot;
 
 use crate::data_dir::{create_dirs, sync_dir};
 
-/// Bytes read at once.
+/// The size of each read, in bytes.
 const CHUNK_BYTES: usize = 1 << 20;
 /// A copy is synced after this many chunks: a long sync would stall appends on the same file system.
 const CHUNKS_PER_SYNC: u64 = 16;
-/// No valid index is longer.
+/// The maximum size of a valid index file.
 pub(super) const INDEX_BYTES_MAX: u64 = 96 << 20;
 
 /// Copies files and counts their bytes.
 pub(super) struct Copier<'a> {
-    /// Has room for an aligned chunk.
+    /// Large enough to hold a block-aligned chunk.
     buffer: Vec<u8>,
     is_cancelled: &'a dyn Fn() -> bool,
     pub(super) linked_bytes: u64,
@@ -32,7 +32,7 @@ pub(super) fn to_io_error(op: IoOp, path: &Path) -> impl FnOnce(io::Error) -> Io
     move |source| IoError::new(op, path, source)
 }
 
-/// Creates the file `path` with `bytes`, synced.
+/// Creates the file `path`, writes `bytes` and syncs it.
 pub(super) fn write_new_file(path: &Path, bytes: &[u8]) -> Result<(), IoError> {
     let mut file = File::create_new(path).map_err(to_io_error(IoOp::Open, path))?;
     file.write_all(bytes).map_err(to_io_error(IoOp::Write, path))?;
@@ -49,8 +49,8 @@ impl<'a> Copier<'a> {
         }
     }
 
-    /// Creates the partition directory `to` with the snapshot of `from`, durably. Sealed segments that
-    /// `to` already has were downloaded.
+    /// Durably creates the partition directory `to` from the snapshot of `from`. Sealed segments
+    /// that already exist in `to` were downloaded, and are skipped.
     pub(super) fn copy_partition(
         &mut self,
         snapshot: &Snapshot,
@@ -67,7 +67,7 @@ impl<'a> Copier<'a> {
             }
             match fs::hard_link(&log, &link).and_then(|()| fs::metadata(&link)) {
                 Ok(file) => self.linked_bytes += file.len(),
-                // Another file system, or one without links.
+                // The destination is on another file system, or on one without hard links.
                 Err(_) => self.copy_file(&log, &link, None)?,
             }
             self.copy_index(*segment, u64::MAX, from, to)?;
@@ -99,7 +99,7 @@ impl<'a> Copier<'a> {
         file.into_inner()?.sync_all()
     }
 
-    /// XXH3-64 of a file.
+    /// Returns the XXH3-64 checksum of a file.
     pub(super) fn checksum(&mut self, path: &Path) -> Result<u64, IoError> {
         let mut checksum = Xxh3Stream::default();
         self.read_chunks(path, u64::MAX, |bytes| {
@@ -118,7 +118,8 @@ impl<'a> Copier<'a> {
     ) -> Result<(), IoError> {
         let metadata = fs::metadata(from).map_err(to_io_error(IoOp::Open, from))?;
         let mut options = File::options();
-        // Private until it has the source's permissions: it may hold credentials.
+        // Keep the copy private until it has the source's permissions, because it may hold
+        // credentials.
         let file = options.write(true).create_new(true).mode(0o600).open(to);
         let mut file = file.map_err(to_io_error(IoOp::Open, to))?;
         let mut chunks = 0_u64;
@@ -141,8 +142,9 @@ impl<'a> Copier<'a> {
         file.sync_all().map_err(to_io_error(IoOp::Sync, to))
     }
 
-    /// Copies the entries of a segment's index that are below `end`. Indexes are rewritten in place,
-    /// so they are not linked. One that cannot be read is left out: the backup rebuilds it.
+    /// Copies the entries of a segment's index whose positions are below `end`. Indexes are
+    /// rewritten in place, so they cannot be hard-linked. An unreadable index is skipped, and is
+    /// rebuilt when the backup is opened.
     fn copy_index(
         &mut self,
         segment: u64,
@@ -167,8 +169,9 @@ impl<'a> Copier<'a> {
         }
     }
 
-    /// Passes up to `len` bytes of a file to `take` and returns how many there were. Reads bypass the
-    /// page cache where possible: cached pages can go stale beside the engine's direct writes.
+    /// Passes up to `len` bytes of a file to `consume`, and returns the number of bytes read. Reads
+    /// bypass the page cache where possible, because the engine's direct writes can leave cached
+    /// pages stale.
     pub(super) fn read_chunks(
         &mut self,
         path: &Path,
@@ -191,7 +194,8 @@ impl<'a> Copier<'a> {
             let chunk = &mut self.buffer[aligned..][..wanted.next_multiple_of(BLOCK)];
             let got = match file.read_at(chunk, at) {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
-                // A direct read first writes dirty pages back, which a failed file system refuses.
+                // A direct read first writes back dirty pages, which fails if an error has made the
+                // file system read-only.
                 Err(error)
                     if error.kind() == io::ErrorKind::ReadOnlyFilesystem && may_fall_back =>
                 {

@@ -1,7 +1,8 @@
-//! Stores an operator's decision until the engine has applied it.
+//! Stores an operator's decision, such as accepting a loss, until the engine has applied it.
 //!
-//! A marker is a text file with one line of evidence for each finding that the operator has seen. It covers
-//! no other finding. An empty file or a directory, created by hand or by an earlier release, covers any.
+//! A marker is a text file with one line of evidence for each problem that the operator has
+//! reviewed. It applies only to those problems. An empty file or a directory, created by hand or by
+//! an earlier release, applies to any problem.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -12,7 +13,8 @@ use corelog_io::IoError;
 use crate::data_dir::{create_dirs, durable, read_small};
 
 const MARKER_BYTES_MAX: usize = 1 << 20;
-/// Recovery removes a file of this name from a partition's directory.
+/// The temporary file for replacing a marker. Recovery removes a leftover one from a partition's
+/// directory.
 const TEMPORARY_FILE: &str = "decision.record.tmp";
 
 pub(crate) struct DecisionMarker {
@@ -25,7 +27,7 @@ impl DecisionMarker {
         DecisionMarker { dir: dir.to_owned(), path: dir.join(name) }
     }
 
-    /// The marker that accepts the loss of files in `dir`.
+    /// Returns the marker that accepts the loss of files in `dir`.
     pub(crate) fn for_loss(dir: &Path) -> DecisionMarker {
         DecisionMarker::new(dir, ACCEPT_LOSS)
     }
@@ -34,18 +36,18 @@ impl DecisionMarker {
         &self.path
     }
 
-    /// True if the marker exists and names no evidence.
+    /// Whether the marker exists but holds no evidence, so that it applies to any problem.
     pub(crate) fn is_unconditional(&self) -> bool {
         fs::metadata(&self.path).is_ok_and(|it| it.is_dir() || it.len() == 0)
     }
 
-    /// The evidence that the marker names, if it has any and is readable.
+    /// Returns the marker's evidence, or `None` if the marker is missing, empty or unreadable.
     pub(crate) fn evidence(&self) -> Option<String> {
         let text = String::from_utf8(read_small(&self.path, MARKER_BYTES_MAX).ok()?).ok()?;
         (!text.is_empty()).then(|| text.trim_end().to_owned())
     }
 
-    /// True if the operator has decided about the finding with this line of `evidence`.
+    /// Whether the operator's decision applies to the problem that the line `evidence` describes.
     pub(crate) fn covers(&self, evidence: &str) -> bool {
         self.is_unconditional()
             || self.evidence().is_some_and(|named| named.lines().any(|line| line == evidence))

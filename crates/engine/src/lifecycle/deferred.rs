@@ -1,7 +1,7 @@
-//! Partitions that are opened on first use or by a background sweep, on the catalog's thread.
+//! Opens deferred partitions on the catalog's thread, on first use or in a background sweep.
 //!
-//! A shard keeps their requests and rings a bell. A small thread hears it and queues a job, so that an
-//! opening never races with a deletion.
+//! A shard holds the requests for a deferred partition and calls a wake-up callback. A helper
+//! thread then queues a catalog job, so that opening a partition never races with deleting it.
 
 use std::collections::{HashMap, VecDeque};
 use std::io;
@@ -15,12 +15,13 @@ use corelog_shard::{Bell, Deferred, PartitionId, Shards};
 use super::opening::{call_with_retry, retry_while_busy};
 use crate::catalog::{CatalogJobQueue, CatalogQueueError, CatalogWriter};
 
-/// Partitions that the sweep opens at a time. A first request may have to wait for them.
+/// The number of partitions that the sweep opens at a time. A partition's first request may have to
+/// wait for one such batch.
 const SWEEP_BATCH_SIZE: usize = 128;
-/// How long to wait after a job that was not taken or did not end.
+/// The delay before retrying a job that the catalog rejected or that did not complete.
 const RETRY_DELAY: Duration = Duration::from_millis(10);
 
-/// The catalog records new directories within this time.
+/// The maximum delay before the catalog records newly created directories.
 const RECORD_DELAY_MAX: Duration = Duration::from_secs(1);
 
 pub(super) struct DeferredPartitions {
@@ -31,20 +32,21 @@ pub(super) struct DeferredPartitions {
 
 struct DeferredState {
     deferred: HashMap<PartitionId, SweepPriority>,
-    /// Partitions with batches in an old journal, which are swept first, and the others that have data.
+    /// The two sweep queues: first the partitions with batches in an old journal, then the other
+    /// partitions with data.
     sweep_queues: [VecDeque<PartitionId>; 2],
-    /// Since when the catalog has not recorded what openings found.
+    /// When the first partition was opened whose result the catalog has not recorded yet.
     unrecorded_since: Option<Instant>,
     wakeup_receiver: Option<Receiver<()>>,
     thread: Option<JoinHandle<()>>,
 }
 
-/// When a deferred partition is opened if nobody asks for it.
+/// When the background sweep opens a deferred partition that receives no request.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum SweepPriority {
     First,
     Later,
-    /// It has no directory.
+    /// The partition has no directory, so only a request opens it.
     Never,
 }
 
@@ -66,7 +68,7 @@ impl DeferredPartitions {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Wakes the thread.
+    /// Returns a callback that wakes the helper thread.
     pub(super) fn wakeup(&self) -> Bell {
         let wakeup = self.wakeup.clone();
         Arc::new(move || wakeup.try_send(()).unwrap_or_default())
@@ -86,19 +88,20 @@ impl DeferredPartitions {
         drop(state);
         let wakeup = self.wakeup();
         for (shard, partitions) in by_shard.iter().enumerate().filter(|(_, all)| !all.is_empty()) {
-            // A shard that is gone answers its callers itself.
+            // Ignore the error: requests to a stopped shard fail anyway.
             let _ =
                 call_with_retry(|| self.shards.defer(shard, partitions.clone(), wakeup.clone()));
         }
     }
 
-    /// The partition was closed, which ends its deferral on the shard.
+    /// Forgets a closed partition. Closing has already ended its deferral on the shard.
     pub(super) fn forget(&self, id: PartitionId) {
         self.state().deferred.remove(&id);
     }
 
-    /// The partitions to open next: those that are asked for, or else a slice of the sweep. A closing
-    /// engine takes all that are asked for or have batches to replay.
+    /// Removes and returns the partitions to open next: those with waiting requests, or else the
+    /// next batch of the sweep. A closing engine gets all partitions that have waiting requests or
+    /// batches to replay.
     pub(super) fn take_due(&self, is_closing: bool) -> Vec<(PartitionId, SweepPriority)> {
         if self.state().deferred.is_empty() {
             self.state().sweep_queues = Default::default();
@@ -117,8 +120,9 @@ impl DeferredPartitions {
         due.iter().filter_map(|id| deferred.remove_entry(id)).collect()
     }
 
-    /// The time until the catalog is to record what openings found; `None` if there were none. Each
-    /// record is a commit, which first requests would wait for.
+    /// Returns the time until the catalog should record the opened partitions, or `None` if there
+    /// is nothing to record. Recording is batched, because each commit delays the first requests of
+    /// other partitions.
     pub(super) fn time_until_record(&self, has_opened: bool) -> Option<Duration> {
         let unrecorded = &mut self.state().unrecorded_since;
         *unrecorded = unrecorded.or_else(|| has_opened.then(Instant::now));
@@ -140,7 +144,8 @@ impl DeferredPartitions {
         self.state().sweep_queues.iter().any(|sweep| !sweep.is_empty())
     }
 
-    /// Runs `tend` on the catalog's thread whenever the bell rings or the time that it returned is over.
+    /// Starts the helper thread. It runs `job` on the catalog's thread after each wake-up, and when
+    /// the delay that `job` last returned has elapsed.
     pub(super) fn start(
         &self,
         jobs: CatalogJobQueue,
@@ -165,7 +170,7 @@ impl DeferredPartitions {
         Ok(())
     }
 
-    /// Ends the thread, after the catalog was closed.
+    /// Stops the helper thread. Call it after the catalog has been closed.
     pub(super) fn stop(&self) {
         let _ = self.wakeup.try_send(());
         let thread = self.state().thread.take();

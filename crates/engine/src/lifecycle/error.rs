@@ -1,4 +1,4 @@
-//! Why an engine did not open.
+//! The errors of opening an engine.
 
 use corelog_io::IoError;
 use corelog_runtime::StartError;
@@ -55,7 +55,8 @@ pub enum OpenError {
     /// The catalog could not be read or written.
     #[error("{0}")]
     Catalog(#[from] CatalogError),
-    /// A journal is locked, of a newer release, or cannot be read for a reason other than damage.
+    /// A journal is locked, was written by a newer release, or cannot be read for a reason other
+    /// than damage.
     #[error("cannot read a journal: {0}")]
     Journal(#[source] corelog_shard::ControlError),
     /// A journal has batches of partitions that were created after this copy of the catalog.
@@ -68,7 +69,8 @@ pub enum OpenError {
         /// The journal.
         path: std::path::PathBuf,
     },
-    /// A replica cannot begin while old journals could bring truncated batches back.
+    /// A replica cannot start, because replaying the old journals later could bring back truncated
+    /// batches.
     #[error(
         "the journals in {} could not be replayed and removed; open the directory without \
          `replica` and resolve what its events report",

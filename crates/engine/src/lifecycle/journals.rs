@@ -1,11 +1,12 @@
-//! The journal files of a data directory: replays those of the last run and creates this run's. Blocks.
+//! The journal files of a data directory: replays the previous run's files and creates new ones.
+//! All functions block.
 //!
 //! | step | a crash after it leaves |
 //! | --- | --- |
 //! | the old files are read, and each partition replays its batches when it is opened | the same files |
-//! | when all have, the catalog records that there are no journals | files whose replay changes nothing |
+//! | after all replays, the catalog records that there are no journals | files whose replay changes nothing |
 //! | the old files are removed, and the new ones created | empty or incomplete files |
-//! | the catalog records the new ones, which older releases refuse | journals that are missed if they vanish |
+//! | the catalog records the new ones, which older releases refuse | journals whose loss is detected |
 //!
 //! Until the last step, appends go to the segments.
 
@@ -35,23 +36,24 @@ use crate::catalog::{CatalogModel, CatalogWriter, EndedIncarnation, now_us};
 use crate::data_dir::{DataDir, create_dirs, durable, list};
 use crate::observe::Events;
 
-/// How soon it looks again whether the old journals are replayed.
+/// The interval between checks of whether the old journals have been replayed.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// How soon it tries again to remove or create the files.
+/// The delay before another attempt to remove or create the journal files.
 const RETRY_DELAY: Duration = Duration::from_secs(10);
 
-/// Automatic journals take at most this part of the free space, and are not shrunk below this size.
+/// Automatic journals take at most the free space divided by this, and are not shrunk below
+/// `AUTOMATIC_BYTES_MIN`.
 const FREE_SPACE_DIVISOR: u64 = 16;
 const AUTOMATIC_BYTES_MIN: u64 = 16 << 20;
 
 type BoxedError = Box<dyn std::error::Error>;
 
-/// What the journals of this run are like.
+/// The settings for this run's journals.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct JournalSettings {
     pub(crate) bytes: u64,
     pub(crate) direct_partitions: Option<usize>,
-    /// They are created when a shard first needs one.
+    /// Whether the journals are created only when a shard first needs one.
     pub(crate) is_automatic: bool,
 }
 
@@ -60,11 +62,12 @@ enum JournalStage {
     Replaying {
         was_reported: bool,
     },
-    /// An attempt to replace them failed at this time.
+    /// An attempt to replace the journal files failed at this time.
     Failed(Instant),
-    /// Batches may be lost. The files stay until the operator accepts that.
+    /// Batches may have been lost. The old files are kept until the operator accepts the loss.
     AwaitingLossAcceptance,
-    /// There are no files, and automatic journals are not needed yet or have no space.
+    /// No journal files exist, because automatic journals are not needed yet or do not fit on the
+    /// disk.
     Standby,
     Done,
 }
@@ -73,27 +76,27 @@ enum JournalStage {
 #[derive(Default)]
 pub(crate) struct JournalLoss {
     pub(crate) cause: String,
-    /// Its line in the marker.
+    /// The line that identifies this loss in the marker file that accepts it.
     pub(crate) evidence: String,
     /// The partitions that may have lost batches, with their incarnations.
     pub(crate) affected_partitions: Vec<(PartitionId, u64)>,
-    /// It was accepted before this run.
+    /// Whether the loss was already accepted at startup, and has therefore been applied.
     pub(crate) is_applied: bool,
     /// The lost file, and its version at startup.
     file: Option<(PathBuf, Option<FileVersion>)>,
 }
 
-/// Length, inode and modification time.
+/// A file's length, inode and modification time (seconds and nanoseconds).
 type FileVersion = (u64, u64, i64, i64);
 
-/// `None` if the file is missing or empty.
+/// Returns the file's version, or `None` if the file is missing or empty.
 fn file_version(path: &Path) -> Option<FileVersion> {
     let file = fs::metadata(path).ok().filter(|file| file.len() > 0)?;
     Some((file.len(), file.ino(), file.mtime(), file.mtime_nsec()))
 }
 
 impl JournalLoss {
-    /// True if a file was put back since startup.
+    /// Whether the lost journal file has been restored or replaced since startup.
     pub(crate) fn is_replaced(&self) -> bool {
         let Some((path, at_startup)) = &self.file else { return false };
         file_version(path).is_some_and(|now| Some(now) != *at_startup)
@@ -105,11 +108,11 @@ pub(crate) struct Journals {
     shards: Shards,
     events: Events,
     settings: Option<JournalSettings>,
-    /// False if the shards know nothing of journals.
+    /// Whether this run has journals or has old ones to replay.
     is_used: bool,
-    /// A loss needs no decision of the operator.
+    /// Whether losses are accepted automatically, without an operator's decision.
     accepts_loss: bool,
-    /// Old files that go to quarantine.
+    /// The numbers of the old journal files that must be quarantined.
     damaged: BTreeSet<u32>,
     /// Partitions that have batches to replay.
     pub(super) replaying: BTreeSet<PartitionId>,
@@ -118,8 +121,8 @@ pub(crate) struct Journals {
     stage: Mutex<JournalStage>,
 }
 
-/// Marks journals that predate a rebuild of the catalog. A partition that the new catalog lacks may not have
-/// been deleted, so its batches are kept.
+/// The marker file for journals that predate a rebuild of the catalog. A partition that the new
+/// catalog lacks was not necessarily deleted, so its batches are kept.
 pub(super) const CATALOG_REBUILT_MARKER: &str = "catalog-rebuilt";
 
 impl Journals {
@@ -187,7 +190,8 @@ impl Journals {
             for (incarnation, replay) in self.check_for_loss(number, recovered, model, &live) {
                 if let Some(id) = live.get(&incarnation) {
                     if replay.last_timestamp().is_some_and(|last| last < newest[&incarnation]) {
-                        // A run has one journal per partition, so this file was put back from an earlier run.
+                        // A partition uses only one journal per run, so this older file must have
+                        // been restored from an earlier run.
                         self.damaged.insert(number);
                         continue;
                     }
@@ -197,13 +201,15 @@ impl Journals {
                     if model.was_issued_later(incarnation) {
                         return Err(OpenError::CatalogOlderThanJournal { path: self.path(number) });
                     }
-                    // Of a catalog that was lost or replaced, and not adopted by this one.
+                    // The partition belongs to a lost or replaced catalog, and the current catalog
+                    // has not adopted it.
                     self.damaged.insert(number);
                     unlisted += 1;
                 }
             }
         }
-        // The bucket's catalog may list them, and nothing replays a quarantined journal.
+        // Keep the journals: the bucket's catalog may list these partitions, and a quarantined
+        // journal is never replayed.
         let is_tiered =
             [OWNER_FILE, SAVED_CATALOG_FILE].iter().any(|it| self.dir.root().join(it).exists());
         if unlisted > 0 && is_tiered {
@@ -221,7 +227,7 @@ impl Journals {
         Ok(())
     }
 
-    /// Returns whether the loss is accepted. If not, the files stay.
+    /// Records a loss and returns whether it is accepted. If it is not, the old files are kept.
     fn add_loss(&mut self, loss: JournalLoss) -> bool {
         let is_applied = self.accepts_loss || self.loss_marker().covers(&loss.evidence);
         if !is_applied {
@@ -235,7 +241,8 @@ impl Journals {
         DecisionMarker::for_loss(&self.dir.journal_dir())
     }
 
-    /// Reports a journal's damage, and returns its replays with those of possible victims marked.
+    /// Reports a journal's damage and returns its replays. The replays of partitions that may have
+    /// lost batches are marked.
     fn check_for_loss(
         &mut self,
         number: u32,
@@ -285,7 +292,7 @@ impl Journals {
             }
             return recovered.replays;
         }
-        // So that the marker can be created.
+        // Create the directory, so that the operator can put the marker file in it.
         let _ = create_dirs(&self.dir.journal_dir());
         self.events.journal_lost(&loss, victims.len(), self.loss_marker().path());
         let why = format!(
@@ -315,7 +322,7 @@ impl Journals {
         self.settings.is_some_and(|settings| !settings.is_automatic)
     }
 
-    /// Makes automatic journals ring `bell` when they are needed.
+    /// Makes the shards call `wakeup` when they need an automatic journal.
     pub(super) fn notify_when_needed(&self, wakeup: Bell) {
         let is_needed = Arc::clone(&self.is_needed);
         let wakeup: Bell = Arc::new(move || {
@@ -324,14 +331,15 @@ impl Journals {
         });
         if self.settings.is_some_and(|settings| settings.is_automatic) {
             for shard in 0..self.shards.count() {
-                // Only a shard that is gone refuses.
+                // This fails only if the shard has stopped.
                 let _ =
                     call_with_retry(|| self.shards.automate_journal(shard, Arc::clone(&wakeup)));
             }
         }
     }
 
-    /// The journals to create now. Automatic ones shrink to a small part of the free space.
+    /// Returns the settings of the journals to create now, if any. Automatic journals are limited
+    /// to a small share of the free space.
     fn settings_to_create(&self) -> Option<JournalSettings> {
         let settings = self.settings?;
         if !settings.is_automatic {
@@ -349,20 +357,21 @@ impl Journals {
             .then_some(JournalSettings { bytes, ..settings })
     }
 
-    /// True once the old files are gone and the new ones, if any, take batches.
+    /// Whether the old files are gone and the new journals, if any, accept batches.
     pub(crate) fn is_done(&self) -> bool {
         matches!(*self.stage.lock().unwrap_or_else(PoisonError::into_inner), JournalStage::Done)
     }
 
-    /// Gives up the batches of a partition that is closed and deleted.
+    /// Discards the journaled batches of a partition that has been closed and deleted.
     pub(super) fn discard_batches(&self, ended: EndedIncarnation) {
         if self.is_used {
             retry_while_busy(|| self.shards.forget_journaled(ended.id, ended.incarnation));
         }
     }
 
-    /// Replaces the old files if their batches are replayed; call it after trying to open the partitions
-    /// that have some. Returns when to call again. A closing engine creates no new files.
+    /// Replaces the old journal files once their batches are replayed, and returns the delay until
+    /// the next call. Call it after trying to open the partitions that have batches to replay. A
+    /// closing engine creates no new files.
     pub(super) fn replace_if_replayed(
         &self,
         writer: &CatalogWriter,
@@ -422,12 +431,12 @@ impl Journals {
         }
         if dir.is_dir() {
             durable::remove_matching(&dir, |name| parse_journal_file_name(name).is_some())?;
-            // So that they do not apply to later journals.
+            // Remove the markers, so that they do not apply to later journals.
             self.loss_marker().remove()?;
             durable::remove(&dir.join(CATALOG_REBUILT_MARKER))?;
         }
         if !self.defers_directories() {
-            // It stays if it is a mount point or holds a quarantine.
+            // This fails harmlessly if the directory is a mount point or holds quarantined files.
             let _ = fs::remove_dir(&dir);
         }
         Ok(())
@@ -466,14 +475,16 @@ impl Journals {
             .collect();
         let created = created.into_iter().collect::<Result<(), _>>().map_err(BoxedError::from);
         if let Err(error) = created.and_then(|()| Ok(writer.set_journal_count(count as u32)?)) {
-            // On a full disk they would take the last space. An open file keeps it unless it is emptied.
+            // Truncate the new files, which would otherwise use the last space on a full disk.
+            // Unlinking does not free the space of an open file.
             for number in 0..count as u32 {
                 let _ = fs::File::create(self.path(number));
             }
             return Err(error);
         }
         for shard in 0..count {
-            // Only a shard that is gone refuses. A retry would remove the journals that run.
+            // This fails only if the shard has stopped. Ignore it, because a retry would remove the
+            // running journals.
             let _ = call_with_retry(|| self.shards.start_journal(shard));
         }
         self.events.journal_started(&self.dir.journal_dir(), settings.bytes);
@@ -481,7 +492,7 @@ impl Journals {
     }
 }
 
-/// The shards that have a journal file.
+/// Returns the shard numbers for which a journal file exists.
 pub(super) fn journal_numbers(dir: &DataDir) -> Result<BTreeSet<u32>, IoError> {
     let number = |entry: &fs::DirEntry| parse_journal_file_name(entry.file_name().to_str()?);
     Ok(list(&dir.journal_dir())?.iter().filter_map(number).collect())

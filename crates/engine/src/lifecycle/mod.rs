@@ -11,8 +11,8 @@
 //! | `rebuild` | rebuilds the catalog from the partition directories |
 //! | `replica` | restores a replica's catalog and directories |
 //! | `backup`, `copy` | copies a running engine's data directory; copies one partition |
-//! | `tier` | keeps the bucket's catalog current; restores a directory from the bucket |
-//! | `error` | why an engine did not open |
+//! | `tier` | keeps the bucket's catalog up to date; restores a directory from the bucket |
+//! | `error` | the errors of opening an engine |
 
 pub(crate) mod backup;
 mod copy;

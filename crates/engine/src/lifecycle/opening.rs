@@ -1,5 +1,5 @@
-//! Opening partitions: the owner shard makes or recovers the directory; one that belongs to another
-//! incarnation is moved out of the way first.
+//! Opens partitions. The owning shard creates or recovers each directory. A directory that belongs
+//! to an obsolete incarnation is moved away first.
 
 use std::collections::{BTreeSet, HashSet, VecDeque};
 use std::fs;
@@ -24,21 +24,21 @@ use crate::lifecycle::trash::Trash;
 use crate::limits::BUSY_RETRY_DELAY;
 use crate::observe::Events;
 
-/// Openings on their way at a time, all shards together; each shard limits its own further.
+/// The maximum number of partitions being opened at a time, across all shards. Each shard also has
+/// its own limit.
 const OPENS_IN_FLIGHT_MAX: usize = 512;
-/// A process that was killed holds its segments' locks until the kernel has ended its last writes,
-/// which may be after its death. So long that is waited for, and so often looked.
+/// How long to wait for a segment's lock. A killed process holds its locks until the kernel has
+/// completed its last writes, which may be after the process has exited.
 pub(super) const LOCK_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) const LOCK_RETRY_DELAY: Duration = Duration::from_millis(5);
 
-/// Opens partitions and sees to what an opening needs from outside of its shard. For threads that
-/// may block.
+/// Opens partitions, and does the parts of that work that cannot run on a shard. Its methods block.
 pub(crate) struct PartitionOpener {
     dir: DataDir,
     shards: Shards,
     pub(crate) rules: OpenRules,
     pub(crate) bucket: BucketCheck,
-    /// No partition was opened before this time.
+    /// When this opener was created. No partition was opened earlier.
     pub(crate) started_us: u64,
     events: Events,
     state: Mutex<OpenerState>,
@@ -55,7 +55,7 @@ pub(crate) struct OpenRules {
     pub(crate) state_machine: bool,
     /// See [`EngineBuilder::accept_journal_loss`](crate::EngineBuilder::accept_journal_loss).
     pub(crate) accept_journal_loss: bool,
-    /// The engine has an object store.
+    /// Whether the engine has an object store.
     pub(crate) tiered: bool,
     /// The part of each partition's policy that does not depend on its topic.
     pub(crate) policy: Policy,
@@ -63,19 +63,20 @@ pub(crate) struct OpenRules {
 
 #[derive(Default)]
 struct OpenerState {
-    /// Incarnations of all partitions that there are.
+    /// The incarnations of all existing partitions.
     live_incarnations: HashSet<u64>,
-    /// Those whose directory may not have been created yet.
+    /// The incarnations whose directory may not have been created yet.
     uncreated: BTreeSet<u64>,
-    /// Those that were created on first use since the catalog last recorded it.
+    /// The incarnations whose directory was created on first use, and which the catalog has not
+    /// recorded yet.
     newly_created: Vec<u64>,
     /// Groups that have stored offsets and are newer than the catalog.
     unlisted_groups: BTreeSet<GroupId>,
-    /// When the store last failed to respond. The next partitions do not wait for it again.
+    /// When the object store last timed out. The next partitions do not wait for it again.
     store_timed_out: Option<Instant>,
 }
 
-/// How the opening of one partition went.
+/// The result of opening one partition.
 pub(crate) type PartitionOpenResult = (PartitionId, Result<OpenReport, ControlError>);
 
 impl PartitionOpener {
@@ -90,9 +91,9 @@ impl PartitionOpener {
         PartitionOpener { dir, shards, rules, bucket, started_us, events, state: Mutex::default() }
     }
 
-    /// Opens `entries` side by side, and tells how each went, in the order given. A partition that
-    /// cannot be opened never stops the others. Where `meter` is stopped the rest is left out. `landed`
-    /// hears of each as soon as it is known.
+    /// Opens `entries` concurrently, and returns their results in the same order. One partition's
+    /// failure does not stop the others. If `progress` is cancelled, the remaining partitions are
+    /// skipped. `on_result` is called for each result as it is collected.
     pub(crate) fn open_all(
         &self,
         model: &CatalogModel,
@@ -129,7 +130,7 @@ impl PartitionOpener {
         results
     }
 
-    /// These partitions exist, whether or not they are opened now.
+    /// Records that these partitions exist, whether or not they are opened now.
     pub(crate) fn register_partitions(&self, model: &CatalogModel, entries: &[PartitionEntry]) {
         let incarnations = entries.iter().map(|entry| entry.incarnation);
         let is_uncreated = |incarnation: &u64| {
@@ -145,7 +146,8 @@ impl PartitionOpener {
         entry: &PartitionEntry,
     ) -> Call<OpenReport, ControlError> {
         let dir = self.dir.partition_dir(entry.id);
-        // Storage creates only the directories below the root.
+        // The storage layer creates directories only below `root`, so a `root` equal to `dir` must
+        // already exist.
         let was_created = model.was_directory_created(entry.incarnation);
         let mut must_exist = self.rules.strict_directories && was_created;
         let is_lost = must_exist && self.has_unaccepted_loss(entry);
@@ -154,7 +156,8 @@ impl PartitionOpener {
             && was_created
             && self.has_unaccepted_loss(entry)
         {
-            // In an empty root, storage continues after what the bucket holds.
+            // Given an empty directory, the storage layer continues the log from the end of the
+            // bucket's copy.
             must_exist = create_dirs(&dir).is_ok();
         } else if is_lost {
             self.events.partition_unavailable(&dir);
@@ -178,7 +181,7 @@ impl PartitionOpener {
         }
     }
 
-    /// True if the partition's directory holds no log and the operator has not accepted that.
+    /// Whether the partition's directory holds no log and the operator has not accepted that loss.
     fn has_unaccepted_loss(&self, entry: &PartitionEntry) -> bool {
         let dir = self.dir.partition_dir(entry.id);
         // Checked first, so that a normal start reads no manifest twice.
@@ -187,8 +190,8 @@ impl PartitionOpener {
             && !self.is_loss_accepted(&DecisionMarker::for_loss(&dir), entry.incarnation)
     }
 
-    /// True if `marker` names the loss as it is now. This run may have another store than the one that
-    /// the operator checked, or none.
+    /// Whether `marker` matches the loss as it is now. This run may use a different object store
+    /// from the one that the operator checked, or none.
     fn is_loss_accepted(&self, marker: &DecisionMarker, incarnation: u64) -> bool {
         let recently_timed_out =
             self.state().store_timed_out.is_some_and(|at| at.elapsed() < STORE_TIMEOUT);
@@ -263,15 +266,15 @@ impl PartitionOpener {
                     Some(entry.incarnation).filter(|life| model.is_directory_pending(*life)),
                 );
             }
-            // A crash may have kept it from hearing of the last change.
+            // The partition may have missed the last topic change because of a crash.
             self.send_topic_state(model, id, &self.with_newer_groups(entry, report));
         }
         progress.count_done();
         (id, result)
     }
 
-    /// The entry's groups plus those that an older copy of the catalog cannot know. Their offsets
-    /// would otherwise be deleted.
+    /// Returns the entry's topic state, extended with the groups that have stored offsets but are
+    /// newer than the catalog. Their offsets would otherwise be deleted.
     fn with_newer_groups(&self, entry: &PartitionEntry, report: &OpenReport) -> Follow {
         let (mut follow, PartitionId { stream, topic, .. }) = (entry.topic_state.clone(), entry.id);
         let is_newer = |group: &u32| (entry.topic_state.next_group..u32::MAX).contains(group);
@@ -285,18 +288,20 @@ impl PartitionOpener {
         follow
     }
 
-    /// The lowest incarnation that may have no directory yet, and the groups found since the last call.
+    /// Returns the lowest incarnation that may have no directory yet, and the unlisted groups found
+    /// since the last call.
     pub(crate) fn take_catalog_updates(&self) -> (Option<u64>, BTreeSet<GroupId>) {
         let mut state = self.state();
         (state.uncreated.first().copied(), std::mem::take(&mut state.unlisted_groups))
     }
 
-    /// The incarnations that got their directories on first use since the last call.
+    /// Returns the incarnations whose directories were created on first use since the last call.
     pub(crate) fn take_newly_created(&self) -> Vec<u64> {
         std::mem::take(&mut self.state().newly_created)
     }
 
-    /// Tells a partition of its topic. One that is not served is told when it is opened.
+    /// Sends a partition its topic's policy and state. A partition that is not open receives them
+    /// when it is opened.
     pub(crate) fn send_topic_state(&self, model: &CatalogModel, id: PartitionId, follow: &Follow) {
         if let Some(options) = model.options(id.stream, id.topic) {
             let mut policy = options.policy(self.rules.policy);
@@ -306,14 +311,15 @@ impl PartitionOpener {
         retry_while_busy(|| self.shards.follow(id, follow.clone()));
     }
 
-    /// True where nothing of incarnation `found` is wanted any more: it is an earlier one than that
-    /// of `entry`, and no other partition's. A later one says that the catalog is an old copy, and
-    /// another's that files changed places: then nobody but a person can tell what belongs where.
+    /// Whether the data of incarnation `found` is obsolete: it is older than the incarnation of
+    /// `entry`, and belongs to no other partition. A newer incarnation means that the catalog is an
+    /// old copy, and another partition's incarnation means that directories were swapped. Only an
+    /// operator can resolve those cases.
     fn is_obsolete(&self, entry: &PartitionEntry, found: u64) -> bool {
         found < entry.incarnation && !self.state().live_incarnations.contains(&found)
     }
 
-    /// These lives are over.
+    /// Forgets incarnations that have been deleted or purged.
     pub(crate) fn forget(&self, incarnations: impl IntoIterator<Item = u64>) {
         let mut state = self.state();
         for incarnation in incarnations {
@@ -334,7 +340,8 @@ pub(crate) fn retry_while_busy(send: impl Fn() -> Result<(), Unavailable>) {
     }
 }
 
-/// The incarnation that was found in place of the expected one.
+/// Returns the incarnation that was found instead of the expected one, if that is why the open
+/// failed.
 pub(crate) fn other_incarnation(result: &Result<OpenReport, ControlError>) -> Option<u64> {
     match open_error(result)? {
         OpenError::OtherIncarnation { found, .. } => Some(*found),
@@ -342,17 +349,17 @@ pub(crate) fn other_incarnation(result: &Result<OpenReport, ControlError>) -> Op
     }
 }
 
-/// True if the disk refused the opening.
+/// Whether the open failed with an I/O error.
 pub(super) fn is_io_error(result: &Result<OpenReport, ControlError>) -> bool {
     matches!(open_error(result), Some(OpenError::Io(_)))
 }
 
-/// True if the opening failed for lack of space.
+/// Whether the open failed for lack of disk space.
 pub(super) fn is_out_of_space(result: &Result<OpenReport, ControlError>) -> bool {
     matches!(open_error(result), Some(OpenError::Io(error)) if error.is_full())
 }
 
-/// Waits for `call`; one that a full mailbox refused on its way is made again.
+/// Waits for `call`, and repeats it with `again` while the shard's mailbox is full.
 pub(crate) fn wait_with_retry<T>(
     mut call: Call<T, ControlError>,
     again: impl Fn() -> Call<T, ControlError>,
@@ -368,14 +375,14 @@ pub(crate) fn wait_with_retry<T>(
     }
 }
 
-/// Makes a call and waits for it, as often as it is answered `Busy`.
+/// Makes a call and waits for its result, retrying while it fails with `Busy`.
 pub(crate) fn call_with_retry<T>(
     make: impl Fn() -> Call<T, ControlError>,
 ) -> Result<T, ControlError> {
     wait_with_retry(make(), make)
 }
 
-/// Why storage could not open the partition, where that is the reason.
+/// Returns the storage layer's error, if that is why the partition did not open.
 fn open_error(result: &Result<OpenReport, ControlError>) -> Option<&OpenError> {
     match result {
         Err(ControlError::Unavailable(Unavailable::PartitionFailed(failure))) => {

@@ -1,4 +1,4 @@
-//! How far an opening has come, told to whoever waits for it.
+//! Reports the progress of startup to a listener.
 
 use std::fmt;
 use std::ops::ControlFlow;
@@ -9,7 +9,8 @@ use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// How often it is told: at least once a second, whatever one partition takes.
+/// The interval between progress reports. There is at least one per second, however long a
+/// partition takes.
 const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The progress of startup; see [`EngineBuilder::on_progress`](crate::EngineBuilder::on_progress).
@@ -24,7 +25,7 @@ pub struct OpenProgress {
     pub elapsed: Duration,
 }
 
-/// Whom to tell.
+/// The embedder's progress callback.
 #[derive(Clone)]
 pub(crate) struct ProgressListener(Arc<dyn Fn(OpenProgress) -> ControlFlow<()> + Send + Sync>);
 
@@ -35,8 +36,9 @@ impl ProgressListener {
         ProgressListener(Arc::new(listener))
     }
 
-    /// Tells; true where the opening is to end. A panic ends it too, as it must not end the engine
-    /// half way: its message went to the panic hook.
+    /// Calls the listener, and returns whether startup should be cancelled. A panic also cancels
+    /// it, instead of unwinding through a half-opened engine. The panic hook has already reported
+    /// the message.
     fn report(&self, progress: OpenProgress) -> bool {
         let outcome = catch_unwind(AssertUnwindSafe(|| (self.0)(progress)));
         outcome.map_or(true, |outcome| outcome.is_break())
@@ -49,7 +51,7 @@ impl fmt::Debug for ProgressListener {
     }
 }
 
-/// Counts partitions as they are opened, and says when to stop.
+/// Counts partitions as they are opened, and records whether startup was cancelled.
 #[derive(Debug, Default)]
 pub(crate) struct ProgressTracker {
     partitions: AtomicUsize,
@@ -58,23 +60,23 @@ pub(crate) struct ProgressTracker {
 }
 
 impl ProgressTracker {
-    /// So many partitions are to be opened.
+    /// Sets the total number of partitions to open.
     pub(crate) fn set_total(&self, partitions: usize) {
         self.partitions.store(partitions, Ordering::Relaxed);
     }
 
-    /// One more was looked at.
+    /// Counts one partition that has opened or failed to open.
     pub(crate) fn count_done(&self) {
         self.done.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// True where nothing more is to be begun.
+    /// Whether startup was cancelled, so that no further partition should be opened.
     pub(crate) fn is_cancelled(&self) -> bool {
         self.cancelled.load(Ordering::Relaxed)
     }
 
-    /// Does `work`, and tells `listener` meanwhile, on a thread of its own. Where there is none to be
-    /// had nobody is told: that is no reason not to open.
+    /// Runs `work` while a separate thread reports its progress to `listener`. If that thread
+    /// cannot be spawned, the work runs without reports.
     pub(crate) fn run_with_reports<T>(
         &self,
         listener: Option<&ProgressListener>,

@@ -24,7 +24,7 @@ use crate::lifecycle::tier::worker::saved;
 use crate::observe::Events;
 use crate::topic::TopicOptions;
 
-/// What [`rebuild_catalog`] did.
+/// The result of [`rebuild_catalog`].
 #[derive(Debug, Default)]
 #[non_exhaustive]
 pub struct Rebuilt {
@@ -32,12 +32,13 @@ pub struct Rebuilt {
     pub topics: Vec<AdoptedTopic>,
     /// Where the previous catalog is kept, if there was one and it was replaced.
     pub previous: Option<PathBuf>,
-    /// Streams that lost their name because the adopted topics may be another stream's: the previous
-    /// name, and the stream as it is listed now.
+    /// The streams that were renamed because the adopted topics may belong to a different stream.
+    /// Each entry has the previous name and the stream as it is listed now.
     pub renamed: Vec<(String, StreamInfo)>,
     /// The directories of listed partitions that are missing or empty.
     pub missing: Vec<PathBuf>,
-    /// The rebuild started from the local copy of the bucket's catalog, with its names and options.
+    /// Whether the rebuild started from the local copy of the bucket's catalog, with its names and
+    /// options.
     pub is_from_bucket: bool,
 }
 
@@ -45,26 +46,26 @@ pub struct Rebuilt {
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct AdoptedTopic {
-    /// Its stream.
+    /// The topic's stream.
     pub stream: StreamInfo,
     /// The topic as it is listed now.
     pub topic: TopicInfo,
-    /// Its partitions that had no directory and start empty.
+    /// The number of its partitions that had no directory and start empty.
     pub missing: u32,
 }
 
-/// Makes the catalog of the data directory `path` list every partition directory, including those of
-/// an Iggy server. No engine may have it open, and no partition's files are changed.
+/// Makes the catalog of the data directory `path` list every partition directory, including those
+/// of an Iggy server. No engine may have it open, and no partition's files are changed.
 ///
-/// What a readable catalog lists is kept. Directories record neither names nor options, so adopted
-/// items are named `stream-0`, `topic-0` and `group-0` after their ids, and topics get `options`.
-/// A listed stream is renamed likewise if an adopted topic cannot be shown to belong to it.
-/// A tiered directory starts from its copy of the bucket's catalog if that has more.
-/// The new catalog replaces the old one atomically.
+/// The entries of a readable catalog are kept. Directories record neither names nor options, so
+/// adopted items are named `stream-0`, `topic-0` and `group-0` after their ids, and topics get
+/// `options`. A listed stream is renamed likewise if an adopted topic cannot be shown to belong to
+/// it. A tiered directory starts from its copy of the bucket's catalog if that copy supersedes the
+/// local catalog. The new catalog replaces the old one atomically.
 ///
 /// # Errors
-/// The directory is locked or cannot be read, its catalog is of a newer release, or a partition's
-/// directory is misplaced. The catalog is unchanged then.
+/// The directory is locked or cannot be read, its catalog was written by a newer release, or a
+/// partition's directory is misplaced. The catalog is unchanged then.
 pub fn rebuild_catalog(
     path: impl AsRef<Path>,
     options: impl Into<TopicOptions>,
@@ -74,7 +75,8 @@ pub fn rebuild_catalog(
     let owner = fs::metadata(&streams)
         .or_else(|error| fs::metadata(path.join(SAVED_CATALOG_FILE)).map_err(|_| error))
         .map_err(to_open_error(IoOp::Open, &streams))?;
-    // Run as root, this must not lock the broker's user out.
+    // When running as root, give new files to the directory's owner, so that the broker's user can
+    // still open them.
     let chown_to_owner = |file: &Path| match rustix::process::geteuid().is_root() {
         true => lchown(file, Some(owner.uid()), Some(owner.gid()))
             .map_err(to_open_error(IoOp::Write, file)),
@@ -101,7 +103,8 @@ pub fn rebuild_catalog(
     });
     let _ = chown_to_owner(&catalog.with_extension("reserve"));
     let rebuilt = match adopted {
-        // Journals may have batches of partitions that an old copy knows nothing of, not even as deleted.
+        // Journals may hold batches of partitions that an old copy of the catalog does not list,
+        // even as deleted.
         Ok((rebuilt, is_copy)) if !is_copy || !rebuilt.topics.is_empty() || journals.is_some() => {
             rebuilt
         }
@@ -125,7 +128,8 @@ pub fn rebuild_catalog(
     Ok(Rebuilt { previous, ..rebuilt })
 }
 
-/// Compares the rebuilt `model` with the streams from `before` and with the directories.
+/// Builds the report by comparing the rebuilt `model` with the streams in `before` and with the
+/// directories.
 fn build_report(
     model: &CatalogModel,
     dir: &DataDir,
@@ -150,7 +154,7 @@ fn to_open_error(op: IoOp, path: &Path) -> impl FnOnce(io::Error) -> OpenError {
     move |source| OpenError::Directory(IoError::new(op, path, source))
 }
 
-/// What a draft starts from.
+/// The catalog from which a rebuild starts.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum DraftSource {
     LocalCatalog,
@@ -158,7 +162,7 @@ enum DraftSource {
     Empty,
 }
 
-/// Opens a copy of the best catalog that the directory has.
+/// Opens a working copy, at `draft`, of the best catalog that the directory has.
 fn open_draft(dir: &DataDir, draft: &Path) -> Result<(CatalogHandle, DraftSource), OpenError> {
     let events = Events::new(dir.root(), Duration::MAX);
     let open = || CatalogHandle::open(draft, GroupLimits::default(), &events);
@@ -186,7 +190,7 @@ fn open_draft(dir: &DataDir, draft: &Path) -> Result<(CatalogHandle, DraftSource
 
 type DirectoryScan = (Vec<(PartitionId, DirContents)>, BTreeSet<GroupId>);
 
-/// Every partition directory, and the groups that have offsets in them.
+/// Returns every partition directory, and the groups that have offsets in them.
 fn scan_partitions(dir: &DataDir) -> Result<DirectoryScan, IoError> {
     let (ids, mut errors) = dir.list_partitions();
     errors.pop().map_or(Ok(()), Err)?;

@@ -1,5 +1,5 @@
-//! What follows a change of the catalog: partitions are closed, opened, and what is left of them
-//! goes. For threads that may block. Which steps there are is `catalog/protocol.rs`'s.
+//! Applies catalog changes to the partitions: closes them, opens them and deletes their
+//! directories. All functions block. `catalog/protocol.rs` defines the steps.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -29,30 +29,32 @@ use crate::lifecycle::trash::Trash;
 use crate::limits::BUSY_RETRY_DELAY;
 use crate::observe::Events;
 
-/// Closings on their way at a time.
+/// The maximum number of partitions being closed at a time.
 const CLOSES_IN_FLIGHT_MAX: usize = 512;
-/// A partition that is being opened or reopened is closed behind that; so long it is waited for.
+/// How long a close waits for a partition that is still being opened or reopened.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// What becomes of a directory whose manifest says nothing.
+/// What to do with a directory that has no readable manifest to identify its incarnation.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum IfUnidentified {
-    /// It was this partition's until now. Left there it would be taken for the log of the next life.
+    /// Discard it. It belonged to this partition until now, and would be mistaken for the next
+    /// incarnation's log.
     Discard,
-    /// It may be anybody's.
+    /// Keep it, because it may belong to another incarnation.
     Keep,
 }
 
-/// What startup found.
+/// The result of opening the catalog's partitions at startup.
 pub(crate) struct StartupResult {
     pub(crate) opened: Vec<PartitionOpenResult>,
-    /// Partitions that are opened later.
+    /// The number of partitions that will be opened later.
     pub(crate) deferred: usize,
-    /// Directories that the catalog does not list: they stay as they are, and their ids are reserved.
+    /// The directories that the catalog does not list. They are left unchanged, and their ids are
+    /// reserved.
     pub(crate) unlisted: Vec<PathBuf>,
 }
 
-/// Makes partitions follow the catalog.
+/// Opens, closes and deletes partitions to match the catalog.
 pub(crate) struct Reconciler {
     dir: DataDir,
     shards: Shards,
@@ -108,7 +110,8 @@ impl Reconciler {
         let (mut entries, mut discarded) = (Vec::new(), Vec::new());
         for step in startup_steps(&model) {
             match step {
-                // Already moved: what is in its place now was put there afterwards.
+                // The directory is already in the trash. Anything at its old path was created
+                // afterwards.
                 DirectoryStep::MoveToTrash(ended) if self.trash.path(ended).exists() => {
                     self.events.deletion_resumed(&self.trash.path(ended));
                     discarded.push(ended);
@@ -153,8 +156,8 @@ impl Reconciler {
         StartupResult { opened, deferred, unlisted: paths }
     }
 
-    /// Takes out of `entries` the partitions that are opened later, which is all of them if `is_lazy`.
-    /// Returns their number.
+    /// Removes from `entries` the partitions that will be opened later, and returns their number.
+    /// If `is_lazy`, all partitions are deferred.
     fn defer(
         &self,
         model: &CatalogModel,
@@ -195,7 +198,8 @@ impl Reconciler {
         self.deferred.start(jobs, move |writer| reconciler.run_deferred_work(writer, false))
     }
 
-    /// Opens the deferred partitions that are due. Returns when to call again, if nothing rings before.
+    /// Opens the deferred partitions that are due, and replaces the journals when possible. Returns
+    /// the delay until the next call, unless a wake-up comes first.
     pub(crate) fn run_deferred_work(
         &self,
         writer: &CatalogWriter,
@@ -207,7 +211,8 @@ impl Reconciler {
         let opened =
             self.opener.open_all(&model, &self.trash, entries, &ProgressTracker::default(), admit);
         drop(model);
-        // Without space or descriptors for its directory, the next request tries again.
+        // If a directory could not be created, as for lack of space or descriptors, defer the
+        // partition again so that the next request retries.
         let not_created: BTreeSet<_> =
             opened.iter().filter(|o| is_io_error(&o.1)).map(|o| o.0).collect();
         let again = due
@@ -226,7 +231,7 @@ impl Reconciler {
         [sweep, pause, record_after].into_iter().flatten().min()
     }
 
-    /// Ends that thread, after the catalog was closed.
+    /// Stops the background thread. Call it after the catalog has been closed.
     pub(crate) fn stop_background_work(&self) {
         self.deferred.stop();
     }
@@ -239,7 +244,8 @@ impl Reconciler {
         &self.journals
     }
 
-    /// Directories that hold data and have no row. One that cannot be read counts as damaged.
+    /// Returns the directories that hold data but are not in the catalog. An unreadable directory
+    /// counts as damaged.
     fn unlisted_directories(&self, model: &CatalogModel) -> Vec<(PartitionId, DirContents)> {
         let (found, errors) = self.dir.list_partitions();
         errors.iter().for_each(|error| self.events.directory_unreadable(error));
@@ -248,8 +254,8 @@ impl Reconciler {
         orphans.filter(|(id, contents)| model.holds_live_data(*id, *contents)).collect()
     }
 
-    /// Stores in the catalog what opening partitions has shown. A failure is logged by the catalog,
-    /// and the next startup finds the same again.
+    /// Records in the catalog the directories and groups that were found while opening partitions.
+    /// The catalog logs a failure, and the next startup finds them again.
     pub(crate) fn record_open_results(&self, writer: &CatalogWriter) {
         let (uncreated, groups) = self.opener.take_catalog_updates();
         let plan = writer
@@ -265,7 +271,7 @@ impl Reconciler {
         &self.dir
     }
 
-    /// The deletions that were completed since the last call.
+    /// Returns the deletions that were completed since the last call.
     pub(crate) fn take_completed_deletions(&self) -> Vec<EndedIncarnation> {
         self.trash.completed_deletions()
     }
@@ -338,7 +344,8 @@ impl Reconciler {
             entries,
             &ProgressTracker::default(),
             |(_, result)| {
-                // A failed partition is retried without end, which is no progress.
+                // A failed partition is retried indefinitely, so a failure does not count as
+                // progress.
                 if result.is_ok() {
                     self.count_progress();
                 }
@@ -346,18 +353,19 @@ impl Reconciler {
         )
     }
 
-    /// The error for an `unsynced` report. Without an error code, the cause is a full disk.
+    /// Returns the error for a partition whose report is `unsynced`. Without an error code, the
+    /// cause is a full disk.
     pub(crate) fn not_durable_error(&self, id: PartitionId, report: &OpenReport) -> ControlError {
         let source = std::io::Error::from_raw_os_error(report.replay_errno.unwrap_or(libc::ENOSPC));
         open_failure(id, IoError::new(IoOp::Write, self.dir.partition_dir(id), source))
     }
 
-    /// Ends the emptying of the trash.
+    /// Stops the thread that empties the trash.
     pub(crate) fn close(&self) {
         self.trash.close();
     }
 
-    /// Takes partitions out of service. How a closing went does not matter: their data goes.
+    /// Closes the partitions. Errors are ignored, because their data is about to be deleted.
     fn close_all(&self, ids: Vec<PartitionId>) {
         for run in ids.chunks(CLOSES_IN_FLIGHT_MAX) {
             let calls: Vec<_> = run.iter().map(|id| (*id, self.shards.close(*id))).collect();
@@ -384,14 +392,15 @@ impl Reconciler {
         }
     }
 
-    /// False if the directory is not that of `ended`, and stays.
+    /// Moves the directory of `ended` to the trash. Returns false, and keeps the directory, if it
+    /// does not belong to that incarnation.
     fn move_to_trash(
         &self,
         model: &CatalogModel,
         ended: EndedIncarnation,
         if_unidentified: IfUnidentified,
     ) -> Result<bool, IoError> {
-        // The id may have a younger life already, or files that somebody else put there.
+        // The path may already hold a newer incarnation, or files that were put there from outside.
         let should_discard = match self.dir.contents(ended.id) {
             Ok(DirContents::Incarnation(found)) => found == ended.incarnation,
             Err(error) if if_unidentified == IfUnidentified::Keep => return Err(error),
@@ -401,7 +410,7 @@ impl Reconciler {
     }
 }
 
-/// The directories that did not open because they belong to another incarnation.
+/// Returns the directories that did not open because they belong to another incarnation.
 fn other_incarnations(
     opened: &[PartitionOpenResult],
 ) -> impl Iterator<Item = (PartitionId, DirContents)> {

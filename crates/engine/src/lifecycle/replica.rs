@@ -21,9 +21,9 @@ use crate::observe::Events;
 /// It holds the directory's lock, and all methods block.
 pub struct OfflineReplica {
     dir: DataDir,
-    /// `None` if it is lost or damaged.
+    /// The catalog, or `None` if it is lost or damaged.
     catalog: Option<CatalogHandle>,
-    /// The partition directories that hold anything, sorted by id.
+    /// The partition directories that are not empty, sorted by id.
     directories: Vec<(PartitionId, DirContents)>,
     _lock: DirLock,
 }
@@ -32,7 +32,8 @@ impl OfflineReplica {
     /// Reads the catalog and the partitions' manifests.
     ///
     /// # Errors
-    /// The directory is locked or cannot be read, or its catalog is of another release.
+    /// The directory is locked or cannot be read, or its catalog was written by an incompatible
+    /// release.
     pub fn open(path: &Path) -> Result<OfflineReplica, OpenError> {
         let dir = DataDir::create(path).map_err(OpenError::Directory)?;
         let lock = DirLock::acquire(&dir)?;
@@ -59,11 +60,12 @@ impl OfflineReplica {
             .any(|it| matches!(it.1, DirContents::Incarnation(it) if model.was_issued_later(it)))
     }
 
-    /// Replaces the catalog atomically with an [export](crate::streams::Catalog::export) that has every change
-    /// this replica has ever applied. The previous file is kept as `catalog.redb.old-N`.
+    /// Replaces the catalog atomically with an [export](crate::streams::Catalog::export) that has
+    /// every change this replica has ever applied. The previous file is kept as
+    /// `catalog.redb.old-N`.
     ///
-    /// `history` holds earlier exports and planned rows. The next startup deletes the partitions that they
-    /// list and `export` does not; other unlisted directories stay.
+    /// `history` holds earlier exports and planned rows. The next startup deletes the partitions
+    /// that are in `history` but not in `export`. Other unlisted directories are kept.
     ///
     /// # Errors
     /// The rows are invalid, or the file cannot be written.
@@ -86,7 +88,8 @@ impl OfflineReplica {
         Ok(())
     }
 
-    /// The partitions whose files are gone or belong to an incarnation that has ended, with their incarnations.
+    /// Returns the id and incarnation of each partition whose files are missing or belong to an
+    /// ended incarnation.
     pub fn lost_partitions(&self) -> Vec<(PartitionId, u64)> {
         let Some(model) = self.catalog.as_ref().map(CatalogHandle::model) else {
             return Vec::new();

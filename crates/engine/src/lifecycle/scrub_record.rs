@@ -1,4 +1,4 @@
-//! What a scrubber has found, and the file from which it resumes after a restart.
+//! The scrubber's results, and the file from which it resumes after a restart.
 
 use std::fs;
 use std::io;
@@ -11,7 +11,7 @@ use crate::data_dir::{DataDir, read_small};
 const PROGRESS_FILE: &str = "scrub";
 const FORMAT_PREFIX: &str = "corelog-scrub 1 ";
 
-/// What a scrub has found.
+/// The counters of a scrub.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ScrubReport {
@@ -19,9 +19,9 @@ pub struct ScrubReport {
     pub bytes: u64,
     /// Damaged or missing files and objects. A loss that the operator has accepted does not count.
     pub damaged: u64,
-    /// Those of them that were repaired at the first attempt.
+    /// The damaged files and objects that were repaired at the first attempt.
     pub repaired: u64,
-    /// Partitions, files and objects that were unavailable.
+    /// Partitions, files and objects that could not be checked because they were unavailable.
     pub unchecked: u64,
 }
 
@@ -38,7 +38,7 @@ impl ScrubReport {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ScrubStatus {
-    /// A pass is in progress.
+    /// Whether a pass is in progress.
     pub is_running: bool,
     /// When the last pass ended, in microseconds since the Unix epoch; 0 if none has.
     pub completed_us: u64,
@@ -46,7 +46,7 @@ pub struct ScrubStatus {
     pub total: ScrubReport,
 }
 
-/// The stored progress.
+/// The scrubber's progress, as stored on disk.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct ScrubProgress {
     /// When the last pass began, or scrubbing was first enabled.
@@ -58,7 +58,8 @@ pub(crate) struct ScrubProgress {
 }
 
 impl ScrubProgress {
-    /// `None` without a file. A damaged one makes a pass due.
+    /// Loads the progress, or returns `None` if there is no file. A damaged file yields the
+    /// default, which makes a pass due.
     pub(crate) fn load(dir: &DataDir) -> Option<ScrubProgress> {
         let path = dir.root().join(PROGRESS_FILE);
         let bytes = read_small(&path, 4096).unwrap_or_default();
@@ -85,7 +86,7 @@ impl ScrubProgress {
         })
     }
 
-    /// Replaces the file without a sync: after its loss, work is only repeated.
+    /// Replaces the file without syncing it. If the file is lost, some work is merely repeated.
     pub(crate) fn store(&self, dir: &DataDir) -> io::Result<()> {
         let ScrubProgress { began_us, completed_us, resume_at, report } = self;
         let ScrubReport { bytes, damaged, repaired, unchecked } = report;

@@ -1,7 +1,7 @@
 //! Deletes the directories of deleted partitions. A directory is renamed into `trash/` and removed
-//! on a background thread, so that no catalog change waits for large files to be freed. Only what
-//! the catalog records as deleted is ever removed, and nothing that a link leads to outside the
-//! data directory.
+//! on a background thread, so that no catalog change waits for large files to be freed. Only
+//! directories that the catalog records as deleted are removed. Files that a symbolic link places
+//! outside the data directory are never removed.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -24,7 +24,7 @@ use crate::catalog::{CatalogJobQueue, CatalogModel, CatalogQueueError, EndedInca
 use crate::data_dir::{DataDir, DirContents, create_dirs, durable, list, sync_dir};
 use crate::observe::Events;
 
-/// What a partition's directory holds besides segments, gap records and the manifest.
+/// The entries of a partition's directory, other than segments, gap records and the manifest.
 const PARTITION_ENTRY_NAMES: [&str; 7] = [
     "consumer_offsets",
     "consumer_offsets.partial",
@@ -41,7 +41,7 @@ pub(crate) struct Trash {
     jobs: CatalogJobQueue,
     events: Events,
     stop: Arc<AtomicBool>,
-    /// Deletions that are complete and durable, which the catalog may forget.
+    /// The deletions that are complete and durable, whose tombstones the catalog may drop.
     completed_deletions: Arc<Mutex<Vec<EndedIncarnation>>>,
     remover: Mutex<Option<JoinHandle<()>>>,
 }
@@ -52,14 +52,14 @@ impl Trash {
         Trash { dir, jobs, events, stop, completed_deletions, remover }
     }
 
-    /// Where the directory of `ended` waits for its removal.
+    /// Returns the path in the trash for the directory of `ended`.
     pub(crate) fn path(&self, ended: EndedIncarnation) -> PathBuf {
         let EndedIncarnation { id: PartitionId { stream, topic, partition }, incarnation } = ended;
         self.dir.trash_dir().join(format!("{stream}-{topic}-{partition}-{incarnation}"))
     }
 
-    /// Clears the place of a deleted partition, durably. A directory that cannot be moved (a link, a
-    /// mount point, another file system, a full disk) is emptied where it is.
+    /// Durably moves a deleted partition's directory to the trash. A directory that cannot be moved
+    /// (a link, a mount point, another file system, a full disk) is emptied in place.
     pub(crate) fn discard(
         &self,
         model: &CatalogModel,
@@ -89,14 +89,15 @@ impl Trash {
         Ok(())
     }
 
-    /// The real path of `dir`, if a link takes it out of the data directory.
+    /// Returns the real path of `dir` if a symbolic link places it outside the data directory.
     fn external_path(&self, dir: &Path) -> Option<PathBuf> {
         let root = self.dir.root().canonicalize().ok()?;
         dir.canonicalize().ok().filter(|real| !real.starts_with(root))
     }
 
-    /// Clears the place of a partition whose files are at `real`, outside the data directory, and
-    /// returns where they are now. They are kept because a copy of the data directory may share them.
+    /// Unlinks or renames a partition directory whose files are at `real`, outside the data
+    /// directory, and returns their path. The files are kept, because a copy of the data directory
+    /// may share them.
     fn detach_external(
         &self,
         model: &CatalogModel,
@@ -105,14 +106,16 @@ impl Trash {
     ) -> Result<PathBuf, IoError> {
         let EndedIncarnation { id, incarnation } = ended;
         let from = self.dir.partition_dir(id);
-        // The partition, `partitions` and the topic, then `topics` and the stream.
+        // The number of path levels that are no longer needed: the partition (1), also `partitions`
+        // and the topic (3), or also `topics` and the stream (5).
         let unused = match model.options(id.stream, id.topic) {
             Some(_) => 1,
             None if model.has_stream(id.stream) => 3,
             None => 5,
         };
         let levels: Vec<_> = from.ancestors().take(unused).collect();
-        // The highest link that serves nothing else, unless it lies in shared space itself.
+        // Remove the highest symbolic link among those levels, unless the link itself is outside
+        // the data directory.
         let link = levels.into_iter().rfind(|level| level.is_symlink());
         let link = link.and_then(|link| Some((link, link.parent()?)));
         if let Some((link, parent)) =
@@ -131,7 +134,8 @@ impl Trash {
         Ok(to.canonicalize().unwrap_or(to))
     }
 
-    /// Removes the link of a deleted partition, so that it does not pass to the next owner of the id.
+    /// Removes the symbolic link of a deleted partition, so that the next partition with this id
+    /// does not inherit it.
     pub(crate) fn unlink_emptied(&self, id: PartitionId) {
         let link = self.dir.partition_dir(id);
         if link.is_symlink() && matches!(self.dir.contents(id), Ok(DirContents::Empty)) {
@@ -139,8 +143,8 @@ impl Trash {
         }
     }
 
-    /// Moves a directory that the catalog does not record as deleted to a name that is never
-    /// removed, and returns that path.
+    /// Renames a directory that the catalog does not record as deleted, and returns its new path.
+    /// The engine never removes it from there.
     pub(crate) fn set_aside(&self, found: EndedIncarnation) -> Result<PathBuf, IoError> {
         let mut names =
             (1_u64..).map(|copy| self.path(found).with_extension(format!("kept-{copy}")));
@@ -171,7 +175,8 @@ impl Trash {
         let _ = fs::File::open(self.dir.root()).map(rustix::fs::syncfs);
     }
 
-    /// Starts to remove `discarded` from the trash. The next startup retries what fails.
+    /// Starts removing `discarded` from the trash in the background. The next startup retries any
+    /// failed removal.
     pub(crate) fn remove(&self, discarded: Vec<EndedIncarnation>) {
         let mut remover = self.remover.lock().unwrap_or_else(PoisonError::into_inner);
         if discarded.is_empty() || self.stop.load(Ordering::Relaxed) {
@@ -188,8 +193,8 @@ impl Trash {
             if let Some(before) = before {
                 let _ = before.join();
             }
-            // An earlier run may have died before its rename was durable. A power cut must not return
-            // the directory without the manifest that identifies it.
+            // Sync first: an earlier run may have died before its rename was durable. Otherwise a
+            // power cut could bring the directory back without the manifest that identifies it.
             let renamed = sources.iter().chain([&trash]);
             if renamed
                 .map(|dir| sync_dir(dir))
@@ -207,12 +212,12 @@ impl Trash {
         *remover = spawned.ok();
     }
 
-    /// The deletions that were completed since the last call.
+    /// Returns the deletions that were completed since the last call.
     pub(crate) fn completed_deletions(&self) -> Vec<EndedIncarnation> {
         take_all(&self.completed_deletions)
     }
 
-    /// Stops the removal between two files.
+    /// Stops the background removal after the current file, and waits for its thread.
     pub(crate) fn close(&self) {
         self.stop.store(true, Ordering::Relaxed);
         let remover = self.remover.lock().unwrap_or_else(PoisonError::into_inner).take();
@@ -228,7 +233,7 @@ impl Drop for Trash {
     }
 }
 
-/// Has the catalog drop the tombstones of `removed` without waiting for its next change.
+/// Makes the catalog drop the tombstones of `removed` now, instead of at its next change.
 fn drop_tombstones(
     jobs: &CatalogJobQueue,
     removed: &Arc<Mutex<Vec<EndedIncarnation>>>,
@@ -249,14 +254,15 @@ fn take_all(removed: &Mutex<Vec<EndedIncarnation>>) -> Vec<EndedIncarnation> {
     std::mem::take(&mut removed.lock().unwrap_or_else(PoisonError::into_inner))
 }
 
-/// Fails if another engine writes to `dir`, as after a copy that kept the links.
+/// Fails if another engine is writing to `dir`, which can happen if the data directory was copied
+/// with its symbolic links.
 fn check_unshared(dir: &Path) -> Result<(), IoError> {
     let paths = list(dir)?.into_iter().map(|entry| entry.path());
     let logs = paths.filter(|path| path.extension() == Some("log".as_ref()) && path.is_file());
     let Some(active) = logs.max().and_then(|path| fs::File::open(path).ok()) else {
         return Ok(());
     };
-    // A read of our own may hold the lock for a moment after the close.
+    // One of this engine's reads may still hold the lock briefly after the partition was closed.
     for _ in 0..100 {
         if flock(&active, FlockOperation::NonBlockingLockShared) != Err(Errno::WOULDBLOCK) {
             return Ok(());
@@ -266,8 +272,8 @@ fn check_unshared(dir: &Path) -> Result<(), IoError> {
     Err(IoError::new(IoOp::Remove, dir, io::Error::other("another engine is writing to it")))
 }
 
-/// Links a purged partition to a new directory beside `old`, so that it keeps its device. If that
-/// is not possible, the partition continues in the data directory.
+/// Links a purged partition to a new directory next to `old`, so that it stays on the same device.
+/// If that is not possible, the partition continues in the data directory.
 fn relink(link: &Path, old: &Path, incarnation: u64) {
     let new = unused_sibling(old, "after", incarnation);
     let device = |path: &Path| fs::metadata(path).map(|found| found.dev()).ok();
@@ -276,19 +282,21 @@ fn relink(link: &Path, old: &Path, incarnation: u64) {
     }
 }
 
-/// Renames a partition's directory to `ID.kept-N`, which stays on its volume, and returns that path.
+/// Renames a partition's directory to `ID.kept-N` in the same parent directory, and returns the new
+/// path.
 pub(super) fn set_aside_as_sibling(dir: &Path) -> Result<PathBuf, IoError> {
     let to = unused_sibling(dir, "kept", 1);
     durable::rename(dir, &to).map(|()| to)
 }
 
-/// `path` with the extension `{label}-{number}`, or a higher number if that exists.
+/// Returns `path` with the extension `{label}-{number}`, using a higher number if that path exists.
 fn unused_sibling(path: &Path, label: &str, number: u64) -> PathBuf {
     let mut names = (number..).map(|number| path.with_extension(format!("{label}-{number}")));
     names.find(|name| name.symlink_metadata().is_err()).expect("there are unused names")
 }
 
-/// Removes `dir` file by file, so that a close need not wait for all of it. True if it is gone.
+/// Removes `dir` file by file, so that shutdown can interrupt it. Returns whether the directory is
+/// gone.
 fn remove_tree(dir: &Path, stop: &AtomicBool) -> bool {
     let files = if dir.is_symlink() { Vec::new() } else { list(dir).unwrap_or_default() };
     for file in files {
@@ -301,7 +309,8 @@ fn remove_tree(dir: &Path, stop: &AtomicBool) -> bool {
     removed.err().is_none_or(|error| error.kind() == io::ErrorKind::NotFound)
 }
 
-/// Removes a partition's own files. The manifest goes last: after a crash it identifies the rest.
+/// Removes a partition's own files from `dir`. The manifest is removed last, because it identifies
+/// the other files after a crash.
 fn empty_in_place(dir: &Path) -> Result<(), IoError> {
     let is_own = |name: &str| {
         parse_file_name(name).is_some()

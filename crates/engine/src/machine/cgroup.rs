@@ -1,21 +1,22 @@
-//! The limits of the control groups this process is in, of both versions.
+//! Reads the limits of this process's control groups, for cgroup v1 and v2.
 //!
-//! A limit holds for everything below its group, so the strictest one on the way up counts. Where a
-//! container shows its own group as the root, the limits beyond are not visible: unknown, not none.
+//! A limit applies to all descendants of its group, so the strictest limit among the ancestors
+//! counts. If a container shows its own group as the root, the limits above it are not visible.
+//! They are then unknown, which is different from unlimited.
 
 use std::path::{Path, PathBuf};
 
 /// A limit that may be absent.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Quota<T> {
-    /// At most this.
+    /// The limit has this value.
     At(T),
     /// No limit.
     Max,
 }
 
 impl<T: Copy + PartialOrd> Quota<T> {
-    /// The stricter of the two.
+    /// Returns the stricter of the two limits.
     #[must_use]
     pub fn min(self, other: Quota<T>) -> Quota<T> {
         match (self, other) {
@@ -44,7 +45,7 @@ pub struct Cgroup {
     pub version: Option<&'static str>,
     /// The hard limit on memory.
     pub memory_bytes: Option<Quota<u64>>,
-    /// Memory above which the group is slowed down; version 2 only.
+    /// The memory use above which the group is throttled; cgroup v2 only.
     pub memory_high_bytes: Option<Quota<u64>>,
     /// The CPU quota, in CPUs.
     pub cpus: Option<Quota<f64>>,
@@ -54,7 +55,8 @@ pub struct Cgroup {
     pub io: Option<Vec<String>>,
 }
 
-/// Where version 1 writes "no limit" for memory: the largest multiple of a page.
+/// The value from which cgroup v1 means "no memory limit": `i64::MAX` rounded down to a page of up
+/// to 64 KiB.
 const V1_MEMORY_MAX: u64 = i64::MAX as u64 - 65_535;
 
 impl Cgroup {
@@ -70,7 +72,7 @@ impl Cgroup {
         let lines: Vec<(&str, &str)> = own
             .lines()
             .filter_map(|line| {
-                // hierarchy:controllers:path
+                // Each line has the form `hierarchy:controllers:path`.
                 let (_, rest) = line.split_once(':')?;
                 rest.split_once(':')
             })
@@ -102,15 +104,16 @@ fn strictest<T: Copy + PartialOrd>(a: Option<Quota<T>>, b: Option<Quota<T>>) -> 
     }
 }
 
-/// A group's directory and those above it, up to the root of its file system.
+/// Returns a group's directory and its ancestors, up to the mount point.
 fn group_and_ancestors(mount: &Path, group: &str) -> Vec<PathBuf> {
     let own = mount.join(group.trim_start_matches('/'));
-    // A path from outside of a container does not exist inside: its root stands for it then.
+    // Inside a container the host's path does not exist, and the mount point is the process's own
+    // group.
     let own = if own.is_dir() { own } else { mount.to_owned() };
     own.ancestors().take_while(|dir| dir.starts_with(mount)).map(Path::to_owned).collect()
 }
 
-/// The strictest of what `parse` makes of a file in these directories.
+/// Applies `parse` to each directory, and returns the strictest limit.
 fn strictest_in_dirs<T: Copy + PartialOrd>(
     dirs: &[PathBuf],
     parse: impl Fn(&Path) -> Option<Quota<T>>,
@@ -118,7 +121,8 @@ fn strictest_in_dirs<T: Copy + PartialOrd>(
     dirs.iter().filter_map(|dir| parse(dir)).reduce(Quota::min)
 }
 
-/// Lines of I/O limits in these directories; None where no directory has the file.
+/// Returns the lines of the I/O limit files in these directories, or `None` if no directory has
+/// such a file.
 fn io_limit_lines(dirs: &[PathBuf], names: &[&str]) -> Option<Vec<String>> {
     let files = dirs.iter().flat_map(|dir| names.iter().map(move |name| (dir.join(name), *name)));
     let found: Vec<_> = files.filter(|(path, _)| path.exists()).collect();
@@ -132,7 +136,7 @@ fn io_limit_lines(dirs: &[PathBuf], names: &[&str]) -> Option<Vec<String>> {
     })
 }
 
-/// One tree for all controllers.
+/// The cgroup v2 hierarchy: one tree for all controllers.
 struct V2Hierarchy {
     dirs: Vec<PathBuf>,
 }
@@ -158,7 +162,7 @@ impl V2Hierarchy {
         })
     }
 
-    /// `cpu.max`: quota and period in microseconds.
+    /// Parses `cpu.max`, which holds the quota and the period in microseconds.
     fn cpus(&self) -> Option<Quota<f64>> {
         strictest_in_dirs(&self.dirs, |dir| {
             let text = read(dir.join("cpu.max"))?;
@@ -178,7 +182,7 @@ impl V2Hierarchy {
     }
 }
 
-/// One tree for each controller, or for several together.
+/// The cgroup v1 hierarchies: one tree per controller or set of controllers.
 struct V1Hierarchies<'a> {
     root: &'a Path,
     lines: &'a [(&'a str, &'a str)],
@@ -339,7 +343,7 @@ mod tests {
         let root = temp_dir.path().join("cgroup");
         assert_eq!(Cgroup::read(&root, "0::/a\n"), Cgroup::default());
         assert_eq!(Cgroup::read(&root, ""), Cgroup::default());
-        // A container's view: the path from outside is not there, its root is.
+        // Inside a container the host's path does not exist, so the limit is read from the root.
         let temp_dir =
             create_cgroup_tree("cgroup-container", &[("memory/memory.limit_in_bytes", "4096\n")]);
         let cgroup = Cgroup::read(&temp_dir.path().join("cgroup"), "3:memory:/docker/0123\n");

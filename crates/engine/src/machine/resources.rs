@@ -6,22 +6,25 @@ use super::{Cgroup, Quota};
 use crate::limits::{Limits, largest_read_bytes};
 
 const MIB: usize = 1 << 20;
-/// Memory per shard with which the default buffers are used; they take about half of it.
+/// The memory per shard at or above which the default buffer sizes are not scaled down. The buffers
+/// take about half of it.
 const UNSCALED_SHARD_MEMORY: usize = 256 * MIB;
 /// The default shard count leaves each shard at least this much memory.
 const SHARD_MEMORY_MIN: usize = 128 * MIB;
-/// A grown buffer pool is at most this large per shard.
+/// The maximum size per shard to which the buffer pool is grown.
 const GROWN_POOL_MAX: usize = 128 * MIB;
-/// Descriptors per shard with which the default file limits are used.
+/// The number of descriptors per shard at or above which the default file limits are not scaled
+/// down.
 const UNSCALED_SHARD_FILES: usize = 2048;
 /// The default shard count leaves each shard at least this many descriptors.
 const SHARD_FILES_MIN: usize = 64;
-/// Descriptors of a shard's rings and timers.
+/// The descriptors reserved for a shard's rings and timers.
 const RUNTIME_FILES: usize = 16;
-/// Descriptors of the catalog, the locks and the host program.
+/// The descriptors reserved for the catalog, the locks and the host program.
 const OTHER_FILES: usize = 32;
 
-/// What an engine may use of the machine. Its default shard count and limits are scaled to fit.
+/// The machine resources that an engine may use. Its default shard count and limits are scaled to
+/// fit them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Resources {
@@ -31,7 +34,7 @@ pub struct Resources {
     pub memory_bytes: usize,
     /// The soft limit on open files.
     pub open_files: usize,
-    /// The quota is not a whole number.
+    /// Whether the CPU quota was fractional, so that `cpus` is rounded up.
     is_cpu_quota_fractional: bool,
     /// Which of [`Resources::SCALED`] were chosen explicitly.
     explicit_limits: [bool; Resources::SCALED.len()],
@@ -101,19 +104,21 @@ impl Resources {
         cpus.min(self.cpus).min(by_memory).min(self.open_files / SHARD_FILES_MIN).max(1)
     }
 
-    /// Whether `shards` shards on `cpus` usable CPUs may poll. Each needs a CPU, and the kernel a second one
-    /// to complete I/O on. A caller may poll beside each shard, and exceeding the quota would suspend them all.
+    /// Whether `shards` shards on `cpus` usable CPUs may busy-poll. Each shard needs a CPU, and the
+    /// kernel needs a second CPU to complete I/O. A caller may also busy-poll next to each shard,
+    /// and exceeding the CPU quota would suspend all threads.
     pub(crate) fn allows_polling(&self, shards: usize, cpus: usize) -> bool {
         shards.max(2) <= cpus
             && cpus.min(2 * shards) <= self.cpus.saturating_sub(self.is_cpu_quota_fractional.into())
     }
 
-    /// `limits` for `shards` shards, with the values that are at their defaults scaled down to fit.
+    /// Returns `limits` for `shards` shards, with the values that are at their defaults scaled down
+    /// to fit.
     pub fn fit(&self, mut limits: Limits, shards: usize) -> Limits {
         let (default, shards) = (Limits::default(), shards.max(1));
         let memory = (self.memory_bytes / shards).max(1);
-        // Opening a partition reads its last batch. If the shards cannot all fill their `read_bytes` with
-        // long ones, each opens one partition at a time.
+        // Opening a partition reads its last batch. If memory is too small for every shard to hold
+        // a batch of the maximum size, each shard opens one partition at a time.
         let is_crowded = shards > 1 && memory < largest_read_bytes();
         if is_crowded && limits.openings == default.openings && !self.is_explicit("openings") {
             limits.openings = 1;
@@ -150,7 +155,8 @@ impl Resources {
         }
         if divisor > 1 && limits.read_bytes == default.read_bytes && !self.is_explicit("read_bytes")
         {
-            // The part for the largest batch cannot shrink. The rest is too small for another long one.
+            // The part reserved for the largest batch cannot shrink. The scaled remainder is too
+            // small for a second such batch.
             let rest =
                 2 * default.lease_bytes + default.cache_bytes + default.shared_limits().held_bytes;
             let scaled = largest_read_bytes() + rest / divisor;
@@ -159,8 +165,9 @@ impl Resources {
         limits
     }
 
-    /// `limits` with a larger cache, if the buffer limits are at their defaults and a sixteenth of the
-    /// memory has room for it. The pool grows with it: buffers outside the pool cost page faults.
+    /// Returns `limits` with a larger cache, if the buffer limits are at their defaults and a
+    /// sixteenth of the memory is enough for it. The pool grows by the same amount, because buffers
+    /// outside the pool cost page faults.
     pub(crate) fn grow_cache(&self, limits: Limits, shards: usize) -> Limits {
         let buffers =
             |of: &Limits| (of.cache_bytes, of.write_bytes, of.read_bytes, of.registered_bytes);
@@ -184,7 +191,7 @@ impl Resources {
 }
 
 /// Raises the soft limits on open files and locked memory to the hard limits, and describes each
-/// change. For a program's `main`: the engine itself never changes the limits of its host.
+/// change. For a program's `main`: the engine itself never changes the host process's limits.
 pub fn raise_soft_limits() -> Vec<String> {
     let raise = |(resource, name): (Resource, &str)| {
         let Rlimit { current, maximum } = getrlimit(resource);

@@ -53,7 +53,7 @@ pub struct Publisher {
     partitions: HashMap<PartitionId, Vec<u64>>,
 }
 
-/// What was given of one shard.
+/// The values that were last published for one shard.
 #[derive(Debug, Default)]
 struct PublishedShard {
     counts: Vec<u64>,
@@ -116,7 +116,7 @@ impl Publisher {
                     let labels = with_labels(&labels, [("class", class.name().to_owned())]);
                     publish_metrics(recorder, IO_QUEUE, queue, &labels, published);
                 }
-                // Once published, the gauge must follow the count back to 0.
+                // Once the gauge has been published, keep updating it so that it returns to 0.
                 if shard.journal.is_some() || shard.deferred > 0 || !published.deferred.is_empty() {
                     publish_metrics(recorder, DEFERRED, shard, &labels, &mut published.deferred);
                 }
@@ -171,7 +171,8 @@ fn with_labels<const N: usize>(labels: &[Label], more: [(&'static str, String); 
     labels.iter().cloned().chain(more).collect()
 }
 
-/// Gives all of `metrics`. What was `given` of each counter is remembered there, by place.
+/// Publishes all of `metrics`. `published` holds each counter's previous value, in the same order,
+/// so that only the increase is added.
 fn publish_metrics<S>(
     recorder: &dyn Recorder,
     metrics: &[Metric<S>],
@@ -184,7 +185,7 @@ fn publish_metrics<S>(
         let (key, value) = (Key::from_parts(metric.name, labels.to_vec()), (metric.value)(source));
         match metric.kind {
             MetricKind::Counter => {
-                // A partition that was opened again counts from 0.
+                // A reopened partition restarts its counters from 0.
                 let new = value.checked_sub(*published).unwrap_or(value);
                 recorder.register_counter(&key, &METADATA).increment(new);
                 *published = value;
@@ -197,7 +198,7 @@ fn publish_metrics<S>(
     }
 }
 
-/// Gives the times that are new since `given`.
+/// Publishes the latency samples that are not in `published`, and then updates `published`.
 fn publish_latencies(
     recorder: &dyn Recorder,
     latencies: &Latencies,

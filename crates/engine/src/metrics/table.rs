@@ -1,4 +1,4 @@
-//! Every metric: its name, kind, unit and text, and where its value comes from.
+//! The definition of every metric: its name, kind, unit, description and source.
 
 use ::metrics::{KeyName, Recorder, Unit};
 use corelog_runtime::MemoryUse;
@@ -10,26 +10,26 @@ use crate::lifecycle::scrub_record::ScrubStatus;
 use crate::lifecycle::tier::worker::TierStatus;
 use crate::observe::{IoStats, Timed};
 
-/// What a value does over time.
+/// The type of a metric.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum MetricKind {
-    /// It only grows.
+    /// A value that only increases.
     Counter,
-    /// It is what it is now.
+    /// A current value that can increase or decrease.
     Gauge,
 }
 
-/// A metric of each `S`.
+/// A metric whose value is read from statistics of type `S`.
 pub(super) struct Metric<S> {
     pub(super) name: &'static str,
     pub(super) kind: MetricKind,
     pub(super) unit: Unit,
     pub(super) description: &'static str,
-    /// In `unit`, except that a gauge of seconds returns microseconds.
+    /// Reads the value in `unit`, except that a gauge of seconds is read in microseconds.
     pub(super) value: fn(&S) -> u64,
 }
 
-/// A histogram of seconds.
+/// A latency histogram, in seconds.
 pub(super) struct LatencyMetric {
     pub(super) name: &'static str,
     pub(super) label: Option<(&'static str, &'static str)>,
@@ -388,7 +388,7 @@ pub(super) const LATENCIES: &[LatencyMetric] = &[
     latency_metric(IO_LATENCY.0, Some(("op", "other")), Timed::FileOperation),
 ];
 
-/// Tells `recorder` the unit and the text of each.
+/// Registers the unit and the description of every metric with `recorder`.
 pub(super) fn describe(recorder: &dyn Recorder) {
     describe_all(recorder, ENGINE);
     describe_all(recorder, COUNTS);

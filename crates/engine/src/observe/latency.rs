@@ -1,5 +1,5 @@
-//! Durations in histograms: two significant digits, from 64 ns to a minute, in 24 KiB each that are
-//! allocated when the shard starts and never grow.
+//! Latency histograms with two significant digits, from 64 ns to one minute. Each takes 24 KiB, is
+//! allocated when the shard starts, and never grows.
 
 use std::fmt;
 use std::ops::Index;
@@ -8,10 +8,10 @@ use std::time::Duration;
 use corelog_io::IoOp;
 use hdrhistogram::Histogram;
 
-/// Shorter ones count as this long, longer ones as the other.
+/// The bounds of a histogram. Durations outside them are clamped.
 const SHORTEST_NS: u64 = 64;
 const LONGEST_NS: u64 = 60_000_000_000;
-/// A figure is at most 1 % beside the truth.
+/// With two digits, a reported value is within 1 % of the true value.
 const SIGNIFICANT_DIGITS: u8 = 2;
 
 /// An operation whose latency is measured.
@@ -29,7 +29,8 @@ pub enum Timed {
     PollMemory,
     /// A poll served from files or read-ahead buffers. Polls that waited for messages are not measured.
     PollFiles,
-    /// The time that an append or poll spends in the shard's mailbox.
+    /// The time that an append or poll spends in the shard's mailbox, on its way from the caller's
+    /// thread.
     Crossing,
     /// A read of a file.
     DeviceRead,
@@ -117,7 +118,7 @@ impl Latency {
 
 #[cfg(feature = "metrics")]
 impl Latency {
-    /// As [`Latency::each`], but what `before` has already is not in it.
+    /// As [`Latency::each`], but without the samples that `before` already contains.
     pub(crate) fn since<'a>(
         &'a self,
         before: Option<&'a Latency>,
@@ -145,7 +146,7 @@ impl fmt::Debug for Latency {
 /// The latency histograms of one shard, or of several merged.
 #[derive(Clone, PartialEq)]
 pub struct Latencies {
-    /// In the order of [`Timed::ALL`].
+    /// The histograms, in the order of [`Timed::ALL`].
     histograms: Vec<Latency>,
 }
 

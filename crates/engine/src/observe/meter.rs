@@ -1,5 +1,5 @@
-//! One shard's times, and its file operations that are under way: those that take long are told, and
-//! those that never end, too.
+//! Measures one shard's latencies and tracks its file operations in flight. Slow and hanging
+//! operations are logged.
 
 use std::any::Any;
 use std::cell::{Cell, RefCell};
@@ -12,16 +12,17 @@ use corelog_runtime::{IoObserver, RealDisk};
 
 use super::{Events, Latencies, Timed, ticks};
 
-/// An operation hangs when it takes so many times what is slow.
+/// An operation counts as hanging after this multiple of the `slow_io` threshold.
 const HANG_THRESHOLD_FACTOR: u32 = 10;
 
-/// File operations of one shard.
+/// Statistics of one shard's file operations.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct IoStats {
-    /// File and directory operations in flight.
+    /// The number of file and directory operations in flight.
     pub under_way: usize,
-    /// Those that have been running for ten times the `slow_io` threshold.
+    /// The number of operations in flight that have been running for ten times the `slow_io`
+    /// threshold.
     pub hanging: usize,
     /// Completed operations that were slow, since the shard started.
     pub slow: u64,
@@ -29,7 +30,7 @@ pub struct IoStats {
     pub errors: u64,
 }
 
-/// Local to its shard's thread.
+/// One shard's latency histograms and file operation counters. Local to the shard's thread.
 pub(crate) struct Meter {
     shard: usize,
     events: Events,
@@ -39,7 +40,7 @@ pub(crate) struct Meter {
     errors: Cell<u64>,
 }
 
-/// Operations by number; numbers are given again.
+/// A slab of the operations in flight. Free indexes are reused.
 #[derive(Default)]
 struct InFlightOperations {
     slots: Vec<Option<StartedOperation>>,
@@ -51,7 +52,7 @@ struct StartedOperation {
     op: IoOp,
     path: Rc<Path>,
     position: Option<u64>,
-    /// That it hangs was told.
+    /// Whether the operation has been reported as hanging.
     is_hanging: bool,
 }
 
@@ -85,7 +86,8 @@ impl Meter {
         self.latencies.borrow_mut().record(what, ns);
     }
 
-    /// The next one from `place` on that hangs, and for how long it does.
+    /// Returns the next unreported hanging operation from the given index on, with its duration so
+    /// far, and marks it as reported.
     fn next_hanging(
         &self,
         place: &mut usize,
@@ -105,7 +107,7 @@ impl Meter {
         None
     }
 
-    /// What there is to say now.
+    /// Returns a snapshot of the latencies and the file operation statistics.
     pub(crate) fn report(&self) -> (Latencies, IoStats) {
         let under_way = self.in_flight.borrow();
         let stats = IoStats {
@@ -164,7 +166,8 @@ impl IoObserver for Meter {
     fn report_hangs(&self) -> bool {
         let (now, limit) = (ticks(), self.events.slow_io() * HANG_THRESHOLD_FACTOR);
         let mut place = 0;
-        // Nothing is held while an event is told.
+        // No borrow is held while an event is logged, because the subscriber can run arbitrary
+        // code.
         while let Some(begun) = self.next_hanging(&mut place, now, limit) {
             let (op, path, position, since) = begun;
             self.events.io_hangs(self.shard, op, &path, position, since);

@@ -1,14 +1,15 @@
-//! What operators see: how long things take, and what happens that they have to know.
+//! Observability for operators: latency measurements and log events.
 //!
-//! | file | holds |
+//! | file | contents |
 //! | --- | --- |
-//! | `latency` | durations in histograms of fixed size, by what took them |
-//! | `meter` | one shard's: its histograms, the file operations that are under way |
-//! | `watcher` | what a shard and its partitions tell, given to the meter and to the events |
+//! | `latency` | fixed-size latency histograms, one per operation |
+//! | `meter` | one shard's histograms and its file operations in flight |
+//! | `shard_observer` | forwards a shard's timings to the meter and its notices to the events |
 //! | `panics` | counts the panics of tasks |
-//! | `events` | every event that goes to `tracing`, and how many of them |
+//! | `events` | every event that is sent to `tracing`, and their rate limit |
 //!
-//! The tables of all of it stand in `docs/operations.md`; tests hold them against this folder.
+//! `docs/operations.md` lists the events and metrics, and tests check those tables against the
+//! code.
 
 mod events;
 mod latency;
@@ -26,8 +27,8 @@ pub(crate) use meter::Meter;
 pub(crate) use panics::PanicStats;
 pub(crate) use shard_observer::ShardObserver;
 
-/// As a clean close leaves it. One that had to be created was lost: partitions are created when their
-/// topic is.
+/// Whether the partition was found as a clean shutdown leaves it. A partition that had to be
+/// created counts as lost, because partitions are created with their topic.
 pub(crate) fn is_clean(report: &OpenReport) -> bool {
     !report.adopted
         && !report.created

@@ -17,7 +17,7 @@ impl PanicStats {
         *last = Some(format!("shard {shard}: {message}"));
     }
 
-    /// How many there were, and the message of the last one.
+    /// Returns the number of panics, and the message of the last one.
     pub(crate) fn count_and_last_message(&self) -> (u64, Option<String>) {
         let last = self.last_message.lock().unwrap_or_else(PoisonError::into_inner).clone();
         (self.count.load(Ordering::Relaxed), last)

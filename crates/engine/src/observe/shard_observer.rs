@@ -1,4 +1,4 @@
-//! What a shard tells: times go to its meter, news to the events.
+//! Forwards a shard's timings to its meter, and logs its notices as events.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use corelog_storage::{Ack, JournalNotice, Notice, OpenError};
 use super::panics::PanicStats;
 use super::{Meter, Timed};
 
-/// Of one shard, on its thread.
+/// The observer of one shard. Local to the shard's thread.
 pub(crate) struct ShardObserver {
     meter: Rc<Meter>,
     panics: Arc<PanicStats>,
@@ -120,12 +120,12 @@ mod tests {
     use super::super::Events;
     use super::*;
 
-    /// Remembers the names of events with target and level, and what they say; panics at those that
-    /// it does not like.
+    /// A subscriber that records the name, target, level and fields of each event. It panics on the
+    /// event `storage_back`.
     #[derive(Clone, Default)]
     struct RecordingSubscriber(Arc<Mutex<Vec<String>>>, Arc<Mutex<RecordedFields>>);
 
-    /// Fields and their values.
+    /// The recorded field names and values.
     #[derive(Debug, Default)]
     struct RecordedFields(Vec<(&'static str, String)>);
 
@@ -158,8 +158,8 @@ mod tests {
         }
     }
 
-    /// No input makes a partition's code panic; if one ever does, it is told and counted. And an
-    /// embedder's subscriber that panics takes nothing with it.
+    /// No input is known to make a partition panic, but such a panic must be logged and counted. A
+    /// panic in the embedder's subscriber must have no other effect.
     #[test]
     fn a_partition_panic_is_logged_and_a_subscriber_panic_is_caught() {
         let (subscriber, panics) =

@@ -1,4 +1,4 @@
-//! Why options are refused. Nothing was created or changed.
+//! The errors for invalid topic options. After such an error, nothing was created or changed.
 
 use super::PREALLOCATED_BYTES_MAX;
 
@@ -21,7 +21,7 @@ pub enum OptionError {
     /// The value has the wrong type, cannot be parsed or is out of range.
     #[error("{key} = {found} is not allowed: choose {allowed}")]
     Value {
-        /// Its key.
+        /// The option's key.
         key: &'static str,
         /// The rejected value.
         found: String,

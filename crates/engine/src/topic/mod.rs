@@ -1,4 +1,4 @@
-//! What a topic is created with: its options by name, by value, and together.
+//! The configuration of topics: option keys, their values, and their validation.
 
 mod error;
 mod option;
@@ -19,15 +19,15 @@ pub(crate) use options::LegacyRetention;
 pub use options::TopicOptions;
 pub use update::TopicUpdate;
 
-/// Stream ids are below this.
+/// The exclusive upper bound of stream ids.
 pub(crate) const STREAMS_MAX: u32 = 1 << 20;
-/// Topic ids are below this, in each stream.
+/// The exclusive upper bound of topic ids within a stream.
 pub(crate) const TOPICS_MAX: u32 = 1 << 12;
-/// Partitions of one topic.
+/// The maximum number of partitions in one topic.
 pub(crate) const PARTITIONS_MAX: u32 = 1_000_000;
-/// What all partitions of a topic may allocate ahead together, bytes.
+/// The maximum number of bytes that all partitions of a topic may preallocate together.
 pub(crate) const PREALLOCATED_BYTES_MAX: u64 = 64 << 30;
-/// Partitions created by one request.
+/// The maximum number of partitions that one request may create.
 pub(crate) const PARTITIONS_PER_REQUEST_MAX: u32 = 1_000;
 
 /// The settings of a new topic. Every value is stored in the catalog, so new defaults in a later
@@ -37,7 +37,7 @@ pub(crate) const PARTITIONS_PER_REQUEST_MAX: u32 = 1_000;
 /// range with `PartitionsPerRequest`, `Option` or `Config`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TopicConfig {
-    /// Partitions when the topic is created, 0..=1,000; more can be added. Default 1.
+    /// The initial number of partitions, 0..=1,000. More can be added later. Default 1.
     pub partitions: u32,
     /// The compression that producers declare. It is stored and reported; the engine compresses
     /// nothing. Default none.
@@ -99,8 +99,8 @@ impl TopicConfig {
         }
     }
 
-    /// Until when each partition keeps its messages: its part of the topic's size, but never less
-    /// than a segment and the longest batch that may come behind it.
+    /// Returns each partition's retention limits. The size limit is the partition's share of the
+    /// topic's size, but at least one segment plus the largest possible batch.
     pub(crate) fn retention(&self) -> Retention {
         let least = self.segment_bytes + BATCH_BYTES_MAX;
         let part = |bytes: u64| (bytes / u64::from(self.partitions.max(1))).max(least);
@@ -121,17 +121,17 @@ impl TopicConfig {
     }
 }
 
-/// A configuration that no topic can have.
+/// The reason why a topic's configuration is invalid.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum InvalidTopic {
-    /// A topic option.
+    /// A topic option is invalid.
     Option(OptionError),
-    /// A setting of the logs beside it.
+    /// A setting of the partitions' logs is invalid.
     Config(ConfigError),
 }
 
 impl TopicConfig {
-    /// Refuses what is outside of its limits, before anything is touched.
+    /// Checks that all values are within their limits. Call it before changing anything.
     pub(crate) fn validate(&self) -> Result<(), InvalidTopic> {
         self.log_config().validate().map_err(InvalidTopic::Config)?;
         check_expiry(self.message_expiry).map_err(InvalidTopic::Option)?;

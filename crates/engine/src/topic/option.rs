@@ -1,10 +1,10 @@
-//! The catalog of topic options: which keys there are, of which kind, with which default
-//! (encodings.md, "Options block"). Streams and users have none.
+//! The list of topic options, with their keys, value types and defaults (encodings.md, "Options
+//! block"). Streams and users have no options.
 
 use corelog_format::{Compression, HeaderKind, HeaderValue};
 use corelog_storage::SEGMENT_BYTES_MAX;
 
-/// The value that stands for "never" in `message_expiry` and for "unlimited" in `max_topic_size`.
+/// The sentinel for "never" in `message_expiry` and for "unlimited" in `max_topic_size`.
 pub(crate) const NO_LIMIT: u64 = u64::MAX;
 
 pub(super) const REPLICATED: &str = "replicated";
@@ -42,7 +42,7 @@ impl OptionKeys {
     }
 }
 
-/// A key of the catalog.
+/// A supported topic option.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum TopicOption {
     CompressionAlgorithm,
@@ -58,7 +58,7 @@ pub(crate) enum TopicOption {
 }
 
 impl TopicOption {
-    /// All, in the order in which they are described.
+    /// All options, in the order in which `describe_options` lists them.
     pub(crate) const ALL: [TopicOption; 10] = [
         TopicOption::CompressionAlgorithm,
         TopicOption::MessageExpiry,
@@ -72,7 +72,7 @@ impl TopicOption {
         TopicOption::PreallocateSegments,
     ];
 
-    /// The option of a key; keys are compared byte for byte.
+    /// Returns the option with this key. The comparison is case-sensitive.
     pub(crate) fn from_key(key: &str) -> Option<TopicOption> {
         Self::ALL.into_iter().find(|option| option.key() == key)
     }
@@ -92,7 +92,8 @@ impl TopicOption {
         }
     }
 
-    /// True where an update may change it; the others lay out files and are fixed at creation.
+    /// Whether an update may change this option. The other options determine how files are written,
+    /// and are fixed at creation.
     pub(crate) const fn is_updatable(self) -> bool {
         matches!(
             self,
@@ -102,7 +103,7 @@ impl TopicOption {
         )
     }
 
-    /// The default, in the canonical kind.
+    /// Returns the default value, in the option's canonical type.
     pub(crate) const fn default_value(self) -> HeaderValue<'static> {
         match self {
             TopicOption::CompressionAlgorithm => HeaderValue::String(Compression::None.name()),
@@ -119,7 +120,7 @@ impl TopicOption {
         }
     }
 
-    /// What a value must be, for people.
+    /// Returns a description of the allowed values, for error messages.
     pub(crate) const fn allowed_values(self) -> &'static str {
         match self {
             TopicOption::CompressionAlgorithm => "\"none\" or \"gzip\"",
@@ -201,7 +202,7 @@ pub enum OptionScope {
 pub struct OptionDescription {
     /// The key in an options block.
     pub key: &'static str,
-    /// The type in which it is stored and reported.
+    /// The type in which the value is stored and reported.
     pub kind: HeaderKind,
     /// The default value.
     pub default: HeaderValue<'static>,

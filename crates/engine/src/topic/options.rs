@@ -1,9 +1,9 @@
-//! A topic's options: the values in force, and which of them somebody asked for (encodings.md,
+//! A topic's options: the effective values, and which of them were set explicitly (encodings.md,
 //! "Options block").
 //!
-//! A creation resolves what is absent to the defaults, and all of it is stored; an update is a
-//! patch of what it names. The values in force are a [`TopicConfig`]; beside them stands what was
-//! asked for, as it is told back.
+//! Creating a topic fills absent options with their defaults, and stores all values. An update
+//! changes only the options that it names. The effective values are a [`TopicConfig`]. The explicit
+//! values are kept separately, in the form in which they are reported to clients.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -24,8 +24,8 @@ pub struct TopicOptions {
     legacy: LegacyRetention,
 }
 
-/// Retention options that keep the looser meaning of format 1 until they are next updated, so that
-/// an upgrade deletes nothing.
+/// Flags for the retention options that keep their looser meaning from format 1 until they are next
+/// updated, so that an upgrade deletes nothing.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct LegacyRetention {
     /// The active segment never expires.
@@ -34,7 +34,8 @@ pub(crate) struct LegacyRetention {
     pub(crate) size: bool,
 }
 
-/// What was asked for: kind and bytes of each value, by its key. Blocks are told in this order.
+/// The explicitly set options: the type code and bytes of each value, by key. Options blocks are
+/// encoded in this order.
 type ExplicitValues = BTreeMap<&'static str, (u8, Box<[u8]>)>;
 
 impl TopicOptions {
@@ -99,7 +100,8 @@ impl TopicOptions {
         Ok(options)
     }
 
-    /// Fails with the first setting that is fixed at creation and differs in `other`.
+    /// Fails if a setting that is fixed at creation differs in `other`. The error names the first
+    /// such setting.
     pub(crate) fn check_fixed_settings_match(&self, other: &Self) -> Result<(), OptionError> {
         macro_rules! compare_fields {
             ($($field:ident),*) => {{
@@ -165,7 +167,8 @@ impl TopicOptions {
         Some(**value == *PERSISTED.as_bytes())
     }
 
-    /// `durability` and `enforce_fsync` are two keys for one setting.
+    /// Whether `option` was set explicitly under its alias. `durability` and `enforce_fsync` are
+    /// two keys for one setting.
     fn is_set_by_alias(&self, option: TopicOption) -> bool {
         let alias = match option {
             TopicOption::Durability => TopicOption::EnforceFsync,
@@ -175,7 +178,7 @@ impl TopicOptions {
         self.explicit.contains_key(alias.key())
     }
 
-    /// The engine-wide `policy` with this topic's settings.
+    /// Returns the engine-wide `policy` with this topic's settings applied.
     pub(crate) fn policy(&self, mut policy: Policy) -> Policy {
         let size = self.config.max_topic_size.filter(|_| !self.legacy.size);
         policy.sealed_bytes = size.map(|bytes| bytes / u64::from(self.config.partitions.max(1)));
@@ -198,8 +201,8 @@ impl TopicOptions {
         TopicOptions { legacy, ..self }
     }
 
-    /// What is stored, read back. `explicit` is a block of [`TopicOptions::explicit`]; nothing
-    /// where it names keys that topics do not have.
+    /// Rebuilds the options from their stored form. `explicit` is a block from
+    /// [`TopicOptions::explicit`]. Returns `None` if it contains an unknown key.
     pub(crate) fn from_stored(config: TopicConfig, explicit: &OptionsBlock<'_>) -> Option<Self> {
         let mut options = TopicOptions::without_explicit_values(config);
         for (key, value) in explicit.iter() {
@@ -215,13 +218,13 @@ impl TopicOptions {
     fn set_explicit(&mut self, option: TopicOption, value: HeaderValue<'_>) {
         let mut field = Vec::new();
         value.encode(&mut field).expect("what was decoded, and what is canonical, encodes");
-        // `[kind: 1][length: 4][data]`
+        // Strip the header of the encoding `[kind: 1][length: 4][data]`.
         let data = field.split_off(5).into_boxed_slice();
         self.explicit.insert(option.key(), (value.code(), data));
     }
 }
 
-/// What differs from the default counts as asked for.
+/// Values that differ from their defaults count as explicitly set.
 impl From<TopicConfig> for TopicOptions {
     fn from(config: TopicConfig) -> Self {
         let defaults = TopicConfig::default();
@@ -280,7 +283,8 @@ impl TopicConfig {
             (TopicOption::EnforceFsync | TopicOption::Durability, OptionValue::Flag(flag)) => {
                 self.enforce_fsync = flag
             }
-            // Kept among the explicit options only: `TopicConfig` cannot gain a field.
+            // This option is stored only among the explicit values, because the public
+            // `TopicConfig` cannot gain a field.
             (TopicOption::ConsumerOffsetDurability, _) => {}
             (TopicOption::MessagesRequiredToSave, OptionValue::Number(messages)) => {
                 self.messages_required_to_save =
@@ -296,7 +300,7 @@ impl TopicConfig {
         }
     }
 
-    /// What one option demands of another.
+    /// Checks the constraints that involve more than one option.
     pub(crate) fn check_cross_option_constraints(&self) -> Result<(), OptionError> {
         let segment_size = self.segment_bytes;
         if let Some(max_topic_size) = self.max_topic_size

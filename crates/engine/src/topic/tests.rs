@@ -1,4 +1,4 @@
-//! Options as blocks, beside what a real server answered to real clients.
+//! Tests of options blocks, including comparisons with the reference server's recorded responses.
 
 use corelog_format::{HeaderValue, OptionsBlock, OptionsBuilder};
 
@@ -19,7 +19,7 @@ fn hex(text: &str) -> Vec<u8> {
         .collect()
 }
 
-/// The explicit and the derived block of the reference server's answers to `CreateTopic`
+/// The explicit and the derived block of the reference server's responses to `CreateTopic`
 /// (vectors, iggy-0.11, connections 0 and 2), and to the `UpdateTopic` of connection 12.
 #[test]
 fn encoded_blocks_match_the_reference_servers_responses() {
@@ -187,8 +187,8 @@ fn all_options_are_described_and_only_topics_have_any() {
     assert!(describe_options(OptionScope::User).is_empty());
 }
 
-/// Each option at its bounds and beyond, as a number: what is refused is named with the value and what
-/// is allowed (CFG-1).
+/// Tests each numeric option at and beyond its bounds. The error for a rejected value must name the
+/// key and the value (CFG-1).
 #[test]
 fn numeric_options_are_accepted_only_within_their_bounds() {
     let values = [0, 1, 511, 4_095, 4_097, 1 << 20, (1 << 20) + 512, 1 << 30, (1 << 30) + 512];
@@ -197,7 +197,7 @@ fn numeric_options_are_accepted_only_within_their_bounds() {
     type IsAllowed = fn(u64) -> bool;
     let options: [(&str, IsAllowed); 4] = [
         ("message_expiry", |_| true),
-        // Never below the size of a segment, 1 GiB here.
+        // The limit must be at least the segment size, which is 1 GiB here.
         ("max_topic_size", |v| v == 0 || v >= 1 << 30),
         ("segment_size", |v| v == 0 || v % 512 == 0 && (1 << 20..=1 << 30).contains(&v)),
         ("size_of_messages_required_to_save", |v| v <= 1 << 30),
@@ -222,7 +222,7 @@ fn numeric_options_are_accepted_only_within_their_bounds() {
         let requested = block(&[("messages_required_to_save", HeaderValue::Uint32(messages))]);
         let resolved = TopicOptions::resolve(1, &requested.block());
         assert_eq!(resolved.is_ok(), (1..=16_777_216).contains(&messages), "{messages}");
-        // Another width is another kind.
+        // An integer of another width has the wrong type, and is rejected.
         let wide = block(&[("messages_required_to_save", HeaderValue::Uint64(value))]);
         assert!(TopicOptions::resolve(1, &wide.block()).is_err());
     }

@@ -1,4 +1,4 @@
-//! A typed change of the settings that an existing topic can change.
+//! A typed update of the settings that can be changed on an existing topic.
 
 use std::time::Duration;
 
@@ -8,8 +8,8 @@ use super::option::{NO_LIMIT, TopicOption};
 use super::value::OptionValue;
 use super::{OptionError, TopicConfig, check_expiry};
 
-/// Changes for [`Catalog::alter_topic`](crate::streams::Catalog::alter_topic). Whatever is not set
-/// stays as it is. The other fields of [`TopicConfig`] are fixed at creation.
+/// Changes for [`Catalog::alter_topic`](crate::streams::Catalog::alter_topic). Settings that are
+/// not set here are unchanged. The other fields of [`TopicConfig`] are fixed at creation.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[must_use = "an update does nothing until it is passed to `Catalog::alter_topic`"]
 pub struct TopicUpdate {
@@ -45,8 +45,8 @@ impl TopicUpdate {
         TopicUpdate { compression_algorithm: Some(algorithm), ..self }
     }
 
-    /// The equivalent options block for a topic with `current` settings. Values are validated here,
-    /// as at creation, because in a block 0 would silently mean "unchanged".
+    /// Returns the equivalent options block for a topic with `current` settings. Values are
+    /// validated here, as at creation, because in a block 0 would silently mean "unchanged".
     pub(crate) fn patch(&self, current: &TopicConfig) -> Result<OptionsBuilder, OptionError> {
         let mut patch = OptionsBuilder::new();
         let mut set = |option: TopicOption, parsed: OptionValue| {

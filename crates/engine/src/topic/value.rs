@@ -1,5 +1,5 @@
-//! One option's value as it comes from a client: checked, and turned into what it means. Each has
-//! one canonical kind, and text that people write is taken too.
+//! Parses and validates an option's value as a client sends it. Each option has one canonical type,
+//! and also accepts human-readable text.
 
 use std::time::Duration;
 
@@ -16,19 +16,19 @@ const SERVER_DEFAULT_SPELLINGS: [&str; 4] =
     ["default", "server_default", "Default", "Server_default"];
 const ZERO_BYTES_SPELLINGS: [&str; 5] = ["0", "unlimited", "Unlimited", "none", "None"];
 
-/// What a value means.
+/// The parsed value of an option.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum OptionValue {
     Compression(Compression),
-    /// Microseconds, bytes or messages.
+    /// A number of microseconds, bytes or messages.
     Number(u64),
     Flag(bool),
-    /// "Whatever the server does": as if the key had not been sent.
+    /// The server's default, as if the key had not been sent.
     ServerDefault,
 }
 
 impl TopicOption {
-    /// The meaning of `value` for this option; nothing where it is not allowed.
+    /// Parses `value` for this option. Returns `None` if the value is not allowed.
     pub(super) fn parse_value(self, value: HeaderValue<'_>) -> Option<OptionValue> {
         match self {
             TopicOption::CompressionAlgorithm => {
@@ -67,7 +67,7 @@ impl TopicOption {
 }
 
 impl OptionValue {
-    /// The value of this meaning in the option's canonical kind.
+    /// Converts this value to the option's canonical type.
     pub(super) fn to_canonical(self, option: TopicOption) -> HeaderValue<'static> {
         match (self, option.default_value()) {
             (OptionValue::Compression(algorithm), _) => HeaderValue::String(algorithm.name()),
@@ -114,11 +114,11 @@ fn is_persisted(value: HeaderValue<'_>) -> Option<bool> {
 }
 
 fn parse_decimal(text: &str) -> Option<u32> {
-    // `parse` would take a plus sign.
+    // `parse` alone would accept a plus sign.
     text.bytes().all(|byte| byte.is_ascii_digit()).then(|| text.parse().ok())?
 }
 
-/// Microseconds; 0 is the server's default.
+/// Parses an expiry into microseconds. 0 means the server's default.
 fn parse_expiry(value: HeaderValue<'_>) -> Option<u64> {
     let text = match value {
         HeaderValue::Uint64(us) => return Some(us),
@@ -136,11 +136,12 @@ fn parse_expiry(value: HeaderValue<'_>) -> Option<u64> {
         return None;
     }
     let us = u64::try_from(duration.as_micros()).ok()?;
-    // Less than a microsecond must not turn into the default, which is to keep all for ever.
+    // Reject less than a microsecond. It would round to 0, the default, which keeps messages for
+    // ever.
     (us > 0 || duration.is_zero()).then_some(us)
 }
 
-/// Bytes; 0 is the server's default.
+/// Parses a topic size into bytes. 0 means the server's default.
 fn parse_topic_size(value: HeaderValue<'_>) -> Option<u64> {
     match value {
         HeaderValue::String("unlimited") => Some(NO_LIMIT),
@@ -159,8 +160,8 @@ fn parse_size(value: HeaderValue<'_>) -> Option<u64> {
         return Some(0);
     }
     let bytes = text.parse::<ByteSize>().ok()?.as_u64();
-    // The parser stops at the largest number, which here means "unlimited". A part of a byte must
-    // not turn into the default either.
+    // The parser saturates at `u64::MAX`, which would mean "unlimited". A fraction of a byte would
+    // round to 0, the default. Reject both.
     (bytes != 0 && bytes != u64::MAX).then_some(bytes)
 }
 
@@ -170,7 +171,7 @@ mod tests {
     use HeaderValue::{Bool, Int64, Raw, String as Text, Uint8, Uint32, Uint64};
     use OptionValue::{Flag, Number, ServerDefault};
 
-    /// Each row: the option, a value, its meaning (`None`: refused).
+    /// Test cases: an option, an input value, and the expected result (`None` if it is rejected).
     #[rustfmt::skip]
     fn test_cases() -> Vec<(TopicOption, HeaderValue<'static>, Option<OptionValue>)> {
         use TopicOption as O;
@@ -224,7 +225,7 @@ mod tests {
         ]
     }
 
-    /// Sizes of topics and segments.
+    /// Test cases for topic and segment sizes.
     #[rustfmt::skip]
     fn size_test_cases() -> Vec<(TopicOption, HeaderValue<'static>, Option<OptionValue>)> {
         use TopicOption as O;
@@ -233,7 +234,7 @@ mod tests {
             (O::MaxTopicSize, Uint64(0), Some(ServerDefault)),
             (O::MaxTopicSize, Text("unlimited"), Some(Number(u64::MAX))),
             (O::MaxTopicSize, Text("server_default"), Some(ServerDefault)),
-            // These two are the reference server's trap: they mean its default.
+            // As in the reference server, these two spellings mean the default, not "unlimited".
             (O::MaxTopicSize, Text("none"), Some(ServerDefault)),
             (O::MaxTopicSize, Text("Unlimited"), Some(ServerDefault)),
             (O::MaxTopicSize, Text("1 GB"), Some(Number(1_000_000_000))),

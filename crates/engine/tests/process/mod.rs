@@ -1,6 +1,6 @@
-//! For tests that are alone in their process, and look at it.
+//! Process measurements, for tests that have a process to themselves.
 
-/// Resident memory, bytes.
+/// Returns the resident memory of this process in bytes.
 pub(crate) fn resident_bytes() -> u64 {
     let status = std::fs::read_to_string("/proc/self/status").expect("Linux tells it");
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).expect("a line of it");

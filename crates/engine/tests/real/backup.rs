@@ -102,7 +102,7 @@ fn recovery_that_continues_a_sealed_segment_leaves_the_backup_alone() {
 fn a_backup_excludes_deletions_and_other_backups_until_it_ends() {
     let dir = fresh_dir("backup_exclusion");
     let (engine, client) = open_with_topic(&dir.join("data"), 1, small_segments());
-    // While the shard is held, the backup cannot get its snapshot.
+    // Block the shard, so that the backup cannot get its snapshot.
     let (release, held) = std::sync::mpsc::channel::<()>();
     let (entered, has_entered) = std::sync::mpsc::channel();
     drop(engine.run_on_shard(0, move |_| async move {
@@ -136,7 +136,7 @@ fn a_failed_backup_is_recognised_and_unsuitable_destinations_are_refused() {
     assert!(matches!(builder(&backup, 1).open().err(), Some(OpenError::IncompleteBackup { .. })));
     let rebuilt = rebuild_catalog(&backup, TopicConfig::default());
     assert!(matches!(rebuilt, Err(OpenError::IncompleteBackup { .. })));
-    // As a release that does not know the marker sees it.
+    // Without the marker, the backup looks as it does to a release that ignores the marker.
     fs::remove_file(backup.join("BACKUP-INCOMPLETE")).unwrap();
     assert!(matches!(builder(&backup, 1).open().err(), Some(OpenError::Catalog(_))));
 }

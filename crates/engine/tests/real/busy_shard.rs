@@ -1,4 +1,4 @@
-//! A shard that is busy sees what comes from other threads without turning to its I/O.
+//! A busy shard notices wake-ups from other threads without an event-loop iteration.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use corelog_testkit::wait::until;
 
 use crate::support::{builder, fresh_dir};
 
-/// Long enough to poll a timer before it is due.
+/// A timer duration that is long enough to poll the timer once before it is due.
 const TIMER_DELAY: Duration = Duration::from_micros(10);
 
 #[derive(Default)]
@@ -32,8 +32,9 @@ impl Wake for WakeFlag {
     }
 }
 
-/// Requests the watermarks of another shard's partition, and keeps this shard busy until the caller is woken. Returns
-/// whether that took no turn of the executor. glommio takes in foreign wakes, and fires due timers, only in a turn.
+/// Requests the watermarks of another shard's partition, and keeps this shard busy until the caller
+/// is woken. Returns whether the wake-up came within one event-loop iteration. glommio itself
+/// handles wake-ups from other threads, and fires due timers, only between iterations.
 async fn is_woken_within_one_iteration(shard: &ShardContext, of: PartitionId) -> bool {
     let (replied, timer_fired) = (Arc::new(WakeFlag::default()), Arc::new(WakeFlag::default()));
     let (mut timer, due) = (glommio::timer::Timer::new(TIMER_DELAY), Instant::now() + TIMER_DELAY);
@@ -57,7 +58,7 @@ fn a_cross_shard_reply_wakes_a_busy_shard_within_one_loop_iteration() {
     catalog.create_stream("s").wait().expect("it is new");
     let config = TopicConfig { partitions: 2, ..TopicConfig::default() };
     catalog.create_topic(0, "t", config).wait().expect("it is new");
-    // A turn may come first by chance, and always does while the other shard gets no core.
+    // An iteration may end first by chance, and always does while the other shard gets no CPU time.
     let count_fast_replies = |shard: ShardContext| async move {
         let ids = (0..2).map(|partition| PartitionId::new(0, 0, partition));
         let other =

@@ -1,4 +1,4 @@
-//! The same engine from a tokio program, from a plain thread and from code on a shard.
+//! Using the engine from a tokio program, from a plain thread and from code on a shard.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -94,7 +94,7 @@ fn code_on_a_shard_can_use_local_and_remote_partitions() {
     engine.close_blocking().expect("nothing is wrong");
 }
 
-/// Blocking on a shard's own thread is an error, not a deadlock, and does nothing.
+/// A blocking call on a shard's thread returns an error instead of deadlocking, and has no effect.
 #[test]
 fn blocking_calls_on_a_shard_are_refused() {
     let dir = fresh_dir("blocking_on_shard");
@@ -146,7 +146,7 @@ fn a_panic_in_a_user_task_does_not_stop_the_shard() {
         panic!("later");
     });
     assert!(matches!(block_on(later), Err::<(), _>(RunError::Panicked)));
-    // A task that it spawned panics with records in its hands.
+    // A spawned task panics while it holds polled records.
     client.append_blocking(P, batch(1, 5, 1000), Ack::Written).expect("it fits");
     let spawner = engine.run_on_shard(0, |shard| async move {
         let inside = shard.clone();
@@ -167,7 +167,8 @@ fn a_panic_in_a_user_task_does_not_stop_the_shard() {
     engine.close_blocking().expect("nothing is wrong");
 }
 
-/// Code that never ends is dropped by the close, on its shard, and its caller is told.
+/// Closing the engine drops an unfinished user task on its shard, and the task's caller gets
+/// `Closed`.
 #[test]
 fn closing_the_engine_drops_unfinished_user_tasks() {
     let dir = fresh_dir("endless_code");
@@ -193,7 +194,7 @@ impl Drop for DropNotifier {
     }
 }
 
-/// Awaits on this thread, without any runtime: the futures need none.
+/// Blocks this thread on `future` without a runtime, since the engine's futures need none.
 pub(crate) fn block_on<T>(future: impl Future<Output = T>) -> T {
     struct Unpark(std::thread::Thread);
     impl std::task::Wake for Unpark {
@@ -212,7 +213,7 @@ pub(crate) fn block_on<T>(future: impl Future<Output = T>) -> T {
     }
 }
 
-/// A future that was dropped after its first poll loses its answer, and nothing else.
+/// Dropping an append's future, before or after its first poll, loses only the acknowledgement.
 #[test]
 fn dropped_appends_leave_no_gap_or_duplicate_in_the_log() {
     let dir = fresh_dir("dropped_append");

@@ -1,4 +1,4 @@
-//! Streams and topics that come and go, with messages in them.
+//! Creating, purging and deleting streams and topics that hold messages.
 
 use std::fs;
 
@@ -16,7 +16,7 @@ fn topic_config(partitions: u32) -> TopicConfig {
     TopicConfig { partitions, ..small_segments() }
 }
 
-/// Appends a batch whose payload says `tag`; answers its offset.
+/// Appends a batch whose payload contains `tag`, and returns its offset.
 fn append(client: &Client, id: PartitionId, tag: u64) -> u64 {
     client.append_blocking(id, batch(tag, 1, 100), Ack::Written).expect("it fits").base_offset
 }
@@ -25,7 +25,7 @@ fn batch_count(client: &Client, id: PartitionId) -> usize {
     poll_all(client, id, 0, 1 << 20).len()
 }
 
-/// The figures of a broker's answers, topic by topic, as messages come and go.
+/// These are the per-partition statistics that a broker reports in its responses.
 #[test]
 fn partition_statistics_follow_appends_trims_purges_and_deletions() {
     let dir = fresh_dir("catalog_figures");
@@ -116,7 +116,7 @@ fn a_purge_empties_only_the_selected_topic_or_stream() {
             append(&client, id, tag);
         }
     }
-    // A reply that is out still has its bytes when what it came from is gone.
+    // Polled records stay readable after their partition is purged.
     let out = client.poll_blocking(P, Poll::first()).expect("it is there");
     catalog.purge_topic("s", "a").wait().expect("it is there");
     assert_eq!(crate::support::batches(&out).len(), 5);
@@ -157,7 +157,7 @@ fn partitions_are_added_and_removed_at_the_end() {
     engine.close_blocking().expect("nothing is wrong");
 }
 
-/// Names that lead elsewhere on some file system make nothing anywhere.
+/// Names that a file system would treat as special paths create no file or directory.
 #[test]
 fn names_never_become_paths() {
     let parent = fresh_dir("catalog_names");
@@ -211,7 +211,7 @@ fn names_never_become_paths() {
     engine.close_blocking().expect("nothing is wrong");
 }
 
-/// Only a tombstone lets a directory be deleted; `protocol.rs` covers those.
+/// A directory is deleted only if it has a tombstone. `catalog_crashes.rs` tests that case.
 #[test]
 fn unlisted_partition_directories_are_reported_and_kept() {
     let dir = fresh_dir("catalog_leftovers");
@@ -231,7 +231,7 @@ fn unlisted_partition_directories_are_reported_and_kept() {
         }
     };
     copy("7");
-    // Without a manifest it may be anybody's.
+    // A directory without a manifest may belong to another program.
     copy("8");
     fs::remove_file(partitions.join("8/manifest")).expect("it is there");
     fs::create_dir_all(partitions.join("notes")).expect("the target is writable");
@@ -244,14 +244,15 @@ fn unlisted_partition_directories_are_reported_and_kept() {
     assert_eq!(file_names(&partitions, ""), ["0", "1", "7", "8", "notes"]);
     engine.close_blocking().expect("nothing is wrong");
 
-    // Without its catalog nothing is taken for a leftover.
+    // If the catalog is missing, no directory is deleted as a leftover.
     fs::remove_file(dir.join("catalog.redb")).expect("it is there");
     let error = builder(&dir, 1).open().map(drop).expect_err("the data needs it");
     assert!(error.to_string().contains("catalog.redb"), "{error}");
     assert_eq!(file_names(&partitions, ""), ["0", "1", "7", "8", "notes"]);
 }
 
-/// Data of an older engine lies where a topic is created: it is kept, in the trash.
+/// A topic is created at a path that holds another engine's data. That data is moved to the trash
+/// and kept there.
 #[test]
 fn the_data_of_another_catalog_is_never_removed() {
     let (older, dir) = (fresh_dir("catalog_older"), fresh_dir("catalog_younger"));

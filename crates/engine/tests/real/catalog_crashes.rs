@@ -1,6 +1,6 @@
-//! Between catalog and directories, on real files: a crash behind each step of each change. What it
-//! leaves is put together from the directory before the change and the one after it: the catalog of
-//! the later one, and of the partitions' directories as many steps as were taken.
+//! Simulates a crash after each step of each catalog change, on real files. Each crash state is
+//! assembled from the data directory before and after the change: it has the new catalog, and only
+//! the first steps are applied to the partition directories.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -16,7 +16,8 @@ use crate::support::{
 
 type Change = fn(&Client) -> Result<(), ChangeError>;
 
-/// Each kind of change that ends or begins partitions, of what `begin` makes.
+/// Each kind of change that creates or deletes partitions, applied to the state from
+/// `create_initial_state`.
 const CHANGES: [(&str, Change); 8] = [
     ("create a topic", |c| c.catalog().create_topic(0, "new", topic_config(3)).wait().map(drop)),
     ("delete a topic", |c| c.catalog().delete_topic(0, "x").wait()),
@@ -35,7 +36,8 @@ fn topic_config(partitions: u32) -> TopicConfig {
     TopicConfig { partitions, ..small_segments() }
 }
 
-/// Two streams; the first has two topics of three and of one partition. Each partition has messages.
+/// Creates two streams. The first has two topics, with three partitions and one partition. Every
+/// partition has messages.
 fn create_initial_state(data: &Path) {
     let engine = builder(data, 2).open().expect("a fresh directory opens");
     let client = engine.client();
@@ -56,7 +58,7 @@ fn create_initial_state(data: &Path) {
     engine.close_blocking().expect("nothing is wrong");
 }
 
-/// All partitions that the catalog has.
+/// Returns all partitions in the catalog.
 fn partition_ids(client: &Client) -> Vec<PartitionId> {
     let catalog = client.catalog();
     let mut ids = Vec::new();
@@ -71,7 +73,7 @@ fn partition_ids(client: &Client) -> Vec<PartitionId> {
     ids
 }
 
-/// What is served, by partition.
+/// Returns the batches of every partition.
 fn batches_by_partition(client: &Client) -> BTreeMap<PartitionId, Vec<Vec<u8>>> {
     let all = |id| {
         let poll = Poll::first().max_bytes(1 << 20);
@@ -93,7 +95,7 @@ fn copy_dir(from: &Path, to: &Path) {
     }
 }
 
-/// The partitions' directories below `data`, and the life that each manifest names.
+/// Returns the partition directories below `data`, each with the incarnation in its manifest.
 fn incarnations_on_disk(data: &Path) -> BTreeMap<PathBuf, u64> {
     let mut found = BTreeMap::new();
     let mut todo = vec![data.join("streams")];
@@ -137,7 +139,8 @@ fn apply_step(step: &DirectoryStep, data: &Path, after: &Path) {
     }
 }
 
-/// Waits until nothing is in the trash and no partition has a directory that it should not have.
+/// Waits until the trash is empty, then asserts that exactly the `wanted` partition directories
+/// exist.
 fn assert_cleaned_up(data: &Path, wanted: &BTreeMap<PathBuf, u64>, what: &str) {
     until_trash_has(data, 0);
     assert_eq!(&incarnations_on_disk(data), wanted, "{what}: directories and their lives");

@@ -1,4 +1,4 @@
-//! The runtime of these tests' engines.
+//! Selects the runtime for the engines in these tests.
 
 use corelog::machine::Runtime;
 

@@ -1,4 +1,4 @@
-//! Consumers: what they store, how they go on, and what it keeps from being deleted.
+//! Consumer offsets: storing them, resuming from them, and how they hold back retention.
 
 use std::path::Path;
 use std::thread;
@@ -65,7 +65,7 @@ fn a_consumer_resumes_from_its_stored_offset_after_a_restart() {
     client.delete_offset(P, consumer(7), Ack::Durable).wait().expect("it is there");
     let error = client.delete_offset(P, consumer(7), Ack::Durable).wait().unwrap_err();
     assert!(matches!(error, OffsetError::Storage(storage::OffsetError::NothingStored)), "{error}");
-    // A purge takes what was stored with it.
+    // A purge also deletes the stored offsets.
     client.catalog().purge_topic(0, 0).wait().expect("it is there");
     append(&client, P, 1, 100);
     assert_eq!(client.offset(P, readers).wait().expect("it is known"), None);
@@ -73,8 +73,8 @@ fn a_consumer_resumes_from_its_stored_offset_after_a_restart() {
     engine.close_blocking().expect("nothing is wrong");
 }
 
-/// Which shard a partition is on is nothing that is stored: up and down again, everyone finds the
-/// messages, what they have stored, and the groups, and goes on.
+/// The assignment of partitions to shards is not stored. So messages, offsets and groups are still
+/// there after restarts with more or fewer shards.
 #[test]
 fn offsets_and_groups_survive_changes_of_the_shard_count() {
     const PARTITIONS: u32 = 6;
@@ -148,11 +148,11 @@ fn a_long_poll_is_woken_by_an_append_and_does_not_delay_closing() {
     });
     until("the poll waits", polls, |polls| *polls == 1);
     engine.close_blocking().expect("nothing is wrong");
-    // It was told to end, not given up with the shard.
+    // The poll ends normally with no messages, instead of failing when the shard stops.
     assert_eq!(waiting.join().expect("it was answered").expect("it is served"), 0);
 }
 
-/// An update acts without a reopening, and what consumers have not read stays.
+/// The update takes effect without a restart, and unread messages are kept.
 #[test]
 fn an_updated_expiry_takes_effect_but_keeps_unread_messages() {
     let dir = fresh_dir("consumers_retention");
@@ -179,7 +179,7 @@ fn an_updated_expiry_takes_effect_but_keeps_unread_messages() {
     assert!(client.poll_blocking(P, Poll::first()).expect("it is served").is_empty());
     engine.close_blocking().expect("nothing is wrong");
 
-    // The options are those of later lives, too.
+    // The updated options still apply after a restart.
     let (engine, client) = reopen_clean(&dir, 1);
     for tag in 0..40 {
         append(&client, P, tag, 60_000);
@@ -188,7 +188,7 @@ fn an_updated_expiry_takes_effect_but_keeps_unread_messages() {
     engine.close_blocking().expect("nothing is wrong");
 }
 
-/// As the expiry, in a topic of two partitions: each has its part of the size.
+/// The topic has two partitions, so each gets half of the size limit.
 #[test]
 fn an_updated_size_limit_takes_effect_without_a_restart() {
     let dir = fresh_dir("consumers_size");
@@ -222,8 +222,8 @@ fn an_updated_size_limit_takes_effect_without_a_restart() {
     let _ = std::fs::remove_dir_all(dir);
 }
 
-/// What a consumer or a group stored ends with the group, the partition or the topic: whoever comes
-/// under the same name or number begins at the first message, in this life and the next.
+/// Stored offsets are deleted with their group, partition or topic. A successor with the same name
+/// or id starts at the first message, also after a restart.
 #[test]
 fn stored_offsets_are_deleted_with_their_group_partition_or_topic() {
     let dir = fresh_dir("consumers_deleted");
@@ -285,8 +285,8 @@ fn stored_offsets_are_deleted_with_their_group_partition_or_topic() {
     engine.close_blocking().expect("nothing is wrong");
 }
 
-/// A crash between the end of a group in the catalog and in the partitions must not keep messages
-/// for ever: what is stored for groups that are gone goes at the next opening.
+/// A crash may happen after the catalog has deleted a group but before the partitions have deleted
+/// its offsets. Those offsets must not hold back retention for ever.
 #[test]
 fn offsets_of_unknown_groups_are_deleted_at_startup() {
     let dir = fresh_dir("consumers_ghosts");

@@ -1,4 +1,4 @@
-//! Data directories that are missing, taken, or not usable: a clear error that names them.
+//! Data directories that are missing, locked or unusable. Each error must name the directory.
 
 use std::fs;
 use std::path::Path;
@@ -50,7 +50,8 @@ fn a_data_directory_can_be_opened_by_only_one_engine() {
         matches!(&error, OpenError::Lock(LockError::Held { pid: Some(pid), .. }) if *pid == here),
         "{error}"
     );
-    // Without the lock file too, and under another name of the directory.
+    // The directory stays locked if the lock file is removed, and if it is opened through a
+    // symbolic link.
     fs::remove_file(one.join("LOCK")).expect("it is there");
     assert!(matches!(open_error(&one), OpenError::Lock(LockError::Held { .. })));
     let link = fresh_dir("engine_link");
@@ -62,7 +63,8 @@ fn a_data_directory_can_be_opened_by_only_one_engine() {
     second.close_blocking().expect("nothing is wrong");
 }
 
-/// What fails after the shards have started ends them again: the next attempt finds all free.
+/// A failure after the shards have started stops them again, so the next attempt finds nothing
+/// locked.
 #[test]
 fn a_failed_startup_leaves_nothing_running() {
     let dir = fresh_dir("failed_opening");

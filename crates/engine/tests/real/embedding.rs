@@ -1,6 +1,6 @@
-//! What embedders of such engines have asked for and missed: reading that moves nothing, limits that
-//! say what they do, a cursor that lives on, reading beside the writer, an opening that gives signs of
-//! life.
+//! Features that users of similar engines have requested: reads without side effects, defined
+//! behaviour at limits, a cursor that crosses segments, reading files during writes, and progress
+//! reports at startup.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -32,8 +32,8 @@ fn segment_count(client: &Client) -> usize {
     client.figures_blocking(Scope::Partition(P)).expect("it is served")[0].1.segments
 }
 
-/// An append answers its place; a poll moves no stored offset, and the same poll gets the same bytes;
-/// storing is a call of its own.
+/// An append returns its offset. A poll does not change the stored offset, so repeating the poll
+/// returns the same bytes.
 #[test]
 fn polling_does_not_advance_the_stored_offset() {
     let dir = fresh_dir("peek");
@@ -52,14 +52,14 @@ fn polling_does_not_advance_the_stored_offset() {
     let second = peek();
     assert!(second != first);
     assert_eq!((peek(), stored()), (second, Some(1)));
-    // And back: what was stored is a bookmark, no deletion.
+    // The offset can also move back, because storing an offset deletes no messages.
     client.store_offset(P, me, 0, Ack::Durable).wait().expect("it may go back");
     assert_eq!(peek()[0], first[1]);
     engine.close_blocking().expect("nothing is wrong");
 }
 
-/// A segment that is full is followed by another, which the figures tell; nothing wraps around, and
-/// what was first stays first until somebody deletes it.
+/// A full segment is followed by a new one, and the statistics count it. The log never wraps
+/// around, so the first message stays until it is deleted.
 #[test]
 fn a_full_segment_is_followed_by_another_and_overwrites_nothing() {
     let dir = fresh_dir("full_segment");
@@ -82,9 +82,9 @@ fn a_full_segment_is_followed_by_another_and_overwrites_nothing() {
     engine.close_blocking().expect("nothing is wrong");
 }
 
-/// One cursor, which is an offset, follows the end over more than five rolls while somebody appends;
-/// parked in a segment that is deleted meanwhile, it goes on at the first message that is left. It is
-/// at the end where `end_offset` says so, and there only.
+/// A cursor (an offset) follows the end of the log across more than five segment rolls during
+/// appends. If its segment is deleted, it continues at the first remaining message. A poll is empty
+/// only at `end_offset`.
 #[test]
 fn a_cursor_follows_the_end_over_rolls_and_deletions() {
     const MESSAGES: u64 = 130;
@@ -136,7 +136,7 @@ fn a_cursor_follows_the_end_over_rolls_and_deletions() {
 
 type FileSnapshot = BTreeMap<PathBuf, (SystemTime, Vec<u8>)>;
 
-/// Every file below `dir`, and every directory, with its time.
+/// Adds every file and directory below `dir` to `files`, with its modification time and contents.
 fn snapshot_files(dir: &Path, files: &mut FileSnapshot) {
     let changed = |path: &Path| fs::metadata(path).and_then(|data| data.modified()).expect("time");
     files.insert(dir.to_owned(), (changed(dir), Vec::new()));
@@ -151,7 +151,7 @@ fn snapshot_files(dir: &Path, files: &mut FileSnapshot) {
     }
 }
 
-/// Whole batches of a partition's files, which nobody has opened for writing here.
+/// Returns the complete batches of partition `P`, read directly from its segment files.
 fn scan_segment_files(dir: &Path) -> Vec<Vec<u8>> {
     let mut found = Vec::new();
     for log in file_names(&partition_dir(dir, P), ".log") {
@@ -166,8 +166,8 @@ fn scan_segment_files(dir: &Path) -> Vec<Vec<u8>> {
     found
 }
 
-/// Files say everything by themselves: whoever only reads needs no lock, no index and no engine, sees
-/// what is durable while another process writes, and changes nothing.
+/// Segment files are self-describing. A reader needs no lock, index or engine. It sees the durable
+/// batches while the engine is writing, and it changes no file.
 #[test]
 fn reading_segment_files_directly_finds_durable_batches_and_changes_nothing() {
     let dir = fresh_dir("read_beside");
@@ -178,7 +178,7 @@ fn reading_segment_files_directly_finds_durable_batches_and_changes_nothing() {
     client.flush_blocking(P, Ack::Durable).expect("the disk works");
     let served = poll_all(&client, P, 0, 1 << 20);
     assert!(scan_segment_files(&dir) == served, "beside an engine that runs");
-    // It goes on as if nobody had been there.
+    // The direct read has not disturbed the engine.
     append(&client, 40, 60_000);
     let stored = poll_all(&client, P, 0, 1 << 20);
     engine.close_blocking().expect("nothing is wrong");
@@ -191,13 +191,14 @@ fn reading_segment_files_directly_finds_durable_batches_and_changes_nothing() {
     assert!(scan_segment_files(&dir) == stored, "without an index");
     snapshot_files(&dir, &mut after);
     assert!(before == after);
-    // What was missing is made again by the engine, who owns the files.
+    // The engine rebuilds the missing indexes.
     let (engine, client) = reopen_clean(&dir, 1);
     assert!(poll_all(&client, P, 0, 1 << 20) == stored);
     engine.close_blocking().expect("nothing is wrong");
 }
 
-/// A closed directory with three partitions, and a lock on a segment as a dying process holds it.
+/// Creates a closed directory with three partitions, and locks one segment as a dying process
+/// would.
 fn dir_with_locked_segment(name: &str) -> (PathBuf, fs::File) {
     let dir = fresh_dir(name);
     let config = TopicConfig { partitions: 3, ..TopicConfig::default() };
@@ -210,16 +211,16 @@ fn dir_with_locked_segment(name: &str) -> (PathBuf, fs::File) {
     (dir, held)
 }
 
-/// An opening that waits for a lock reports its progress repeatedly, and the listener can cancel it;
-/// the next one opens all the same.
+/// A startup that waits for a lock reports its progress repeatedly, and the listener can cancel it.
+/// A later startup still succeeds.
 #[test]
 fn a_slow_startup_reports_progress_and_can_be_cancelled() {
     let ((dir, held), (other, other_held)) =
         (dir_with_locked_segment("progress"), dir_with_locked_segment("progress_cancelled"));
     let (calls, locks) = (AtomicUsize::new(0), Mutex::new(Some([held, other_held])));
     let ((report, reported), cancelled_dir) = (mpsc::channel(), other.clone());
-    // The cancelled opening runs inside the other. If it waited until its lock timed out, the lock of
-    // the outer one would time out first.
+    // The cancelled startup runs inside the listener of the other startup. If it waited for its
+    // lock to time out, the outer lock would time out first.
     let listener = move |progress: corelog::stats::OpenProgress| {
         if calls.fetch_add(1, Ordering::Relaxed) == 1 {
             let cancelling = builder(&cancelled_dir, 1).on_progress(|_| ControlFlow::Break(()));

@@ -1,4 +1,4 @@
-//! What `corelog::Error` says about the errors that it wraps.
+//! How `corelog::Error` classifies the errors that it wraps.
 
 use std::io;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! The examples do what they say: each is run as it is, but for its `main`.
+//! Runs the code of each example, except for its `main`, and checks the result.
 
 use std::fs;
 use std::os::unix::fs::FileExt;
@@ -35,7 +35,7 @@ fn the_shards_example_reads_back_all_messages() {
     assert_eq!(messages, 4 * 50);
 }
 
-/// Twice on one directory: the second reader goes on behind the first.
+/// The example runs twice on one directory. The second reader continues where the first stopped.
 #[test]
 fn the_tail_example_resumes_from_its_stored_offset() {
     let dir = fresh_dir("example_tail");
@@ -45,8 +45,8 @@ fn the_tail_example_resumes_from_its_stored_offset() {
     }
 }
 
-/// One partition is damaged in the middle, another cannot be opened: the rest is read, and both are
-/// told.
+/// One partition is damaged in the middle, and another cannot be opened. Both are reported, and all
+/// other messages are read.
 #[test]
 fn the_recover_example_reports_damage_and_reads_the_rest() {
     let dir = fresh_dir("example_recover");
@@ -70,7 +70,7 @@ fn the_recover_example_reports_damage_and_reads_the_rest() {
     let found = recover::run(&dir).expect("it runs");
     let damaged_partitions: Vec<_> = found.damaged.iter().map(|(id, _)| id.partition).collect();
     assert_eq!((found.messages, damaged_partitions), (10 + 9, vec![1, 2]), "{found:?}");
-    // Nothing was changed by reading: it is found again.
+    // Reading changed nothing, so a second run has the same result.
     drop(builder(&dir, 1).open().expect("it opens"));
     assert_eq!(recover::run(&dir).expect("it runs").messages, 10 + 9);
 }

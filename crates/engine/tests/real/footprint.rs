@@ -1,4 +1,4 @@
-//! Resident memory follows the load, except on glommio. Each test is alone in its process.
+//! Resident memory grows with the load, except on glommio. Each test runs in its own process.
 
 use std::fs;
 use std::path::Path;
@@ -11,14 +11,15 @@ use crate::support::{
     P, SentBatch, assert_same_batches, batch, create_topic, poll_all, rerun_in_child,
 };
 
-/// Anonymous memory only, which excludes the test binary.
+/// Returns the resident anonymous memory in MiB, which excludes the test binary.
 fn resident_mib() -> usize {
     let status = fs::read_to_string("/proc/self/status").unwrap();
     let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).unwrap();
     line.split_whitespace().next().unwrap().parse::<usize>().unwrap() >> 10
 }
 
-/// Bytes registered with all rings of the process. It is 0 without enough locked memory.
+/// Returns the bytes registered with all io_uring rings of the process, or 0 if locked memory is
+/// too low.
 fn registered_bytes() -> usize {
     // Some kernels omit the buffers of a ring that is busy.
     (0..20).map(|_| sample_registered_bytes()).max().unwrap()

@@ -1,4 +1,4 @@
-//! Group commit where the order of tasks is a real executor's.
+//! Group commit with the task order of a real executor.
 
 use corelog::{Ack, ShardContext, TopicConfig};
 use futures_lite::future::block_on;
@@ -26,7 +26,7 @@ fn producers_on_a_shard_share_one_write_per_round() {
     block_on(engine.run_on_shard(0, start)).expect("it is open");
     assert_eq!(ended.iter().count() as u64, PRODUCERS);
     let writes = client.stats_blocking().expect("it is open").shards[0].counts.writes;
-    // Two groups that take turns make two writes a round.
+    // If the producers split into two alternating groups, there would be two writes per round.
     assert!(writes < ROUNDS * 3 / 2, "{writes} writes in {ROUNDS} rounds");
     engine.close_blocking().expect("nothing failed");
 }

@@ -1,4 +1,5 @@
-//! Members of consumer groups on the real engine: who gets which messages, and who is refused.
+//! Consumer groups on the real engine: which member gets which messages, and which requests are
+//! refused.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -18,7 +19,7 @@ const GROUP: GroupId = GroupId::new(0, 0, 0);
 const MEMBER_A: Member = Member { group: GROUP, client: ClientId(0xA) };
 const MEMBER_B: Member = Member { group: GROUP, client: ClientId(0xB) };
 
-/// An engine with a topic of so many partitions and the group [`G`].
+/// Opens an engine with one topic of `partitions` partitions and the group [`GROUP`].
 fn with_group(name: &str, shards: usize, partitions: u32) -> (Engine, Client) {
     let config = TopicConfig { partitions, ..TopicConfig::default() };
     let (engine, client) = open_with_topic(&fresh_dir(name), shards, config);
@@ -36,7 +37,7 @@ fn next_for_group() -> Poll {
     Poll::next(GROUP.consumer())
 }
 
-/// The offsets that a member is served from where its group is.
+/// Polls as `member` from the group's stored offset, and returns the offsets of the messages.
 fn poll_offsets(
     client: &Client,
     member: Member,
@@ -69,16 +70,18 @@ fn assert_offset_refused(result: Result<(), GroupOffsetError>, want: GroupError)
     }
 }
 
-/// What the members of [`each_message_goes_to_exactly_one_member`] share.
+/// The state that the members in [`each_message_goes_to_exactly_one_member`] share.
 struct SharedProgress {
     auto_commit: bool,
-    /// Messages that nobody has consumed yet.
+    /// The number of messages that have not been consumed yet.
     remaining: AtomicI64,
-    /// Members that have yet to join, the next one last, each with the value of `left` at which it does.
+    /// The members that have yet to join, in reverse order. Each joins when `remaining` falls to
+    /// its threshold.
     joining: Mutex<Vec<(i64, Member)>>,
 }
 
-/// Polls each partition of `me` once, and returns the messages.
+/// Polls each partition assigned to `me` once, and returns the partition and offset of each
+/// message.
 fn consume_once(client: &Client, me: Member, progress: &SharedProgress) -> Vec<(u32, u64)> {
     let mut got = Vec::new();
     let partitions = match client.groups().sync(me) {
@@ -97,7 +100,7 @@ fn consume_once(client: &Client, me: Member, progress: &SharedProgress) -> Vec<(
         };
         let Some(last) = offsets.last() else { continue };
         got.extend(offsets.iter().map(|offset| (partition, *offset)));
-        // Others join between a poll and the storing of its offset.
+        // Other members join between a poll and the storing of its offset.
         let is_due = |(at, _): &mut (i64, Member)| progress.remaining.load(Ordering::SeqCst) <= *at;
         if let Some((_, member)) = progress.joining.lock().expect("no panic").pop_if(is_due) {
             client.groups().join(member).expect("there is room");
@@ -110,7 +113,7 @@ fn consume_once(client: &Client, me: Member, progress: &SharedProgress) -> Vec<(
     got
 }
 
-/// Consumes until all messages are consumed, by whomever, and returns those of `me`.
+/// Consumes until the group has consumed all messages, and returns the messages that `me` received.
 fn consume(client: &Client, me: Member, progress: &SharedProgress) -> Vec<(u32, u64)> {
     let (mut got, left) = (Vec::new(), || progress.remaining.load(Ordering::SeqCst));
     while left() > 0 {
@@ -122,8 +125,7 @@ fn consume(client: &Client, me: Member, progress: &SharedProgress) -> Vec<(u32, 
     got
 }
 
-/// Members come one after the other while messages are under way, and nobody gets one that another
-/// one has got.
+/// Members join one at a time while messages are being consumed, and no message is delivered twice.
 #[test]
 fn each_message_goes_to_exactly_one_member() {
     for (members, auto_commit) in [(2_u64, false), (3, true), (6, false)] {
@@ -203,7 +205,7 @@ fn requests_of_non_members_and_non_owners_are_refused_with_the_reason() {
     let deleted = client.delete_offset_as(MEMBER_B, 1, Ack::Durable).wait();
     assert_offset_refused(deleted, GroupError::NotOwner { member, partition });
 
-    // Not all of it, then all.
+    // The partition moves to B only after A has stored the offset of its last polled message.
     client.store_offset_as(MEMBER_A, 1, 1, Ack::Appended).wait().expect("it is A's");
     assert_eq!(assigned_partitions(&client, MEMBER_B), []);
     let error = client.store_offset_as(MEMBER_A, 1, 3, Ack::Appended).wait().unwrap_err();
@@ -233,7 +235,8 @@ fn requests_of_non_members_and_non_owners_are_refused_with_the_reason() {
     engine.close_blocking().expect("nothing is wrong");
 }
 
-/// A's messages come again at B, who goes on behind what A has stored.
+/// B continues after A's stored offset, so it receives the messages that A polled but did not
+/// commit.
 #[test]
 fn uncommitted_messages_of_a_disconnected_member_are_redelivered() {
     let (engine, client) = with_group("groups_again", 2, 2);
@@ -293,8 +296,8 @@ fn a_member_that_never_commits_loses_the_partition_after_the_timeout() {
     engine.close_blocking().expect("nothing is wrong");
 }
 
-/// A poll that waits holds its partition; one whose partition was dealt to another member is refused
-/// when messages come, and those are the other one's.
+/// A long poll delays the reassignment of its partition. If the partition moves anyway, the poll is
+/// refused when messages arrive, and they belong to the new owner.
 #[test]
 fn a_long_poll_is_refused_after_its_partition_is_reassigned() {
     let (engine, client) = with_group("groups_in_flight", 1, 2);
@@ -314,13 +317,14 @@ fn a_long_poll_is_refused_after_its_partition_is_reassigned() {
         (vec![0], vec![1])
     );
     append(&client, 1, 1);
-    // What is stored for A's group nobody else gets any more: A has to have it.
+    // An auto-committing poll must still return its messages to A, because no other member will get
+    // them.
     assert_eq!(offsets(&stores.wait().expect("it is stored")), [0]);
     let (member, partition) = (MEMBER_A, 1);
     assert_poll_refused(waits.wait(), GroupError::NotOwner { member, partition });
     assert_eq!(poll_offsets(&client, c, 1).expect("it is C's"), [0; 0]);
 
-    // One that is given up holds nothing.
+    // A dropped poll no longer delays the reassignment.
     let dropped = client.poll_as(c, 1, long);
     groups.leave(MEMBER_A).expect("it is a member");
     assert_eq!(joined(MEMBER_B), []);
@@ -354,7 +358,8 @@ fn a_restart_clears_group_members_but_keeps_stored_offsets() {
         "nobody keeps one"
     );
     assert_eq!(poll_offsets(&client, MEMBER_B, 0).expect("it is B's"), [0; 0]);
-    // What was stored in the earlier life counts: these are done with already.
+    // These messages are polled again, but they are already committed, so they do not delay the
+    // reassignment.
     append(&client, 1, 1);
     client
         .store_offset(GROUP.partition(1), GROUP.consumer(), 10, Ack::Appended)
@@ -401,7 +406,8 @@ fn assignments_follow_added_and_removed_partitions_and_survive_a_purge() {
     engine.close_blocking().expect("nothing is wrong");
 }
 
-/// What was deleted has no members, nor has what gets its id, and nothing is stored for it.
+/// A deleted group has no members and accepts no offsets. A new group that gets its id inherits no
+/// members.
 #[test]
 fn a_deleted_group_is_gone_with_its_members_and_offsets() {
     let (engine, client) = with_group("groups_deleted", 1, 1);
@@ -427,7 +433,7 @@ fn a_deleted_group_is_gone_with_its_members_and_offsets() {
     let again = Member { group: GroupId { stream, topic, group }, ..MEMBER_A };
     groups.join(again).expect("there is room");
     client.store_offset_as(again, 0, 5, Ack::Durable).wait().expect("it is A's");
-    // The ids of topics are, and those of groups begin anew in a new one.
+    // Topic ids are reused, and group ids restart at 0 in the new topic.
     catalog.delete_topic(0, 0).wait().expect("it is there");
     assert_eq!(groups.of(MEMBER_A.client), []);
     crate::support::create_topic(&client, TopicConfig::default());

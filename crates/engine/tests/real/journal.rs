@@ -15,7 +15,8 @@ use crate::chosen;
 use crate::ledger::*;
 use crate::support::*;
 
-/// What a kill leaves of two shards and four partitions, each with three batches only in a journal.
+/// Returns a crash image with two shards and four partitions. Each partition has three batches that
+/// are only in a journal.
 fn crashed_dir(name: &str) -> (PathBuf, Ledger) {
     let (dir, mut ledger) = (fresh_dir(name).join("data"), Ledger::default());
     let (_engine, client) = open_with_partitions(journaled_builder(&dir, 2), 4);
@@ -28,7 +29,7 @@ fn journal_files(dir: &Path) -> Vec<String> {
     file_names(&dir.join("journal"), "")
 }
 
-/// The closed directory is one that releases without a journal read whole.
+/// Asserts that releases without journal support could read everything in the closed directory.
 fn assert_readable_without_journal(dir: &Path, ledger: &Ledger) {
     assert_eq!((catalog_version(dir), dir.join("journal").exists()), (3, false));
     for (id, sent) in &ledger.0 {
@@ -138,7 +139,7 @@ fn a_journal_that_wraps_several_times_loses_nothing_and_drains_on_close() {
     assert_readable_without_journal(&dir, &ledger);
 }
 
-/// The partitions of the first of two shards, and those of the second.
+/// Returns the partitions of the first of two shards, and the partitions of the second.
 fn partitions_by_shard() -> (Vec<PartitionId>, Vec<PartitionId>) {
     first_partitions(4).into_iter().partition(|id| id.owner(2) == 0)
 }
@@ -203,7 +204,7 @@ fn a_missing_journal_that_is_put_back_loses_nothing() {
     ledger.assert_stored(&client);
 }
 
-/// As [`crashed`], but the journals are moved to `away`, next to the data directory.
+/// As [`crashed_dir`], but the journals are moved to `away`, next to the data directory.
 fn crashed_dir_without_journals(name: &str) -> (PathBuf, Ledger) {
     let (dir, lost) = crashed_dir(name);
     fs::rename(dir.join("journal"), dir.with_file_name("away")).unwrap();
@@ -350,7 +351,8 @@ fn a_catalog_older_than_the_journal_is_refused_until_it_is_rebuilt() {
         rebuild_catalog(&dir, TopicConfig::default()).unwrap();
         let (_engine, client) = open(journaled_builder(&dir, 1));
         ledger.assert_stored(&client);
-        // This catalog has no record of the deletion: the directory may only be unmounted.
+        // This catalog has no record of the deletion, so the missing directory might just be
+        // unmounted.
         assert_eq!(journal_files(&dir)[1..] == ["quarantine"], is_deleted);
     }
 }
@@ -393,7 +395,7 @@ fn purged_and_deleted_backlogs_are_released_and_never_replayed() {
     let (_engine, client) = open_with_partitions(journaled_builder(&dir, 1), 2);
     (0..2).for_each(|_| create_topic(&client, TopicConfig::default()));
     let (deleted, kept) = (PartitionId::new(0, 1, 0), PartitionId::new(0, 2, 0));
-    // The partition that stays keeps the records of the others in the journal.
+    // The remaining partition's backlog keeps the other partitions' records in the journal.
     ledger.append(&client, &[kept, nth_partition(0), nth_partition(1), deleted], 3, 100);
     client.catalog().purge_topic(0, 0).wait().unwrap();
     client.catalog().delete_topic(0, 1).wait().unwrap();
@@ -465,8 +467,8 @@ fn no_thread_or_descriptor_outlives_the_engine() {
         assert_eq!(files(), 0, "round {round}");
         until("the other threads end", || threads(false), |threads| *threads == 0);
     }
-    // On a busy machine a glommio executor may sleep through its start. It is replaced, and its two
-    // threads stay: see `leaks`. This allows that for 4 of the 14 starts.
+    // On a busy machine a glommio executor may miss its startup deadline. It is replaced, but its
+    // two threads remain: see `leaks`. This allows that for 4 of the 14 starts.
     let abandoned = if chosen::runtime() == Runtime::Glommio { 2 * 4 } else { 0 };
     until("the shards' threads end", || threads(true), |threads| *threads <= abandoned);
 }

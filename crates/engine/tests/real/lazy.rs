@@ -16,7 +16,7 @@ use crate::callers::block_on;
 use crate::ledger::*;
 use crate::support::*;
 
-/// The numbers of the first topic's partitions that have a directory.
+/// Returns the numbers of the first topic's partitions that have a directory.
 fn partitions_with_directories(dir: &Path) -> Vec<u32> {
     (0..64).filter(|number| partition_dir(dir, nth_partition(*number)).exists()).collect()
 }
@@ -114,7 +114,7 @@ fn code_on_a_shard_can_be_the_first_to_use_a_partition() {
     let (engine, _client) = open_with_partitions(journaled_builder(&dir, 2), 4);
     let results = engine.run_on_shard(0, |shard| async move {
         let mut offsets = Vec::new();
-        // One of each pair is its own, and one the other shard's.
+        // In each pair, one partition belongs to this shard and one to the other shard.
         for id in [nth_partition(0), nth_partition(1)] {
             let calls = [0, 1, 2].map(|tag| shard.append(id, batch(tag, 1, 100), Ack::Durable));
             for call in calls {
@@ -213,7 +213,7 @@ fn unused_partitions_are_purged_removed_and_deleted() {
     ledger.append(&client, &[nth_partition(1), nth_partition(2)], 1, 100);
     assert_eq!((message_counts(&client, Scope::All), deferred_count(&client)), (vec![0, 1, 1], 1));
 
-    // A first use that races with the deletion gets one answer or the other, and leaves nothing.
+    // A first request that races with the deletion may succeed or fail, but it leaves no directory.
     let (deleted, racing) = (catalog.delete_topic(0, 0), client.poll(P, Poll::first()));
     deleted.wait().unwrap();
     let polled = racing.wait().map(|records| records.messages());
@@ -226,7 +226,7 @@ fn unused_partitions_are_purged_removed_and_deleted() {
     assert_eq!(catalog_version(&dir), 3);
 }
 
-/// What a kill leaves of eight partitions with two batches each.
+/// Returns a crash image of eight partitions with two batches each.
 fn crashed_dir(name: &str, is_journaled: bool) -> (PathBuf, Ledger) {
     let (dir, mut ledger) = (fresh_dir(name).join("data"), Ledger::default());
     let (_engine, client) =

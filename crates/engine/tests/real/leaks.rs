@@ -1,4 +1,4 @@
-//! What lives of the engine, and requests that nobody waits for, leave behind in the process.
+//! Checks that engine restarts and dropped requests leak no descriptors or memory.
 
 use std::fs;
 use std::future::poll_fn;
@@ -17,21 +17,21 @@ use crate::support::{
     small_segments, until_idle,
 };
 
-/// Open descriptors of this process.
+/// Returns the number of open descriptors of this process.
 fn open_descriptors() -> usize {
     fs::read_dir("/proc/self/fd").expect("proc is mounted").count()
 }
 
-/// Memory of this process that is resident, KiB.
+/// Returns the resident memory of this process in KiB.
 fn resident_kib() -> u64 {
     let status = fs::read_to_string("/proc/self/status").expect("proc is mounted");
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).expect("it is told");
     line.split_whitespace().next().expect("a number").parse().expect("in kB")
 }
 
-/// A host opens and closes engines as it likes. Of each shard's life glommio 0.9 keeps one eventfd
-/// (it never drops the reference that each of its tasks has to it) and some tasks; neither the
-/// buffers nor anything of ours stays.
+/// A host may open and close engines repeatedly. glommio 0.9 leaks one eventfd and some tasks per
+/// shard and run, because it never drops its tasks' references to the eventfd. Corelog's buffers
+/// and state must not leak.
 #[test]
 fn a_hundred_restarts_leak_one_descriptor_per_shard_and_little_memory() {
     let name = "leaks::a_hundred_restarts_leak_one_descriptor_per_shard_and_little_memory";
@@ -39,8 +39,8 @@ fn a_hundred_restarts_leak_one_descriptor_per_shard_and_little_memory() {
     const SHARDS: usize = 2;
     const RUNS: usize = 100;
     const REGISTERED_KIB: usize = 4 << 10;
-    /// Starts that a busy machine may sleep over: each costs its executor, which is left to itself
-    /// with its buffers.
+    /// The number of executors that may miss their startup deadline on a busy machine. Each is
+    /// abandoned together with its buffers.
     const MAX_ABANDONED_EXECUTORS: usize = 8;
     let run_engine = |round: u64| {
         let limits = corelog::Limits { registered_bytes: REGISTERED_KIB << 10, ..small_limits() };
@@ -66,7 +66,7 @@ fn a_hundred_restarts_leak_one_descriptor_per_shard_and_little_memory() {
     assert!(memory <= bound as u64, "{memory} KiB");
 }
 
-/// Looks at `future` once, and drops it.
+/// Polls `future` once, and drops it.
 fn poll_once_and_drop(mut future: impl Future + Unpin) {
     block_on(poll_fn(|cx| {
         let _ = Pin::new(&mut future).poll(cx);
@@ -74,7 +74,7 @@ fn poll_once_and_drop(mut future: impl Future + Unpin) {
     }));
 }
 
-/// A thousand rounds of every call there is, dropped at once or after one look.
+/// Makes a thousand rounds of every kind of call, and drops each future at once or after one poll.
 fn start_and_drop_calls(client: &Client, from: u64) {
     let me = ConsumerKey { kind: ConsumerKind::Consumer, id: 7 };
     for number in from..from + 1_000 {
@@ -98,8 +98,8 @@ fn start_and_drop_calls(client: &Client, from: u64) {
     }
 }
 
-/// Thousands of futures that nobody awaits: no request, task, buffer or view stays, what is counted
-/// comes back to what it was, and the process does not grow.
+/// No request, task, buffer or lease remains, the counters return to their earlier values, and the
+/// process does not grow.
 #[test]
 fn thousands_of_dropped_futures_leak_nothing() {
     let name = "leaks::thousands_of_dropped_futures_leak_nothing";
@@ -112,7 +112,7 @@ fn thousands_of_dropped_futures_leak_nothing() {
         start_and_drop_calls(&client, number * 1_000);
         until_idle(&client, 0)
     };
-    // What the allocator keeps of the most that is in flight is not what stays behind.
+    // Warm up first: the allocator keeps memory from the peak load, which is not a leak.
     (1..9).for_each(|number| drop(round(number)));
     let memory = resident_kib();
     (9..28).for_each(|number| drop(round(number)));
@@ -123,7 +123,7 @@ fn thousands_of_dropped_futures_leak_nothing() {
     assert!(buffers.write_bytes + buffers.read_bytes <= 2 * bounds, "{buffers:?}");
     let grown = resident_kib().saturating_sub(memory);
     assert!(grown < 16 << 10, "{grown} KiB for 20,000 rounds");
-    // Dropped appends may be stored, each once; what was taken in is in order.
+    // A dropped append may be stored, but at most once, and the log has no gaps.
     let last = client.append_blocking(P, batch(0, 1, 10), Ack::Durable).expect("it fits");
     assert_eq!(poll_all(&client, P, 0, 1 << 20).len() as u64, last.base_offset + 1);
     engine.close_blocking().expect("nothing is wrong");

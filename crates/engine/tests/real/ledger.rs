@@ -1,4 +1,5 @@
-//! For the tests of the journal and of lazy opening: acknowledged batches, and images of a crash.
+//! Helpers for the journal and lazy-opening tests: a record of acknowledged batches, and crash
+//! images.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -12,7 +13,7 @@ use crate::support::{P, SentBatch, assert_same_batches, batch, builder, create_t
 
 pub(crate) const JOURNAL_BYTES: usize = 512 << 10;
 
-/// An engine that journals every small batch.
+/// Returns a builder for an engine that journals every small batch.
 pub(crate) fn journaled_builder(dir: &Path, shards: usize) -> EngineBuilder {
     builder(dir, shards).journal(true).journal_bytes(JOURNAL_BYTES).journal_above(0)
 }
@@ -59,7 +60,7 @@ impl Ledger {
         }
     }
 
-    /// Each partition holds exactly its batches.
+    /// Asserts that each partition holds exactly the acknowledged batches.
     pub(crate) fn assert_stored(&self, client: &Client) {
         for (id, sent) in &self.0 {
             assert_same_batches(*id, sent, &poll_all(client, *id, 0, 1 << 20));
@@ -67,20 +68,20 @@ impl Ledger {
     }
 }
 
-/// A figure of the journals, summed over the shards.
+/// Returns a journal statistic, summed over the shards.
 pub(crate) fn journal_total(client: &Client, statistic: impl Fn(JournalStats) -> u64) -> u64 {
     client.totals_blocking().unwrap().shards.iter().filter_map(|s| s.journal).map(statistic).sum()
 }
 
-/// Batches that the startup took from journals.
+/// Returns the number of batches that were replayed from journals at startup.
 pub(crate) fn replayed_batches(engine: &Engine) -> u64 {
     let reports = engine.opened().not_clean.iter().map(|(_, report)| report.as_ref().unwrap());
     reports.map(|report| report.replayed_batches).sum()
 }
 
-/// Copies the directory of a running engine, which gives what a kill would leave.
+/// Copies the directory of a running engine. The copy is what killing the process would leave.
 pub(crate) fn crash_image(client: &Client, dir: &Path, name: &str) -> PathBuf {
-    // The catalog's thread has finished its earlier work when it answers.
+    // A reply from the catalog thread shows that it has finished its earlier work.
     client.catalog().create_stream(&format!("before {name}")).wait().unwrap();
     let image = dir.with_file_name(name);
     corelog_testkit::copy_at_one_moment(dir, &image);

@@ -1,5 +1,5 @@
-//! What the kernel limits - descriptors, locked memory, io_uring itself - and what the engine's own
-//! limits promise for the memory of the whole process. In processes of their own, as limits are.
+//! Kernel limits on descriptors and locked memory, and the memory bound that the engine's own
+//! limits promise. Most tests run in child processes, because these limits apply per process.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -14,7 +14,7 @@ use crate::support::{
     open_with_topic, partition_dir, poll_all, rerun_in_child, small_limits, small_segments,
 };
 
-/// What the descriptors of this process that lead below `dir` point to, sorted.
+/// Returns the sorted paths below `dir` that this process has open.
 fn open_files_below(dir: &Path) -> Vec<PathBuf> {
     let numbers = fs::read_dir("/proc/self/fd").expect("proc is mounted").flatten();
     let targets = numbers.filter_map(|number| fs::read_link(number.path()).ok());
@@ -29,16 +29,16 @@ fn append(client: &Client, tag: u64) -> SentBatch {
     SentBatch { bytes, appended }
 }
 
-/// Soft limit of descriptors of this process.
+/// Sets the soft descriptor limit of this process.
 fn set_descriptor_limit(to: u64) {
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
     let old = getrlimit(Resource::Nofile);
     setrlimit(Resource::Nofile, Rlimit { current: Some(to), ..old }).expect("below the hard one");
 }
 
-/// With 64 descriptors: polls of a hundred sealed segments; more partitions than that, as those at
-/// rest give their files up; a typed refusal where nobody has one to give; and with more descriptors
-/// everything goes on.
+/// With 64 descriptors, the engine can poll a hundred sealed segments and hold more than 64
+/// partitions, because idle partitions close their files. When no descriptor can be freed, requests
+/// fail with an error. They succeed again once the limit is raised.
 #[test]
 fn descriptor_exhaustion_causes_errors_but_the_engine_recovers() {
     let name = "limits::descriptor_exhaustion_causes_errors_but_the_engine_recovers";
@@ -46,8 +46,8 @@ fn descriptor_exhaustion_causes_errors_but_the_engine_recovers() {
     let (engine, client) = open_with_topic(&dir, 1, small_segments());
     let mut sent: Vec<_> = (0..2_000).map(|tag| append(&client, tag)).collect();
     assert!(file_names(&partition_dir(&dir, P), ".log").len() > 100, "a hundred sealed segments");
-    // Far apart, so that each needs a file of its own: there are not so many descriptors, and the
-    // files that are kept open for later polls give theirs back.
+    // The offsets are far apart, so each needs another file. There are too few descriptors for all
+    // of them, so cached files must be closed.
     let read_far_apart = |client: &Client, sent: &[SentBatch]| {
         for number in (0..sent.len()).step_by(19) {
             let at = sent[number].appended.base_offset;
@@ -62,7 +62,7 @@ fn descriptor_exhaustion_causes_errors_but_the_engine_recovers() {
             client.catalog().create_topic(0, &format!("at rest {number}"), config()).wait();
         created.expect("those at rest make room");
     }
-    // Whatever the engine gives up is taken by somebody else, until it has no more to give.
+    // Take every descriptor that the engine releases, until it has none left to release.
     let (mut taken, mut topics) = (Vec::new(), 0);
     let error = loop {
         taken.extend(std::iter::from_fn(|| fs::File::open("/dev/null").ok()));
@@ -73,7 +73,7 @@ fn descriptor_exhaustion_causes_errors_but_the_engine_recovers() {
         assert!(topics < 64, "64 descriptors end somewhere");
     };
     assert!(error.to_string().contains("os error 24"), "{error}");
-    // Now others have nearly all there are, and they keep theirs.
+    // The test now holds nearly all descriptors, so polls may fail.
     for number in (0..sent.len()).step_by(190) {
         let at = sent[number].appended.base_offset;
         match client.poll_blocking(P, Poll::offset(at).max_messages(1)) {
@@ -94,8 +94,8 @@ fn descriptor_exhaustion_causes_errors_but_the_engine_recovers() {
     assert_eq!(open_files_below(&dir), [] as [PathBuf; 0]);
 }
 
-/// Each descriptor is closed once: after each life none is left, and none of somebody else's, who
-/// gets the numbers that the engine has given back, was closed.
+/// No descriptor stays open after the engines end. The engine also never closes a descriptor twice,
+/// which would close the file of another thread that has reused the number.
 #[test]
 fn every_descriptor_is_closed_once() {
     let Some(dir) = rerun_in_child("limits::every_descriptor_is_closed_once", &["env"]) else {
@@ -111,7 +111,8 @@ fn every_descriptor_is_closed_once() {
         }
         for path in files {
             let stop = &stop;
-            // It opens and closes all the time, and each time what it opened must be its own.
+            // This thread opens and closes its file continuously, and checks that the descriptor
+            // still refers to that file.
             scope.spawn(move || {
                 use std::io::Read;
                 while !stop.load(std::sync::atomic::Ordering::Relaxed) {
@@ -134,7 +135,7 @@ fn every_descriptor_is_closed_once() {
             for tag in 0..60 {
                 append(&client, round << 32 | tag);
             }
-            // With two handles for them, files are opened and closed all the time.
+            // With only two cached handles, these polls open and close files continuously.
             for at in (0..(round + 1) * 120).rev().step_by(7) {
                 let polls = client.poll(P, Poll::offset(at).max_messages(1));
                 if at % 3 == 0 {
@@ -153,8 +154,8 @@ fn every_descriptor_is_closed_once() {
     assert_eq!(open_files_below(&dir), [] as [PathBuf; 0], "none is left");
 }
 
-/// Too little locked memory: the message says which limit, what it is and how it is raised. The ring
-/// runtime goes on without what it would lock.
+/// On glommio, the error names the limit, its value and how to raise it. The other runtimes work
+/// without locked memory.
 #[test]
 fn too_little_locked_memory_is_reported_or_tolerated() {
     let name = "limits::too_little_locked_memory_is_reported_or_tolerated";
@@ -172,7 +173,7 @@ fn too_little_locked_memory_is_reported_or_tolerated() {
     }
 }
 
-/// More shards than there are descriptors for: the message says what is missing and what helps.
+/// There are too few descriptors for the shards. The error names the limit and a remedy.
 #[test]
 fn too_few_descriptors_for_the_shards_is_reported_with_the_limit() {
     let name = "limits::too_few_descriptors_for_the_shards_is_reported_with_the_limit";
@@ -184,7 +185,7 @@ fn too_few_descriptors_for_the_shards_is_reported_with_the_limit() {
     }
 }
 
-/// The most memory that has been resident in this process, bytes.
+/// Returns the peak resident memory of this process in bytes.
 fn peak_resident_bytes() -> u64 {
     let status = fs::read_to_string("/proc/self/status").expect("proc is mounted");
     let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).expect("it is told");
@@ -192,20 +193,20 @@ fn peak_resident_bytes() -> u64 {
     kib << 10
 }
 
-/// What the process may keep beside what its limits name: code, stacks, the catalog's cache, tables.
+/// The memory that the limits do not cover: code, stacks, the catalog's cache and tables.
 const MEMORY_OVERHEAD: u64 = 64 << 20;
 
-/// The most that an engine with these limits may keep while it serves polls of that many bytes: a poll
-/// of the largest batch is none of them.
+/// Returns the most memory that an engine with these limits may use while it serves polls of `poll`
+/// bytes. This does not cover a poll of a batch of the maximum size.
 fn memory_bound(limits: &Limits, poll: usize) -> u64 {
     let Limits { registered_bytes, write_bytes, cache_bytes, lease_bytes, .. } = limits;
-    // A lease keeps up to twice its bytes; of a poll there is the buffer, and the caller's copy.
+    // A lease pins up to twice its bytes. A poll also needs its read buffer and the caller's copy.
     let named = registered_bytes + write_bytes + cache_bytes + 2 * lease_bytes + 3 * poll;
     named as u64 + MEMORY_OVERHEAD
 }
 
-/// Data of several times what the process may keep: opened, walked from end to end, appended to, by a
-/// process that never gets larger than its limits say.
+/// The data is several times larger than the memory bound. The process stays within the bound while
+/// it writes, recovers and reads all of it.
 #[test]
 fn memory_is_bounded_by_the_limits_and_not_by_the_data() {
     let name = "limits::memory_is_bounded_by_the_limits_and_not_by_the_data";
@@ -220,13 +221,14 @@ fn memory_is_bounded_by_the_limits_and_not_by_the_data() {
     let one = batch(1, 4, 60_000);
     for number in 0..(TOTAL / one.len() as u64) as u32 {
         let id = corelog::PartitionId { partition: number % PARTITIONS, ..P };
-        // Nobody waits for most of them: unsaved tails of all partitions, as they come.
+        // Most appends do not wait for their write, so all partitions have unwritten data in their
+        // tail buffers.
         let ack = if number % 64 == 63 { Ack::Written } else { Ack::Appended };
         client.append_blocking(id, one.clone(), ack).expect("it fits");
     }
     let written = peak_resident_bytes();
     assert!(written < most, "{} MiB while {} are written", written >> 20, TOTAL >> 20);
-    // Without a close: there is something to recover.
+    // Drop the engine without closing it, so that there is something to recover.
     drop((engine, client));
     let engine = builder(&dir, 1).open().expect("it opens");
     let client = engine.client();
@@ -251,20 +253,20 @@ fn memory_is_bounded_by_the_limits_and_not_by_the_data() {
     fs::remove_dir_all(&dir).expect("it is ours");
 }
 
-/// A consumer that keeps all the records it may, in buffers that occupy the most for it, can still
-/// poll the largest batch: with the least of `read_bytes` that is allowed.
+/// A consumer holds all the leases that it may, in buffers that waste the most space. It can still
+/// poll the largest batch, even with the smallest allowed `read_bytes`.
 #[test]
 fn the_largest_batch_can_be_polled_while_all_leases_are_held() {
     let dir = fresh_dir("all_leases");
     let mut limits = small_limits();
-    // The least that is allowed: see `Limits::read_bytes`.
+    // The smallest allowed value: see `Limits::read_bytes`.
     limits.read_bytes = (128 << 20) + 2 * limits.lease_bytes;
     let less = Limits { read_bytes: limits.read_bytes - 1, ..limits.clone() };
     let error = builder(&dir, 1).limits(less).open().map(drop).expect_err("it could wait for ever");
     assert!(error.to_string().contains("twice lease_bytes"), "{error}");
 
-    // Each a little longer than a power of two; one stands before the largest, which so begins and
-    // ends inside of blocks and needs the largest buffer there is.
+    // Each batch is slightly longer than a power of two. One of them precedes the largest batch in
+    // its segment, so the largest batch is not block-aligned and needs the largest possible buffer.
     let (engine, client) = open_with_topic(&dir, 1, small_segments());
     for tag in 0..41 {
         let bytes = batch(tag, 1, (512 << 10) + 8_192);
@@ -273,7 +275,7 @@ fn the_largest_batch_can_be_polled_while_all_leases_are_held() {
     let largest = batch(99, 1, (64 << 20) - 256 - 48);
     let appended = client.append_blocking(P, largest.clone(), Ack::Durable).expect("it fits");
     let last = appended.base_offset;
-    // What is polled is to come off the disk.
+    // Restart, so that the polls read from disk.
     engine.close_blocking().expect("nothing is wrong");
     let engine = builder(&dir, 1).limits(limits).open().expect("it opens again");
     let client = engine.client();

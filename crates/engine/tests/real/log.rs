@@ -1,4 +1,4 @@
-//! One partition's log: appended, rolled, polled by every strategy, closed, opened again.
+//! One partition's log: appends, segment rolls, every poll strategy, closing and reopening.
 
 use corelog::{Ack, Client, Poll, TopicConfig};
 use corelog_format::{
@@ -26,7 +26,7 @@ fn first_offset(client: &Client, poll: Poll) -> Option<u64> {
     client.poll_blocking(P, poll).expect("nothing is damaged").first_offset()
 }
 
-/// Every way to begin a poll, against what was sent.
+/// Checks every kind of poll start position against the batches that were sent.
 fn assert_poll_strategies(client: &Client, sent: &[SentBatch]) {
     let end = client.watermarks_blocking(P).expect("it is open").appended();
     let last = sent.last().expect("there is one").appended;
@@ -47,7 +47,7 @@ fn assert_poll_strategies(client: &Client, sent: &[SentBatch]) {
     }
     assert_eq!(first_offset(client, Poll::timestamp(0)), Some(0));
     assert_eq!(first_offset(client, Poll::timestamp(last.base_timestamp + 1)), None);
-    // Inside of a batch: a header of its own, and only the frames that were asked for.
+    // A poll that starts inside a batch returns a new header and only the requested frames.
     let whole = sent.iter().find(|sent| sent.appended.message_count == 5).expect("there is one");
     let middle = Poll::offset(whole.appended.base_offset + 2).max_messages(2);
     let records = client.poll_blocking(P, middle).expect("nothing is damaged");
@@ -91,8 +91,8 @@ fn append_one_more(client: &Client, before: &[SentBatch]) -> Vec<SentBatch> {
     vec![SentBatch { bytes, appended }]
 }
 
-/// What the reference server's files look like: names of 20 digits, batches back to back and
-/// nothing else, index entries of 24 bytes that point to the starts of batches.
+/// The files look like the reference server's: names of 20 digits, only contiguous batches, and
+/// 24-byte index entries that point to the starts of batches.
 #[test]
 fn closed_files_follow_the_reference_format() {
     let dir = fresh_dir("format_rules");
@@ -146,7 +146,6 @@ fn a_topic_that_enforces_fsync_acknowledges_only_durable_appends() {
     engine.close_blocking().expect("nothing is wrong");
 }
 
-/// The largest batch there is goes in, comes out of memory and off the disk.
 #[test]
 fn the_largest_batch_is_read_back_before_and_after_a_restart() {
     let dir = fresh_dir("largest");

@@ -1,4 +1,5 @@
-//! What users of the engine see when an executor dies: by a task that was spawned past the engine, or by a failed system call.
+//! What users of the engine see when an executor dies, because a task spawned directly on it panics
+//! or a system call fails.
 
 use std::fs;
 use std::path::Path;
@@ -36,7 +37,7 @@ fn append_written(client: &Client, id: PartitionId, tag: u64) {
     client.append_blocking(id, batch(tag), Ack::Written).expect("it fits");
 }
 
-/// Payloads of a partition, by their first byte.
+/// Returns the first byte of each payload in a partition.
 fn stored_tags(client: &Client, id: PartitionId) -> Vec<u8> {
     let records = client.poll_blocking(id, Poll::first()).expect("it is served");
     tags(&records)
@@ -64,7 +65,7 @@ async fn panicking_task() {
     panic!("past the engine")
 }
 
-/// Ends the executor of this thread, in its next turn.
+/// Makes the executor of this thread die in its next event-loop iteration.
 fn kill_executor(runtime: Runtime) {
     match runtime {
         Runtime::Glommio => {
@@ -78,10 +79,10 @@ fn kill_executor(runtime: Runtime) {
     }
 }
 
-/// Everyone who waits for the shard hears `Closed`, what it has lent stays readable, the other shard
-/// serves on and closes in order, and everything that was answered as written is on the disk. What
-/// the dead executor holds is leaked, its segments' locks with it: nobody writes where the kernel may
-/// still write for it.
+/// Every request that waits for the dead shard fails with `Closed`, and its leased buffers stay
+/// readable. The other shard keeps serving and closes cleanly. Every append acknowledged as written
+/// is on disk. The dead executor's resources are leaked, including its segment locks, because the
+/// kernel may still be writing to those files.
 #[test]
 fn a_dying_executor_does_not_affect_other_shards() {
     assert_executor_death_is_isolated(Runtime::Glommio);
@@ -116,7 +117,7 @@ fn assert_executor_death_is_isolated(runtime: Runtime) {
     });
     has_started.recv().expect("it has begun");
     let ran = engine.run_on_shard(dying_shard, move |shard| async move {
-        // Writes are on their way when it happens.
+        // Writes are in flight when the executor dies.
         let _calls: Vec<_> =
             (10..30).map(|tag| shard.append(lost, batch(tag), Ack::Durable)).collect();
         shard.yield_now().await;
@@ -151,7 +152,7 @@ fn assert_executor_death_is_isolated(runtime: Runtime) {
     }
     assert_eq!(tags(&held), (0..10).collect::<Vec<_>>(), "for ever");
 
-    // As another process would find it: one whose locks are its own.
+    // Open a copy, because the dead executor still holds the locks of the original.
     copy_dir(&data, &dir.join("copy"));
     let engine = builder(runtime, &dir.join("copy")).open().expect("it opens");
     let client = engine.client();

@@ -30,7 +30,7 @@ fn assert_numbered(record: &Record, n: u8, len: usize) {
     assert_eq!(headers, [("n", HeaderValue::Uint8(n))]);
 }
 
-/// Polls at most `count` messages at a time.
+/// Reads from `next` to the end of the log, with at most `count` messages per poll.
 fn read_to_end(client: &Client, mut next: u64, count: u32) -> Vec<Record> {
     let mut read = Vec::new();
     loop {

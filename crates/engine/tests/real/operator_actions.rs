@@ -32,7 +32,7 @@ fn create_filled_topic(client: &Client, name: &str, batches: u64) -> PartitionId
     id
 }
 
-/// `stream/topic=batches` of every topic.
+/// Opens `dir`, and returns `stream/topic=batches` for every topic.
 fn topic_summaries(dir: &Path) -> Vec<String> {
     let engine = open(dir);
     let (client, mut all) = (engine.client(), Vec::new());
@@ -316,7 +316,7 @@ fn an_interrupted_creation_is_completed_in_an_empty_directory() {
     let (engine, partition) = (open(&dir), partition_dir(&dir, P));
     let catalog = engine.client().catalog();
     catalog.create_stream("s").wait().unwrap();
-    // The catalog commits, and the directory cannot follow.
+    // The catalog commits the topic, but its directory cannot be created.
     fs::write(dir.join("streams"), "").unwrap();
     catalog.create_topic("s", "t", TopicConfig::default()).wait().unwrap_err();
     drop(engine);
@@ -341,7 +341,7 @@ fn expiry_waits_after_a_start_with_the_clock_far_ahead() {
     assert_eq!(start(&engine), 0);
     drop(engine);
     let engine = builder(&dir, 1).open().unwrap();
-    // One pass may only seal the message, and the next deletes it.
+    // The first pass may only seal the segment, which the second pass then deletes.
     (0..2).for_each(|_| until_retention_has_run(&engine.client()));
     assert_eq!(start(&engine), 1, "a normal restart does not wait");
 }

@@ -1,4 +1,4 @@
-//! What a user expects without reading: one producer's order, and no gap for a reader.
+//! Ordering guarantees: a producer's appends keep their order, and readers see no gaps.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,7 +12,7 @@ use crate::support::{
     small_limits, small_segments,
 };
 
-/// Many appends on their way at a time, without waiting for one: offsets follow the calls.
+/// With many appends in flight at once, offsets follow the order of the calls.
 #[test]
 fn pipelined_appends_keep_their_order() {
     let dir = fresh_dir("pipelined");
@@ -32,7 +32,8 @@ fn pipelined_appends_keep_their_order() {
     engine.close_blocking().expect("nothing is wrong");
 }
 
-/// With hardly any room the engine answers `Busy` often; a producer keeps its order all the same.
+/// With a very low in-flight limit the engine often returns `Busy`. A producer still keeps its
+/// order.
 #[test]
 fn a_producer_keeps_its_order_across_busy_errors() {
     let dir = fresh_dir("across_busy");
@@ -67,8 +68,8 @@ fn a_producer_keeps_its_order_across_busy_errors() {
     engine.close_blocking().expect("nothing is wrong");
 }
 
-/// Sixteen threads append a thousand batches each to one partition, with some on their way at a
-/// time: each offset is given once, and the files hold what was answered, end to end.
+/// Sixteen threads each append a thousand batches to one partition, with several in flight at once.
+/// Each offset is assigned once, and the files hold exactly the acknowledged batches.
 #[test]
 fn sixteen_concurrent_appenders_get_unique_contiguous_offsets() {
     const THREADS: u64 = 16;
@@ -115,7 +116,7 @@ fn sixteen_concurrent_appenders_get_unique_contiguous_offsets() {
     assert_eq!(client.watermarks_blocking(P).expect("it is open").appended(), next);
     engine.close_blocking().expect("nothing is wrong");
 
-    // The files, as the tool that inspects them sees them.
+    // Scan the files directly, as the inspector does.
     let dir = crate::support::partition_dir(&dir, P);
     let mut stored = acks.iter();
     for log in crate::support::file_names(&dir, ".log") {
@@ -140,8 +141,8 @@ fn sixteen_concurrent_appenders_get_unique_contiguous_offsets() {
     assert_eq!(stored.count(), 0, "every batch is in a file, once");
 }
 
-/// Readers at the end of a log that two producers write to: every poll continues where the last
-/// one ended, over rolls, from memory and from the disk.
+/// Readers follow the end of a log that two producers write to. Every poll continues where the
+/// previous one ended, across segment rolls, from memory and from disk.
 #[test]
 fn readers_see_no_gap_while_producers_append() {
     let dir = fresh_dir("no_gap");

@@ -1,4 +1,4 @@
-//! A user's task that panics on a shard in the middle of everything.
+//! User tasks that panic on a shard while they hold leases and have I/O in flight.
 
 use corelog::error::RunError;
 use corelog::{Ack, PartitionId, Poll, ShardContext};
@@ -23,7 +23,7 @@ impl Drop for PanicOnDrop {
     }
 }
 
-/// Holds records, has appends and reads of both partitions under way, and panics.
+/// Panics while it holds records and has appends and polls of both partitions in flight.
 async fn panic_with_io_in_flight(shard: ShardContext, tag: u64) {
     let held = shard.poll(P, Poll::first()).await.expect("it is served");
     let mut calls = Vec::new();
@@ -52,10 +52,10 @@ async fn panic_with_io_in_flight(shard: ShardContext, tag: u64) {
     }
 }
 
-/// Views are out on other threads and on the shard, writes, syncs and reads are with the kernel, and
-/// the code on the shard panics: the shard lives and serves everybody, leases come home, and no byte
-/// that somebody reads or the kernel writes was given back. Freed memory is overwritten here, so
-/// that it would be seen.
+/// Code on a shard panics while leases are held on the shard and on other threads, and while
+/// writes, syncs and reads are in flight. The shard keeps serving and the leases are returned. No
+/// buffer is freed while a reader or the kernel still uses it. `MALLOC_PERTURB_` overwrites freed
+/// memory, so that a use after free would show.
 #[test]
 fn a_panic_with_leases_held_and_io_in_flight_affects_only_its_task() {
     let name = "panics::a_panic_with_leases_held_and_io_in_flight_affects_only_its_task";
@@ -75,17 +75,19 @@ fn a_panic_with_leases_held_and_io_in_flight_affects_only_its_task() {
             panic_with_io_in_flight(shard, round).await;
         }));
         assert!(matches!(ran, Err(RunError::Panicked)), "{ran:?}");
-        // Everybody else is served, by both shards, and what is lent stays as it was.
+        // Both shards still serve other requests, and the leased records are unchanged.
         for id in [P, OTHER_PARTITION] {
             append(id, 1_000 + round);
         }
         assert_same_batches(P, &first[..batches(&held).len()], &batches(&held));
     }
-    // Those of tasks of tasks are counted; who runs code on a shard is told of its own.
+    // Only the panics of spawned tasks are counted. A panic in `run_on_shard` is returned to its
+    // caller.
     let stats = until_idle(&client, 8);
     assert!(stats.shards.iter().all(|shard| shard.failed.is_empty()), "no partition was hurt");
     let stored = [P, OTHER_PARTITION].map(|id| poll_all(&client, id, 0, 1 << 20));
-    // Dropped appends may be stored, each once, whole and in order: `poll_all` verifies them.
+    // A dropped append may be stored, but at most once, intact and in order. `poll_all` verifies
+    // that.
     assert!(stored[0].len() >= 20 + 24 && stored[1].len() > 24);
     engine.close_blocking().expect("the shards end in order");
     let (engine, client) = reopen_clean(&dir, 1);

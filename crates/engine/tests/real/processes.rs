@@ -1,4 +1,4 @@
-//! More than one process: who has a data directory, and what becomes of it when that one is killed.
+//! The data directory lock with several processes, and what happens when its holder is killed.
 
 use std::io::{BufRead, BufReader};
 use std::path::Path;
@@ -11,10 +11,10 @@ use crate::support::{
     P, batch, builder, child_command, child_dir, fresh_dir, open_with_topic, poll_all, reopen_clean,
 };
 
-/// What the other process appends.
+/// The number of batches that the child process appends.
 const BATCHES: u64 = 20;
 
-/// A process that is killed with its handle.
+/// A child process that is killed when this is dropped.
 struct KillOnDrop(Child);
 
 impl Drop for KillOnDrop {
@@ -24,7 +24,7 @@ impl Drop for KillOnDrop {
     }
 }
 
-/// In the other process: opens, appends, says so, and stays.
+/// Runs in the child process: opens the directory, appends, prints `holding` and waits for ever.
 fn hold_directory(dir: &Path) -> ! {
     let (_engine, client) = open_with_topic(dir, 1, TopicConfig::default());
     for tag in 0..BATCHES {
@@ -36,8 +36,8 @@ fn hold_directory(dir: &Path) -> ! {
     }
 }
 
-/// The second is refused and told who has it; killed, the first keeps nobody out by what its lock
-/// file still says, and what it had written is there.
+/// The second process is refused, and the error names the holder's pid. After the holder is killed,
+/// its stale lock file blocks no other process, and its written batches are intact.
 #[test]
 fn a_second_process_is_kept_out_until_the_first_is_gone() {
     if let Some(dir) = child_dir() {
@@ -65,8 +65,8 @@ fn a_second_process_is_kept_out_until_the_first_is_gone() {
     engine.close_blocking().expect("nothing is wrong");
 }
 
-/// A program that the host starts gets none of the engine's descriptors, and keeps nobody out when
-/// the engine is closed.
+/// A child process of the host inherits none of the engine's descriptors, so it does not keep the
+/// directory locked after the engine is closed.
 #[test]
 fn a_child_process_inherits_no_engine_descriptors() {
     let dir = fresh_dir("inherited");

@@ -1,5 +1,4 @@
-//! Topics that are emptied and deleted while somebody reads, waits and appends; and where that fails
-//! half way.
+//! Purging and deleting topics during polls, long polls and appends, and with a damaged manifest.
 
 use std::fs;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -21,14 +20,14 @@ use crate::support::{
 const CONSUMER: ConsumerKey = ConsumerKey { kind: ConsumerKind::Consumer, id: 1 };
 const PARTITION: PartitionId = P;
 
-/// The partition is away for a moment, or for good.
+/// Whether `error` means that the partition is being purged or was deleted.
 fn is_partition_gone(error: &PollError) -> bool {
     let away = [PollError::UnknownPartition(PARTITION).to_string(), PollError::Closed.to_string()];
     away.contains(&error.to_string())
         || matches!(error, PollError::Storage(storage::PollError::Closed))
 }
 
-/// Appends batches that say in which round they were sent.
+/// Appends batches that are tagged with the current round. Returns the number that were stored.
 fn produce(client: &Client, round: &AtomicU64, end: &AtomicBool) -> u64 {
     let mut stored = 0;
     while !end.load(Ordering::Relaxed) {
@@ -42,8 +41,8 @@ fn produce(client: &Client, round: &AtomicU64, end: &AtomicBool) -> u64 {
     stored
 }
 
-/// Reads from the front again and again: what is served is whole, in order, and not older than the
-/// last round that had ended before the poll.
+/// Reads the log from the start repeatedly. Checks that batches are intact, in order, and not older
+/// than the last round that ended before the poll.
 fn consume(
     client: &Client,
     round: &AtomicU64,
@@ -90,7 +89,7 @@ fn polls_never_return_batches_from_before_a_purge() {
         for (wait, served) in [0, 0, 3_600].map(Duration::from_secs).into_iter().zip(served) {
             scope.spawn(move || consume(client, round, end, wait, served));
         }
-        // In a thread, so that the others are stopped after a failure too.
+        // The rounds run in a thread, so that the other threads are also stopped after a failure.
         let rounds = scope.spawn(move || {
             for _ in 0..campaign_size(6, 20) {
                 let progress = || {
@@ -105,8 +104,8 @@ fn polls_never_return_batches_from_before_a_purge() {
                 let stored = client.store_offset(P, CONSUMER, 0, Ack::Durable).wait();
                 assert!(stored.is_ok(), "{stored:?}");
                 client.catalog().purge_topic(0, 0).wait().expect("it is there");
-                // What was appended before has gone. Two rounds may meet in one log, since who appends
-                // may have looked at the number before.
+                // All earlier batches are gone now. One log may still hold batches of two rounds,
+                // because the producer may have read the round number before this increment.
                 round.fetch_add(1, Ordering::SeqCst);
                 let left = client.offset(P, CONSUMER).wait().expect("it is known");
                 assert_eq!(left, None, "what was stored goes with the messages");
@@ -117,14 +116,14 @@ fn polls_never_return_batches_from_before_a_purge() {
         end.store(true, Ordering::Relaxed);
         rounds.expect("no panic");
         assert!(producer.join().expect("no panic") > 10);
-        // The scope ends only if the end of the topic answers the reader that waits an hour.
+        // The scope ends only if deleting the topic wakes the reader whose poll waits for an hour.
     });
     assert!(client.poll_blocking(P, Poll::first()).is_err());
     engine.close_blocking().expect("nothing is wrong");
 }
 
-/// The manifest says whose a directory is. Where it is damaged, emptying the topic must not bring the
-/// old messages back as those of the new log.
+/// The manifest identifies the incarnation that a directory belongs to. If it is damaged, the old
+/// messages must not reappear in the new log after a purge or deletion.
 #[test]
 fn a_partition_with_a_damaged_manifest_can_be_purged_or_deleted() {
     for delete in [false, true] {
@@ -149,7 +148,7 @@ fn a_partition_with_a_damaged_manifest_can_be_purged_or_deleted() {
     }
 }
 
-/// A partition that comes again under the number of one that went has nothing that was stored there.
+/// A new partition that reuses the number of a removed partition does not inherit its offsets.
 #[test]
 fn stored_offsets_are_deleted_with_a_removed_partition() {
     let dir = fresh_dir("emptying_stored");

@@ -1,4 +1,5 @@
-//! Input that must not get in: typed errors that name field and place, and the engine lives on.
+//! Invalid input is refused with typed errors that name the field and position, and the engine
+//! keeps working.
 
 use corelog::error::{AppendError, CatalogItem, ChangeError, FormatError, PollError};
 use corelog::{Ack, PartitionId, Poll, TopicConfig};
@@ -6,7 +7,7 @@ use corelog_format::checksum::xxh3;
 
 use crate::support::{P, batch, fresh_dir, open_with_topic, poll_all};
 
-/// Recomputes a batch's checksums, so that what is behind them is reached.
+/// Recomputes a batch's checksums, so that validation reaches the checks that follow them.
 fn recompute_checksums(bytes: &mut [u8]) {
     let mut covered = [&bytes[..40], &bytes[48..52]].concat();
     let mut at = 256;
@@ -27,7 +28,8 @@ fn recompute_checksums(bytes: &mut [u8]) {
 
 type Corruption = fn(&mut Vec<u8>);
 
-/// What is broken, how, and the field and byte that the refusal names.
+/// Each case has a description, the corruption, and the field and byte position that the error must
+/// name.
 const MALFORMED_BATCHES: [(&str, Corruption, &str, u64); 16] = [
     ("nothing at all", |b| b.clear(), "batch_header", 0),
     ("half a header", |b| b.truncate(100), "batch_header", 0),

@@ -1,5 +1,5 @@
-//! Files that people remove by hand, and a partition that nothing can repair: errors that say so,
-//! everything else goes on, and there is a way out.
+//! Files that an operator removes by hand, and a partition that cannot be repaired. Errors name the
+//! problem, everything else keeps working, and the partition can be made usable again.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -26,12 +26,12 @@ fn append(client: &Client, id: PartitionId, tag: u64) -> SentBatch {
     SentBatch { bytes, appended }
 }
 
-/// The files of one segment, and of its index, are removed while the engine has some of them open
-/// and some not: no panic, and no end of anything but the polls that need them.
+/// A segment and its index are removed while the engine runs, whether or not it has them open.
+/// Nothing panics, and only the polls that need these files fail.
 #[test]
 fn removing_a_sealed_segment_fails_only_the_polls_that_need_it() {
     let dir = fresh_dir("removed_under_it");
-    // Few handles and hardly a cache: what is polled is opened and read.
+    // With one cached handle and a tiny cache, polls have to open and read the files.
     let mut limits = small_limits();
     (limits.open_files, limits.cache_bytes) = (1, 1 << 20);
     let open = || builder(&dir, 1).limits(limits.clone()).open().expect("it opens");
@@ -67,7 +67,7 @@ fn removing_a_sealed_segment_fails_only_the_polls_that_need_it() {
         }
     }
     let missing = resume_at - gone;
-    // A handle that is still open serves its file once.
+    // A handle that is still open can serve the removed file once more.
     assert!(refused >= missing && served >= 2 * (100 - missing), "{served} and {refused}");
     sent.extend((100..140).map(|tag| append(&client, P, tag)));
     assert_same_batches(neighbour, &beside, &poll_all(&client, neighbour, 0, 1 << 20));
@@ -75,7 +75,8 @@ fn removing_a_sealed_segment_fails_only_the_polls_that_need_it() {
     let closed = engine.close_blocking();
     closed.expect("a sealed segment is not needed to close");
 
-    // Closed and opened again it is damage with a name, and consumers have a way on.
+    // After a restart the gap is reported as corruption, with an offset at which consumers can
+    // resume.
     let engine = open();
     let client = engine.client();
     let error = client.poll_blocking(P, Poll::offset(gone)).expect_err("it is not there");
@@ -84,7 +85,7 @@ fn removing_a_sealed_segment_fails_only_the_polls_that_need_it() {
     };
     assert_eq!(resume_offset, Some(resume_at));
     assert_same_batches(P, &sent[resume_at as usize..], &poll_all(&client, P, resume_at, 1 << 20));
-    // And retention passes over it.
+    // Deleting segments works across the gap.
     client.delete_segments(P, 2).wait().expect("nothing is wrong");
     let first = client.poll_blocking(P, Poll::first()).expect("it is served").first_offset();
     assert!(first >= Some(resume_at), "{first:?}");
@@ -94,8 +95,8 @@ fn removing_a_sealed_segment_fails_only_the_polls_that_need_it() {
     engine.close_blocking().expect("nothing is wrong");
 }
 
-/// A partition whose directory is beyond repair is told with the reason; it is purged or deleted
-/// like any other, and what takes its place works.
+/// A partition whose directory is beyond repair is reported with the reason. It can be purged or
+/// deleted like any other, and its replacement works.
 #[test]
 fn an_unrepairable_partition_is_reported_and_can_be_purged_or_deleted() {
     for how in ["purge", "delete"] {
@@ -107,7 +108,7 @@ fn an_unrepairable_partition_is_reported_and_can_be_purged_or_deleted() {
         let sent = [append(&client, whole, 1)];
         append(&client, P, 2);
         engine.close_blocking().expect("nothing is wrong");
-        // No bytes at all can be had of it: its log is a directory, with something in it.
+        // Make the partition completely unreadable: its log becomes a non-empty directory.
         let log = partition_dir(&dir, P).join("00000000000000000000.log");
         fs::remove_file(&log).expect("it is there");
         fs::create_dir_all(log.join("nested")).expect("the target is writable");
@@ -144,7 +145,8 @@ fn an_unrepairable_partition_is_reported_and_can_be_purged_or_deleted() {
     }
 }
 
-/// Without their manifest, batches count as another server's, whose timestamps may go back.
+/// Without a manifest, the batches are treated as adopted from another server, whose timestamps may
+/// decrease.
 #[test]
 fn a_lookup_by_time_reports_the_first_of_two_emptied_segments() {
     let dir = fresh_dir("emptied_segments");

@@ -86,7 +86,7 @@ fn a_due_scrub_starts_by_itself_and_resumes_after_a_restart() {
     assert_eq!(scrubber.scrub_now().unwrap().bytes, bytes);
 }
 
-/// A source that reports each read, and blocks it until the catalog differs from `before`.
+/// A repair source that reports each read, and blocks it until the catalog differs from `before`.
 struct BlockingRepairSource {
     reads: mpsc::Sender<()>,
     catalog: Catalog,

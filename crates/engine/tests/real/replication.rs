@@ -14,7 +14,8 @@ use crate::support::*;
 #[expect(dead_code, reason = "its main is that of a program of its own")]
 mod mirror;
 
-/// The batch of one message that leader `term` has at `offset`. Four fill a segment.
+/// Returns the one-message batch that the leader of `term` has at `offset`. Four such batches fill
+/// a segment.
 pub(crate) fn stamped_batch(term: u64, offset: u64) -> Vec<u8> {
     let mut bytes = batch(term << 32 | offset, 1, 300_000).to_vec();
     stamp(&mut bytes, P, offset, 1_000 * (offset + 1) - term).unwrap();
@@ -73,7 +74,7 @@ fn requests_keep_their_order_across_a_truncation() {
     assert_eq!((bounds.visible, bounds.end, bounds.last_timestamp), (2, 2, 2_000));
     assert_eq!(after.wait().unwrap().base_offset, 2);
     shown.wait().unwrap();
-    // It ends empty or continues in the new log, and never fails.
+    // The long poll either returns no messages or continues in the new log. It never fails.
     assert!(batches(&tailing.wait().unwrap()).iter().all(|batch| *batch == stamped_batch(1, 2)));
     assert!(
         poll_all(&client, P, 0, 1)

@@ -1,4 +1,4 @@
-//! How an engine ends and begins again: closed, dropped, damaged, replaced.
+//! Stopping and restarting an engine: after a close, a drop, damage or replaced directories.
 
 use std::fs;
 use std::os::unix::fs::FileExt;
@@ -68,7 +68,8 @@ fn clients_of_a_closed_engine_get_a_closed_error() {
     assert!(matches!(client.stats_blocking(), Err(ControlError::Unavailable(_))));
 }
 
-/// What was on its way when the close came is answered: stored, or refused as `Closed`.
+/// Every append that is in flight during the close completes: it is stored, or it fails with
+/// `Closed`.
 #[test]
 fn appends_in_flight_during_a_close_are_stored_or_refused() {
     let dir = fresh_dir("close_under_load");
@@ -85,7 +86,7 @@ fn appends_in_flight_during_a_close_are_stored_or_refused() {
     engine.close_blocking().expect("nothing is wrong");
 }
 
-/// Opens what another engine may still be closing in the background.
+/// Opens a directory that another engine may still be closing in the background.
 fn open_when_unlocked(dir: &std::path::Path) -> Engine {
     let is_free = |opened: &_| !matches!(opened, Err(OpenError::Lock(LockError::Held { .. })));
     let (Ok(last) | Err(last)) = within(LIMIT, || builder(dir, 1).open(), is_free);
@@ -134,9 +135,9 @@ fn dropping_or_closing_on_a_shard_closes_in_the_background() {
     engine.close_blocking().expect("nothing is wrong");
 }
 
-/// Four partitions: one is whole, one is damaged below its mark, one has a manifest of a newer
-/// release, one has lost its log. The engine opens, says what it met, and serves all that can be
-/// served.
+/// Of four partitions, one is intact, one is damaged below its durable mark, one has the manifest
+/// of a newer release, and one has lost its log. The engine opens, reports the problems and serves
+/// the remaining data.
 #[test]
 fn a_damaged_partition_never_stops_the_rest() {
     let dir = fresh_dir("damaged_partition");
@@ -170,7 +171,7 @@ fn a_damaged_partition_never_stops_the_rest() {
     let opened = engine.opened();
     assert_eq!(opened.partitions, 3);
     let not_clean: Vec<_> = opened.not_clean.iter().map(|(id, _)| id.partition).collect();
-    // What lies below the mark is not read by an opening: a poll finds that damage.
+    // Recovery does not read data below the durable mark, so only a poll finds that damage.
     assert_eq!(not_clean, [2, 3], "{opened:?}");
     assert!(opened.not_clean[1].1.as_ref().is_ok_and(|report| !report.damage.is_empty()));
     let error =
@@ -191,8 +192,8 @@ fn a_damaged_partition_never_stops_the_rest() {
     engine.close_blocking().expect("what is open closes in order");
 }
 
-/// A directory of an earlier incarnation stands in the way of its successor: it is moved away
-/// whole, and the partition begins empty, which is said.
+/// A directory of an earlier incarnation occupies the path of its successor. It is moved to the
+/// trash intact. The partition starts empty, and the startup report shows that.
 #[test]
 fn directories_of_an_earlier_incarnation_go_to_the_trash_whole() {
     let dir = fresh_dir("other_incarnation");
@@ -222,8 +223,8 @@ fn directories_of_an_earlier_incarnation_go_to_the_trash_whole() {
     assert!(log[256..] == batch(1, 2, 3_000)[256..]);
 }
 
-/// Two partitions' manifests, or their whole directories, changed places: only a person can tell
-/// what belongs where. Nothing is moved, and put back it is as it was.
+/// If two partitions' manifests or directories were swapped, only an operator can sort them out.
+/// The engine moves nothing, and swapping them back restores the original state.
 #[test]
 fn swapped_partitions_are_refused_and_left_unchanged() {
     let dir = fresh_dir("changed_places");
@@ -255,7 +256,7 @@ fn swapped_partitions_are_refused_and_left_unchanged() {
     }
 }
 
-/// An empty catalog beside data that an engine wrote would hide all of it.
+/// Creating an empty catalog next to existing data would hide all of that data.
 #[test]
 fn a_missing_catalog_is_reported_and_not_recreated() {
     let dir = fresh_dir("no_catalog");
@@ -273,7 +274,8 @@ fn a_missing_catalog_is_reported_and_not_recreated() {
     engine.close_blocking().expect("nothing is wrong");
 }
 
-/// The clock record says that stamps up to an hour from now were used: none comes again.
+/// The clock record states that timestamps up to an hour from now may have been used. None of them
+/// may be reused.
 #[test]
 fn after_a_crash_timestamps_start_at_the_recorded_upper_bound() {
     let dir = fresh_dir("clock_ceiling");
@@ -288,15 +290,15 @@ fn after_a_crash_timestamps_start_at_the_recorded_upper_bound() {
     let second = append(&client, 2);
     assert!(second.appended.base_timestamp >= ceiling_us);
     engine.close_blocking().expect("nothing is wrong");
-    // And it stays there, over clean closes too.
+    // Timestamps do not go back after a clean close either.
     let (engine, client) = reopen_clean(&dir, 1);
     let third = append(&client, 3);
     assert!(third.appended.base_timestamp > second.appended.base_timestamp);
     engine.close_blocking().expect("nothing is wrong");
 }
 
-/// Data whose stamps are in the future, and a clock that does not know: appends go on behind them
-/// instead of waiting for the time to come.
+/// The log has timestamps in the future, and the clock record is lost. Appends continue with later
+/// timestamps instead of waiting for the system clock.
 #[test]
 fn timestamps_keep_increasing_after_stored_timestamps_in_the_future() {
     let dir = fresh_dir("future_stamps");
@@ -315,7 +317,7 @@ fn timestamps_keep_increasing_after_stored_timestamps_in_the_future() {
     assert!(later.appended.base_timestamp > ahead.appended.base_timestamp, "the clock was lost");
     engine.close_blocking().expect("nothing is wrong");
 
-    // Adopted: neither clock, nor catalog, nor manifest.
+    // Adopt the log without a clock record, catalog or manifest.
     for file in ["catalog.redb", "streams/0/topics/0/partitions/0/manifest"] {
         fs::remove_file(dir.join(file)).expect("it is there");
     }

@@ -1,4 +1,4 @@
-//! The runtimes: one directory in turns, and the choice where io_uring is denied.
+//! Opening one directory with each runtime in turn, and choosing a runtime when io_uring is denied.
 
 use corelog::machine::Runtime;
 use corelog::{Ack, PartitionId, TopicConfig};
@@ -7,8 +7,8 @@ use crate::support::{
     SentBatch, assert_same_batches, batch, builder, create_topic, fresh_dir, poll_all,
 };
 
-/// What one has written the other serves, byte for byte, appends to and closes, and the other way
-/// round; and each says which it is.
+/// Each runtime serves the other runtimes' data byte for byte, appends to it and closes it. The
+/// engine reports which runtime it uses.
 #[test]
 fn all_runtimes_can_open_the_same_directory_in_turn() {
     let dir = fresh_dir("both_runtimes");
@@ -22,7 +22,7 @@ fn all_runtimes_can_open_the_same_directory_in_turn() {
         let client = engine.client();
         assert_eq!(client.stats_blocking().expect("it is open").runtime, runtime);
         if turn == 0 {
-            // Segments are rolled by each of them.
+            // Small segments, so that every runtime rolls some.
             let config = TopicConfig {
                 partitions: ids.len() as u32,
                 segment_bytes: 1 << 20,
@@ -33,14 +33,14 @@ fn all_runtimes_can_open_the_same_directory_in_turn() {
         for (id, sent) in ids.iter().zip(&mut sent) {
             assert_same_batches(*id, sent, &poll_all(&client, *id, 0, 300_000));
             for number in 0..30 {
-                // From less than a block to many.
+                // Batch sizes range from less than one block to many blocks.
                 let bytes =
                     batch(turn * 1_000 + number, 1 + number as u32 % 5, 100 << (number % 9));
                 let ack = [Ack::Appended, Ack::Written, Ack::Durable][number as usize % 3];
                 let appended = client.append_blocking(*id, bytes.clone(), ack).expect("it fits");
                 sent.push(SentBatch { bytes, appended });
             }
-            // Out of the tail's memory, and of files.
+            // This reads both from the tail buffer and from files.
             assert_same_batches(*id, sent, &poll_all(&client, *id, 0, 300_000));
         }
         engine.close_blocking().expect("nothing is wrong");

@@ -1,4 +1,4 @@
-//! Many partitions on many shards, on few CPUs, and on another number of shards the next time.
+//! Many partitions on many shards, on few CPUs, and with a different shard count after a restart.
 
 use std::collections::HashMap;
 
@@ -13,7 +13,7 @@ use crate::support::{
 
 type SentByPartition = HashMap<PartitionId, Vec<SentBatch>>;
 
-/// Three rounds of appends to every partition, several on their way at a time.
+/// Appends three rounds of batches to every partition, with several in flight at once.
 fn append_to_all(client: &Client, ids: &[PartitionId], all: &mut SentByPartition) {
     for round in 0..3 {
         let calls: Vec<_> = ids
@@ -69,8 +69,8 @@ fn partitions_are_independent_and_any_number_of_shards_opens_them() {
     }
 }
 
-/// Eight partitions of one shard under load from eight threads, each with segments that roll: every
-/// file holds its own partition's batches, end to end, and nothing of another's.
+/// Eight threads append to eight partitions of one shard, across segment rolls. Each file must hold
+/// only its own partition's batches, without gaps.
 #[test]
 fn concurrently_written_partitions_on_one_shard_keep_their_own_batches() {
     const PARTITIONS: u32 = 8;
@@ -122,7 +122,8 @@ fn concurrently_written_partitions_on_one_shard_keep_their_own_batches() {
     }
 }
 
-/// Runs `test` on a thread that may use one CPU only; what it starts may neither.
+/// Runs `test` on a thread that is restricted to one CPU. The threads that it starts inherit the
+/// restriction.
 fn on_one_cpu(test: impl FnOnce() + Send) {
     std::thread::scope(|scope| {
         let run = || {

@@ -1,4 +1,4 @@
-//! Statistics: each figure moves by exactly what was done.
+//! Statistics: each counter changes by exactly the work that was done.
 
 use std::time::Duration;
 
@@ -14,7 +14,8 @@ fn stats(client: &Client) -> EngineStats {
     client.stats_blocking().expect("it is open")
 }
 
-/// Keeps this thread below 50,000 requests a second, above which only a sample is timed.
+/// Keeps this thread below 50,000 requests per second. Above that rate only a sample of requests is
+/// timed.
 fn throttle() {
     std::thread::sleep(Duration::from_micros(50));
 }
@@ -44,7 +45,7 @@ fn appends_and_polls_are_counted_exactly_and_all_timed_at_a_low_rate() {
     assert_eq!(shard.counts, partition.counts(), "there is no other partition");
     let now = shard.counts;
     assert_eq!((now.batches, now.messages, now.bytes, now.append_errors), (7, 21, bytes, 0));
-    // The opening of a partition in a new directory is a poll, too.
+    // Opening a partition in a new directory also counts as a poll.
     let polls = now.polls - before.shards[0].counts.polls;
     assert_eq!((polls, now.polled_messages, now.poll_errors), (1, 21, 0));
     assert_eq!(now.polled_bytes, records.len() as u64);
@@ -62,7 +63,7 @@ fn appends_and_polls_are_counted_exactly_and_all_timed_at_a_low_rate() {
     assert_eq!((partition.segments, partition.waiting_appends, partition.poisoned), (1, 0, false));
     assert_eq!((shard.open, shard.poisoned, shard.failed.len()), (1, 0, 0));
     assert_eq!((shard.appends_in_flight, shard.append_bytes_in_flight), (0, 0));
-    // Seven appends, one poll, one question.
+    // Seven appends, one poll and one statistics request.
     assert_eq!(shard.requests - before.shards[0].requests, 9);
 
     let timed = |what: Timed| after.latencies[0][what].count() - before.latencies[0][what].count();
@@ -127,7 +128,7 @@ fn sealed_and_deleted_segments_and_file_reads_are_counted() {
     engine.close_blocking().expect("nothing is wrong");
 }
 
-/// Topics that come and go: sums never go back, and what is not there any more is in them.
+/// Shard totals never decrease, because they include the counts of partitions that no longer exist.
 #[test]
 fn shard_totals_include_purged_and_deleted_partitions() {
     let dir = fresh_dir("statistics_sums");

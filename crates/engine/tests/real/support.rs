@@ -1,5 +1,5 @@
-//! What all tests here share: directories, small engines, batches that can be told apart, and the
-//! comparison of what was sent with what came back.
+//! Shared test helpers: directories, small engines, distinguishable batches, and the comparison of
+//! sent and stored batches.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -20,10 +20,11 @@ use crate::chosen;
 
 /// The partition that most tests use.
 pub(crate) const P: PartitionId = PartitionId::new(0, 0, 0);
-/// The producers' time in all batches here.
+/// The origin timestamp of all test messages.
 const ORIGIN_TIMESTAMP_US: u64 = 1_700_000_000_000_000;
 
-/// A directory of the test's own, still to be made, on the file system of the build.
+/// Returns a path for the test's own directory, on the file system of the build. The directory does
+/// not exist yet.
 pub(crate) fn fresh_dir(name: &str) -> PathBuf {
     let base = Path::new(env!("CARGO_TARGET_TMPDIR")).join("engine");
     let dir = corelog_testkit::own_dir::process_dir(&base).join(name);
@@ -31,15 +32,17 @@ pub(crate) fn fresh_dir(name: &str) -> PathBuf {
     dir
 }
 
-/// Set in a [`child`], to its directory.
+/// The environment variable that passes the test directory to a process started by
+/// [`child_command`].
 const CHILD_DIR_VARIABLE: &str = "CORELOG_TEST_CHILD_DIR";
 
-/// The directory of the test, where this is a process of its own.
+/// Returns the test directory if this is a child process.
 pub(crate) fn child_dir() -> Option<PathBuf> {
     std::env::var_os(CHILD_DIR_VARIABLE).map(PathBuf::from)
 }
 
-/// The test `name` (module and function) as a process of its own on `dir`, behind these words.
+/// Returns a command that runs the test `name` (`module::function`) on `dir` in a child process.
+/// `wrapper` is a command prefix, such as `prlimit` with its arguments.
 pub(crate) fn child_command(name: &str, wrapper: &[&str], dir: &Path) -> Command {
     let binary = std::env::current_exe().expect("it runs");
     let binary = binary.to_str().expect("UTF-8");
@@ -49,7 +52,8 @@ pub(crate) fn child_command(name: &str, wrapper: &[&str], dir: &Path) -> Command
     command
 }
 
-/// Runs the test `name` again as a [`child`]; its directory where this is that process.
+/// In the parent, runs the test `name` again with [`child_command`] and returns `None`. In the
+/// child, returns the test directory.
 pub(crate) fn rerun_in_child(name: &str, wrapper: &[&str]) -> Option<PathBuf> {
     if let Some(dir) = child_dir() {
         return Some(dir);
@@ -62,7 +66,7 @@ pub(crate) fn rerun_in_child(name: &str, wrapper: &[&str]) -> Option<PathBuf> {
     None
 }
 
-/// Small limits: several engines run at once in a test binary.
+/// Returns small limits, because several engines run at once in a test binary.
 pub(crate) fn small_limits() -> Limits {
     Limits {
         registered_bytes: 1 << 20,
@@ -83,7 +87,7 @@ pub(crate) fn builder(dir: &Path, shards: usize) -> EngineBuilder {
     builder.shards(shards).pin(false).limits(small_limits())
 }
 
-/// An engine on a fresh directory with one topic, 0 of stream 0.
+/// Opens an engine on a fresh directory, and creates topic 0 of stream 0.
 pub(crate) fn open_with_topic(dir: &Path, shards: usize, config: TopicConfig) -> (Engine, Client) {
     let engine = builder(dir, shards).open().expect("a fresh directory opens");
     let client = engine.client();
@@ -91,7 +95,7 @@ pub(crate) fn open_with_topic(dir: &Path, shards: usize, config: TopicConfig) ->
     (engine, client)
 }
 
-/// Creates a topic, the next one of the only stream.
+/// Creates the next topic of stream 0, and the stream itself if it is missing.
 pub(crate) fn create_topic(client: &Client, config: TopicConfig) {
     let catalog = client.catalog();
     if catalog.stream(0).is_none() {
@@ -101,7 +105,7 @@ pub(crate) fn create_topic(client: &Client, config: TopicConfig) {
     catalog.create_topic(0, &name, config).wait().expect("the topic is new");
 }
 
-/// An engine on what an earlier one has closed cleanly.
+/// Opens a directory, and asserts that it was closed cleanly.
 pub(crate) fn reopen_clean(dir: &Path, shards: usize) -> (Engine, Client) {
     let engine = builder(dir, shards).open().expect("what was closed opens");
     assert!(engine.opened().not_clean.is_empty(), "{:?}", engine.opened());
@@ -109,12 +113,13 @@ pub(crate) fn reopen_clean(dir: &Path, shards: usize) -> (Engine, Client) {
     (engine, client)
 }
 
-/// A topic with the smallest segments.
+/// Returns a topic configuration with the smallest segment size.
 pub(crate) fn small_segments() -> TopicConfig {
     TopicConfig { segment_bytes: 1 << 20, ..TopicConfig::default() }
 }
 
-/// A batch of `count` messages whose payloads say `tag` and their number, padded to `len` bytes.
+/// Builds a batch of `count` messages. Each payload holds `tag` and the message's number, padded to
+/// `len` bytes.
 pub(crate) fn batch(tag: u64, count: u32, len: usize) -> Bytes {
     let mut builder = BatchBuilder::new();
     for number in 0..count {
@@ -127,7 +132,7 @@ pub(crate) fn batch(tag: u64, count: u32, len: usize) -> Bytes {
     builder.finish().expect("there is a message").into()
 }
 
-/// A batch that was sent, and the answer to it.
+/// A batch that was sent, and its acknowledgement.
 #[derive(Debug, Clone)]
 pub(crate) struct SentBatch {
     pub(crate) bytes: Bytes,
@@ -149,7 +154,7 @@ pub(crate) fn poll_all(client: &Client, id: PartitionId, offset: u64, step: usiz
     }
 }
 
-/// The whole batches of `records`.
+/// Verifies the batches in `records`, and returns their bytes.
 pub(crate) fn batches(records: &Records) -> Vec<Vec<u8>> {
     let bytes = |batch: Result<corelog_shard::RecordBatch<'_>, _>| {
         let batch = batch.expect("a served batch has a header");
@@ -159,7 +164,8 @@ pub(crate) fn batches(records: &Records) -> Vec<Vec<u8>> {
     records.batches().map(bytes).collect()
 }
 
-/// `stored` is exactly `sent`: every byte but what the owner stamps, and that as it was answered.
+/// Asserts that `stored` equals `sent`. The header fields that the shard assigns must match the
+/// acknowledgement instead.
 pub(crate) fn assert_same_batches(id: PartitionId, sent: &[SentBatch], stored: &[Vec<u8>]) {
     assert_eq!(stored.len(), sent.len(), "batches");
     for (number, (sent, stored)) in sent.iter().zip(stored).enumerate() {
@@ -179,7 +185,7 @@ pub(crate) fn assert_same_batches(id: PartitionId, sent: &[SentBatch], stored: &
     }
 }
 
-/// The names in `dir` that end with `ending`, in order.
+/// Returns the sorted names in `dir` that end with `ending`.
 pub(crate) fn file_names(dir: &Path, ending: &str) -> Vec<String> {
     let entries = std::fs::read_dir(dir).expect("the directory is there");
     let name = |entry: std::io::Result<std::fs::DirEntry>| {
@@ -196,7 +202,8 @@ pub(crate) fn partition_dir(dir: &Path, id: PartitionId) -> PathBuf {
     dir.join(format!("streams/{stream}/topics/{topic}/partitions/{partition}"))
 }
 
-/// Waits until the trash of `dir` has at most `left` entries. Its thread stops when the engine closes.
+/// Waits until the trash of `dir` has at most `left` entries. The engine must be open, because its
+/// thread empties the trash.
 #[track_caller]
 pub(crate) fn until_trash_has(dir: &Path, left: usize) {
     let trash = dir.join("trash");
@@ -211,7 +218,7 @@ pub(crate) fn until_segments(dir: &Path, id: PartitionId, accept: impl Fn(usize)
     until("a number of segments", logs, |logs| accept(logs.len()));
 }
 
-/// Waits until `panics` tasks have panicked, no request or task is left and nothing is lent.
+/// Waits until `panics` tasks have panicked and no request, task or lease is left.
 #[track_caller]
 pub(crate) fn until_idle(client: &Client, panics: u64) -> EngineStats {
     let is_idle = |stats: &Result<EngineStats, ControlError>| match stats {
@@ -231,8 +238,8 @@ pub(crate) fn until_idle(client: &Client, panics: u64) -> EngineStats {
 
 /// Waits until a retention pass of the only shard has finished with every topic of stream 0.
 ///
-/// A pass visits partitions in the order of their ids. This adds a last one that is too large and has
-/// an unread message, which only a pass reports.
+/// A pass visits partitions in the order of their ids. This function adds a last partition that
+/// exceeds its size limit and has an unread message. Only a retention pass reports that state.
 #[track_caller]
 pub(crate) fn until_retention_has_run(client: &Client) {
     let last =

@@ -41,7 +41,8 @@ fn remaining_items(tail: BlockingTail) -> TailItems {
     tail.map(|record| record.map(|record| record.offset())).collect()
 }
 
-/// A tail at the end of the partition, in its long poll on another thread.
+/// Starts a tail at the end of the partition on another thread, and waits until its long poll has
+/// begun.
 fn spawn_waiting_tail(client: &Client) -> JoinHandle<TailItems> {
     let mut tail = client.tail_blocking(P, Poll::last(1));
     assert_eq!(take_offsets(&mut tail, 1), [4]);

@@ -1,5 +1,5 @@
-//! Every option of a topic does what it says: beside a topic that has the default, what differs is
-//! seen from outside. And what a topic takes of the disk.
+//! Checks the visible effect of every topic option, by comparing a topic that sets it with a topic
+//! that does not. Also checks the disk space that a topic uses.
 
 use std::fs;
 use std::os::unix::fs::{FileExt, MetadataExt};
@@ -16,7 +16,8 @@ use crate::support::{
     until_segments,
 };
 
-/// The topic with the default, and the one beside it.
+/// A partition of the topic without the option under test. `WITH_OPTION` belongs to the topic that
+/// sets it.
 const BASELINE: PartitionId = P;
 const WITH_OPTION: PartitionId = PartitionId::new(0, 1, 0);
 
@@ -42,7 +43,8 @@ fn segment_count(dir: &Path, id: PartitionId) -> usize {
     file_names(&partition_dir(dir, id), ".log").len()
 }
 
-/// A topic that rolls soon and whose buffers wait for long: what is seen is what an option does.
+/// Returns a configuration with small segments and a long flush delay, so that only the tested
+/// option has a visible effect.
 fn base_config() -> TopicConfig {
     TopicConfig {
         segment_bytes: 1 << 20,
@@ -145,7 +147,8 @@ fn written_offset(client: &Client, id: PartitionId) -> u64 {
     client.watermarks_blocking(id).expect("it is open").written()
 }
 
-/// What nobody waits for goes to the device by one of three thresholds; without it, it waits.
+/// An append that needs no write acknowledgement stays buffered until one of three thresholds is
+/// reached.
 fn check_flush_thresholds() {
     for (name, other) in [
         ("messages", TopicConfig { messages_required_to_save: 10, ..base_config() }),
@@ -189,7 +192,8 @@ fn check_index_step() {
     assert_eq!((entries(BASELINE), entries(WITH_OPTION)), (9, 100));
 }
 
-/// A payload is damaged on the disk: it is found, or served as it stands where that was asked for.
+/// A damaged payload on disk is detected, unless `verify_reads` is off. Then it is served
+/// unchecked.
 fn check_verify_reads() {
     let (engine, client, dir) = open_with_two_topics(
         "verify_reads",
@@ -197,7 +201,7 @@ fn check_verify_reads() {
         TopicConfig { verify_reads: false, ..base_config() },
     );
     for id in [BASELINE, WITH_OPTION] {
-        // So many that an opening looks at the last ones only.
+        // Append enough batches that recovery, which checks only the last ones, misses the damage.
         for tag in 0..40 {
             append(&client, id, tag, 5_000, Ack::Appended);
         }
@@ -215,17 +219,18 @@ fn check_verify_reads() {
     engine.close_blocking().expect("nothing is wrong");
 }
 
-/// Blocks that the files of a partition take, in bytes.
+/// Returns the disk space allocated to the files in `dir`, in bytes.
 fn allocated_bytes(dir: &Path) -> u64 {
     let files = file_names(dir, "").into_iter().map(|name| fs::metadata(dir.join(name)));
     files.map(|file| file.expect("it is there").blocks() * 512).sum()
 }
 
-/// What is reserved ahead stays within the segment, what is sealed holds its batches alone, and a
-/// partition that writes nothing takes next to nothing.
+/// Preallocation stays within the segment size, a sealed segment holds only its batches, and an
+/// idle partition uses almost no space.
 #[test]
 fn disk_usage_is_bounded_per_segment_and_tiny_for_idle_partitions() {
-    // It needs more descriptors than the other tests' glommio shards may have left.
+    // Run in a child process: this test needs more descriptors than the other tests' glommio shards
+    // may have left.
     let name = "topic_options::disk_usage_is_bounded_per_segment_and_tiny_for_idle_partitions";
     let Some(_) = crate::support::rerun_in_child(name, &[]) else { return };
     for enforce_fsync in [false, true] {
@@ -247,7 +252,8 @@ fn disk_usage_is_bounded_per_segment_and_tiny_for_idle_partitions() {
                 let most = (1 << 20) + (64 << 10);
                 assert!(taken <= most && len <= most, "{name}: {taken} of {len} bytes");
                 for (taken, len) in sealed.iter().map(blocks) {
-                    // ext4 takes a block for the extents of a file that ever had more than four.
+                    // ext4 uses an extra block for the extent tree of a file that ever had more
+                    // than four extents.
                     let most = len.next_multiple_of(4096) + 4096;
                     assert!(taken <= most, "{name}: {taken} of {len} bytes");
                     assert!(len >= 1 << 20, "{name}: {len} bytes");
@@ -256,7 +262,7 @@ fn disk_usage_is_bounded_per_segment_and_tiny_for_idle_partitions() {
             for partition in [0, 1, 50, 99] {
                 let taken =
                     allocated_bytes(&partition_dir(&dir, PartitionId { partition, ..WITH_OPTION }));
-                // The manifest's two slots.
+                // Only the manifest's two slots use space.
                 assert!(taken <= 8_192, "{name}: {taken} bytes of an idle partition");
             }
             engine.close_blocking().expect("nothing is wrong");

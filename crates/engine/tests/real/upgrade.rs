@@ -1,5 +1,5 @@
-//! Data directories of every released format open whole. `tests/fixtures/README.md` lists their
-//! contents.
+//! Data directories of every released format open with all their data. `tests/fixtures/README.md`
+//! lists their contents.
 
 use std::path::{Path, PathBuf};
 

@@ -1,4 +1,4 @@
-//! Records that are copied out of a shard's buffers: the buffers go home, the bytes stay.
+//! Copying records out of a shard's buffers releases the leases and keeps the bytes.
 
 use corelog::{Ack, Client, Limits, Poll, Records, TopicConfig};
 use corelog_testkit::wait::until;
@@ -7,7 +7,8 @@ use crate::support::{
     P, batch, batches, builder, fresh_dir, open_with_topic, reopen_clean, small_limits,
 };
 
-/// Views that are out, bytes of the buffers that they pin, and views that were copied instead.
+/// Returns the number of leases, the bytes that they pin, and the number of views that were copied
+/// instead of leased.
 fn lease_stats(client: &Client) -> (usize, usize, u64) {
     let memory = client.totals_blocking().expect("it is open").memory[0];
     (memory.leases, memory.lease_bytes, memory.copied)
@@ -17,13 +18,14 @@ fn concatenated_bytes(records: &Records) -> Vec<u8> {
     records.slices().concat()
 }
 
-/// What a copy says beside its bytes.
+/// Returns the length, message count and offsets of `records`.
 fn metadata(records: &Records) -> (usize, u32, Option<u64>, u64, u64) {
     let (first, next, end) = (records.first_offset(), records.next_offset(), records.end_offset());
     (records.len(), records.messages(), first, next, end)
 }
 
-/// Two polls' records, one kept and one copied: with the copy nothing is out.
+/// Polls records and copies them. Checks that no lease remains after the original is dropped, and
+/// returns the copy.
 fn assert_copy_releases_leases(client: &Client, sent: &[u8]) -> Records {
     let poll = || client.poll_blocking(P, Poll::first()).expect("nothing is damaged");
     let records = poll();
@@ -42,7 +44,7 @@ fn assert_copy_releases_leases(client: &Client, sent: &[u8]) -> Records {
     owned
 }
 
-/// From the tail in memory, and from files.
+/// Covers records from the tail buffer and from files.
 #[test]
 fn copying_records_releases_their_leases_and_keeps_the_bytes() {
     let dir = fresh_dir("views_copied");
@@ -66,7 +68,8 @@ fn copying_records_releases_their_leases_and_keeps_the_bytes() {
     assert!(concatenated_bytes(&of_files) == sent && batches(&of_files) == stored);
 }
 
-/// Above the budget the engine copies by itself: the same bytes, and no lease more.
+/// Above the lease budget the engine returns copies: they have the same bytes and take no further
+/// lease.
 #[test]
 fn polls_return_copies_while_the_lease_budget_is_exhausted() {
     let dir = fresh_dir("views_budget");

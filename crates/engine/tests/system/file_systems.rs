@@ -1,5 +1,6 @@
-//! The engine on each file system and sector size that it is likely to meet: loop devices with 512
-//! and 4096 byte sectors, ext4, xfs and btrfs, tmpfs, overlay. Needs root, and says so.
+//! The engine on common file systems and sector sizes: loop devices with 512- and 4096-byte
+//! sectors, ext4, xfs, btrfs, tmpfs and overlay. The tests fail with a message if they do not run
+//! as root.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -15,12 +16,12 @@ use crate::support::{
 };
 
 fn open_engine(dir: &Path) -> Engine {
-    // Where O_DIRECT is refused the page cache will do: that is what is shown then.
+    // Fall back to the page cache if O_DIRECT is refused, and test that instead.
     builder(dir, 1).direct_io(DirectIo::Preferred).open().expect("it opens")
 }
 
-/// A life: appends of all lengths and levels over some segments, read back while it runs, after a
-/// close, and after an engine that was dropped without one.
+/// Appends batches of many sizes and acknowledgement levels across several segments. Reads them
+/// back while the engine runs, after a close, and after a drop without a close.
 fn run_workload(disk: &Path, what: &str) {
     for enforce_fsync in [false, true] {
         let dir = disk.join(format!("data-{enforce_fsync}"));
@@ -52,7 +53,7 @@ fn run_workload(disk: &Path, what: &str) {
     }
 }
 
-/// Makes a file system below a directory of its own, lives on it, and takes it away.
+/// Mounts a file system below a fresh directory, runs the workload on it and unmounts it.
 fn test_on_file_system(
     what: &str,
     make: impl Fn(&Path) -> (std::path::PathBuf, small_disk::Mounted),
@@ -87,8 +88,8 @@ fn the_engine_works_on_btrfs_tmpfs_and_overlay() {
     try_on("overlay", |dir| small_disk::overlay(dir, 400));
 }
 
-/// Space is reserved with the file's length: a length that grew with each append would be one more
-/// thing for every sync to store. What is reserved keeps within the segment and a batch, and goes
+/// Preallocation extends the file's length, because a length that grew with each append would add a
+/// metadata write to every sync. It stays within the segment size plus one batch, and is released
 /// when the segment is sealed.
 #[test]
 fn preallocated_space_extends_the_file_and_is_released_on_sealing() {

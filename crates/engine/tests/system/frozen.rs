@@ -1,4 +1,4 @@
-//! A second file system that hangs.
+//! A data directory with some partitions on a second file system, which hangs.
 
 use std::fs;
 use std::os::unix::fs::symlink;

@@ -1,4 +1,4 @@
-//! Disks without space, and writes that are refused: the answers, and the way back.
+//! Full disks and refused writes: the errors that they cause, and how the engine recovers.
 
 use std::fs;
 
@@ -19,7 +19,7 @@ fn append(client: &Client, tag: u64, ack: Ack) -> Result<Sent, AppendError> {
     Ok(Sent { bytes, appended })
 }
 
-/// Appends until it is refused, and gives the refusal.
+/// Appends until an append is refused, and returns the error.
 fn append_until_refused(client: &Client, sent: &mut Vec<Sent>, ack: Ack) -> storage::AppendError {
     for tag in sent.len() as u64..10_000 {
         match append(client, tag, ack) {
@@ -31,7 +31,7 @@ fn append_until_refused(client: &Client, sent: &mut Vec<Sent>, ack: Ack) -> stor
     panic!("the disk has no end")
 }
 
-/// The disk fills up while segments are begun and grown, for both ways to be durable.
+/// The disk fills up while segments are created and extended, with and without `enforce_fsync`.
 #[test]
 fn appends_fail_on_a_full_disk_and_resume_without_reopening() {
     for enforce_fsync in [false, true] {
@@ -68,8 +68,8 @@ fn appends_fail_on_a_full_disk_and_resume_without_reopening() {
     }
 }
 
-/// The kernel refuses writes to the active segment, whose space is reserved: nothing may fail there
-/// any more.
+/// The kernel refuses writes to the active segment. Its space is already reserved, so the failure
+/// is unexpected and poisons the partition.
 #[test]
 fn a_failed_write_poisons_the_partition_until_it_is_reopened() {
     for enforce_fsync in [false, true] {
@@ -125,7 +125,8 @@ fn an_engine_starts_reads_and_deletes_on_a_full_disk() {
             (0..300).map(|tag| append(&client, tag, Ack::Written).unwrap()).collect();
         engine.close_blocking().unwrap();
         fs::write(disk.join("more"), []).unwrap();
-        // As after a kill: the mark is before all batches, which recovery tries to rewrite.
+        // Restore the state after a kill: the durable mark is before all batches, so recovery tries
+        // to rewrite them.
         fs::write(&manifest, first_mark).unwrap();
         fill(&disk.join("filler"));
         let engine = crate::support::builder(&data, 1).open().unwrap();

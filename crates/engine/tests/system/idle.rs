@@ -1,4 +1,4 @@
-//! An idle engine leaves its device alone.
+//! An idle engine sends no requests to its device.
 
 use std::process::Command;
 use std::time::Duration;

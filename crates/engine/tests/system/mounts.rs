@@ -143,8 +143,8 @@ fn an_aborted_ext4_is_polled_and_backed_up_after_a_reopening_and_a_restart() {
     }
 }
 
-/// A purge that is in the catalog and fails at the directory says so; nothing of the old log is
-/// served, and the next opening ends it.
+/// A purge that is committed in the catalog but fails on the directory returns an error. The old
+/// log is no longer served, and a later startup completes the purge.
 #[test]
 fn a_partly_failed_purge_is_reported_and_completed_later() {
     let dir = fresh_dir("emptying_fails");
@@ -162,7 +162,7 @@ fn a_partly_failed_purge_is_reported_and_completed_later() {
     assert!(error.to_string().contains("partitions/0"), "it says where: {error}");
     assert!(client.poll_blocking(P, Poll::first()).is_err(), "the old log is not served");
     assert!(matches!(client.offset(P, CONSUMER).wait(), Err(OffsetError::Unavailable(_))));
-    // Another attempt fails the same way, and one opening does not get further.
+    // A second attempt fails in the same way, and a restart cannot complete the purge either.
     assert!(client.catalog().purge_topic(0, 0).wait().is_err());
     drop(engine.close_blocking());
     let engine = builder(&data, 1).open().expect("one partition holds up nothing");
@@ -178,7 +178,8 @@ fn a_partly_failed_purge_is_reported_and_completed_later() {
     engine.close_blocking().expect("nothing is wrong");
     let (engine, client) = reopened(&data, 1);
     assert_eq!(client.poll_blocking(P, Poll::first()).expect("it is served").messages(), 1);
-    // Without an opening in between, too: lives that never got a directory are over as well.
+    // It also works without a restart, even though the failed purges create incarnations that never
+    // get a directory.
     refuse_writes(&partition, true);
     for _ in 0..2 {
         assert!(client.catalog().purge_topic(0, 0).wait().is_err());

@@ -1,5 +1,5 @@
-//! On a file system that refuses O_DIRECT: an error that says what to do, or, where the embedder
-//! asked for it, the page cache, said aloud.
+//! On a file system that refuses O_DIRECT, startup fails with an error that names the remedy. If
+//! the embedder allows it, the engine uses the page cache instead and reports that.
 
 use std::fs;
 use std::process::Command;

@@ -1,5 +1,5 @@
-//! What is deleted gives its space back to the file system, a small ext4 that says how much is free:
-//! a file that somebody keeps open would not.
+//! Deletions return their space to the file system, which would not happen if a file stayed open.
+//! The tests measure the free space of a small ext4.
 
 use std::path::{Path, PathBuf};
 
@@ -10,10 +10,10 @@ use corelog_testkit::wait::until;
 
 use crate::support::{P, batch, batches, fresh_dir, small_segments, until_trash_has, with_topic};
 
-/// Appended to each partition: ten segments and more.
+/// The number of batches per partition, which fills more than ten segments.
 const BATCHES: u64 = 180;
 const BATCH_BYTES: usize = 60_000;
-/// Ten segments.
+/// The size of ten segments in bytes.
 const TEN_SEGMENTS: u64 = 10 << 20;
 
 struct TestDisk {
@@ -32,7 +32,7 @@ fn free_bytes(point: &Path) -> u64 {
     stat.f_bfree * stat.f_frsize
 }
 
-/// Waits until so much is free.
+/// Waits until at least `bytes` are free.
 #[track_caller]
 fn until_free(point: &Path, bytes: u64, what: &str) {
     until(&format!("{what}: {bytes} free bytes"), || free(point), |free| *free >= bytes);
@@ -45,7 +45,8 @@ fn fill(client: &Client, id: PartitionId) {
     client.flush_blocking(id, Ack::Durable).expect("nothing is wrong");
 }
 
-/// An engine with a topic of `partitions`, each filled, and each read once, so that files are open.
+/// Opens an engine with a topic of `partitions` partitions. Fills and reads each partition, so that
+/// its files are open.
 fn open_filled(disk: &Disk, partitions: u32) -> (Engine, Client) {
     let config = TopicConfig { partitions, ..small_segments() };
     let (engine, client) = with_topic(&disk.data, 1, config);
@@ -60,7 +61,8 @@ fn open_filled(disk: &Disk, partitions: u32) -> (Engine, Client) {
     (engine, client)
 }
 
-/// The first messages of a partition, read from the disk and lent out.
+/// Polls the first messages of `P` from disk. Returns the leased records and a copy of their
+/// batches.
 fn lease_first_records(client: &Client) -> (Records, Vec<Vec<u8>>) {
     let records = client.poll_blocking(P, Poll::first().max_bytes(600_000)).expect("it is there");
     let bytes = batches(&records);
@@ -116,7 +118,7 @@ fn purging_or_deleting_partitions_topics_and_streams_frees_their_space() {
     catalog.delete_stream(0).wait().expect("it is there");
     until_free(&disk.point, full + MUCH, "a stream that was deleted");
     assert!(!disk.data.join("streams/0").exists());
-    // A close stops the removal between two files.
+    // Wait before closing, because a close interrupts the emptying of the trash.
     until_trash_has(&disk.data, 0);
     engine.close_blocking().expect("nothing is wrong");
 }

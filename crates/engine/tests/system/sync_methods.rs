@@ -11,7 +11,7 @@ use corelog_testkit::wait::until;
 
 use crate::support::{P, Sent, assert_same, batch, builder, create_topic, fresh_dir, poll_all};
 
-/// Enough for the engine's own choice to complete a trial of all methods.
+/// Enough appends for the automatic selection to complete a trial of all sync methods.
 const APPENDS: u64 = 400;
 const ONE_FLUSH_EACH: Range<u64> = APPENDS..APPENDS * 5 / 4;
 const AT_LEAST_ONE_FLUSH_EACH: Range<u64> = APPENDS..u64::MAX;

@@ -1,4 +1,5 @@
-//! Checks the rule for `O_DSYNC` and `RWF_DSYNC` against the kernel's own trace, which also shows io_uring's calls.
+//! Checks that `O_DSYNC` and `RWF_DSYNC` are relied on only to overwrite blocks that are already
+//! synced. It uses the kernel's trace, which also shows io_uring operations.
 
 use std::collections::{HashMap, HashSet};
 use std::fs;
@@ -37,7 +38,7 @@ enum TracedCall {
     Acknowledged,
 }
 
-/// A private trace of one ext4.
+/// A private ftrace instance that records the events of one ext4 file system.
 struct Trace {
     mount: PathBuf,
     instance: PathBuf,
@@ -87,7 +88,7 @@ impl Trace {
                     TracedCall::Write { inode: hex("ino"), blocks, has_dsync: has_flag("DSYNC") };
                 transfer_by_thread.insert(thread, write);
             } else if line.contains("iomap_iter") {
-                // Only this event tells a blocking write from a read.
+                // Only this event distinguishes a blocking write from a read.
                 calls.extend(transfer_by_thread.remove(thread).filter(|_| has_flag("WRITE")));
             } else if line.contains("iomap_dio_complete")
                 && has_flag("DSYNC")
@@ -107,7 +108,8 @@ impl Drop for Trace {
     }
 }
 
-/// Panics if a call breaks the rule. Returns the number of acknowledgements that needed no fdatasync.
+/// Panics if an acknowledgement relied on `O_DSYNC` for new blocks. Returns the number of
+/// acknowledgements that needed no fdatasync.
 fn check_dsync_rule(calls: &[Call], runtime: Runtime) -> usize {
     let (mut unsynced, mut synced) = (HashSet::new(), HashSet::new());
     let (mut has_overwritten, mut has_synced, mut fast) = (false, false, 0);
@@ -119,7 +121,8 @@ fn check_dsync_rule(calls: &[Call], runtime: Runtime) -> usize {
                 if *has_dsync && blocks.clone().all(|block| synced.contains(&block)) {
                     has_overwritten = true;
                 } else {
-                    // glommio has the flag on its descriptor, so there it only must not be relied on.
+                    // glommio sets the flag on its descriptor, so every write has it. There it just
+                    // must not be relied on.
                     assert!(!has_dsync || runtime == Runtime::Glommio, "new blocks: {recent:?}");
                     unsynced.extend(blocks);
                 }
@@ -169,7 +172,8 @@ fn check_runtime(runtime: Runtime) {
         engine.close_blocking().unwrap();
         let fast = check(&trace.take(), runtime);
         if matches!(method, Some(SyncMethod::Dsync | SyncMethod::Thread)) {
-            // The journal's zeros begin 32 blocks after its first group.
+            // The journal's pre-zeroed area begins 32 blocks after its first group, so the first
+            // appends need an fdatasync.
             assert!(fast >= SMALL_APPENDS / 3, "only {fast} appends took the fast path");
         }
     }

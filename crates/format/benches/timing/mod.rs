@@ -1,32 +1,32 @@
-//! What both benchmarks share: interleaved rounds and their medians.
+//! The timing harness of both benchmarks: it runs interleaved rounds and reports their medians.
 
 use std::time::{Duration, Instant};
 
-/// Rounds of each case. The cases take turns, so that a slow second of the machine hits all alike,
-/// and rounds are short, so that most of them are not interrupted.
+/// The number of rounds per case. The cases are interleaved, so a temporary slowdown of the machine
+/// affects all of them equally. Rounds are short, so most of them are not interrupted.
 const ROUNDS: usize = 101;
 
-/// One thing to measure.
+/// A benchmark case.
 pub(crate) struct Case<'a> {
     pub(crate) name: String,
-    /// Bytes that one call works on.
+    /// The number of bytes that one call processes.
     pub(crate) bytes: usize,
     /// Does the work once.
     pub(crate) run: Box<dyn FnMut() + 'a>,
 }
 
-/// What a case took.
+/// The measured time of a case.
 pub(crate) struct Measurement {
     pub(crate) name: String,
     pub(crate) bytes: usize,
-    /// Nanoseconds a call, median of the rounds.
+    /// Nanoseconds per call, as the median of the rounds.
     pub(crate) median_ns: f64,
     low_ns: f64,
     high_ns: f64,
 }
 
 impl Measurement {
-    /// Median with quartiles, and 10^9 bytes a second by the median.
+    /// Formats the median, the quartiles and the median throughput in GB/s.
     pub(crate) fn summary(&self) -> String {
         let gb_per_s = self.bytes as f64 / self.median_ns;
         let (median, low, high) = (self.median_ns, self.low_ns, self.high_ns);
@@ -34,7 +34,8 @@ impl Measurement {
     }
 }
 
-/// Measures the cases in turns; `low` and `high` are the quartiles of the rounds.
+/// Measures the cases in interleaved rounds. `low_ns` and `high_ns` in the results are the
+/// quartiles.
 pub(crate) fn measure(mut cases: Vec<Case<'_>>, round: Duration) -> Vec<Measurement> {
     let calls: Vec<u32> = cases.iter_mut().map(|case| calls_per_round(case, round)).collect();
     let mut samples = vec![Vec::with_capacity(ROUNDS); cases.len()];
@@ -59,7 +60,7 @@ pub(crate) fn measure(mut cases: Vec<Case<'_>>, round: Duration) -> Vec<Measurem
         .collect()
 }
 
-/// How many calls fill a round; also warms the caches.
+/// Returns the number of calls that fill one round. This also warms the caches.
 fn calls_per_round(case: &mut Case<'_>, round: Duration) -> u32 {
     let mut calls = 1;
     loop {

@@ -1,11 +1,11 @@
-//! The ImHex pattern: a struct for each record, its fields from `layout`.
+//! Generates the ImHex pattern: one struct per record type, with the fields defined in `layout`.
 
 use std::fmt::Write;
 
 use corelog_format::HeaderKind;
 use corelog_format::layout::{Field, batch_header, frame_header};
 
-/// The whole pattern.
+/// Returns the text of the complete pattern.
 pub(crate) fn pattern() -> String {
     let mut text = String::from(include_str!("head.hexpat"));
     write_struct(&mut text, "BatchHeader", &batch_header::FIELDS);
@@ -19,7 +19,7 @@ pub(crate) fn pattern() -> String {
     text
 }
 
-/// One record as a struct.
+/// Appends the struct definition of one record type to `text`.
 fn write_struct(text: &mut String, name: &str, fields: &[Field]) {
     writeln!(text, "struct {name} {{").expect("a String grows");
     for Field { at, size, name, kind, meaning } in fields {

@@ -1,11 +1,12 @@
-//! The Wireshark dissector: tables of fields from `layout`, between two parts that do not change.
+//! Generates the Wireshark dissector: field tables from `layout`, between a fixed prologue and a
+//! fixed body.
 
 use std::fmt::Write;
 
 use corelog_format::HeaderKind;
 use corelog_format::layout::{Field, batch_header, frame_header};
 
-/// The whole script.
+/// Returns the complete Lua script.
 pub(crate) fn dissector() -> String {
     let mut script = String::from(include_str!("head.lua"));
     write_field_table(&mut script, "BATCH", "batch", &batch_header::FIELDS, batch_header::LEN);
@@ -19,12 +20,12 @@ pub(crate) fn dissector() -> String {
     script
 }
 
-/// One record's fields: offset, size, name, and what Wireshark calls their type.
+/// Appends a Lua table with the offset, size, name and Wireshark type of each field of a record.
 fn write_field_table(script: &mut String, name: &str, prefix: &str, fields: &[Field], len: usize) {
     writeln!(script, "\nlocal {name}_LEN = {len}\nlocal {name} = {{").expect("a String grows");
     for Field { at, size, name, kind, meaning } in fields {
         let make = match (*kind, name.ends_with("checksum")) {
-            // A number, but nobody reads it as one.
+            // Checksums are shown in hexadecimal.
             ("u64", true) => "ProtoField.uint64(ID, TITLE, base.HEX, nil, nil, NOTE)",
             ("u64", false) => "ProtoField.uint64(ID, TITLE, base.DEC, nil, nil, NOTE)",
             ("u32", _) => "ProtoField.uint32(ID, TITLE, base.DEC, nil, nil, NOTE)",

@@ -1,5 +1,5 @@
-//! Prints the Wireshark dissector or the ImHex pattern, made from the field tables of `layout`:
-//! `scripts/dissectors.sh` runs it.
+//! Prints the Wireshark dissector or the ImHex pattern, generated from the field tables in
+//! `layout`. `scripts/dissectors.sh` runs this program.
 
 mod hexpat;
 mod lua;

@@ -1,5 +1,6 @@
-//! Batches, raw and repaired: the strictnesses imply each other in order, admission agrees with
-//! verification, and what passed can be taken apart and put together again.
+//! Fuzzes batches, both raw and with repaired checksums. Each verification level must imply the
+//! weaker ones, `admit` must agree with `verify`, and a valid batch must survive slicing and
+//! reassembly.
 #![no_main]
 
 use corelog_format::{Batch, BatchHeader, FormatError, UnverifiedBatch, admit};
@@ -61,7 +62,7 @@ fn nth_delta(batch: &Batch<'_>, index: usize) -> Option<u32> {
     first.checked_add(u32::try_from(index).ok()?)
 }
 
-/// Header and frames are the batch, with nothing between them and nothing left.
+/// Asserts that the header and the frames cover the batch exactly, without gaps or trailing bytes.
 fn assert_frames_cover_batch(batch: &Batch<'_>, bytes: &[u8]) {
     assert_eq!(batch.bytes(), bytes);
     assert_eq!(batch.header().encode(), bytes[..256]);
@@ -81,7 +82,7 @@ fn assert_frames_cover_batch(batch: &Batch<'_>, bytes: &[u8]) {
     assert_eq!(rest, b"next");
 }
 
-/// Any run of frames is a batch of its own, frame for frame.
+/// Asserts that a range of frames can be sliced into a valid batch with identical frames.
 fn assert_slice_is_valid(batch: &Batch<'_>, from: u32, to: u32) {
     let count = batch.header().message_count;
     let Some(slice) = batch.slice(from..to) else {

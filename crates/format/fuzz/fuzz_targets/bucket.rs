@@ -1,4 +1,5 @@
-//! The input as each record of tiered storage, as an object's key, and as a downloaded segment.
+//! Fuzzes tiered storage: decodes the input as each record type, as an object key, and as a
+//! downloaded segment.
 #![no_main]
 
 use corelog_format::checksum::xxh3;
@@ -24,7 +25,7 @@ fn u64_at(bytes: &[u8], at: usize) -> u64 {
     bytes.get(at..at + 8).map_or(0, |bytes| u64::from_le_bytes(bytes.try_into().unwrap()))
 }
 
-/// A record that is accepted encodes to the same bytes.
+/// Asserts that every record that decodes successfully encodes to the same bytes.
 fn check_records(object: &[u8]) {
     let manifest = RemoteManifest::decode(object, u64_at(object, 24));
     if let Ok(manifest) = &manifest {
@@ -55,7 +56,8 @@ fn check_key(text: &str) {
     assert!(Fork::parse(text).is_none_or(|fork| fork.file_name() == text));
 }
 
-/// Every offset is reported once, in a batch or as lost, however the download is split.
+/// Asserts that every offset is reported once, in a batch or as lost, however the download is
+/// split.
 fn check_segment(log: &[u8]) {
     let [count, chunk, missing, indexed, ..] = xxh3(log).to_le_bytes();
     let base = u64_at(log, 8).min(u64::MAX / 2);

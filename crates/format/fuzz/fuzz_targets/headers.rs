@@ -1,5 +1,5 @@
-//! User headers: whatever the bytes, both strictnesses agree where they should, and what was
-//! decoded encodes to the same bytes.
+//! Fuzzes user headers. Full decoding and the structural check must be consistent, and decoded
+//! headers must encode to the same bytes.
 #![no_main]
 
 use corelog_format::{USER_HEADERS_BYTES_MAX, UserHeaders, UserHeadersBuilder};

@@ -1,5 +1,6 @@
-//! Journals: a ring is written, overwritten with junk or forged headers, and scanned. The scan stays
-//! within its bounds, calls only written batches intact, and accounts for every synced one.
+//! Fuzzes the journal scan: writes a ring, overwrites parts of it with junk or forged headers, and
+//! scans it. The scan must stay in bounds, report only written batches as intact, and account for
+//! every synced batch.
 #![no_main]
 
 use corelog_format::{

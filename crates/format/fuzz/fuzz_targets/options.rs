@@ -1,5 +1,5 @@
-//! Options: accepted exactly when the bytes are user headers whose keys are unique and whose
-//! counts are within the limits; what was decoded encodes to the same bytes.
+//! Fuzzes options blocks. A block must be accepted exactly if it is valid user headers with unique
+//! keys, within the size and entry limits. A decoded block must encode to the same bytes.
 #![no_main]
 
 use std::collections::HashSet;
@@ -9,7 +9,7 @@ use corelog_format::{
 };
 use libfuzzer_sys::fuzz_target;
 
-/// The rule, written again in the plainest way.
+/// A simple reference implementation of the validity rule for options blocks.
 fn is_options_block(bytes: &[u8]) -> bool {
     let Ok(headers) = UserHeaders::decode(bytes) else { return false };
     let mut keys = HashSet::new();

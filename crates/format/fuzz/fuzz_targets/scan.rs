@@ -1,5 +1,5 @@
-//! The segment scan over files that are partly good: windows of any size tell the same story as
-//! the whole file, every call moves on, and the last word is true.
+//! Fuzzes the segment scan with partly valid files. Windows of any size must give the same steps as
+//! the whole file, every call must make progress, and the final step must be correct.
 #![no_main]
 
 use corelog_format::{BatchBuilder, Expect, Message, Scan, Step, admit, scan};
@@ -7,7 +7,7 @@ use libfuzzer_sys::arbitrary::{Result, Unstructured};
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|input: &[u8]| {
-    // Input that runs out ends the file, nothing else.
+    // Running out of fuzzer input only ends the file. It is not a failure.
     let _ = run(&mut Unstructured::new(input));
 });
 
@@ -58,7 +58,7 @@ fn run(input: &mut Unstructured<'_>) -> Result<()> {
     Ok(())
 }
 
-/// A step as text, without the memory that its batch is borrowed from.
+/// Formats a step as owned text, so that it no longer borrows the window.
 fn describe_step(step: &Step<'_>) -> String {
     match step {
         Step::Batch { at, batch, findings } => format!("{at} {:?} {findings:?}", batch.header()),
@@ -66,7 +66,7 @@ fn describe_step(step: &Step<'_>) -> String {
     }
 }
 
-/// What has to hold for the story of any file.
+/// Asserts the invariants that the scan of any file must satisfy.
 fn assert_scan_invariants(bytes: &[u8], durable_to: u64, expect: Expect) {
     let (mut next, mut last_time) = (0, None);
     let durable_to = if durable_to == u64::MAX { bytes.len() as u64 } else { durable_to };
@@ -94,7 +94,7 @@ fn assert_scan_invariants(bytes: &[u8], durable_to: u64, expect: Expect) {
     }
 }
 
-/// Batches that continue one another, and what a crash or a bug leaves between them.
+/// Generates a segment of consecutive batches, mixed with damage that a crash or a bug could leave.
 fn arbitrary_segment(input: &mut Unstructured<'_>) -> Result<Vec<u8>> {
     let mut bytes = Vec::new();
     let (mut offset, mut time) = (0, 1);
@@ -123,7 +123,7 @@ fn arbitrary_segment(input: &mut Unstructured<'_>) -> Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// A batch of one to three messages, stamped.
+/// Generates a stamped batch of one to three messages.
 fn batch(input: &mut Unstructured<'_>, partition: u64, offset: u64, time: u64) -> Result<Vec<u8>> {
     let mut builder = BatchBuilder::new();
     for id in 0..input.int_in_range(1..=3)? {

@@ -1,26 +1,27 @@
-//! Makes batches out of what a fuzzer dreams up: random bytes never carry two right checksums, so
-//! without this nothing behind them would ever be reached.
+//! Turns fuzzer input into valid batches. Random bytes never have correct checksums, so without
+//! this repair the fuzzer would not reach the code after the checksum checks.
 //!
-//! Written against the specification's tables, not with the crate's own writers, so that a mistake
-//! there cannot hide itself.
+//! This code follows the specification's tables and does not use the crate's encoders, so that an
+//! encoder bug cannot mask itself.
 
 use corelog_format::checksum::xxh3;
 
 const HEADER: usize = 256;
 const FRAME: usize = 48;
 
-/// Which parts of a batch are put right; the rest stays as it is.
+/// Selects the parts of a batch to repair. All other bytes are left unchanged.
 #[derive(Debug, Clone, Copy)]
 pub struct Repair {
-    /// Reserved bytes, lengths and the count, so that the frames tile the bytes.
+    /// Repair the reserved bytes, the lengths and the count, so that the frames cover the bytes
+    /// exactly.
     pub layout: bool,
-    /// Deltas that follow one another from this one.
+    /// Make the offset deltas consecutive, starting from this value.
     pub deltas_from: Option<u32>,
-    /// No user headers, where they would be random bytes.
+    /// Remove the user headers, which would otherwise be random bytes.
     pub no_user_headers: bool,
-    /// Frame checksums.
+    /// Recompute the frame checksums.
     pub frame_checksums: bool,
-    /// The batch checksum.
+    /// Recompute the batch checksum.
     pub batch_checksum: bool,
 }
 
@@ -37,7 +38,7 @@ impl From<[u8; 2]> for Repair {
     }
 }
 
-/// Puts `bytes` right as asked, as far as they are long enough to be a batch.
+/// Applies the selected repairs to `bytes`, unless they are too short to be a batch.
 pub fn repair(bytes: &mut [u8], how: Repair) {
     if bytes.len() < HEADER + FRAME {
         return;
@@ -63,7 +64,7 @@ pub fn repair(bytes: &mut [u8], how: Repair) {
     }
 }
 
-/// Puts right the frame that `rest` begins with; returns its length.
+/// Repairs the frame at the start of `rest`, and returns its length.
 fn repair_frame(rest: &mut [u8], index: u32, how: Repair) -> usize {
     let body = rest.len() - FRAME;
     let length = |rest: &[u8], at: usize| {
@@ -77,7 +78,7 @@ fn repair_frame(rest: &mut [u8], index: u32, how: Repair) -> usize {
         rest[40..48].fill(0);
         headers %= body + 1;
         payload %= body - headers + 1;
-        // What is left must be room for another frame or belong to this one.
+        // If the remaining bytes are too few for another frame, add them to this frame's payload.
         if body - headers - payload < FRAME {
             payload = body - headers;
         }

@@ -1,7 +1,8 @@
-//! Admission: one pass over a producer's batch, and the header that its owner stamps.
+//! Admission: validates a producer's batch in one pass, and stamps its header with partition,
+//! offset and time.
 //!
-//! The pass reads every byte once. What it keeps is the 8-byte checksum of each frame, so that the
-//! owner can restamp the header without going over the frames again.
+//! The pass reads every byte once. It keeps the 8-byte checksum of each frame, so that the owning
+//! shard can stamp the header without reading the frames again.
 
 use crate::layout::{batch_header, frame_header};
 use crate::{FormatError, FormatErrorKind, checksum};
@@ -12,28 +13,29 @@ use super::{BATCH_HEADER_LEN, BatchBuilder, BatchHeader, BuildError, Message, Un
 
 const CHECKSUM_LEN: usize = frame_header::CHECKSUM.size;
 
-/// A batch that may be appended: it meets every rule for producers.
+/// Proof that a producer's batch passed validation and may be appended.
 ///
 /// It does not hold the batch's bytes; the caller keeps the two together.
 #[derive(Debug, Clone)]
 pub struct Admitted {
     header: BatchHeader,
-    /// What the batch checksum is computed over: the header's part, then the frames' checksums.
-    /// Empty for a single message.
+    /// The input of the batch checksum: the covered header fields, then the frame checksums. Empty
+    /// if the batch has a single message.
     checksum_input: Vec<u8>,
-    /// The checksum of a single message.
+    /// The frame checksum if the batch has a single message, which avoids an allocation.
     single_frame_checksum: [u8; CHECKSUM_LEN],
 }
 
 /// Validates `bytes` as exactly one batch from a producer.
 ///
-/// Checked, in one pass: header structure (see [`BatchHeader::parse`]); the frames tile the batch
-/// exactly; reserved bytes are zero; each `offset_delta` is the frame's index; every frame
-/// checksum; the structure of user headers; the batch checksum. What the producer wrote into the
-/// three fields that the owner stamps does not matter, but the batch checksum has to agree with it.
+/// A single pass checks the header (see [`BatchHeader::parse`]), that the frames fill the batch
+/// exactly, that reserved bytes are zero, that each `offset_delta` is the frame's index, the
+/// structure of user headers, and all checksums. The three fields that the engine stamps may have
+/// any value, but the batch checksum must match them.
 ///
-/// Allocates once: 8 bytes a message, and only after `message_count` was found possible for
-/// `bytes.len()`, so at most a sixth of what the caller already holds. [`admit_with`] reuses it.
+/// Allocates at most once, 8 bytes per message. `message_count` is first checked against
+/// `bytes.len()`, so this is at most a sixth of the input's size. [`admit_with`] reuses the
+/// allocation.
 ///
 /// # Errors
 /// The first violation, with its byte position in `bytes`.
@@ -41,7 +43,7 @@ pub fn admit(bytes: &[u8]) -> Result<Admitted, FormatError> {
     admit_with(bytes, Vec::new())
 }
 
-/// [`admit`] with memory from an earlier batch, see [`Admitted::into_scratch`].
+/// Like [`admit`], but reuses the buffer of an earlier batch: see [`Admitted::into_scratch`].
 ///
 /// # Errors
 /// As [`admit`]; the scratch is then dropped.
@@ -67,7 +69,8 @@ pub fn build_admitted<'a>(
     }
 }
 
-/// Makes the checks of [`admit`]. Without `HASH_FRAMES`, the frames' checksums are taken as correct.
+/// Performs the checks of [`admit`]. If `HASH_FRAMES` is false, the frame checksums are assumed to
+/// be correct.
 fn validate<const HASH_FRAMES: bool>(
     bytes: &[u8],
     scratch: Vec<u8>,
@@ -120,15 +123,15 @@ impl Admitted {
         self.header.message_count
     }
 
-    /// Bytes of the whole batch.
+    /// The length of the whole batch in bytes.
     #[expect(clippy::len_without_is_empty, reason = "an admitted batch is never empty")]
     pub fn len(&self) -> usize {
         self.header.batch_length as usize
     }
 
-    /// Stamps the three fields that the partition's owner decides and recomputes the batch
-    /// checksum from the gathered frame checksums. Returns the header that replaces the first 256
-    /// bytes; the frames stay as they came. Stamping again replaces the stamp.
+    /// Sets the partition id, base offset and base timestamp, and recomputes the batch checksum
+    /// from the saved frame checksums. Returns the header that replaces the batch's first 256
+    /// bytes; the frames are unchanged. A later call overwrites these values.
     pub fn stamp(
         &mut self,
         partition_id: u64,
@@ -159,7 +162,7 @@ impl Admitted {
         bytes.get(count.at..count.end()) != Some(&1_u32.to_le_bytes())
     }
 
-    /// Gives the memory back for the next [`admit_with`].
+    /// Returns the internal buffer, for reuse by the next [`admit_with`].
     pub fn into_scratch(self) -> Vec<u8> {
         self.checksum_input
     }

@@ -18,7 +18,7 @@ pub enum BuildError {
     SpanTooLong {
         /// Microseconds between the earliest and the latest message.
         span_us: u64,
-        /// Largest span.
+        /// The maximum span in microseconds.
         max_us: u64,
     },
     /// The message does not fit into this batch any more. Finish it and push into the next one.
@@ -27,17 +27,17 @@ pub enum BuildError {
          next one"
     )]
     BatchFull {
-        /// Bytes the batch would have.
+        /// The size in bytes that the batch would have.
         bytes: u64,
-        /// Largest batch.
+        /// The maximum batch size in bytes.
         max: u64,
     },
     /// The message alone exceeds the maximum batch size.
     #[error("message too large: it needs a batch of {bytes} bytes (limit {max})")]
     MessageTooLong {
-        /// Bytes of a batch of this message alone.
+        /// The size in bytes of a batch with only this message.
         bytes: u64,
-        /// Largest batch.
+        /// The maximum batch size in bytes.
         max: u64,
     },
     /// The user headers are not a well-formed block, have a key or value that cannot be encoded, or

@@ -1,8 +1,9 @@
-//! What producers use to make a batch.
+//! The batch builder for producers.
 //!
-//! Frames are written where they will stay. A frame's checksum covers its `timestamp_delta`, and
-//! the delta is known only when the earliest message is, so until the batch is finished the
-//! checksum's eight bytes hold the message's origin time; finishing goes over the frames once.
+//! Frames are written directly at their final position. A frame's checksum covers its
+//! `timestamp_delta`, which depends on the batch's earliest message. Until the batch is finished,
+//! the checksum field therefore holds the message's origin timestamp. Finishing fills in the deltas
+//! and checksums in one pass.
 
 use crate::USER_HEADERS_BYTES_MAX;
 use crate::checksum::{self, BufferedXxh3};
@@ -12,7 +13,7 @@ use super::{
     BATCH_BYTES_MAX, BATCH_HEADER_LEN, BatchHeader, BuildError, FRAME_HEADER_LEN, Frame, Message,
 };
 
-/// The most bytes that are allocated for frames on the strength of the first one.
+/// The maximum number of bytes to preallocate for frames, based on the size of the first frame.
 const PREALLOCATION_BYTES_MAX: usize = 4 << 20;
 
 /// Encodes messages into a batch, the unit of an append. It can be reused after
@@ -30,10 +31,10 @@ const PREALLOCATION_BYTES_MAX: usize = 4 << 20;
 /// ```
 #[derive(Debug, Default)]
 pub struct BatchBuilder {
-    /// Empty, or a header's room and the frames.
+    /// Space for the batch header, followed by the frames. Empty until the first message is pushed.
     bytes: Vec<u8>,
     message_count: u32,
-    /// Origin times of the earliest and the latest message; without messages they mean nothing.
+    /// The earliest and the latest origin timestamp. Valid only if the batch has messages.
     earliest: u64,
     latest: u64,
     /// The length of the batch that [`BatchBuilder::finish`] has just returned, or 0.
@@ -90,7 +91,8 @@ impl BatchBuilder {
     /// `UserHeaders` if it is invalid: see [`BuildError`]. The builder is then unchanged.
     pub fn push(&mut self, message: Message<'_>) -> Result<(), BuildError> {
         let (earliest, latest) = self.timestamp_range_with(message.origin_timestamp)?;
-        // Before a byte is copied: only the length of typed headers is not known yet.
+        // Check the size before copying anything. Only the length of typed headers is still
+        // unknown.
         self.check_frame_fits(message.payload.len().saturating_add(message.encoded_headers_len()))?;
         let before = self.bytes.len();
         if let Err(error) = self.put_frame(&message) {
@@ -102,11 +104,13 @@ impl BatchBuilder {
         Ok(())
     }
 
-    /// Writes a frame whose checksum and time delta are still to come.
+    /// Writes a frame, except for its checksum and timestamp delta, which are filled in when the
+    /// batch is finished.
     fn put_frame(&mut self, message: &Message<'_>) -> Result<(), BuildError> {
         let frame_len = message.min_frame_len();
         if self.message_count == 0 {
-            // This batch is likely to be as long, so one allocation replaces a series of doublings.
+            // This batch is probably as long as the previous one, so one allocation replaces a
+            // series of doublings.
             let expected = std::mem::take(&mut self.previous_len);
             self.bytes.reserve(expected.max(BATCH_HEADER_LEN + frame_len));
             self.bytes.resize(BATCH_HEADER_LEN, 0);
@@ -123,24 +127,26 @@ impl BatchBuilder {
         let headers_length = self.bytes.len() - headers_start;
         check_length(start, self.bytes.len())?;
 
-        // The origin time waits here until the earliest one is known, see the top of this file.
+        // The checksum field temporarily holds the origin timestamp: see the module documentation.
         at::CHECKSUM.put_u64(&mut header, message.origin_timestamp);
         at::ID.put_u128(&mut header, message.id);
         at::OFFSET_DELTA.put_u32(&mut header, self.message_count);
-        // Both fit: `check_length` holds the whole batch to 64 MiB.
+        // Both lengths fit in a u32, because `check_length` limits the batch to 64 MiB.
         at::USER_HEADERS_LENGTH.put_u32(&mut header, headers_length as u32);
         at::PAYLOAD_LENGTH.put_u32(&mut header, message.payload.len() as u32);
         self.bytes[start..start + FRAME_HEADER_LEN].copy_from_slice(&header);
         Ok(())
     }
 
-    /// Refuses a frame of `body` bytes of payload and headers that cannot fit.
+    /// Fails if a frame with `body` bytes of payload and user headers would exceed the batch size
+    /// limit.
     fn check_frame_fits(&self, body: usize) -> Result<(), BuildError> {
         let start = self.bytes.len().max(BATCH_HEADER_LEN);
         check_length(start, start.saturating_add(FRAME_HEADER_LEN).saturating_add(body))
     }
 
-    /// Earliest and latest origin time if a message of time `origin` joins.
+    /// Returns the earliest and latest origin timestamp after adding a message with timestamp
+    /// `origin`.
     fn timestamp_range_with(&self, origin: u64) -> Result<(u64, u64), BuildError> {
         if self.message_count == 0 {
             return Ok((origin, origin));
@@ -214,7 +220,7 @@ impl BatchBuilder {
     }
 }
 
-/// Refuses a batch that would end at `end` with a frame from `start` on.
+/// Fails if a frame at bytes `start..end` would make the batch exceed the size limit.
 fn check_length(start: usize, end: usize) -> Result<(), BuildError> {
     let (bytes, max) = (end as u64, BATCH_BYTES_MAX);
     if bytes <= max {
@@ -228,11 +234,12 @@ fn check_length(start: usize, end: usize) -> Result<(), BuildError> {
     })
 }
 
-/// Ends one frame: its origin time moves from the checksum's place into `timestamp_delta`.
+/// Converts the origin timestamp in the frame's checksum field into `timestamp_delta`, then writes
+/// and returns the real checksum.
 fn finish_frame(frame: &mut [u8], earliest: u64) -> [u8; 8] {
     if let Some(header) = frame.first_chunk_mut::<FRAME_HEADER_LEN>() {
         let delta = at::CHECKSUM.u64(header) - earliest;
-        // `push` let no message in whose distance to the earliest one is more than a u32.
+        // `push` has rejected any message whose delta would not fit in a u32.
         at::TIMESTAMP_DELTA.put_u32(header, delta as u32);
     }
     let sum = checksum::xxh3(&frame[at::CHECKSUM.end()..]).to_le_bytes();

@@ -3,10 +3,10 @@
 use crate::layout::frame_header as at;
 use crate::{FormatError, FormatErrorKind, UserHeaders, checksum, tlv};
 
-/// How far verification loads bytes ahead of the hash.
+/// How far ahead of the hashed bytes verification prefetches.
 const PREFETCH_BYTES: usize = 4096;
 
-/// Bytes of a message frame's header.
+/// The size of a frame header in bytes.
 pub const FRAME_HEADER_LEN: usize = at::LEN;
 
 /// A frame of a verified batch, borrowed from its bytes.
@@ -18,8 +18,9 @@ pub struct Frame<'a> {
 }
 
 impl<'a> Frame<'a> {
-    /// Takes the first frame off `rest` after checking that it fits and that its reserved bytes
-    /// are zero. `base` is where `rest` begins in the batch; errors count from the batch's start.
+    /// Splits the first frame off `rest`, after checking that it fits and that its reserved bytes
+    /// are zero. `base` is the position of `rest` in the batch. Positions in errors are relative to
+    /// the batch.
     #[inline(always)]
     pub(super) fn split_first(
         rest: &'a [u8],
@@ -30,7 +31,8 @@ impl<'a> Frame<'a> {
         };
         let payload_length = at::PAYLOAD_LENGTH.u32(header);
         let user_headers_length = at::USER_HEADERS_LENGTH.u32(header);
-        // Two u32 and 48 cannot overflow a u64, and usize is 64 bits wide wherever io_uring is.
+        // The sum of two u32 values and 48 cannot overflow a u64, and usize has 64 bits on all
+        // supported platforms.
         let payload_end = FRAME_HEADER_LEN as u64 + u64::from(payload_length);
         let end = payload_end + u64::from(user_headers_length);
         if end > rest.len() as u64 {
@@ -54,7 +56,8 @@ impl<'a> Frame<'a> {
     /// Compares the stored checksum with the frame's bytes.
     #[inline(always)]
     pub(super) fn check_checksum(&self, base: usize) -> Result<(), FormatError> {
-        // The CPU's own prefetcher stops at each page. A batch's first frame may be its only one.
+        // The CPU's prefetcher stops at page boundaries. Do not prefetch for a batch's first frame,
+        // which may be its only one.
         if base > super::BATCH_HEADER_LEN {
             for line in (0..self.bytes.len().min(PREFETCH_BYTES)).step_by(64) {
                 let ahead = self.bytes.as_ptr().wrapping_add(PREFETCH_BYTES + line);
@@ -82,7 +85,7 @@ impl<'a> Frame<'a> {
         }
     }
 
-    /// Compares `offset_delta` with what its place demands.
+    /// Checks that `offset_delta` has the value required by the frame's index in the batch.
     #[inline(always)]
     pub(super) fn check_offset_delta(&self, base: usize, required: u64) -> Result<(), FormatError> {
         let found = u64::from(self.offset_delta());
@@ -94,7 +97,7 @@ impl<'a> Frame<'a> {
         Ok(())
     }
 
-    /// The checksum's bytes as they stand in the frame: what the batch checksum covers.
+    /// The stored bytes of the frame checksum, which are an input to the batch checksum.
     #[inline(always)]
     pub(super) fn checksum_bytes(&self) -> &'a [u8; 8] {
         match self.bytes.first_chunk() {
@@ -136,18 +139,19 @@ impl<'a> Frame<'a> {
         at::CHECKSUM.u64(self.header())
     }
 
-    /// The message's id as the producer chose it, 0 included.
+    /// The message id that the producer chose. It may be 0.
     pub fn id(&self) -> u128 {
         at::ID.u128(self.header())
     }
 
-    /// The message's offset is the batch's `base_offset` plus this.
+    /// The message's offset, relative to the batch's `base_offset`.
     #[inline]
     pub fn offset_delta(&self) -> u32 {
         at::OFFSET_DELTA.u32(self.header())
     }
 
-    /// The producer's time is the batch's `origin_timestamp` plus this, in microseconds.
+    /// The message's producer timestamp in microseconds, relative to the batch's
+    /// `origin_timestamp`.
     pub fn timestamp_delta(&self) -> u32 {
         at::TIMESTAMP_DELTA.u32(self.header())
     }
@@ -191,7 +195,8 @@ fn truncated_header_error(have: usize, base: usize) -> FormatError {
     FormatError::new(base as u64, "frame_header", kind)
 }
 
-/// Which of the two lengths is the first that does not fit.
+/// Returns the error for the first length field, payload or user headers, that exceeds the
+/// available bytes.
 #[cold]
 fn length_overrun_error(header: &[u8; FRAME_HEADER_LEN], have: usize, base: usize) -> FormatError {
     let left = (have - FRAME_HEADER_LEN) as u64;

@@ -1,35 +1,37 @@
-//! The 256-byte batch header: reading with every rule that the header alone can break, writing,
-//! and the part of it that the batch checksum covers.
+//! The 256-byte batch header: parsing and validation, encoding, and the fields that the batch
+//! checksum covers.
 
 use crate::layout::batch_header as at;
 use crate::{FormatError, FormatErrorKind};
 
 use super::FRAME_HEADER_LEN;
 
-/// Bytes of a batch header.
+/// The size of a batch header in bytes.
 pub const BATCH_HEADER_LEN: usize = at::LEN;
 
-/// Largest batch, header included: the reference server's largest request.
+/// The maximum size of a batch, including its header. It equals the Iggy server's request size
+/// limit.
 pub const BATCH_BYTES_MAX: u64 = 64 * 1024 * 1024;
 
-/// Header bytes that the batch checksum starts with: bytes 0..40 and the message count.
+/// The number of header bytes that the batch checksum covers: bytes 0..40 and the message count.
 pub(crate) const CHECKSUMMED_HEADER_LEN: usize = at::BATCH_LENGTH.end() + at::MESSAGE_COUNT.size;
 
-/// First byte of the section that newer producers fill; it announces the rest of it.
+/// The position of the flag that indicates an idempotent producer section, which newer producers
+/// write.
 const IDEMPOTENT_FLAG_POSITION: usize = 52;
 
 /// The fields of a batch header; see `docs/format.md` for their bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct BatchHeader {
-    /// The partition; the owner stamps it.
+    /// The partition's id, set by the engine on append.
     pub partition_id: u64,
-    /// Offset of message 0; the owner stamps it.
+    /// The offset of the first message, set by the engine on append.
     pub base_offset: u64,
-    /// Server time in microseconds; the owner stamps it.
+    /// The server time in microseconds, set by the engine on append.
     pub base_timestamp: u64,
     /// Earliest producer time among the messages, in microseconds.
     pub origin_timestamp: u64,
-    /// Header and frames, in bytes.
+    /// The total length of the header and the frames, in bytes.
     pub batch_length: u64,
     /// XXH3-64 over the other fields and the frames' checksums.
     pub batch_checksum: u64,
@@ -38,16 +40,16 @@ pub struct BatchHeader {
 }
 
 impl BatchHeader {
-    /// Reads a header from the first 256 bytes of `bytes` and checks what a header alone can get
-    /// wrong: reserved bytes are zero, at least one message, and
-    /// `256 + 48 * message_count <= batch_length <= BATCH_BYTES_MAX`.
+    /// Reads a header from the first 256 bytes of `bytes` and validates it without looking at the
+    /// frames: reserved bytes are zero, at least one message, and `256 + 48 * message_count <=
+    /// batch_length <= BATCH_BYTES_MAX`.
     ///
     /// No checksum is verified.
     ///
     /// # Errors
     /// `Truncated` on fewer than 256 bytes, `NotZero` on reserved bytes (the field is
-    /// `idempotent_producer` where a newer producer's section was announced at byte 52),
-    /// `OutOfRange` on `batch_length` and `message_count`.
+    /// `idempotent_producer` if byte 52 flags a newer producer's section), `OutOfRange` on
+    /// `batch_length` and `message_count`.
     pub fn parse(bytes: &[u8]) -> Result<Self, FormatError> {
         let Some(record) = bytes.first_chunk::<BATCH_HEADER_LEN>() else {
             let (needed, have) = (BATCH_HEADER_LEN as u64, bytes.len() as u64);
@@ -60,7 +62,7 @@ impl BatchHeader {
         Ok(header)
     }
 
-    /// The fields as they stand, without a check.
+    /// Decodes the fields without validating them.
     fn read(record: &[u8; BATCH_HEADER_LEN]) -> Self {
         BatchHeader {
             partition_id: at::PARTITION_ID.u64(record),
@@ -91,7 +93,7 @@ impl BatchHeader {
         Ok(())
     }
 
-    /// The header's bytes, reserved ones zero.
+    /// Encodes the header, with zeros in the reserved bytes.
     pub fn encode(&self) -> [u8; BATCH_HEADER_LEN] {
         let mut record = [0; BATCH_HEADER_LEN];
         at::PARTITION_ID.put_u64(&mut record, self.partition_id);
@@ -109,8 +111,8 @@ impl BatchHeader {
         self.base_offset.checked_add(u64::from(self.message_count))
     }
 
-    /// What the batch checksum starts with, in the format's order: the five u64 fields
-    /// before the checksum stand in that order already, then the message count.
+    /// Returns the header bytes that the batch checksum covers: the five u64 fields before the
+    /// checksum, then the message count.
     pub(crate) fn checksummed_bytes(&self) -> [u8; CHECKSUMMED_HEADER_LEN] {
         let record = self.encode();
         let head = at::BATCH_LENGTH.end();
@@ -122,8 +124,8 @@ impl BatchHeader {
 }
 
 fn check_reserved(record: &[u8; BATCH_HEADER_LEN]) -> Result<(), FormatError> {
-    // OR-ing everything first costs a few vector instructions; the place is only looked up when
-    // the header is refused.
+    // OR-ing all bytes takes only a few vector instructions. The exact position is searched only if
+    // the header is rejected.
     let reserved = &record[at::RESERVED.at..];
     if reserved.iter().fold(0, |all, byte| all | byte) == 0 {
         return Ok(());

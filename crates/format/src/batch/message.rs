@@ -1,4 +1,4 @@
-//! One message as a producer hands it over.
+//! A message that a producer passes to the batch builder.
 
 use crate::{FormatError, FormatErrorKind, HeaderValue, UserHeaders, tlv, user_headers};
 
@@ -58,7 +58,8 @@ impl<'a> Message<'a> {
         self
     }
 
-    /// Bytes of the user headers that are known before they are encoded.
+    /// The length of pre-encoded user headers, or 0 for typed headers, whose length is not known
+    /// yet.
     pub(super) fn encoded_headers_len(&self) -> usize {
         match self.headers {
             Headers::Encoded(block) => block.len(),
@@ -66,7 +67,8 @@ impl<'a> Message<'a> {
         }
     }
 
-    /// The length of its frame without typed headers, whose length is known only once they are encoded.
+    /// The length of the message's frame, excluding typed headers, whose length is known only once
+    /// they are encoded.
     pub(super) fn min_frame_len(&self) -> usize {
         super::FRAME_HEADER_LEN + self.payload.len() + self.encoded_headers_len()
     }
@@ -100,7 +102,8 @@ impl<'a> Message<'a> {
     }
 }
 
-/// `put_pair` counts from the start of its output; the caller's block begins at `start` of it.
+/// Makes an error from `put_pair` relative to the header block, which begins at byte `start` of the
+/// output buffer.
 fn relative_to_block(mut error: FormatError, start: usize) -> FormatError {
     error.at = error.at.saturating_sub(start as u64);
     if let FormatErrorKind::OutOfRange { found, max, .. } = &mut error.kind

@@ -1,9 +1,10 @@
-//! The batch: the one layout in which messages travel and rest.
+//! The batch: the single format of messages, both on the wire and on disk.
 //!
-//! Read the files in the order of a batch's life: `builder` makes one, `admit` lets it in and
-//! stamps it, `unverified` brings bytes back from a disk or a socket, `verified` reads them and
-//! `slice` cuts a view for a poll, which `appendable` turns into a producer's batch again. `header`,
-//! `frame` and `walk` are what they all stand on.
+//! The modules follow a batch's life cycle. `builder` creates a batch, and `admit` validates it and
+//! stamps it with its partition, offset and time. `unverified` parses bytes from a disk or a
+//! socket, and `verified` gives access to their frames. `slice` selects a range for a poll, and
+//! `appendable` converts it back into a producer's batch. All of them build on `header`, `frame`
+//! and `walk`.
 
 mod admit;
 mod appendable;

@@ -7,16 +7,18 @@ use super::{BATCH_HEADER_LEN, BatchHeader};
 use crate::checksum::BufferedXxh3;
 use crate::{FormatError, FormatErrorKind};
 
-/// The flag, the producer id, the epoch and the sequence. The batch checksum covers them.
+/// The byte ranges of the producer section's flag, producer id, epoch and sequence. The batch
+/// checksum covers them.
 const FIELDS: [Range<usize>; 4] = [52..53, 56..64, 64..66, 68..72];
 /// From this byte on, a header of any known format is zero.
 pub(crate) const PRODUCER_SECTION_END: usize = FIELDS[3].end;
 
 impl BatchHeader {
-    /// As [`BatchHeader::parse`], but also accepts a header with a producer section, which it ignores.
+    /// As [`BatchHeader::parse`], but also accepts a header with a producer section, which it
+    /// ignores.
     ///
     /// # Errors
-    /// Those of [`BatchHeader::parse`].
+    /// The errors of [`BatchHeader::parse`].
     pub fn parse_any(bytes: &[u8]) -> Result<Self, FormatError> {
         Self::parse(bytes).or_else(|why| {
             let header = bytes.first_chunk::<BATCH_HEADER_LEN>();
@@ -27,7 +29,8 @@ impl BatchHeader {
     }
 }
 
-/// The error for `batch`, if it verifies with its producer section.
+/// Returns a `NewerFormat` error if `batch` verifies when its producer section is included, and
+/// `None` if it is damaged.
 pub(crate) fn detect_newer_format(header: &BatchHeader, batch: &[u8]) -> Option<FormatError> {
     let mut sums = BufferedXxh3::new();
     sums.push(&header.checksummed_bytes());

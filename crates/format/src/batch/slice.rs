@@ -1,4 +1,4 @@
-//! A poll's view of a part of a batch: a new header over frames that stay as they are stored.
+//! Slicing a batch for a poll: a new header over a range of unchanged frames.
 
 use std::ops::Range;
 
@@ -10,12 +10,12 @@ use crate::layout::frame_header;
 /// A range of frames and a new header, which together form a valid batch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Slice {
-    /// The new header: `batch_length`, `message_count` and `batch_checksum` fit the frames, all
-    /// else is the stored batch's.
+    /// The new header. `batch_length`, `message_count` and `batch_checksum` describe the selected
+    /// frames. The other fields are copied from the stored batch.
     pub header: [u8; BATCH_HEADER_LEN],
     /// The byte range of the frames in the original batch.
     pub frames: Range<usize>,
-    /// How many frames these are.
+    /// The number of selected frames.
     pub message_count: u32,
 }
 

@@ -1,4 +1,4 @@
-//! Bytes that claim to be a batch. Only verification gives access to the frames.
+//! A batch that has not been verified yet. Its frames are accessible only after verification.
 
 use crate::checksum::BufferedXxh3;
 use crate::layout::batch_header;
@@ -16,7 +16,7 @@ pub struct UnverifiedBatch<'a> {
 }
 
 impl<'a> UnverifiedBatch<'a> {
-    /// Takes `bytes` as one batch, whole.
+    /// Parses `bytes` as exactly one batch.
     ///
     /// # Errors
     /// As [`BatchHeader::parse`]; `Truncated` or `Trailing` when `batch_length` is not the length
@@ -30,10 +30,10 @@ impl<'a> UnverifiedBatch<'a> {
         Ok(batch)
     }
 
-    /// Takes the batch that `bytes` begins with, and gives back what follows it.
+    /// Parses the batch at the start of `bytes`, and returns it with the remaining bytes.
     ///
     /// # Errors
-    /// As [`BatchHeader::parse`]; `Truncated` when `batch_length` is more than there is.
+    /// As [`BatchHeader::parse`]; `Truncated` if `batch_length` exceeds the length of `bytes`.
     pub fn split_first(bytes: &'a [u8]) -> Result<(Self, &'a [u8]), FormatError> {
         let header = BatchHeader::parse(bytes)?;
         if header.batch_length > bytes.len() as u64 {
@@ -51,9 +51,9 @@ impl<'a> UnverifiedBatch<'a> {
         &self.header
     }
 
-    /// Verifies everything: the frames tile the batch, reserved bytes are zero, both kinds of
-    /// checksums, `offset_delta`s that follow one another from any start (a sliced view keeps its
-    /// stored ones), and the structure of user headers.
+    /// Verifies everything: that the frames fill the batch exactly, that reserved bytes are zero,
+    /// the frame and batch checksums, and the structure of user headers. The `offset_delta`s must
+    /// be consecutive, but may start at any value, because a slice keeps the stored deltas.
     ///
     /// # Errors
     /// The first violation, with its byte position in the batch.
@@ -88,8 +88,8 @@ impl<'a> UnverifiedBatch<'a> {
         })
     }
 
-    /// [`UnverifiedBatch::verify_stored`] without comparing any checksum: the frames can be walked,
-    /// but may hold anything.
+    /// Like [`UnverifiedBatch::verify_stored`], but checks no checksums. The frames can be
+    /// iterated, but their contents may be damaged.
     ///
     /// # Errors
     /// The first violation, with its byte position in the batch.
@@ -115,7 +115,8 @@ impl<'a> UnverifiedBatch<'a> {
         })
     }
 
-    /// Walks the frames with `each` and compares the batch checksum with what `each` gathered.
+    /// Calls `each` for every frame, then verifies the batch checksum over the frame checksums that
+    /// `each` has collected.
     #[inline(always)]
     fn verify_with(
         self,
@@ -140,7 +141,7 @@ impl<'a> UnverifiedBatch<'a> {
     }
 }
 
-/// What a walk noticed that is odd but no damage.
+/// Records whether a batch has irregularities that do not count as damage.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct BatchConformance {
     pub(super) deltas_are_index: bool,

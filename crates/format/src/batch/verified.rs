@@ -34,8 +34,8 @@ impl<'a> Batch<'a> {
         Frames { rest, remaining: self.header.message_count }
     }
 
-    /// Whether the `offset_delta`s are 0, 1, 2, ... as producers must send them. Not so in a
-    /// sliced view, and in a segment of the reference server perhaps not either.
+    /// Whether the `offset_delta`s are 0, 1, 2, ..., as producers must send them. This can be false
+    /// for a slice, or for a batch that the Iggy server stored.
     pub fn deltas_are_index(&self) -> bool {
         self.conformance.deltas_are_index
     }

@@ -1,21 +1,21 @@
-//! The walk over a batch's frames that admission, verification and slicing share.
+//! The iteration over a batch's frames that admission and verification share.
 
 use crate::{FormatError, FormatErrorKind};
 
 use super::{BATCH_HEADER_LEN, Frame};
 
-/// A frame and where it stands.
+/// A frame and its location in the batch.
 pub(super) struct LocatedFrame<'a> {
-    /// Place in the batch, from 0.
+    /// The frame's index in the batch, from 0.
     pub(super) index: u32,
-    /// First byte, counted from the batch's first.
+    /// The frame's byte position in the batch.
     pub(super) at: usize,
     pub(super) frame: Frame<'a>,
 }
 
-/// Calls `each` with every frame of the batch `bytes` in order, then checks that the frames end
-/// with it. A frame is split off only after its lengths were checked against what is left, so
-/// `count` decides nothing but when to stop.
+/// Calls `each` for every frame of the batch `bytes` in order, then checks that no bytes remain.
+/// Each frame's lengths are checked against the remaining bytes, so an untrusted `count` only
+/// determines when to stop.
 #[inline(always)]
 pub(super) fn walk<'a>(
     bytes: &'a [u8],

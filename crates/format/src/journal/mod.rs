@@ -1,8 +1,8 @@
-//! A shard's journal file: a two-slot head, then a ring of groups of records.
+//! A shard's journal file: a two-slot head, followed by a ring buffer that holds groups of records.
 //!
-//! Positions count the bytes of the ring from the journal's creation and never repeat. Each header's
-//! checksum covers its position and the head's salt, so neither an earlier lap nor a payload passes
-//! for a header.
+//! Positions count the bytes of the ring since the journal's creation, and never repeat. Each
+//! header's checksum covers its position and the head's salt. Neither stale data from before a
+//! wrap-around nor a payload can therefore be mistaken for a header.
 
 mod scan;
 mod tear;
@@ -22,12 +22,12 @@ pub const JOURNAL_RING_AT: u64 = 2 * SLOT_LEN as u64;
 pub const JOURNAL_BYTES_MIN: u64 = 256 << 10;
 /// The largest ring, in bytes.
 pub const JOURNAL_BYTES_MAX: u64 = 4 << 30;
-/// A batch in a journal is shorter than this.
+/// The exclusive upper bound on the size of a journaled batch, in bytes.
 pub const JOURNAL_BATCH_BYTES: usize = 64 << 10;
-/// Bytes that a group with one record of any length fits in.
+/// The space in bytes that is enough for a group with one record of the maximum size.
 pub const JOURNAL_GROUP_ROOM: u64 = JOURNAL_BATCH_BYTES as u64 + BLOCK;
 
-/// Groups begin at multiples of this.
+/// The alignment of groups in the ring, in bytes.
 const BLOCK: u64 = 4096;
 
 /// The file name of a shard's journal.
@@ -41,18 +41,18 @@ pub fn parse_journal_file_name(name: &str) -> Option<u32> {
     (journal_file_name(shard) == name).then_some(shard)
 }
 
-/// What a journal records about itself.
+/// The metadata at the start of a journal file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct JournalHead {
-    /// Raised with every write; the slot with the higher one counts.
+    /// Incremented by every write. The slot with the higher sequence is the current one.
     pub sequence: u64,
-    /// Random, and part of every header checksum.
+    /// A random value that is mixed into the checksum of every group and record header.
     pub salt: u64,
-    /// Bytes of the ring.
+    /// The size of the ring in bytes.
     pub size: u64,
     /// Position of the oldest group that is still needed.
     pub start: u64,
-    /// Everything from `start` up to this position was synced. It may lag.
+    /// Everything from `start` up to this position was synced. Later data may have been synced too.
     pub synced: u64,
     /// The shard count of the engine that wrote it.
     pub shards: u32,
@@ -61,7 +61,7 @@ pub struct JournalHead {
 }
 
 impl JournalHead {
-    /// The bytes of a slot.
+    /// Encodes the head as a slot.
     pub fn encode(&self) -> [u8; SLOT_LEN] {
         slots::encode(self)
     }
@@ -74,7 +74,8 @@ impl JournalHead {
         slots::pick(slot_a, slot_b)
     }
 
-    /// False if no engine writes these values. Such a head counts as lost.
+    /// Whether the values are in the ranges that an engine can write. An implausible head is
+    /// treated as lost.
     pub fn is_plausible(&self) -> bool {
         (JOURNAL_BYTES_MIN..=JOURNAL_BYTES_MAX).contains(&self.size)
             && [self.size, self.start, self.synced].iter().all(|n| n.is_multiple_of(BLOCK))
@@ -83,20 +84,21 @@ impl JournalHead {
             && self.shards > 0
     }
 
-    /// True if the journal was closed without a record that is still needed.
+    /// Whether the journal was closed and has no records that are still needed.
     pub fn is_empty(&self) -> bool {
         self.is_closed && self.start == self.synced
     }
 
-    /// The position of the group after one that ends at `end`. A group never wraps around, so the
-    /// rest of a lap is skipped if it could not hold every record.
+    /// Returns the position of the next group, given that the previous group ends at `end`. A group
+    /// never wraps around, so the space at the end of the ring is skipped if it is too small for
+    /// the largest record.
     pub fn next_group(&self, end: u64) -> u64 {
         let position = end.next_multiple_of(BLOCK);
         let left = self.size - position % self.size;
         if left < JOURNAL_GROUP_ROOM { position + left } else { position }
     }
 
-    /// The header of a group of `len` bytes, itself included.
+    /// Encodes the header of a group. `len` is the group's length, including the header.
     pub fn group_header(&self, position: u64, len: u32, synced: u64) -> [u8; group::LEN] {
         let mut header = [0; group::LEN];
         group::POSITION.put_u64(&mut header, position);
@@ -122,7 +124,8 @@ impl JournalHead {
         self.with_checksum(position, header)
     }
 
-    /// `header` with its checksum, which is the first field of both kinds.
+    /// Fills in the checksum of `header`, which is the first field of both group and record
+    /// headers.
     fn with_checksum<const N: usize>(&self, position: u64, mut header: [u8; N]) -> [u8; N] {
         group::CHECKSUM.put_u64(&mut header, self.salt ^ position);
         let sum = checksum::xxh3(&header);

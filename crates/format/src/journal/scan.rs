@@ -1,7 +1,8 @@
-//! Finds a journal's records, and tells an interrupted write from damage.
+//! Finds a journal's records, and distinguishes an interrupted write from damage.
 //!
-//! Bytes that follow a break say nothing in a ring. What decides is the highest `synced` position in
-//! the head or in any group: a break below it is damage, one at or above it a torn write.
+//! In a ring buffer, the bytes after an invalid region do not show what caused it. The scan uses
+//! the highest `synced` position in the head or in any group instead. An invalid region below that
+//! position is damage, and one at or above it is a torn write.
 
 use std::ops::Range;
 
@@ -13,9 +14,9 @@ use crate::{Batch, UnverifiedBatch};
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct JournalRecord {
-    /// Position of its header.
+    /// The journal position of the record's header.
     pub position: u64,
-    /// The partition it belongs to.
+    /// The incarnation number that identifies the record's partition.
     pub incarnation: u64,
     /// Offset of the batch's first message.
     pub base_offset: u64,
@@ -25,22 +26,23 @@ pub struct JournalRecord {
     pub message_count: u32,
     /// Where the batch is in the ring.
     pub batch: Range<usize>,
-    /// The batch verifies and is the one that the header names.
+    /// Whether the batch verifies and matches the record's header.
     pub is_intact: bool,
 }
 
-/// What a journal holds.
+/// The result of scanning a journal.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct JournalScan {
-    /// The records from the head's `start` on, in order. One that is not intact is damaged if it is
-    /// below `synced`, and torn otherwise.
+    /// The records from the head's `start` on, in order. A record that is not intact is damaged if
+    /// it is below `synced`, and torn otherwise.
     pub records: Vec<JournalRecord>,
     /// Positions that were synced and whose records cannot be identified.
     pub lost: Vec<Range<u64>>,
     /// Records below this position may have been acknowledged as durable.
     pub synced: u64,
-    /// The first break at or above `synced`, or the end. Records may be missing from here on.
+    /// The position of the first invalid data at or above `synced`, or the journal's end. Records
+    /// may be missing from here on.
     pub torn_from: u64,
     /// The position after the last group.
     pub end: u64,
@@ -59,7 +61,9 @@ pub fn scan_journal(head: &JournalHead, ring: &[u8], unreadable: &[u64]) -> Jour
         let bytes = ring.get(at..).unwrap_or_default();
         let found = head.parse_group(position, bytes);
         let end = position + found.map_or(BLOCK, |(len, _)| len);
-        // A read error does not prove a torn write. Beyond a readable break nothing is expected.
+        // An unreadable block does not prove a torn write, so it is treated as synced. Read errors
+        // after the first invalid block are ignored outside of groups, because no data is expected
+        // there.
         if found.is_some() || position == scan.end {
             let is_unreadable = |block: &u64| {
                 let at = block % head.size;
@@ -151,7 +155,8 @@ impl JournalHead {
         }
         let range = start..start + len as usize;
         let incarnation = record::INCARNATION.u64(&header);
-        // An earlier lap may have left a valid batch of the same length here.
+        // A valid batch of the same length may remain here from before a wrap-around, so compare it
+        // with the record header.
         let matches_header = |batch: &UnverifiedBatch<'_>| {
             self.record_header(position, incarnation, batch.header()) == header
         };

@@ -1,9 +1,10 @@
-//! The record that a replay has ended a partition's log at a torn write.
+//! The marker which records that journal replay stopped at a torn write for a partition.
 
 use std::fmt::{self, Display};
 
-/// A journal's batches after `offset` followed a torn write and were not replayed. This is part of the name of their
-/// copy in the partition's quarantine, so that later damage to the journal cannot change the decision.
+/// Records that a journal's batches after `offset` followed a torn write and were not replayed. It
+/// is encoded in the file name of their copy in the partition's quarantine, so that later damage to
+/// the journal cannot change the decision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct JournalTear {
     /// Where the log ended after the replay.
@@ -13,7 +14,8 @@ pub struct JournalTear {
 }
 
 impl JournalTear {
-    /// The tear that a complete file in quarantine records.
+    /// Parses the name of a completely written quarantine file. Returns `None` if the name records
+    /// no torn write.
     pub fn parse(file_name: &str) -> Option<JournalTear> {
         let (offset, salt) =
             file_name.strip_suffix(".0")?.split_once("-torn-")?.1.split_once('-')?;

@@ -1,4 +1,4 @@
-//! What a batch's place in the log demands of it, beyond being a batch.
+//! Continuity checks: the partition, offset and timestamp that the next batch of a log must have.
 
 use crate::layout::{Field, batch_header};
 use crate::{BatchHeader, FormatError, FormatErrorKind};
@@ -12,15 +12,15 @@ pub struct Expect {
     pub next_offset: Option<u64>,
     /// `base_timestamp` that the next batch has to be later than, in microseconds.
     pub after_timestamp: Option<u64>,
-    /// Set for files of the reference server: time that does not increase is then a finding
-    /// ([`Findings::time_went_back`]), not damage.
+    /// Set for files of the Iggy server. A timestamp that does not increase is then reported in
+    /// [`Findings::time_went_back`] instead of being treated as damage.
     pub time_may_go_back: bool,
 }
 
 /// Irregularities in a batch that do not count as damage.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Findings {
-    /// The `offset_delta`s are not 0, 1, 2, ...: stored as the reference server got them.
+    /// The `offset_delta`s are not 0, 1, 2, ... The Iggy server stores them without validation.
     pub deltas_not_index: bool,
     /// `base_timestamp` is not later than that of the batch before.
     pub time_went_back: bool,
@@ -29,15 +29,15 @@ pub struct Findings {
 }
 
 impl Expect {
-    /// Carries on behind a batch that stands here.
+    /// Updates the expectations for the batch that follows the one with `header`.
     pub(super) fn advance_past(&mut self, header: &BatchHeader) {
         self.partition_id = Some(header.partition_id);
         self.next_offset = header.end_offset();
         self.after_timestamp = Some(header.base_timestamp);
     }
 
-    /// Whether a verified batch with this header may stand here; `Ok(true)` when time did not
-    /// increase and need not.
+    /// Checks that a verified batch with this header continues the log. Returns `Ok(true)` if its
+    /// timestamp did not increase and `time_may_go_back` allows that.
     pub(super) fn check(&self, header: &BatchHeader) -> Result<bool, FormatError> {
         expect_equal(self.partition_id, header.partition_id, &batch_header::PARTITION_ID)?;
         expect_equal(self.next_offset, header.base_offset, &batch_header::BASE_OFFSET)?;

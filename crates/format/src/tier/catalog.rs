@@ -13,14 +13,14 @@ pub const OWNER_FILE: &str = "tier-owner";
 const CATALOG_MAGIC: [u8; 8] = *b"CLOGTCAT";
 const OWNER_MAGIC: [u8; 8] = *b"CLOGTOWN";
 
-/// Who owns a bucket and what it holds.
+/// The object that records a bucket's owner and lists its partitions.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct RemoteCatalog {
     /// The [`Owner::id`] of the data directory that may write.
     pub owner: u64,
-    /// Raised by each start of the owner and by each restore.
+    /// Incremented by each start of the owner and by each restore.
     pub generation: u64,
-    /// Raised by each write.
+    /// Incremented by each write.
     pub sequence: u64,
     /// Every partition.
     pub partitions: Vec<RemotePartition>,
@@ -28,7 +28,7 @@ pub struct RemoteCatalog {
     pub ended: Vec<u64>,
     /// The engine's catalog rows.
     pub rows: Vec<u8>,
-    /// Names and contents of the embedder's files in the data directory.
+    /// The names and contents of the embedding application's files in the data directory.
     pub files: Vec<(String, Vec<u8>)>,
 }
 
@@ -46,7 +46,7 @@ pub struct RemotePartition {
 }
 
 impl RemoteCatalog {
-    /// The object's bytes.
+    /// Encodes the catalog as an object.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Writer::new(CATALOG_MAGIC);
         out.numbers([self.owner, self.generation, self.sequence]);
@@ -91,16 +91,16 @@ impl RemoteCatalog {
 /// A data directory's claim on its bucket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Owner {
-    /// Random. A restore makes a new one.
+    /// A random id of the data directory. A restore generates a new one.
     pub id: u64,
-    /// No catalog that this directory sent has a higher sequence.
+    /// An upper bound on the sequence of every catalog that this directory has uploaded.
     pub sequence: u64,
-    /// A catalog was stored, so a bucket without one is the wrong bucket.
+    /// Whether a catalog was ever uploaded. If so, a bucket without a catalog is the wrong bucket.
     pub is_claimed: bool,
 }
 
 impl Owner {
-    /// The file's bytes.
+    /// Encodes the file's contents.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Writer::new(OWNER_MAGIC);
         out.numbers([self.id, self.sequence, self.is_claimed.into()]);

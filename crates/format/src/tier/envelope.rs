@@ -1,4 +1,5 @@
-//! The magic, checksum and version in front of each record of tiered storage, and lists inside them.
+//! The envelope (magic, checksum and version) of each tiered storage record, and helpers that
+//! encode and decode its fields.
 
 use crate::reader::Reader;
 use crate::{FormatError, FormatErrorKind, checksum};
@@ -11,10 +12,10 @@ const CHECKSUMMED_FROM: usize = 16;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ObjectError {
-    /// Its bytes are wrong.
+    /// The record is damaged.
     #[error("is damaged: {0}")]
     Damaged(#[from] FormatError),
-    /// It is intact and has this version.
+    /// The record is intact, but has this unsupported version.
     #[error("has format version {0}; use the release that wrote it or a newer one")]
     Newer(u64),
 }
@@ -96,7 +97,8 @@ pub(super) fn bytes<'a>(
     reader.bytes(len, field)
 }
 
-/// A count and that many items. Memory follows the input's length, not the count.
+/// Reads a count, then that many items. Nothing is preallocated, so a false count cannot exhaust
+/// memory.
 pub(super) fn list<'a, T>(
     reader: &mut Reader<'a>,
     field: &'static str,
@@ -105,7 +107,7 @@ pub(super) fn list<'a, T>(
     (0..reader.u64(field)?).map(|_| item(reader)).collect()
 }
 
-/// `found`, if it is from `min` to `max`.
+/// Returns `found` if it is in `min..=max`, and an `OutOfRange` error otherwise.
 pub(super) fn check_range(
     found: u64,
     min: u64,

@@ -1,12 +1,14 @@
-//! The record that offsets were issued again, and the key under which the other history is kept.
+//! Markers for offsets that were assigned a second time, and the object keys that preserve the
+//! divergent history.
 
-/// From `offset` on, a log may differ from its other copies: a restore or an accepted loss has issued
-/// those offsets again. It is stored as an empty file in the partition's directory.
+/// From `offset` on, a log may differ from its other copies, because a restore or an accepted loss
+/// has caused those offsets to be assigned again. It is stored as an empty file in the partition's
+/// directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Fork {
-    /// The first offset that was issued again.
+    /// The first offset that was assigned again.
     pub offset: u64,
-    /// When, in microseconds since the Unix epoch.
+    /// The time of the fork, in microseconds since the Unix epoch.
     pub epoch: u64,
 }
 
@@ -23,14 +25,16 @@ impl Fork {
         (fork.file_name() == name).then_some(fork)
     }
 
-    /// True if a batch that ends at offset `end` and was stamped at `timestamp` is of the former history.
+    /// Whether a batch that ends at offset `end` and has `timestamp` belongs to the history that
+    /// the fork has replaced.
     pub fn excludes(self, end: u64, timestamp: u64) -> bool {
         end > self.offset && timestamp < self.epoch
     }
 }
 
-/// The key of a manifest that the owner of `generation` set aside. The objects that it lists hold another
-/// history of the partition, and stay until it or the partition is deleted.
+/// The key of a manifest that the bucket's owner set aside in `generation`. The objects that it
+/// lists hold a divergent history of the partition. They are kept until that manifest or the
+/// partition is deleted.
 pub fn kept_manifest_key(incarnation: u64, generation: u64) -> String {
     format!("{incarnation}/kept-{generation}")
 }
@@ -40,8 +44,8 @@ pub fn is_kept_manifest_key(key: &str) -> bool {
     key.split_once("/kept-").is_some_and(|(_, generation)| generation.parse::<u64>().is_ok())
 }
 
-/// The key of the empty object that records a restore by the owner of `generation`. What earlier owners have
-/// uploaded from `offset` on is not part of the log.
+/// The key of the empty object that records a restore in `generation`. Data that earlier owners of
+/// the bucket uploaded from `offset` on is not part of the log.
 pub fn restore_key(incarnation: u64, offset: u64, generation: u64) -> String {
     format!("{incarnation}/restored-{offset}-{generation}")
 }

@@ -10,17 +10,18 @@ pub fn garbage_key(incarnation: u64) -> String {
     format!("{incarnation}/garbage")
 }
 
-/// When the grace period of some objects began. It is no reason to delete them: the manifest decides that.
+/// Records when the grace period before the deletion of some objects began. Only the manifest
+/// decides whether they may be deleted.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Garbage {
-    /// Microseconds since the Unix epoch.
+    /// The start of the grace period, in microseconds since the Unix epoch.
     pub since_us: u64,
     /// The keys of the objects.
     pub keys: Vec<String>,
 }
 
 impl Garbage {
-    /// The object's bytes.
+    /// Encodes the record as an object.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Writer::new(MAGIC);
         out.numbers([self.since_us]);

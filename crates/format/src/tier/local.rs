@@ -13,7 +13,8 @@ pub const SAVED_CATALOG_FILE: &str = "catalog.tier";
 const ORIGIN_MAGIC: [u8; 8] = *b"CLOGTORG";
 const SAVED_MAGIC: [u8; 8] = *b"CLOGTSAV";
 
-/// What distinguishes a data directory from a copy of it. An unknown value is 0.
+/// The file system and machine identity that distinguishes a data directory from a copy of it.
+/// Unknown values are 0.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Origin {
     /// The directory's inode.
@@ -25,7 +26,7 @@ pub struct Origin {
 }
 
 impl Origin {
-    /// The file's bytes.
+    /// Encodes the file's contents.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Writer::new(ORIGIN_MAGIC);
         out.numbers([self.inode, self.born_ns, self.machine]);
@@ -44,17 +45,17 @@ impl Origin {
     }
 }
 
-/// The local copy of the bucket's catalog, for repairs without the store.
+/// The local copy of the bucket's catalog, for repairs without access to the object store.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SavedCatalog {
     /// The catalog as it was last written or read.
     pub catalog: RemoteCatalog,
-    /// Incarnations that had no directory yet.
+    /// The incarnations of partitions whose directories had not been created yet.
     pub unmade: Vec<u64>,
 }
 
 impl SavedCatalog {
-    /// The file's bytes.
+    /// Encodes the file's contents.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Writer::new(SAVED_MAGIC);
         out.bytes(&self.catalog.encode());

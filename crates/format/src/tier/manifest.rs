@@ -9,9 +9,10 @@ pub const MANIFEST_COPY_FILE: &str = "tier-manifest";
 const MAGIC: [u8; 8] = *b"CLOGTMAN";
 const FLAG_DAMAGED: u64 = 1;
 const FLAG_TIME_GOES_BACK: u64 = 2;
-/// No sum of offsets, sequences or lengths below this overflows.
+/// The upper bound on decoded offsets, sequences and generations, so that adding two of them cannot
+/// overflow.
 const NUMBER_MAX: u64 = u64::MAX / 2;
-/// No segment is nearly as long.
+/// A sanity limit, far above the size of any real segment.
 const SEGMENT_BYTES_MAX: u64 = 1 << 40;
 
 /// The key of a partition's [`RemoteManifest`].
@@ -24,22 +25,24 @@ pub fn generation_of_key(key: &str) -> Option<u64> {
     RemoteSegment::of_key(key).map(|(segment, _)| segment.generation)
 }
 
-/// What a bucket holds of one partition.
+/// The list of a partition's segments and consumer offsets in the bucket.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct RemoteManifest {
     /// The partition's incarnation.
     pub incarnation: u64,
-    /// Of the owner that wrote it. No owner overwrites a higher one.
+    /// The generation of the bucket owner that wrote it. An owner never overwrites a manifest of a
+    /// higher generation.
     pub generation: u64,
-    /// Raised by each write.
+    /// Incremented by each write.
     pub sequence: u64,
     /// The partition was deleted or purged.
     pub is_ended: bool,
     /// First retained offset.
     pub start: u64,
-    /// No batch below [`RemoteManifest::end`] was stamped later, in microseconds.
+    /// An upper bound, in microseconds, on the timestamps of the batches below
+    /// [`RemoteManifest::end`].
     pub last_timestamp: u64,
-    /// Ascending, without overlap.
+    /// The uploaded segments, in ascending order and without overlap.
     pub segments: Vec<RemoteSegment>,
     /// Stored consumer offsets, ascending by kind and id. They may be beyond the end.
     pub offsets: Vec<OffsetEntry>,
@@ -52,9 +55,9 @@ pub struct RemoteSegment {
     pub base: u64,
     /// The first offset of the next segment.
     pub end: u64,
-    /// Of the owner that uploaded it.
+    /// The generation of the bucket owner that uploaded it.
     pub generation: u64,
-    /// Distinguishes that owner's uploads of the same segment.
+    /// Distinguishes repeated uploads of the same segment in one generation.
     pub attempt: u64,
     /// Length of the log.
     pub bytes: u64,
@@ -113,7 +116,7 @@ impl RemoteManifest {
         self.segments.drain(..self.segments.len() - self.from(start).len());
     }
 
-    /// The object's bytes.
+    /// Encodes the manifest as an object.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Writer::new(MAGIC);
         out.numbers([self.incarnation, self.generation, self.sequence, self.is_ended.into()]);

@@ -1,4 +1,5 @@
-//! What tiered storage keeps in a bucket and beside the local files. `docs/format.md` has the layouts.
+//! The records that tiered storage keeps in the bucket and beside the local files. `docs/format.md`
+//! has the layouts.
 
 mod catalog;
 mod envelope;

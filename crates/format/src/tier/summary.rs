@@ -16,24 +16,25 @@ pub struct Summary {
     checksum: Xxh3Stream,
     /// The bytes that were fed.
     pub bytes: u64,
-    /// Entries of verified batches: one per 64 KiB, and one after each damage.
+    /// Index entries for verified batches: one per 64 KiB, and one after each damaged range.
     pub index: Vec<IndexEntry>,
     /// The highest timestamp of a verified batch.
     pub last_timestamp: u64,
-    /// A batch is older than an earlier one.
+    /// Whether any batch has a lower timestamp than an earlier batch.
     pub time_goes_back: bool,
-    /// The first damage, or a later batch of a newer format.
+    /// The first damaged range. A later batch of a newer format takes precedence.
     pub lost: Option<Lost>,
     /// The number of messages that cannot be read.
     pub lost_messages: u64,
-    /// Their offsets, ascending. The 4,096th range extends over all later ones.
+    /// The offset ranges of the unreadable messages, ascending. The 4,096th range is extended to
+    /// cover all later ones.
     pub lost_offsets: Vec<Range<u64>>,
     is_after_damage: bool,
     sound_end: u64,
 }
 
 impl Summary {
-    /// Of what `walk` covers.
+    /// Creates a summary of the bytes that `walk` covers.
     pub fn new(walk: Walk) -> Self {
         Summary {
             walk: Some(walk),
@@ -50,7 +51,7 @@ impl Summary {
         }
     }
 
-    /// Takes the next bytes.
+    /// Processes the next bytes of the segment.
     pub fn feed(&mut self, bytes: &[u8]) {
         self.checksum.update(bytes);
         self.bytes += bytes.len() as u64;
@@ -73,7 +74,8 @@ impl Summary {
         self.sound_end
     }
 
-    /// True if `stored` is the index, except for entries after damage, which it may predate.
+    /// Whether `stored` matches the computed index. It may lack entries after damage, because it
+    /// may have been written before the damage occurred.
     pub fn confirms(&self, stored: &[IndexEntry]) -> bool {
         let mut stored = stored.iter().peekable();
         let is_explained = |entry: &IndexEntry| {

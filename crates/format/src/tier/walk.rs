@@ -1,9 +1,10 @@
-//! Verifies a segment, or a range of it, while its bytes stream by, and finds the batches after damage.
+//! Verifies a streamed segment, or a range of it, and finds the intact batches after damage.
 //!
-//! Polls, scrubs, repairs and uploads all use this search, so every copy of a segment serves the same batches.
-//! A damaged batch ends where its header or its sound frames say, if the next header is there. Otherwise the
-//! bytes are searched. A payload may contain batches, so a run that the search finds counts only once it
-//! reaches an index entry, is longer than any payload, or is the last and ends with the last offset.
+//! Polls, scrubs, repairs and uploads all use this search, so every copy of a segment serves the
+//! same batches. The end of a damaged batch is taken from its header or its intact frames, if the
+//! next header is found there. Otherwise the bytes are searched for a header. A payload may itself
+//! contain batches, so a run of batches found by searching is accepted only if it reaches an index
+//! entry, is longer than any payload, or is the final run and ends at the last offset.
 
 use std::ops::Range;
 
@@ -12,10 +13,10 @@ use crate::{
     IndexEntry, Scan, Step, first_nonzero, may_follow, next_any_header, skip_sound_frames,
 };
 
-/// A step needs this many bytes from the walk's position on.
+/// The number of bytes, from the current position, that the next step needs.
 struct NeedBytes(usize);
 
-/// What a [`Walk`] finds, in offset order and without gaps.
+/// An item reported by a [`Walk`]. Items are in offset order and leave no gaps.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Found {
     /// A verified batch, and its position.
@@ -29,13 +30,14 @@ pub enum Found {
 pub struct Lost {
     /// Their offsets.
     pub offsets: Range<u64>,
-    /// Where the first should be.
+    /// The byte position at which the first lost batch should begin.
     pub position: u64,
-    /// What is wrong there.
+    /// The error at that position.
     pub why: FormatError,
 }
 
-/// A walk over the batches with given offsets, at given positions. Its time is linear in their length.
+/// A streaming verifier for the batches in a given offset range and byte range. It runs in time
+/// linear in the number of bytes.
 #[derive(Debug)]
 pub struct Walk {
     partition_id: u64,
@@ -46,23 +48,27 @@ pub struct Walk {
     hints: Vec<IndexEntry>,
     /// The offset of the batch at `positions.start`; `None` during a search.
     expected_offset: Option<u64>,
-    /// Damage after which nothing was reported yet.
+    /// The damage that will be reported when the next intact batch, or the end, is reached.
     pending_loss: Option<Lost>,
-    /// The position at which a search has found a run, and what the run holds, until it is proven.
+    /// The start position and items of a run of batches that was found by searching and is not
+    /// confirmed yet.
     unconfirmed_run: Option<(u64, Vec<Found>)>,
-    /// An unproven run that ends with the last offset. It counts unless a different batch follows it.
+    /// An unconfirmed run that ends at the last offset. It is accepted at the end, unless a
+    /// different batch follows it.
     final_run: Vec<Found>,
-    /// Bytes spent on batches that did not verify.
+    /// The number of bytes that were hashed for batches that failed verification. It limits the
+    /// search.
     wasted_bytes: u64,
-    /// The positions that were fed.
+    /// The byte range that has been passed to `feed`.
     fed_positions: Range<u64>,
-    /// The last bytes that were fed, if the next step needs them, and how many it needs.
+    /// Input that is buffered because the next step needs more bytes, and the number of bytes that
+    /// it needs.
     carry: Vec<u8>,
     bytes_needed: usize,
 }
 
 impl Walk {
-    /// `hints` are index entries, ascending by position. They may be wrong.
+    /// Creates a walk. `hints` are index entries, ascending by position. They may be wrong.
     pub fn new(
         partition_id: u32,
         offsets: Range<u64>,
@@ -85,7 +91,8 @@ impl Walk {
         }
     }
 
-    /// Takes the next bytes. Keeps at most one batch of them, or two of the longest after damage.
+    /// Processes the next bytes. Buffers at most one batch, or twice the maximum batch size after
+    /// damage.
     pub fn feed(&mut self, mut bytes: &[u8], found: &mut impl FnMut(Found)) {
         let mut carry = std::mem::take(&mut self.carry);
         while !carry.is_empty() {
@@ -102,7 +109,8 @@ impl Walk {
             }
             self.run(&carry, found);
             if self.unexamined_len() <= more.len() {
-                // The rest is in the caller's bytes too, so the copying ends here.
+                // The unexamined bytes are all in the caller's slice too, so continue there without
+                // copying.
                 bytes = &unfed[more.len() - self.unexamined_len()..];
                 self.fed_positions.end -= self.unexamined_len() as u64;
                 carry.clear();
@@ -117,9 +125,10 @@ impl Walk {
         self.carry = carry;
     }
 
-    /// Reports the offsets that the bytes did not reach.
+    /// Ends the walk, and reports the remaining offsets as lost.
     pub fn finish(mut self, found: &mut impl FnMut(Found)) {
-        // An object that ends early: a damaged length must not hide the batches that did arrive.
+        // The object may end early. Shrink the range, so that a damaged length field cannot hide
+        // the batches that did arrive.
         (self.positions.end, self.bytes_needed) =
             (self.positions.end.min(self.fed_positions.end), 0);
         self.feed(&[], found);
@@ -144,7 +153,7 @@ impl Walk {
         if self.is_done() { 0 } else { (self.fed_positions.end - self.positions.start) as usize }
     }
 
-    /// Walks through `bytes`, which are the last that were fed.
+    /// Advances as far as possible through `bytes`, which are the most recently fed bytes.
     fn run(&mut self, bytes: &[u8], found: &mut impl FnMut(Found)) {
         while !self.is_done() {
             let window = &bytes[bytes.len() - self.unexamined_len()..];
@@ -161,18 +170,19 @@ impl Walk {
         }
     }
 
-    /// `len`, or the length of the rest of the range.
+    /// Limits `len` to the number of bytes remaining in the range.
     fn clamp_to_remaining(&self, len: usize) -> usize {
         (self.positions.end - self.positions.start).min(len as u64) as usize
     }
 
-    /// The bytes of a header at `at`; fewer at the end of the range.
+    /// Returns the bytes of the batch header at `at`, which may be incomplete at the end of the
+    /// range.
     fn header_at<'a>(&self, window: &'a [u8], at: usize) -> Result<&'a [u8], NeedBytes> {
         let end = self.clamp_to_remaining(at + BATCH_HEADER_LEN);
         window.get(at..end).ok_or(NeedBytes(end))
     }
 
-    /// Passes the batch at the start of `window`, which should begin with `offset`.
+    /// Verifies and skips the batch at the start of `window`, whose base offset should be `offset`.
     fn step(
         &mut self,
         window: &[u8],
@@ -215,7 +225,8 @@ impl Walk {
         if next == Some(self.offsets.end) {
             match self.unconfirmed_run.take() {
                 Some((_, run)) if run.len() >= self.final_run.len() => self.final_run = run,
-                // The last batches are stored twice.
+                // The last batches occur twice in the bytes. Keep the longer run, which was found
+                // earlier.
                 Some(_) => {}
                 None => self.positions.end = self.positions.start,
             }
@@ -223,7 +234,7 @@ impl Walk {
         Ok(())
     }
 
-    /// The header of the batch at the start of `window`, or why it does not verify.
+    /// Verifies the batch at the start of `window`. Returns its header or the verification error.
     fn verify_batch(
         &self,
         window: &[u8],
@@ -253,8 +264,8 @@ impl Walk {
         }
     }
 
-    /// The length of the damaged batch at the start of `window` and the offset after it. If its end is
-    /// unknown, the number of bytes that need no search.
+    /// Returns the length of the damaged batch at the start of `window`, and the offset after it.
+    /// If its end is unknown, returns the number of bytes that the search can skip, and `None`.
     fn damaged_extent(
         &self,
         window: &[u8],
@@ -267,7 +278,7 @@ impl Walk {
         {
             return Ok((header.batch_length as usize, Some(end)));
         }
-        // A sound batch with another offset is a candidate itself.
+        // An intact batch with an unexpected offset is itself a search candidate, so skip nothing.
         if let Some(header) = header.filter(|header| header.base_offset != offset)
             && self.verify_batch(window, header.base_offset)?.is_ok()
         {
@@ -276,7 +287,8 @@ impl Walk {
         let limit = self.clamp_to_remaining(BATCH_BYTES_MAX as usize);
         let frames = skip_sound_frames(limit as u64, |at, len| {
             let end = self.clamp_to_remaining((at + len) as usize);
-            // Doubling keeps the repeated checks of the same frames linear.
+            // Doubling the requested length keeps the total cost of rechecking the same frames
+            // linear.
             window.get(at as usize..end).ok_or(NeedBytes(end.max(limit.min(2 * window.len()))))
         });
         let Some((at, count)) = frames? else { return Ok((1, None)) };
@@ -284,7 +296,8 @@ impl Walk {
         Ok((at, self.is_boundary(window, at, end)?.then_some(end)))
     }
 
-    /// True if a header at `at` states `offset`, or the range ends there with that offset.
+    /// Whether a batch header with base offset `offset` is at `at`, or the range ends there with
+    /// that offset.
     fn is_boundary(&self, window: &[u8], at: usize, offset: u64) -> Result<bool, NeedBytes> {
         if at > self.clamp_to_remaining(at) || offset > self.offsets.end {
             return Ok(false);
@@ -338,7 +351,7 @@ impl Walk {
         at.is_ok_and(|at| self.hints[at].base_offset == offset)
     }
 
-    /// Reports the run that a search has found.
+    /// Accepts the unconfirmed run of batches and reports its items.
     fn confirm_run(&mut self, found: &mut impl FnMut(Found)) {
         self.final_run.clear();
         for item in self.unconfirmed_run.take().into_iter().flat_map(|(_, run)| run) {
@@ -346,12 +359,14 @@ impl Walk {
         }
     }
 
-    /// Reports a batch, after the damage that precedes it.
+    /// Reports a batch, preceded by any pending damage. A `Lost` item is only added to the pending
+    /// damage.
     fn report(&mut self, item: Found, found: &mut impl FnMut(Found)) {
         match item {
             Found::Lost(new) => {
                 let lost = self.pending_loss.get_or_insert(new.clone());
-                // Adjacent damage must not hide that some of the range may not be repaired.
+                // When merging damaged ranges, keep a newer-format error, because such data must
+                // not be repaired.
                 lost.why = if new.why.is_newer_format() { new.why } else { lost.why };
             }
             Found::Batch(header, _) => {
@@ -368,7 +383,7 @@ impl Walk {
     }
 }
 
-/// True if `run` has this very batch.
+/// Whether `run` contains a batch with exactly this header.
 fn contains_batch(run: &[Found], batch: &BatchHeader) -> bool {
     let at = run.partition_point(|item| match item {
         Found::Batch(header, _) => header.base_offset < batch.base_offset,

@@ -1,4 +1,4 @@
-//! Admission: what it accepts, what it refuses and how it says so, and what stamping writes.
+//! Tests of admission: accepted and rejected batches, the reported errors, and stamping.
 
 use corelog_format::{
     Admitted, FormatError, FormatErrorKind as Kind, UnverifiedBatch, admit, admit_with,
@@ -9,7 +9,7 @@ use super::fixtures::{
     self, SECOND_FRAME_START as FRAME_1, frame_starts, put_u32, put_u64, recompute_checksums,
 };
 
-/// A change to the small batch, and the refusal it has to meet.
+/// A modification of the small test batch, and the error that it must cause.
 struct RejectionCase {
     description: &'static str,
     change: fn(&mut Vec<u8>),
@@ -122,7 +122,7 @@ fn each_invalid_batch_is_rejected_with_its_field_and_position() {
     for RejectionCase { description, change, error } in rejection_cases() {
         let mut batch = fixtures::small_batch();
         change(&mut batch);
-        // With the sums right again, only the rule itself stands in the way.
+        // Recompute the checksums, so that only the rule under test can reject the batch.
         recompute_checksums(&mut batch);
         assert_eq!(admit(&batch).map(|_| ()), Err(error), "{description}");
     }
@@ -189,12 +189,13 @@ fn a_stamped_batch_verifies_and_keeps_its_frames() {
         assert_eq!(batch.header().base_offset, round << 40);
         assert_eq!(batch.header().message_count, admitted.message_count());
         assert!(batch.deltas_are_index());
-        // Stamping again replaces the stamp, and nothing of the first one is left.
+        // A second stamp completely replaces the first.
         assert_eq!(admitted.stamp(9, 9, 9), admit(&sent).expect("good").stamp(9, 9, 9));
     }
 }
 
-/// Vectors computed from the specification by another implementation of the hash.
+/// The expected values were computed from the specification, with an independent implementation of
+/// the hash.
 #[test]
 fn a_built_and_stamped_batch_matches_the_test_vector() {
     use corelog_format::{BatchBuilder, Message};

@@ -1,11 +1,11 @@
-//! No single flipped bit of a batch goes unnoticed: every byte is covered by a checksum or must be
-//! zero.
+//! Checks that every single-bit error in a batch is detected: each byte is covered by a checksum or
+//! must be zero.
 
 use corelog_format::{Expect, FormatError, Step, UnverifiedBatch, admit, scan};
 
 use super::fixtures;
 
-/// Calls `judge` with every batch that differs from `batch` in one bit.
+/// Calls `check` with every batch that differs from `batch` in one bit.
 fn for_each_bit_flip(batch: &[u8], mut check: impl FnMut(&[u8], usize)) {
     let mut flipped = batch.to_vec();
     for bit in 0..batch.len() * 8 {

@@ -1,4 +1,5 @@
-//! The producer's builder: what it writes, what it refuses, and that a refusal changes nothing.
+//! Tests of the batch builder: its output, its limits, and that a rejected message leaves it
+//! unchanged.
 
 use corelog_format::{
     BATCH_BYTES_MAX, BatchBuilder, BuildError, FormatErrorKind, HeaderValue, Message,
@@ -51,7 +52,7 @@ fn pushed_messages_are_read_back_unchanged() {
     assert_eq!(frames.iter().map(|frame| frame.bytes().len()).sum::<usize>() + 256, bytes.len());
 }
 
-/// 71.6 minutes: a u32 of microseconds exactly, and one more.
+/// The limit is `u32::MAX` microseconds (71.6 minutes). Tests the limit and one microsecond more.
 #[test]
 fn the_timestamp_span_is_limited_to_u32_max_microseconds() {
     let most = u64::from(u32::MAX);
@@ -127,7 +128,8 @@ fn oversized_or_malformed_user_headers_are_rejected() {
         } else {
             assert_eq!(error.at, at);
         }
-        // As it was before: neither bytes nor the earliest time of the refused message are left.
+        // The builder is unchanged: the rejected message has left neither its bytes nor its earlier
+        // timestamp.
         assert_eq!((builder.message_count(), builder.batch_length()), (1, before));
         let bytes = builder.finish().expect("one message");
         assert_eq!(admit(&bytes).expect("good").header().origin_timestamp, 5);

@@ -1,12 +1,14 @@
-//! Damaged segments: every one ends in one `Torn`, `Corrupt` or `End` where the last whole batch
-//! does, and nothing before it is lost. The shapes are those in which other logs have failed.
+//! Scans of damaged segments. Each must return all intact batches before the damage, then one
+//! `Torn`, `Corrupt` or `End`. The cases come from failures of other logs; the REC numbers refer to
+//! `crates/storage/tests/known-failures.md`.
 
 use corelog_format::{Expect, FormatErrorKind as Kind, Step, scan};
 use corelog_io::sim::Rng;
 
 use super::fixtures::{self, put_u32, put_u64, recompute_checksums};
 
-/// A segment of `count` batches and where each begins; the last entry is its end.
+/// Returns a segment of `count` batches and their start positions, followed by the segment's
+/// length.
 pub(crate) fn segment(random: &mut Rng, count: u64, messages_max: u64) -> (Vec<u8>, Vec<usize>) {
     let (mut file, mut starts, mut offset) = (Vec::new(), vec![0], 100);
     for index in 0..count {
@@ -27,8 +29,8 @@ pub(crate) fn expect_segment_start() -> Expect {
     Expect { partition_id: Some(3), next_offset: Some(100), ..Expect::default() }
 }
 
-/// Scans and checks what holds for every input: whole batches stand back to back from byte 0, and
-/// exactly one last word follows. Returns how many batches, and that word.
+/// Scans `file` and asserts the general invariants: batches are contiguous from byte 0, and exactly
+/// one final step follows. Returns the number of batches and the final step.
 fn scan_and_check(file: &[u8], durable_to: u64) -> (usize, Step<'_>) {
     let steps: Vec<Step<'_>> = scan(file, durable_to, expect_segment_start()).collect();
     let (last, batches) = steps.split_last().expect("a last word");
@@ -46,8 +48,8 @@ fn scan_and_check(file: &[u8], durable_to: u64) -> (usize, Step<'_>) {
     (batches.len(), *last)
 }
 
-/// REC-5, REC-26: a last batch over several pages, of which any subset was not written. Tried with
-/// and without zeros that were allocated behind it.
+/// REC-5, REC-26: the last batch spans several pages, and any subset of them was not written.
+/// Tested with and without preallocated zeros after it.
 #[test]
 fn any_missing_pages_of_the_last_batch_are_a_torn_tail() {
     let mut random = Rng::new(5);
@@ -75,7 +77,8 @@ fn any_missing_pages_of_the_last_batch_are_a_torn_tail() {
             for (index, page_index) in pages.clone().enumerate() {
                 if lost >> index & 1 == 1 {
                     let end = ((page_index + 1) * page).min(file.len());
-                    // What stood in the page before this batch was durable, or rewritten with it.
+                    // The part of the page before this batch was already durable, or was rewritten
+                    // unchanged.
                     file[(page_index * page).max(start)..end].fill(0);
                 }
             }
@@ -104,8 +107,8 @@ fn clean_end_position(step: Step<'_>) -> Option<u64> {
     }
 }
 
-/// REC-8, REC-14: a last header whose length is garbage, the top bit included, with the batch
-/// checksum left as it was and made right.
+/// REC-8, REC-14: the last header has a garbage length, including values with the top bit set.
+/// Tested with the original and with a recomputed batch checksum.
 #[test]
 fn garbage_lengths_are_a_torn_tail() {
     let (head, starts) = segment(&mut Rng::new(8), 2, 6);
@@ -146,7 +149,7 @@ fn garbage_lengths_are_a_torn_tail() {
     }
 }
 
-/// REC-8 for the count: it decides nothing before it was held against the length.
+/// REC-8 for the message count, which must be checked against the batch length before it is used.
 #[test]
 fn garbage_counts_are_a_torn_tail() {
     let (head, starts) = segment(&mut Rng::new(9), 2, 6);
@@ -162,7 +165,7 @@ fn garbage_counts_are_a_torn_tail() {
     }
 }
 
-/// REC-34: the smallest batches there are, and the one that is too small.
+/// REC-34: the smallest valid batch, and a batch without messages, which is invalid.
 #[test]
 fn a_batch_without_messages_is_invalid_but_an_empty_message_is_valid() {
     let mut builder = corelog_format::BatchBuilder::new();
@@ -191,7 +194,7 @@ fn a_batch_without_messages_is_invalid_but_an_empty_message_is_valid() {
     }
 }
 
-/// REC-35: a file cut at every byte, alone and with zeros behind the cut.
+/// REC-35: the file is truncated at every byte, with and without zeros after the truncation point.
 #[test]
 fn a_file_truncated_at_any_byte_keeps_its_complete_batches() {
     let (file, starts) = segment(&mut Rng::new(35), 3, 3);
@@ -209,7 +212,7 @@ fn a_file_truncated_at_any_byte_keeps_its_complete_batches() {
         padded.resize(cut + 700, 0);
         let rest_is_zero = file[starts[whole]..cut].iter().all(|&byte| byte == 0);
         let (batches, last) = scan_and_check(&padded, 0);
-        // A batch that ends in zeros is whole again when zeros follow where it was cut.
+        // If only zeros were truncated from a batch, the zero padding makes it complete again.
         let batches_expected = starts
             .iter()
             .filter(|&&start| start <= cut || file[cut..start].iter().all(|&byte| byte == 0));
@@ -224,7 +227,7 @@ fn a_file_truncated_at_any_byte_keeps_its_complete_batches() {
     }
 }
 
-/// Zeros, then something: the end was not clean, and the tail begins at the first zero.
+/// Data after zeros means that the log did not end cleanly. The torn tail begins at the first zero.
 #[test]
 fn zeros_followed_by_data_are_a_torn_tail() {
     let (file, _) = segment(&mut Rng::new(4), 2, 3);
@@ -247,7 +250,7 @@ fn zeros_followed_by_data_are_a_torn_tail() {
     }
 }
 
-/// Damage is corruption below what was durable, and a torn tail from there on.
+/// Damage below the durable position is corruption. At or above it, the damage is a torn tail.
 #[test]
 fn the_durable_position_distinguishes_corrupt_from_torn() {
     let (file, starts) = segment(&mut Rng::new(6), 4, 5);
@@ -270,7 +273,7 @@ fn the_durable_position_distinguishes_corrupt_from_torn() {
     }
 }
 
-/// The end is no end where more was durable: a file that lost its tail, or zeros in its place.
+/// A log that ends below the durable position is corrupt, whether its tail was truncated or zeroed.
 #[test]
 fn missing_durable_data_is_reported_as_corrupt() {
     let (file, starts) = segment(&mut Rng::new(6), 4, 5);
@@ -281,7 +284,8 @@ fn missing_durable_data_is_reported_as_corrupt() {
         (&file[..cut], cut as u64, false),
         (&file[..cut], cut as u64 + 1, true),
         (&file[..cut], file.len() as u64, true),
-        // Whatever length it has, all of it was durable: then it is all there.
+        // `u64::MAX` means that the file is durable up to its current length, so nothing is
+        // missing.
         (&file[..cut], u64::MAX, false),
         (&zeroed, cut as u64, false),
         (&zeroed, cut as u64 + 1, true),
@@ -295,8 +299,8 @@ fn missing_durable_data_is_reported_as_corrupt() {
     }
 }
 
-/// REC-22: random damage to the end of a file. Never a panic, never an endless scan, and nothing
-/// is lost that stands before the damage.
+/// REC-22: random damage near the end of a file. The scan must not panic or loop, and must return
+/// every batch before the damage.
 #[test]
 fn random_damage_never_loses_earlier_batches() {
     let mut random = Rng::new(22);

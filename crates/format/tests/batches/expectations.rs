@@ -1,4 +1,5 @@
-//! A batch that verifies is still no batch of this place when it does not continue the log.
+//! Tests of the continuity checks: a batch with valid checksums is still rejected if it does not
+//! continue the log.
 
 use corelog_format::{Expect, Findings, FormatErrorKind as Kind, Step, scan};
 
@@ -13,7 +14,8 @@ fn steps(file: &[u8], expect: Expect) -> Vec<Step<'_>> {
     scan(file, 0, expect).collect()
 }
 
-/// The refusal of the batch at byte `at`.
+/// Asserts that the scan ended with `Torn` at byte `at`. Returns the error's position in that
+/// batch, its field and its kind.
 #[track_caller]
 fn expect_torn_at(steps: &[Step<'_>], at: usize) -> (u64, &'static str, Kind) {
     match steps.last() {
@@ -53,7 +55,8 @@ fn the_first_batch_must_match_the_expected_partition_offset_and_time() {
     }
 }
 
-/// Nothing was said about the place, so the first batch says it for those that follow.
+/// With default expectations, the first batch determines the partition, offset and time for the
+/// following ones.
 #[test]
 fn each_batch_must_continue_the_previous_one() {
     let first = batch(3, 42, 1000);
@@ -75,7 +78,8 @@ fn each_batch_must_continue_the_previous_one() {
     assert_eq!(steps(&good, Expect::default()).len(), 4);
 }
 
-/// Damage is named before the place is looked at: the header of a damaged batch says nothing.
+/// Checksums are verified before continuity, because the header of a damaged batch cannot be
+/// trusted.
 #[test]
 fn a_damaged_header_gives_a_checksum_error_not_a_mismatch() {
     let mut file = batch(3, 42, 1000);
@@ -128,7 +132,7 @@ fn irregular_deltas_and_user_headers_are_flagged_but_accepted() {
     assert!(odd.iter().any(|header| header.is_err()), "reading them says what is wrong");
 }
 
-/// Offsets end where a u64 does; a batch beyond it could not be continued.
+/// A batch whose end offset would overflow a u64 is rejected, because no batch could follow it.
 #[test]
 fn a_batch_whose_end_offset_overflows_is_rejected() {
     for (offset, good) in [(u64::MAX - 2, true), (u64::MAX - 1, false), (u64::MAX, false)] {

@@ -1,11 +1,12 @@
-//! Batches to test with, and the tools to break them. The offsets here are written out on purpose:
-//! a test that took them from the library could not notice that they moved.
+//! Test batches, and helpers that damage them. The field offsets are deliberately hard-coded, so
+//! that the tests notice if the library's layout changes.
 
 use corelog_format::checksum::xxh3;
 use corelog_format::{BatchBuilder, HeaderValue, Message, admit};
 use corelog_io::sim::Rng;
 
-/// Where frame 1 of the small batch begins: behind 48 + 17 bytes of payload + 28 of headers.
+/// The position of frame 1 in the small batch. It follows the batch header and frame 0, which has a
+/// 48-byte header, 17 bytes of payload and 28 bytes of user headers.
 pub(crate) const SECOND_FRAME_START: usize = 349;
 
 /// Two messages, one with typed headers: small enough to try every bit.
@@ -41,14 +42,15 @@ pub(crate) fn random_batch(random: &mut Rng, messages_max: u64) -> Vec<u8> {
     builder.finish().expect("at least one message")
 }
 
-/// The batch as its owner stores it.
+/// Stamps `batch` with a partition, offset and time, as the engine does on append.
 pub(crate) fn stamped(mut batch: Vec<u8>, partition: u64, offset: u64, time: u64) -> Vec<u8> {
     let header = admit(&batch).expect("a good batch").stamp(partition, offset, time);
     batch[..256].copy_from_slice(&header);
     batch
 }
 
-/// First byte of each frame that fits, by the lengths that are written there.
+/// Returns the start position of each frame that fits in the batch, according to the frames' length
+/// fields.
 pub(crate) fn frame_starts(batch: &[u8]) -> Vec<usize> {
     let mut starts = Vec::new();
     let mut at = 256;
@@ -77,8 +79,8 @@ pub(crate) fn put_u64(bytes: &mut [u8], at: usize, value: u64) {
     bytes[at..at + 8].copy_from_slice(&value.to_le_bytes());
 }
 
-/// Makes all checksums right again after a batch was changed, for as many frames as fit: so that a
-/// test reaches the checks behind them.
+/// Recomputes the batch checksum and the checksums of all frames that fit, so that a modified batch
+/// reaches the later checks.
 pub(crate) fn recompute_checksums(batch: &mut [u8]) {
     if batch.len() < 256 {
         return;

@@ -1,4 +1,4 @@
-//! Batches: built, admitted, stamped, sliced, damaged, and held against the reference
+//! Tests that build, admit, stamp, slice and damage batches, and compare them with the Iggy
 //! implementation and its files.
 
 mod admission;

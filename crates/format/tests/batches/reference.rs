@@ -1,7 +1,7 @@
-//! Held against the reference implementation: valid batches, changed, with the checksums made right
-//! again so that the checks behind them are reached. Both accept or both refuse, but for what that
-//! crate lets through: no messages, any `offset_delta`, user headers it does not parse, and bytes
-//! after the batch.
+//! Differential tests against the Iggy reference implementation. Valid batches are mutated, and
+//! their checksums are recomputed so that the later checks are reached. Both implementations must
+//! agree, except that Iggy also accepts batches without messages, any `offset_delta`, malformed
+//! user headers, and trailing bytes.
 
 use corelog_format::{Batch, FormatError, UnverifiedBatch};
 use corelog_io::sim::Rng;
@@ -11,8 +11,8 @@ use iggy_binary_protocol::batch::{
 
 use super::fixtures::{self, frame_starts, put_u32, put_u64, recompute_checksums, u32_at};
 
-/// Whether the specification refuses what the reference implementation lets through. Walks the
-/// bytes on its own; only asked where the reference accepts, so the lengths are right.
+/// Whether a batch that the reference implementation accepts violates the specification. This
+/// parses the bytes independently, and relies on the reference having validated the lengths.
 fn violates_specification(bytes: &[u8]) -> bool {
     let length = u64::from_le_bytes(bytes[32..40].try_into().expect("eight bytes"));
     let batch = &bytes[..length as usize];
@@ -68,7 +68,7 @@ fn assert_same_content(ours: &Batch<'_>, theirs: &BatchRef<'_>) {
     }
 }
 
-/// One change of the kind that hostile or broken peers make.
+/// Applies one random change of the kind that a hostile or faulty peer could make.
 fn mutate(batch: &mut Vec<u8>, random: &mut Rng) {
     let starts = frame_starts(batch);
     let pick = |random: &mut Rng| match starts.len() as u64 {
@@ -102,7 +102,8 @@ fn mutate(batch: &mut Vec<u8>, random: &mut Rng) {
         }
         3 => batch[52 + random.below(204) as usize] = random.below(2) as u8,
         4..=6 => {
-            // offset_delta, timestamp_delta, user_headers_length, payload_length, reserved.
+            // One of `offset_delta`, `timestamp_delta`, `user_headers_length`, `payload_length` or
+            // the reserved bytes.
             let field = pick(random) + 24 + 4 * random.below(6) as usize;
             if field + 4 <= batch.len() {
                 let value = near(u32_at(batch, field), random);
@@ -124,7 +125,8 @@ fn mutate(batch: &mut Vec<u8>, random: &mut Rng) {
     }
 }
 
-/// Keeps the frame's length and moves the border inside: what was payload is now user headers.
+/// Moves the boundary between a frame's payload and its user headers, keeping the frame's total
+/// length.
 fn move_bytes_between_payload_and_headers(batch: &mut [u8], frame: usize, random: &mut Rng) {
     if frame + 48 > batch.len() {
         return;
@@ -135,7 +137,8 @@ fn move_bytes_between_payload_and_headers(batch: &mut [u8], frame: usize, random
     put_u32(batch, frame + 36, (body - headers) as u32);
 }
 
-/// Takes a frame out or doubles it; the header's numbers follow half of the time.
+/// Removes or duplicates a frame. In half of the cases, the header's count and length are updated
+/// to match.
 fn drop_or_repeat_a_frame(batch: &mut Vec<u8>, frame: usize, random: &mut Rng) {
     let starts = frame_starts(batch);
     let Some(index) = starts.iter().position(|&start| start == frame) else { return };
@@ -188,12 +191,13 @@ fn corelog_and_iggy_agree_on_mutated_batches() {
         }
         assert_layout_checks_agree(&batch, round);
     }
-    // All three ways must have been gone often, or this proves nothing.
+    // Each of the three outcomes must occur often, or the test proves nothing.
     let least = accepted.min(refused).min(passed);
     assert!(least > 2_000, "accepted {accepted}, refused {refused}, let through {passed}");
 }
 
-/// The checks without checksums agree too, with the same exceptions as for stored batches.
+/// Asserts that the layout-only checks of both implementations agree, except that Iggy accepts a
+/// batch without messages.
 fn assert_layout_checks_agree(batch: &[u8], round: u64) {
     let ours = UnverifiedBatch::split_first(batch).and_then(|(batch, _)| batch.verify_layout());
     let theirs = decode_batch_slice_with(batch, BatchIntegrity::LayoutOnly);

@@ -1,4 +1,4 @@
-//! A segment and its index that the real reference server wrote.
+//! Tests against a segment and an index that a real Iggy server wrote.
 
 use corelog_format::{
     BatchBuilder, Expect, Findings, INDEX_ENTRY_LEN, IndexEntry, Message, Step, UnverifiedBatch,
@@ -51,8 +51,8 @@ fn each_index_entry_points_at_a_matching_batch() {
     }
 }
 
-/// What the real producer sent is what our builder makes of the same messages, so stamping it
-/// gives the server's own bytes.
+/// Our builder must encode the messages exactly as the real producer did, so that stamping them
+/// reproduces the server's bytes.
 #[test]
 fn rebuilding_the_iggy_segment_reproduces_its_bytes() {
     let mut again = Vec::new();

@@ -1,4 +1,4 @@
-//! Slices: put together they are batches, and nothing but the header is new.
+//! Tests of slices: the new header and the unchanged frames together must form a valid batch.
 
 use corelog_format::{BATCH_HEADER_LEN, Batch, BatchBuilder, Message, UnverifiedBatch};
 use corelog_io::sim::Rng;
@@ -66,7 +66,8 @@ fn empty_and_out_of_bounds_ranges_return_none() {
     }
 }
 
-/// Computed from the specification by another implementation of the hash.
+/// The expected values were computed from the specification, with an independent implementation of
+/// the hash.
 #[test]
 fn a_slice_header_matches_the_test_vector() {
     let mut builder = BatchBuilder::new();
@@ -91,7 +92,8 @@ fn verify_requires_consecutive_offset_deltas() {
     let unverified = || UnverifiedBatch::new(&stored).expect("whole");
     let error = unverified().verify().expect_err("5, 7");
     assert_eq!((error.at as usize, error.field), (SECOND_FRAME_START + 24, "offset_delta"));
-    // In a segment of the reference server it is a finding.
+    // `verify_stored` accepts and flags such deltas, because segments of the Iggy server may
+    // contain them.
     let batch = unverified().verify_stored().expect("no damage");
     assert!(!batch.deltas_are_index());
     assert_eq!(batch.first_offset(), 5);
@@ -102,7 +104,7 @@ fn verify_requires_consecutive_offset_deltas() {
     assert_eq!(view.expect("5, 6").first_offset(), 5);
 }
 
-/// The delta after u32::MAX is not 0.
+/// A delta of 0 does not count as the successor of `u32::MAX`.
 #[test]
 fn verify_rejects_offset_deltas_that_wrap_around() {
     let mut stored = fixtures::small_batch();

@@ -1,4 +1,4 @@
-//! Whatever windows the scan is fed, it says the same as over the whole file at once.
+//! Checks that a scan gives the same results for any window sizes as for the whole file at once.
 
 use corelog_format::{BATCH_BYTES_MAX, Findings, FormatError, FormatErrorKind, Scan, Step, scan};
 use corelog_io::sim::Rng;
@@ -6,7 +6,7 @@ use corelog_io::sim::Rng;
 use super::damage::{expect_segment_start, segment};
 use super::fixtures::put_u64;
 
-/// A step without its borrow.
+/// An owned copy of a `Step`.
 #[derive(Debug, PartialEq)]
 enum OwnedStep {
     Batch { at: u64, bytes: Vec<u8>, findings: Findings },
@@ -27,7 +27,8 @@ fn to_owned_step(step: Step<'_>) -> Option<OwnedStep> {
     })
 }
 
-/// Feeds windows of the lengths that `choose` gives, told how many bytes were asked for.
+/// Scans `file` in windows. `choose` receives the number of bytes requested and returns the next
+/// window's length.
 fn scan_in_windows(
     file: &[u8],
     durable_to: u64,
@@ -52,7 +53,7 @@ fn scan_in_windows(
         let is_final = !matches!(step, Step::Batch { .. });
         all.extend(to_owned_step(step));
         if is_final {
-            // The last word is the last word, whatever window follows.
+            // The final step must repeat, whatever window is passed next.
             let again = [scan.next(&[]), scan.next(file)].map(to_owned_step);
             assert!(again.iter().all(|repeated| repeated.as_ref() == all.last()), "{again:?}");
             return all;
@@ -61,7 +62,8 @@ fn scan_in_windows(
     panic!("the scan does not end");
 }
 
-/// A segment as crashes leave it: clean, cut, zero-padded, overwritten, with another behind it.
+/// Returns a random segment as a crash might leave it: clean, truncated, zero-padded, damaged, or
+/// followed by garbage.
 fn random_crashed_segment(random: &mut Rng) -> Vec<u8> {
     let count = random.below(5);
     let (mut file, starts) = segment(random, count, 6);
@@ -118,7 +120,7 @@ fn random_windows_give_the_same_steps_as_the_whole_file() {
         let most = 1 + sizes.below(20_000);
         let some = scan_in_windows(&file, durable_to, |need| need.max(sizes.below(most)));
         assert_eq!(some, whole, "round {round}, at least what was asked");
-        // Sometimes less than was asked for: it has to ask again.
+        // Sometimes supply fewer bytes than requested, so that the scan must request them again.
         let less = scan_in_windows(&file, durable_to, |need| match sizes.below(3) {
             0 => sizes.below(need + 1),
             _ => need + sizes.below(300),
@@ -128,7 +130,7 @@ fn random_windows_give_the_same_steps_as_the_whole_file() {
     assert!(ends.iter().all(|&count| count > 100), "torn, corrupt, end: {ends:?}");
 }
 
-/// The header is asked for first; a length in it is believed only as far as the file goes.
+/// The scan requests the header first, and trusts its length only if the batch fits in the file.
 #[test]
 fn requested_windows_never_exceed_the_file_length() {
     let (mut file, _) = segment(&mut Rng::new(2), 1, 4);
@@ -143,12 +145,13 @@ fn requested_windows_never_exceed_the_file_length() {
     for too_long in [length + 1, BATCH_BYTES_MAX, BATCH_BYTES_MAX + 1, u64::MAX] {
         put_u64(&mut file, 32, too_long);
         let mut scan = Scan::new(0, length, 0, expect_segment_start());
-        // The header alone is enough to know that this is no whole batch.
+        // The header alone shows that the batch cannot be complete.
         assert!(matches!(scan.next(&file[..256]), Step::Torn { at: 0, .. }), "{too_long}");
     }
 }
 
-/// A scan that begins inside of a file, as after an index entry, counts positions from its start.
+/// A scan that starts in the middle of a file, as from an index entry, still reports positions
+/// relative to the file.
 #[test]
 fn a_scan_may_begin_at_any_batch() {
     let (file, starts) = segment(&mut Rng::new(12), 4, 4);
@@ -163,7 +166,8 @@ fn a_scan_may_begin_at_any_batch() {
     }
 }
 
-/// Bytes behind the file's end are none of its business, and a start behind it is its end.
+/// Window bytes beyond the file's length are ignored, and a scan that starts beyond it ends at
+/// once.
 #[test]
 fn window_bytes_beyond_the_file_length_are_ignored() {
     let (file, starts) = segment(&mut Rng::new(13), 2, 4);
@@ -172,13 +176,14 @@ fn window_bytes_beyond_the_file_length_are_ignored() {
     let rest = &file[starts[1]..];
     assert!(matches!(scan.next(rest), Step::End { at } if at == starts[1] as u64));
 
-    // A header that the file cuts is too short, though the window goes on.
+    // A header that crosses the end of the file is truncated, even though the window has more
+    // bytes.
     let cut = starts[1] as u64 + 100;
     let mut scan = Scan::new(starts[1] as u64, cut, 0, Default::default());
     let Step::Torn { why, .. } = scan.next(rest) else { panic!("a cut header") };
     assert_eq!(why.kind, FormatErrorKind::Truncated { needed: 256, have: 100 });
 
-    // Zeros up to the file's end are its end, whatever stands behind it.
+    // Zeros up to the end of the file end the log, even if the window has data after that.
     let mut zeros = vec![0; 1000];
     zeros.push(1);
     for length in [1, 255, 256, 257, 1000] {

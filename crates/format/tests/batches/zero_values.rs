@@ -1,5 +1,5 @@
-//! Zero is a value like any other: no field of a batch that happens to be zero means "nothing here"
-//! (REC-13), not even a checksum.
+//! Checks that zero is an ordinary value in every field of a batch, including checksums, and never
+//! means "absent" (REC-13 in `crates/storage/tests/known-failures.md`).
 
 use corelog_format::checksum::xxh3;
 use corelog_format::{BatchBuilder, Expect, Message, Step, UnverifiedBatch, admit, scan};
@@ -7,7 +7,7 @@ use corelog_format::{BatchBuilder, Expect, Message, Step, UnverifiedBatch, admit
 use super::fixtures::{self, recompute_checksums};
 use super::zero_hash::{SECRET_0, force_zero_hash};
 
-/// One message whose frame checksum is 0, by its id.
+/// Returns a batch with one message, whose id is chosen to make the frame checksum 0.
 fn frame_checksum_zero() -> Vec<u8> {
     let mut builder = BatchBuilder::new();
     builder.push(Message::new(&[0; 24])).expect("it fits");
@@ -18,7 +18,8 @@ fn frame_checksum_zero() -> Vec<u8> {
     batch
 }
 
-/// ... and whose batch checksum is 0 too, by partition and offset.
+/// Like `frame_checksum_zero`, but the partition id and base offset are chosen to make the batch
+/// checksum 0 too.
 fn both_checksums_zero() -> Vec<u8> {
     let mut batch = frame_checksum_zero();
     force_zero_hash(&mut batch, 0, SECRET_0, |batch| {

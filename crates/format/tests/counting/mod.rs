@@ -1,16 +1,16 @@
-//! An allocator that counts what the current thread asks for; the witness that hostile lengths get
-//! no memory and that reused memory is enough.
+//! An allocator that counts the current thread's allocations. Tests use it to show that hostile
+//! lengths allocate nothing, and that reused buffers are sufficient.
 #![expect(unsafe_code, reason = "a counting allocator is the only witness of allocations")]
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
 
-/// What some work asked for.
+/// Allocation statistics.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct AllocationStats {
-    /// Allocations, growing ones included.
+    /// The number of allocations, including reallocations.
     pub(crate) count: u64,
-    /// Bytes of all of them together, freed or not.
+    /// The total number of bytes allocated, including those that were freed again.
     pub(crate) bytes: u64,
 }
 
@@ -18,7 +18,7 @@ thread_local! {
     static ALLOCATIONS: Cell<AllocationStats> = const { Cell::new(AllocationStats { count: 0, bytes: 0 }) };
 }
 
-/// Counts what this thread allocates; the test harness has threads of its own.
+/// An allocator that counts per thread, because the test harness has threads of its own.
 struct CountingAllocator;
 
 fn count(bytes: usize) {
@@ -26,12 +26,12 @@ fn count(bytes: usize) {
     ALLOCATIONS.set(AllocationStats { count: stats.count + 1, bytes: stats.bytes + bytes as u64 });
 }
 
-// SAFETY: every call goes to `System` unchanged. The counter is a thread-local without destructor
-// or lazy start, so touching it cannot allocate or run after it is gone.
+// SAFETY: every call goes to `System` unchanged. The counter is a thread-local without a destructor
+// or lazy initialisation, so accessing it cannot allocate, and it is never destroyed.
 unsafe impl GlobalAlloc for CountingAllocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         count(layout.size());
-        // SAFETY: the caller keeps `alloc`'s contract, which is the same.
+        // SAFETY: the caller upholds the contract of `alloc`, which is the same for `System`.
         unsafe { System.alloc(layout) }
     }
 
@@ -44,7 +44,7 @@ unsafe impl GlobalAlloc for CountingAllocator {
 #[global_allocator]
 static ALLOCATOR: CountingAllocator = CountingAllocator;
 
-/// What `work` allocates on this thread.
+/// Runs `work` and returns its allocations on this thread.
 pub(crate) fn measure_allocations(work: impl FnOnce()) -> AllocationStats {
     let before = ALLOCATIONS.get();
     work();

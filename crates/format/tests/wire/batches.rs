@@ -1,5 +1,5 @@
-//! The batch rows. All of them have `offset_delta`s that are the frames' indexes, so the strictest
-//! reading, `verify`, must take every good one and admission must, too.
+//! Tests of the batch vectors. In all of them each `offset_delta` is the frame's index, so both
+//! `verify`, the strictest check, and admission must accept every valid row.
 
 use corelog_format::{
     Batch, BatchBuilder, FormatError, FormatErrorKind as Kind, Message, UnverifiedBatch, admit,
@@ -40,9 +40,9 @@ fn restamping_a_batch_with_its_original_values_restores_its_header() {
     }
 }
 
-/// A producer builds the row again from its messages. Two fields may differ: the rows' own
-/// `origin_timestamp` need not be the earliest message's, the builder's is, and the checksum
-/// follows it.
+/// Rebuilds each batch from its messages. Two fields may differ from the vector:
+/// `origin_timestamp`, which the builder always sets to the earliest message's time, and therefore
+/// the batch checksum.
 #[test]
 fn valid_batch_vectors_can_be_rebuilt_from_their_messages() {
     for row in batch_rows(true) {
@@ -99,7 +99,8 @@ fn error_matches_note(note: &str, error: &FormatError, length: usize) -> bool {
         ("truncated", Kind::Truncated { have, .. }) => have == length as u64,
         ("trailing byte", Kind::Trailing { extra: 1 }) => error.at == length as u64 - 1,
         ("reserved header byte", Kind::NotZero { .. }) => (52..256).contains(&error.at),
-        // Where the bit stands in a frame, its checksum is what notices, at the frame's start.
+        // A flipped bit in a frame is detected by the frame checksum, and reported at the frame's
+        // start.
         _ => note.strip_prefix("bit ").is_some_and(|rest| {
             let bit = rest.split(' ').next().and_then(|number| number.parse::<u64>().ok());
             bit.is_some_and(|bit| error.at <= bit / 8 || error.field.ends_with("checksum"))

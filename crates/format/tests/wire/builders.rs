@@ -1,4 +1,4 @@
-//! Values and blocks that are made here, not decoded: every kind, every limit.
+//! Tests of the constructors and builders of values and blocks, for every kind and every limit.
 
 use corelog_format::{
     FormatError, FormatErrorKind as Kind, HeaderKind, HeaderValue, MessagesKey, Name,
@@ -6,7 +6,8 @@ use corelog_format::{
     UserHeaders, UserHeadersBuilder,
 };
 
-/// Each kind with its edges, beside the bytes that the specification gives it.
+/// Returns edge values of every kind, each with its kind code and its encoding according to the
+/// specification.
 fn every_kind() -> Vec<(HeaderValue<'static>, u8, Vec<u8>)> {
     use HeaderValue as V;
     vec![
@@ -163,7 +164,7 @@ fn options_enforce_entry_and_size_limits_and_unique_keys() {
     let full = out_of_range(100_000, "block length", 100_012, 0, 100_000);
     assert_eq!(builder.push("k", HeaderValue::Uint8(1)), Err(full));
 
-    // One byte more in the first key is one too many.
+    // One more byte in the first key exceeds the limit.
     let mut longer = builder.block().bytes().to_vec();
     longer[1] += 1;
     longer.insert(5, b'x');

@@ -1,4 +1,4 @@
-//! The encodings as a table, so that every test asks the same of each of them.
+//! A table of all encodings, so that each test can run the same checks on every one.
 
 use corelog_format::{
     Consumer, FormatError, Identifier, Name, OptionalPartition, OptionsBlock, OptionsBuilder,
@@ -8,21 +8,22 @@ use serde_json::{Value, json};
 
 use super::json;
 
-/// A whole input, or the reason why not.
+/// A function that decodes a complete input.
 type Decode<T> = fn(&[u8]) -> Result<T, FormatError>;
 
-/// One encoding.
+/// The test functions for one encoding.
 pub(crate) struct Codec {
     pub(crate) kind: &'static str,
     /// Decodes the whole input, into the vectors' JSON.
     pub(crate) decode: Decode<Value>,
-    /// Decodes, and encodes what was decoded from its parts.
+    /// Decodes the input, then encodes the decoded value again.
     pub(crate) reencode: Decode<Vec<u8>>,
-    /// How many bytes `decode_prefix` takes; blocks have no such thing, they run to the end.
+    /// Returns the number of bytes that `decode_prefix` consumes. `None` for blocks, which always
+    /// extend to the end of the input.
     pub(crate) prefix_len: Option<Decode<usize>>,
 }
 
-/// The codec of a row's type.
+/// Returns the codec for the `type` of a test vector.
 pub(crate) fn for_type(kind: &str) -> &'static Codec {
     CODECS.iter().find(|codec| codec.kind == kind).expect("a type of the vectors' table")
 }

@@ -1,5 +1,5 @@
-//! Input that means harm: cut, flipped, random. Nothing panics, nothing is believed too early, and
-//! what is accepted says exactly what its bytes say.
+//! Tests with hostile input: truncated, bit-flipped or random. Decoders must not panic or trust
+//! unchecked lengths, and accepted input must encode to the same bytes.
 
 use corelog_format::{FormatError, OptionsBlock, UserHeaders};
 use corelog_io::sim::Rng;
@@ -7,7 +7,8 @@ use corelog_io::sim::Rng;
 use super::codecs::{self, CODECS, Codec};
 use super::rows;
 
-/// Decodes; an error must point into the input, and accepted bytes must come back the same.
+/// Decodes `bytes`. Asserts that an error's position is within the input, and that accepted input
+/// encodes to the same bytes.
 fn decode_and_check(codec: &Codec, bytes: &[u8]) -> Result<(), FormatError> {
     match (codec.reencode)(bytes) {
         Ok(again) => assert_eq!(again, bytes, "{}", codec.kind),
@@ -28,7 +29,7 @@ fn truncated_input_is_rejected_unless_it_is_a_complete_shorter_block() {
     }
 }
 
-/// Whether a good block has a pair that ends at `length`.
+/// Whether `length` is a boundary between key-value pairs of a valid block.
 fn is_pair_end(block: &[u8], length: usize) -> bool {
     let (mut at, mut fields) = (0, 0);
     while at < length {
@@ -61,7 +62,8 @@ fn a_flipped_bit_is_rejected_or_decodes_to_a_different_value() {
         for index in 0..bytes.len() {
             for flip in [1, 2, 4, 8, 16, 32, 64, 128, 255] {
                 bytes[index] ^= flip;
-                // Two different inputs never mean the same; as text, in which -0.0 is not 0.0.
+                // Different inputs must decode to different values. Compare them as text, which
+                // distinguishes -0.0 from 0.0.
                 if decode_and_check(codec, &bytes).is_ok() {
                     let value = (codec.decode)(&bytes).expect("probed").to_string();
                     assert_ne!(value, original, "line {}, byte {index}", row.line);
@@ -79,7 +81,7 @@ fn every_decoder_handles_random_bytes_without_panicking() {
     for _ in 0..40_000 {
         let length = random.below(24) as usize;
         let mut bytes = random.bytes(length);
-        // Small bytes in front get past kinds and lengths more often.
+        // Small values in the first bytes are more likely to be valid kinds and lengths.
         for byte in bytes.iter_mut().take(3) {
             *byte %= 6;
         }
@@ -93,7 +95,7 @@ fn every_decoder_handles_random_bytes_without_panicking() {
     );
 }
 
-/// What the specification says about a block, written again and without any speed.
+/// A simple, unoptimised implementation of the specification's rules for a block.
 fn is_valid_block(mut bytes: &[u8], typed: bool) -> bool {
     let mut fields: Vec<(u8, &[u8])> = Vec::new();
     while !bytes.is_empty() {
@@ -112,7 +114,7 @@ fn is_valid_block(mut bytes: &[u8], typed: bool) -> bool {
     fields.len().is_multiple_of(2) && (!typed || fields.iter().step_by(2).all(string))
 }
 
-/// A block that is nearly right: mostly good fields, small breaks here and there.
+/// Generates a block of mostly valid fields, with occasional small errors.
 fn mostly_valid_block(random: &mut Rng) -> Vec<u8> {
     let mut bytes = Vec::new();
     for index in 0..random.below(7) {
@@ -149,7 +151,7 @@ fn block_decoders_agree_with_a_reference_implementation() {
         structures += u32::from(structure);
         typed += u32::from(headers);
     }
-    // Neither side of either question may go untested.
+    // Both decoders must have accepted and rejected enough inputs.
     assert!((10_000..45_000).contains(&structures), "{structures}");
     assert!((5_000..structures).contains(&typed), "{typed}");
 }

@@ -1,4 +1,4 @@
-//! Decoded values in the JSON that the vectors are written in.
+//! Converts decoded values to the JSON format of the test vectors.
 
 use corelog_format::{
     Batch, Consumer, ConsumerKind, Frame, HeaderValue, Identifier, Partitioning, PollingKind,

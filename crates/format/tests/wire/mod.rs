@@ -1,5 +1,5 @@
-//! Every encoding of the specification against vectors that were made from the specification
-//! alone, and against input that means harm.
+//! Tests every wire encoding against vectors that were derived from the specification alone, and
+//! against hostile input.
 
 mod batches;
 mod builders;

@@ -7,9 +7,9 @@ pub(crate) struct Row {
     pub(crate) line: usize,
     pub(crate) kind: String,
     pub(crate) bytes: Vec<u8>,
-    /// The decoded value of a good row; bad rows have none.
+    /// The expected decoded value. `None` for an invalid input.
     pub(crate) value: Option<Value>,
-    /// What is wrong with a bad row.
+    /// For an invalid input, a description of its defect.
     pub(crate) note: String,
 }
 
@@ -19,7 +19,7 @@ pub(crate) fn all() -> Vec<Row> {
     text.lines().enumerate().map(|(index, line)| parse(index + 1, line)).collect()
 }
 
-/// The inputs of the good rows, without batches (which have tests of their own).
+/// Returns the valid rows, except for batches, which have their own tests.
 pub(crate) fn valid_rows() -> impl Iterator<Item = Row> {
     all().into_iter().filter(|row| row.value.is_some() && row.kind != "batch")
 }

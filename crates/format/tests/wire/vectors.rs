@@ -1,4 +1,5 @@
-//! The rows themselves: good ones give their value and their bytes back, bad ones a clear error.
+//! Tests of the wire vectors: valid inputs must decode to the expected value and round-trip, and
+//! invalid inputs must give the expected error.
 
 use corelog_format::{FormatError, FormatErrorKind as Kind};
 
@@ -38,12 +39,12 @@ fn invalid_vectors_fail_with_the_expected_error() {
     assert_eq!(seen, 186, "rows of the file");
 }
 
-/// Whether the error says what the vectors' author broke.
+/// Whether the error matches the defect described in the vector's note.
 fn error_matches_note(note: &str, error: &FormatError) -> bool {
     let field = error.field;
     match (note, error.kind) {
         ("truncated" | "no length" | "truncated key", Kind::Truncated { .. }) => true,
-        // A zero byte behind a block is the kind of one more key.
+        // A zero byte after a block is parsed as the kind of another key.
         ("trailing byte", Kind::UnknownCode { found: 0 }) => field == "key kind",
         ("duplicate key", Kind::DuplicateKey) => field == "key",
         ("odd field count", Kind::KeyWithoutValue) => true,

@@ -1,4 +1,4 @@
-//! Cases of [`File`]: bytes, lengths, locks.
+//! Test cases for [`File`]: data, lengths and locks.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -48,7 +48,7 @@ pub(super) async fn reads_return_the_written_data<P: Platform>(case: Case<P>) {
     let mut expected = vec![1; 4 * BLOCK];
     expected[BLOCK..3 * BLOCK].fill(2);
     assert_eq!(file.read_at(0, 4 * BLOCK).await.expect("read").as_ref(), expected);
-    // Through another handle, at once; and after both were closed.
+    // The data is visible at once through another handle, and also after reopening.
     let other = case.open("a", READ).await;
     assert_eq!(other.read_at(0, 4 * BLOCK).await.expect("read").as_ref(), expected);
     other.close().await.expect("close");
@@ -79,7 +79,7 @@ pub(super) async fn a_read_during_a_write_sees_old_or_new_bytes<P: Platform>(cas
         for round in 0..20 {
             let bytes = if round % 2 == 0 { even.clone() } else { odd.clone() };
             if writer.write_at(bytes, 0).await.is_err() {
-                return; // Noticed below: the count does not get there.
+                return; // The count then never reaches 20, so the case cannot pass.
             }
             done.set(done.get() + 1);
         }
@@ -200,7 +200,7 @@ fn assert_locked<T>(result: Result<T, IoError>) {
 pub(super) async fn a_lock_is_exclusive_until_its_handle_is_closed<P: Platform>(case: Case<P>) {
     let first = case.open("a", Open { lock: true, ..CREATE }).await;
     assert_locked(case.disk().open(&case.path("a"), LOCKED).await);
-    // Advisory: who does not ask for the lock gets in. Of one file: others are free.
+    // The lock is advisory, so an open without it succeeds. It also does not affect other files.
     case.open("a", WRITE).await.close().await.expect("close");
     let other = case.open("b", Open { lock: true, ..CREATE }).await;
     assert_locked(case.disk().open(&case.path("a"), LOCKED).await);
@@ -211,7 +211,7 @@ pub(super) async fn a_lock_is_exclusive_until_its_handle_is_closed<P: Platform>(
     other.close().await.expect("close");
 }
 
-/// Opens with the lock as soon as a handle that was dropped has given it back.
+/// Opens the file with the lock, retrying until a dropped handle has released it.
 async fn open_when_unlocked<P: Platform>(case: &Case<P>, name: &str) -> FileOf<P> {
     let path = case.path(name);
     for _ in 0..TIMEOUT.as_millis() {
@@ -249,7 +249,7 @@ pub(super) async fn operations_complete_before_the_lock_is_released<P: Platform>
             .await;
         }
         drop(file);
-        // Whoever has the lock now writes last: nothing of the dropped write may land on it.
+        // The dropped write must not overwrite what the new lock holder writes.
         let file = open_when_unlocked(&case, &name).await;
         file.write_at(case.filled_bytes(16, 3), 0).await.expect("write");
         case.platform.clock().sleep(Duration::from_millis(5)).await;

@@ -1,9 +1,9 @@
-//! What every [`Platform`] must do, as a suite that the simulated and the real one both run.
+//! The conformance suite that every [`Platform`], simulated or real, must pass.
 //!
-//! A platform's own tests call [`suite`] with an empty directory. It panics at the first case that
-//! fails and names it; the traits' documentation is the contract, the cases are its examples. What
-//! only a power cut shows (that synced bytes stay) is not asked here: see [`sim`](crate::sim) for
-//! the model and the crash harness for the proof on real file systems.
+//! A platform's tests call [`suite`] with an empty directory. It panics at the first case that
+//! fails, and names that case. The traits' documentation is the contract, and the cases are
+//! examples of it. Durability across a power cut is not tested here: see [`sim`](crate::sim) for
+//! the model, and the crash harness for real file systems.
 
 mod bytes;
 mod names;
@@ -25,7 +25,7 @@ type FileOf<P> = <<P as Platform>::Disk as Disk>::File;
 type BufOf<P> = <<P as Platform>::Disk as Disk>::Buf;
 type BytesOf<P> = <<P as Platform>::Disk as Disk>::Bytes;
 
-/// How long a case waits for something that must come soon, before it fails.
+/// How long a case waits for an expected event before it fails.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 const READ: Open =
@@ -33,20 +33,22 @@ const READ: Open =
 const WRITE: Open = Open { write: true, ..READ };
 const CREATE: Open = Open { create_new: true, ..READ };
 
-/// Makes a symbolic link: its target, its own path. Paths are as the platform's disk knows them.
+/// Creates a symbolic link, given its target and then its own path. Both are paths on the
+/// platform's disk.
 pub type MakeLink<'a> = &'a dyn Fn(&Path, &Path) -> io::Result<()>;
 
-/// Runs every case on `platform`, in directories of their own below `root`, which must be an empty
-/// directory of a disk whose paths are paths of the operating system.
+/// Runs every case on `platform`, each in its own subdirectory of `root`. `root` must be empty, and
+/// the disk's paths must be operating system paths.
 ///
 /// # Panics
-/// At the first case that fails, naming it.
+/// At the first case that fails, with its name.
 pub async fn suite<P: Platform>(platform: &P, root: &Path) {
     suite_with_links(platform, root, &|target, link| std::os::unix::fs::symlink(target, link))
         .await;
 }
 
-/// [`suite`] for a disk whose paths are its own: `make_link` makes a symbolic link on it.
+/// Like [`suite`], for a disk with its own path namespace. `make_link` creates a symbolic link on
+/// that disk.
 ///
 /// # Panics
 /// As [`suite`].
@@ -90,7 +92,7 @@ async fn run_case<P: Platform>(
     NamedCase { name, case: Box::pin(body(case)) }.await;
 }
 
-/// Puts the case's name before what a panic in it says.
+/// A future that prefixes any panic message with the name of the case.
 struct NamedCase<F> {
     name: &'static str,
     case: Pin<Box<F>>,
@@ -114,7 +116,7 @@ impl<F: Future<Output = ()>> Future for NamedCase<F> {
     }
 }
 
-/// A case's platform, its directory, and what most cases do.
+/// The platform and directory of one test case, with common helpers.
 struct Case<P> {
     platform: P,
     dir: PathBuf,
@@ -137,7 +139,7 @@ impl<P: Platform> Case<P> {
         self.disk().open(&self.path(name), how).await.expect("open a file")
     }
 
-    /// A file of `blocks` blocks full of `fill`.
+    /// Creates a file of `blocks` blocks filled with `fill`.
     async fn create_filled(&self, name: &str, blocks: usize, fill: u8) -> FileOf<P> {
         let file = self.create(name).await;
         file.write_at(self.filled_bytes(blocks, fill), 0).await.expect("write a file");
@@ -154,7 +156,7 @@ impl<P: Platform> Case<P> {
         buf.freeze(blocks * BLOCK)
     }
 
-    /// Waits until `done`, for [`SOON`] at the most.
+    /// Waits until `done` returns true. Panics after [`TIMEOUT`].
     async fn wait_until(&self, what: &str, mut done: impl FnMut() -> bool) {
         let millis = TIMEOUT.as_millis();
         for _ in 0..millis {
@@ -166,7 +168,8 @@ impl<P: Platform> Case<P> {
         panic!("{what}: not within {millis} ms");
     }
 
-    /// Runs each future in a task of its own, all at once, and answers what they answered.
+    /// Runs each future concurrently in its own task, and returns the outputs in order of
+    /// completion.
     async fn run_concurrently<T: 'static>(
         &self,
         futures: Vec<impl Future<Output = T> + 'static>,
@@ -185,7 +188,7 @@ impl<P: Platform> Case<P> {
     }
 }
 
-/// Asserts that an error is of this kind and names its path, and its file in the message.
+/// Asserts that `result` is an error of `kind` for `path`, and that its message names the path.
 #[track_caller]
 fn assert_error<T>(result: Result<T, IoError>, path: &Path, kind: io::ErrorKind) {
     let Err(error) = result else { panic!("Ok for {}, not {kind:?}", path.display()) };

@@ -1,4 +1,4 @@
-//! Cases of [`Disk`]: names, directories, links.
+//! Test cases for [`Disk`]: names, directories and links.
 
 use std::ffi::OsString;
 
@@ -142,7 +142,8 @@ pub(super) async fn links_are_not_followed<P: Platform>(case: Case<P>, make_link
     make_link(&case.path("nowhere"), &dangling).expect("make a symbolic link");
     assert!(case.disk().open(&dangling, CREATE).await.is_err(), "created through a link");
     assert!(case.disk().open(&case.path("nowhere"), READ).await.is_err(), "nothing was created");
-    // Removing it removes the link, and listing it does not take it for a file.
+    // A listing flags the link as not a regular file, and `remove` deletes the link, not its
+    // target.
     let listed = case.disk().list(&case.dir).await.expect("list");
     assert!(listed.contains(&(OsString::from("link"), true)));
     case.disk().remove(&link).await.expect("remove the link");

@@ -1,4 +1,4 @@
-//! Cases of buffers, [`Clock`] and [`Spawn`].
+//! Test cases for buffers, [`Clock`] and [`Spawn`].
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -56,7 +56,7 @@ pub(super) async fn freeze_keeps_exactly_the_requested_length<P: Platform>(case:
 
 pub(super) async fn sleep_lasts_at_least_the_requested_time<P: Platform>(case: Case<P>) {
     let clock = case.platform.clock();
-    // 2020-01-01: microseconds since the Unix epoch, and no other unit or epoch.
+    // A time between 2020 and 2100 shows that the clock counts microseconds since the Unix epoch.
     assert!(clock.now_us() > 1_577_836_800_000_000, "{} us", clock.now_us());
     assert!(clock.now_us() < 4_102_444_800_000_000, "{} us is beyond 2100", clock.now_us());
     for duration in [Duration::ZERO, Duration::from_micros(300), Duration::from_millis(20)] {
@@ -67,7 +67,7 @@ pub(super) async fn sleep_lasts_at_least_the_requested_time<P: Platform>(case: C
         let late = TIMEOUT.as_micros() as u64;
         assert!(slept < late, "{duration:?}: slept {slept} us");
     }
-    // A long timer holds no short one up, and may be dropped, begun or not.
+    // A long timer does not delay a short one, and may be dropped whether or not it was polled.
     drop(clock.sleep(Duration::from_secs(3600)));
     let began = clock.now_us();
     let mut long = pin!(clock.sleep(Duration::from_secs(3600)));
@@ -111,7 +111,7 @@ pub(super) async fn a_panic_ends_only_its_own_task<P: Platform>(case: Case<P>) {
         panic!("the contract suite panics in a task on purpose");
     });
     case.wait_until("the task's destructors", || Rc::strong_count(&held) == 1).await;
-    // The thread lives: I/O, timers and new tasks as before.
+    // The thread survives: I/O, timers and new tasks still work.
     let file = case.create_filled("a", 1, 1).await;
     assert_eq!(file.read_at(0, BLOCK).await.expect("read").as_ref(), [1; BLOCK]);
     file.close().await.expect("close");

@@ -1,4 +1,4 @@
-//! The simulated clock and spawner: virtual time that tests can step, and tasks of the executor.
+//! The simulated clock, which tests can step, and the simulated task spawner.
 
 use std::cell::Cell;
 use std::future::{Future, poll_fn};
@@ -11,15 +11,16 @@ use std::time::Duration;
 use super::executor::{EventKey, Executor};
 use crate::{Clock, Spawn};
 
-/// Where simulated wall time begins: 2023-11-14, so that timestamps look like timestamps.
+/// The initial wall time, 2023-11-14, so that timestamps look realistic.
 const EPOCH_US: i64 = 1_700_000_000_000_000;
 
-/// How far ahead of the clock the ceiling is put, and when it is put there again: as the engine's
-/// clock record does, about once a second and ahead of use.
+/// The timestamp upper bound is set this far ahead of the clock, and is renewed when less than the
+/// margin below remains. This mimics the engine's clock record, which is rewritten about once a
+/// second.
 const CEILING_AHEAD_US: u64 = 2_000_000;
 const CEILING_RENEWAL_MARGIN_US: u64 = 1_000_000;
 
-/// Wall time of the simulation. Clones are one clock.
+/// The simulated wall clock. Clones share the same state.
 #[derive(Clone)]
 pub struct SimClock {
     executor: Rc<Executor>,
@@ -27,9 +28,9 @@ pub struct SimClock {
 }
 
 struct WallClock {
-    /// Added to virtual time; tests step it.
+    /// The offset from virtual time to wall time. Tests can change it.
     offset_us: Cell<i64>,
-    /// No time below this is told: the ceiling that the last life left behind.
+    /// The lowest time that the clock returns: the timestamp upper bound at the last crash.
     floor_us: Cell<u64>,
     ceiling_us: Cell<u64>,
     ceiling_frozen: Cell<bool>,
@@ -46,23 +47,25 @@ impl SimClock {
         SimClock { executor, wall: Rc::new(wall) }
     }
 
-    /// Moves wall time by `by_us` microseconds, either way. Timers and sleeps do not notice.
+    /// Moves wall time forwards or backwards by `by_us` microseconds. Timers and sleeps are not
+    /// affected.
     pub fn step(&self, by_us: i64) {
         self.wall.offset_us.set(self.wall.offset_us.get().saturating_add(by_us));
     }
 
-    /// While `held`, the ceiling stays where it is: as if the clock record could not be written.
+    /// While `held` is true, the timestamp upper bound does not advance, as if the clock record
+    /// could not be written.
     pub fn hold_ceiling(&self, held: bool) {
         self.ceiling_us();
         self.wall.ceiling_frozen.set(held);
     }
 
-    /// Virtual time since the simulation began; never goes back.
+    /// The virtual time since the simulation began. It never decreases.
     pub fn elapsed(&self) -> Duration {
         Duration::from_micros(self.executor.now_us())
     }
 
-    /// The next life's clock starts at this life's ceiling.
+    /// Simulates a restart: the clock resumes at or above the current timestamp upper bound.
     pub(super) fn restart(&self) {
         let ceiling = self.wall.ceiling_us.get();
         self.wall.floor_us.set(self.wall.floor_us.get().max(ceiling));
@@ -101,7 +104,7 @@ impl Clock for SimClock {
     }
 }
 
-/// A timer that starts when it is first polled and is forgotten when it is dropped.
+/// A timer that starts when it is first polled and is cancelled when it is dropped.
 struct Sleep {
     executor: Rc<Executor>,
     micros: u64,
@@ -151,7 +154,7 @@ impl Drop for Sleep {
     }
 }
 
-/// Tasks of the simulation.
+/// The simulation's task spawner.
 #[derive(Clone)]
 pub struct SimSpawn {
     executor: Rc<Executor>,
@@ -163,7 +166,7 @@ impl SimSpawn {
         SimSpawn { executor, harness: false }
     }
 
-    /// A spawner whose tasks survive power cuts and kills: for the test's own actors.
+    /// Returns a spawner whose tasks survive power cuts and kills, for the test's own tasks.
     pub fn harness(&self) -> SimSpawn {
         SimSpawn { executor: Rc::clone(&self.executor), harness: true }
     }
@@ -175,7 +178,7 @@ impl Spawn for SimSpawn {
         self.executor.spawn(Box::pin(task), self.harness, Location::caller());
     }
 
-    /// Each poll of a task is followed by a turn.
+    /// Each poll of a task counts as one event-loop iteration.
     fn turns(&self) -> u64 {
         self.executor.steps()
     }

@@ -1,9 +1,11 @@
-//! The bytes of one file: as readers see them, as they are durable, and every change in between.
+//! The contents of one simulated file: the visible bytes, the durable bytes and the pending
+//! changes.
 //!
-//! A block keeps its durable content and the list of changes since, oldest first. A write that
-//! landed adds its data; a cut adds "zero from here". Changes of length are a list of their own: the
-//! file system's journal keeps those in order, so a power cut keeps a prefix of them, and a block's
-//! zeroing goes with the cut that made it. Everything else a power cut decides sector by sector.
+//! Each block has its durable content and a list of later changes, oldest first. A completed write
+//! adds its data, and a truncation adds "zero from here". Length changes have a separate list. The
+//! file system's journal orders them, so a power cut keeps a prefix of that list. A block's zeroing
+//! survives only if its truncation does. For all other changes a power cut decides sector by
+//! sector.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -29,7 +31,7 @@ pub(super) struct InFlightWrite {
     pub(super) bytes: Rc<[u8]>,
 }
 
-/// One file's bytes.
+/// The visible and durable contents of one file.
 #[derive(Clone, Default)]
 pub(super) struct Content {
     len: u64,
@@ -38,7 +40,7 @@ pub(super) struct Content {
     durable: BTreeMap<u64, Block>,
     pending: BTreeMap<u64, Versions>,
     len_changes: Vec<LenChange>,
-    /// Blocks from the start that have space, written or not.
+    /// The number of blocks at the start of the file that are allocated, whether written or not.
     reserved: u64,
     pub(super) in_flight: Vec<InFlightWrite>,
 }
@@ -52,19 +54,19 @@ impl Content {
         self.len
     }
 
-    /// Bytes of the disk that the file takes.
+    /// The disk space that the file uses, in bytes.
     pub(super) fn allocated_bytes(&self) -> u64 {
         let beyond = self.blocks.range(self.reserved..).count() as u64;
         (self.reserved + beyond) * BLOCK as u64
     }
 
-    /// Blocks that a write of `blocks` blocks at `at` needs and that have no space yet: for each
-    /// block in order, whether it needs some.
+    /// Whether writing `block` requires new disk space.
     pub(super) fn needs_space(&self, block: u64) -> bool {
         block >= self.reserved && !self.blocks.contains_key(&block)
     }
 
-    /// Up to `len` bytes at `at`. Sectors under a write in flight are old or new, as `rng` says.
+    /// Reads up to `len` bytes at `at` and returns the count. For each sector that a write in
+    /// flight covers, `rng` picks the old or the new data.
     pub(super) fn read(&self, at: u64, len: usize, rng: &mut Rng, out: &mut [u8]) -> usize {
         let end = at.saturating_add(len as u64).min(self.len);
         if at >= end {
@@ -95,24 +97,24 @@ impl Content {
         count
     }
 
-    /// The number of blocks of a write in flight that a write of `len` bytes at `at` would touch.
+    /// Returns a write in flight that overlaps `len` bytes at `at`, if there is one.
     pub(super) fn overlapping_write(&self, at: u64, len: usize) -> Option<&InFlightWrite> {
         let end = at + len as u64;
         self.in_flight.iter().find(|w| w.at < end && at < w.at + w.bytes.len() as u64)
     }
 
-    /// A write in flight that reaches beyond `len`.
+    /// Returns a write in flight that extends beyond `len`, if there is one.
     pub(super) fn write_extending_beyond(&self, len: u64) -> Option<&InFlightWrite> {
         self.in_flight.iter().find(|w| w.at + w.bytes.len() as u64 > len)
     }
 
-    /// Takes a write out of flight.
+    /// Removes and returns the write in flight with the id `op`.
     pub(super) fn take_in_flight(&mut self, op: u64) -> Option<InFlightWrite> {
         let at = self.in_flight.iter().position(|w| w.op == op)?;
         Some(self.in_flight.swap_remove(at))
     }
 
-    /// A write arrived whole: readers see it, the device has it, nothing holds it yet.
+    /// Applies a whole write. It becomes visible, but is not durable yet.
     pub(super) fn apply_write(&mut self, at: u64, bytes: &[u8], now: SeqNo) {
         for (i, data) in bytes.chunks_exact(BLOCK).enumerate() {
             self.apply_block(block_of(at) + i as u64, Rc::from(data), now);
@@ -120,14 +122,14 @@ impl Content {
         self.grow(at + bytes.len() as u64, now);
     }
 
-    /// Every write in flight arrives, after all that returned.
+    /// Applies every write in flight, ordered after all completed operations.
     pub(super) fn apply_in_flight_writes(&mut self) {
         for write in std::mem::take(&mut self.in_flight) {
             self.apply_write(write.at, &write.bytes, SeqNo::MAX);
         }
     }
 
-    /// Some sectors of a write arrived (it failed, or its process died): which ones, `rng` says.
+    /// Applies a random subset of a write's sectors, because it failed or its process died.
     pub(super) fn apply_partial_write(&mut self, at: u64, bytes: &[u8], now: SeqNo, rng: &mut Rng) {
         let policy = SurvivalPolicy::random(rng);
         let mut end = 0;
@@ -170,7 +172,7 @@ impl Content {
         self.grow(len, now);
     }
 
-    /// Bytes of space that [`Content::allocate`] of `len` would take.
+    /// The additional bytes of disk space that [`Content::allocate`] needs for `len`.
     pub(super) fn space_needed_for(&self, len: u64) -> u64 {
         let blocks = len.div_ceil(BLOCK as u64);
         let new = blocks.saturating_sub(self.reserved);
@@ -181,7 +183,7 @@ impl Content {
         (new - written) * BLOCK as u64
     }
 
-    /// Sets the length; bytes cut off are gone for readers, and read as zeros if it grows again.
+    /// Sets the length. Truncated bytes read as zeros if the file grows again.
     pub(super) fn set_len(&mut self, len: u64, now: SeqNo) {
         if len >= self.len {
             self.grow(len, now);
@@ -189,7 +191,7 @@ impl Content {
         }
         let partial = (len % BLOCK as u64) as usize;
         let first = block_of(len);
-        // Every block that readers or a power cut could still find something in.
+        // Find every affected block that has visible, pending or durable data.
         let mut touched: Vec<u64> = self.blocks.range(first..).map(|(n, _)| *n).collect();
         touched.extend(self.pending.range(first..).map(|(n, _)| *n));
         touched.extend(self.durable.range(first..).map(|(n, _)| *n));
@@ -209,7 +211,8 @@ impl Content {
         self.len_changes.push(LenChange { len, applied_at: now, sync_failed: false });
     }
 
-    /// A sync that began at `begun` succeeded: what had returned by then is durable.
+    /// Handles a successful sync that began at `begun`: changes completed before then become
+    /// durable.
     pub(super) fn commit_before(&mut self, begun: SeqNo) {
         let covered = self.len_changes.iter().rposition(|l| l.applied_at < begun && !l.sync_failed);
         let truncations_up_to = self.commit_len_changes(covered);
@@ -220,8 +223,8 @@ impl Content {
         }
     }
 
-    /// A write through an O_DSYNC handle returned: its own blocks are durable, and the length that
-    /// reaches them; nothing else.
+    /// Handles a completed O_DSYNC write: only its own blocks, and the file length up to them,
+    /// become durable.
     pub(super) fn commit_write(&mut self, at: u64, len: usize) {
         let end = at + len as u64;
         let reached = self.durable_len >= end && self.len_changes.iter().all(|l| l.len >= end);
@@ -238,7 +241,8 @@ impl Content {
         }
     }
 
-    /// Makes the changes of length up to index `last` durable; answers the newest of them.
+    /// Makes the length changes up to index `last` durable, and returns the sequence number of the
+    /// newest.
     fn commit_len_changes(&mut self, last: Option<usize>) -> SeqNo {
         let Some(last) = last else { return 0 };
         let newest = self.len_changes[last].applied_at;
@@ -247,7 +251,7 @@ impl Content {
         newest
     }
 
-    /// Lets `commit` move changes of a block into its durable content.
+    /// Calls `commit` to move a block's pending changes into its durable content.
     fn commit_block(
         &mut self,
         number: u64,
@@ -262,8 +266,8 @@ impl Content {
         }
     }
 
-    /// A sync that began at `begun` failed: what it should have covered may be lost whatever
-    /// follows, until it is written again.
+    /// Handles a failed sync that began at `begun`. Despite later syncs, the changes that it should
+    /// have covered may be lost until they are rewritten.
     pub(super) fn mark_sync_failed(&mut self, begun: SeqNo) {
         for versions in self.pending.values_mut() {
             versions.mark_sync_failed(begun);
@@ -273,7 +277,7 @@ impl Content {
         }
     }
 
-    /// What a power cut leaves. Writes in flight must have landed or gone.
+    /// Simulates a power cut. No write may be in flight.
     pub(super) fn power_cut(&mut self, rng: &mut Rng) {
         assert!(self.in_flight.is_empty(), "writes in flight outlive a power cut");
         let policy = SurvivalPolicy::random(rng);
@@ -289,7 +293,8 @@ impl Content {
         self.revert_to_durable();
     }
 
-    /// Bytes beyond the durable length are out of reach, and zeros if it grows again.
+    /// Discards durable bytes beyond the durable length, so that they read as zeros if the file
+    /// grows again.
     fn clip_durable(&mut self) {
         let first_out = self.durable_len.div_ceil(BLOCK as u64);
         self.durable.retain(|number, _| *number < first_out);
@@ -312,12 +317,12 @@ impl Content {
         flatten(&self.blocks, self.len)
     }
 
-    /// All bytes that a power cut could not take.
+    /// The durable bytes, which survive any power cut.
     pub(super) fn durable_bytes(&self) -> Vec<u8> {
         flatten(&self.durable, self.durable_len)
     }
 
-    /// Replaces everything, durably: how tests damage and import files.
+    /// Replaces the whole contents durably. Tests use this to damage and import files.
     pub(super) fn replace(&mut self, bytes: &[u8]) {
         self.pending.clear();
         self.len_changes.clear();
@@ -331,7 +336,8 @@ impl Content {
         self.revert_to_durable();
     }
 
-    /// Changes bytes of one block in every version of it: damage that no power cut undoes.
+    /// Changes a range within one block, in every version of the block, so that the damage survives
+    /// a power cut.
     pub(super) fn damage(&mut self, range: Range<u64>, change: impl Fn(u64, u8) -> u8) {
         let number = block_of(range.start);
         let change = |block: &Block| -> Block {

@@ -1,5 +1,4 @@
-//! What tests do to the simulated disk: end its life, put faults and limits in force, look at what
-//! it was asked.
+//! Test controls of the simulated disk: crashes, fault injection, limits, statistics and the trace.
 
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
@@ -13,15 +12,16 @@ use super::trace::Event;
 use crate::{BufPool, IoOp};
 
 impl SimDisk {
-    /// Cuts the power: keeps what was synced and a part of the rest that is a function of the state
-    /// and `seed`. Ends every task of the program under test, every handle and everything in
-    /// flight; what waits for an answer gets ESTALE. The disk can be used again at once.
+    /// Simulates a power cut. Synced changes are kept, and `seed` determines which unsynced changes
+    /// survive. All tasks of the program under test and all handles are dropped, and operations in
+    /// flight fail with ESTALE. The disk can be used again at once.
     pub fn power_cut(&self, seed: u64) {
         self.crash(true, seed);
     }
 
-    /// Kills the process: like [`SimDisk::power_cut`], but everything that returned stays (and
-    /// stays un-synced, should a power cut follow), and of the writes in flight a seeded part.
+    /// Simulates a process kill. It is like [`SimDisk::power_cut`], but every completed operation
+    /// is kept, though still unsynced. `seed` determines which parts of the writes in flight are
+    /// applied.
     pub fn process_kill(&self, seed: u64) {
         self.crash(false, seed);
     }
@@ -36,60 +36,63 @@ impl SimDisk {
         wakers.into_iter().for_each(Waker::wake);
     }
 
-    /// Puts a fault in force. Faults outlive power cuts and kills.
+    /// Activates a fault. Faults stay active across power cuts and kills.
     pub fn inject(&self, fault: Fault) -> FaultId {
         self.inner.state.borrow_mut().faults.inject(fault)
     }
 
-    /// Ends a fault; operations it stalled go on.
+    /// Deactivates a fault and resumes the operations that it stalled.
     pub fn lift(&self, fault: FaultId) {
         self.inner.state.borrow_mut().faults.lift(fault);
         self.resume_stalled(|by| by == fault);
     }
 
-    /// Ends all faults.
+    /// Deactivates all faults.
     pub fn lift_all(&self) {
         self.inner.state.borrow_mut().faults.lift_all();
         self.resume_stalled(|_| true);
     }
 
-    /// How many operations a fault has met.
+    /// The number of operations that a fault has affected.
     pub fn hits(&self, fault: FaultId) -> u64 {
         self.inner.state.borrow().faults.hits(fault)
     }
 
-    /// Limits the bytes that files may take; beyond it ENOSPC. `u64::MAX` is no limit.
+    /// Limits the space that files may use. Operations beyond it fail with ENOSPC. `u64::MAX` means
+    /// no limit.
     pub fn set_capacity(&self, bytes: u64) {
         self.inner.state.borrow_mut().limits.capacity = bytes;
     }
 
-    /// Bytes that files take now, reserved ones included.
+    /// The bytes that files use, including preallocated space.
     pub fn used(&self) -> u64 {
         self.inner.state.borrow().used
     }
 
-    /// Bytes of the files that have a name. [`SimDisk::used`] is more while an unlinked file is open.
+    /// The bytes used by files that have a name. Unlike [`SimDisk::used`], this excludes unlinked
+    /// files that are still open.
     pub fn named_bytes(&self) -> u64 {
         self.inner.state.borrow().named_bytes()
     }
 
-    /// Limits the files open at a time; beyond it EMFILE.
+    /// Limits the number of open files. Opening more fails with EMFILE.
     pub fn set_open_files_max(&self, files: usize) {
         self.inner.state.borrow_mut().limits.open_files = files;
     }
 
-    /// Files open now (dropped ones with operations in flight included).
+    /// The number of open files, including dropped handles that still have operations in flight.
     pub fn open_files(&self) -> usize {
         self.inner.state.borrow().handles.len()
     }
 
-    /// The least and the most virtual time of an operation, in microseconds; one in 16 takes eight
-    /// times as long. 10 to 400 unless set.
+    /// Sets the range of an operation's latency, in virtual microseconds (10 to 400 by default).
+    /// One operation in 16 takes eight times as long.
     pub fn set_delay_us(&self, delay: RangeInclusive<u64>) {
         self.inner.state.borrow_mut().limits.delay_us = delay.into_inner();
     }
 
-    /// Limits reads, writes and syncs together. They queue in order, and then take their usual time.
+    /// Limits the combined rate of reads, writes and syncs. They queue in order, and then incur
+    /// their usual latency.
     ///
     /// # Panics
     /// If a limit is 0.
@@ -126,27 +129,28 @@ impl SimDisk {
             .mount(dir.into(), (operations_per_second, bytes_per_second));
     }
 
-    /// Buffers of [`Disk::alloc`](crate::Disk::alloc): set its limit to make `alloc` answer `None`.
+    /// The pool behind [`Disk::alloc`](crate::Disk::alloc). Set its limit to make `alloc` return
+    /// `None`.
     pub fn buffers(&self) -> &BufPool {
         &self.inner.buffers
     }
 
-    /// Bytes of reads that are still held by who read them. Reads are never refused.
+    /// The bytes of read results that callers still hold. Read buffers have no limit.
     pub fn read_bytes_held(&self) -> usize {
         self.inner.read_buffers.used()
     }
 
-    /// How many operations of this kind began.
+    /// The number of operations of this kind that were submitted.
     pub fn count(&self, op: IoOp) -> u64 {
         self.inner.state.borrow().trace.begun(op)
     }
 
-    /// How many operations of this kind answered with an error.
+    /// The number of operations of this kind that failed.
     pub fn failures(&self, op: IoOp) -> u64 {
         self.inner.state.borrow().trace.failed(op)
     }
 
-    /// Bytes asked for by operations of this kind.
+    /// The total bytes requested by operations of this kind.
     pub fn bytes(&self, op: IoOp) -> u64 {
         self.inner.state.borrow().trace.bytes(op)
     }
@@ -156,18 +160,19 @@ impl SimDisk {
         self.inner.state.borrow().trace.events()
     }
 
-    /// Forgets the trace; counts go on.
+    /// Clears the trace, but not the counters.
     pub fn clear_trace(&self) {
         self.inner.state.borrow_mut().trace.clear();
     }
 
-    /// What writes that were made to lie ([`Fault::lose_write`], [`Fault::misdirect_write`]) have
-    /// left behind since the last call: for oracles that must know what may be missing.
+    /// Returns the byte ranges that silent write faults ([`Fault::lose_write`],
+    /// [`Fault::misdirect_write`]) have damaged since the last call. Checkers use them to know
+    /// which data may be missing.
     pub fn take_harm(&self) -> Vec<Harm> {
         std::mem::take(&mut self.inner.state.borrow_mut().damaged_ranges)
     }
 
-    /// Breaches of the caller's contract so far, and forgets them: for tests that provoke one.
+    /// Returns and clears the recorded contract violations, for tests that provoke one.
     pub fn take_violations(&self) -> Vec<String> {
         std::mem::take(&mut self.inner.state.borrow_mut().violations)
     }

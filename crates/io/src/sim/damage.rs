@@ -1,5 +1,5 @@
-//! What tests do to files behind the program's back: look, damage, plant. At once, durably, and
-//! outside virtual time.
+//! Direct file access for tests: inspecting, damaging and creating files. Changes are immediate and
+//! durable, and take no virtual time.
 
 use std::io;
 use std::ops::Range;
@@ -16,7 +16,8 @@ impl SimDisk {
         self.with_file(path.as_ref(), |content| content.bytes())
     }
 
-    /// The bytes of a file that no power cut could take, were its name durable.
+    /// The durable bytes of a file. They survive any power cut, provided that its name is durable
+    /// too.
     pub fn durable_contents(&self, path: impl AsRef<Path>) -> io::Result<Vec<u8>> {
         self.with_file(path.as_ref(), |content| content.durable_bytes())
     }
@@ -27,13 +28,13 @@ impl SimDisk {
         state.tree.files().into_iter().map(|(path, _)| path).collect()
     }
 
-    /// Whether a file, directory or link is there.
+    /// Whether a file, directory or link exists at `path`.
     pub fn exists(&self, path: impl AsRef<Path>) -> bool {
         self.inner.state.borrow().tree.find(path.as_ref()).is_ok()
     }
 
-    /// Puts a file in place, with the directories above it; replaces one that is there (for who has
-    /// it open, too).
+    /// Creates a file and its parent directories. If the file exists, replaces its contents, also
+    /// for open handles.
     pub fn put(&self, path: impl AsRef<Path>, bytes: &[u8]) -> io::Result<()> {
         let path = path.as_ref();
         if self.exists(path) {
@@ -50,12 +51,12 @@ impl SimDisk {
         Ok(())
     }
 
-    /// Puts a symbolic link in place. It is never followed, so it needs no target.
+    /// Creates a symbolic link. It is never followed, so it needs no target.
     pub fn put_symlink(&self, path: impl AsRef<Path>) -> io::Result<()> {
         self.inner.state.borrow_mut().tree.insert_durably(path.as_ref(), Node::Link).map(|_| ())
     }
 
-    /// Takes a name away.
+    /// Removes a directory entry.
     pub fn delete(&self, path: impl AsRef<Path>) -> io::Result<()> {
         let mut state = self.inner.state.borrow_mut();
         let ino = state.tree.remove_durably(path.as_ref())?;
@@ -64,7 +65,7 @@ impl SimDisk {
         Ok(())
     }
 
-    /// Turns one bit over, in what readers see and in every version a power cut could choose.
+    /// Flips one bit, in the visible data and in every version that could survive a power cut.
     pub fn flip_bit(&self, path: impl AsRef<Path>, byte: u64, bit: u8) -> io::Result<()> {
         assert!(bit < 8, "a byte has no bit {bit}");
         self.modify_bytes(path.as_ref(), byte..byte + 1, |_, old| old ^ (1 << bit))
@@ -81,7 +82,7 @@ impl SimDisk {
         self.modify_bytes(path.as_ref(), range, |position, _| bytes[(position - at) as usize])
     }
 
-    /// Cuts a file, or makes it longer with zeros. What was un-synced in it counts as synced.
+    /// Truncates a file or extends it with zeros. Its unsynced changes become durable.
     pub fn truncate(&self, path: impl AsRef<Path>, len: u64) -> io::Result<()> {
         self.with_file(path.as_ref(), |content| {
             let mut bytes = content.bytes();
@@ -123,7 +124,7 @@ impl SimDisk {
                 from = end;
             }
         })?;
-        // A hole has a block now.
+        // Damage inside a hole allocates a block.
         self.inner.state.borrow_mut().recompute_used_space();
         Ok(())
     }

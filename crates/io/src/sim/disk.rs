@@ -18,11 +18,12 @@ use super::tree::Node;
 use crate::aligned::{AlignedBuf, AlignedBytes, BufPool};
 use crate::{BLOCK, Disk, IoError, IoOp, Open};
 
-/// What a fresh buffer holds: whoever pads must zero, and whoever does not is caught.
+/// The fill byte of a new buffer. It is not zero, so that tests catch code that fails to zero its
+/// padding.
 const GARBAGE: u8 = 0xa5;
 
-/// A disk in memory; see the [module](super) for what it promises and what it takes back. Clones
-/// are one disk.
+/// An in-memory disk. The [module documentation](super) describes its durability model. Clones
+/// share the same disk.
 #[derive(Clone)]
 pub struct SimDisk {
     pub(super) inner: Rc<Inner>,
@@ -53,8 +54,8 @@ impl SimDisk {
         }
     }
 
-    /// Records a breach of the caller's contract and panics. Recorded, because the code under test
-    /// may catch panics: [`Sim`](super::Sim) reports it at the end of the run all the same.
+    /// Records a contract violation by the caller, and panics. The code under test may catch the
+    /// panic, so [`Sim`](super::Sim) also reports the recorded violation at the end of the run.
     pub(super) fn violation(&self, what: String) -> ! {
         if let Ok(mut state) = self.inner.state.try_borrow_mut() {
             state.violations.push(what.clone());
@@ -78,7 +79,8 @@ impl Disk for SimDisk {
     async fn open(&self, path: &Path, how: Open) -> Result<SimFile, IoError> {
         let disk = self.clone();
         let owned: Rc<Path> = Rc::from(path);
-        // Gone where the future was dropped: then nobody could close the file.
+        // This is dropped with the future. No handle is created then, because nothing could close
+        // it.
         let awaited = Rc::new(());
         let waiter = Rc::downgrade(&awaited);
         let effect = move |state: &mut DiskState, completion| {
@@ -99,7 +101,7 @@ impl Disk for SimDisk {
         self.submit_atomic(Request::on_path(IoOp::List, dir), move |state, _| {
             let dir = state.tree.find_dir(&path)?;
             let mut names = state.tree.list(dir)?;
-            // In no order: whoever needs one must sort.
+            // Shuffle the names, so that callers cannot rely on an order.
             for last in (1..names.len()).rev() {
                 names.swap(last, state.rng.index(last + 1));
             }
@@ -136,7 +138,8 @@ impl Disk for SimDisk {
             let source = std::io::Error::from_raw_os_error(errno::EMFILE);
             return Err(IoError::new(IoOp::Open, path, source));
         }
-        // The directory is what the path names now, whatever is renamed meanwhile.
+        // Resolve the path at submission, so that a concurrent rename does not change which
+        // directory is synced.
         let found = self.inner.state.borrow().tree.find_dir(dir);
         let request = Request::on_path(IoOp::SyncDir, dir);
         self.submit(&request, move |state, completion| match found {
@@ -195,7 +198,7 @@ impl Disk for SimDisk {
     }
 }
 
-/// The effect of opening: a handle, or the error of the lock in an `Ok`.
+/// Applies an open operation. Returns the handle's id, or `Ok(Err(_))` if the file is locked.
 fn open(
     state: &mut DiskState,
     completion: Completion,
@@ -221,7 +224,7 @@ fn open(
         }
     };
     if !awaited || matches!(completion.outcome, Outcome::Crashed { .. }) {
-        return Err(stale_handle_error()); // The file may have been created; nobody is there to hold it.
+        return Err(stale_handle_error()); // The file may have been created, but no caller is left to receive the handle.
     }
     if how.lock && state.locks.contains_key(&ino) {
         return Ok(Err(io::Error::from_raw_os_error(errno::EAGAIN)));

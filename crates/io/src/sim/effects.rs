@@ -1,4 +1,4 @@
-//! How writes and syncs end: what reaches the file, what becomes durable, what stays in doubt.
+//! The completion of writes and syncs: which data reaches the file, and which becomes durable.
 
 use std::io;
 
@@ -9,7 +9,7 @@ use super::versions::SeqNo;
 use crate::BLOCK;
 
 impl DiskState {
-    /// A write ends: what reaches the file, and whether it counts as durable.
+    /// Completes a write: applies its data according to the outcome, durably if `dsync` is set.
     pub(super) fn complete_write(
         &mut self,
         ino: Ino,
@@ -18,7 +18,7 @@ impl DiskState {
     ) -> io::Result<()> {
         let now = self.next_seq();
         let Some(write) = self.tree.content_mut(ino).take_in_flight(completion.id) else {
-            return Ok(()); // An empty write was never in flight.
+            return Ok(()); // An empty write is never recorded as in flight.
         };
         let mut at = write.at;
         match completion.outcome {
@@ -31,7 +31,7 @@ impl DiskState {
                 self.apply_partial_write(ino, at, &write.bytes, now);
                 return Err(stale_handle_error());
             }
-            // The cut that follows chooses among old and new, sector by sector.
+            // The power cut that follows picks old or new data for each sector.
             Outcome::Crashed { is_power_cut: true, .. } => {
                 self.apply_blocks_that_fit(ino, at, &write.bytes, now);
                 return Err(stale_handle_error());
@@ -42,8 +42,8 @@ impl DiskState {
             Outcome::Normal | Outcome::FlipRead => {}
         }
         let applied = self.apply_blocks_that_fit(ino, at, &write.bytes, now);
-        // Space is the file system's matter: a device that errs in the place knows of none, and
-        // answers Ok. What found no space there is lost.
+        // A misdirected write is a device fault, and a device never reports ENOSPC. The write
+        // succeeds, and any part without space is lost.
         let is_misdirected = matches!(completion.outcome, Outcome::MisdirectWrite(_));
         if applied < write.bytes.len() && !is_misdirected {
             return Err(io::Error::from_raw_os_error(errno::ENOSPC));
@@ -54,7 +54,8 @@ impl DiskState {
         Ok(())
     }
 
-    /// Lands the first blocks that there is space for; answers their bytes.
+    /// Applies as many leading blocks as there is space for, and returns the number of bytes
+    /// applied.
     fn apply_blocks_that_fit(&mut self, ino: Ino, at: u64, bytes: &[u8], now: SeqNo) -> usize {
         let first = at / BLOCK as u64;
         let mut fits = 0;
@@ -82,7 +83,7 @@ impl DiskState {
         self.used += content.allocated_bytes() - before;
     }
 
-    /// A sync of a file ends.
+    /// Completes a file sync.
     pub(super) fn complete_sync(&mut self, ino: Ino, completion: Completion) -> io::Result<()> {
         let content = self.tree.content_mut(ino);
         match completion.outcome {
@@ -103,7 +104,7 @@ impl DiskState {
         }
     }
 
-    /// A sync of a directory ends.
+    /// Completes a directory sync.
     pub(super) fn complete_sync_dir(&mut self, dir: Ino, completion: Completion) -> io::Result<()> {
         match completion.outcome {
             Outcome::Fail(errno) => {

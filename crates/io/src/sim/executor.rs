@@ -1,9 +1,9 @@
-//! One thread, virtual time, seeded order: runs tasks, timers and I/O completions so that a seed
-//! replays a run exactly.
+//! A single-threaded executor with virtual time. It runs tasks, timers and I/O completions in a
+//! seeded order, so a seed replays a run exactly.
 //!
-//! Time moves in two ways: every poll of a task costs one microsecond (so that a task that spins on
-//! `yield_now` until an I/O completes does meet its completion), and where no task can run, time
-//! jumps to the next event. Which of several ready tasks goes next is drawn from the seed.
+//! Time advances in two ways. Every poll of a task costs one microsecond, so a task that spins on
+//! `yield_now` eventually sees its I/O complete. When no task can run, time jumps to the next
+//! event. The seed determines which of several ready tasks runs next.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -18,11 +18,11 @@ use std::task::{Context, Poll, Waker};
 use super::Rng;
 use super::task::{Task, TaskPanic, TaskWaker, WokenTasks, panic_message};
 
-/// The future handed to `run`; spawned tasks count from 1.
+/// The task id of the future passed to `run`. Spawned tasks have ids from 1.
 const MAIN_TASK: u64 = 0;
 
-/// When an event happens: its time, a seeded number that orders events of one microsecond, and a
-/// unique one.
+/// The sort key of an event: its time, a seeded tie-breaker within that microsecond, and a unique
+/// id.
 pub(super) type EventKey = (u64, u64, u64);
 
 struct State {
@@ -48,13 +48,13 @@ pub(super) struct Executor {
     steps_max: Cell<u64>,
 }
 
-/// Why a run ended before its future did.
+/// The reason why a run stopped before its future completed.
 pub(super) enum StopReason {
-    /// Somebody asked for it.
+    /// A halt was requested.
     Halted,
     /// Nothing can ever run again.
     Deadlock,
-    /// More polls than allowed.
+    /// The poll limit was reached.
     PollLimit,
 }
 
@@ -85,7 +85,7 @@ impl Executor {
         self.state.borrow().now_us
     }
 
-    /// Polls of tasks so far.
+    /// The number of task polls so far.
     pub(super) fn steps(&self) -> u64 {
         self.steps.get()
     }
@@ -103,7 +103,8 @@ impl Executor {
         std::mem::take(&mut self.state.borrow_mut().panics)
     }
 
-    /// Calls `event` after `delay_us`, between two polls. The key cancels it.
+    /// Schedules `event` to run after `delay_us`, between two polls. Returns a key for cancelling
+    /// it.
     pub(super) fn schedule_after(&self, delay_us: u64, event: Box<dyn FnOnce()>) -> EventKey {
         let mut state = self.state.borrow_mut();
         let id = state.next_id;
@@ -113,10 +114,10 @@ impl Executor {
         key
     }
 
-    /// Forgets an event that has not happened yet.
+    /// Cancels a pending event.
     pub(super) fn cancel(&self, key: EventKey) {
         let event = self.state.borrow_mut().events.remove(&key);
-        // Dropped here, after the borrow: what it holds may come back to us in its destructor.
+        // Dropped after the borrow ends, because its destructor may call back into the executor.
         drop(event);
     }
 
@@ -161,7 +162,8 @@ impl Executor {
         drop(dead);
     }
 
-    /// Drops everything: tasks hold the disk, the disk holds the executor.
+    /// Drops all tasks and events. This breaks the reference cycle from tasks through the disk to
+    /// the executor.
     pub(super) fn clear(&self) {
         let mut state = self.state.borrow_mut();
         let tasks = std::mem::take(&mut state.tasks);
@@ -170,7 +172,7 @@ impl Executor {
         drop((tasks, events));
     }
 
-    /// Polls `future` to its end, with every spawned task beside it.
+    /// Polls `future` to completion, along with every spawned task.
     pub(super) fn run<T>(&self, future: impl Future<Output = T>) -> Result<T, StopReason> {
         assert!(!self.running.replace(true), "this simulation is running already: await instead");
         let _running = RunningGuard(&self.running);
@@ -206,8 +208,8 @@ impl Executor {
         }
     }
 
-    /// A seeded one of the tasks that can run, after all events that are due; `None` where nothing
-    /// ever will.
+    /// Fires all due events, then picks a random ready task. Returns `None` if no task can ever run
+    /// again.
     fn next_ready(&self) -> Option<u64> {
         loop {
             self.fire_due_events();
@@ -218,7 +220,7 @@ impl Executor {
                 let at = state.rng.index(state.ready.len());
                 let id = state.ready.swap_remove(at);
                 let Some(task_waker) = state.wakers.get(&id) else { continue };
-                // Cleared before the poll: a wake during it must count.
+                // Cleared before the poll, so that a wake during the poll is not lost.
                 task_waker.rearm();
                 return Some(id);
             }
@@ -260,14 +262,15 @@ impl Executor {
         if done || (task.crash_count_at_spawn != state.crash_count && !task.is_harness) {
             state.wakers.remove(&id);
             drop(state);
-            // Destructors may spawn, close files or panic: outside the borrow, and caught.
+            // Destructors may spawn, close files or panic, so run them outside the borrow and catch
+            // panics.
             let _ = catch_unwind(AssertUnwindSafe(|| drop(task)));
         } else {
             state.tasks.insert(id, task);
         }
     }
 
-    /// The tasks that wait, one a line, for the message of a run that cannot end.
+    /// Lists the waiting tasks, one per line, for the panic message of a stuck run.
     pub(super) fn describe(&self) -> String {
         let state = self.state.borrow();
         let mut out = format!(
@@ -288,7 +291,7 @@ impl Executor {
     }
 }
 
-/// Clears the flag on every way out, a panic of the main future included.
+/// Clears the `running` flag on every exit path, including a panic of the main future.
 struct RunningGuard<'a>(&'a Cell<bool>);
 
 impl Drop for RunningGuard<'_> {

@@ -1,4 +1,4 @@
-//! Faults on demand: which operation, on which path, from when to when, and what goes wrong.
+//! Fault injection: which operations a fault matches, for how long, and with what effect.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -6,13 +6,13 @@ use std::time::Duration;
 use super::submit::Request;
 use crate::IoOp;
 
-/// Error numbers that tests name (Linux values; [`std::io::Error::raw_os_error`] tells them).
+/// The Linux error numbers that tests use, as returned by [`std::io::Error::raw_os_error`].
 pub mod errno {
     /// No such file or directory.
     pub const ENOENT: i32 = 2;
     /// Input/output error.
     pub const EIO: i32 = 5;
-    /// Try again: a lock that another handle has.
+    /// Try again: another handle holds the lock.
     pub const EAGAIN: i32 = 11;
     /// Permission denied.
     pub const EACCES: i32 = 13;
@@ -40,7 +40,7 @@ pub mod errno {
     pub const EDQUOT: i32 = 122;
 }
 
-/// What a fault does to the operations it meets.
+/// What a fault does to the operations that it matches.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum FaultEffect {
     Fail(i32),
@@ -53,7 +53,7 @@ pub(super) enum FaultEffect {
     FlipRead,
 }
 
-/// One thing that goes wrong. Built from one of the constructors and narrowed:
+/// A fault to inject. Create it with a constructor, then restrict which operations it matches:
 ///
 /// ```
 /// use corelog_io::IoOp;
@@ -64,7 +64,7 @@ pub(super) enum FaultEffect {
 /// # let _ = fault;
 /// ```
 ///
-/// Without narrowing a fault meets the next operation of any kind on any path, once.
+/// By default a fault affects the next operation of any kind on any path, once.
 #[derive(Debug, Clone)]
 pub struct Fault {
     effect: FaultEffect,
@@ -80,9 +80,9 @@ impl Fault {
         Fault { effect, op: None, path: None, bytes: None, skip: 0, times: 1 }
     }
 
-    /// The operation answers with this error number. A failed write leaves a seeded part of its
-    /// sectors behind; a failed sync leaves what it should have covered in doubt for good (see
-    /// the [module](super) text); everything else that fails changes nothing.
+    /// The operation fails with this error number. A failed write applies a random subset of its
+    /// sectors. After a failed sync, no later sync makes the affected data durable (see the [module
+    /// documentation](super)). Other failed operations change nothing.
     pub fn fail(errno: i32) -> Self {
         Fault::new(FaultEffect::Fail(errno))
     }
@@ -97,71 +97,72 @@ impl Fault {
         Fault::new(FaultEffect::Stall)
     }
 
-    /// The run ends when the operation begins, with the operation in flight
-    /// ([`Sim::run_until_halt`](super::Sim::run_until_halt)): a crash at this very place.
+    /// The run stops with the operation in flight
+    /// ([`Sim::run_until_halt`](super::Sim::run_until_halt)), so that a test can crash at exactly
+    /// this point.
     pub fn halt() -> Self {
         Fault::new(FaultEffect::Halt)
     }
 
-    /// The operation ends as it would, and the task that awaits its answer panics there, as at an
-    /// assertion of its own.
+    /// The operation completes normally, but the task that awaits it then panics, as if an
+    /// assertion had failed.
     pub fn panic() -> Self {
         Fault::new(FaultEffect::Panic)
     }
 
-    /// A write answers Ok and changes nothing. Meets only writes.
+    /// A write succeeds but changes nothing. Matches only writes.
     pub fn lose_write() -> Self {
         Fault::new(FaultEffect::LoseWrite).of(IoOp::Write)
     }
 
-    /// A write answers Ok and lands this many blocks away, in the same file (not below its start), as far
-    /// as there is space: where there is none it is lost.
-    /// Meets only writes.
+    /// A write succeeds but is applied this many blocks away in the same file, though not before
+    /// its start. Any part for which there is no space is lost. Matches only writes.
     pub fn misdirect_write(by_blocks: i64) -> Self {
         Fault::new(FaultEffect::MisdirectWrite(by_blocks)).of(IoOp::Write)
     }
 
-    /// A read answers with one seeded bit turned over; the file is as it was. Meets only reads.
+    /// A read returns its data with one random bit flipped. The file is unchanged. Matches only
+    /// reads.
     pub fn flip_read() -> Self {
         Fault::new(FaultEffect::FlipRead).of(IoOp::Read)
     }
 
-    /// Only operations of this kind.
+    /// Matches only operations of this kind.
     #[must_use]
     pub fn of(mut self, op: IoOp) -> Self {
         self.op = Some(op);
         self
     }
 
-    /// Only operations on paths that contain this text (for a rename: either path).
+    /// Matches only operations on paths that contain this text (for a rename, either path).
     #[must_use]
     pub fn on(mut self, path_part: impl Into<String>) -> Self {
         self.path = Some(path_part.into());
         self
     }
 
-    /// Only reads and writes that touch these bytes of a file: a bad sector.
+    /// Matches only reads and writes that overlap these bytes of a file, like a bad sector.
     #[must_use]
     pub fn over(mut self, bytes: Range<u64>) -> Self {
         self.bytes = Some(bytes);
         self
     }
 
-    /// Lets the first `nth - 1` operations that fit pass; 1 is the next one.
+    /// Skips the first `nth - 1` matching operations, so 1 means the next operation.
     #[must_use]
     pub fn from_nth(mut self, nth: u64) -> Self {
         self.skip = nth.saturating_sub(1);
         self
     }
 
-    /// Meets this many operations (1 unless told).
+    /// Affects this many operations (1 by default).
     #[must_use]
     pub fn times(mut self, times: u64) -> Self {
         self.times = times;
         self
     }
 
-    /// Meets every operation that fits until it is lifted.
+    /// Affects every matching operation until the fault is lifted.
     #[must_use]
     pub fn for_ever(self) -> Self {
         self.times(u64::MAX)
@@ -182,7 +183,7 @@ impl Fault {
     }
 }
 
-/// Names a fault in force.
+/// Identifies an injected fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct FaultId(u64);
 
@@ -193,7 +194,7 @@ struct InjectedFault {
     hits: u64,
 }
 
-/// The faults in force. More than one may meet an operation.
+/// The injected faults. Several may affect the same operation.
 #[derive(Default)]
 pub(super) struct Faults {
     list: Vec<InjectedFault>,
@@ -218,12 +219,12 @@ impl Faults {
         }
     }
 
-    /// How many operations the fault has met.
+    /// The number of operations that the fault has affected.
     pub(super) fn hits(&self, id: FaultId) -> u64 {
         self.list.iter().find(|f| f.id == id).map_or(0, |f| f.hits)
     }
 
-    /// What goes wrong with this operation; counts down.
+    /// Returns the faults that affect this request, and updates their skip and hit counters.
     pub(super) fn trigger(&mut self, request: &Request<'_>) -> Vec<(FaultId, FaultEffect)> {
         let mut triggered = Vec::new();
         for injected in self.list.iter_mut().filter(|f| !f.lifted) {

@@ -1,4 +1,4 @@
-//! An open file of the simulated disk, and the checks of what its caller promised.
+//! An open file of the simulated disk, with checks that the caller keeps the file contract.
 
 use std::cell::Cell;
 use std::path::Path;
@@ -36,7 +36,7 @@ impl SimFile {
         self.disk.violation(format!("{}: {what}", self.path.display()))
     }
 
-    /// The file behind the handle; `None` after a power cut or kill.
+    /// The handle's inode, or `None` after a power cut or kill.
     fn ino(&self) -> Option<Ino> {
         self.disk.inner.state.borrow().handles.get(&self.handle).map(|h| h.ino)
     }
@@ -123,7 +123,8 @@ impl File for SimFile {
                 }
             },
             {
-                // Held until the write has ended: the device reads from this memory.
+                // Keep the buffer until the write completes, as a real device would be reading from
+                // it.
                 let held = bytes.clone();
                 let path = Rc::clone(&self.path);
                 move |state, completion| {
@@ -246,7 +247,8 @@ impl Drop for SimFile {
         if self.closed.get() {
             return;
         }
-        // Never a panic in a destructor: if the disk is borrowed we are unwinding out of it.
+        // A destructor must not panic. If the state is borrowed, a panic is already unwinding out
+        // of the disk.
         if let Ok(mut state) = self.disk.inner.state.try_borrow_mut() {
             if let Some(handle) = state.handles.get_mut(&self.handle) {
                 handle.closed = true;

@@ -1,4 +1,5 @@
-//! What a power cut would leave, taken while the disk runs on: one run, any number of cuts.
+//! Snapshots of what a power cut would leave. The disk keeps running, so one run can sample many
+//! power cuts.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -15,7 +16,7 @@ use super::{Rng, Sim};
 ///
 /// let sim = Sim::new(1);
 /// sim.disk().put("/0.log", b"bytes").unwrap();
-/// // At each step of a run: what if the power went here? The run itself goes on.
+/// // At each step of a run: what if the power failed here? The run itself continues.
 /// let image = sim.disk().image_of_power_cut(7);
 /// let next_life = Sim::from_image(8, &image);
 /// assert_eq!(next_life.disk().contents("/0.log").unwrap(), b"bytes");
@@ -42,8 +43,9 @@ impl Image {
 }
 
 impl SimDisk {
-    /// What [`SimDisk::power_cut`] at this moment could leave; nothing changes here. Of what is in
-    /// flight only writes are drawn for: a rename or sync that has not returned has not happened.
+    /// Returns a state that [`SimDisk::power_cut`] could leave at this moment, without changing the
+    /// disk. Writes in flight may be partly included. Other operations in flight, such as a rename
+    /// or sync, have no effect.
     pub fn image_of_power_cut(&self, seed: u64) -> Image {
         let mut rng = Rng::new(seed);
         let mut tree = self.inner.state.borrow().tree.clone();
@@ -54,7 +56,7 @@ impl SimDisk {
 }
 
 impl Sim {
-    /// A simulation whose disk begins as an image.
+    /// Creates a simulation whose disk starts with the contents of `image`.
     pub fn from_image(seed: u64, image: &Image) -> Sim {
         let sim = Sim::new(seed);
         {

@@ -1,5 +1,5 @@
-//! The simulated world: disk, clock and tasks in memory, on one thread, all of it a function of a
-//! seed.
+//! A deterministic simulator: an in-memory disk, a clock and an executor on one thread, all driven
+//! by a seed.
 //!
 //! ```
 //! use corelog_io::{Buf, Disk, File, Open, Platform, sim};
@@ -20,43 +20,46 @@
 //! assert_eq!(disk.contents("/0.log").unwrap(), vec![1; 4096]);
 //! ```
 //!
-//! [`run`] is the short form for a test that needs no second act. A run ends with a panic where a
-//! spawned task panicked, where the caller of the disk broke its contract (even if that panic was
-//! caught), and where nothing can run any more; the last one lists what waits. Everything happens on
-//! the thread that calls `run`: a wake from another thread is not waited for.
+//! [`run`] is a shorthand for a test that needs only one run. A run panics if a spawned task
+//! panicked, if the code under test violated the disk's contract (even if it caught that panic), or
+//! on a deadlock. The deadlock message lists the waiting tasks and operations. Everything happens
+//! on the thread that calls `run`: a wake from another thread is not waited for.
 //!
-//! Crashes: [`SimDisk::power_cut`] and [`SimDisk::process_kill`] at any place in a test,
-//! [`Fault::halt`] with [`Sim::run_until_halt`] at an operation or after so many polls, and
-//! [`SimDisk::image_of_power_cut`] to look at many cuts of one run. Everything else that goes wrong
-//! is a [`Fault`], a limit of the disk, or damage done to its files behind the program's back.
+//! A test can crash the program at any point with [`SimDisk::power_cut`] or
+//! [`SimDisk::process_kill`]. [`Sim::run_until_halt`] stops after a given number of polls, or at
+//! the operation that a [`Fault::halt`] selects. [`SimDisk::image_of_power_cut`] samples many power
+//! cuts from one run. Other failures come from a [`Fault`], a limit of the disk, or direct damage
+//! to its files.
 //!
-//! # What the disk promises
+//! # Durability model
 //!
-//! This is the model that design sections 5, 7 and 8 are tested against. Bytes, lengths and names
-//! each have a state that readers see and one that is durable.
+//! Storage is tested against this model. Data, file lengths and names each have a visible state and
+//! a durable state.
 //!
-//! | what | durable when | until then a power cut leaves |
+//! | change | durable when | until then a power cut leaves |
 //! | --- | --- | --- |
 //! | a plain write | a sync that began after the write returned has returned Ok | each sector old or new, or as any write in between left it |
-//! | a write through an O_DSYNC handle | it returned: its own blocks and the length that reaches them, no other write's (a device with FUA) | as above while in flight |
-//! | a length (`set_len`, `allocate`, a write past the end) | as a plain write | the first so many of the waiting changes: a journal keeps their order |
-//! | a name (create, remove, rename) | a `sync_dir` of the holding directory that began after it has returned Ok; a rename wants both directories | each kept or not; changes of one name keep their order; a rename is whole or nothing |
+//! | a write through an O_DSYNC handle | it has returned; this covers its own blocks and the file length up to them, but no other write (as with FUA) | as above while in flight |
+//! | a length (`set_len`, `allocate`, a write past the end) | as a plain write | a prefix of the pending changes, because the file system's journal orders them |
+//! | a name (create, remove, rename) | a `sync_dir` of the parent directory that began after it has returned Ok; a rename needs both directories synced | each change kept or lost; changes of one name keep their order; a rename is atomic |
 //!
-//! - A sector is old or new, never a mixture. A cut tears writes at 512 bytes
-//!   or at 4 KiB, drawn for each file, and is drawn for each file to keep nothing, all or some.
+//! - A sector is old or new, never a mixture. For each file, a power cut randomly tears writes at
+//!   512 bytes or 4 KiB, and keeps none, some or all of the unsynced changes.
 //! - A sync of a file does not make its name durable: a new file whose directory was not synced may
 //!   vanish with everything in it.
-//! - Bytes that a durable length reaches and no kept write filled read as zeros.
-//! - After a FAILED sync whatever it should have covered stays in doubt: readers see it, a later
-//!   sync does not make it durable, a power cut may take it. Only writing the block again and
-//!   syncing that does. The same for names after a failed `sync_dir`.
-//! - A failed write leaves each of its sectors old or new. What is read after it, a later sync does
-//!   make durable.
-//! - Operations take seeded virtual time, so writes in flight end in any order. A reader of blocks
-//!   under a write in flight sees each sector old or new. A dropped future's operation still ends.
-//! - At [`SimDisk::power_cut`] and [`SimDisk::process_kill`] writes in flight land in part, other
-//!   operations in flight happened or did not. Tasks of the program under test end, handles and
-//!   locks are gone; a kill keeps all that returned, still un-synced.
+//! - Bytes within the durable length that no surviving write filled read as zeros.
+//! - After a FAILED sync, the data that it should have covered stays visible, but a later sync does
+//!   not make it durable and a power cut may lose it. The block must be rewritten and synced. The
+//!   same applies to names after a failed `sync_dir`.
+//! - A failed write leaves each of its sectors old or new. A later sync makes that visible state
+//!   durable.
+//! - Operations take seeded virtual time, so writes in flight complete in any order. A read that
+//!   overlaps a write in flight sees each sector old or new. An operation completes even if its
+//!   future is dropped.
+//! - At [`SimDisk::power_cut`] and [`SimDisk::process_kill`] writes in flight are applied
+//!   partially, and other operations in flight fully or not at all. The tasks, handles and locks of
+//!   the program under test are dropped. A kill keeps every completed operation, but does not make
+//!   it durable.
 //! - Fresh buffers hold garbage.
 
 mod clock;
@@ -98,10 +101,10 @@ pub use trace::Event;
 use crate::Platform;
 use executor::{Executor, StopReason};
 
-/// Polls after which a run counts as endless, unless told otherwise.
+/// The default number of polls after which a run is assumed to be endless.
 const STEPS_MAX: u64 = 50_000_000;
 
-/// Disk, clock and tasks of one simulation, as the code under test gets them.
+/// The disk, clock and task spawner that a simulation provides to the code under test.
 #[derive(Clone)]
 pub struct SimPlatform {
     disk: SimDisk,
@@ -127,7 +130,7 @@ impl Platform for SimPlatform {
     }
 }
 
-/// A simulation: owns the tasks; its disk outlives runs, power cuts and kills.
+/// A simulation. It owns the tasks, and its disk persists across runs, power cuts and kills.
 pub struct Sim {
     executor: Rc<Executor>,
     platform: SimPlatform,
@@ -135,8 +138,8 @@ pub struct Sim {
 }
 
 impl Sim {
-    /// A simulation with an empty disk. The seed decides the order of ready tasks, how long each
-    /// operation takes and what readers of blocks in flight see.
+    /// Creates a simulation with an empty disk. The seed determines the order of ready tasks, the
+    /// latency of each operation, and the result of a read that overlaps a write in flight.
     pub fn new(seed: u64) -> Self {
         let mut rng = Rng::new(seed);
         let executor = Executor::new(rng.fork(), STEPS_MAX);
@@ -146,7 +149,7 @@ impl Sim {
         Sim { executor, platform: SimPlatform { disk, clock, spawn }, seed }
     }
 
-    /// What the code under test stands on.
+    /// The platform to pass to the code under test.
     pub fn platform(&self) -> &SimPlatform {
         &self.platform
     }
@@ -161,11 +164,11 @@ impl Sim {
         &self.platform.clock
     }
 
-    /// Runs `future` to its end, with all spawned tasks beside it. Tasks that are not done stay for
-    /// the next run.
+    /// Runs `future` to completion, along with all spawned tasks. Unfinished tasks remain for the
+    /// next run.
     ///
     /// # Panics
-    /// As the [module](self) says; the message names the seed.
+    /// As described in the [module documentation](self). The message includes the seed.
     pub fn run<T>(&self, future: impl Future<Output = T>) -> T {
         match self.executor.run(future) {
             Ok(value) => {
@@ -179,9 +182,9 @@ impl Sim {
         }
     }
 
-    /// Runs `future` until it ends, or until a [`Fault::halt`] or `steps` more polls end the run:
-    /// then `None`, with the future dropped and everything else as it stood, for
-    /// [`SimDisk::power_cut`] or [`SimDisk::process_kill`].
+    /// Runs `future` until it completes, a [`Fault::halt`] triggers, or `steps` more polls have
+    /// run. In the last two cases it drops the future and returns `None`. All other state is kept,
+    /// ready for [`SimDisk::power_cut`] or [`SimDisk::process_kill`].
     ///
     /// # Panics
     /// As [`Sim::run`].
@@ -202,12 +205,12 @@ impl Sim {
         }
     }
 
-    /// Polls of tasks so far: the unit of [`Sim::run_until_halt`].
+    /// The number of task polls so far, which is the unit of [`Sim::run_until_halt`].
     pub fn steps(&self) -> u64 {
         self.executor.steps()
     }
 
-    /// Panics of spawned tasks so far, and forgets them: for tests that provoke one.
+    /// Returns and clears the recorded panics of spawned tasks, for tests that provoke a panic.
     pub fn take_panics(&self) -> Vec<TaskPanic> {
         self.executor.take_panics()
     }
@@ -251,7 +254,7 @@ impl Sim {
 
 impl Drop for Sim {
     fn drop(&mut self) {
-        // Tasks hold the platform and the platform the executor: cut the circle.
+        // Break the reference cycle: tasks hold the platform, which holds the executor.
         self.executor.clear();
     }
 }

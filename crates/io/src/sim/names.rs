@@ -5,13 +5,13 @@ use std::ffi::{OsStr, OsString};
 
 use super::versions::SeqNo;
 
-/// A file, directory or symbolic link, whatever its names are.
+/// An inode number. It identifies a file, directory or symbolic link independently of its names.
 pub(super) type Ino = u64;
 
 /// The entries of one directory.
 pub(super) type Entries = BTreeMap<OsString, Ino>;
 
-/// One entry made to lead somewhere, or nowhere.
+/// An update of one directory entry: it is set to an inode, or removed.
 #[derive(Clone)]
 pub(super) struct EntryUpdate {
     pub(super) dir: Ino,
@@ -37,16 +37,16 @@ impl EntryUpdate {
     }
 }
 
-/// A creation or removal (one effect) or a rename (two): kept whole or not at all.
+/// An atomic change: a creation or removal (one entry update), or a rename (two).
 #[derive(Clone)]
 struct NameChange {
     updates: Vec<EntryUpdate>,
     applied_at: SeqNo,
-    /// A sync of its directory failed: no later one makes it durable.
+    /// A sync of its directory failed, so no later sync makes it durable.
     sync_failed: bool,
 }
 
-/// The changes that wait, oldest first.
+/// The changes that are not durable yet, oldest first.
 #[derive(Clone, Default)]
 pub(super) struct NameChanges {
     list: Vec<NameChange>,
@@ -57,12 +57,13 @@ impl NameChanges {
         self.list.push(NameChange { updates, applied_at, sync_failed: false });
     }
 
-    /// The nodes that a waiting change leads to.
+    /// The inodes that pending changes refer to.
     pub(super) fn targets(&self) -> impl Iterator<Item = Ino> {
         self.list.iter().flat_map(|c| &c.updates).filter_map(|e| e.target)
     }
 
-    /// A sync of `dir` that began at `begun` succeeded: what is durable with it, in order.
+    /// Handles a successful sync of `dir` that began at `begun`. Returns the updates that become
+    /// durable, in order.
     pub(super) fn take_synced(&mut self, dir: Ino, begun: SeqNo) -> Vec<EntryUpdate> {
         for change in self.list.iter_mut().filter(|c| c.applied_at < begun && !c.sync_failed) {
             for update in change.updates.iter_mut().filter(|e| e.dir == dir) {
@@ -72,15 +73,15 @@ impl NameChanges {
         self.take_selected(|updates| updates.iter().all(|e| e.synced))
     }
 
-    /// A sync of `dir` that began at `begun` failed.
+    /// Handles a failed sync of `dir` that began at `begun`.
     pub(super) fn mark_sync_failed(&mut self, dir: Ino, begun: SeqNo) {
         for change in self.list.iter_mut().filter(|c| c.applied_at < begun) {
             change.sync_failed |= change.updates.iter().any(|e| e.dir == dir);
         }
     }
 
-    /// Takes out the changes that `kept` names, and before each of them the older changes of the
-    /// same names: the order of one name is never turned round. Answers their effects in order.
+    /// Removes the changes that `kept` selects, and all older changes of the same names, so that a
+    /// name's changes are never reordered. Returns their updates in order.
     pub(super) fn take_selected(
         &mut self,
         mut kept: impl FnMut(&[EntryUpdate]) -> bool,

@@ -1,15 +1,16 @@
-//! How a power cut chooses: what of the un-synced changes is kept, and at which size writes tear.
+//! The random policy of a power cut: which unsynced changes survive, and at what size writes tear.
 
 use std::ops::Range;
 
 use super::Rng;
 use crate::BLOCK;
 
-/// A power cut tears writes at this size at the finest.
+/// The smallest unit at which a power cut tears writes.
 pub(super) const SECTOR: usize = 512;
 
-/// How one cut treats one file or the directory tree. Pure chance would almost never lose
-/// everything or keep everything of a long list, and both ends are where protocols break.
+/// How a power cut treats one file or the directory tree. Independent random choices would almost
+/// never lose or keep all of a long list of changes, and those two extremes are where protocols
+/// break.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct SurvivalPolicy {
     keep: KeptChanges,
@@ -21,7 +22,7 @@ pub(super) struct SurvivalPolicy {
 enum KeptChanges {
     Nothing,
     Everything,
-    /// Each change on its own, with this many chances in eight.
+    /// Each change is kept independently, with this probability in eighths.
     Some(u64),
 }
 
@@ -44,7 +45,7 @@ impl SurvivalPolicy {
         }
     }
 
-    /// How many of `count` ordered changes are kept, from the first.
+    /// Picks the length of the surviving prefix of `count` ordered changes.
     pub(super) fn surviving_prefix_len(self, rng: &mut Rng, count: usize) -> usize {
         match self.keep {
             KeptChanges::Nothing => 0,
@@ -53,8 +54,9 @@ impl SurvivalPolicy {
         }
     }
 
-    /// Which of `count` versions a sector shows: 0 is the durable one, `count` the newest. Favours
-    /// the two ends, as the middle ones need a device that wrote early and then lost the rewrite.
+    /// Picks which version of a sector survives: 0 is the durable one, `count` the newest. Those
+    /// two are favoured, because an intermediate version needs a device that persisted one write
+    /// and lost a later one.
     pub(super) fn surviving_version(self, rng: &mut Rng, count: usize) -> usize {
         match self.keep {
             KeptChanges::Nothing => 0,
@@ -70,7 +72,7 @@ impl SurvivalPolicy {
         }
     }
 
-    /// Calls `each` with the byte range of every unit of a block that is old or new as a whole.
+    /// Calls `each` with the byte range of every atomically written unit of a block.
     pub(super) fn for_each_tear_unit(
         self,
         rng: &mut Rng,

@@ -1,4 +1,4 @@
-//! The simulator's only source of chance: a small generator whose whole state is one number.
+//! The simulator's only source of randomness: a small generator with a 64-bit state.
 
 /// A seeded generator (SplitMix64). The same seed gives the same numbers on every machine. Not for
 /// secrets.
@@ -51,7 +51,7 @@ impl Rng {
     /// Where `bound` is zero.
     pub fn below(&mut self, bound: u64) -> u64 {
         assert!(bound != 0, "no number is below zero");
-        // The bias is under bound / 2^64: far below what any seed count could show.
+        // The bias is under bound / 2^64, which is too small for any test to detect.
         ((u128::from(self.next_u64()) * u128::from(bound)) >> 64) as u64
     }
 
@@ -75,7 +75,7 @@ impl Rng {
         self.below(len as u64) as usize
     }
 
-    /// True in `of` out of `out_of` cases.
+    /// Returns true with probability `of / out_of`.
     pub fn chance(&mut self, of: u64, out_of: u64) -> bool {
         self.below(out_of) < of
     }
@@ -100,7 +100,8 @@ impl Rng {
         }
     }
 
-    /// A generator for a part of the work, so that what one part draws does not move the others.
+    /// Derives an independent generator, so that one component's draws do not change the numbers of
+    /// the others.
     pub fn fork(&mut self) -> Rng {
         Rng::new(self.next_u64())
     }

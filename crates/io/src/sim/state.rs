@@ -1,4 +1,4 @@
-//! The disk behind its handles: who has what open, what is in flight, and how an operation ends.
+//! The simulated disk's shared state: open handles, locks and operations in flight.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -13,7 +13,7 @@ use super::tree::{Node, Tree};
 use super::versions::SeqNo;
 use crate::{BLOCK, IoOp};
 
-/// How an operation in flight ends.
+/// The outcome that an operation in flight will have.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Outcome {
     Normal,
@@ -21,25 +21,25 @@ pub(super) enum Outcome {
     LoseWrite,
     MisdirectWrite(i64),
     FlipRead,
-    /// The power went, or the process: nobody hears the answer. `landed` says whether an operation
-    /// that has no parts happened.
+    /// A power cut or process kill interrupted the operation, so the caller never gets its result.
+    /// `applied` is whether an atomic operation took effect.
     Crashed {
         is_power_cut: bool,
         applied: bool,
     },
 }
 
-/// What an operation knows about itself when it ends.
+/// The context that is passed to an operation when it completes.
 #[derive(Clone, Copy)]
 pub(super) struct Completion {
     pub(super) id: u64,
-    /// When it was submitted.
+    /// The sequence number of its submission.
     pub(super) submitted_at: SeqNo,
     pub(super) outcome: Outcome,
 }
 
-/// What to do when an operation ends: change the disk, keep the answer, say whom to wake and which
-/// error number was answered.
+/// The callback that completes an operation. It updates the disk, stores the result, and returns
+/// the waker to wake and the error number, if any.
 pub(super) type CompletionCallback =
     Box<dyn FnOnce(&mut DiskState, Completion) -> (Option<Waker>, Option<i32>)>;
 
@@ -50,7 +50,7 @@ pub(super) struct InFlightOp {
     pub(super) outcome: Outcome,
     pub(super) handle: Option<u64>,
     pub(super) event: Option<EventKey>,
-    /// Faults that keep it from returning.
+    /// The faults that keep the operation from completing.
     pub(super) stalled_by: Vec<FaultId>,
     pub(super) trace_index: EventIndex,
     pub(super) finish: CompletionCallback,
@@ -70,20 +70,20 @@ pub(super) struct Handle {
 pub(super) struct Limits {
     pub(super) capacity: u64,
     pub(super) open_files: usize,
-    /// Least and most virtual time of an operation.
+    /// The minimum and maximum latency of an operation, in virtual time.
     pub(super) delay_us: (u64, u64),
     pub(super) throttles: super::throttle::Throttles,
 }
 
-/// Bytes of a file that are not what a write said they are: it was lost or landed elsewhere, or
-/// another one landed here.
+/// A byte range that a silent write fault damaged. Either a write to it was lost or misdirected, or
+/// a misdirected write overwrote it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Harm {
     /// The path the file was opened by.
     pub path: PathBuf,
-    /// The first byte.
+    /// The position of the first byte.
     pub at: u64,
-    /// How many.
+    /// The number of bytes.
     pub len: usize,
 }
 
@@ -92,7 +92,7 @@ pub(super) struct DiskState {
     pub(super) handles: BTreeMap<u64, Handle>,
     pub(super) locks: BTreeMap<Ino, u64>,
     pub(super) ops: BTreeMap<u64, InFlightOp>,
-    /// Unlinked nodes that a handle or a power cut could still bring back.
+    /// Unlinked inodes that are still open, or that a power cut could restore.
     orphans: BTreeSet<Ino>,
     /// Files that count as having a second name.
     pub(super) hard_links: BTreeSet<Ino>,
@@ -100,7 +100,7 @@ pub(super) struct DiskState {
     pub(super) trace: Trace,
     pub(super) rng: Rng,
     pub(super) limits: Limits,
-    /// Bytes taken, of the capacity.
+    /// The bytes of the capacity that are in use.
     pub(super) used: u64,
     pub(super) violations: Vec<String>,
     pub(super) damaged_ranges: Vec<Harm>,
@@ -134,7 +134,7 @@ impl DiskState {
         }
     }
 
-    /// The next place in the order of everything that begins or returns.
+    /// Returns the next sequence number, which orders all submissions and completions.
     pub(super) fn next_seq(&mut self) -> SeqNo {
         self.last_seq += 1;
         self.last_seq
@@ -145,7 +145,7 @@ impl DiskState {
         self.next_id
     }
 
-    /// Keeps in mind what a write that lies leaves behind.
+    /// Records the byte ranges that a lost or misdirected write damages.
     pub(super) fn record_damage(&mut self, path: &Path, at: u64, len: usize, outcome: Outcome) {
         let mut record = |at| self.damaged_ranges.push(Harm { path: path.to_path_buf(), at, len });
         match outcome {
@@ -158,15 +158,16 @@ impl DiskState {
         }
     }
 
-    /// How long the next operation takes: now and then much longer than the others, so that
-    /// completions overtake each other.
+    /// Picks the next operation's latency. It is occasionally much longer, so that completions are
+    /// reordered.
     pub(super) fn random_delay_us(&mut self) -> u64 {
         let (least, most) = self.limits.delay_us;
         let delay = self.rng.between(least, most);
         if self.rng.chance(1, 16) { delay * 8 } else { delay }
     }
 
-    /// Ends an operation: its effect, its trace, its handle.
+    /// Completes an operation: applies its effect, records it in the trace, and releases its handle
+    /// if that is closed.
     pub(super) fn complete(&mut self, id: u64, outcome: Option<Outcome>) -> Option<Waker> {
         let op = self.ops.remove(&id)?;
         let outcome = outcome.unwrap_or(op.outcome);
@@ -183,7 +184,8 @@ impl DiskState {
         waker
     }
 
-    /// Gives a closed handle, its lock and its unlinked file back once nothing is in flight on it.
+    /// Releases a closed handle, its lock and the space of its unlinked file, once no operation is
+    /// in flight on it.
     pub(super) fn release_if_done(&mut self, id: u64) {
         if !self.handles.get(&id).is_some_and(|h| h.closed && h.in_flight == 0) {
             return;
@@ -195,7 +197,7 @@ impl DiskState {
         self.free_if_unused(handle.ino);
     }
 
-    /// The name of `ino` was taken away: without a handle its space is free.
+    /// Records that `ino` was unlinked, and frees its space unless it is open.
     pub(super) fn on_unlinked(&mut self, ino: Ino) {
         self.orphans.insert(ino);
         self.free_if_unused(ino);
@@ -210,7 +212,7 @@ impl DiskState {
         }
     }
 
-    /// Forgets unlinked files that nothing can bring back.
+    /// Drops unlinked files that are not open and that no power cut can restore.
     pub(super) fn collect_orphans(&mut self) {
         if self.orphans.is_empty() {
             return;
@@ -221,7 +223,7 @@ impl DiskState {
         self.orphans.retain(|ino| tree.node(*ino).is_some());
     }
 
-    /// Bytes taken by the files that have a name.
+    /// The bytes used by files that have a name.
     pub(super) fn named_bytes(&self) -> u64 {
         self.space_of(&self.tree.linked_inodes())
     }
@@ -234,7 +236,7 @@ impl DiskState {
         nodes.iter().filter_map(space).sum()
     }
 
-    /// Counts the bytes taken afresh: names may have come back or gone.
+    /// Recomputes the used space, after names may have been restored or removed.
     pub(super) fn recompute_used_space(&mut self) {
         let mut counted = self.tree.linked_inodes();
         self.orphans.retain(|ino| !counted.contains(ino));
@@ -242,8 +244,9 @@ impl DiskState {
         self.used = self.space_of(&counted);
     }
 
-    /// Ends everything in flight, every handle and every lock. With `power`, keeps what was synced
-    /// and a part of the rest; without, everything that landed. A function of the state and `rng`.
+    /// Aborts all operations in flight, and drops every handle and lock. With `power`, only a
+    /// random part of the unsynced changes survives. Otherwise all applied changes survive. The
+    /// result depends only on the state and `rng`.
     pub(super) fn crash(
         &mut self,
         is_power_cut: bool,
@@ -255,7 +258,8 @@ impl DiskState {
         while !in_flight.is_empty() {
             let id = in_flight.swap_remove(rng.index(in_flight.len()));
             events.extend(self.ops.get(&id).and_then(|op| op.event));
-            // What a write or a failed sync leaves is drawn from the cut's own seed.
+            // Use the crash's seed, not the disk's, to pick which parts of an interrupted write are
+            // applied.
             let own = std::mem::replace(&mut self.rng, rng.fork());
             wakers.extend(
                 self.complete(
@@ -275,7 +279,7 @@ impl DiskState {
         (wakers, events)
     }
 
-    /// The operations in flight, one a line, for the message of a run that cannot end.
+    /// Lists the operations in flight, one per line, for the panic message of a stuck run.
     pub(super) fn describe(&self) -> String {
         self.ops
             .values()

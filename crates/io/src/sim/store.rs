@@ -1,5 +1,5 @@
-//! A simulated object store. Its requests take seeded time, outlive a crash of their sender, and fail
-//! as a rule says.
+//! A simulated object store. Requests have a seeded latency, continue after their sender crashes,
+//! and fail as a test's rule directs.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -42,15 +42,15 @@ pub enum StoreOp {
 pub enum StoreFault {
     /// It fails after this long, without effect.
     Fail(Duration),
-    /// It takes effect, and fails.
+    /// It takes effect, but reports a failure.
     LoseReply,
-    /// It fails, and takes effect this much later.
+    /// It reports a failure, but takes effect this much later.
     Late(Duration),
     /// It reports a conflict, without effect, as with status 409.
     Conflict,
-    /// A range arrives with a flipped bit.
+    /// A range read returns its data with a flipped bit.
     Flip,
-    /// A conditional write succeeds whatever is stored.
+    /// A conditional write succeeds regardless of the stored version.
     IgnoreCondition,
 }
 
@@ -82,18 +82,18 @@ impl SimStore {
         }))
     }
 
-    /// The store as storage takes it.
+    /// Returns the store as the trait object that storage expects.
     #[expect(clippy::arc_with_non_send_sync, reason = "only a real store crosses threads")]
     pub fn shared(&self) -> Arc<dyn ObjectStore> {
         Arc::new(self.clone())
     }
 
-    /// Asks `rule` about each request from now on.
+    /// Sets the function that picks the fault, if any, for each request from now on.
     pub fn set_rule(&self, rule: impl FnMut(StoreOp, &str) -> Option<StoreFault> + 'static) {
         *self.0.rule.borrow_mut() = Box::new(rule);
     }
 
-    /// Shows `watcher` the objects after each request that may have changed them.
+    /// Calls `watcher` with the objects after each request that may have changed them.
     pub fn watch(&self, watcher: impl FnMut(&BTreeMap<String, Bytes>) + 'static) {
         *self.0.watcher.borrow_mut() = Box::new(watcher);
     }
@@ -232,7 +232,7 @@ impl ObjectStore for SimStore {
 struct MultipartUpload {
     store: SimStore,
     key: String,
-    /// Each is empty until it has arrived.
+    /// Each part is empty until its request has reached the store.
     parts: Vec<Rc<Cell<Bytes>>>,
 }
 

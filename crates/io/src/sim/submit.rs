@@ -1,4 +1,4 @@
-//! How an operation on the simulated disk begins, meets its faults, and is awaited.
+//! Submitting an operation to the simulated disk, applying faults to it, and awaiting its result.
 
 use std::cell::Cell;
 use std::future::Future;
@@ -14,11 +14,11 @@ use super::fault::{FaultEffect, FaultId};
 use super::state::{Completion, DiskState, InFlightOp, Outcome, stale_handle_error};
 use crate::{IoError, IoOp};
 
-/// What is asked of the disk.
+/// A request to the simulated disk.
 pub(super) struct Request<'a> {
     pub(super) op: IoOp,
     pub(super) path: &'a Path,
-    /// The other path of a rename.
+    /// The destination path of a rename.
     pub(super) to: Option<&'a Path>,
     pub(super) at: Option<u64>,
     pub(super) len: usize,
@@ -31,7 +31,7 @@ impl<'a> Request<'a> {
     }
 }
 
-/// Where an answer waits for its future, or the future for its answer.
+/// The state shared between an operation and the future that awaits its result.
 struct ResultSlot<T> {
     result: Cell<Option<io::Result<T>>>,
     waker: Cell<Option<Waker>>,
@@ -64,7 +64,7 @@ impl<T> Future for OpFuture<T> {
     }
 }
 
-/// What the faults in force make of an operation.
+/// The combined effect of the active faults on one operation.
 struct FaultPlan {
     outcome: Outcome,
     stalled_by: Vec<FaultId>,
@@ -73,7 +73,7 @@ struct FaultPlan {
 }
 
 impl SimDisk {
-    /// Submits an operation; `effect` runs when it ends.
+    /// Submits an operation. `effect` runs when it completes.
     pub(super) fn submit<T: 'static>(
         &self,
         request: &Request<'_>,
@@ -82,7 +82,7 @@ impl SimDisk {
         self.submit_with(request, |_, _| (), effect)
     }
 
-    /// Submits an operation after `prepare` has put it in place under its id.
+    /// Like `submit`, but first calls `prepare` with the operation's id.
     pub(super) fn submit_with<T: 'static>(
         &self,
         request: &Request<'_>,
@@ -166,7 +166,7 @@ impl SimDisk {
             delay_us,
             Box::new(move || {
                 let waker = disk.inner.state.borrow_mut().complete(id, None);
-                // Outside the borrow: a waker is somebody else's code.
+                // Wake outside the borrow, because a waker can run arbitrary code.
                 if let Some(waker) = waker {
                     waker.wake();
                 }
@@ -174,7 +174,7 @@ impl SimDisk {
         )
     }
 
-    /// Submits an operation that happens whole or not at all, and awaits it.
+    /// Submits an atomic operation and awaits it.
     pub(super) async fn submit_atomic<T: 'static>(
         &self,
         request: Request<'_>,
@@ -195,7 +195,8 @@ impl SimDisk {
     }
 }
 
-/// The effect of an operation that has no parts: on a fault nothing, at a power cut all or nothing.
+/// Wraps `effect` as an atomic operation. An injected failure skips it, and a crash applies it
+/// fully or not at all.
 pub(super) fn atomic<T>(
     effect: impl FnOnce(&mut DiskState, Completion) -> io::Result<T>,
 ) -> impl FnOnce(&mut DiskState, Completion) -> io::Result<T> {
@@ -203,7 +204,7 @@ pub(super) fn atomic<T>(
         Outcome::Fail(errno) => Err(io::Error::from_raw_os_error(errno)),
         Outcome::Crashed { applied, .. } => {
             if applied {
-                // Nobody hears the answer.
+                // The caller has crashed, so the result is discarded.
                 let _ = effect(state, completion);
             }
             Err(stale_handle_error())

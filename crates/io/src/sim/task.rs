@@ -1,4 +1,4 @@
-//! A spawned task, and the waker that is all the rest of the world holds of it.
+//! A spawned task and its waker.
 
 use std::any::Any;
 use std::future::Future;
@@ -13,25 +13,26 @@ use std::task::{Wake, Waker};
 pub struct TaskPanic {
     /// Where the task was spawned.
     pub spawned_at: &'static Location<'static>,
-    /// What it said.
+    /// The panic message.
     pub message: String,
 }
 
-/// A spawned task that is not done.
+/// A spawned task that has not completed.
 pub(super) struct Task {
     pub(super) future: Pin<Box<dyn Future<Output = ()>>>,
     pub(super) waker: Waker,
-    /// Survives power cuts and kills: the harness, not the program under test.
+    /// Whether the task belongs to the test harness, and so survives power cuts and kills.
     pub(super) is_harness: bool,
     pub(super) crash_count_at_spawn: u64,
     pub(super) spawned_at: &'static Location<'static>,
     pub(super) polls: u64,
 }
 
-/// Tasks woken since the executor last looked. The only thing a waker touches.
+/// The ids of tasks woken since the executor last checked. This is the only executor state that a
+/// waker accesses.
 pub(super) type WokenTasks = Arc<Mutex<Vec<u64>>>;
 
-/// Puts a task on the list of the woken, once until it is polled.
+/// Adds a task to the list of woken tasks, at most once between two polls.
 pub(super) struct TaskWaker {
     task: u64,
     queued: AtomicBool,
@@ -39,12 +40,12 @@ pub(super) struct TaskWaker {
 }
 
 impl TaskWaker {
-    /// A waker of a task that is on the executor's list already.
+    /// Creates the waker of a task that is already in the executor's ready list.
     pub(super) fn queued(task: u64, woken: &WokenTasks) -> Arc<Self> {
         Arc::new(TaskWaker { task, queued: AtomicBool::new(true), woken: Arc::clone(woken) })
     }
 
-    /// The task is about to be polled: wakes count again.
+    /// Lets the next wake queue the task again. Called just before the task is polled.
     pub(super) fn rearm(&self) {
         self.queued.store(false, Ordering::Release);
     }
@@ -62,7 +63,7 @@ impl Wake for TaskWaker {
     }
 }
 
-/// What a panic said.
+/// Extracts the message from a panic's payload.
 pub(super) fn panic_message(payload: &(dyn Any + Send)) -> String {
     if let Some(text) = payload.downcast_ref::<&str>() {
         (*text).to_owned()

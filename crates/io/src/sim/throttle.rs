@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use crate::IoOp;
 
-/// The first device holds every path that no other does.
+/// One throttle per device. The first device holds every path that is not mounted on another.
 pub(super) struct Throttles(pub(super) Vec<Throttle>);
 
 #[derive(Default)]
@@ -17,7 +17,8 @@ pub(super) struct Throttle {
     pub(super) flush_rate: Option<u64>,
     pub(super) flushes_block: bool,
     cached_bytes: u64,
-    /// When everything submitted so far is served, and flushed.
+    /// The times at which all submitted requests will have been served and, in the next field,
+    /// flushed.
     free_at_us: u64,
     flushed_at_us: u64,
 }

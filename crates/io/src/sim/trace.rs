@@ -1,4 +1,4 @@
-//! What was asked of the disk, in order, and how often: tests assert protocols with it.
+//! The ordered trace and counters of disk operations, with which tests check I/O protocols.
 
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
@@ -6,30 +6,30 @@ use std::path::{Path, PathBuf};
 use super::versions::SeqNo;
 use crate::IoOp;
 
-/// Events kept; older ones are forgotten (counts are not).
+/// The maximum number of events kept. Older events are dropped, but stay in the counters.
 const EVENTS_MAX: usize = 1 << 16;
 
 /// One operation on the disk.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Event {
-    /// What was asked.
+    /// The kind of operation.
     pub op: IoOp,
-    /// The path it was asked of: for a file operation the path the file was opened by, for a
-    /// rename the old one.
+    /// The operation's path: for an open file, the path that it was opened by; for a rename, the
+    /// old path.
     pub path: PathBuf,
     /// The new path of a rename.
     pub to: Option<PathBuf>,
-    /// Byte position, or the length asked for (allocate, set length); `None` where there is none, as
-    /// for asking the length ([`IoOp::SetLen`], too).
+    /// The byte position, or the requested length for allocate and set length. `None` for other
+    /// operations, including a length query (which is also [`IoOp::SetLen`]).
     pub at: Option<u64>,
-    /// Bytes; 0 where there are none.
+    /// The number of bytes requested, or 0 if the operation transfers none.
     pub len: usize,
-    /// True through an O_DSYNC handle.
+    /// Whether the operation used an O_DSYNC handle.
     pub dsync: bool,
-    /// Its place in the one order of beginnings and ends on this disk: a sync covers a write if
-    /// `write.ended < Some(sync.begun)`.
+    /// The sequence number of the submission. Submissions and completions share one sequence, so a
+    /// sync covers a write if `write.ended < Some(sync.begun)`.
     pub begun: u64,
-    /// Where it returned in that order; `None` while in flight.
+    /// The sequence number of the completion, or `None` while in flight.
     pub ended: Option<u64>,
     /// The error number it returned; `None` for Ok and while in flight.
     pub errno: Option<i32>,
@@ -52,7 +52,7 @@ struct OpCounters {
 
 const OP_KINDS: usize = IoOp::Remove as usize + 1;
 
-/// Where an event stands; still right after older ones were forgotten.
+/// The absolute index of an event. It stays valid when older events are dropped.
 #[derive(Clone, Copy)]
 pub(super) struct EventIndex(u64);
 
@@ -104,7 +104,7 @@ impl Trace {
         self.events.iter().cloned().collect()
     }
 
-    /// Forgets the events, not the counts.
+    /// Clears the events, but not the counters.
     pub(super) fn clear(&mut self) {
         self.dropped_events += self.events.len() as u64;
         self.events.clear();

@@ -1,9 +1,9 @@
-//! Directories, and the durability of their entries apart from that of the files they name.
+//! The directory tree. An entry's durability is independent of the durability of the file that it
+//! names.
 //!
-//! A directory keeps its entries as the process sees them and as they are durable. Every creation,
-//! removal and rename is a change that waits for a sync of the directory that holds it (a rename
-//! for both). At a power cut each waiting change is kept or not; changes of one name keep their
-//! order, and a rename is kept whole or not at all.
+//! A directory has visible entries and durable entries. Every creation, removal and rename is
+//! pending until its directory is synced (for a rename, both directories). A power cut keeps or
+//! loses each pending change. Changes of one name keep their order, and a rename is atomic.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{OsStr, OsString};
@@ -26,7 +26,7 @@ pub(super) enum Node {
         visible: Entries,
         durable: Entries,
     },
-    /// A symbolic link: never followed here, but it must be met to be refused.
+    /// A symbolic link. It is never followed, and exists to test that links are rejected.
     Link,
 }
 
@@ -36,7 +36,7 @@ impl Node {
     }
 }
 
-/// All nodes of a disk, and the waiting changes of its directories.
+/// All inodes of a disk, and the pending changes of its directories.
 #[derive(Clone)]
 pub(super) struct Tree {
     nodes: BTreeMap<Ino, Node>,
@@ -58,7 +58,7 @@ impl Tree {
         self.nodes.get(&ino)
     }
 
-    /// The content of a file that is known to be one.
+    /// The content of `ino`, which must be a regular file.
     pub(super) fn content(&self, ino: Ino) -> &Content {
         match self.nodes.get(&ino) {
             Some(Node::File(content)) => content,
@@ -81,7 +81,7 @@ impl Tree {
         }
     }
 
-    /// The node at `path`. No component may be a symbolic link that would have to be followed.
+    /// Resolves `path` to its inode, without following symbolic links.
     pub(super) fn find(&self, path: &Path) -> io::Result<Ino> {
         let mut at = ROOT;
         for name in path_components(path)? {
@@ -117,7 +117,7 @@ impl Tree {
         Ok(self.entries(dir)?.iter().map(|(name, ino)| (name.clone(), is_no_file(ino))).collect())
     }
 
-    /// Adds `node` under a name that is free.
+    /// Adds `node` under a name that must not exist yet.
     pub(super) fn create(&mut self, dir: Ino, name: &OsStr, node: Node, now: SeqNo) -> Ino {
         let ino = self.next_ino;
         self.next_ino += 1;
@@ -126,14 +126,14 @@ impl Tree {
         ino
     }
 
-    /// Removes a name; answers the node, which lives on for who has it open.
+    /// Removes a name and returns its inode, which stays usable through open handles.
     pub(super) fn unlink(&mut self, dir: Ino, name: &OsStr, now: SeqNo) -> Option<Ino> {
         let ino = self.child(dir, name)?;
         self.apply_change(vec![EntryUpdate::new(dir, name, None)], now);
         Some(ino)
     }
 
-    /// Moves what `from` names to `to`; answers the node that was there before.
+    /// Renames `from` to `to`, and returns the inode that was replaced, if any.
     pub(super) fn rename(
         &mut self,
         from: &Path,
@@ -169,7 +169,7 @@ impl Tree {
         Ok(replaced)
     }
 
-    /// Whether `dir` is `ancestor` or lies below it.
+    /// Whether `dir` is `ancestor` or one of its descendants.
     fn is_inside(&self, dir: Ino, ancestor: Ino) -> bool {
         if dir == ancestor {
             return true;
@@ -191,13 +191,14 @@ impl Tree {
         self.pending.push(updates, applied_at);
     }
 
-    /// A sync of `dir` that began at `begun` succeeded.
+    /// Handles a successful sync of `dir` that began at `begun`.
     pub(super) fn commit_before(&mut self, dir: Ino, begun: SeqNo) {
         let done = self.pending.take_synced(dir, begun);
         self.make_durable(&done);
     }
 
-    /// A sync of `dir` that began at `begun` failed: no later one makes up for it.
+    /// Handles a failed sync of `dir` that began at `begun`. No later sync makes the affected
+    /// changes durable.
     pub(super) fn mark_sync_failed(&mut self, dir: Ino, begun: SeqNo) {
         self.pending.mark_sync_failed(dir, begun);
     }
@@ -210,7 +211,7 @@ impl Tree {
         }
     }
 
-    /// Lands every write that is in flight, for a cut to choose from.
+    /// Applies every write in flight, so that a power cut may keep parts of them.
     pub(super) fn apply_in_flight_writes(&mut self) {
         for node in self.nodes.values_mut() {
             if let Node::File(content) = node {
@@ -219,7 +220,7 @@ impl Tree {
         }
     }
 
-    /// What a power cut leaves of names and of bytes.
+    /// Simulates a power cut on all directories and files.
     pub(super) fn power_cut(&mut self, rng: &mut Rng) {
         let policy = SurvivalPolicy::random(rng);
         let kept = self.pending.take_selected(|_| policy.keeps(rng));
@@ -235,7 +236,7 @@ impl Tree {
         self.forget_unreachable(&BTreeSet::new());
     }
 
-    /// Drops nodes that no name leads to, now or durably, and that nobody has open.
+    /// Drops inodes that are not open and have no visible, pending or durable name.
     pub(super) fn forget_unreachable(&mut self, open: &BTreeSet<Ino>) {
         let mut reached = open.clone();
         let mut todo = vec![ROOT];
@@ -251,7 +252,7 @@ impl Tree {
         self.nodes.retain(|ino, _| reached.contains(ino));
     }
 
-    /// The nodes that names lead to, as the process sees them.
+    /// The inodes that are reachable through visible names.
     pub(super) fn linked_inodes(&self) -> BTreeSet<Ino> {
         let mut reached = BTreeSet::new();
         let mut todo = vec![ROOT];
@@ -282,7 +283,8 @@ impl Tree {
         found
     }
 
-    /// Adds a name durably, at once, with the directories above it: how tests put files in place.
+    /// Adds a name and its parent directories, immediately and durably. Tests use this to set up
+    /// files.
     pub(super) fn insert_durably(&mut self, path: &Path, node: Node) -> io::Result<Ino> {
         let mut components = path_components(path)?;
         let last = components.pop().ok_or_else(|| os_error(errno::EINVAL))?;
@@ -314,7 +316,7 @@ impl Tree {
     }
 
     fn set_durably(&mut self, dir: Ino, name: &OsStr, target: Option<Ino>) {
-        // Older changes of this name are settled, so that no power cut turns the order round.
+        // Make older changes of this name durable first, so that a power cut cannot reorder them.
         let settled =
             self.pending.take_selected(|updates| updates.iter().any(|e| e.is_for_entry(dir, name)));
         self.make_durable(&settled);
@@ -326,8 +328,8 @@ impl Tree {
     }
 }
 
-/// The components of a path. Relative paths begin at the root; `..` is refused: no path of ours has
-/// one, and a name must never become one.
+/// The components of a path. Relative paths begin at the root. `..` is rejected, because the engine
+/// must never build a path that contains it.
 fn path_components(path: &Path) -> io::Result<Vec<&OsStr>> {
     let mut names = Vec::new();
     for component in path.components() {

@@ -1,4 +1,4 @@
-//! What happened to one block since it was last durable, and what of it a sync or a cut keeps.
+//! The pending changes of one block, and which of them a sync or a power cut keeps.
 
 use std::rc::Rc;
 
@@ -9,7 +9,7 @@ use crate::BLOCK;
 /// The bytes of one block.
 pub(super) type Block = Rc<[u8]>;
 
-/// A place in the one order of everything that began or returned.
+/// A sequence number in the total order of all submissions and completions.
 pub(super) type SeqNo = u64;
 
 pub(super) fn zeros() -> Block {
@@ -25,16 +25,17 @@ pub(super) fn zeroed_from(block: &Block, from: usize) -> Block {
 #[derive(Clone)]
 enum BlockChange {
     Data(Block),
-    /// Bytes from here to the block's end became zero, with the cut of this order.
+    /// A truncation, with its sequence number, zeroed the bytes from this position to the end of
+    /// the block.
     ZeroFrom(usize, SeqNo),
 }
 
 #[derive(Clone)]
 struct Version {
     change: BlockChange,
-    /// When the write returned.
+    /// The sequence number at which the change was applied.
     applied_at: SeqNo,
-    /// A sync that should have covered it failed: no later sync does.
+    /// A sync that should have covered the change failed, so no later sync makes it durable.
     sync_failed: bool,
 }
 
@@ -53,13 +54,14 @@ impl Versions {
         self.list.push(Version { change: BlockChange::Data(data), applied_at, sync_failed: false });
     }
 
-    /// The file was cut `from` bytes into the block.
+    /// Records a truncation of the file at `from` bytes into the block.
     pub(super) fn push_truncation(&mut self, from: usize, applied_at: SeqNo) {
         let change = BlockChange::ZeroFrom(from, applied_at);
         self.list.push(Version { change, applied_at, sync_failed: false });
     }
 
-    /// Makes durable what returned before `begun`, and cuts up to the one of order `cuts_to`.
+    /// Makes durable the writes that completed before `begun`, and the truncations up to the
+    /// sequence number `truncations_up_to`.
     pub(super) fn commit_before(
         &mut self,
         base: Option<Block>,
@@ -72,7 +74,7 @@ impl Versions {
         })
     }
 
-    /// Makes only cuts durable, up to the one of order `cuts_to`.
+    /// Makes only truncations durable, up to the sequence number `truncations_up_to`.
     pub(super) fn commit_truncations(
         &mut self,
         base: Option<Block>,
@@ -90,7 +92,7 @@ impl Versions {
         self.commit(base, |v| Some(v.applied_at) == newest)
     }
 
-    /// Moves the changes that `covered` names into the durable content.
+    /// Moves the changes that `covered` selects into the durable content.
     fn commit(
         &mut self,
         mut base: Option<Block>,
@@ -101,7 +103,7 @@ impl Versions {
             match (covered(&version), &version.change) {
                 (true, BlockChange::Data(data)) => {
                     base = Some(Rc::clone(data));
-                    rest.clear(); // Older ones are overwritten on the medium.
+                    rest.clear(); // This write supersedes all older versions on the medium.
                 }
                 (true, BlockChange::ZeroFrom(from, _)) => {
                     base = base.filter(|_| *from != 0).map(|b| zeroed_from(&b, *from));
@@ -118,15 +120,16 @@ impl Versions {
         base
     }
 
-    /// No later sync makes what returned before `begun` durable.
+    /// Marks the changes that completed before `begun`, so that no later sync makes them durable.
     pub(super) fn mark_sync_failed(&mut self, begun: SeqNo) {
         for version in self.list.iter_mut().filter(|v| v.applied_at < begun) {
             version.sync_failed = true;
         }
     }
 
-    /// What a power cut leaves of the block, where cuts up to the one of order `cuts_to` are kept:
-    /// each unit as some version had it, then zeroed by the kept cuts that came after that version.
+    /// Returns the block as a power cut leaves it, given that truncations up to `truncations_up_to`
+    /// survive. Each tear unit takes a random version, and is then zeroed by the surviving
+    /// truncations after that version.
     pub(super) fn after_power_cut(
         &self,
         base: &Block,

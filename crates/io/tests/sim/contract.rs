@@ -1,4 +1,4 @@
-//! The simulated platform keeps the contract that the real one keeps, whatever the seed.
+//! The simulated platform passes the same conformance suite as the real one, with any seed.
 
 use std::path::Path;
 

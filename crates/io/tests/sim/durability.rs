@@ -1,4 +1,4 @@
-//! What a power cut and a kill keep of bytes and lengths, and what they may take.
+//! Which data and file lengths survive a power cut or a kill.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -110,7 +110,7 @@ fn a_sync_covers_only_writes_completed_before_it_began() {
     let left = contents_after_power_cuts("/a", async |sim| {
         let file = durable_file(sim.disk(), "/a", 2, 1).await;
         file.write_at(filled(sim.disk(), 1, 2), 0).await.expect("write before");
-        // The other write is under way when the sync begins and returns before the sync does.
+        // The second write is in flight when the sync begins, and completes before the sync does.
         sim.disk().inject(Fault::delay(std::time::Duration::from_millis(50)).of(IoOp::Sync));
         let late = file.write_at(filled(sim.disk(), 1, 3), BLOCK as u64);
         let mut late = pin!(late);
@@ -137,7 +137,7 @@ fn after_a_failed_sync_only_rewritten_data_becomes_durable() {
         assert_eq!(sim.disk().hits(fault), 1);
         file.write_at(filled(sim.disk(), 1, 3), BLOCK as u64).await.expect("write again");
         file.sync().await.expect("as if nothing had happened");
-        // Readers are shown the doubtful bytes all the same.
+        // Readers still see the bytes that failed to sync.
         assert_eq!(file.read_at(0, BLOCK).await.expect("read").as_ref(), [2; BLOCK]);
     });
     let left: Vec<Vec<u8>> = left.into_iter().flatten().collect();
@@ -158,7 +158,7 @@ fn a_power_cut_can_undo_only_an_unsynced_truncation() {
     let shapes = |left: Vec<Option<Vec<u8>>>| distinct_outcomes(&left);
     let unsynced = shapes(contents_after_power_cuts("/a", async |sim| cut(sim, false).await));
     let synced = shapes(contents_after_power_cuts("/a", async |sim| cut(sim, true).await));
-    // Length, and whether a byte beyond the cut is zero.
+    // Each outcome is the file's length and a byte beyond the truncation point.
     let full = (3 * BLOCK, Some(1));
     let cut = (5000, None);
     let grown = (2 * BLOCK, Some(0));

@@ -1,4 +1,4 @@
-//! Faults on demand, limits, damage behind the program's back, and breaches of the contract.
+//! Fault injection, limits, direct damage to files, and contract violations.
 
 use std::path::Path;
 use std::pin::pin;
@@ -177,7 +177,7 @@ fn a_full_disk_accepts_partial_writes_and_reuses_freed_space() {
         assert_eq!(disk.used(), 4 * BLOCK as u64, "an open file keeps its space");
         other.close().await.expect("close");
         assert_eq!(disk.used(), BLOCK as u64);
-        // The same where a file is taken away, or others are planted, behind the program's back.
+        // Space is also accounted for when a test deletes or creates files directly.
         let open = open(disk, "/a", Open::default()).await;
         disk.delete("/a").expect("delete");
         disk.put("/c", &[1; BLOCK]).expect("plant");
@@ -200,7 +200,7 @@ fn buffer_and_open_file_limits_are_enforced() {
         let fresh = disk.alloc(2 * BLOCK).expect("all of it is back");
         assert!(fresh.as_ref().iter().all(|b| *b != 0), "fresh memory holds garbage");
         drop(fresh);
-        // What a write was given is in use until the write ends, whoever dropped what.
+        // A write's buffer stays in use until the write completes, even if its future is dropped.
         let file = create(disk, "/w").await;
         {
             let mut write = pin!(file.write_at(filled(disk, 2, 1), 0));
@@ -338,7 +338,7 @@ fn the_trace_records_submissions_and_completions_in_order() {
     });
 }
 
-/// Runs `body`, which must panic over a breach of the contract, and answers what it said.
+/// Runs `body`, which must panic on a contract violation, and returns the violation's message.
 fn violation_message(body: impl AsyncFn(&Sim)) -> String {
     let sim = Sim::new(1);
     let caught = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| sim.run(body(&sim))));
@@ -365,7 +365,8 @@ fn contract_violations_panic_with_a_description() {
         let other = open(sim.disk(), "/a", DSYNC).await;
         let mut first = pin!(file.write_at(filled(sim.disk(), 2, 2), 0));
         assert!(poll_once(first.as_mut()).await.is_none());
-        // Beside it is fine, through whatever handle; on it is not.
+        // An adjacent write is allowed, but an overlapping write is not, even through another
+        // handle.
         let mut beside = pin!(other.write_at(filled(sim.disk(), 1, 2), 2 * BLOCK as u64));
         assert!(poll_once(beside.as_mut()).await.is_none());
         let _ = other.write_at(filled(sim.disk(), 1, 2), BLOCK as u64).await;

@@ -1,4 +1,4 @@
-//! One run, many power cuts: images of what each would leave.
+//! Disk images of many possible power cuts, taken during one run.
 
 use std::collections::BTreeSet;
 use std::pin::pin;

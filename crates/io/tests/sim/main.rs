@@ -1,4 +1,4 @@
-//! Tests of the simulated world itself: what it keeps, what it takes, what it catches.
+//! Tests of the simulator itself: durability, fault injection and contract checks.
 
 mod contract;
 mod durability;
@@ -16,7 +16,7 @@ use std::task::Poll;
 use corelog_io::sim::{Sim, SimDisk, SimFile};
 use corelog_io::{AlignedBytes, BLOCK, Buf, Disk, File, Open};
 
-/// `blocks` blocks full of `fill`.
+/// Returns a buffer of `blocks` blocks filled with `fill`.
 fn filled(disk: &SimDisk, blocks: usize, fill: u8) -> AlignedBytes {
     let mut buf = disk.alloc(blocks * BLOCK).expect("no limit is set");
     buf.as_mut().fill(fill);
@@ -32,7 +32,7 @@ async fn open(disk: &SimDisk, path: &str, how: Open) -> SimFile {
     disk.open(Path::new(path), how).await.expect("open")
 }
 
-/// A file of `blocks` blocks full of `fill`, all of it and its name durable.
+/// Creates a file of `blocks` blocks filled with `fill`, and syncs its data and its name.
 async fn durable_file(disk: &SimDisk, path: &str, blocks: usize, fill: u8) -> SimFile {
     let file = create(disk, path).await;
     file.write_at(filled(disk, blocks, fill), 0).await.expect("write");
@@ -46,7 +46,7 @@ const WRITE: Open =
     Open { write: true, create_new: false, dsync: false, lock: false, short: false };
 const DSYNC: Open = Open { write: true, create_new: false, dsync: true, lock: false, short: false };
 
-/// Polls once: `None` where the future goes on.
+/// Polls `future` once, and returns `None` if it is still pending.
 async fn poll_once<F: Future>(mut future: Pin<&mut F>) -> Option<F::Output> {
     poll_fn(|cx| match future.as_mut().poll(cx) {
         Poll::Ready(value) => Poll::Ready(Some(value)),
@@ -68,7 +68,7 @@ fn contents_after_power_cuts(path: &str, body: impl AsyncFn(&Sim)) -> Vec<Option
         .collect()
 }
 
-/// Each outcome once: the length, and the byte at 6,000 where there is one.
+/// The distinct outcomes, each as the file's length and the byte at position 6,000, if it exists.
 fn distinct_outcomes(left: &[Option<Vec<u8>>]) -> BTreeSet<(usize, Option<u8>)> {
     left.iter().flatten().map(|bytes| (bytes.len(), bytes.get(6000).copied())).collect()
 }

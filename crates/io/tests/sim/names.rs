@@ -1,4 +1,4 @@
-//! Directory entries: durable apart from the files they name.
+//! The durability of directory entries, which is independent of the files that they name.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -10,7 +10,7 @@ use corelog_io::{BLOCK, Disk, File, IoOp};
 
 use super::{contents_after_power_cuts, create, durable_file, filled, poll_once};
 
-/// The paths that are left after `body` and a power cut, for 200 seeds: each outcome once.
+/// The distinct sets of paths that remain after `body` and a power cut, over 200 seeds.
 fn paths_after_power_cuts(body: impl AsyncFn(&Sim)) -> BTreeSet<Vec<String>> {
     (0..200)
         .map(|seed| {
@@ -26,7 +26,7 @@ fn outcomes<const N: usize>(expected: [&[&str]; N]) -> BTreeSet<Vec<String>> {
     expected.iter().map(|paths| paths.iter().map(|p| (*p).to_owned()).collect()).collect()
 }
 
-/// The canary: a protocol that forgets the directory does lose synced bytes.
+/// Shows that the simulator catches a missing directory sync, by losing synced data.
 #[test]
 fn a_synced_file_in_a_directory_that_was_not_synced_can_vanish() {
     let left = contents_after_power_cuts("/a", async |sim| {
@@ -114,7 +114,7 @@ fn changes_of_one_name_keep_their_order() {
         create(sim.disk(), "/a").await;
     });
     assert_eq!(seen, outcomes([&["/a"], &["/old"], &["/a", "/old"]]));
-    // The new, empty /a is never kept without the rename that made room for it.
+    // The new, empty /a never survives without the rename that freed its name.
     for seed in 0..200 {
         let sim = Sim::new(seed);
         sim.run(async {
@@ -175,7 +175,7 @@ fn renaming_a_directory_moves_its_contents() {
         create(disk, "/d/e/a").await;
         disk.rename(Path::new("/d"), Path::new("/trash/1")).await.expect("rename");
         assert!(disk.exists("/trash/1/e/a") && !disk.exists("/d"));
-        // Linux's answers to moves that cannot be.
+        // Invalid renames fail with the same errors as on Linux.
         let errno = |r: Result<(), corelog_io::IoError>| r.unwrap_err().source.raw_os_error();
         let into_itself = disk.rename(Path::new("/trash"), Path::new("/trash/1/t")).await;
         assert_eq!(errno(into_itself), Some(errno::EINVAL));

@@ -1,4 +1,4 @@
-//! The executor: virtual time, seeded order, deadlocks, panics, lives.
+//! The executor: virtual time, seeded order, deadlocks, panics and crashes.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -13,7 +13,7 @@ use corelog_io::{BLOCK, Clock, Disk, File, IoOp, Platform, Spawn};
 
 use super::{create, durable_file, filled, poll_once};
 
-/// The text of the panic that `body` must end with.
+/// Runs `body`, which must panic, and returns the panic message.
 fn panic_message(body: impl FnOnce()) -> String {
     let payload = catch_unwind(AssertUnwindSafe(body)).expect_err("no panic");
     payload.downcast_ref::<String>().expect("a text").clone()
@@ -141,7 +141,7 @@ fn a_task_panic_is_reported_and_other_tasks_keep_running() {
         message.contains("running.rs") && message.contains("panicked: as the test wants"),
         "{message}"
     );
-    // Told once, or taken by who provoked it.
+    // A panic is reported only once, and not at all if the test takes it first.
     sim.run(async {
         sim.platform().spawn().spawn(async { panic!("again") });
         sim.platform().spawn().yield_now().await;

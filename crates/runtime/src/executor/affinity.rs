@@ -1,4 +1,4 @@
-//! Where a thread and its io_uring workers may run, and how many workers it may have.
+//! The CPU affinity of a thread and its io_uring workers, and the limit on the number of workers.
 #![allow(unsafe_code, reason = "the kernel's CPU mask is a C struct that only its bytes describe")]
 
 use std::io;
@@ -6,24 +6,25 @@ use std::io;
 use io_uring::IoUring;
 use rustix::thread::CpuSet;
 
-/// Each sync in flight occupies a worker, and syncs that wait together share one flush of the device. The
-/// kernel's own limit is at most the size of the thread's first ring.
+/// The maximum number of io-wq workers per shard. Each sync in flight occupies a worker, and
+/// concurrent syncs share one flush of the device. The kernel's default limit is at most the size
+/// of the thread's first ring.
 const IOWQ_WORKERS_MAX: u32 = 64;
 
-/// The CPUs this thread is allowed, in order.
+/// Returns the CPUs that this thread may run on, in ascending order.
 pub(crate) fn allowed_cpus() -> io::Result<Vec<usize>> {
     let set = rustix::thread::sched_getaffinity(None)?;
     Ok((0..CpuSet::MAX_CPU).filter(|cpu| set.is_set(*cpu)).collect())
 }
 
-/// The set of `cpus`, which come from [`allowed`].
+/// Builds a CPU set from `cpus`, which must come from [`allowed_cpus`].
 pub(crate) fn cpu_set_of(cpus: &[usize]) -> CpuSet {
     let mut set = CpuSet::new();
     cpus.iter().for_each(|cpu| set.set(*cpu));
     set
 }
 
-/// Keeps the calling thread on `cpu`.
+/// Pins the calling thread to `cpu`.
 pub(crate) fn pin_to(cpu: usize) -> io::Result<()> {
     let mut set = CpuSet::new();
     if cpu >= CpuSet::MAX_CPU {
@@ -33,19 +34,20 @@ pub(crate) fn pin_to(cpu: usize) -> io::Result<()> {
     Ok(rustix::thread::sched_setaffinity(None, &set)?)
 }
 
-/// Sets the number of io-wq workers of the calling thread, and keeps them on `cpus` if any are named. The
-/// kernel keeps both by thread, not by ring: a small ring that is gone again sets them for the executor's.
+/// Sets the calling thread's limit on io-wq workers, and restricts the workers to `cpus` unless
+/// that is empty. The kernel stores both settings per thread, not per ring, so setting them on a
+/// temporary ring also affects the executor's ring.
 pub(crate) fn prepare_workers(cpus: &[usize]) -> io::Result<()> {
     let ring = IoUring::new(IOWQ_WORKERS_MAX)?;
-    // Before Linux 5.15 this is refused, and the limit is also at most four per CPU.
+    // Kernels before Linux 5.15 refuse this. Their limit is also capped at four workers per CPU.
     let _ = ring.submitter().register_iowq_max_workers(&mut [IOWQ_WORKERS_MAX, 0]);
     if cpus.is_empty() {
         return Ok(());
     }
-    // SAFETY: `cpu_set_t` is an array of integers; all zeros is its empty set.
+    // SAFETY: `cpu_set_t` is an array of integers, and all zeros is a valid value: the empty set.
     let mut set: libc::cpu_set_t = unsafe { std::mem::zeroed() };
     for cpu in cpus.iter().filter(|cpu| **cpu < CpuSet::MAX_CPU) {
-        // SAFETY: the number was checked against the size of the set.
+        // SAFETY: the filter above checked the CPU number against the size of the set.
         unsafe { libc::CPU_SET(*cpu, &mut set) };
     }
     ring.submitter().register_iowq_aff(&set)

@@ -1,4 +1,4 @@
-//! A shard's clock: wall time, its jumps, and the executor's timers.
+//! A shard's clock: wall time, detection of clock jumps, and the executor's timers.
 
 use std::cell::Cell;
 use std::future::Future;
@@ -11,7 +11,8 @@ use rustix::time::{ClockId, clock_gettime};
 
 use crate::choice::Runtime;
 
-/// Wall time that gains or loses more than this against the time since boot has jumped.
+/// The wall clock counts as having jumped if it gains or loses more than this relative to the time
+/// since boot.
 const JUMP_THRESHOLD_US: u64 = 1_000_000;
 /// Retention ignores a forward jump until it has lasted this long.
 const SETTLE_US: u64 = 30_000_000;
@@ -34,7 +35,7 @@ pub struct RealClock {
 struct ClockReading {
     wall: u64,
     boot: u64,
-    /// Wall time without recent forward jumps.
+    /// The wall time, ignoring recent forward jumps.
     settled: u64,
     /// The time since boot from which the wall clock is trusted again.
     trusted_from: u64,
@@ -45,7 +46,8 @@ impl ClockReading {
         ClockReading { wall, boot, settled: wall, trusted_from: boot }
     }
 
-    /// This first reading, given a wall time from the previous run.
+    /// Adjusts the first reading, given a wall time from the previous run. A long gap is treated as
+    /// a forward jump.
     fn with_previous_run(self, previous: Option<u64>) -> ClockReading {
         match previous.filter(|previous| self.wall.saturating_sub(*previous) > DOWNTIME_MAX_US) {
             Some(settled) => ClockReading { settled, trusted_from: self.boot + SETTLE_US, ..self },
@@ -57,7 +59,8 @@ impl ClockReading {
         if self.boot < BOOT_GRACE_US { 0 } else { self.settled }
     }
 
-    /// The next reading, and the size of the jump between the two.
+    /// Returns the next reading, and the size of the clock jump since this one, if there was a
+    /// jump.
     fn next(self, wall: u64, boot: u64) -> (ClockReading, Option<i64>) {
         let elapsed = boot.saturating_sub(self.boot);
         let drift = wall.wrapping_sub(self.wall).wrapping_sub(elapsed).cast_signed();
@@ -72,7 +75,8 @@ impl ClockReading {
 }
 
 impl RealClock {
-    /// A clock that shows at least `floor_us`. `previous_run_us` is a wall time from the previous run.
+    /// Creates a clock that never reports a time before `floor_us`. `previous_run_us` is a wall
+    /// time from the previous run.
     pub(crate) fn new(
         runtime: Runtime,
         floor_us: u64,
@@ -112,7 +116,7 @@ impl Clock for RealClock {
         self.update_reading(wall_us()).retention_time_us()
     }
 
-    /// No limit: a partition's own log keeps its timestamps from going back.
+    /// There is no upper bound: each partition's own log keeps its timestamps from decreasing.
     fn ceiling_us(&self) -> u64 {
         u64::MAX
     }
@@ -130,12 +134,14 @@ pub fn ticks() -> u64 {
 }
 
 fn wall_us() -> u64 {
-    // Before 1970 the clock is plainly wrong; stamping raises it to the last timestamp.
+    // A time before 1970 is clearly wrong. Zero is harmless, because a new timestamp is raised to
+    // at least the previous one.
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     u64::try_from(since.as_micros()).unwrap_or(u64::MAX)
 }
 
-/// Includes suspended time, which is no jump.
+/// Returns the time since boot. It includes time spent suspended, so that a suspend does not look
+/// like a clock jump.
 fn boot_us() -> u64 {
     let time = clock_gettime(ClockId::Boottime);
     (time.tv_sec * 1_000_000 + time.tv_nsec / 1000).cast_unsigned()
@@ -157,7 +163,7 @@ mod tests {
     fn a_forward_jump_counts_for_retention_only_once_it_has_lasted() {
         const S: u64 = 1_000_000;
         let mut reading = ClockReading::first(1000 * S, 0);
-        // Seconds since boot, wall time, settled time, jump.
+        // Each row: seconds since boot, wall time, expected settled time, expected jump.
         for (boot, wall, settled, jump) in [
             (5, 1005, 1005, None),
             (6, 9006, 1006, Some(8000)),

@@ -1,4 +1,5 @@
-//! One shard thread, whichever executor it has: made, run, and left only when it has drained.
+//! The lifecycle of a shard thread on any executor: it creates the executor, runs the shard, and
+//! shuts down only after all I/O has drained.
 
 use std::future::Future;
 use std::io;
@@ -30,7 +31,7 @@ use crate::memory::pages::PoolPages;
 use crate::platform::RealPlatform;
 use crate::start_error::StartError;
 
-/// What a shard thread needs to begin.
+/// The settings and resources that a shard thread needs to start.
 #[derive(Clone)]
 pub(crate) struct ShardSetup {
     pub(crate) shard_index: usize,
@@ -38,50 +39,52 @@ pub(crate) struct ShardSetup {
     pub(crate) allowed_cpus: Vec<usize>,
     pub(crate) options: RuntimeOptions,
     pub(crate) file_ops: FileOps,
-    /// Of glommio's executors; nobody looks at another's.
+    /// The heartbeat that the watchdog monitors. Only glommio executors use it.
     pub(crate) heartbeat: Arc<Heartbeat>,
     pub(crate) is_direct: bool,
     /// The file system of the data directory.
     pub(crate) data_file_system: FileSystem,
-    /// Weak, because a thread that is given up at startup may never end.
+    /// Weak, because a thread that is abandoned at startup may never exit.
     pub(crate) fast_open_dir: Weak<FastOpenDir>,
-    /// The probe file, by a path that leads to a descriptor the starter keeps open.
+    /// A `/proc/self/fd` path to the probe file, whose descriptor the starting thread keeps open.
     pub(crate) template_path: PathBuf,
 }
 
-/// A runtime's executor, on its thread.
+/// The executor of one runtime, owned by a shard's thread.
 pub(crate) trait Executor: Sized {
-    /// Makes one; io-wq workers have their place by now. Changes the seat's place where the executor
-    /// cannot have it.
+    /// Creates the executor, after the io-wq workers have been configured. Updates
+    /// `setup.placement` if the thread cannot be pinned as requested.
     fn create(setup: &mut ShardSetup) -> Result<Self, StartError>;
 
-    /// On what pages its pool lies.
+    /// Returns the type of memory pages that back the executor's buffer pool.
     fn pages(&self) -> PoolPages;
 
-    /// What makes its files. Asked for once.
+    /// Returns the factory for this executor's file handles. Must be called only once.
     fn take_handle_factory(&mut self) -> HandleFactory;
 
-    /// Runs `main` to its end. No other thread wakes `main` itself, only tasks.
+    /// Runs `main` to completion. Other threads may wake spawned tasks, but must not wake `main`
+    /// itself.
     fn run<T>(&self, main: impl Future<Output = T>) -> T;
 
-    /// Ends it, when all I/O has: the last turn of its loop, for what only sleeps still, which is
-    /// dropped, and for closes that nobody awaited. `tasks` is missing where `run` was never called.
+    /// Shuts the executor down, after all I/O has completed. A last iteration of its event loop
+    /// drops tasks that are still sleeping, and finishes closes that were not awaited. `tasks` is
+    /// `None` if `run` was never called.
     fn shut_down(self, handle_factory: Option<HandleFactory>, tasks: Option<&RealSpawn>);
 
-    /// Leaks it and all its memory: the kernel may still write into it.
+    /// Leaks the executor and all its memory, because the kernel may still write into that memory.
     fn leak(self);
 }
 
-/// A shard thread that is ready to go.
+/// A shard whose executor has been created but is not running yet.
 struct PreparedShard<E> {
     setup: ShardSetup,
     executor: E,
 }
 
-/// What a shard thread says before it waits to be told to go on.
+/// The message that a shard thread sends before it waits for the start signal.
 pub(crate) type Readiness = Result<ShardFacts, StartError>;
 
-/// The life of a shard thread.
+/// The body of a shard thread.
 pub(crate) fn run_shard(
     setup: ShardSetup,
     ready: &mpsc::Sender<Readiness>,
@@ -129,25 +132,27 @@ fn report_start_failure(ready: &mpsc::Sender<Readiness>, error: StartError) -> S
     ShardExit::ExecutorLost(text)
 }
 
-/// The io-wq workers, then the executor: its ring inherits their number and affinity.
+/// Configures the io-wq workers and then creates the executor, whose ring inherits their limit and
+/// affinity.
 fn prepare<E: Executor>(mut setup: ShardSetup) -> Result<PreparedShard<E>, StartError> {
     if setup.options.cpus.is_some() {
         // Unpinned shards stay on the selected CPUs too. This fails only if all of them are gone.
         let _ = rustix::thread::sched_setaffinity(None, &affinity::cpu_set_of(&setup.allowed_cpus));
     }
-    // A seccomp filter may punish any use of io_uring by killing the process.
+    // A seccomp filter may kill the process on any use of io_uring, so epoll must skip this.
     if setup.options.runtime != Runtime::Epoll {
         let workers = placement::worker_cpus(setup.placement, &setup.allowed_cpus);
-        // A kernel that refuses (before 5.14) leaves the workers where they were: slower, not wrong.
+        // Kernels before 5.14 refuse this. The workers then keep their affinity, which is only
+        // slower.
         let _ = affinity::prepare_workers(&workers);
     }
     let executor = E::create(&mut setup)?;
     Ok(PreparedShard { setup, executor })
 }
 
-/// Runs `main` to its end, then leaves the executor in the one order that is safe: all I/O has
-/// ended, files are closed, leases are back, one more turn of the loop for closes that nobody
-/// awaited, and only then is the executor dropped.
+/// Runs `main` to completion, then shuts down in the only safe order: wait for all I/O to complete,
+/// files to close and leases to return; run the event loop once more for closes that were not
+/// awaited; and only then drop the executor.
 fn run_until_drained<E: Executor>(shard: PreparedShard<E>, main: &ShardMain) -> ShardExit {
     let PreparedShard { setup, mut executor } = shard;
     let (runtime, handle_factory) = (setup.options.runtime, executor.take_handle_factory());
@@ -190,8 +195,9 @@ fn run_until_drained<E: Executor>(shard: PreparedShard<E>, main: &ShardMain) -> 
     );
     let run_result = catch_unwind(AssertUnwindSafe(|| {
         executor.run(async {
-            // Not awaited right here: `run` holds a handle to this block, and `main` is woken by
-            // other threads. It may panic before it answers a future: hence the block around it.
+            // `main` runs as a separate task, because other threads wake it and `run` holds a join
+            // handle to this block. The inner async block also contains a panic that `main` raises
+            // before it returns its future.
             let ended = runtime.spawn_with_result(async move {
                 main(number, platform).await;
                 Ok(())

@@ -1,9 +1,9 @@
-//! Shard threads, tasks and timers on either runtime.
+//! Shard threads, tasks and timers on any runtime.
 //!
 //! | file | contents |
 //! | --- | --- |
-//! | `threads`, `life` | starts all shard threads or none, then drains and joins them |
-//! | `spawn`, `clock` | the `corelog-io` traits, implemented |
+//! | `threads`, `lifecycle` | starts all shard threads or none, then drains and joins them |
+//! | `spawn`, `clock` | implementations of the `corelog-io` traits |
 //! | `tasks` | dispatches spawns and sleeps to the thread's runtime |
 //! | `ring_executor` | runs a shard on the `ring` executor |
 //! | `placement`, `affinity` | CPU selection for shards and io_uring workers |

@@ -1,4 +1,4 @@
-//! Which CPU a shard runs on: a pure decision from what the process may use.
+//! Chooses a CPU for each shard from the CPUs that the process may use. It makes no system calls.
 
 /// Whether each shard's thread is pinned to a CPU of its own. Shards are never pinned if they
 /// outnumber the CPUs.
@@ -16,17 +16,17 @@ pub enum Pinning {
     Never,
 }
 
-/// Where a shard's thread runs.
+/// The CPU affinity of a shard's thread.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CpuPlacement {
-    /// On this CPU only.
+    /// The thread runs only on this CPU.
     Pinned(usize),
-    /// Wherever the system puts it.
+    /// The kernel's scheduler chooses the CPU.
     Unpinned,
 }
 
 impl CpuPlacement {
-    /// The CPU, where there is one.
+    /// Returns the CPU if the thread is pinned.
     pub fn cpu(self) -> Option<usize> {
         match self {
             CpuPlacement::Pinned(cpu) => Some(cpu),
@@ -35,8 +35,9 @@ impl CpuPlacement {
     }
 }
 
-/// Places `shards` shards. `allowed` is the affinity of the process, and `chosen` is the part of it
-/// that the user selected, if any. A process with a single CPU gains nothing from pinning.
+/// Returns a placement for each of `shards` shards. `allowed` is the affinity of the process, and
+/// `chosen` is the part of it that the user selected, if any. A process with a single CPU gains
+/// nothing from pinning.
 pub(crate) fn assign_cpus(
     shards: usize,
     pinning: Pinning,
@@ -56,8 +57,9 @@ pub(crate) fn assign_cpus(
     }
 }
 
-/// The CPUs for a shard's io-wq workers (they do fsync): all allowed ones but its own. Empty: leave
-/// it to the kernel. A worker that shares the shard's CPU waits until the shard parks.
+/// Returns the CPUs for a shard's io-wq workers, which perform its syncs: all allowed CPUs except
+/// the shard's own. A worker on the shard's CPU would have to wait until the shard parks. An empty
+/// list leaves the choice to the kernel.
 pub(crate) fn worker_cpus(placement: CpuPlacement, allowed: &[usize]) -> Vec<usize> {
     match placement {
         CpuPlacement::Unpinned => Vec::new(),

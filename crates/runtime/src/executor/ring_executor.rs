@@ -1,4 +1,4 @@
-//! An executor of our own: see `ring`.
+//! Runs a shard on Corelog's own executor, which is in the `ring` module.
 
 use std::future::Future;
 use std::mem;
@@ -14,7 +14,7 @@ use crate::memory::pages::{PoolPages, SmallBecause};
 use crate::ring;
 use crate::start_error::StartError;
 
-/// A shard's executor of the ring or epoll runtime.
+/// A shard's executor on the ring or epoll runtime.
 pub(crate) struct RingExecutor {
     executor: ring::Executor,
 }
@@ -24,7 +24,7 @@ impl Executor for RingExecutor {
         if let CpuPlacement::Pinned(cpu) = setup.placement
             && affinity::pin_to(cpu).is_err()
         {
-            // The CPU may have gone; the shard runs unpinned then.
+            // The CPU may have gone offline. The shard then runs unpinned.
             setup.placement = CpuPlacement::Unpinned;
         }
         let options = ring::Options {
@@ -63,7 +63,7 @@ impl Executor for RingExecutor {
         if let Some(tasks) = tasks {
             tasks.shut_down();
         }
-        // Its tasks are dropped with it, whatever they wait for.
+        // This also drops the executor's tasks, whatever they are waiting for.
         drop(self.executor);
     }
 

@@ -1,4 +1,4 @@
-//! Tasks on a shard: none of them may take the executor down.
+//! Spawns tasks on a shard, and keeps their panics from terminating the executor.
 
 use std::cell::Cell;
 use std::future::Future;
@@ -20,9 +20,9 @@ use crate::fs::fileops::panic_text;
 /// Called with the shard's number and the message when a task has panicked.
 pub type PanicHook = Arc<dyn Fn(usize, &str) + Send + Sync>;
 
-/// Spawns on the executor of this thread. A panic unwinds through glommio's loop and ends the whole
-/// thread, and any executor's would go unreported: so every task is polled, and dropped, under
-/// `catch_unwind`.
+/// Spawns tasks on this thread's executor. Every task is polled and dropped under `catch_unwind`.
+/// Otherwise a panic would go unreported, and on glommio it would also unwind through the event
+/// loop and end the thread.
 #[derive(Clone)]
 pub struct RealSpawn {
     runtime: Runtime,
@@ -33,19 +33,20 @@ pub struct RealSpawn {
 }
 
 impl RealSpawn {
-    /// Tasks of shard number `shard`, panics reported to `hook`.
+    /// Creates the spawner for shard number `shard`. Panics in its tasks are reported to `hook`.
     pub(crate) fn new(runtime: Runtime, shard: usize, hook: PanicHook, before_poll: fn()) -> Self {
         RealSpawn { runtime, shard, hook, before_poll, is_shut_down: Rc::default() }
     }
 
-    /// From now on every task that is woken is dropped instead.
+    /// From now on, a task that is woken is dropped instead of being polled.
     pub(crate) fn shut_down(&self) {
         self.is_shut_down.set(true);
     }
 }
 
 impl RealSpawn {
-    /// Waits for a descriptor of an embedder's.
+    /// Returns a future that completes when `fd`, a descriptor of the embedding application, is
+    /// readable.
     pub fn readable(&self, fd: BorrowedFd<'_>) -> io::Result<impl Future<Output = ()> + 'static> {
         self.runtime.readable(fd)
     }
@@ -71,7 +72,8 @@ impl Spawn for RealSpawn {
 }
 
 pin_project! {
-    /// Runs a task until it ends, or until it is woken where the shard has ended; its panic is told.
+    /// Runs a task until it completes, or until it is woken after the shard has shut down. Reports
+    /// its panic to the hook.
     struct SupervisedTask<F: Future> {
         #[pin]
         task: CatchPanic<PollMailboxFirst<F>>,
@@ -90,7 +92,7 @@ impl<F: Future<Output = ()>> Future for SupervisedTask<F> {
             ready!(this.task.poll(cx))
         };
         if let Err(message) = ended {
-            // The hook is the engine's, but a panic in it would end the shard all the same.
+            // The hook is the engine's own code, but a panic in it would still end the shard.
             let _ = catch_unwind(AssertUnwindSafe(|| (this.of.hook)(this.of.shard, &message)));
         }
         Poll::Ready(())
@@ -98,8 +100,8 @@ impl<F: Future<Output = ()>> Future for SupervisedTask<F> {
 }
 
 pin_project! {
-    /// Before each turn of a task the shard looks around: it sees what comes from other threads
-    /// however busy it is.
+    /// Polls the shard's mailbox before each poll of the task, so that even a busy shard notices
+    /// requests from other threads.
     struct PollMailboxFirst<F> {
         #[pin]
         task: F,
@@ -116,10 +118,10 @@ impl<F: Future> Future for PollMailboxFirst<F> {
     }
 }
 
-/// A task whose panic, of which this has the message, is an error.
+/// A future that returns the message of a panic as an error.
 pub(crate) type CatchPanic<F> = Caught<F, fn(Panic) -> String>;
 
-/// Runs `task` to its end, or to its panic, of which it answers the message.
+/// Wraps `task` so that a panic in it is returned as an error with the panic's message.
 pub(crate) fn catch_panic<F: Future>(task: F) -> CatchPanic<F> {
     task::caught(task, |panic| panic_text("task", &*panic))
 }

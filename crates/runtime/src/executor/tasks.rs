@@ -1,4 +1,5 @@
-//! Tasks and sleeps on whichever executor runs on this thread: one branch, then the runtime's own.
+//! Dispatches spawns and sleeps to the executor that runs on this thread, at the cost of one
+//! branch.
 
 use std::future::{Future, poll_fn};
 use std::io;
@@ -15,7 +16,8 @@ use crate::choice::Runtime;
 use crate::{glommio, ring};
 
 impl Runtime {
-    /// Queues `task` behind those that are ready; never runs it before this returns.
+    /// Queues `task` after the tasks that are already ready. The task never runs before this
+    /// returns.
     pub(crate) fn queue_task(self, task: impl Future<Output = ()> + 'static) {
         match self {
             Runtime::Glommio => glommio::tasks::queue_task(task),
@@ -23,7 +25,7 @@ impl Runtime {
         }
     }
 
-    /// Ends when `duration` has passed since it was polled first.
+    /// Returns a future that completes `duration` after its first poll.
     pub(crate) fn sleep(self, duration: Duration) -> impl Future<Output = ()> + 'static {
         match self {
             Runtime::Glommio => RuntimeFuture::Glommio { future: glommio::timers::sleep(duration) },
@@ -31,7 +33,7 @@ impl Runtime {
         }
     }
 
-    /// Ends when `fd` has something to read: see `ShardContext::readable`.
+    /// Returns a future that completes when `fd` is readable. See `ShardContext::readable`.
     pub(crate) fn readable(
         self,
         fd: BorrowedFd<'_>,
@@ -42,7 +44,7 @@ impl Runtime {
         })
     }
 
-    /// As [`corelog_io::Spawn::yield_now`].
+    /// See [`corelog_io::Spawn::yield_now`].
     pub(crate) fn yield_now(self) -> impl Future<Output = ()> + 'static {
         match self {
             Runtime::Glommio => RuntimeFuture::Glommio { future: glommio::tasks::yield_now() },
@@ -50,7 +52,7 @@ impl Runtime {
         }
     }
 
-    /// As [`corelog_io::Spawn::turn_to_io`].
+    /// See [`corelog_io::Spawn::turn_to_io`].
     pub(crate) fn turn_to_io(self) -> impl Future<Output = ()> + 'static {
         match self {
             Runtime::Glommio => RuntimeFuture::Glommio { future: glommio::tasks::turn_to_io() },
@@ -58,7 +60,7 @@ impl Runtime {
         }
     }
 
-    /// As [`corelog_io::Spawn::turns`].
+    /// See [`corelog_io::Spawn::turns`].
     pub(crate) fn turns(self) -> u64 {
         match self {
             Runtime::Glommio => glommio::counts::counts().iterations,
@@ -66,9 +68,10 @@ impl Runtime {
         }
     }
 
-    /// Runs `task` to its end, whether or not the answer is waited for; its panic is an error. It
-    /// begins at once, at the call or when the answer is first waited for. Only for tasks that no
-    /// other thread wakes: see [`Runtime::apart`].
+    /// Runs `task` to completion even if the returned future is dropped, and returns its panic as
+    /// an error. The task starts without being queued, either in this call or at the first poll.
+    /// Use this only for tasks that no other thread wakes; see
+    /// [`Runtime::run_detached_cross_thread`].
     pub(crate) fn run_detached<T: 'static>(
         self,
         task: impl Future<Output = io::Result<T>> + 'static,
@@ -81,15 +84,17 @@ impl Runtime {
         }
     }
 
-    /// As [`Runtime::detached`], for tasks that other threads wake as well.
+    /// Like [`Runtime::run_detached`], for tasks that other threads may also wake.
     ///
-    /// Such a task is never awaited under a glommio `JoinHandle`: glommio 0.9 frees it twice. A foreign
-    /// thread that lets go of a task's last waker counts the references down to zero, then up again to
-    /// send the task home for its end. A handle that is dropped between the two sees a finished task
-    /// without references and frees it, and the foreign thread sends home what is free. The thread is
-    /// there at the wrong time easily: it queues the wake, writes to an eventfd, and only then lets go,
-    /// while the task runs and ends. Without a handle the references are all there is, and only the one
-    /// that takes the last away frees the task.
+    /// Such a task must never be awaited through a glommio `JoinHandle`, because glommio 0.9 can
+    /// then free it twice. When another thread drops a task's last waker, it decrements the
+    /// reference count to zero, and then increments it again to send the task back to its executor
+    /// for destruction. If the handle is dropped between these two steps, it sees a finished task
+    /// without references and frees it. The other thread then sends back a freed task.
+    ///
+    /// The race is easy to hit: the other thread queues the wake-up, writes to an eventfd and only
+    /// then drops the waker, while the task runs and completes. Without a handle, only the
+    /// reference count matters, and only the thread that drops the last reference frees the task.
     pub(crate) fn run_detached_cross_thread<T: 'static>(
         self,
         task: impl Future<Output = io::Result<T>> + 'static,
@@ -100,14 +105,15 @@ impl Runtime {
         }
     }
 
-    /// As [`Runtime::apart`], as a task of the executor from the start.
+    /// Like [`Runtime::run_detached_cross_thread`], but always queues `task` as a separate task of
+    /// the executor.
     pub(crate) fn spawn_with_result<T: 'static>(
         self,
         task: impl Future<Output = io::Result<T>> + 'static,
     ) -> impl Future<Output = io::Result<T>> {
         let (reply, receiver) = oneshot::channel();
         self.queue_task(then(catch_panic(task), move |outcome| {
-            // Nobody waits any more where sending fails: the future was dropped.
+            // Sending fails only if the receiving future was dropped, so the result is not needed.
             let _ = reply.send(outcome);
         }));
         async {
@@ -119,9 +125,9 @@ impl Runtime {
     }
 }
 
-/// A task that runs inside of whoever waits for it, and so takes no turn of its own; its panic is an
-/// error. Dropped before its end, it goes on as a task of the ring executor: the answer is lost then,
-/// never the operation.
+/// Polls `task` inside the awaiting task, which avoids scheduling it separately, and returns its
+/// panic as an error. If the future is dropped early, `task` continues as a task of the ring
+/// executor: its result is lost, but the operation completes.
 fn run_inline<T: 'static>(
     task: impl Future<Output = io::Result<T>> + 'static,
 ) -> impl Future<Output = io::Result<T>> {
@@ -136,7 +142,7 @@ fn run_inline<T: 'static>(
 }
 
 struct SpawnOnDrop<F: Future + 'static> {
-    /// None once it has ended.
+    /// `None` once the task has completed.
     task: Option<Pin<Box<F>>>,
 }
 
@@ -149,7 +155,7 @@ impl<F: Future + 'static> Drop for SpawnOnDrop<F> {
 }
 
 pin_project! {
-    /// A future of one of the two runtimes.
+    /// A future of either the glommio executor or the ring executor.
     #[project = RuntimeFutureProjected]
     enum RuntimeFuture<G, R> {
         Glommio { #[pin] future: G },

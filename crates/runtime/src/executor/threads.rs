@@ -1,4 +1,5 @@
-//! The shard threads together: started all or none, joined when all have drained.
+//! The set of shard threads. Either all of them start or none does, and they are joined once all
+//! have drained.
 
 use std::future::Future;
 use std::io;
@@ -30,22 +31,22 @@ use crate::platform::RealPlatform;
 use crate::polling::Polling;
 use crate::start_error::StartError;
 
-/// How long a shard thread with a CPU of its own may take to become ready before it is replaced; each
-/// next one has twice as long, as it may be the machine that is slow (31 s together).
+/// How long a shard thread with its own CPU may take to become ready before it is replaced. Each
+/// replacement gets twice as long, in case the machine is just slow (31 s in total).
 const START_TIMEOUT: Duration = Duration::from_secs(1);
 const START_TIMEOUT_MAX: Duration = Duration::from_secs(10);
 const START_ATTEMPTS: u32 = 5;
 
-/// How the shards of an engine are to run.
+/// The settings for running an engine's shards.
 #[derive(Clone)]
 pub struct RuntimeOptions {
-    /// What they run on.
     pub runtime: Runtime,
     /// An existing directory on the file system that will hold the data.
     pub data_dir: PathBuf,
-    /// Shards to start, at least one.
+    /// The number of shards to start, at least one.
     pub shards: usize,
-    /// The CPUs to use; those that the process may not use do not count. None: all that it may.
+    /// The CPUs to use. CPUs outside the process's affinity are ignored. `None` selects all CPUs in
+    /// the affinity.
     pub cpus: Option<Vec<usize>>,
     /// Whether every shard gets a CPU of its own.
     pub pinning: Pinning,
@@ -53,23 +54,23 @@ pub struct RuntimeOptions {
     pub polling: Polling,
     /// `None` chooses by measurement.
     pub sync_method: Option<SyncMethod>,
-    /// What to do where O_DIRECT is refused.
+    /// What to do if the file system refuses O_DIRECT.
     pub direct_io: DirectIo,
     /// Selects the file with which to probe a directory that cannot be written.
     pub probe_fallback: ProbeFallback,
     /// The size to which a shard's buffer pool may grow, a power of two.
     pub io_memory: usize,
-    /// Put the pools on 2 MiB pages where the host's allocator did not.
+    /// Whether to put the pools on huge pages if the host's allocator has not done so.
     pub huge_pages: bool,
     /// Make the pools resident at startup.
     pub prefault: bool,
     /// A shard's limits on buffers and leases.
     pub memory: MemoryLimits,
-    /// File-operations threads for all shards together, at least one.
+    /// The total number of file threads, which all shards share. At least one.
     pub file_threads: usize,
-    /// How long a shard that ends waits for leases before it leaks their memory.
+    /// How long a shard waits at shutdown for outstanding leases before it leaks their memory.
     pub lease_timeout: Duration,
-    /// What clocks show at least.
+    /// The earliest wall time that a shard's clock reports.
     pub clock_floor_us: u64,
     /// A wall time from the previous run, if there was one.
     pub previous_run_us: Option<u64>,
@@ -79,69 +80,71 @@ pub struct RuntimeOptions {
     pub on_clock_jump: Arc<dyn Fn(i64) + Send + Sync>,
     /// Called before each poll of a task, so that a busy shard notices work from other threads.
     pub before_poll: fn(),
-    /// Told of every panic in a task.
+    /// Called for every panic in a task.
     pub on_panic: PanicHook,
-    /// Told the number of every shard that has ended, however it did, on its thread.
+    /// Called on a shard's thread with the shard's number when the shard has ended, whatever the
+    /// cause.
     pub on_shard_exit: Arc<dyn Fn(usize) + Send + Sync>,
 }
 
-/// What runs on a shard: called there once, with the shard's number. The shard ends when the future
-/// does; it must have ended the shard's own use of files by then.
+/// A shard's main function. It is called once on the shard's thread, with the shard's number. The
+/// shard ends when the returned future completes, so the future must have finished using its files
+/// by then.
 pub type ShardMain =
     Arc<dyn Fn(usize, RealPlatform) -> Pin<Box<dyn Future<Output = ()>>> + Send + Sync>;
 
-/// How a shard came to its end.
+/// How a shard ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ShardExit {
-    /// All I/O drained, all leases back, all memory freed.
+    /// All I/O was drained, all leases were returned, and all memory was freed.
     Clean,
-    /// All I/O drained; the memory of so many leases was leaked, as somebody still reads it.
+    /// All I/O was drained, but this many leases were still held, so their memory was leaked.
     LeasesOut(usize),
-    /// The shard's main future panicked; then as above.
+    /// The shard's main future panicked with this message. Its I/O was still drained.
     MainPanicked(String),
-    /// The executor itself panicked. It and all its memory are leaked: the kernel may still write
-    /// into it.
+    /// The executor itself panicked. It is leaked with all its memory, because the kernel may still
+    /// write into that memory.
     ExecutorLost(String),
 }
 
-/// Running shards.
+/// The threads of the running shards, and their helper threads.
 pub struct ShardThreads {
     shards: Vec<JoinHandle<ShardExit>>,
-    /// Over glommio's executors, until they have ended.
+    /// Monitors the glommio executors until they have ended. `None` on other runtimes.
     watchdog: Option<Watchdog>,
     file_threads: FileThreads,
     facts: RuntimeFacts,
-    /// The data directory's descriptor, which closes with the shards.
+    /// Keeps the data directory's descriptor open until the shards have ended.
     _fast_open_dir: Option<Arc<FastOpenDir>>,
 }
 
-/// What the start found out; for statistics and the doctor.
+/// Properties detected at startup, for statistics and diagnostics.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RuntimeFacts {
-    /// Reads and writes bypass the page cache.
+    /// Whether reads and writes bypass the page cache.
     pub direct: bool,
-    /// What differs by shard.
+    /// The properties of each shard, by shard number.
     pub shards: Vec<ShardFacts>,
 }
 
-/// What the start found out about one shard.
+/// The properties of one shard, detected at startup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ShardFacts {
-    /// Where it runs.
+    /// Whether the shard is pinned, and to which CPU.
     pub placement: CpuPlacement,
-    /// What its buffers lie on.
+    /// The type of memory pages that back the shard's buffer pool.
     pub pages: PoolPages,
 }
 
 impl ShardThreads {
-    /// Starts the shards and the file threads. Nothing of `main` runs unless all could start.
+    /// Starts the shards and the file threads. `main` runs only if all of them could start.
     pub fn start(options: RuntimeOptions, main: ShardMain) -> Result<ShardThreads, StartError> {
         uring::check(options.runtime)?;
         let probed = direct::probe(&options.data_dir, options.direct_io, options.probe_fallback)?;
         Self::start_with(options, main, probed)
     }
 
-    /// [`ShardThreads::start`] with what a probe has found.
+    /// Like [`ShardThreads::start`], with the result of an earlier O_DIRECT probe.
     pub(crate) fn start_with(
         options: RuntimeOptions,
         main: ShardMain,
@@ -174,7 +177,7 @@ impl ShardThreads {
             template_path: template.clone(),
         };
         let setups: Vec<_> = places.into_iter().enumerate().map(setup).collect();
-        // Each thread has a heart of its own, those included that are given up.
+        // Each thread gets its own heartbeat, including threads that are later abandoned.
         let heartbeat = || watchdog.as_ref().map(Watchdog::add_heartbeat).unwrap_or_default();
         let launch = |setup: &ShardSetup| {
             StartingShard::new(ShardSetup { heartbeat: heartbeat(), ..setup.clone() }, &main)
@@ -194,7 +197,7 @@ impl ShardThreads {
         Ok(ShardThreads { shards, watchdog, file_threads, facts, _fast_open_dir: fast_open_dir })
     }
 
-    /// What the start found out.
+    /// Returns the properties detected at startup.
     pub fn facts(&self) -> &RuntimeFacts {
         &self.facts
     }
@@ -212,21 +215,22 @@ impl ShardThreads {
     }
 }
 
-/// The CPUs this process may use, and of these the wished ones.
+/// Returns the CPUs that this process may use, restricted to `requested` if that is given.
 pub fn usable_cpus(requested: Option<&[usize]>) -> io::Result<Vec<usize>> {
     let mut allowed = affinity::allowed_cpus()?;
     allowed.retain(|cpu| requested.is_none_or(|requested| requested.contains(cpu)));
     Ok(allowed)
 }
 
-/// How long the first thread of a shard may take where `shards` of them start on `cpus` CPUs: they
-/// share these, so that all of them are ready late rather than some of them soon.
+/// Returns the startup timeout for a shard's first thread when `shards` threads start on `cpus`
+/// CPUs. Threads that share a CPU slow each other down, so all of them become ready late.
 fn start_timeout(shards: usize, cpus: usize) -> Duration {
     let shards_per_cpu = u32::try_from(shards.div_ceil(cpus.max(1))).unwrap_or(u32::MAX);
     START_TIMEOUT.saturating_mul(shards_per_cpu).min(START_TIMEOUT_MAX)
 }
 
-/// A shard thread on its way: it says when it is ready, and runs on only when told so.
+/// A shard thread that is starting. It reports when it is ready, and then waits for the start
+/// signal.
 struct StartingShard {
     shard: usize,
     ready: mpsc::Receiver<Readiness>,
@@ -246,7 +250,8 @@ impl StartingShard {
     }
 
     /// Waits until the shard is ready. Before Linux 6.0, glommio may never run its first task
-    /// (`glommio/interrupt.rs`), so a late thread is replaced. It ends by itself if it ever becomes ready.
+    /// (`glommio/interrupt.rs`), so a late thread is replaced. The abandoned thread exits by itself
+    /// if it ever becomes ready.
     fn wait_ready_or_replace(
         mut self,
         mut timeout: Duration,
@@ -274,7 +279,8 @@ impl StartingShard {
         }
     }
 
-    /// Why the thread has ended without a word.
+    /// Joins a thread that exited without reporting its readiness, and returns the cause as an
+    /// error.
     fn into_exit_error(self) -> StartError {
         let why = match self.thread.join() {
             Ok(end) => format!("{end:?}"),

@@ -1,4 +1,5 @@
-//! The start-up probe of io_uring: a clear refusal, before glommio can panic or exit the process.
+//! The startup probe of io_uring. It returns a clear error before glommio can panic or exit the
+//! process.
 
 use std::fs;
 use std::io;
@@ -8,7 +9,7 @@ use rustix::process::{Resource, getrlimit};
 
 use crate::choice::Runtime;
 
-/// Locked memory that glommio asks for before it starts, whatever it then uses.
+/// The locked-memory limit that glommio requires at startup, however much it then uses.
 const MEMLOCK_MIN: u64 = 512 * 1024;
 
 /// The io_uring operations that the default runtime requires, by opcode and kernel name. Opening
@@ -39,7 +40,7 @@ pub const URING_OPERATIONS: [(u8, &str); 23] = [
     (opcode::Recv::CODE, "RECV"),
 ];
 
-/// The operations of the ring runtime.
+/// The io_uring operations that the ring runtime requires.
 const RING_RUNTIME_OPERATIONS: [(u8, &str); 7] = [
     (opcode::Read::CODE, "READ"),
     (opcode::Write::CODE, "WRITE"),
@@ -52,7 +53,7 @@ const RING_RUNTIME_OPERATIONS: [(u8, &str); 7] = [
 
 const EPOLL_HINT: &str = "or select the epoll runtime (--runtime epoll), which needs no io_uring";
 
-/// io_uring cannot be used here, and why.
+/// The reason why io_uring cannot be used on this machine.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum UringError {
@@ -64,7 +65,7 @@ pub enum UringError {
         /// The relevant system settings at the time.
         facts: Facts,
     },
-    /// The kernel lacks what the chosen runtime needs.
+    /// The kernel lacks operations or features that the chosen runtime needs.
     #[error(
         "the kernel's io_uring lacks {}: the runtime {runtime} needs Linux {} or newer; {EPOLL_HINT}",
         .operations.join(", "), min_linux_version(*.runtime)
@@ -87,7 +88,8 @@ pub enum UringError {
 }
 
 impl UringError {
-    /// The cause and its remedy, if io_uring is denied or missing and not just short of a resource.
+    /// Returns the cause and its remedy if io_uring is denied or missing. Returns `None` for other
+    /// failures, such as a shortage of a resource.
     pub(crate) fn unavailability_reason(&self) -> Option<String> {
         match self {
             UringError::Refused { source, facts } => matches!(
@@ -108,12 +110,12 @@ impl UringError {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Facts {
-    /// `kernel.io_uring_disabled`: 0 allowed, 1 for a group only, 2 for nobody. `None` if the
+    /// `kernel.io_uring_disabled`: 0 allowed, 1 for a group only, 2 disabled for all. `None` if the
     /// kernel has no such setting.
     pub disabled: Option<u8>,
-    /// RLIMIT_MEMLOCK in bytes, None for no limit.
+    /// RLIMIT_MEMLOCK in bytes, or `None` if unlimited.
     pub memlock: Option<u64>,
-    /// RLIMIT_NOFILE.
+    /// RLIMIT_NOFILE, or `None` if unlimited.
     pub files: Option<u64>,
 }
 
@@ -128,7 +130,7 @@ impl Facts {
     }
 }
 
-/// Checks that a ring can be had, with all that `runtime` needs.
+/// Checks that a ring can be created, and that it supports everything `runtime` needs.
 pub(crate) fn check(runtime: Runtime) -> Result<(), UringError> {
     let required: &[_] = match runtime {
         Runtime::Glommio => &URING_OPERATIONS,
@@ -143,19 +145,20 @@ pub(crate) fn check(runtime: Runtime) -> Result<(), UringError> {
     let mut probe = Probe::new();
     let ring = IoUring::new(2)
         .and_then(|ring| ring.submitter().register_probe(&mut probe).map(|()| ring))
-        // A filter may deny any one of the three system calls.
+        // A seccomp filter may deny any one of the three io_uring system calls.
         .and_then(|ring| ring.submit().map(|_| ring))
         .map_err(|source| UringError::Refused { source, facts })?;
     let lacking = required.iter().filter(|(code, _)| !probe.is_supported(*code));
     let mut operations: Vec<_> = lacking.map(|(_, name)| *name).collect();
-    // Came with the feature that is asked for, and has none of its own.
+    // Multishot poll has no feature flag. Resource tagging, which has one, arrived in the same
+    // kernel release.
     if runtime == Runtime::Ring && !ring.params().is_feature_resource_tagging() {
         operations.push("multishot POLL_ADD");
     }
     if operations.is_empty() { Ok(()) } else { Err(UringError::Missing { runtime, operations }) }
 }
 
-/// The first Linux that has all of it.
+/// Returns the oldest Linux version that supports `runtime`.
 fn min_linux_version(runtime: Runtime) -> &'static str {
     if runtime == Runtime::Glommio { "5.8" } else { "5.13" }
 }

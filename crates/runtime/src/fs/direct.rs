@@ -1,5 +1,5 @@
-//! The start-up probe of O_DIRECT: one block written to the data directory and read back, before
-//! the first segment needs it.
+//! The startup probe of O_DIRECT. It writes one block to the data directory and reads it back,
+//! before any segment depends on O_DIRECT.
 
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
@@ -15,7 +15,7 @@ use super::page_cache::buffers_writes;
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum DirectIo {
-    /// Fail to open. The engine's performance figures and memory limits assume O_DIRECT.
+    /// Fail to open. The engine's published performance and memory limits assume O_DIRECT.
     #[default]
     Required,
     /// Fall back to the page cache, and report that in the statistics. Durability guarantees are
@@ -26,13 +26,13 @@ pub enum DirectIo {
 /// The outcome of a probe.
 #[derive(Debug)]
 pub(crate) struct DirectIoProbe {
-    /// Files can be opened with O_DIRECT.
+    /// Whether files can be opened with O_DIRECT.
     pub(crate) direct: bool,
-    /// Writes really bypass the page cache.
+    /// Whether writes really bypass the page cache.
     pub(crate) bypasses_cache: bool,
     /// The file system of the data directory.
     pub(crate) file_system: FileSystem,
-    /// A file of one block that glommio can open to learn about the device. It has no name any more.
+    /// An unlinked file of one block, which glommio can open to detect the device's properties.
     pub(crate) file: OwnedFd,
 }
 
@@ -90,7 +90,7 @@ pub(crate) fn probe(
     }
 }
 
-/// The probe of a directory that is to be used through the page cache.
+/// Probes a directory that will be used through the page cache.
 pub(crate) fn probe_buffered(
     dir: &Path,
     fallback: ProbeFallback,
@@ -102,8 +102,9 @@ fn probe_error(dir: &Path, step: &'static str, source: io::Error) -> DirectIoErr
     DirectIoError::Failed { dir: dir.to_owned(), step, source }
 }
 
-/// The probe. A full disk must still open, so that data can be deleted: then the lock file shows
-/// whether the flag is accepted. There, and without O_DIRECT, glommio gets a file in memory.
+/// Runs the probe, with or without O_DIRECT. The engine must still open on a full disk, so that
+/// data can be deleted. There, and in a read-only directory, opening an existing file shows whether
+/// the flag is accepted. In these cases, and without O_DIRECT, glommio gets an in-memory file.
 fn try_probe(
     dir: &Path,
     direct: bool,
@@ -120,7 +121,8 @@ fn try_probe(
         Ok(file) => (file, direct),
     };
     let file_system = FileSystem::of(&file);
-    // This overwrites the probe's own file. Without one, accepting the flag has to suffice.
+    // This check overwrites the probe file. If there is no probe file, it has to suffice that the
+    // flag was accepted.
     let is_buffered = || is_direct_probe && buffers_writes(&file).unwrap_or(false);
     let bypasses_cache = direct && !(file_system.kind.may_buffer_direct_writes() && is_buffered());
     let file =
@@ -128,7 +130,8 @@ fn try_probe(
     Ok(DirectIoProbe { direct, bypasses_cache, file_system, file })
 }
 
-/// One block through a file that is removed as soon as it is open.
+/// Writes one block to a temporary file and reads it back. The file is unlinked as soon as it is
+/// open.
 fn round_trip(dir: &Path, direct: OFlags) -> Result<OwnedFd, (&'static str, io::Error)> {
     let path = dir.join(format!(".probe-{}", std::process::id()));
     let flags = OFlags::RDWR | OFlags::CREATE | OFlags::TRUNC | OFlags::CLOEXEC | OFlags::NOFOLLOW;
@@ -152,8 +155,8 @@ fn round_trip(dir: &Path, direct: OFlags) -> Result<OwnedFd, (&'static str, io::
     Ok(file)
 }
 
-/// A file in memory: glommio takes it as one that needs no O_DIRECT, whatever the data directory's
-/// file system thinks of that.
+/// Creates an in-memory file. glommio opens it without O_DIRECT, whatever the data directory's file
+/// system supports.
 fn memory_file() -> io::Result<OwnedFd> {
     let file = rustix::fs::memfd_create("corelog-probe", MemfdFlags::CLOEXEC)?;
     rustix::io::pwrite(file.as_fd(), &[0; BLOCK], 0)?;

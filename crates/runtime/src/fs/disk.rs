@@ -26,8 +26,8 @@ use crate::memory::buffer::{BufferCache, RealBuf, RealBytes};
 use crate::memory::lease::Leases;
 use crate::observer::{IoMonitor, IoObserver, Operation};
 
-/// How often a shard that waits for buffers looks whether leases came back: a lease comes back
-/// from any thread without waking anybody.
+/// How often a shard that is waiting for buffers checks for returned leases. It has to poll,
+/// because a thread that returns a lease does not wake the shard.
 const RECLAIM_INTERVAL: Duration = Duration::from_micros(500);
 
 /// The disk as one shard sees it. Cheap to clone.
@@ -36,7 +36,7 @@ pub struct RealDisk {
     io: Rc<ShardIo>,
 }
 
-/// What a shard's files share.
+/// The I/O state that all files of a shard share.
 pub(crate) struct ShardIo {
     pub(crate) runtime: Runtime,
     volumes: Volumes,
@@ -46,41 +46,42 @@ pub(crate) struct ShardIo {
     write_budget: Budget,
     pub(crate) buffer_cache: BufferCache,
     read_budget: Budget,
-    /// True while a task looks for leases that came back.
+    /// Whether a task is periodically reclaiming returned leases.
     is_reclaiming: Cell<bool>,
-    /// O_DIRECT handles, or buffered ones.
+    /// Whether files are opened with O_DIRECT.
     direct: bool,
-    /// Taken at the end, as `adopter` is: it has a descriptor.
+    /// Taken out at shutdown, like `handle_factory`, because it holds a descriptor.
     pub(crate) fast_open_dir: RefCell<Option<Arc<FastOpenDir>>>,
-    /// Taken at the end, to be closed: what a partition that failed has left may keep `self` alive.
+    /// Taken out at shutdown so that it can be closed: the remains of a failed partition may keep
+    /// `self` alive.
     pub(crate) handle_factory: RefCell<Option<HandleFactory>>,
     pub(crate) monitor: Rc<IoMonitor>,
-    /// Reads that found no buffer free.
+    /// The number of reads that had to wait for a buffer.
     read_waits: Cell<u64>,
 }
 
-/// Where the shard is in its life.
+/// How far the shard's shutdown has progressed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ShardPhase {
-    /// All operations run.
+    /// All operations are allowed.
     Running,
-    /// What is in flight ends, nothing new begins: a buffer that the kernel still fills when the
-    /// executor is dropped would be freed under it. Files can be closed.
+    /// Operations in flight complete and files can be closed, but new operations are refused.
+    /// Otherwise dropping the executor could free a buffer that the kernel is still filling.
     Draining,
-    /// The executor has left its loop, nothing can be spawned.
+    /// The executor's event loop has exited, so no task can be spawned.
     Stopped,
 }
 
-/// Limits of a shard's memory, fixed at open.
+/// A shard's memory limits, fixed when the engine opens.
 #[derive(Debug, Clone, Copy)]
 pub struct MemoryLimits {
-    /// Buffers that [`Disk::alloc`] gives out, frozen ones included.
+    /// The limit on buffers from [`Disk::alloc`], including frozen ones.
     pub write_bytes: usize,
-    /// Buffers that reads fill.
+    /// The limit on read buffers.
     pub read_bytes: usize,
-    /// Leases out at one time.
+    /// The maximum number of outstanding leases.
     pub lease_slots: usize,
-    /// Bytes of buffers that leases hold; a buffer lent twice counts once.
+    /// The limit on the bytes of buffers that leases hold. A buffer that is lent twice counts once.
     pub lease_bytes: usize,
 }
 
@@ -98,9 +99,9 @@ pub struct MemoryUse {
     pub read_bytes_max: usize,
     /// Reads that had to wait for a buffer.
     pub read_waits: u64,
-    /// Buffer slices that polled records still hold.
+    /// The number of leases: buffer slices that polled records still hold.
     pub leases: usize,
-    /// Bytes of the buffers that they pin.
+    /// Bytes of the buffers that leases keep alive.
     pub lease_bytes: usize,
     /// How often bytes were copied out because the limits on leases were reached.
     pub copied: u64,
@@ -133,7 +134,7 @@ impl ShardIo {
         }
     }
 
-    /// Counts an operation in, or refuses it where the shard is ending.
+    /// Counts a new operation as in flight, or refuses it if the shard is shutting down.
     pub(crate) fn begin_operation(&self) -> io::Result<InFlightGuard> {
         match self.phase.get() {
             ShardPhase::Running => Ok(self.in_flight.begin()),
@@ -143,7 +144,7 @@ impl ShardIo {
         }
     }
 
-    /// Room for a read of `len` bytes, waited for first come first served.
+    /// Reserves read budget for `len` bytes. If none is free, waits in FIFO order.
     pub(crate) async fn reserve_read_budget(self: &Rc<Self>, len: usize) -> io::Result<Charge> {
         if let Some(charge) = self.read_budget.try_take(len) {
             return Ok(charge);
@@ -153,8 +154,9 @@ impl ShardIo {
         let mut taken = pin!(self.read_budget.take(len));
         let taken = poll_fn(|cx| {
             let taken = taken.as_mut().poll(cx);
-            // Only now it stands in the queue: one who looks sooner may see nobody waiting, and go.
-            // (A thread that stands still for a moment finds the look's timer due at once.)
+            // Start the reclaiming task only now that this read is queued. Started earlier, it
+            // could find no waiters and exit, because its timer is due at once if the thread stalls
+            // for a moment.
             if taken.is_pending() {
                 self.reclaim_while_waiting();
             }
@@ -163,8 +165,8 @@ impl ShardIo {
         taken.await.map_err(|over| io::Error::new(io::ErrorKind::InvalidInput, over))
     }
 
-    /// An operation begins: it is timed until what this answers is dropped. While any is under way
-    /// somebody looks for such that do not end.
+    /// Starts timing an operation, until the returned guard is dropped. While any operation is in
+    /// flight, a background task checks for operations that hang.
     pub(crate) fn start_timing(
         &self,
         op: IoOp,
@@ -204,7 +206,7 @@ impl RealDisk {
         &self.io.monitor.observer
     }
 
-    /// Does `work`, timed.
+    /// Runs `work` and records its duration.
     async fn timed<T>(
         &self,
         op: IoOp,
@@ -217,31 +219,32 @@ impl RealDisk {
         result
     }
 
-    /// Lends `range` of `bytes` to any thread, without a copy where the lease budget allows it.
+    /// Lends `range` of `bytes` to any thread. The bytes are copied only if the lease budget is
+    /// exhausted.
     pub fn lend(&self, bytes: &RealBytes, range: std::ops::Range<usize>) -> bytes::Bytes {
         self.io.leases.lend(bytes, range)
     }
 
-    /// True where files are opened with O_DIRECT, false where that was refused and buffered
-    /// handles stand in.
+    /// Whether files are opened with O_DIRECT. False if the file system refused it and buffered I/O
+    /// is used instead.
     #[cfg(test)]
     pub fn is_direct(&self) -> bool {
         self.io.direct
     }
 
-    /// Takes back what other threads have let go of; returns how many leases that were.
+    /// Reclaims the leases that other threads have dropped, and returns their number.
     #[cfg(test)]
     pub fn reclaim(&self) -> usize {
         self.io.leases.reclaim()
     }
 
-    /// Bytes held by buffers for writing, and by buffers of reads.
+    /// Returns the bytes in use by write buffers and by read buffers.
     #[cfg(test)]
     pub fn bytes_held(&self) -> (usize, usize) {
         (self.io.write_budget.used(), self.io.read_budget.used())
     }
 
-    /// What the shard's buffers are used for now. Leases that came back are taken back first.
+    /// Returns the shard's current buffer usage, after reclaiming returned leases.
     pub fn memory(&self) -> MemoryUse {
         let leases = &self.io.leases;
         leases.reclaim();
@@ -352,8 +355,8 @@ impl Disk for RealDisk {
     }
 }
 
-/// An error, and none that is a plain answer: whoever opens a file that may not be there asks whether
-/// it is.
+/// Whether `result` counts as an I/O failure. "Not found" and "already exists" do not, because
+/// callers open files to find out whether they exist.
 pub(crate) fn is_io_failure<T>(result: &Result<T, IoError>) -> bool {
     let is_expected = |error: &IoError| {
         error.is_not_found() || error.source.kind() == io::ErrorKind::AlreadyExists

@@ -1,17 +1,19 @@
-//! Opening and closing on the shard itself, where neither waits for a device.
+//! A fast path that opens and closes files on the shard's own thread when that cannot wait for a
+//! device.
 //!
-//! The way to a file thread and back costs more than both: two threads that wait are woken. Where
-//! partitions are more than handles, every visit of one closes a file and opens another.
+//! A round trip to a file thread wakes two sleeping threads, which costs more than the open or
+//! close itself. With more partitions than cached handles, every access to a partition closes one
+//! file and opens another.
 //!
-//! What the kernel has in memory it opens at once; it is asked for that and nothing else
-//! (RESOLVE_CACHED, as io_uring does it before it takes a thread), and whatever it answers but a
-//! file is left to a file thread: absent files, new ones, errors of all kinds. Closing frees blocks
-//! where the file has no name any more, and only there.
+//! The open uses RESOLVE_CACHED, as io_uring does before it falls back to a worker, so it succeeds
+//! only if the kernel has the path in memory. Every other case is left to a file thread: missing
+//! files, new files and all errors. Closing is slow only if it frees blocks, which happens only for
+//! an unlinked file.
 //!
-//! On ext4 and its forerunners only, with O_DIRECT, and inside of the one file system that the data
-//! directory is on: opening a file whose name is known asks a server on others (FUSE, NFS), closing
-//! may begin a transaction (XFS), or write what was written without O_DIRECT. Who listens to openings
-//! by fanotify and has to permit them makes a shard wait for each.
+//! The fast path is used only on ext2, ext3 and ext4, with O_DIRECT, and within the data
+//! directory's file system. Elsewhere, even a cached open may contact a server (FUSE, NFS), and a
+//! close may begin a transaction (XFS) or flush buffered writes. A fanotify listener that must
+//! permit each open does make the shard wait.
 
 use std::os::fd::{BorrowedFd, OwnedFd};
 use std::path::{Path, PathBuf};
@@ -22,17 +24,17 @@ use rustix::fs::{CWD, Mode, OFlags, ResolveFlags};
 use super::file_system::FileSystemKind;
 use super::fileops;
 
-/// A directory on a file system on which that is so.
+/// A directory whose files can be opened and closed through the fast path.
 #[derive(Debug)]
 pub(crate) struct FastOpenDir {
     path: PathBuf,
-    /// The same, without its name: what lies below is found by fewer steps.
+    /// A descriptor of the directory, which shortens path lookups below it.
     dir: OwnedFd,
     device: u64,
 }
 
 impl FastOpenDir {
-    /// `path`, where it is on one of those.
+    /// Opens the directory `path`. Returns `None` unless it is on ext2, ext3 or ext4.
     pub(crate) fn try_new(path: &Path) -> Option<FastOpenDir> {
         let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
         let dir = rustix::fs::openat(CWD, path, flags, Mode::empty()).ok()?;
@@ -44,8 +46,8 @@ impl FastOpenDir {
         })
     }
 
-    /// As [`fileops::open`] with O_DIRECT, where the kernel can do it at once. `None` leaves
-    /// everything as it was.
+    /// Like [`fileops::open`] with O_DIRECT, if the kernel can open the file without blocking.
+    /// Otherwise returns `None`, without side effects.
     pub(crate) fn open(
         &self,
         path: &Path,
@@ -61,8 +63,8 @@ impl FastOpenDir {
         Some(fileops::finish_open(fd.ok()?, path, open_options, true))
     }
 
-    /// True where the last reference to what is open as `fd` can go on this thread: the file has a
-    /// name, so its blocks stay.
+    /// Whether the last reference to `fd`'s file may be dropped on this thread. That requires a
+    /// file on this file system that is still linked, so that closing frees no blocks.
     pub(crate) fn can_close(&self, fd: BorrowedFd<'_>) -> bool {
         let stat = rustix::fs::fstat(fd);
         stat.is_ok_and(|stat| stat.st_dev == self.device && stat.st_nlink > 0)

@@ -1,4 +1,4 @@
-//! Descriptors of open files, on other threads.
+//! Passes the descriptors of open files to other threads.
 #![allow(unsafe_code, reason = "a thread gets a descriptor by number; a task keeps it open")]
 
 use std::future::poll_fn;
@@ -10,8 +10,8 @@ use super::file::FileOpGuard;
 use crate::memory::buffer::RealBytes;
 use crate::ring::{IoThreads, Request};
 
-/// Runs `job` with the descriptor of a file on a file-operations thread. Dropping the future does
-/// not stop the job, and the file stays open until the job has ended.
+/// Runs `job` on a file thread with the file's descriptor. Dropping the future does not stop the
+/// job, and the file stays open until the job has finished.
 pub(crate) async fn with_fd<T: Send + 'static>(
     op_guard: FileOpGuard,
     job: impl FnOnce(BorrowedFd<'_>) -> io::Result<T> + Send + 'static,
@@ -20,9 +20,10 @@ pub(crate) async fn with_fd<T: Send + 'static>(
     let (runtime, ops) = (op_guard.shard().runtime, op_guard.volume().file_ops.clone());
     let task = async move {
         let job = move || {
-            // SAFETY: `number` belongs to the file of `running`, which this task drops only after the
-            // job's answer. The task cannot be cancelled: dropped by who waits for it, it goes on
-            // by itself, and an executor that dies before its tasks have ended leaks them (`life.rs`).
+            // SAFETY: `number` is the descriptor of the file that `op_guard` keeps open, and this
+            // task drops `op_guard` only after the job has returned its result. The task cannot be
+            // cancelled: if its caller drops the future, the task continues detached, and an
+            // executor that dies before its tasks have finished leaks them (`lifecycle.rs`).
             job(unsafe { BorrowedFd::borrow_raw(number) })
         };
         let result = ops.run(job).await;
@@ -32,7 +33,8 @@ pub(crate) async fn with_fd<T: Send + 'static>(
     runtime.run_detached_cross_thread(task).await?
 }
 
-/// As [`Handle::write`](super::handle::Handle::write), as a blocking call on `thread`, which is idle.
+/// Like [`Handle::write`](super::handle::Handle::write), but makes a blocking call on `thread`,
+/// which must be idle.
 pub(super) async fn write_on_thread(
     thread: IoThreads,
     file: &FileOpGuard,
@@ -44,8 +46,8 @@ pub(super) async fn write_on_thread(
     let (thread, bytes, _) = &mut *kept;
     let request =
         Request::write(file.handle().as_fd(), &bytes.as_ref()[done..], at + done as u64, is_synced);
-    // SAFETY: `kept` holds the immutable bytes and the open file until the completion is taken. If this future
-    // is dropped before that, they are leaked.
+    // SAFETY: `kept` holds the immutable bytes and the open file until the completion has been
+    // taken. If this future is dropped before then, `ManuallyDrop` leaks them, so they stay valid.
     unsafe { thread.push(request, 0) };
     let result = poll_fn(|cx| thread.poll_take(cx)).await;
     let written = usize::try_from(result).map_err(|_| io::Error::from_raw_os_error(-result));

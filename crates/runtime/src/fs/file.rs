@@ -1,4 +1,5 @@
-//! An open file: reads and writes through the runtime, everything that may block on a file thread.
+//! An open file. Reads and writes go through the runtime, and all calls that may block run on a
+//! file thread.
 
 use std::cell::Cell;
 use std::io;
@@ -26,28 +27,29 @@ use crate::memory::budget::Charge;
 use crate::memory::buffer::RealBytes;
 use crate::observer::Operation;
 
-/// A file of the real disk. See [`File`] for what its operations promise.
+/// A file on the real disk. See [`File`] for the guarantees of its operations.
 ///
-/// Every read and write is a task that owns the file and the buffer ([`Runtime::detached`]): a future
-/// that is dropped loses the answer, never the operation. On glommio it is a task of the executor
-/// from the start, so that glommio's future is polled from one place only: it keeps a clone of the
-/// waker for EACH poll and panics at 32,767.
+/// Every read and write is a task that owns the file and the buffer ([`Runtime::run_detached`]).
+/// Dropping the future loses the result, but the operation still completes. On glommio the task is
+/// spawned separately from the start, so that only one task polls glommio's future. That future
+/// keeps a clone of the waker for every poll, and panics at 32,767 clones.
 ///
-/// [`Runtime::detached`]: crate::choice::Runtime::detached
+/// [`Runtime::run_detached`]: crate::choice::Runtime::run_detached
 pub struct RealFile {
     file: Rc<OpenFile>,
     id: Option<FileId>,
 }
 
-/// What all operations on a file share; the last one closes it.
+/// The state that all operations on a file share. Dropping the last reference closes the file.
 struct OpenFile {
     /// Taken out only to be closed.
     handle: Option<Handle>,
     path: Rc<Path>,
     open_options: Open,
-    /// What it was at the opening, until anything was done.
+    /// The file's length when it was opened. Cleared by the first operation.
     len_at_open: Cell<Option<u64>>,
-    /// The same until anything but a read was done, of a file that no other handle appends to.
+    /// The file's length when it was opened, if no other handle appends to it. Cleared by the first
+    /// operation that is not a read.
     known_len: Cell<Option<u64>>,
     shard: Rc<ShardIo>,
     volume: Rc<Volume>,
@@ -56,8 +58,8 @@ struct OpenFile {
     synced_blocks: SyncedBlocks,
 }
 
-/// What an operation holds while it runs. The order of the fields is the order of the drops: the
-/// file before the count that says it is free.
+/// Keeps the file open and counts an operation as in flight. The field order matters: the file
+/// reference must be dropped before the counters report that the file is idle.
 pub(crate) struct FileOpGuard {
     file: Rc<OpenFile>,
     _file_guard: InFlightGuard,
@@ -65,7 +67,7 @@ pub(crate) struct FileOpGuard {
 }
 
 impl RealFile {
-    /// A file of `len` bytes.
+    /// Wraps `handle`, an open file that is `len` bytes long.
     pub(super) fn new(
         shard: Rc<ShardIo>,
         volume: Rc<Volume>,
@@ -135,15 +137,15 @@ impl Drop for OpenFile {
     fn drop(&mut self) {
         let Some(handle) = self.handle.take() else { return };
         if self.shard.phase.get() == ShardPhase::Stopped {
-            // The executor has left its loop: dropped, the handle closes itself; glommio does it when
-            // it is run once more.
+            // The event loop has exited, so no task can be spawned. Dropping the handle closes it;
+            // glommio does that when its executor runs once more.
             return;
         }
         let (runtime, shard) = (self.shard.runtime, Rc::clone(&self.shard));
         let (volume, open_options, guard) =
             (Rc::clone(&self.volume), self.open_options, shard.in_flight.begin());
         let closing = async move {
-            // A dropped handle has nobody to tell.
+            // There is no caller to report an error to.
             let _ = close_idle_file(&shard, &volume, handle, open_options).await;
             drop(guard);
         };
@@ -151,13 +153,13 @@ impl Drop for OpenFile {
     }
 }
 
-/// Closes a file that has no I/O on its way.
+/// Closes a file that has no I/O in flight.
 ///
-/// The last reference to an open file description is dropped on a file thread, unless
-/// [`near`](super::near) says that it need not be: it may free the blocks of a removed file, which
-/// takes milliseconds for a long one. The lock is released by hand before, as io_uring may keep a
-/// reference to the description for a moment after an operation was answered, and whoever opens the
-/// file next must find it free.
+/// Dropping the last reference to an open file description may free the blocks of a removed file,
+/// which takes milliseconds for a large one. It therefore happens on a file thread, unless
+/// [`fast_open`](super::fast_open) finds that unnecessary. The lock is released explicitly first:
+/// io_uring may briefly keep a reference to the description after an operation has completed, and
+/// the next open must find the file unlocked.
 async fn close_idle_file(
     shard: &ShardIo,
     volume: &Volume,
@@ -174,7 +176,8 @@ async fn close_idle_file(
         }
         return handle.close().await;
     }
-    // No descriptor left for the twin: close on this thread, the lock goes with the description.
+    // If there is no descriptor left for the duplicate, close on this thread. The lock is then
+    // released with the description.
     let duplicate = handle.as_fd().try_clone_to_owned().ok();
     let closed = handle.close().await;
     if let Some(duplicate) = duplicate {
@@ -191,7 +194,7 @@ async fn close_idle_file(
     closed
 }
 
-/// Fails only where there was no lock; closing ends it in any case.
+/// Releases the flock. An error means that there was no lock, and closing releases it in any case.
 fn unlock(fd: BorrowedFd<'_>) {
     let _ = rustix::fs::flock(fd, FlockOperation::Unlock);
 }
@@ -243,9 +246,9 @@ impl File for RealFile {
         let failed = move |source| IoError::new(IoOp::Write, &path, source).at(at);
         let begun =
             check_block_alignment(at, bytes.as_ref().len()).and_then(|()| self.begin_operation());
-        // The task has no handle, so nobody can drop it before its end: the write may be polled in
-        // it, without a task of its own around it. A panic of glommio's must still be an answer: a
-        // write that is never answered is waited for for ever.
+        // This task has no handle, so it cannot be cancelled, and the write can be polled in it
+        // directly. A panic inside glommio must still be reported as an error, or the caller would
+        // wait for ever.
         spawn.spawn(async move {
             let outcome = match begun {
                 Ok(op_guard) => {
@@ -266,13 +269,13 @@ impl File for RealFile {
     async fn sync(&self) -> Result<(), IoError> {
         let failed = |source| self.error(IoOp::Sync, source);
         let op_guard = self.begin_operation().map_err(failed)?;
-        // Never repeated, not even for EINTR: the kernel reports a lost write once.
+        // Never retried, not even after EINTR, because the kernel reports a lost write only once.
         let operation = op_guard.start_timing(IoOp::Sync, None);
         let sync = async move {
             let _permit = op_guard.volume().acquire_permit().await;
             let sync = async || op_guard.handle().fdatasync().await;
             let synced = match op_guard.file.open_options.dsync {
-                // It must not consume the error of a write that waits for its own sync.
+                // This sync must not consume the error of a write that is waiting for its own sync.
                 true => op_guard.shared_sync().write_then_sync(async { Ok(()) }, sync).await,
                 false => sync().await,
             };
@@ -308,7 +311,7 @@ impl File for RealFile {
 
     async fn is_linked(&self) -> Result<bool, IoError> {
         let is_linked = |fd: BorrowedFd<'_>| Ok(rustix::fs::fstat(fd)?.st_nlink > 1);
-        // On a local file system this does not block, and every partition asks at startup.
+        // On a local file system this does not block, and every partition calls it at startup.
         if self.device() == 0 && self.file.shard.fast_open_dir.borrow().is_some() {
             return is_linked(self.file.handle().as_fd()).map_err(|e| self.error(IoOp::Open, e));
         }
@@ -316,11 +319,13 @@ impl File for RealFile {
     }
 
     async fn len(&self) -> Result<u64, IoError> {
-        // Asked right after the opening, as by everybody who opens many.
+        // The length is usually queried right after opening, so this saves a trip to a file thread
+        // when many files are opened.
         if let Some(len) = self.file.len_at_open.take() {
             return Ok(len);
         }
-        // fstat of the descriptor: glommio asks the path, which may be another file by now.
+        // Use fstat on the descriptor. glommio would query the path, which may refer to another
+        // file by now.
         self.on_file_thread(IoOp::SetLen, move |fd| {
             let stat = rustix::fs::fstat(fd)?;
             u64::try_from(stat.st_size).map_err(io::Error::other)
@@ -348,7 +353,8 @@ impl File for RealFile {
     }
 }
 
-/// O_DIRECT takes whole blocks; and a kernel that gets anything else says only "invalid argument".
+/// Checks that the range consists of whole blocks, as O_DIRECT requires. The kernel would report
+/// only "invalid argument".
 fn check_block_alignment(at: u64, len: usize) -> io::Result<()> {
     if len == 0 || !len.is_multiple_of(BLOCK) || !at.is_multiple_of(BLOCK as u64) {
         let text = format!("{len} bytes at {at} are not whole blocks of {BLOCK}");
@@ -364,12 +370,12 @@ fn check_block_alignment(at: u64, len: usize) -> io::Result<()> {
 }
 
 impl FileOpGuard {
-    /// The operation, timed until what this answers is dropped.
+    /// Starts timing the operation, until the returned guard is dropped.
     fn start_timing(&self, op: IoOp, position: Option<u64>) -> Operation {
         self.file.shard.start_timing(op, &self.file.path, position)
     }
 
-    /// The file; open as long as `self`.
+    /// Returns the file's handle, which stays open as long as `self` exists.
     pub(crate) fn handle(&self) -> &Handle {
         self.file.handle()
     }

@@ -13,12 +13,12 @@ const FUSE_MAGIC: u32 = 0x6573_5546;
 pub(crate) struct FileSystemKind(Option<u32>);
 
 impl FileSystemKind {
-    /// This may block.
+    /// Returns the kind of the file system at `path`. This may block.
     pub(super) fn at(path: &Path) -> FileSystemKind {
         FileSystemKind(rustix::fs::statfs(path).ok().map(|stat| stat.f_type as u32))
     }
 
-    /// This may block.
+    /// Returns the kind of the file system of `file`. This may block.
     pub(super) fn of(file: impl AsFd) -> FileSystemKind {
         FileSystemKind(rustix::fs::fstatfs(file).ok().map(|stat| stat.f_type as u32))
     }
@@ -34,8 +34,9 @@ impl FileSystemKind {
         matches!(self.0, Some(EXT_MAGIC | XFS_MAGIC))
     }
 
-    /// Whether a write may block a thread of its own. On FUSE such a write holds the file's lock until it completes,
-    /// and io_uring waits for that lock on the shard's thread, so one hung write would stop the shard.
+    /// Whether a blocking write may be made on a separate thread. On FUSE such a write holds the
+    /// file's lock until it completes, and io_uring waits for that lock on the shard's thread, so
+    /// one hung write would stop the shard.
     pub(super) fn allows_blocking_writes(self) -> bool {
         self.0.is_some_and(|magic| magic != FUSE_MAGIC)
     }

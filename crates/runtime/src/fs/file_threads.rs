@@ -1,10 +1,11 @@
-//! The threads of the file operations: everything about files that may block, kept off the shards.
+//! The file threads: a pool that performs blocking file operations, so that shards never block.
 //!
-//! A few threads do the jobs in the order they came. A job can also hang for as long as a disk
-//! does, and then files of other partitions must still be opened, synced and removed. So one more
-//! thread, the lookout, watches: where jobs wait and none was taken for [`PATIENCE`], it takes one
-//! itself, and the next lookout is started. What came in for those that hang ends when they do. Only
-//! when [`THREADS_MAX`] hang does everything wait; then what may be refused is, with a clear error.
+//! A few workers run the jobs in FIFO order. A job can hang for as long as its disk does, and the
+//! files of other partitions must still be opened, synced and removed. One more thread therefore
+//! acts as a monitor: if jobs are queued and none was taken for [`STALL_TIMEOUT`], it takes a job
+//! itself and starts a new monitor. These extra threads exit once the hung jobs finish. Only when
+//! [`THREADS_MAX`] jobs hang does everything wait, and operations that can safely be refused then
+//! fail with a clear error.
 
 use std::collections::{HashMap, VecDeque};
 use std::io;
@@ -18,53 +19,54 @@ use corelog_io::{IoError, IoOp};
 
 use super::fileops::panic_text;
 
-/// So long no job was taken from a queue that has some: what is being done hangs. Slow disks take
-/// tens of milliseconds for a `fallocate` or a directory's sync.
+/// If no job is taken from a non-empty queue for this long, the running jobs count as hung. Slow
+/// disks take tens of milliseconds for an `fallocate` or a directory sync.
 const STALL_TIMEOUT: Duration = Duration::from_millis(250);
-/// Threads at most, the lookout among them.
+/// The maximum number of threads in a pool, including the monitor.
 pub const THREADS_MAX: usize = 64;
-/// Further file systems that get threads of their own, and the most that each keeps while none hangs.
+/// The maximum number of additional file systems that get their own pool. Each such pool keeps at
+/// most `DEVICE_THREADS` workers while no job hangs.
 const DEVICES_MAX: usize = 32;
 const DEVICE_THREADS: usize = 4;
 
 type Job = Box<dyn FnOnce() + Send>;
 
-/// A handle to the threads; cheap to clone, usable from any thread.
+/// A handle for submitting jobs to the file threads. Cheap to clone, and usable from any thread.
 #[derive(Clone)]
 pub(crate) struct FileOps {
     pool: Arc<ThreadPool>,
 }
 
-/// The threads themselves. Dropped, they end when the jobs that were asked for are done.
+/// Owns the threads. When it is dropped, they exit after finishing the queued jobs.
 pub(crate) struct FileThreads {
     pool: Arc<ThreadPool>,
 }
 
 struct ThreadPool {
-    /// Threads that are always there, besides the lookout.
+    /// The number of permanent workers, not counting the monitor.
     worker_count: usize,
     queue: Mutex<JobQueue>,
-    /// A worker is wanted.
+    /// Wakes an idle worker.
     wake_worker: Condvar,
-    /// The lookout is wanted.
+    /// Wakes the monitor.
     wake_monitor: Condvar,
-    /// A thread has ended.
+    /// Signalled when a thread exits.
     thread_exited: Condvar,
-    /// The pools of further file systems, by `st_dev`.
+    /// The pools of other file systems, by `st_dev`.
     device_pools: Mutex<HashMap<u64, FileThreads>>,
 }
 
 struct JobQueue {
     jobs: VecDeque<Job>,
-    /// When a job was last taken, or came into an empty queue.
+    /// When a job was last taken, or was added to an empty queue.
     last_progress: Instant,
-    /// Workers that wait for jobs.
+    /// The number of workers that are waiting for jobs.
     idle_workers: usize,
-    /// All that run.
+    /// The number of live threads, including the monitor.
     threads: usize,
-    /// Somebody is the lookout.
+    /// Whether a thread currently acts as the monitor.
     has_monitor: bool,
-    /// The lookout's clock runs already.
+    /// Whether the monitor is already timing a possible stall.
     is_monitor_armed: bool,
     is_shutting_down: bool,
 }
@@ -76,7 +78,7 @@ enum ThreadRole {
 }
 
 impl FileThreads {
-    /// Starts `count` threads and the lookout.
+    /// Starts `count` workers and the monitor.
     pub(crate) fn start(worker_count: usize) -> io::Result<(FileThreads, FileOps)> {
         let queue = JobQueue {
             jobs: VecDeque::new(),
@@ -104,7 +106,7 @@ impl FileThreads {
         Ok((threads, FileOps { pool }))
     }
 
-    /// Ends the threads after the jobs that were asked for so far. Later ones fail.
+    /// Finishes the jobs that were submitted so far, and joins the threads. Later submissions fail.
     pub(crate) fn join(self) {
         self.pool.shut_down();
         let mut queue = self.pool.queue();
@@ -123,7 +125,7 @@ impl Drop for FileThreads {
 }
 
 impl ThreadPool {
-    /// Nothing panics while it is held.
+    /// Locks the queue. Poisoning is ignored, because no code panics while holding the lock.
     fn queue(&self) -> MutexGuard<'_, JobQueue> {
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -170,10 +172,12 @@ impl ThreadPool {
         self.thread_exited.notify_all();
     }
 
-    /// What a thread that has done a job is now: who was the lookout may have a successor.
+    /// Returns the role of a thread that has just finished a job. If it was the monitor, another
+    /// thread may have replaced it.
     fn role_after_job(&self) -> ThreadRole {
         let mut queue = self.queue();
-        // Whatever waits comes first; with nothing waiting somebody has to look out again.
+        // Queued jobs take priority. If there are none and no monitor exists, this thread becomes
+        // the monitor.
         if queue.has_monitor || !queue.jobs.is_empty() {
             return ThreadRole::Worker;
         }
@@ -181,7 +185,7 @@ impl ThreadPool {
         ThreadRole::Monitor
     }
 
-    /// The next job, or `None` where this thread is not needed any more.
+    /// Waits for the next job. Returns `None` if this thread is no longer needed.
     fn next_job(&self) -> Option<Job> {
         let mut queue = self.queue();
         loop {
@@ -198,8 +202,8 @@ impl ThreadPool {
         }
     }
 
-    /// Waits until jobs wait that nobody takes; the first of them, with the next lookout on its
-    /// way, or `None` at the end.
+    /// Waits until the queue stalls, then takes its first job and starts a replacement monitor.
+    /// Returns `None` at shutdown.
     fn wait_for_stall(self: &Arc<Self>) -> Option<Job> {
         let mut queue = self.queue();
         loop {
@@ -223,13 +227,13 @@ impl ThreadPool {
         queue.has_monitor = queue.threads < THREADS_MAX;
         if queue.has_monitor {
             drop(queue);
-            // Without one, those that are there go on.
+            // If no thread can be started, the existing threads carry on without a monitor.
             let _ = self.spawn_thread(ThreadRole::Monitor);
         }
         job
     }
 
-    /// Has the lookout look, where jobs wait and nobody is free.
+    /// Wakes the monitor if jobs are queued and it is not timing them yet.
     fn arm_monitor(&self, queue: &JobQueue) {
         if !queue.jobs.is_empty() && !queue.is_monitor_armed {
             self.wake_monitor.notify_one();
@@ -244,15 +248,15 @@ impl JobQueue {
         Some(job)
     }
 
-    /// As many jobs hang as can, and others wait for them.
+    /// Whether the queue has stalled and no further thread can be started.
     fn is_stuck(&self) -> bool {
         !self.has_monitor && !self.jobs.is_empty() && self.last_progress.elapsed() >= STALL_TIMEOUT
     }
 }
 
 impl FileOps {
-    /// The threads for another file system, or these if no more can be started. Call it on a file thread:
-    /// new threads inherit the caller's CPUs.
+    /// Returns the pool for another file system, or this pool if no more can be started. Call it on
+    /// a file thread, because new threads inherit the caller's CPU affinity.
     pub(super) fn for_device(&self, device: u64) -> FileOps {
         let mut others = self.pool.device_pools();
         if !others.contains_key(&device)
@@ -266,15 +270,15 @@ impl FileOps {
         }
     }
 
-    /// Runs `job` on a file thread. A job that panics is an error here, and nothing there.
-    /// The job runs even where the future is dropped.
+    /// Runs `job` on a file thread. A panic in the job is returned as an error and does not affect
+    /// the thread. The job runs even if the future is dropped.
     pub(crate) async fn run<T: Send + 'static>(
         &self,
         job: impl FnOnce() -> T + Send + 'static,
     ) -> io::Result<T> {
         let (reply, receiver) = oneshot::channel();
         let job = move || {
-            // Nobody waits any more where sending fails: the future was dropped.
+            // Sending fails only if the receiving future was dropped, so the result is not needed.
             let _ = reply.send(catch_unwind(AssertUnwindSafe(job)));
         };
         self.push(Box::new(job))?;
@@ -305,7 +309,7 @@ impl FileOps {
         Ok(())
     }
 
-    /// Runs `job` on a file thread and flattens the two errors into one.
+    /// Runs `job` on a file thread. A failure to run the job is also returned as an [`IoError`].
     pub(crate) async fn run_io<T: Send + 'static>(
         &self,
         op: IoOp,
@@ -319,8 +323,8 @@ impl FileOps {
         }
     }
 
-    /// As [`FileOps::run_io`] for what leaves everything as it was when it is not done: refused
-    /// where it would wait for as many operations as can hang.
+    /// Like [`FileOps::run_io`], but fails with `WouldBlock` if all threads hang. Use it only for
+    /// operations that can be skipped without side effects.
     pub(crate) async fn run_or_refuse<T: Send + 'static>(
         &self,
         op: IoOp,

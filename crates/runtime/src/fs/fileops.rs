@@ -1,4 +1,4 @@
-//! What the file-operations threads do: everything about files that may block.
+//! The blocking file system calls that the file threads perform.
 
 use std::any::Any;
 use std::ffi::OsString;
@@ -10,7 +10,7 @@ use std::path::Path;
 use corelog_io::{BLOCK, IoError, IoOp, Open, align_down, align_up};
 use rustix::fs::{FallocateFlags, FileType, FlockOperation, Mode, OFlags};
 
-/// A panic's message, for an error or a report.
+/// Formats a panic's message for an error or a report.
 pub(crate) fn panic_text(what: &str, panic: &(dyn Any + Send)) -> String {
     let text = panic
         .downcast_ref::<&str>()
@@ -30,11 +30,12 @@ pub(crate) fn retry_on_eintr<T>(mut call: impl FnMut() -> rustix::io::Result<T>)
     }
 }
 
-/// Opens `path` as [`corelog_io::Disk::open`] says; `direct` adds O_DIRECT. Answers its length, too.
+/// Opens `path` as [`corelog_io::Disk::open`] specifies, and also returns the file's length.
+/// `direct` adds O_DIRECT.
 ///
-/// The flock is taken on THIS open file description, and it is the one that all I/O goes through
-/// (`glommio/fd.rs`): a write that a killed process left in flight keeps the description, and with it
-/// the lock, until it has landed.
+/// The flock is taken on the same open file description that all I/O goes through
+/// (`glommio/fd.rs`). A write that a killed process left in flight therefore keeps the description,
+/// and with it the lock, until the write has completed.
 pub(crate) fn open(
     path: &Path,
     open_options: Open,
@@ -46,8 +47,9 @@ pub(crate) fn open(
     finish_open(fd, path, open_options, direct)
 }
 
-/// What `path` is opened with. NONBLOCK is for the open only: a FIFO under a segment's name must not
-/// stop this thread. [`opened`] takes it off again, as io_uring answers EAGAIN on such descriptors.
+/// Returns the flags for opening a file. NONBLOCK keeps the thread from blocking if a FIFO has a
+/// segment's name. [`finish_open`] clears it again, because io_uring returns EAGAIN on non-blocking
+/// descriptors.
 pub(crate) fn open_flags(open_options: Open, direct: bool) -> OFlags {
     let mut flags = OFlags::CLOEXEC | OFlags::NOFOLLOW | OFlags::NONBLOCK;
     flags |=
@@ -59,7 +61,8 @@ pub(crate) fn open_flags(open_options: Open, direct: bool) -> OFlags {
     flags
 }
 
-/// The rest of [`open`]: what was opened is a file, and locked where that was asked for.
+/// The second half of [`open`]: checks that `fd` is a regular file, clears NONBLOCK, and takes the
+/// lock if requested.
 pub(crate) fn finish_open(
     fd: OwnedFd,
     path: &Path,
@@ -80,14 +83,14 @@ pub(crate) fn finish_open(
     Ok((fd, stat.st_size.cast_unsigned()))
 }
 
-/// Reserves the bytes `from..len` and raises the length to `len` where it is less.
+/// Reserves the bytes `from..len`, and extends the file to `len` if it is shorter.
 ///
-/// A file system without fallocate (some FUSE ones, NFS before 4.2) gets zeros written from its end
-/// on: that reserves just as well, holes further down excepted, which an engine that only appends
-/// does not leave.
+/// On a file system without fallocate (some FUSE ones, NFS before 4.2), zeros are written from the
+/// end of the file instead. That does not fill earlier holes, but an append-only engine leaves
+/// none.
 pub(crate) fn allocate(fd: BorrowedFd<'_>, from: u64, len: u64) -> io::Result<()> {
     let Some(last) = len.checked_sub(1) else { return Ok(()) };
-    // An empty range would not raise the length.
+    // An empty range would not extend the file.
     let from = from.min(last);
     match retry_on_eintr(|| rustix::fs::fallocate(fd, FallocateFlags::empty(), from, len - from)) {
         Err(e) if e.raw_os_error() == Some(libc::EOPNOTSUPP) => write_zeros(fd, len),
@@ -101,22 +104,24 @@ fn write_zeros(fd: BorrowedFd<'_>, len: u64) -> io::Result<()> {
     let start = memory.as_ptr().align_offset(BLOCK);
     let zeros = &memory[start..start + CHUNK];
     let size = rustix::fs::fstat(fd)?.st_size.cast_unsigned();
-    // From the first whole block after the end: what is between reads as zeros once it is inside.
+    // Start at the first block boundary at or after the end of the file. The gap before it reads as
+    // zeros once the file has grown.
     let mut at = align_up(size);
     while at < align_down(len) {
         let part = usize::try_from(align_down(len) - at).unwrap_or(CHUNK).min(CHUNK);
         let count = retry_on_eintr(|| rustix::io::pwrite(fd, &zeros[..part], at))?;
-        // Less than a block would leave O_DIRECT's alignment, and no further call gets back to it.
+        // Advance by whole blocks only, so that the next write stays aligned for O_DIRECT.
         match align_down(count as u64) {
             0 => return Err(io::ErrorKind::WriteZero.into()),
             written => at += written,
         }
     }
-    // The last, partial block is not reserved: it is shorter than what any write there brings.
+    // The last, partial block is not reserved: any write to it would cover the whole block anyway.
     if len > size { retry_on_eintr(|| rustix::fs::ftruncate(fd, len)) } else { Ok(()) }
 }
 
-/// Names in `dir`, true for a directory.
+/// Returns the names in `dir`, each with a flag that is true for anything but a regular file, such
+/// as a directory.
 pub(crate) fn list(dir: &Path) -> Result<Vec<(OsString, bool)>, IoError> {
     let failed = |source: io::Error| IoError::new(IoOp::List, dir, source);
     let mut names = Vec::new();
@@ -128,7 +133,7 @@ pub(crate) fn list(dir: &Path) -> Result<Vec<(OsString, bool)>, IoError> {
     Ok(names)
 }
 
-/// Creates one directory; fine if it exists.
+/// Creates one directory. Succeeds if it already exists.
 pub(crate) fn create_dir(dir: &Path) -> Result<(), IoError> {
     match fs::create_dir(dir) {
         Err(e) if e.kind() == io::ErrorKind::AlreadyExists && dir.is_dir() => Ok(()),

@@ -1,4 +1,4 @@
-//! An open file as its runtime has it, and the single calls on it.
+//! The runtime-specific handle of an open file, and single I/O calls on it.
 
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
@@ -18,15 +18,15 @@ pub(crate) enum Handle {
     Ring(ring::File),
 }
 
-/// What makes open files out of descriptors.
+/// Turns descriptors into file handles of the shard's runtime.
 pub(crate) enum HandleFactory {
-    /// A file of glommio's that each one begins as: see [`fd::adopt`].
+    /// Holds the template file that each new handle is duplicated from. See [`fd::adopt`].
     Glommio(DmaFile),
     Ring,
 }
 
 impl HandleFactory {
-    /// A file whose I/O goes through the open file description of `fd`.
+    /// Returns a handle whose I/O goes through the open file description of `fd`.
     pub(crate) fn adopt(&self, fd: OwnedFd, device: u64) -> io::Result<Handle> {
         match self {
             HandleFactory::Glommio(template) => fd::adopt(template, fd).map(Handle::Glommio),
@@ -36,11 +36,12 @@ impl HandleFactory {
 }
 
 impl Handle {
-    /// One read of up to `len` bytes at `at`, both of whole blocks.
+    /// Issues one read of up to `len` bytes at `at`. Both must be multiples of the block size.
     pub(crate) async fn read(&self, at: u64, len: usize) -> io::Result<ReadData> {
         match self {
             Handle::Glommio(file) => {
-                // Only the aligned call: `read_at` answers bytes beyond the end of the file.
+                // Use the aligned call, because `read_at` can return bytes beyond the end of the
+                // file.
                 file.read_at_aligned(at, len).await.map(ReadData::Glommio).map_err(os_error)
             }
             Handle::Ring(file) => {
@@ -50,7 +51,7 @@ impl Handle {
         }
     }
 
-    /// One write of what follows the first `done` of `bytes`, which belong at `at`. Returns the bytes
+    /// Issues one write of `bytes[done..]` at position `at + done`, and returns the number of bytes
     /// written. `is_synced` adds `RWF_DSYNC`.
     pub(crate) async fn write(
         &self,
@@ -71,8 +72,8 @@ impl Handle {
             (Handle::Glommio(file), Some(RuntimeBuffer::Glommio(shared))) if done == 0 => {
                 file.write_rc_at(Rc::clone(shared.data()), to).await.map_err(os_error)
             }
-            // glommio writes whole buffers, so a rest needs one of its own, and so does what a read
-            // brought.
+            // glommio writes only whole buffers, so the remainder of a short write must be copied
+            // to a new one. So must bytes that came from a read.
             (Handle::Glommio(file), _) => file
                 .write_rc_at(copy_remainder::<DmaBuffer>(bytes, done), to)
                 .await
@@ -87,7 +88,7 @@ impl Handle {
         }
     }
 
-    /// Closes it; it has no I/O on its way.
+    /// Closes the file, which must have no I/O in flight.
     pub(crate) async fn close(self) -> io::Result<()> {
         match self {
             Handle::Glommio(file) => file.close().await.map_err(os_error),
@@ -105,8 +106,8 @@ impl AsFd for Handle {
     }
 }
 
-/// A buffer with a copy of what follows the first `done` of `bytes`. It is not counted against the
-/// budget: waiting for room here could wait for this very write.
+/// Copies `bytes[done..]` into a new buffer. The copy is not charged to the budget, because waiting
+/// for budget here could deadlock with this very write.
 fn copy_remainder<M: NativeBuffer>(bytes: &RealBytes, done: usize) -> Rc<M> {
     let rest = &bytes.as_ref()[done..];
     let mut data = M::alloc(rest.len());

@@ -1,4 +1,4 @@
-//! Identifies open files and the files that paths refer to. Both may block.
+//! Identifies the file behind a descriptor or a path. Both lookups may block.
 
 use std::io::{self, ErrorKind};
 use std::os::fd::AsFd;
@@ -23,8 +23,8 @@ pub(super) fn look_up(path: &Path) -> Lookup {
     }
 }
 
-/// `None` without a creation time. An inode number alone proves nothing: ext4 reuses it at once, and
-/// FUSE may change it while the file is closed.
+/// Returns `None` if the file system reports no creation time. An inode number alone proves
+/// nothing: ext4 reuses it at once, and FUSE may change it while the file is closed.
 fn identify(at: impl AsFd, path: &Path) -> io::Result<Option<FileId>> {
     let fields = StatxFlags::INO | StatxFlags::BTIME;
     let stat = retry_on_eintr(|| statx(&at, path, AtFlags::EMPTY_PATH, fields))?;

@@ -1,13 +1,13 @@
-//! How many operations are on their way, and the wait until none is.
+//! Counts operations in flight, and lets tasks wait until there are none.
 
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
 use std::rc::Rc;
 use std::task::{Poll, Waker};
 
-/// A count of operations in flight, local to its thread. One a shard, so that an executor is left
-/// only after its I/O has drained (a buffer that the kernel still writes to must not be freed), and
-/// one a file, so that closing waits for its I/O.
+/// A thread-local count of operations in flight. Each shard has one, so that its executor shuts
+/// down only after its I/O has drained (a buffer that the kernel still writes to must not be
+/// freed). Each file has one, so that closing waits for the file's I/O.
 #[derive(Clone, Default)]
 pub(crate) struct InFlightCounter {
     state: Rc<CounterState>,
@@ -19,29 +19,30 @@ struct CounterState {
     wakers: RefCell<Vec<Waker>>,
 }
 
-/// One operation; dropping it ends the operation.
+/// Counts one operation as in flight until it is dropped.
 pub(crate) struct InFlightGuard {
     state: Rc<CounterState>,
 }
 
 impl InFlightCounter {
-    /// Counts one more operation until the answer is dropped.
+    /// Counts one more operation until the returned guard is dropped.
     pub(crate) fn begin(&self) -> InFlightGuard {
         self.state.count.set(self.state.count.get() + 1);
         InFlightGuard { state: Rc::clone(&self.state) }
     }
 
-    /// Operations on their way now.
+    /// Returns the number of operations in flight.
     pub(crate) fn count(&self) -> usize {
         self.state.count.get()
     }
 
-    /// Ends when nothing is in flight. Cancel-safe.
+    /// Waits until no operation is in flight. Cancel-safe.
     pub(crate) async fn wait_idle(&self) {
         self.wait_until(|| self.count() == 0).await;
     }
 
-    /// Ends when `is_done` holds, which is checked each time the count falls to zero. Cancel-safe.
+    /// Waits until `is_done` returns true. It is checked each time the count falls to zero.
+    /// Cancel-safe.
     pub(crate) async fn wait_until(&self, is_done: impl Fn() -> bool) {
         poll_fn(|cx| {
             if is_done() {

@@ -1,18 +1,19 @@
-//! Files and directories. Reads and writes use io_uring; calls that may block use a thread pool.
+//! Files and directories. Reads and writes go through the runtime; other calls that may block use a
+//! thread pool.
 //!
 //! | file | contents |
 //! | --- | --- |
-//! | `disk`, `file` | the `corelog-io` traits, implemented |
-//! | `handle` | single I/O calls on either runtime |
+//! | `disk`, `file` | implementations of the `corelog-io` traits |
+//! | `handle` | single I/O calls on any runtime |
 //! | `writer`, `sync_method` | the ways to write durably, and the choice between them |
-//! | `shared_sync`, `synced_blocks` | the sync after a write, and the blocks that have had one |
+//! | `shared_sync`, `synced_blocks` | the sync after a write, and tracking of the blocks that were synced |
 //! | `file_system` | what is safe on each kind of file system |
 //! | `volume` | keeps file systems from delaying each other |
 //! | `transfer` | retries short reads and writes |
 //! | `inflight` | counts operations in flight |
 //! | `file_threads`, `fileops`, `fd` | the thread pool and its blocking calls |
-//! | `identity` | tells whether a path still refers to the same file |
-//! | `near` | opens and closes files on the shard when that cannot block |
+//! | `identity` | checks whether a path still refers to the same file |
+//! | `fast_open` | opens and closes files on the shard when that cannot block |
 //! | `direct`, `page_cache` | the O_DIRECT probe at startup |
 
 pub(super) mod direct;

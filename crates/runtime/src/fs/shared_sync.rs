@@ -19,7 +19,8 @@ pub(super) struct SharedSync {
 }
 
 impl SharedSync {
-    /// Performs `write`, then waits for a sync that began after it. `sync` is called if no other write has begun one.
+    /// Performs `write`, then waits for a sync that began after the write completed. Calls `sync`
+    /// unless another write has begun such a sync.
     pub(super) async fn write_then_sync(
         &self,
         write: impl Future<Output = io::Result<()>>,

@@ -47,9 +47,10 @@ impl SyncMethod {
     }
 }
 
-/// Writes per measurement.
+/// The number of writes in one measurement window.
 const WINDOW_WRITES: u64 = 6;
-/// Windows between trials. The interval grows fourfold while trials confirm the choice.
+/// The minimum and maximum number of windows between trials. The interval grows fourfold while
+/// trials confirm the choice.
 const TRIAL_INTERVAL: [u32; 2] = [32, 1024];
 /// A trial begins early if writes have become this many times slower.
 const SLOWDOWN_FACTOR: u64 = 3;
@@ -68,14 +69,16 @@ impl LatencyWindow {
     }
 }
 
-/// Chooses the method for one kind of write. From time to time, a trial gives each method a window of writes.
+/// Chooses the sync method for one kind of write. From time to time it runs a trial, which measures
+/// each method over one window of writes.
 pub(super) struct SyncMethodChooser {
-    /// The first needs the least CPU, so another must be a fifth faster.
+    /// The candidates. The first needs the least CPU, so another is chosen only if it is a fifth
+    /// faster.
     methods: &'static [SyncMethod],
     /// There are no trials while the first method is faster than this.
     fast_enough_us: u64,
     chosen: SyncMethod,
-    /// Its latency in the last trial.
+    /// The chosen method's latency in the last trial.
     chosen_us: u64,
     windows: [LatencyWindow; SyncMethod::ALL.len()],
     is_in_trial: bool,
@@ -130,7 +133,7 @@ impl SyncMethodChooser {
 
     fn consider_trial(&mut self, latency_us: u64) {
         if self.chosen == self.methods[0] && latency_us < self.fast_enough_us {
-            // Any later slowdown is worth a trial.
+            // Lower the baseline, so that any later slowdown triggers a trial.
             self.chosen_us = self.chosen_us.min(latency_us);
             return;
         }
@@ -160,7 +163,8 @@ impl SyncMethodChooser {
 mod tests {
     use super::*;
 
-    /// How many of `writes` use each method, if they take `latencies_us`.
+    /// Simulates `writes` writes with the given latency per method, and returns how often each
+    /// method was used.
     fn uses(chooser: &mut SyncMethodChooser, latencies_us: [u64; 3], writes: u32) -> [u32; 3] {
         let mut uses = [0; 3];
         for _ in 0..writes {
@@ -174,7 +178,7 @@ mod tests {
     #[test]
     fn the_chooser_adapts_to_changing_latencies_with_few_trials() {
         let mut chooser = SyncMethodChooser::new(SyncMethod::ALL, 0);
-        // Quiet, a busy CPU, quiet again, and a drive with slow FUA writes.
+        // The phases: a quiet machine, a busy CPU, quiet again, and a drive with slow FUA writes.
         for (latencies_us, settles_in, best) in [
             ([200, 260, 190], 40, 0),
             ([4_000, 4_000, 300], 40, 2),

@@ -1,11 +1,12 @@
-//! The blocks of a file that were written and then synced with `fdatasync`. No I/O.
+//! Tracks which blocks of a file were written and then synced with `fdatasync`. It performs no I/O.
 //!
-//! Only what one handle has done counts, so a file that was just opened has no such blocks.
+//! Only writes through the same handle count, so a file that was just opened has no such blocks.
 
 use std::cell::{Cell, RefCell};
 use std::ops::Range;
 
-/// A log is written in order, so it has few gaps. Forgetting a range costs only a sync.
+/// The maximum number of ranges. A log is written in order, so it has few gaps, and forgetting a
+/// range costs only an extra sync.
 const RANGES_MAX: usize = 16;
 
 #[derive(Default)]
@@ -26,7 +27,8 @@ impl SyncedBlocks {
         self.clear_count.update(|count| count + 1);
     }
 
-    /// Call it before a write of `bytes`, and call the result once the `fdatasync` after it has succeeded.
+    /// Call this before writing `bytes`. Call the returned closure once the `fdatasync` after the
+    /// write has succeeded.
     pub(super) fn begin_write(&self, mut bytes: Range<u64>) -> impl FnOnce() {
         let clears = self.clear_count.get();
         move || {

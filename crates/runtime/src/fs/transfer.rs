@@ -1,29 +1,29 @@
-//! Whole transfers out of single calls that may be cut short or interrupted.
+//! Completes reads and writes by repeating calls that were short or interrupted.
 
 use std::io;
 
 use corelog_io::BLOCK;
 
-/// How many calls one transfer may take before it counts as failed: each of them moves forward or
-/// was interrupted, so only something broken gets there.
+/// The maximum number of calls for one transfer. Each call either makes progress or was
+/// interrupted, so the limit is reached only if something is broken.
 const CALLS_MAX: usize = 1024;
 
-/// The bytes of a read: as one call brought them, or put together from several.
+/// The bytes of a complete read.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum CompleteRead<R> {
-    /// The usual case.
+    /// A single call returned all the bytes. This is the usual case.
     Single(R),
-    /// The rare one.
+    /// The bytes of several calls, concatenated.
     Joined(Vec<u8>),
 }
 
-/// The bytes of `[at, at + len)` as far as the file goes, by calls of `once(at, len)`.
+/// Reads `[at, at + len)`, or up to the end of the file, by calling `once(at, len)` repeatedly.
 ///
-/// A call of full length is complete. Any other may have been cut short, anywhere: the rest is asked
-/// for again from the last whole block on, as O_DIRECT wants it, and only an answer that brings
-/// nothing more says that the file has ended. Believing less would take a short read for the end of
-/// a log, and a recovery would cut what follows. Where the file is known to be `file_len` bytes long,
-/// an answer that ends just there is believed.
+/// A call may return a short read that ends anywhere. The rest is then requested from the last
+/// block boundary, as O_DIRECT requires. Only a call that returns no new bytes proves that the file
+/// has ended. Otherwise a short read could be mistaken for the end of a log, and recovery would
+/// truncate the data after it. If `file_len` is known, a read that ends exactly there needs no
+/// further call.
 pub(crate) async fn read_all<R: AsRef<[u8]>>(
     at: u64,
     len: usize,
@@ -65,8 +65,8 @@ async fn read_with_retries<R>(
     once(at, len).await
 }
 
-/// Has `len` bytes written by calls of `once(done)`, which writes all that follows the first `done`
-/// bytes, or less, and answers how much that was.
+/// Writes `len` bytes by calling `once(done)` repeatedly. `once` writes some or all of the bytes
+/// after the first `done`, and returns how many it wrote.
 pub(crate) async fn write_all(
     len: usize,
     once: impl AsyncFn(usize) -> io::Result<usize>,
@@ -74,7 +74,7 @@ pub(crate) async fn write_all(
     let (mut done, mut last) = (0, None);
     for _ in 0..CALLS_MAX {
         match once(done).await {
-            // Whole blocks only: one that was cut in the middle is written again.
+            // Count whole blocks only. A partly written block is written again.
             Ok(count) => match count / BLOCK * BLOCK {
                 0 => {
                     let text = "the write made no progress";
@@ -89,11 +89,11 @@ pub(crate) async fn write_all(
             return Ok(());
         }
     }
-    // As for a read: the last interruption itself.
+    // As for reads, return the last interruption as the error.
     Err(last.unwrap_or_else(|| io::Error::new(io::ErrorKind::WriteZero, "too many short writes")))
 }
 
-/// What says nothing about the file: the same call is made again.
+/// Whether the error is transient (EINTR or EAGAIN), so that the same call should be repeated.
 fn is_interruption(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(libc::EINTR | libc::EAGAIN))
 }
@@ -124,8 +124,8 @@ mod tests {
         (0..len).map(|at| (at / B) as u8).collect()
     }
 
-    /// Reads `[0, len)` of a file of `size` bytes; each call is cut to the next of `cuts`, 0 for an
-    /// interruption. Answers how many calls there were, and the bytes.
+    /// Reads `[0, len)` of a file of `size` bytes. Each call returns at most the next entry of
+    /// `limits`, where 0 means an interruption. Returns the number of calls and the bytes.
     fn read(
         size: usize,
         len: usize,
@@ -152,16 +152,17 @@ mod tests {
         let f = file_contents(9 * B);
         type Case = (usize, usize, &'static [usize], usize, CompleteRead<Vec<u8>>);
         let cases: [Case; 10] = [
-            // Complete at once.
+            // One call returns everything.
             (9 * B, 4 * B, &[], 1, CompleteRead::Single(f[..4 * B].to_vec())),
-            // The end, wherever it is, is asked about.
+            // A second call confirms the end of the file, wherever it is.
             (2 * B + 7, 4 * B, &[], 2, CompleteRead::Single(f[..2 * B + 7].to_vec())),
             (2 * B, 4 * B, &[], 2, CompleteRead::Single(f[..2 * B].to_vec())),
             (0, 4 * B, &[], 2, CompleteRead::Single(vec![])),
-            // Cut short in the middle, once, twice, and at the last piece of the file.
+            // One short read, then two short reads, at block boundaries.
             (9 * B, 4 * B, &[B], 2, CompleteRead::Joined(f[..4 * B].to_vec())),
             (9 * B, 8 * B, &[B, 3 * B], 3, CompleteRead::Joined(f[..8 * B].to_vec())),
-            // Inside of blocks, which looks like the end of the file.
+            // Short reads inside a block, which look like the end of the file, and short reads near
+            // the real end.
             (9 * B, 4 * B, &[B + 512], 2, CompleteRead::Joined(f[..4 * B].to_vec())),
             (
                 4 * B + 9,
@@ -171,7 +172,7 @@ mod tests {
                 CompleteRead::Joined(f[..4 * B + 9].to_vec()),
             ),
             (4 * B + 9, 8 * B, &[B], 3, CompleteRead::Joined(f[..4 * B + 9].to_vec())),
-            // Interrupted before anything and in between.
+            // Interrupted before the first read and between reads.
             (9 * B, 4 * B, &[0, B, 0], 4, CompleteRead::Joined(f[..4 * B].to_vec())),
         ];
         for (size, len, limits, calls, want) in cases {
@@ -193,8 +194,8 @@ mod tests {
         );
     }
 
-    /// Writes `len` bytes; each call answers the next of `answers`, then all that is left. Answers
-    /// from where each call wrote.
+    /// Writes `len` bytes. Each call returns the next entry of `responses`; after those, a call
+    /// writes all remaining bytes. Returns the start offset of each call, and the result.
     fn write(len: usize, responses: &[Result<usize, i32>]) -> (Vec<usize>, io::Result<()>) {
         let calls = RefCell::new(Vec::new());
         let once = async |done: usize| {
@@ -212,7 +213,7 @@ mod tests {
         let cases: [Case; 4] = [
             (&[], &[0]),
             (&[Ok(B)], &[0, B]),
-            // A block that was cut in the middle is written again from its start.
+            // A partly written block is written again from its start.
             (&[Ok(2 * B + 512), Ok(B)], &[0, 2 * B, 3 * B]),
             (&[Err(libc::EINTR), Ok(B), Err(libc::EAGAIN)], &[0, 0, B, B]),
         ];
@@ -225,13 +226,13 @@ mod tests {
 
     #[test]
     fn a_transfer_fails_on_errors_or_lack_of_progress() {
-        // The rest of a write that was cut short says why.
+        // After a short write, the next call reports the cause.
         let (from, result) = write(4 * B, &[Ok(2 * B), Err(libc::ENOSPC)]);
         assert_eq!(from, [0, 2 * B]);
         assert_eq!(result.expect_err("no space").raw_os_error(), Some(libc::ENOSPC));
         let (_, result) = write(4 * B, &[Ok(B), Ok(B - 1)]);
         assert_eq!(result.expect_err("no block").kind(), io::ErrorKind::WriteZero);
-        // Not for ever: then the error is the one that the last call gave, for both.
+        // Retries are bounded. Both reads and writes then return the error of the last call.
         let (from, result) = write(B, &[Err(libc::EINTR); CALLS_MAX]);
         assert_eq!(from.len(), CALLS_MAX);
         assert_eq!(result.expect_err("interrupted").raw_os_error(), Some(libc::EINTR));

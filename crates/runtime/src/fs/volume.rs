@@ -1,4 +1,5 @@
-//! What a shard keeps apart for each file system, so that one that hangs does not delay the others.
+//! A shard's separate state for each file system, so that a hung file system does not delay the
+//! others.
 
 use std::cell::RefCell;
 use std::collections::HashMap;
@@ -12,15 +13,17 @@ use super::file_threads::FileOps;
 use super::writer::{WriteOptions, Writer};
 use crate::memory::budget::{Budget, Charge};
 
-/// Writes and syncs in flight on a further file system. Each may block one of the shard's 64 kernel workers.
+/// The limit on writes and syncs in flight on each file system other than the data directory's.
+/// Each may block one of the shard's 64 kernel workers.
 const OPERATIONS_MAX: usize = 24;
 
 pub(super) struct Volume {
-    /// As [`corelog_io::File::device`].
+    /// See [`corelog_io::File::device`].
     pub(super) device: u64,
     pub(super) file_ops: FileOps,
     pub(super) writer: Writer,
-    /// One block per operation.
+    /// A semaphore for writes and syncs, in which each operation takes one block. `None` means no
+    /// limit.
     permits: Option<Budget>,
 }
 
@@ -30,7 +33,8 @@ impl Volume {
         Rc::new(Volume { device, file_ops, writer: Writer::new(options), permits })
     }
 
-    /// Waits until a write or sync may start. It counts until the result is dropped.
+    /// Waits until a write or sync may start. The operation counts against the limit until the
+    /// result is dropped.
     pub(super) async fn acquire_permit(&self) -> Option<Charge> {
         self.permits.as_ref()?.take(BLOCK).await.ok()
     }
@@ -38,7 +42,7 @@ impl Volume {
 
 pub(crate) struct Volumes {
     pub(super) options: WriteOptions,
-    /// The file system of the data directory, and its `st_dev`.
+    /// The volume of the data directory. `primary_device` is its `st_dev`.
     pub(super) primary: Rc<Volume>,
     pub(super) primary_device: u64,
     others: RefCell<HashMap<u64, Rc<Volume>>>,
@@ -58,15 +62,15 @@ impl Volumes {
         }
     }
 
-    /// The threads for an operation on `path`.
+    /// Returns the file threads to use for an operation on `path`.
     pub(super) fn file_ops_for(&self, path: &Path) -> FileOps {
         let directories = self.directories.borrow();
         let known = path.ancestors().take(2).find_map(|dir| directories.get(dir));
         known.unwrap_or(&self.primary).file_ops.clone()
     }
 
-    /// The volume of the file that was opened at `path`. `other` is its file system and its threads, unless it is
-    /// on the data directory's file system.
+    /// Records that a file was opened at `path`, and returns its volume. `other` is its file system
+    /// and file threads, or `None` if it is on the data directory's file system.
     pub(super) fn record_open(
         &self,
         path: &Path,

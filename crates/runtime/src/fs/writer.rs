@@ -1,11 +1,12 @@
 //! Performs a shard's writes to one device, each by the fastest [`SyncMethod`] that is safe there.
 //!
-//! Kernels have repeatedly omitted the sync that `O_DSYNC` and `RWF_DSYNC` request. These flags are therefore trusted
-//! only for overwriting blocks that were written and then synced with `fdatasync`, on ext4 and XFS. Every other
-//! durable write is followed by `fdatasync`. [`WriteOptions::syncs`] is the only place that decides this.
+//! Kernels have repeatedly omitted the sync that `O_DSYNC` and `RWF_DSYNC` request. These flags are
+//! therefore trusted only for overwriting blocks that were written and then synced with
+//! `fdatasync`, on ext4 and XFS. Every other durable write is followed by `fdatasync`.
+//! [`WriteOptions::sync_mode`] is the only place that decides this.
 //!
-//! Writes that need no sync have the choice of a thread too: on newly allocated blocks they also wait for the
-//! kernel's worker.
+//! Writes that need no sync may use a thread too, because on newly allocated blocks they also wait
+//! for a kernel worker.
 
 use std::cell::RefCell;
 use std::io;
@@ -25,22 +26,24 @@ use crate::memory::buffer::RealBytes;
 use crate::ring::IoThreads;
 use crate::ticks;
 
-/// Longer writes are measured separately.
+/// Writes larger than this are measured separately from small ones.
 const SMALL_WRITE_BYTES: usize = 64 << 10;
-/// From this many writes in flight on, a small and a large one take the method that needs the least CPU.
+/// With at least this many writes in flight, a write uses the method that needs the least CPU. The
+/// entries are for small and large writes.
 const BUSY_QUEUE_DEPTH: [usize; 2] = [16, 4];
-/// A small and a large write without a sync cannot gain from a thread while they are faster than this.
+/// A write without a sync cannot gain from a thread while it is faster than this. The entries are
+/// for small and large writes.
 const FAST_ENOUGH_US: [u64; 2] = [1_000, 2_500];
 
-/// What makes a write durable.
+/// How a write is made durable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum SyncMode {
     Never,
-    /// An `fdatasync` follows it, whatever the method.
+    /// An `fdatasync` follows the write, whatever the method.
     Fdatasync,
     /// The descriptor has `O_DSYNC`.
     ByDescriptor,
-    /// It has `RWF_DSYNC`, unless the method is [`WriteThenSync`].
+    /// The write has `RWF_DSYNC`, unless the method is [`WriteThenSync`].
     PerWrite,
 }
 
@@ -53,7 +56,7 @@ pub(crate) struct WriteOptions {
     trusts_dsync: bool,
     /// See [`Kind::allows_blocking_writes`].
     may_use_thread: bool,
-    /// Where threads may run.
+    /// The CPUs that write threads may run on.
     cpus: CpuSet,
 }
 
@@ -71,8 +74,8 @@ impl WriteOptions {
         WriteOptions { runtime, method, trusts_dsync, may_use_thread, cpus }
     }
 
-    /// The options for a further file system. A file is opened with `self` before its file system is known, so these
-    /// never rely on a flag that `self` does not set.
+    /// Returns the options for another file system. A file is opened with `self` before its file
+    /// system is known, so the result never relies on a flag that `self` does not set.
     pub(super) fn for_other_file_system(self, kind: FileSystemKind) -> WriteOptions {
         let trusts_dsync = self.trusts_dsync && kind.honours_dsync();
         WriteOptions { trusts_dsync, may_use_thread: kind.allows_blocking_writes(), ..self }
@@ -97,7 +100,7 @@ impl WriteOptions {
     }
 
     fn candidate_methods(&self, sync_mode: SyncMode) -> &'static [SyncMethod] {
-        // On epoll every write is on a thread already.
+        // On epoll, every write already runs on a thread.
         let tries_thread = self.may_use_thread && self.runtime != Runtime::Epoll;
         match (self.method, tries_thread, sync_mode) {
             (Some(Thread), ..) if self.may_use_thread || sync_mode == SyncMode::Never => &[Thread],
@@ -113,10 +116,11 @@ impl WriteOptions {
 
 pub(super) struct Writer {
     options: WriteOptions,
-    /// By [`Syncs`], for small and for large writes.
+    /// Indexed by [`SyncMode`], and then by size class (small or large).
     choosers: [[RefCell<SyncMethodChooser>; 2]; 4],
     writes_in_flight: InFlightCounter,
-    /// Each serves one write at a time. The one that was used last comes first, so that the others end.
+    /// Each thread serves one write at a time. The most recently used one is reused first, so that
+    /// the others time out and exit.
     idle_threads: RefCell<Vec<IoThreads>>,
 }
 
@@ -124,7 +128,7 @@ pub(super) struct Writer {
 pub(super) struct WritePlan {
     pub(super) method: SyncMethod,
     sync_mode: SyncMode,
-    /// Its size class, if it is measured.
+    /// The write's size class, if its latency is to be measured.
     measured_size_class: Option<usize>,
     _in_flight: InFlightGuard,
 }
@@ -182,7 +186,8 @@ impl Writer {
         let needs_fdatasync = plan.sync_mode == SyncMode::Fdatasync || plan.method == WriteThenSync;
         let is_synced = plan.sync_mode == SyncMode::PerWrite && !needs_fdatasync;
         let once = async |done| {
-            // What a read has returned may not be aligned, and only the handle copies it.
+            // Bytes that came from a read may be unaligned, and only the handle's write path copies
+            // them.
             if plan.method != Thread || bytes.as_write_source().is_none() {
                 return file.handle().write(bytes, done, at, is_synced).await;
             }

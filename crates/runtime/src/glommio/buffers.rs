@@ -15,22 +15,25 @@ thread_local! {
     static POOL: RefCell<(usize, Vec<bool>)> = const { RefCell::new((0, Vec::new())) };
 }
 
-/// Keeps the pool known to [`allocate`]. Drop it before the executor.
+/// Keeps the pool's location available to [`allocate`]. Drop it before the executor.
 pub(super) struct PoolGuard {
-    /// The end of the pool, whose length is unknown. glommio would prefer it for small buffers.
+    /// Occupies the end of the pool, whose exact length is unknown. glommio would otherwise prefer
+    /// it for small buffers.
     _reserved_tail: Vec<DmaBuffer>,
 }
 
 /// Locates the executor's unused pool of `len` bytes, so that each of its blocks is zeroed only once.
 pub(super) fn locate_pool(len: usize, huge: bool, prefault: bool) -> (PoolGuard, PoolPages) {
-    // The buddy allocator's own tables take less than the part that these halves leave.
+    // Allocate a half, a quarter and so on of the pool. The remainder is larger than the buddy
+    // allocator's own tables.
     let sizes = (1..8).map(|shift| len >> shift).filter(|size| *size >= BLOCK);
     let mut parts: Vec<_> = sizes.clone().map(glommio::allocate_dma_buffer).collect();
     let is_adjacent =
         |pair: &[DmaBuffer]| pair[0].as_ptr().wrapping_add(pair[0].len()) == pair[1].as_ptr();
     assert!(parts.windows(2).all(is_adjacent), "glommio's pool has an unknown layout");
     let (start, usable) = (parts[0].as_mut_ptr(), sizes.clone().sum::<usize>());
-    // SAFETY: `parts` own the range.
+    // SAFETY: the buffers in `parts` own the whole range (they are adjacent, as asserted above),
+    // and their contents are not needed.
     let pages = unsafe { pages::request_huge_pages(start, usable, huge) };
     let smaller = (8..).map(|shift| len >> shift).take_while(|size| *size >= BLOCK);
     let _reserved_tail = smaller.map(glommio::allocate_dma_buffer).collect();
@@ -48,7 +51,8 @@ impl Drop for PoolGuard {
     }
 }
 
-/// A buffer of `len` bytes, a multiple of [`BLOCK`], that holds zeros or the bytes of an earlier buffer.
+/// Allocates a buffer of `len` bytes, a multiple of [`BLOCK`]. It contains zeros or the bytes of an
+/// earlier buffer.
 pub(crate) fn allocate(len: usize) -> DmaBuffer {
     assert!(len.is_multiple_of(BLOCK), "{len} bytes are not whole blocks");
     let mut buffer = glommio::allocate_dma_buffer(len);
@@ -57,7 +61,7 @@ pub(crate) fn allocate(len: usize) -> DmaBuffer {
             let block = buffer.as_mut_ptr().wrapping_add(at);
             let known = initialised.get_mut(block.addr().wrapping_sub(*start) / BLOCK);
             if !known.is_some_and(|known| std::mem::replace(known, true)) {
-                // SAFETY: the buffer owns this block.
+                // SAFETY: this block lies within `buffer`, which owns it.
                 unsafe { block.write_bytes(0, BLOCK) };
             }
         }

@@ -1,13 +1,15 @@
-//! What this thread's executor has done so far. The only caller of glommio's `executor_stats`.
+//! Running totals of the statistics of this thread's executor. This is the only caller of glommio's
+//! `executor_stats`.
 
 use std::cell::Cell;
 
 /// Running totals of the executor of this thread.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ExecutorCounts {
-    /// Turns: each ends with the submissions in the kernel's hands, and the due timers fired.
+    /// The number of event-loop iterations. Each one submits pending I/O to the kernel and fires
+    /// due timers.
     pub(crate) iterations: u64,
-    /// Tasks run, each time that one was run.
+    /// The number of task polls.
     pub(crate) task_polls: u64,
 }
 
@@ -15,18 +17,18 @@ thread_local! {
     static COUNTS: Cell<ExecutorCounts> = const { Cell::new(ExecutorCounts { iterations: 0, task_polls: 0 }) };
 }
 
-/// The totals by now.
+/// Returns the current totals.
 ///
 /// # Panics
 ///
-/// Where no executor runs on this thread.
+/// If no executor runs on this thread.
 pub(crate) fn counts() -> ExecutorCounts {
-    // glommio 0.9 takes its counters away with each reading: two readers would each see what the
-    // other has left, so that the sums are kept here.
+    // glommio 0.9 resets its counters whenever they are read, so two readers would each see only a
+    // part. The totals are therefore kept here.
     let since = glommio::executor().executor_stats();
     let before = COUNTS.get();
     let now = ExecutorCounts {
-        // Each turn is followed by a run of the task queue.
+        // Each iteration is followed by one run of the task queue.
         iterations: before.iterations + since.scheduler_runs(),
         task_polls: before.task_polls + since.tasks_executed(),
     };

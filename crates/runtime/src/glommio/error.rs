@@ -1,11 +1,11 @@
-//! glommio's errors, reduced to the operating system's answer.
+//! Converts glommio's errors to the underlying operating system errors.
 
 use std::io;
 
 use glommio::GlommioError;
 
-/// The operating system's error inside `error`, with its number. glommio's own conversion keeps
-/// only the text, and a caller could no longer tell a full disk from a broken one.
+/// Returns the operating system's error inside `error`, with its errno. glommio's own conversion
+/// keeps only the text, so a caller could not distinguish a full disk from a broken one.
 pub(crate) fn os_error<T>(error: GlommioError<T>) -> io::Error {
     match error {
         GlommioError::IoError(source) | GlommioError::EnhancedIoError { source, .. } => source,

@@ -1,4 +1,4 @@
-//! An executor of glommio's: made, run, and left in the one order that is safe.
+//! Creates and runs a glommio executor, and shuts it down in the only safe order.
 
 use std::future::Future;
 use std::io;
@@ -23,13 +23,13 @@ use crate::fs::handle::HandleFactory;
 use crate::memory::pages::PoolPages;
 use crate::start_error::StartError;
 
-/// A task queue runs this long before the executor turns to I/O (stock: 100 ms, and a read waits
-/// for two of them behind a busy task).
+/// How long a task queue may run before the executor processes I/O. glommio's default is 100 ms,
+/// and a read waits for two such periods if a task is busy.
 const PREEMPT_INTERVAL: Duration = Duration::from_micros(200);
 
 /// A shard's glommio executor. The fields must be dropped in this order.
 pub(crate) struct GlommioExecutor {
-    /// None once the shard's files are made from it.
+    /// The file that all handles are duplicated from. `None` once the handle factory has taken it.
     template: Option<DmaFile>,
     pool: PoolGuard,
     executor: LocalExecutor,
@@ -44,7 +44,8 @@ impl Executor for GlommioExecutor {
     fn create(setup: &mut ShardSetup) -> Result<GlommioExecutor, StartError> {
         let executor =
             placement(setup).and_then(|placement| build_executor(setup, placement)).or_else(|_| {
-                // Topology files may be missing in a container; the shard runs unpinned then.
+                // The CPU topology files may be missing in a container. The shard then runs
+                // unpinned.
                 setup.placement = CpuPlacement::Unpinned;
                 build_executor(setup, Placement::Unbound)
             });
@@ -78,10 +79,11 @@ impl Executor for GlommioExecutor {
         self.executor.run(main)
     }
 
-    /// The executor is dropped before the timers that its rings read from.
+    /// Drops the executor before the timers, whose descriptors its rings read from.
     ///
-    /// glommio leaks a task that still waits when its executor is dropped, with all that it holds: a
-    /// buffer, and so the whole pool, or a partition, and so the shard.
+    /// Sleeping tasks are woken and dropped first. glommio leaks a task that is still waiting when
+    /// its executor is dropped, along with everything it holds: a buffer keeps the whole pool
+    /// alive, and a partition keeps the shard alive.
     fn shut_down(self, handle_factory: Option<HandleFactory>, tasks: Option<&RealSpawn>) {
         let GlommioExecutor { pool, executor, timers, heartbeat, .. } = self;
         executor.run(async {
@@ -107,7 +109,7 @@ impl Executor for GlommioExecutor {
 fn placement(setup: &ShardSetup) -> io::Result<Placement> {
     Ok(match setup.placement {
         CpuPlacement::Pinned(cpu) => Placement::Fixed(cpu),
-        // An unbound executor never spins.
+        // glommio never spins on an unbound executor, so bind it to the whole set of allowed CPUs.
         CpuPlacement::Unpinned if !setup.options.polling.spin.is_zero() => {
             let online = CpuSet::online().map_err(os_error)?;
             Placement::Fenced(online.filter(|location| setup.allowed_cpus.contains(&location.cpu)))
@@ -127,11 +129,12 @@ fn build_executor(setup: &ShardSetup, placement: Placement) -> io::Result<LocalE
         .map_err(os_error)
 }
 
-/// Closes the template file. Dropping it leaves that to the executor, which may end first: then the
-/// file stays open as long as the process, and its file system cannot be unmounted.
+/// Closes the template file explicitly. Dropping it would leave the close to the executor, which
+/// may exit first. The file would then stay open until the process ends, and its file system could
+/// not be unmounted.
 async fn close_template(handle_factory: Option<HandleFactory>) {
     if let Some(HandleFactory::Glommio(template)) = handle_factory {
-        // It has no name and nothing in it; nobody can use the error.
+        // The file is unlinked and holds no data, so an error does not matter.
         let _ = template.close().await;
     }
 }

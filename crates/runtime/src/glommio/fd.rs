@@ -1,4 +1,4 @@
-//! From a descriptor of ours to a glommio file and back: the only place that handles raw ones.
+//! Converts between our descriptors and glommio's files, using raw descriptor numbers.
 #![allow(unsafe_code, reason = "glommio's file type takes and gives descriptors by number only")]
 
 use std::io;
@@ -10,18 +10,22 @@ use rustix::io::DupFlags;
 
 use super::error::os_error;
 
-/// A glommio file whose I/O goes through the open file description of `fd`.
+/// Returns a glommio file whose I/O goes through the open file description of `fd`.
 ///
-/// glommio opens by path only: it panics where the path is gone, asks the file system about the
-/// path on the executor's thread, probes the first file of a device (wrongly, where it is empty),
-/// and its description would not be the one that carries our flock. So each file starts as a
-/// duplicate of `template`, which was opened and probed once, and its NUMBER is then pointed at our
-/// description (dup3 replaces atomically). Everything that glommio remembers of a file besides the
-/// number (alignment, whether the device can be polled) is a property of the device.
+/// glommio can only open by path, which has several problems. It panics if the path has
+/// disappeared, queries the file system on the executor's thread, and probes a device through its
+/// first file (incorrectly, if that is empty). Its file description would also not be the one that
+/// holds our flock.
+///
+/// So each file starts as a duplicate of `template`, which was opened and probed once. dup3 then
+/// atomically points the duplicate's descriptor number at our description. Everything else that
+/// glommio stores for a file (its alignment, and whether it can be polled) is a property of the
+/// device.
 pub(crate) fn adopt(template: &DmaFile, fd: OwnedFd) -> io::Result<DmaFile> {
     let file = template.dup().map_err(os_error)?;
-    // SAFETY: the number is open, `file` has just created it and has no I/O on it, and nobody else
-    // knows it. `ManuallyDrop`: it stays `file`'s to close.
+    // SAFETY: the descriptor is open: `file` has just created it and has no I/O on it, and no other
+    // code knows its number. `ManuallyDrop` keeps `slot` from closing it, so `file` remains its
+    // only owner.
     let mut slot = ManuallyDrop::new(unsafe { OwnedFd::from_raw_fd(file.as_raw_fd()) });
     rustix::io::dup3(&fd, &mut slot, DupFlags::CLOEXEC)?;
     Ok(file)
@@ -29,13 +33,14 @@ pub(crate) fn adopt(template: &DmaFile, fd: OwnedFd) -> io::Result<DmaFile> {
 
 /// The descriptor of `file`.
 pub(crate) fn borrow_fd(file: &DmaFile) -> BorrowedFd<'_> {
-    // SAFETY: `file` keeps its number open at least as long as the reference to it lives.
+    // SAFETY: `file` keeps its descriptor open for at least as long as it is borrowed.
     unsafe { BorrowedFd::borrow_raw(file.as_raw_fd()) }
 }
 
-/// A file to read the ticks of a timerfd from, which is never closed through it: its owner closes
-/// `fd` after the executor has gone.
+/// Wraps a timerfd so that glommio can read its ticks. The wrapper never closes `fd`; the owner
+/// must close it after the executor has been dropped.
 pub(crate) fn timerfd_reader(fd: BorrowedFd<'_>) -> ManuallyDrop<BufferedFile> {
-    // SAFETY: the number is open. Nothing is written through it, and the owner outlives the executor.
+    // SAFETY: the descriptor is open, and its owner outlives the executor. Nothing is written
+    // through the wrapper, and `ManuallyDrop` keeps it from closing the descriptor.
     ManuallyDrop::new(unsafe { BufferedFile::from_raw_fd(fd.as_raw_fd()) })
 }

@@ -1,9 +1,11 @@
 //! Wakes an executor that has not run any task yet, without a signal.
 //!
-//! glommio can park before its first task (see `timers`). No waker or timer exists at that point, and
-//! its descriptors are private. But `/proc` shows on which ring the thread waits. That ring polls a
-//! second one, and cancelling the poll ends the wait; glommio submits a new one before each sleep.
-//! A ring message would break its count of requests. Before Linux 6.0 the thread is replaced instead.
+//! glommio can park before its first task (see `timers`). No waker or timer exists at that point,
+//! and its descriptors are private. But `/proc` shows on which ring the thread waits. That ring
+//! polls a second ring, and cancelling the poll ends the wait. This is harmless, because glommio
+//! submits a new poll before each sleep. Sending a ring message instead would corrupt glommio's
+//! count of requests. Kernels before Linux 6.0 cannot cancel this way, so there the thread is
+//! replaced.
 #![allow(unsafe_code, reason = "glommio's rings can only be named by number")]
 
 use std::fs::{self, File};
@@ -12,7 +14,8 @@ use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 use std::task::{Wake, Waker};
 
-/// A thread's `syscall` file. Unlike a thread id, it can never refer to a later thread.
+/// Holds a thread's `/proc` `syscall` file. Unlike a thread id, the open file can never refer to a
+/// later thread.
 struct RingInterrupter(File);
 
 /// A waker that ends the calling thread's wait on a ring. Drop it before that ring is closed.
@@ -42,7 +45,7 @@ impl Wake for RingInterrupter {
     }
 }
 
-/// The rings of this process.
+/// Returns the descriptors of all io_uring instances in this process.
 fn all_rings() -> Option<Vec<RawFd>> {
     let ring = |entry: fs::DirEntry| {
         fs::read_link(entry.path()).ok().filter(|to| to.as_os_str() == "anon_inode:[io_uring]")?;
@@ -51,7 +54,7 @@ fn all_rings() -> Option<Vec<RawFd>> {
     Some(fs::read_dir("/proc/self/fd").ok()?.flatten().filter_map(ring).collect())
 }
 
-/// Cancels a request of `ring` on the descriptor `fd`. Returns whether there was one.
+/// Cancels a request that `ring` has pending on the descriptor `fd`. Returns whether there was one.
 fn cancel(ring: RawFd, fd: RawFd) -> bool {
     const REGISTER_SYNC_CANCEL: u32 = 24;
     const BY_DESCRIPTOR: u32 = 2;
@@ -66,7 +69,7 @@ fn cancel(ring: RawFd, fd: RawFd) -> bool {
         reserved: [u64; 4],
     }
     let cancel = SyncCancelArgs { fd, flags: BY_DESCRIPTOR, ..SyncCancelArgs::default() };
-    // SAFETY: the kernel copies the struct, which names no memory.
+    // SAFETY: the kernel only copies `cancel`, which contains no pointers to other memory.
     unsafe {
         libc::syscall(libc::SYS_io_uring_register, ring, REGISTER_SYNC_CANCEL, &raw const cancel, 1)
             >= 0
@@ -93,7 +96,7 @@ mod tests {
                 thread::yield_now();
             }
         });
-        // Left alone, the executor takes a few turns per sleep.
+        // Without wake-ups, the executor needs only a few iterations per sleep.
         let turns = || {
             executor.run(async {
                 glommio::timer::sleep(Duration::from_millis(200)).await;

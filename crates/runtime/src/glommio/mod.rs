@@ -1,17 +1,18 @@
-//! What is glommio's: its executor and what keeps it awake, its tasks, its pool, its descriptors.
+//! The code that is specific to glommio: its executor, workarounds for its stalls, its tasks,
+//! buffers and descriptors.
 //!
-//! | file | holds |
+//! | file | contents |
 //! | --- | --- |
-//! | `executor` | a shard's executor: made, run, left |
-//! | `tasks` | its tasks |
-//! | `timers` | sleeps; and a pulse that keeps glommio from sleeping over tasks that are ready |
-//! | `watch` | a thread that wakes executors whose pulse has stopped all the same |
-//! | `interrupt` | wakes an executor that has run no task yet |
-//! | `counts` | what the executor has done so far |
+//! | `executor` | creates, runs and shuts down a shard's executor |
+//! | `tasks` | spawning and yielding |
+//! | `timers` | sleeps, and a heartbeat that keeps glommio from parking while tasks are ready |
+//! | `watchdog` | a thread that wakes executors whose heartbeat has stopped anyway |
+//! | `interrupt` | wakes an executor that has not run any task yet |
+//! | `counts` | running totals of the executor's statistics |
 //! | `fd` | raw descriptors |
-//! | `buffers` | its buffers, initialised |
-//! | `readable` | waits for descriptors that are none of its files |
-//! | `error` | its errors, reduced to the system's |
+//! | `buffers` | allocates initialised buffers |
+//! | `readable` | waits for descriptors of the embedding application |
+//! | `error` | converts glommio's errors to `io::Error` |
 
 pub(super) mod buffers;
 pub(super) mod counts;

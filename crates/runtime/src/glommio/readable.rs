@@ -1,5 +1,5 @@
-//! Waiting for a descriptor that is none of the engine's files: an embedder's sockets, or his set of
-//! them.
+//! Waits for a descriptor that is not one of the engine's files, such as a socket or an epoll set
+//! of the embedding application.
 #![allow(unsafe_code, reason = "glommio takes descriptors by number only: docs/unsafe.md")]
 
 use std::future::{Future, poll_fn};
@@ -10,20 +10,21 @@ use std::pin::Pin;
 use futures_lite::io::AsyncRead;
 use glommio::net::TcpStream;
 
-/// Ends when `fd` has something to read, an end or an error; at once where it has. The wait begins
-/// here and now, and ends with the future.
+/// Returns a future that completes when `fd` has data, end-of-file or an error to read, or at once
+/// if it already has. The wait starts in this call, and dropping the future cancels it.
 ///
 /// # Errors
-/// There is no descriptor left: the wait has one of its own.
+/// The process is out of descriptors. The wait needs its own duplicate of `fd`.
 pub(crate) fn readable(fd: BorrowedFd<'_>) -> io::Result<impl Future<Output = ()> + 'static> {
     let number = fd.try_clone_to_owned()?.into_raw_fd();
-    // glommio waits for sockets only, and waits before it reads: it asks the ring whether there is
-    // something to read as soon as it has a stream. What it reads then is nothing, whatever `fd` is:
-    // the buffer has no room.
-    // SAFETY: the number is that of a descriptor of ours, which the stream owns from here on.
+    // glommio can only wait on sockets, so wrap the descriptor as one. A new stream submits a
+    // readiness poll at once, and reads only after that completes. The read consumes nothing,
+    // whatever `fd` is, because its buffer is empty. SAFETY: `number` is an open duplicate that we
+    // own, and the stream takes over its ownership.
     let mut stream = unsafe { TcpStream::from_raw_fd(number) };
     Ok(async move {
-        // Read from what is no socket is an error, and as good an answer.
+        // Reading from a descriptor that is not a socket fails, which signals readiness just as
+        // well.
         let _ = poll_fn(|cx| Pin::new(&mut stream).poll_read(cx, &mut [])).await;
     })
 }

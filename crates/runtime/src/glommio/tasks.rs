@@ -11,27 +11,28 @@ use glommio::timer::Timer;
 
 use crate::executor::spawn::catch_panic;
 
-/// Queues `task`, and leaves no handle to it.
+/// Queues `task` without keeping a join handle.
 pub(crate) fn queue_task(task: impl Future<Output = ()> + 'static) {
-    // Not `spawn_local`: that one runs the task up to its first wait before it returns, inside
-    // of whatever its spawner holds borrowed. This only queues it.
+    // `spawn_local` would run the task up to its first await before returning, while the spawner
+    // may still hold borrows. This call only queues it.
     let queued = glommio::spawn_local_into(task, TaskQueueHandle::default());
     queued.expect("the default queue is always there").detach();
 }
 
-/// Puts the caller behind all other tasks.
+/// Moves the calling task to the back of the run queue.
 pub(crate) async fn yield_now() {
-    // Not `yield_if_needed`: that one returns at once until the preempt timer (200 us) has
-    // fired, and a task spawned a moment ago would wait as long. This puts the task behind all
-    // others; the executor itself turns to I/O when the timer fires.
+    // `yield_if_needed` would return at once until the preempt timer (200 us) has fired, so a newly
+    // spawned task would wait that long. This call always lets all other tasks run first. The
+    // executor still processes I/O when the timer fires.
     glommio::executor().yield_now().await;
 }
 
-/// Ends after a turn to I/O.
+/// Completes after the executor has submitted and reaped I/O once.
 pub(crate) async fn turn_to_io() {
-    // glommio hands its submissions to the kernel when no task is left to run or its preempt
-    // timer has fired, never sooner, and looks at its timers in the same turn. One that is due
-    // when it is first polled ends without a turn, so a thread that was delayed tries a longer one.
+    // glommio submits I/O only when no task is ready or its preempt timer has fired, and it checks
+    // its timers in the same iteration. So waiting for a short timer waits for the submission. A
+    // timer that is already due at its first poll completes without an iteration, so a delayed
+    // thread retries with a longer one.
     let mut wait = Duration::from_micros(1);
     let (mut timer, mut is_armed) = (Timer::new(wait), false);
     poll_fn(|cx| {
@@ -42,7 +43,7 @@ pub(crate) async fn turn_to_io() {
             wait *= 2;
             timer.reset(wait);
         }
-        // With a timer that is not due yet, the thread would sleep for much longer than that.
+        // Spin until the timer is due. Otherwise the thread would park for much longer than `wait`.
         let armed = Instant::now();
         while !is_armed && armed.elapsed() < wait {
             std::hint::spin_loop();
@@ -53,8 +54,8 @@ pub(crate) async fn turn_to_io() {
     .await;
 }
 
-/// Runs `task` detached, to its end, whether or not the answer is waited for. It begins at once.
-/// Only for tasks that no other thread wakes: see `Runtime::apart`.
+/// Starts `task` at once, and runs it to completion even if the returned future is dropped. Use
+/// this only for tasks that no other thread wakes; see `Runtime::run_detached_cross_thread`.
 pub(crate) fn run_detached<T: 'static>(
     task: impl Future<Output = io::Result<T>> + 'static,
 ) -> impl Future<Output = io::Result<T>> {

@@ -1,21 +1,21 @@
-//! The timers of an executor, off glommio's own.
+//! Timers for a glommio executor, based on timerfd instead of glommio's own timers.
 //!
-//! Where any glommio timer is pending, glommio 0.9 hands the next one to the kernel before each
-//! sleep and takes it back after each wake: two calls a cycle, and the one after the wake delays
-//! whatever the I/O has woken. A read that waits for a timerfd costs nothing until it ends.
+//! While any glommio timer is pending, glommio 0.9 submits a timeout before each sleep and cancels
+//! it after each wake-up. That is two system calls per cycle, and the second delays the task that
+//! the I/O has woken. A pending read of a timerfd costs nothing until it completes.
 //!
-//! There are two of them. `alarm` is set to the next sleep that is due. `pulse` ticks for ever,
-//! because glommio can go to sleep over tasks that are ready to run: it arms its preempt timer, and
-//! then looks whether it has fired BEFORE it runs the first task. Where the thread was off its CPU
-//! in between, for longer than the timer (200 us; a busy neighbour is enough), it runs nothing,
-//! takes that for "nothing to run", and parks: until some later event, for ever where there is none.
-//! Measured on a loaded machine: once in about 50,000 wakes. Any event ends such a sleep, so there
-//! is always one to come.
+//! There are two timerfds. `alarm` is set to the earliest deadline of a sleep. `heartbeat_fd` ticks
+//! for ever, because glommio can park while tasks are ready to run. It arms its preempt timer, and
+//! checks whether that has fired *before* it runs the first task. If the thread was descheduled in
+//! between for longer than the timer (200 us; a busy neighbour is enough), glommio runs nothing,
+//! concludes that nothing is ready, and parks until the next event, possibly for ever. On a loaded
+//! machine this happened about once in 50,000 wake-ups. The heartbeat guarantees that there is a
+//! next event.
 //!
-//! Always: the read that a tick has ended is renewed by a task, and that task may be the one that is
-//! slept over. So several reads wait. A tick ends one of them, also after a standstill in which many
-//! were due, so that all of them must be slept over one after the other before none is left. On a
-//! machine with far more work than CPUs that happens, too: `watch` has a thread for it.
+//! Each completed read is resubmitted by a task, and that task may be the one that glommio skips.
+//! So several reads are pending at once. A tick completes only one of them, even after a stall in
+//! which many ticks were due, so the heartbeat stops only if all of them are skipped in a row. On a
+//! heavily overloaded machine that happens too, and the `watchdog` thread handles it.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -38,45 +38,47 @@ use super::counts::counts;
 use super::fd;
 use super::watchdog::Heartbeat;
 
-/// Reads that wait for the next tick.
+/// The number of reads that wait for the next heartbeat tick.
 const HEARTBEAT_READS: usize = 8;
 
-/// The period while the shard works: the bound of a stall.
+/// The heartbeat period while the shard is busy. It bounds the length of a stall.
 const BUSY_PERIOD: Duration = Duration::from_millis(1);
 
-/// The period of a shard that has nothing to do, and so the bound of a stall of its first request.
-/// 250 wakes a second; with 32 ms instead, one durable append in a thousand took as long.
+/// The heartbeat period of an idle shard, which bounds the stall of its next request. It costs 250
+/// wake-ups per second. With a period of 32 ms, one durable append in a thousand stalled for that
+/// long.
 const IDLE_PERIOD: Duration = Duration::from_millis(4);
 
-/// How long the end of a shard waits for the reads behind its timers.
+/// How long shutdown waits for the pending timerfd reads to complete.
 const STOP_TIMEOUT: Duration = Duration::from_secs(1);
 
 thread_local! {
     static CURRENT: RefCell<Weak<Timers>> = const { RefCell::new(Weak::new()) };
 }
 
-/// The timers of the executor of this thread. Kept until the executor is gone: its rings read from
-/// the descriptors.
+/// The timers of this thread's executor. They must outlive the executor, because its rings read
+/// from the descriptors.
 pub(crate) struct Timers {
     alarm: OwnedFd,
     heartbeat_fd: OwnedFd,
-    /// Who sleeps, by the time it is due and a number that tells equal times apart.
+    /// The wakers of sleeping tasks, by deadline and a sequence number that breaks ties.
     sleepers: RefCell<BTreeMap<(Instant, u64), Waker>>,
     next_sequence: Cell<u64>,
-    /// What `alarm` is set to.
+    /// The deadline that `alarm` is set to.
     alarm_deadline: Cell<Option<Instant>>,
     period: Cell<Duration>,
-    /// Tasks the executor had run at the last tick.
+    /// The executor's count of task polls at the last tick.
     last_task_polls: Cell<u64>,
-    /// Tasks that read ticks; they end with the next one where `stopping` is set.
+    /// The number of tasks that read a timerfd. Once `is_stopping` is set, each exits at its next
+    /// tick.
     reader_count: Cell<usize>,
     is_stopping: Cell<bool>,
     heartbeat: Arc<Heartbeat>,
 }
 
 impl Timers {
-    /// Starts the timers of the executor this is called on. They run over all its `run` calls, up
-    /// to [`Timers::stop`].
+    /// Starts the timers of the current executor. They keep running across its `run` calls, until
+    /// [`Timers::stop`].
     pub(crate) fn start(heartbeat: Arc<Heartbeat>) -> io::Result<Rc<Timers>> {
         let timers = Rc::new(Timers {
             alarm: timerfd_create(TimerfdClockId::Monotonic, TimerfdFlags::CLOEXEC)?,
@@ -90,7 +92,8 @@ impl Timers {
             is_stopping: Cell::new(false),
             heartbeat: Arc::clone(&heartbeat),
         });
-        // Without a handle: another thread wakes it.
+        // The task that the watchdog wakes. It must have no join handle, because another thread
+        // wakes it.
         let asleep = poll_fn(move |cx| -> Poll<()> {
             heartbeat.set_waker(cx.waker());
             Poll::Pending
@@ -108,16 +111,16 @@ impl Timers {
         Ok(timers)
     }
 
-    /// Wakes everyone who sleeps, before their time.
+    /// Wakes all sleeping tasks before their deadlines.
     pub(crate) fn wake_all(&self) {
         self.sleepers.take().into_values().for_each(Waker::wake);
     }
 
-    /// Ends the reads behind the timers, in the executor's last `run`. One that is on its way when its
-    /// executor is dropped is never freed, nor is its buffer, nor the pool that the buffer is from.
+    /// Completes the pending timerfd reads. Call it in the executor's last `run`. A read that is in
+    /// flight when its executor is dropped is leaked, along with its buffer and the buffer's pool.
     ///
-    /// The pulse goes on until the executor is gone, by glommio's own timers: their tasks are leaked
-    /// as well, and hold nothing.
+    /// glommio's own timers provide the heartbeat from here until the executor is dropped. Their
+    /// tasks are leaked too, but they hold nothing.
     pub(crate) async fn stop(&self) {
         for beat in 1..=HEARTBEAT_READS as u32 {
             glommio::spawn_local(fallback_heartbeat(BUSY_PERIOD * beat)).detach();
@@ -128,26 +131,27 @@ impl Timers {
         let ticking = set_timerfd(&self.heartbeat_fd, soon, soon)
             .and_then(|()| set_timerfd(&self.alarm, soon, soon));
         while ticking.is_ok() && self.reader_count.get() > 0 && Instant::now() < until {
-            // Not `sleep`, which needs the alarm.
+            // This module's `sleep` cannot be used, because it depends on the alarm.
             glommio::timer::sleep(Duration::from_micros(100)).await;
         }
     }
 
-    /// Fast where the shard has run anything but beats since the last one; slower step by step
-    /// where it has not.
+    /// Handles a heartbeat tick. The period is reset to `BUSY_PERIOD` if the shard has run other
+    /// tasks since the last tick, and is otherwise doubled up to `IDLE_PERIOD`.
     fn on_heartbeat(&self, tasks: u64) {
         self.heartbeat.beat();
-        // The count is taken while this beat's run is not yet in it: between two beats of an idle
-        // shard it grows by one.
+        // The count does not include the current poll yet, so on an idle shard it grows by one
+        // between two ticks.
         let worked = tasks.saturating_sub(self.last_task_polls.replace(tasks)) > 1;
         let period = if worked { BUSY_PERIOD } else { (self.period.get() * 2).min(IDLE_PERIOD) };
         if self.period.replace(period) != period {
-            // It cannot fail with a descriptor and a time that are valid; the old period would stay.
+            // This cannot fail with a valid descriptor and time. If it did, the old period would
+            // remain.
             let _ = set_timerfd(&self.heartbeat_fd, period, period);
         }
     }
 
-    /// Wakes who is due, and sets the alarm to who is next.
+    /// Wakes the tasks whose deadlines have passed, and sets the alarm to the next deadline.
     fn on_alarm(&self, now: Instant) {
         self.alarm_deadline.set(None);
         loop {
@@ -164,12 +168,13 @@ impl Timers {
         }
     }
 
-    /// Sets the alarm to `at` where it would ring later.
+    /// Sets the alarm to `at`, unless it is already set to fire by then.
     fn arm(&self, at: Instant, now: Instant) {
         if self.alarm_deadline.get().is_some_and(|armed| armed <= at) {
             return;
         }
-        // As above; a sleep would last until a later one is due.
+        // This cannot fail with a valid descriptor and time. If it did, the sleep would last until
+        // the alarm next fires.
         let _ = set_timerfd(&self.alarm, at.saturating_duration_since(now), Duration::ZERO);
         self.alarm_deadline.set(Some(at));
     }
@@ -177,13 +182,13 @@ impl Timers {
 
 impl Drop for Timers {
     fn drop(&mut self) {
-        // Those who sleep still are tasks of an executor that is gone, and so is what their wakers
-        // would call.
+        // The remaining wakers belong to tasks of an executor that no longer exists, so dropping
+        // them is not safe.
         std::mem::forget(self.sleepers.take());
     }
 }
 
-/// Calls `then` each time that `fd` has ticked, in a task of its own.
+/// Spawns a task that calls `then` each time the timerfd `fd` ticks.
 fn spawn_tick_reader(timers: &Rc<Timers>, fd: &OwnedFd, then: fn(&Timers)) {
     let file = fd::timerfd_reader(fd.as_fd());
     timers.reader_count.set(timers.reader_count.get() + 1);
@@ -198,7 +203,8 @@ fn spawn_tick_reader(timers: &Rc<Timers>, fd: &OwnedFd, then: fn(&Timers)) {
             }
             then(&timers);
             if ticked.is_err() {
-                // The kernel refuses the read for now: not as fast as it can be asked again.
+                // The kernel is refusing the read for now. Back off instead of retrying in a busy
+                // loop.
                 glommio::timer::sleep(BUSY_PERIOD).await;
             }
         }
@@ -212,9 +218,9 @@ async fn fallback_heartbeat(period: Duration) {
     }
 }
 
-/// Sets a timerfd to tick in `first` and then every `period`, where it is not zero.
+/// Sets a timerfd to tick after `first`, and then every `period` unless that is zero.
 fn set_timerfd(fd: &OwnedFd, first: Duration, period: Duration) -> io::Result<()> {
-    // Zero would switch it off.
+    // Zero would disarm the timer.
     let first = first.max(Duration::from_nanos(1));
     let value = Itimerspec { it_interval: timespec(period), it_value: timespec(first) };
     timerfd_settime(fd, TimerfdTimerFlags::empty(), &value)?;
@@ -228,11 +234,11 @@ fn timespec(duration: Duration) -> Timespec {
     }
 }
 
-/// Ends when `duration` has passed since it was polled first. Dropping it takes it off the list.
+/// Returns a future that completes `duration` after its first poll. Dropping it cancels the timer.
 ///
 /// # Panics
 ///
-/// When it is polled on a thread without timers.
+/// If it is polled on a thread without timers.
 pub(crate) fn sleep(duration: Duration) -> impl Future<Output = ()> + 'static {
     Sleep { duration, key: None, timers: Weak::new() }
 }

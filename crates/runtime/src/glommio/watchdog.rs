@@ -1,11 +1,11 @@
-//! A thread that wakes executors whose pulse has stopped.
+//! A watchdog thread that wakes executors whose heartbeat has stopped.
 //!
-//! An executor can sleep over tasks that are ready to run, and over those that would keep its pulse
-//! going (see `timers`): on a machine with more work than CPUs a thread loses its CPU at nearly every
-//! wake, so that eight reads in a row are soon slept over, and then it sleeps for ever. A wake from
-//! another thread reaches it all the same: glommio asks for the event of those anew before each
-//! sleep, without a task. So this thread looks ten times a second whether each pulse has gone on, and
-//! wakes a task of the executor where it has not.
+//! A glommio executor can park while tasks are ready, including the tasks that keep its heartbeat
+//! going (see `timers`). On an overloaded machine a thread is descheduled at nearly every wake-up,
+//! so all eight heartbeat reads are soon skipped in a row, and the executor then sleeps for ever. A
+//! wake-up from another thread still reaches it, because glommio re-arms its notification event
+//! before each sleep without needing a task. So this thread checks each heartbeat ten times per
+//! second, and wakes a task of any executor whose heartbeat has not advanced.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
@@ -14,46 +14,49 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 use std::{io, mem};
 
-/// Between two looks; the slowest pulse beats 25 times in it.
+/// The time between two checks. Even the slowest heartbeat ticks 25 times in this interval.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Looks between two wakes of an executor that does not come to itself, at most: one that is kept
-/// busy by a task takes no wakes, and each that waits costs one of 32,767 references.
+/// The maximum number of checks between two wake-ups of an unresponsive executor. Wake-ups back off
+/// because an executor that is stuck in a task does not process them, and each pending one uses one
+/// of the task's 32,767 references.
 const BACKOFF_CHECKS_MAX: u32 = 128;
 
-/// What an executor shows of itself.
+/// The state that an executor shares with the watchdog.
 #[derive(Default)]
 pub(crate) struct Heartbeat {
     beats: AtomicU64,
-    /// Of a task that never ends, or of the thread before its first task. `None` without an executor.
+    /// Wakes a task that never completes or, before the first task has run, the thread itself.
+    /// `None` while there is no executor.
     waker: Mutex<Option<Waker>>,
 }
 
 impl Heartbeat {
-    /// The pulse goes on.
+    /// Records a heartbeat tick.
     pub(crate) fn beat(&self) {
         self.beats.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Whom to wake where it does not.
+    /// Sets the waker that the watchdog uses if the heartbeat stops.
     pub(crate) fn set_waker(&self, waker: &Waker) {
         let old = self.lock().replace(waker.clone());
         drop(old);
     }
 
-    /// Nobody is woken any more when this returns. Called on the executor's thread, before the
-    /// executor is dropped.
+    /// Removes the waker, so that the watchdog wakes nothing after this returns. Call it on the
+    /// executor's thread, before the executor is dropped.
     pub(crate) fn clear_waker(&self) {
         let old = self.lock().take();
         drop(old);
     }
 
-    /// As [`Heart::leave`], where the executor is leaked and its task may not be touched.
+    /// Like [`Heartbeat::clear_waker`], but leaks the waker. Use it when the executor is leaked and
+    /// its task must not be touched.
     pub(crate) fn leak_waker(&self) {
         mem::forget(self.lock().take());
     }
 
-    /// Wakes the task, under the lock: it is there as long as its waker is.
+    /// Wakes the task while holding the lock, so that the executor cannot be dropped meanwhile.
     fn wake(&self) {
         self.lock().iter().for_each(Waker::wake_by_ref);
     }
@@ -63,7 +66,7 @@ impl Heartbeat {
     }
 }
 
-/// The thread, for all executors of an engine. Ends when this is dropped.
+/// The watchdog thread for all executors of an engine. Dropping this stops the thread.
 pub(crate) struct Watchdog {
     shared: Arc<WatchdogShared>,
     thread: Option<JoinHandle<()>>,
@@ -84,7 +87,7 @@ struct WatchdogState {
 struct WatchedExecutor {
     heartbeat: Arc<Heartbeat>,
     last_beats: u64,
-    /// Looks since the pulse was seen to go on.
+    /// The number of checks since the heartbeat last advanced.
     stalled_checks: u32,
 }
 
@@ -92,7 +95,7 @@ impl Watchdog {
     /// Starts the thread.
     ///
     /// # Errors
-    /// There are no threads left.
+    /// The thread could not be spawned.
     pub(crate) fn start() -> io::Result<Watchdog> {
         let shared = Arc::new(WatchdogShared::default());
         let watching = Arc::clone(&shared);
@@ -102,7 +105,7 @@ impl Watchdog {
         Ok(Watchdog { shared, thread: Some(thread) })
     }
 
-    /// The heart of one more executor.
+    /// Creates and starts monitoring a heartbeat for one more executor.
     pub(crate) fn add_heartbeat(&self) -> Arc<Heartbeat> {
         let heartbeat = Arc::new(Heartbeat::default());
         let watched =
@@ -116,7 +119,7 @@ impl Drop for Watchdog {
     fn drop(&mut self) {
         self.shared.lock().is_stopped = true;
         self.shared.stop_signal.notify_all();
-        // It panics nowhere; and if it did, there is nothing left for it to do.
+        // The thread does not panic. Even if it did, it is no longer needed.
         self.thread.take().into_iter().for_each(|thread| drop(thread.join()));
     }
 }
@@ -142,7 +145,7 @@ impl WatchedExecutor {
         self.stalled_checks =
             if beats == self.last_beats { self.stalled_checks.saturating_add(1) } else { 0 };
         self.last_beats = beats;
-        // At once, then after twice as long each time.
+        // Wake at once, and then with exponential backoff.
         let is_due = self.stalled_checks.is_power_of_two()
             || self.stalled_checks.is_multiple_of(BACKOFF_CHECKS_MAX);
         if self.stalled_checks > 0 && is_due {

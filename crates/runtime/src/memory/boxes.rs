@@ -1,5 +1,5 @@
-//! Buffers in boxes that readers and the runtime share. The boxes go round, so that a shard that
-//! appends steadily allocates none.
+//! Reference-counted boxes for buffers that readers and the runtime share. The boxes are recycled,
+//! so a shard that appends steadily allocates none.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -8,49 +8,51 @@ use corelog_io::BLOCK;
 
 use super::budget::Charge;
 
-/// Boxes that wait for their next use, at most, and blanks: 512 KiB together, beyond the budget.
+/// The maximum number of spare boxes, and also of placeholder buffers. Together they take up to 512
+/// KiB outside the budget.
 const SPARES_MAX: usize = 64;
 
-/// A runtime's own buffer: whole blocks of memory with one owner.
+/// A runtime's native buffer type: whole blocks of memory with a single owner.
 pub(crate) trait NativeBuffer: 'static {
-    /// One of `len` bytes, a multiple of [`BLOCK`]. Call it on an executor's thread. Contents are
-    /// whatever the memory held before.
+    /// Allocates a buffer of `len` bytes, a multiple of [`BLOCK`]. Call it on an executor's thread.
+    /// The buffer may contain old data.
     fn alloc(len: usize) -> Self;
 
-    /// Its bytes.
+    /// Returns the buffer's contents.
     fn bytes(&self) -> &[u8];
 
-    /// Its bytes, to write to.
+    /// Returns the buffer's contents for writing.
     fn bytes_mut(&mut self) -> &mut [u8];
 
-    /// Shows only the first `len` bytes from here on.
+    /// Shortens the buffer to its first `len` bytes.
     fn trim(&mut self, len: usize);
 }
 
-/// Boxes between two uses, local to their shard. A box cannot be empty, so it holds one block then:
-/// one that comes back with more gets a blank for it, and puts that down again when it leaves with
-/// more. Nothing is asked of the runtime when a box comes back, which may be outside of its executor.
+/// A shard's unused boxes. A box cannot be empty, so a spare box holds a buffer of one block. A box
+/// that is returned with a larger buffer swaps it for a one-block placeholder, and gives the
+/// placeholder back when it is next filled. Returning a box never allocates from the runtime,
+/// because it may happen outside the executor.
 pub(crate) struct SpareBoxes<M> {
     boxes: RefCell<Vec<Rc<BufferBox<M>>>>,
     placeholders: RefCell<Vec<M>>,
 }
 
-/// A buffer, and what the shard is owed for it.
+/// A buffer and its budget accounting.
 struct BufferBox<M> {
-    /// Behind a count of its own, as the runtimes write from no other form.
+    /// In its own `Rc`, because that is the only form that the runtimes can write from.
     data: Rc<M>,
-    /// None while it is a spare.
+    /// `None` while the box is a spare.
     checkout: Option<Checkout<M>>,
 }
 
 struct Checkout<M> {
-    /// Bytes of the buffer before it was trimmed.
+    /// The buffer's length before it was trimmed.
     capacity: usize,
     charge: Charge,
     spares: Rc<SpareBoxes<M>>,
 }
 
-/// A box in use. The last clone gives the memory back, and the box.
+/// A box in use. Dropping the last clone releases the memory and recycles the box.
 pub(crate) struct SharedBuffer<M: NativeBuffer>(Rc<BufferBox<M>>);
 
 impl<M: NativeBuffer> Clone for SharedBuffer<M> {
@@ -64,8 +66,9 @@ impl<M: NativeBuffer> SpareBoxes<M> {
         Rc::new(SpareBoxes { boxes: RefCell::default(), placeholders: RefCell::default() })
     }
 
-    /// A box with a buffer of `len` bytes, charged to `charge`. Where the pool has no block of that
-    /// size the memory comes from the global allocator: correct, slower, and within the same budget.
+    /// Returns a box with a buffer of `len` bytes, charged to `charge`. If the pool has no block of
+    /// that size, the memory comes from the global allocator. That is slower, but counts against
+    /// the same budget.
     pub(crate) fn allocate(self: &Rc<Self>, len: usize, charge: Charge) -> SharedBuffer<M> {
         let spare = self.boxes.borrow_mut().pop();
         let boxed = match spare {
@@ -81,7 +84,7 @@ impl<M: NativeBuffer> SpareBoxes<M> {
         self.check_out(boxed, len, charge)
     }
 
-    /// A box with `data` of `len` bytes, charged to `charge`.
+    /// Puts `data` into a box, charged to `charge`.
     pub(crate) fn wrap(self: &Rc<Self>, data: M, charge: Charge) -> SharedBuffer<M> {
         let (len, spare) = (data.bytes().len(), self.boxes.borrow_mut().pop());
         let boxed = match spare {
@@ -116,7 +119,8 @@ impl<M: NativeBuffer> SpareBoxes<M> {
         }
     }
 
-    /// Whether a box whose buffer is `data` may become a spare: then `data` is one block.
+    /// Prepares a returned box for reuse by making `data` one block long. Returns false if the box
+    /// cannot be kept as a spare.
     fn prepare_for_reuse(&self, data: &mut M, capacity: usize) -> bool {
         if self.boxes.borrow().len() >= SPARES_MAX {
             return false;
@@ -131,23 +135,24 @@ impl<M: NativeBuffer> SpareBoxes<M> {
 }
 
 impl<M: NativeBuffer> SharedBuffer<M> {
-    /// The bytes. They stay in their place as long as `self` or a clone of it.
+    /// Returns the bytes. Their address is stable as long as `self` or a clone of it exists.
     pub(crate) fn bytes(&self) -> &[u8] {
         self.0.data.bytes()
     }
 
-    /// The buffer, in the form in which the runtimes write it.
+    /// Returns the buffer in the form that the runtimes write from.
     pub(crate) fn data(&self) -> &Rc<M> {
         &self.0.data
     }
 
-    /// The buffer, while nobody shares it: before it is frozen.
+    /// Returns the buffer for writing. Panics if it is shared, so call it only before the buffer is
+    /// frozen.
     pub(crate) fn unique_mut(&mut self) -> &mut M {
         let boxed = Rc::get_mut(&mut self.0).expect("a writable buffer has one owner");
         Rc::get_mut(&mut boxed.data).expect("no write of a writable buffer is under way")
     }
 
-    /// Bytes of the budget that it occupies.
+    /// Returns the bytes of budget that the buffer occupies.
     pub(crate) fn charged_bytes(&self) -> usize {
         self.0.checkout.as_ref().map_or(0, |checkout| checkout.charge.bytes())
     }
@@ -157,13 +162,14 @@ impl<M: NativeBuffer> Drop for SharedBuffer<M> {
     fn drop(&mut self) {
         let Some(boxed) = Rc::get_mut(&mut self.0) else { return };
         let Some(Checkout { capacity, charge, spares }) = boxed.checkout.take() else { return };
-        // The runtime may still have the buffer of a write that nobody waits for: that box is dropped.
+        // The runtime may still hold the buffer for a write whose future was dropped. Such a box is
+        // not recycled.
         if let Some(data) = Rc::get_mut(&mut boxed.data)
             && spares.prepare_for_reuse(data, capacity)
         {
             spares.boxes.borrow_mut().push(Rc::clone(&self.0));
         }
-        // Last, as it may wake whoever waits for room.
+        // Release the charge last, because that may wake tasks that are waiting for budget.
         drop(charge);
     }
 }

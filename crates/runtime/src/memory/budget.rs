@@ -1,4 +1,5 @@
-//! Bytes of buffer memory a shard may hold, fixed at open, given back when the last user drops.
+//! Limits on a shard's buffer memory. They are fixed when the engine opens, and a buffer counts
+//! until its last user drops it.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -8,8 +9,8 @@ use std::task::{Poll, Waker};
 
 use corelog_io::BLOCK;
 
-/// A limit in bytes, local to its thread. Appends and reads have one each, so that neither can
-/// starve the other: a consumer that sits on its replies never stops a producer.
+/// A thread-local limit in bytes. Appends and reads have separate budgets, so that neither can
+/// starve the other: a consumer that holds on to its replies never blocks a producer.
 #[derive(Clone)]
 pub(crate) struct Budget {
     state: Rc<BudgetState>,
@@ -21,15 +22,15 @@ struct BudgetState {
     waiters: RefCell<VecDeque<Rc<Waiter>>>,
 }
 
-/// Someone in the queue. The grant is made by whoever gives bytes back, so a waiter that is first
-/// cannot be overtaken between its waking and its next poll.
+/// A queued request. The code that releases bytes grants them directly, so the first waiter cannot
+/// be overtaken between its wake-up and its next poll.
 struct Waiter {
     bytes: usize,
     granted: Cell<bool>,
     waker: RefCell<Option<Waker>>,
 }
 
-/// Bytes taken from a [`Budget`]; dropping gives them back.
+/// Bytes reserved from a [`Budget`]. Dropping the charge releases them.
 pub(crate) struct Charge {
     state: Rc<BudgetState>,
     bytes: usize,
@@ -41,12 +42,12 @@ pub(crate) struct Charge {
 pub(crate) struct OverLimit {
     /// Bytes the request would occupy.
     pub(crate) bytes: usize,
-    /// Bytes of the budget.
+    /// The size of the budget in bytes.
     pub(crate) limit: usize,
 }
 
-/// What a buffer of `len` bytes occupies. The pool is a buddy allocator that knows powers of two
-/// only: a buffer of 1 MiB + 4 KiB takes 2 MiB of it, and is charged so.
+/// Returns the bytes that a buffer of `len` bytes occupies. The pool is a buddy allocator that
+/// rounds up to powers of two, so a buffer of 1 MiB + 4 KiB takes 2 MiB and is charged for that.
 pub(crate) fn footprint(len: usize) -> usize {
     len.max(BLOCK).checked_next_power_of_two().unwrap_or(usize::MAX)
 }
@@ -58,8 +59,8 @@ impl Budget {
         Budget { state: Rc::new(BudgetState { limit, used: Cell::new(0), waiters }) }
     }
 
-    /// Takes room for a buffer of `len` bytes, or `None` where there is none now. Those who wait
-    /// in [`Budget::take`] come first.
+    /// Reserves budget for a buffer of `len` bytes, or returns `None` if not enough is free.
+    /// Waiters in [`Budget::take`] have priority.
     pub(crate) fn try_take(&self, len: usize) -> Option<Charge> {
         if self.has_waiters() {
             return None;
@@ -67,8 +68,8 @@ impl Budget {
         self.state.take(footprint(len))
     }
 
-    /// Takes room for a buffer of `len` bytes; waits for it, first come first served.
-    /// Cancel-safe: dropping the future leaves the queue, or gives the bytes back.
+    /// Reserves budget for a buffer of `len` bytes, waiting in FIFO order. Cancel-safe: dropping
+    /// the future leaves the queue, or releases bytes that were already granted.
     pub(crate) async fn take(&self, len: usize) -> Result<Charge, OverLimit> {
         let bytes = footprint(len);
         if bytes > self.state.limit {
@@ -98,17 +99,17 @@ impl Budget {
         Ok(Charge { state: Rc::clone(&self.state), bytes })
     }
 
-    /// Bytes of it.
+    /// Returns the size of the budget in bytes.
     pub(crate) fn limit(&self) -> usize {
         self.state.limit
     }
 
-    /// Bytes held now.
+    /// Returns the bytes that are currently reserved.
     pub(crate) fn used(&self) -> usize {
         self.state.used.get()
     }
 
-    /// True while someone waits in [`Budget::take`].
+    /// Whether any task is waiting in [`Budget::take`].
     pub(crate) fn has_waiters(&self) -> bool {
         !self.state.waiters.borrow().is_empty()
     }
@@ -126,7 +127,7 @@ impl BudgetState {
         self.grant_waiters();
     }
 
-    /// Grants the front of the queue as far as the room goes.
+    /// Grants queued requests in order, as long as they fit.
     fn grant_waiters(&self) {
         loop {
             let waker = {
@@ -141,7 +142,7 @@ impl BudgetState {
                 let first = waiting.pop_front().expect("it was at the front");
                 first.waker.borrow_mut().take()
             };
-            // Outside of the borrow: a waker may run code that comes back here.
+            // Wake outside the borrow, because a waker may run code that re-enters this budget.
             if let Some(waker) = waker {
                 waker.wake();
             }
@@ -150,7 +151,7 @@ impl BudgetState {
 }
 
 impl Charge {
-    /// What it occupies.
+    /// Returns the number of reserved bytes.
     pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
@@ -162,7 +163,8 @@ impl Drop for Charge {
     }
 }
 
-/// A place in the queue that is left when its future is dropped.
+/// A waiter's entry in the queue. Dropping it leaves the queue, or releases a grant that was not
+/// collected.
 struct WaiterGuard {
     state: Rc<BudgetState>,
     waiter: Option<Rc<Waiter>>,
@@ -175,7 +177,7 @@ impl Drop for WaiterGuard {
             self.state.release(waiter.bytes);
         } else {
             self.state.waiters.borrow_mut().retain(|other| !Rc::ptr_eq(other, &waiter));
-            // Whoever stood behind a large request may fit now.
+            // Smaller requests that were queued after this one may fit now.
             self.state.grant_waiters();
         }
     }

@@ -1,4 +1,5 @@
-//! Buffers that a device can fill and drain: a runtime's own, counted against the shard's budgets.
+//! Buffers for direct I/O. They wrap the runtime's native buffers, and count against the shard's
+//! budgets.
 #![allow(unsafe_code, reason = "bytes are found by address, beside what keeps them there")]
 
 use std::ptr::NonNull;
@@ -12,13 +13,13 @@ use super::budget::{Budget, Charge};
 use crate::choice::Runtime;
 use crate::ring;
 
-/// A writable buffer out of the executor's registered pool.
+/// A writable buffer from the executor's registered pool.
 pub struct RealBuf {
     shared: RuntimeBuffer,
 }
 
-/// Immutable bytes: a frozen [`RealBuf`] or what a read brought. Clones share the memory, which
-/// goes back to the pool, and to the budget, with the last of them.
+/// Immutable bytes: a frozen [`RealBuf`] or the result of a read. Clones share the memory, which
+/// returns to the pool and the budget when the last clone is dropped.
 #[derive(Clone)]
 pub struct RealBytes {
     start: NonNull<u8>,
@@ -26,42 +27,42 @@ pub struct RealBytes {
     owner: BytesOwner,
 }
 
-/// What keeps bytes in their place.
+/// Keeps the memory of a [`RealBytes`] alive and at a stable address.
 #[derive(Clone)]
 enum BytesOwner {
     RuntimeBuffer(RuntimeBuffer),
-    /// What glommio has read lies in a buffer of its own.
+    /// The result of a glommio read, which uses a buffer that glommio allocated.
     Read {
         #[expect(dead_code, reason = "held for the bytes that it keeps in their place")]
         result: ReadResult,
         charge: Rc<Charge>,
     },
-    /// No memory: an empty read.
+    /// An empty read, which needs no memory.
     Empty,
 }
 
-/// A buffer that its runtime can write.
+/// A buffer that its runtime can write to a file.
 #[derive(Clone)]
 pub(crate) enum RuntimeBuffer {
     Glommio(SharedBuffer<DmaBuffer>),
     Ring(SharedBuffer<ring::Buffer>),
 }
 
-/// A shard's [`Spares`], of its runtime.
+/// A shard's [`SpareBoxes`], for the buffer type of its runtime.
 pub(crate) enum BufferCache {
     Glommio(Rc<SpareBoxes<DmaBuffer>>),
     Ring(Rc<SpareBoxes<ring::Buffer>>),
 }
 
-/// What one read has brought.
+/// The data returned by one read call.
 pub(crate) enum ReadData {
     Glommio(ReadResult),
-    /// The first so many bytes of the buffer.
+    /// The buffer, and the number of bytes that were read into it.
     Ring(ring::Buffer, usize),
 }
 
 impl BufferCache {
-    /// None yet.
+    /// Creates an empty cache.
     pub(crate) fn new(runtime: Runtime) -> BufferCache {
         match runtime {
             Runtime::Glommio => BufferCache::Glommio(SpareBoxes::new()),
@@ -76,7 +77,7 @@ impl BufferCache {
         }
     }
 
-    /// What a read brought, charged with the whole buffer that was read into.
+    /// Wraps the data of a read. `charge` covers the whole buffer that was read into.
     pub(crate) fn wrap_read(&self, data: ReadData, charge: Charge) -> RealBytes {
         let len = data.as_ref().len();
         match (self, data) {
@@ -127,8 +128,8 @@ impl RuntimeBuffer {
 }
 
 impl RealBuf {
-    /// A buffer of `len` bytes against `budget`, or `None` where that is used up. Call it on an
-    /// executor's thread. Contents are whatever the memory held before.
+    /// Allocates a buffer of `len` bytes against `budget`, or returns `None` if the budget is
+    /// exhausted. Call it on an executor's thread. The buffer may contain old data.
     pub(crate) fn alloc(
         budget: &Budget,
         buffer_cache: &BufferCache,
@@ -178,7 +179,7 @@ impl RealBytes {
         RealBytes { start: NonNull::from(bytes).cast(), len: bytes.len(), owner }
     }
 
-    /// Bytes of the budget that the memory behind them occupies.
+    /// Returns the bytes of budget that the underlying buffer occupies.
     pub(crate) fn charged_bytes(&self) -> usize {
         match &self.owner {
             BytesOwner::RuntimeBuffer(shared) => shared.charged_bytes(),
@@ -187,8 +188,8 @@ impl RealBytes {
         }
     }
 
-    /// The buffer, where it is one that the runtime can write and holds these bytes and no others:
-    /// glommio cannot write from the buffer of a read.
+    /// Returns the underlying buffer if the runtime can write from it and it holds exactly these
+    /// bytes. glommio cannot write from the buffer of a read.
     pub(crate) fn as_write_source(&self) -> Option<&RuntimeBuffer> {
         match &self.owner {
             BytesOwner::RuntimeBuffer(shared) if shared.bytes().len() == self.len => Some(shared),
@@ -199,8 +200,9 @@ impl RealBytes {
 
 impl AsRef<[u8]> for RealBytes {
     fn as_ref(&self) -> &[u8] {
-        // SAFETY: the bytes are those of `held`, which was made with them: a buffer behind an `Rc`, or
-        // inside of glommio's own, that stays in its place and is not written to while it is shared.
+        // SAFETY: `start` and `len` describe bytes of `owner`, and were set together with it. That
+        // memory is a buffer held in an `Rc`, or inside glommio's own reference-counted read
+        // result. It does not move, and is not written to while it is shared.
         unsafe { std::slice::from_raw_parts(self.start.as_ptr(), self.len) }
     }
 }

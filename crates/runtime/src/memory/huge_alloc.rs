@@ -8,17 +8,17 @@ use rustix::mm::Advice;
 /// The size of a transparent huge page: 2 MiB, 32 MiB or 512 MiB for pages of 4, 16 or 64 KiB.
 /// It is computed, because an allocator cannot read it from a file.
 pub(crate) fn huge_page_bytes() -> usize {
-    // SAFETY: reads a constant of the process, and does not allocate.
+    // SAFETY: `sysconf` only reads a constant of the process, and does not allocate.
     let page = usize::try_from(unsafe { libc::sysconf(libc::_SC_PAGESIZE) }).unwrap_or(4096);
-    // A huge page replaces one page of page table entries.
+    // A huge page covers as much memory as one page full of page table entries.
     page * (page / size_of::<u64>())
 }
 
-/// The system's allocator, but for allocations that look like a pool of I/O buffers (aligned to
-/// 4096 bytes, a huge page or more): those are aligned to and given huge pages, so that the device
-/// sees them in a few large pieces.
+/// Wraps the system's allocator, and puts I/O buffer pools on huge pages so that the device sees a
+/// few large contiguous ranges. An allocation counts as a pool if it is aligned to 4096 bytes and
+/// at least as large as a huge page.
 ///
-/// A library may not choose its host's allocator; a binary can:
+/// A library cannot choose the global allocator, so the binary has to install it:
 ///
 /// ```
 /// # mod corelog { pub use corelog_runtime as machine; }
@@ -26,11 +26,12 @@ pub(crate) fn huge_page_bytes() -> usize {
 /// static ALLOCATOR: corelog::machine::HugePageAlloc = corelog::machine::HugePageAlloc;
 /// ```
 ///
-/// Only the glommio runtime needs it: before Linux 6.1, or if it has enough locked memory to pin its pools.
+/// Only the glommio runtime needs it, and only before Linux 6.1 or if glommio has enough locked
+/// memory to pin its pools.
 #[derive(Debug, Default, Clone, Copy)]
 pub struct HugePageAlloc;
 
-/// The layout in which `layout` is allocated, where it is a pool's.
+/// Returns the huge-page-aligned layout to use if `layout` looks like a buffer pool.
 fn pool_layout(layout: Layout) -> Option<Layout> {
     if layout.align() == 4096 && layout.size() >= huge_page_bytes() {
         Layout::from_size_align(layout.size(), huge_page_bytes()).ok()
@@ -39,58 +40,65 @@ fn pool_layout(layout: Layout) -> Option<Layout> {
     }
 }
 
-// SAFETY: everything is `System`'s; which layout an allocation has there depends on the layout that
-// the caller gave and on nothing else, so that it is freed with the one it was made with. `realloc`
-// is the trait's own (allocate, copy, free) wherever one of the two layouts is a pool's.
+// SAFETY: all memory comes from `System`. The layout passed to `System` depends only on the
+// caller's layout, so each allocation is freed with the layout that it was allocated with. If the
+// old or the new layout is a pool's, `realloc` allocates, copies and frees, like the trait's
+// default implementation.
 unsafe impl GlobalAlloc for HugePageAlloc {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         let Some(pool) = pool_layout(layout) else {
-            // SAFETY: the caller's contract is passed on.
+            // SAFETY: the caller upholds the contract of `alloc`, and `layout` is passed on
+            // unchanged.
             return unsafe { System.alloc(layout) };
         };
-        // SAFETY: the size is that of `layout`, not zero by the caller's contract.
+        // SAFETY: `pool` has the size of `layout`, which the caller guarantees to be non-zero.
         let start = unsafe { System.alloc(pool) };
         if !start.is_null() {
             let len = pool.size() / pool.align() * pool.align();
-            // SAFETY: the range was allocated above, and the advice changes no contents. An error
-            // leaves small pages, which is correct as well.
+            // SAFETY: the range is within the allocation above, and the advice does not change its
+            // contents. On an error the memory stays on small pages, which is also correct.
             let _ = unsafe { rustix::mm::madvise(start.cast(), len, Advice::LinuxHugepage) };
         }
         start
     }
 
     unsafe fn dealloc(&self, start: *mut u8, layout: Layout) {
-        // SAFETY: the layout that `alloc` used for `layout`.
+        // SAFETY: this is the same layout that `alloc` passed to `System` for `layout`.
         unsafe { System.dealloc(start, pool_layout(layout).unwrap_or(layout)) }
     }
 
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
         if pool_layout(layout).is_none() {
-            // SAFETY: the caller's contract is passed on.
+            // SAFETY: the caller upholds the contract of `alloc_zeroed`, and `layout` is passed on
+            // unchanged.
             return unsafe { System.alloc_zeroed(layout) };
         }
-        // SAFETY: as above.
+        // SAFETY: the caller upholds the contract of `alloc_zeroed`, which is the same as that of
+        // `alloc`.
         let start = unsafe { self.alloc(layout) };
         if !start.is_null() {
-            // SAFETY: `alloc` answered at least this many bytes.
+            // SAFETY: `start` is not null, so `alloc` returned at least `layout.size()` bytes.
             unsafe { start.write_bytes(0, layout.size()) };
         }
         start
     }
 
     unsafe fn realloc(&self, start: *mut u8, layout: Layout, size: usize) -> *mut u8 {
-        // SAFETY: size and alignment are valid by the caller's contract.
+        // SAFETY: the caller guarantees that `size` and the alignment form a valid layout.
         let new = unsafe { Layout::from_size_align_unchecked(size, layout.align()) };
         if pool_layout(layout).is_none() && pool_layout(new).is_none() {
-            // SAFETY: the caller's contract is passed on.
+            // SAFETY: the caller upholds the contract of `realloc`. Neither layout is a pool's, so
+            // `System` uses both unchanged.
             return unsafe { System.realloc(start, layout, size) };
         }
-        // SAFETY: as above.
+        // SAFETY: the caller upholds the contract of `realloc`, so the size of `new` is not zero.
         let moved = unsafe { self.alloc(new) };
         if !moved.is_null() {
-            // SAFETY: both ranges are that long, and `moved` is new.
+            // SAFETY: both allocations are at least this long, and they cannot overlap because
+            // `moved` is newly allocated.
             unsafe { start.copy_to_nonoverlapping(moved, layout.size().min(size)) };
-            // SAFETY: the caller gives `start` up.
+            // SAFETY: `start` was allocated here with `layout`, and the caller gives up its
+            // ownership.
             unsafe { self.dealloc(start, layout) };
         }
         moved
@@ -108,7 +116,8 @@ mod tests {
     #[test]
     fn pools_stay_huge_page_aligned_and_keep_their_contents_across_realloc() {
         let (small, pool) = (layout(4096, 4096), layout(huge_page_bytes() + (1 << 20), 4096));
-        // SAFETY: layouts are those of the allocations; nothing is read that was not written.
+        // SAFETY: each pointer is passed with the layout that it was allocated with, and only
+        // initialised bytes are read.
         unsafe {
             let start = HugePageAlloc.alloc(small);
             start.write_bytes(0xA5, small.size());

@@ -1,10 +1,12 @@
-//! Leases: bytes of a shard's buffers, lent to any thread without a copy, that find their way home.
+//! Leases: slices of a shard's buffers that are lent to any thread without copying, and return to
+//! the shard when dropped.
 //!
-//! A runtime's buffer may be dropped on its own thread only. So the shard keeps the buffer, in a slot
-//! of a table of fixed size, and gives out a [`bytes::Bytes`] over the memory. The last clone of
-//! that, wherever it is dropped, pushes the slot's number onto a stack of returned slots: one
-//! compare-and-swap on memory that is there already, so it cannot fail and cannot wait for the shard.
-//! The shard takes the whole stack when it next looks, and only then drops its buffer.
+//! A runtime's buffer may be dropped only on its own thread. So the shard keeps the buffer in a
+//! slot of a fixed-size table, and hands out a [`bytes::Bytes`] that points into it. When the last
+//! clone of that is dropped, on any thread, it pushes the slot's index onto a stack of returned
+//! slots. The push is one compare-and-swap on preallocated memory, so it cannot fail or wait for
+//! the shard. The shard takes the whole stack when it next reclaims leases, and only then drops its
+//! buffers.
 #![allow(unsafe_code, reason = "a Send view of memory that a slot of the home shard keeps alive")]
 
 use std::cell::{Cell, RefCell};
@@ -16,54 +18,57 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use bytes::Bytes;
 
-/// Bytes that can be lent.
+/// Bytes that can be lent to other threads.
 ///
 /// # Safety
-/// As long as a value of the type, or a clone of it, exists (and however it is moved): `as_ref` of
-/// it and of its clones answers the same address and length, the bytes there do not change, and
-/// they may be read from any thread.
+/// As long as a value of the type or any clone of it exists, even if it is moved, all of the
+/// following must hold: `as_ref` returns the same address and length for the value and its clones,
+/// the bytes do not change, and any thread may read them.
 pub(crate) unsafe trait Lendable: AsRef<[u8]> + Clone + 'static {
-    /// Bytes of the budget for leases that a view of the value takes, however short it is.
+    /// Returns the bytes of lease budget that a lease on this value takes, however short the leased
+    /// slice is.
     fn pinned_bytes(&self) -> usize {
         self.as_ref().len()
     }
 }
 
-// SAFETY: the memory is a runtime's buffer behind an `Rc` (or inside glommio's own), which stays in
-// its place; it is frozen, or a finished read that nobody writes to again.
+// SAFETY: the memory is a runtime's buffer held in an `Rc` (or inside glommio's own
+// reference-counted read result), so it does not move. It is either frozen or the result of a
+// completed read, so it is never written to again.
 unsafe impl Lendable for super::buffer::RealBytes {
-    /// At least half of what the buffer was charged with: one of 1 MiB + 4 KiB is charged 2 MiB,
-    /// and one that met the end of a file was charged for all that was asked for. So leases keep at
-    /// most twice their bytes from those who want to read (`Limits::read_bytes` allows for that).
+    /// Returns at least half of the buffer's charge, which can far exceed its length: 1 MiB + 4 KiB
+    /// is charged as 2 MiB, and a read that hit the end of a file is charged for its requested
+    /// length. Leases therefore withhold at most twice their own budget from readers
+    /// (`Limits::read_bytes` allows for that).
     fn pinned_bytes(&self) -> usize {
         self.as_ref().len().max(self.charged_bytes() / 2)
     }
 }
 
-/// The end of the stack of returned slots, and of every list in it.
+/// The null link, which marks the bottom of the stack of returned slots.
 const NONE: u32 = u32::MAX;
 
 /// The leases of one shard, local to its thread.
 pub(crate) struct Leases<T: Lendable> {
     returned: Arc<ReturnStack>,
-    /// What each slot keeps alive.
+    /// The buffer that each slot keeps alive.
     slot_values: RefCell<Vec<Option<T>>>,
     free_slots: RefCell<Vec<u32>>,
-    /// Leases out on each buffer, by the buffer's address: one that is lent to a hundred readers
-    /// pins its memory once and is counted once.
+    /// The number of outstanding leases on each buffer, by the buffer's address. A buffer that is
+    /// lent to a hundred readers counts against the budget only once.
     leases_per_buffer: RefCell<HashMap<usize, usize>>,
     bytes: Cell<usize>,
     bytes_max: usize,
     copy_count: Cell<u64>,
 }
 
-/// The returned slots: a stack, linked through the slots themselves.
+/// A lock-free stack of returned slots, linked by slot index.
 struct ReturnStack {
     head: AtomicU32,
     next: Box<[AtomicU32]>,
 }
 
-/// The far end of a lease: what a `Bytes` owns.
+/// The borrower's side of a lease, which a `Bytes` owns.
 struct LeaseView {
     start: NonNull<u8>,
     len: usize,
@@ -71,16 +76,16 @@ struct LeaseView {
     returned: Arc<ReturnStack>,
 }
 
-// SAFETY: a view reads memory that, by the contract of `Lendable`, any thread may read as long as
-// the slot holds its value; the slot is emptied only after the view was dropped. It drops nothing of
-// the value itself.
+// SAFETY: a view only reads memory that, by the contract of `Lendable`, any thread may read as long
+// as the slot holds its value. The slot is emptied only after the view has been dropped. The view
+// never drops any part of the value itself.
 unsafe impl Send for LeaseView {}
 
 impl AsRef<[u8]> for LeaseView {
     fn as_ref(&self) -> &[u8] {
-        // SAFETY: `start` and `len` are a part of the slot's value, which outlives `self`: the slot
-        // is taken back only after `drop` below has pushed it. Where the shard ends first, the
-        // value is leaked.
+        // SAFETY: `start` and `len` describe a part of the slot's value, which outlives `self`: the
+        // slot is reclaimed only after `drop` below has pushed it onto the stack. If the shard ends
+        // first, the value is leaked.
         unsafe { std::slice::from_raw_parts(self.start.as_ptr(), self.len) }
     }
 }
@@ -96,7 +101,8 @@ impl ReturnStack {
         let mut head = self.head.load(Ordering::Relaxed);
         loop {
             self.next[slot as usize].store(head, Ordering::Relaxed);
-            // Release: reads through the view, and the link, are done before the shard sees it.
+            // Release ordering: all reads through the view, and the store of the link, happen
+            // before the shard sees the slot.
             match self.head.compare_exchange_weak(head, slot, Ordering::Release, Ordering::Relaxed)
             {
                 Ok(_) => return,
@@ -105,8 +111,9 @@ impl ReturnStack {
         }
     }
 
-    /// Empties the stack. Nobody pops a single slot, so there is no ABA: a slot is on the stack
-    /// once, and comes back only after it was lent anew.
+    /// Empties the stack and returns its head. Slots are never popped individually, so there is no
+    /// ABA problem: a slot is on the stack at most once, and is pushed again only after it was lent
+    /// again.
     fn take(&self) -> u32 {
         if self.head.load(Ordering::Relaxed) == NONE {
             return NONE;
@@ -116,7 +123,8 @@ impl ReturnStack {
 }
 
 impl<T: Lendable> Leases<T> {
-    /// A table of `slots` leases over at most `bytes_max` bytes of distinct buffers.
+    /// Creates a table for `slots` leases, which together may pin at most `bytes_max` bytes of
+    /// distinct buffers.
     pub(crate) fn new(slots: usize, bytes_max: usize) -> Self {
         let slots = u32::try_from(slots).unwrap_or(NONE).min(NONE - 1);
         Leases {
@@ -133,8 +141,8 @@ impl<T: Lendable> Leases<T> {
         }
     }
 
-    /// Bytes `range` of `from` for any thread: a view, or a copy where slots or bytes are used up.
-    /// Panics where `range` is not within `from`.
+    /// Lends `range` of `from` to any thread. Returns a copy instead if the slots or the byte
+    /// budget are exhausted. Panics if `range` is out of bounds.
     pub(crate) fn lend(&self, from: &T, range: Range<usize>) -> Bytes {
         let whole = from.as_ref();
         let part = &whole[range];
@@ -155,7 +163,8 @@ impl<T: Lendable> Leases<T> {
         Bytes::from_owner(view)
     }
 
-    /// A slot that holds a clone of `from`, or None where the budget says no.
+    /// Stores a clone of `from` in a free slot. Returns `None` if the slots or the byte budget are
+    /// exhausted.
     fn occupy_slot(&self, from: &T) -> Option<u32> {
         let (buffer, len) = address_and_pinned_bytes(from);
         let mut buffers = self.leases_per_buffer.borrow_mut();
@@ -171,7 +180,7 @@ impl<T: Lendable> Leases<T> {
         Some(slot)
     }
 
-    /// Takes back every lease that was dropped, and answers how many that were.
+    /// Reclaims every lease that was dropped, and returns their number.
     pub(crate) fn reclaim(&self) -> usize {
         let mut slot = self.returned.take();
         let mut count = 0;
@@ -196,12 +205,14 @@ impl<T: Lendable> Leases<T> {
             self.bytes.set(self.bytes.get() - len);
         }
         self.free_slots.borrow_mut().push(slot);
-        // Last, and outside of the borrows: giving memory back may wake a task that comes here.
+        // Drop the value last and outside the borrows, because releasing memory may wake a task
+        // that re-enters this table.
         drop(buffers);
         drop(value);
     }
 
-    /// Leases that are out, as far as the shard knows (after [`Leases::reclaim`]: exactly).
+    /// Returns the number of leases that have not been reclaimed. It is exact right after
+    /// [`Leases::reclaim`].
     pub(crate) fn outstanding(&self) -> usize {
         self.returned.next.len() - self.free_slots.borrow().len()
     }
@@ -211,7 +222,7 @@ impl<T: Lendable> Leases<T> {
         self.bytes.get()
     }
 
-    /// How often a copy was given because the budget was used up.
+    /// Returns how often bytes were copied because the lease limits were reached.
     pub(crate) fn copy_count(&self) -> u64 {
         self.copy_count.get()
     }
@@ -225,7 +236,7 @@ fn address_and_pinned_bytes<T: Lendable>(value: &T) -> (usize, usize) {
 impl<T: Lendable> Drop for Leases<T> {
     fn drop(&mut self) {
         self.reclaim();
-        // What is still out is read by somebody: its memory is never freed.
+        // Outstanding leases may still be read, so their memory is leaked.
         for value in self.slot_values.get_mut().drain(..).flatten() {
             std::mem::forget(value);
         }

@@ -1,7 +1,7 @@
 //! How much memory a shard may register with io_uring.
 //!
 //! All processes of a user share RLIMIT_MEMLOCK, and rings are charged to it too. Pools that grew
-//! until the kernel refused would keep the next shard or process from starting.
+//! until the kernel refused would prevent the next shard or process from starting.
 
 use std::fs;
 
@@ -16,7 +16,8 @@ pub(crate) fn lockable_per_shard(pool: usize, shards: usize) -> usize {
     }
 }
 
-/// A limit that cannot hold one pool is left to the rings, and so is an eighth of a larger one.
+/// Divides `limit` among the shards, keeping an eighth for the rings themselves. A limit that
+/// cannot hold one pool is left entirely to the rings.
 fn divide_limit(limit: usize, pool: usize, shards: usize) -> usize {
     if limit <= pool { 0 } else { (limit - limit / 8) / shards.max(1) }
 }

@@ -7,7 +7,7 @@ use rustix::mm::{Advice, madvise};
 
 use super::huge_alloc::huge_page_bytes;
 
-/// Since Linux 6.1.
+/// Available since Linux 6.1.
 const MADV_COLLAPSE: libc::c_int = 25;
 
 /// The type of memory pages that back a shard's buffer pool.
@@ -18,7 +18,7 @@ pub enum PoolPages {
     Huge,
     /// Huge pages, into which the engine collapsed the pool after allocating it.
     Collapsed,
-    /// Small pages, and why.
+    /// Small pages, for the given reason.
     Small(SmallBecause),
 }
 
@@ -28,7 +28,7 @@ pub enum PoolPages {
 pub enum SmallBecause {
     /// Huge pages are disabled in the engine's options.
     NotWanted,
-    /// The pool is smaller than a huge page or two.
+    /// The pool is too small to contain an aligned huge page.
     PoolSize,
     /// Transparent huge pages are switched off on this system.
     SwitchedOff,
@@ -41,10 +41,11 @@ pub enum SmallBecause {
     NoMemory,
 }
 
-/// Requests huge pages for `len` bytes at `start` if they are `wanted`, and touches one to see the result.
+/// Requests huge pages for `len` bytes at `start` if `wanted` is set, and touches one page to check
+/// the result.
 ///
 /// # Safety
-/// The caller owns the range, and does not need its contents.
+/// The caller must own the range, and must not need its contents.
 pub(crate) unsafe fn request_huge_pages(start: *mut u8, len: usize, wanted: bool) -> PoolPages {
     let page = huge_page_bytes();
     let skipped = start.align_offset(page);
@@ -57,12 +58,14 @@ pub(crate) unsafe fn request_huge_pages(start: *mut u8, len: usize, wanted: bool
     }
     let (first, len) = (start.wrapping_add(skipped), (len - skipped) / page * page);
     let setting = fs::read_to_string("/sys/kernel/mm/transparent_hugepage/enabled");
-    // SAFETY: this is a part of the range, and the advice changes no contents.
+    // SAFETY: `first` and `len` describe a part of the range that the caller owns, and the advice
+    // does not change its contents.
     let advised = unsafe { madvise(first.cast(), len, Advice::LinuxHugepage) };
     if advised.is_err() || setting.map_or(true, |text| text.contains("[never]")) {
         return PoolPages::Small(SmallBecause::SwitchedOff);
     }
-    // SAFETY: the byte is in the range.
+    // SAFETY: the byte is within the range, which the caller owns and whose contents it does not
+    // need.
     unsafe { first.write_volatile(0) };
     let is_huge = || {
         let smaps = fs::read_to_string("/proc/self/smaps");
@@ -71,14 +74,15 @@ pub(crate) unsafe fn request_huge_pages(start: *mut u8, len: usize, wanted: bool
     if is_huge() {
         return PoolPages::Huge;
     }
-    // glommio faults in its whole pool, even if it may not lock it. Pinned pages stay as they are.
-    // SAFETY: the range is the same as above, and this advice changes no contents either.
+    // glommio faults in its whole pool, even if it may not lock it, so try to collapse the small
+    // pages. Pinned pages cannot be collapsed. SAFETY: this is the same part of the caller's range
+    // as above, and this advice does not change its contents either.
     unsafe { libc::madvise(first.cast(), len, MADV_COLLAPSE) };
     if is_huge() { PoolPages::Collapsed } else { PoolPages::Small(SmallBecause::NoMemory) }
 }
 
-/// The bytes of huge pages in mappings that overlap the range, out of smaps. A mapping may be larger
-/// than the range: the answer is an upper bound, cut to the range's length.
+/// Returns the bytes of huge pages in the `smaps` mappings that overlap the range. A mapping may be
+/// larger than the range, so the result is an upper bound, capped at the range's length.
 fn huge_page_bytes_in_range(smaps: &str, start: usize, len: usize) -> usize {
     let mut overlaps = false;
     let mut kib = 0_usize;
@@ -92,7 +96,7 @@ fn huge_page_bytes_in_range(smaps: &str, start: usize, len: usize) -> usize {
     (kib * 1024).min(len)
 }
 
-/// The range of a mapping's first line in smaps.
+/// Parses the address range from the first line of a mapping in smaps.
 fn parse_mapping_range(line: &str) -> Option<(usize, usize)> {
     let (from, to) = line.split_once(' ')?.0.split_once('-')?;
     Some((usize::from_str_radix(from, 16).ok()?, usize::from_str_radix(to, 16).ok()?))

@@ -1,17 +1,18 @@
-//! Which blocks of the pool are free: a buddy allocator over block numbers. It touches no memory of
-//! the pool itself.
+//! A buddy allocator that tracks the pool's free blocks by number. It never touches the pool's
+//! memory.
 
-/// Larger buffers than this power of two of blocks are not of the pool: 1 GiB, which is also as
-/// much as the kernel registers in one piece.
+/// The largest order that the pool serves: 1 GiB, which is also the largest buffer that the kernel
+/// can register.
 pub(super) const ORDER_MAX: u8 = 18;
 
 const NONE: u32 = u32::MAX;
 
-/// Free blocks in lists by size. A piece of order `n` is `2^n` blocks at a multiple of `2^n`.
+/// Keeps one free list per order. A range of order `n` is `2^n` blocks long and starts at a
+/// multiple of `2^n`.
 pub(super) struct BuddyAllocator {
-    /// For the first block of each free piece: its order.
+    /// Indexed by block: the order of the free range that starts there, if any.
     free_orders: Vec<Option<u8>>,
-    /// Neighbours in the list of the order, by first block.
+    /// Indexed by the first block of a free range: its neighbours in the free list of its order.
     links: Vec<Links>,
     heads: [u32; ORDER_MAX as usize + 1],
 }
@@ -23,7 +24,7 @@ struct Links {
 }
 
 impl BuddyAllocator {
-    /// `blocks` blocks, all of them free.
+    /// Creates an allocator with `blocks` free blocks.
     pub(super) fn new(blocks: u32) -> BuddyAllocator {
         let mut buddy = BuddyAllocator {
             free_orders: vec![None; blocks as usize],
@@ -41,7 +42,8 @@ impl BuddyAllocator {
         buddy
     }
 
-    /// The first block of a piece of `order`, the smallest that fits being split for it.
+    /// Allocates a range of `order` by splitting the smallest free range that fits. Returns its
+    /// first block.
     pub(super) fn allocate(&mut self, order: u8) -> Option<u32> {
         let found = (order..=ORDER_MAX).find(|order| self.heads[*order as usize] != NONE)?;
         let at = self.heads[found as usize];
@@ -52,7 +54,8 @@ impl BuddyAllocator {
         Some(at)
     }
 
-    /// Gives back what [`Buddy::take`] gave, and joins it with free neighbours.
+    /// Frees a range that [`BuddyAllocator::allocate`] returned, and merges it with its free
+    /// buddies.
     pub(super) fn release(&mut self, mut at: u32, mut order: u8) {
         while order < ORDER_MAX {
             let other = at ^ (1 << order);
@@ -94,7 +97,7 @@ mod tests {
 
     #[test]
     fn allocations_are_disjoint_and_aligned_and_merge_when_freed() {
-        // 45 blocks: pieces of 32, 8, 4 and 1.
+        // 45 blocks form free ranges of 32, 8, 4 and 1.
         let mut buddy = BuddyAllocator::new(45);
         let mut taken: Vec<(u32, u8)> = Vec::new();
         for order in [3, 0, 2, 0, 1, 3, 0] {

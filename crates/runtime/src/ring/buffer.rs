@@ -6,17 +6,17 @@ use super::local;
 use super::memory::Memory;
 use super::queues::IoQueues;
 
-/// Whole blocks of memory with one owner, out of the executor's registered pool where that has
-/// room. May be dropped at any time on its thread, also after the executor.
+/// Whole blocks of memory with a single owner, from the executor's registered pool if that has
+/// space. It may be dropped at any time on its thread, even after the executor.
 pub(crate) struct Buffer {
     memory: Memory,
     len: usize,
 }
 
 impl Buffer {
-    /// A buffer of `len` bytes, a multiple of [`corelog_io::BLOCK`], which is not zero. Contents
-    /// are whatever the memory held before. Never fails: what the pool has no room for comes from
-    /// the system's allocator.
+    /// Allocates a buffer of `len` bytes, a non-zero multiple of [`corelog_io::BLOCK`]. It may
+    /// contain old data. This never fails: if the pool is full, the memory comes from the global
+    /// allocator.
     pub(crate) fn alloc(len: usize) -> Buffer {
         let local = local::current();
         let memory = Memory::new(local.as_ref().map(|local| &local.pool), len);
@@ -29,22 +29,20 @@ impl Buffer {
         Buffer { memory, len }
     }
 
-    /// Bytes it shows.
+    /// Returns the length in bytes, after any trimming.
     pub(crate) fn len(&self) -> usize {
         self.len
     }
 
-    /// Its bytes.
     pub(crate) fn as_bytes(&self) -> &[u8] {
         &self.memory.bytes()[..self.len]
     }
 
-    /// Its bytes, to write to.
     pub(crate) fn as_bytes_mut(&mut self) -> &mut [u8] {
         &mut self.memory.bytes_mut()[..self.len]
     }
 
-    /// Shows only the first `len` bytes from here on; the memory stays as it is.
+    /// Shortens the buffer to its first `len` bytes, without freeing any memory.
     pub(crate) fn trim_to_size(&mut self, len: usize) {
         assert!(len <= self.len, "{len} bytes of a buffer of {}", self.len);
         self.len = len;

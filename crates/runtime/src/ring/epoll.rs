@@ -20,8 +20,9 @@ use super::io_threads::IoThreads;
 use super::remote::RemoteQueue;
 use super::request::{Action, Completion, Request, Wait};
 
-/// This many waits are passed to `ppoll` instead of being added to the epoll set. An embedder typically
-/// waits for one epoll set of its own, and adding that would walk all its members under a global lock.
+/// Up to this many readiness waits are passed to `ppoll` instead of being added to the epoll set.
+/// The embedding application typically waits for one epoll set of its own, and adding that to ours
+/// would walk all its members under a global lock.
 const PPOLL_WAITS_MAX: usize = 4;
 
 /// The key of the eventfd through which other threads wake the loop.
@@ -29,18 +30,19 @@ const WAKE_KEY: u64 = u64::MAX;
 
 pub(super) struct Epoll {
     set: OwnedFd,
-    /// By device, and by whether they read: slow syncs must not delay reads, nor one disk another.
+    /// One pool per device and direction (true for reads), so that slow syncs do not delay reads
+    /// and one disk does not delay another.
     pools: BTreeMap<(u64, bool), IoThreads>,
     remote: Arc<RemoteQueue>,
     cpus: CpuSet,
     ppoll_waits: [Option<(u64, BorrowedFd<'static>)>; PPOLL_WAITS_MAX],
     epoll_waits: HashMap<u64, BorrowedFd<'static>>,
-    /// Completed waits that the loop has not taken yet.
+    /// Completed readiness waits that the event loop has not taken yet.
     completed_waits: VecDeque<Completion>,
 }
 
 impl Epoll {
-    /// The I/O threads run on `cpus`.
+    /// Creates the epoll backend. Its I/O threads run on `cpus`.
     pub(super) fn new(remote: &Arc<RemoteQueue>, cpus: CpuSet) -> io::Result<Epoll> {
         let set = epoll::create(CreateFlags::CLOEXEC)?;
         // Edge-triggered: each write is an event, and the counter is never read.
@@ -50,7 +52,8 @@ impl Epoll {
             EventData::new_u64(WAKE_KEY),
             EventFlags::IN | EventFlags::ET,
         )?;
-        // The default slack of 50 microseconds is as long as the shortest timers.
+        // The default timer slack of 50 microseconds is as long as the shortest timers, so reduce
+        // it.
         let _ = rustix::thread::set_current_timer_slack(NonZeroU64::new(1_000));
         Ok(Epoll {
             set,
@@ -63,30 +66,35 @@ impl Epoll {
         })
     }
 
+    /// Hands a file operation to the I/O threads of its device.
+    ///
     /// # Safety
     ///
-    /// As for [`IoThreads::push`].
+    /// The same contract as for [`IoThreads::push`].
     pub(super) unsafe fn push(&mut self, request: Request, key: u64) {
         let is_read = matches!(request.action, Action::Read(_));
         let name = if is_read { "corelog-read" } else { "corelog-write" };
         let new = || IoThreads::for_event_loop(name, Some(Arc::clone(&self.remote)), self.cpus);
         let threads = self.pools.entry((request.device, is_read)).or_insert_with(new);
-        // SAFETY: guaranteed by the caller.
+        // SAFETY: the caller upholds the contract of `IoThreads::push`.
         unsafe { threads.push(request, key) };
     }
 
+    /// Starts waiting until `fd` is readable.
+    ///
     /// # Safety
     ///
-    /// `fd` stays open until [`Epoll::take`] has returned `key`.
+    /// `fd` must stay open until [`Epoll::take`] has returned `key`.
     pub(super) unsafe fn push_wait(&mut self, fd: RawFd, key: u64) {
-        // SAFETY: `end_wait` forgets the descriptor before `take` can return the key.
+        // SAFETY: the caller keeps `fd` open until `take` has returned `key`, and `complete_wait`
+        // discards this borrow before `take` can return it.
         let fd = unsafe { BorrowedFd::borrow_raw(fd) };
         if let Some(free) = self.ppoll_waits.iter_mut().find(|slot| slot.is_none()) {
             *free = Some((key, fd));
         } else if let Err(error) =
             epoll::add(&self.set, fd, EventData::new_u64(key), EventFlags::IN)
         {
-            // For example a regular file, which is always readable.
+            // epoll rejects some descriptors, such as regular files, which are always readable.
             self.completed_waits.push_back(Completion { key, result: -error.raw_os_error() });
         } else {
             self.epoll_waits.insert(key, fd);
@@ -100,7 +108,8 @@ impl Epoll {
         {
             *slot = None;
         } else if let Some(fd) = self.epoll_waits.remove(&key) {
-            // Closing a duplicate would not remove it.
+            // Remove it explicitly: closing a duplicated descriptor does not remove it from the
+            // epoll set.
             let _ = epoll::delete(&self.set, fd);
         } else {
             return;
@@ -125,14 +134,15 @@ impl Epoll {
     }
 
     pub(super) fn has_events(&mut self) -> bool {
-        // The loop's next call reports a failure.
+        // An error counts as an event, so that the loop's next call to `enter` reports it.
         self.has_completions()
             || self.enter(Wait::NonBlocking).is_err()
             || !self.completed_waits.is_empty()
     }
 
-    /// Completes the waits that are ready. Only after [`Remote::fall_asleep`] does the completion of
-    /// a file operation end the sleep.
+    /// Polls for readiness, sleeping as `wait` allows, and completes the waits that are ready. A
+    /// completed file operation ends the sleep only if [`RemoteQueue::prepare_to_sleep`] was called
+    /// first.
     pub(super) fn enter(&mut self, wait: Wait) -> io::Result<()> {
         let timeout = match if self.has_completions() { Wait::NonBlocking } else { wait } {
             Wait::NonBlocking if self.wait_count() == 0 => return Ok(()),

@@ -1,8 +1,8 @@
 //! The event loop and its shutdown.
 //!
-//! A turn collects wake-ups and due timers, runs tasks, submits their I/O and reaps completions. An idle
-//! loop submits and waits in one system call. Neither tasks nor I/O can delay the other for longer than
-//! [`TURN`] and one task.
+//! Each iteration collects wake-ups and due timers, runs tasks, submits their I/O and reaps
+//! completions. An idle loop submits and waits in one system call. Neither tasks nor I/O can delay
+//! the other for longer than [`TIME_SLICE`] plus one task poll.
 
 use std::cell::Cell;
 use std::future::Future;
@@ -17,20 +17,20 @@ use super::request::{Completion, Wait};
 use super::tasks::{ReadyTask, ignore_panic};
 use crate::polling::{Polling, SCHEDULER};
 
-/// The most tasks that run in one turn.
+/// The maximum number of tasks that run in one iteration.
 const TASKS_PER_ITERATION: usize = 32;
 
-/// No further task starts after a turn has lasted this long.
+/// An iteration starts no further task once it has run tasks for this long.
 const TIME_SLICE: Duration = Duration::from_micros(50);
 
-/// Completions that are reaped at a time.
+/// The number of completions that are reaped at a time.
 const REAP_BATCH: usize = 64;
 
-/// How long operations that nobody waits for may take when a run ends, and again before they are
-/// cancelled when the executor goes.
+/// How long to wait for abandoned operations when `run` ends. When the executor is dropped, it
+/// waits this long again before cancelling them.
 pub(super) const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long the kernel may take to end what was cancelled, before the memory of it is leaked.
+/// How long to wait for cancelled operations to complete, before leaking their memory.
 const CANCEL_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl LocalState {
@@ -49,7 +49,8 @@ impl LocalState {
         self.remote.take(|ready| self.remote_run_queue.borrow_mut().push_back(ready));
     }
 
-    /// The next task. Tasks that other threads have woken alternate with local ones, because their callers wait.
+    /// Returns the next task to run. Tasks woken by other threads alternate with local ones,
+    /// because those threads are waiting for a response.
     fn next_task(&self) -> Option<ReadyTask> {
         let (mut first, mut second) = (&self.remote_run_queue, &self.run_queue);
         if self.task_polls.get() % 2 == 1 {
@@ -59,12 +60,13 @@ impl LocalState {
         next.or_else(|| second.borrow_mut().pop_front())
     }
 
-    /// Tasks that are ready.
+    /// Returns the number of tasks that are ready to run.
     fn ready_count(&self) -> usize {
         self.remote_run_queue.borrow().len() + self.run_queue.borrow().len()
     }
 
-    /// Runs tasks until none is left or the turn is over. Wake-ups from other threads join at once.
+    /// Runs tasks until none is ready or the iteration's limits are reached. Tasks that other
+    /// threads wake meanwhile are picked up at once.
     pub(super) fn run_tasks(&self) {
         let mut until = None;
         for _ in 0..TASKS_PER_ITERATION {
@@ -108,14 +110,15 @@ impl LocalState {
         next.map_or(Wait::Forever, |at| Wait::AtMost(at.saturating_duration_since(Instant::now())))
     }
 
-    /// Polls as long as the policy allows. True if work has arrived.
+    /// Busy-polls as long as the policy allows. Returns whether work has arrived.
     fn poll_for_work(&self, polling: Polling, is_idle: &dyn Fn() -> bool) -> bool {
         let in_flight = self.count_ops(IoQueues::outstanding_file_ops);
         let has_changed = self.in_flight_at_idle.replace(Some(in_flight)) != Some(in_flight);
         let expected = polling.expected_event(in_flight, has_changed);
         let (timer, is_submitted) = (self.timers.next_deadline(), Cell::new(false));
         let has_work = || {
-            // Not before polling has begun: a loop that sleeps submits in the same call.
+            // Submit only once polling has begun. A loop that sleeps instead submits in the same
+            // system call as its wait.
             if !is_submitted.replace(true) {
                 self.enter(Wait::NonBlocking);
             }
@@ -123,7 +126,7 @@ impl LocalState {
         };
         let found = expected.is_some_and(|expected| SCHEDULER.poll(expected, has_work));
         if found {
-            // The kernel posts deferred completions only during a call.
+            // The kernel posts deferred completions only during io_uring_enter.
             self.enter(Wait::NonBlocking);
         }
         found
@@ -166,8 +169,8 @@ impl LocalState {
         self.io_queues.borrow().as_ref().map_or(0, of)
     }
 
-    /// Runs what is ready now, and goes on until no operation is under way or `patience` has
-    /// passed. Waits, which may never end, are not waited for.
+    /// Runs the tasks that are ready, and continues until no file operation is in flight or
+    /// `timeout` has passed. Readiness waits are ignored, because they may never complete.
     pub(super) fn drain(&self, timeout: Duration) {
         let until = Instant::now() + timeout;
         let mut ready = self.ready_count() as u64;
@@ -178,7 +181,7 @@ impl LocalState {
             ready = ready.saturating_sub(self.task_polls.get() - before);
             let is_over = (ready == 0 && self.count_ops(IoQueues::outstanding_file_ops) == 0)
                 || Instant::now() >= until;
-            // Some tasks wait for the end of a turn, so there is always a last one.
+            // Always finish the iteration, because some tasks may be waiting for its end.
             self.end_iteration(Polling::default(), Some(until), &|| is_over);
             if is_over {
                 return;
@@ -186,11 +189,12 @@ impl LocalState {
         }
     }
 
-    /// Drops every task. False if one is missing, because a thread stalled while it was waking it.
+    /// Drops every task. Returns false if a task could not be dropped in time, because another
+    /// thread stalled while waking it.
     pub(super) fn drop_tasks(&self) -> bool {
         let until = Instant::now() + DRAIN_TIMEOUT;
         loop {
-            // A task that is woken is dropped as it comes out of the queue.
+            // Wake every task, so that it can be taken from the run queue and dropped.
             for waker in self.live_tasks.all_wakers() {
                 ignore_panic(|| waker.wake());
             }
@@ -208,7 +212,8 @@ impl LocalState {
         }
     }
 
-    /// Waits until the kernel has answered every operation; true where it has.
+    /// Waits for all operations to complete, and cancels them after a timeout. Returns whether all
+    /// of them completed.
     pub(super) fn finish_io(&self) -> bool {
         let ended = |timeout: Duration, cancel: bool| {
             let until = Instant::now() + timeout;
@@ -220,8 +225,8 @@ impl LocalState {
                 if cancel && let Some(queues) = &mut *self.io_queues.borrow_mut() {
                     queues.cancel_all();
                 }
-                // Those that were waiting for room come with the next round, and are cancelled
-                // then.
+                // Operations that are still in the backlog are submitted now, and cancelled in the
+                // next round.
                 self.remote.prepare_to_sleep();
                 self.enter(Wait::AtMost((until - now).min(Duration::from_millis(100))));
                 self.remote.mark_awake();
@@ -245,7 +250,8 @@ pub(crate) fn yield_now() -> impl Future<Output = ()> + 'static {
     })
 }
 
-/// Ends the turn, and completes once earlier I/O is submitted and completions are reaped.
+/// Ends the current event-loop iteration, and completes once earlier I/O is submitted and
+/// completions are reaped.
 pub(crate) fn turn_to_io() -> impl Future<Output = ()> + 'static {
     IterationEnd { started_in: None }
 }
@@ -268,7 +274,7 @@ impl Future for IterationEnd {
     }
 }
 
-/// The number of turns that this thread's executor has completed.
+/// Returns the number of event-loop iterations that this thread's executor has completed.
 ///
 /// # Panics
 ///

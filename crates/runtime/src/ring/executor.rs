@@ -1,4 +1,4 @@
-//! The executor of a thread: made, run, dropped.
+//! Creates, runs and drops a thread's executor.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -29,17 +29,18 @@ use super::uring::Uring;
 use crate::memory::pages::PoolPages;
 use crate::polling::Polling;
 
-/// How an executor is made.
+/// The settings of an executor.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Options {
-    /// Entries of the ring: as many operations are handed over in one call. The kernel rounds it up
-    /// to a power of two. Eight times as many are with the kernel at most, others wait.
+    /// The size of the submission queue, which limits the operations submitted per system call. The
+    /// kernel rounds it up to a power of two. At most eight times as many operations are in flight,
+    /// and further ones wait in a backlog.
     pub(crate) entries: u32,
     /// The size to which the buffer pool may grow.
     pub(crate) pool_bytes: usize,
     /// How many bytes of the pool may be registered with the ring.
     pub(crate) lockable_bytes: usize,
-    /// Whether the pool lies on huge pages where it can.
+    /// Whether to put the pool on huge pages if possible.
     pub(crate) huge_pages: bool,
     /// Whether the whole pool is resident from the start.
     pub(crate) prefault: bool,
@@ -62,18 +63,18 @@ impl Default for Options {
     }
 }
 
-/// The executor of its thread. Dropping it drops its tasks and ends its I/O.
+/// A single-threaded executor. Dropping it drops its tasks, and completes or cancels its I/O.
 pub(crate) struct Executor {
     local: Rc<LocalState>,
     polling: Polling,
-    /// Tells whether the pool's memory is registered.
+    /// The result of registering the pool's memory with the ring.
     registration: io::Result<()>,
-    /// Local to its thread.
+    /// Keeps the executor on its thread.
     _not_send: PhantomData<*const ()>,
 }
 
 impl Executor {
-    /// An executor for this thread, which has none yet.
+    /// Creates the executor for this thread. Fails if the thread already has one.
     pub(crate) fn new(options: Options) -> io::Result<Executor> {
         if local::current().is_some() {
             return Err(io::Error::other("this thread already has a ring executor"));
@@ -109,17 +110,17 @@ impl Executor {
         Ok(Executor { local, polling: options.polling, registration, _not_send: PhantomData })
     }
 
-    /// On what pages the pool lies.
+    /// Returns the type of memory pages that back the pool.
     pub(crate) fn pages(&self) -> PoolPages {
         self.local.pool.pages()
     }
 
-    /// Why the pool is not registered with the ring, where it is not.
+    /// Returns the error that kept the pool from being registered with the ring, if any.
     pub(crate) fn registration_error(&self) -> Option<&io::Error> {
         self.registration.as_ref().err()
     }
 
-    /// Calls of io_uring_enter so far.
+    /// Returns the number of io_uring_enter calls so far.
     #[cfg(test)]
     pub(crate) fn enter_count(&self) -> u64 {
         self.local
@@ -130,13 +131,13 @@ impl Executor {
             .map_or(0, |ring| ring.enter_count())
     }
 
-    /// Runs `main` to its end, and tasks meanwhile. Then those that are ready are run once more,
-    /// and operations under way are waited for, [`DRAIN_PATIENCE`] at most. Other tasks stay, up to
-    /// the next call.
+    /// Runs `main` to completion, along with spawned tasks. Then runs the ready tasks once more,
+    /// and waits up to [`DRAIN_TIMEOUT`] for operations in flight. Unfinished tasks continue in the
+    /// next call.
     ///
     /// # Panics
     ///
-    /// Where `main` does, or the kernel refuses the ring.
+    /// If `main` panics, or if the kernel fails a call that drives the ring.
     pub(crate) fn run<T>(&self, main: impl Future<Output = T>) -> T {
         let local = &self.local;
         let woken = Arc::new(MainWaker {
@@ -160,7 +161,7 @@ impl Executor {
     }
 }
 
-/// The waker of what [`Executor::run`] was given.
+/// The waker of the future that was passed to [`Executor::run`].
 struct MainWaker {
     is_woken: AtomicBool,
     remote: Arc<RemoteQueue>,
@@ -185,7 +186,7 @@ impl Drop for Executor {
         let dropped = local.drop_tasks();
         let mut ended = false;
         ignore_panic(|| ended = local.finish_io());
-        // Wakers in there are of tasks that are gone.
+        // These wakers belong to tasks that have been dropped.
         drop(mem::take(&mut *local.iteration_waiters.borrow_mut()));
         local::replace(None);
         if ended && dropped {
@@ -193,7 +194,8 @@ impl Drop for Executor {
             drop(queues);
             local.pool.detach();
         } else {
-            // The kernel may still write to what it was given, and a task may still come.
+            // Leak the state: the kernel may still write to its buffers, or another thread may
+            // still deliver a woken task.
             mem::forget(Rc::clone(local));
         }
     }

@@ -1,4 +1,4 @@
-//! A file: each of its operations is one request.
+//! A file on the ring executor. Each of its operations is one I/O request.
 #![allow(unsafe_code, reason = "entries that name memory and descriptors: docs/unsafe.md")]
 
 use std::io;
@@ -11,17 +11,17 @@ use super::ops::{Op, OpResources};
 use super::queues::IoQueues;
 use super::request::{Action, Request, Transfer, Wait, capped_len};
 
-/// A transfer of this many bytes gets a system call of its own, so that the device works while the shard
-/// copies or verifies the next one.
+/// A transfer of at least this many bytes is submitted at once with its own system call, so that
+/// the device works while the shard copies or verifies the next one.
 const IMMEDIATE_SUBMIT_BYTES: usize = 256 << 10;
 
-/// An open file of this thread's executor. It is closed with the last of its operations, and of its
-/// handles.
+/// An open file on this thread's executor. It is closed once the handle is dropped and all its
+/// operations have completed.
 pub(crate) struct File {
     inner: Rc<FileInner>,
 }
 
-/// What the operations on a file share.
+/// The state that a file shares with its operations in flight.
 pub(super) struct FileInner {
     /// Taken out only to be closed.
     fd: Option<OwnedFd>,
@@ -30,24 +30,24 @@ pub(super) struct FileInner {
 }
 
 impl File {
-    /// A file whose I/O goes through `fd`, with the executor of this thread.
+    /// Wraps `fd`, which is on `device`, for I/O through this thread's executor.
     pub(crate) fn on_device(fd: OwnedFd, device: u64) -> io::Result<File> {
         let local = local::current().ok_or_else(|| io::Error::other("the shard has ended"))?;
         Ok(File { inner: Rc::new(FileInner { fd: Some(fd), device, local }) })
     }
 
-    /// What its operations keep.
+    /// Returns the shared state, which operations hold to keep the file open.
     pub(super) fn inner(&self) -> &Rc<FileInner> {
         &self.inner
     }
 
-    /// Reads up to `len` bytes at `at` to the beginning of `buffer`, and gives it back. May bring
-    /// less, or be interrupted. Dropping the future loses the answer and, once the kernel has it,
-    /// the buffer.
+    /// Reads up to `len` bytes at `at` into the start of `buffer`, and returns the buffer with the
+    /// result. The read may be short or interrupted. If the future is dropped, the result is lost,
+    /// and a submitted read keeps the buffer until it completes.
     ///
     /// # Panics
     ///
-    /// Where the buffer is shorter than `len`.
+    /// If the buffer is shorter than `len`.
     pub(crate) async fn read_at(
         &self,
         buffer: Buffer,
@@ -59,17 +59,17 @@ impl File {
         let read = Action::Read(Transfer { memory, len: capped_len(len), at, fixed_index });
         let resources =
             OpResources { buffer: Some(buffer), bytes: None, file: Rc::clone(&self.inner) };
-        // SAFETY: the request names the buffer and the file that are kept.
+        // SAFETY: the request refers only to the buffer and the file that `resources` holds.
         let (result, resources) = unsafe { self.run(read, resources) }.await;
         (result, resources.buffer.expect("a read keeps its buffer"))
     }
 
-    /// Writes the bytes from `from` on at `at`, or the beginning of them, and returns their number.
-    /// `is_synced` makes them durable. It may be interrupted. Dropping the future does not cancel it.
+    /// Writes `bytes[from..]` at `at`, and returns the number of bytes written. The write may be
+    /// short or interrupted. `is_synced` makes it durable. Dropping the future does not cancel it.
     ///
     /// # Panics
     ///
-    /// Where there are no bytes from `from` on.
+    /// If `bytes[from..]` is empty.
     pub(crate) async fn write(
         &self,
         bytes: &Rc<Buffer>,
@@ -83,26 +83,28 @@ impl File {
             (capped_len(bytes.len() - from), bytes.memory().registered_index());
         let write = Action::Write(Transfer { memory, len, at, fixed_index }, is_synced);
         let (bytes, file) = (Some(Rc::clone(bytes)), Rc::clone(&self.inner));
-        // SAFETY: the request names the bytes and the file that are kept.
+        // SAFETY: the request refers only to the bytes and the file that the `OpResources` hold.
         unsafe { self.run(write, OpResources { buffer: None, bytes, file }) }.await.0
     }
 
-    /// Syncs the file's data and length; what was written before is durable when it has ended well.
+    /// Syncs the file's data and length. On success, all earlier completed writes are durable.
     pub(crate) async fn fdatasync(&self) -> io::Result<()> {
         let resources = OpResources { buffer: None, bytes: None, file: Rc::clone(&self.inner) };
-        // SAFETY: the request names the file that is kept, and no memory.
+        // SAFETY: the request refers only to the file that `resources` holds, and to no memory.
         unsafe { self.run(Action::Fdatasync, resources) }.await.0.map(|_| ())
     }
 
-    /// Closes it, and answers the error of that; where operations are under way, the last of them
-    /// closes it, and this says nothing.
+    /// Closes the file and returns any error. If operations are in flight, the last of them closes
+    /// the file instead, and this returns `Ok`.
     pub(crate) fn close(self) -> io::Result<()> {
         Rc::into_inner(self.inner).map_or(Ok(()), |mut inner| inner.close())
     }
 
+    /// Submits `action` and waits for its result.
+    ///
     /// # Safety
     ///
-    /// As [`Op::start`].
+    /// The same contract as for [`Op::start`].
     async unsafe fn run(
         &self,
         action: Action,
@@ -114,7 +116,7 @@ impl File {
             .as_deref()
             .or(resources.buffer.as_ref())
             .is_some_and(|it| it.len() >= IMMEDIATE_SUBMIT_BYTES);
-        // SAFETY: passed on.
+        // SAFETY: the caller upholds the contract of `Op::start`.
         let op = match unsafe { Op::start(&self.inner.local, request, resources) } {
             Ok(op) => op,
             Err((error, resources)) => return (Err(error), resources),
@@ -122,7 +124,7 @@ impl File {
         if is_large
             && let Some(IoQueues::Uring(ring)) = &mut *self.inner.local.io_queues.borrow_mut()
         {
-            // The loop's next call reports a failure.
+            // The event loop's next call to `enter` reports any failure.
             let _ = ring.enter(Wait::NonBlocking);
         }
         let (result, resources) = op.await;
@@ -140,8 +142,8 @@ impl AsFd for File {
 impl FileInner {
     fn close(&mut self) -> io::Result<()> {
         let Some(fd) = self.fd.take() else { return Ok(()) };
-        // SAFETY: the number is ours and open, and nobody knows it any more: no operation is under
-        // way on it, as each keeps `self`.
+        // SAFETY: we own the open descriptor, and nothing else uses it any more. No operation is in
+        // flight on it, because each operation holds a reference to `self`.
         match unsafe { libc::close(fd.into_raw_fd()) } {
             0 => Ok(()),
             _ => Err(io::Error::last_os_error()),
@@ -151,7 +153,7 @@ impl FileInner {
 
 impl Drop for FileInner {
     fn drop(&mut self) {
-        // A dropped handle has nobody to tell.
+        // There is no caller to report an error to.
         let _ = self.close();
     }
 }

@@ -17,9 +17,10 @@ use rustix::thread::CpuSet;
 use super::remote::RemoteQueue;
 use super::request::{Completion, Request};
 
-/// The most threads of a pool, and so its queue depth at the device. They start on demand.
+/// The maximum number of threads in a pool, which is also its queue depth at the device. Threads
+/// start on demand.
 pub(super) const THREADS_MAX: usize = 16;
-/// Threads that were not needed for one to two of these periods end.
+/// A thread exits once it has not been needed for one to two of these periods.
 const IDLE_PERIOD: Duration = Duration::from_secs(2);
 const SPAWN_RETRY_DELAY: Duration = Duration::from_secs(1);
 const STACK_BYTES: usize = 256 << 10;
@@ -27,7 +28,7 @@ const STACK_BYTES: usize = 256 << 10;
 pub(crate) struct IoThreads {
     shared: Arc<PoolShared>,
     threads: Vec<JoinHandle<()>>,
-    /// When the system last refused a thread.
+    /// When spawning a thread last failed.
     last_spawn_failure: Option<Instant>,
     /// Requests whose completions have not been taken.
     in_flight: usize,
@@ -39,7 +40,8 @@ struct PoolShared {
     remote: Option<Arc<RemoteQueue>>,
     state: Mutex<PoolState>,
     wake_worker: Condvar,
-    /// Written under the lock. The fences of [`Remote`] order it against the loop's sleep.
+    /// Written only under the lock. The fences in [`RemoteQueue`] order it against the event loop
+    /// going to sleep.
     has_completions: AtomicBool,
 }
 
@@ -57,7 +59,7 @@ struct PoolState {
 }
 
 impl IoThreads {
-    /// A pool whose completions wake the loop of `remote`.
+    /// Creates a pool whose completions wake the event loop of `remote`, if one is given.
     pub(super) fn for_event_loop(
         name: &'static str,
         remote: Option<Arc<RemoteQueue>>,
@@ -69,16 +71,18 @@ impl IoThreads {
         IoThreads { shared, threads: Vec::new(), last_spawn_failure: None, in_flight: 0 }
     }
 
-    /// A pool for [`IoThreads::poll_take`].
+    /// Creates a pool whose completions are taken with [`IoThreads::poll_take`].
     pub(crate) fn new(name: &'static str, cpus: CpuSet) -> IoThreads {
         IoThreads::for_event_loop(name, None, cpus)
     }
 
-    /// If the system allows no thread at all, this blocks until the request is complete.
+    /// Queues `request`. If no thread can be spawned at all, performs it on the calling thread
+    /// instead.
     ///
     /// # Safety
     ///
-    /// The contract of [`Request::perform`] holds until the completion with `key` has been taken.
+    /// The contract of [`Request::perform`] must hold until the completion with `key` has been
+    /// taken.
     pub(crate) unsafe fn push(&mut self, request: Request, key: u64) {
         self.in_flight += 1;
         let mut state = self.shared.state();
@@ -97,7 +101,8 @@ impl IoThreads {
             }
         }
         if state.threads == 0 {
-            // SAFETY: guaranteed by the caller.
+            // SAFETY: the caller upholds the contract of `perform` until the completion has been
+            // taken.
             let result = unsafe { request.perform() };
             return self.shared.complete(&mut state, Completion { key, result });
         }
@@ -109,7 +114,7 @@ impl IoThreads {
         }
     }
 
-    /// Takes the [`Ended::result`] of the next completion.
+    /// Takes the [`Completion::result`] of the next completion.
     pub(crate) fn poll_take(&mut self, cx: &Context<'_>) -> Poll<i32> {
         let mut state = self.shared.state();
         let Some(completion) = state.completions.pop_front() else {
@@ -143,7 +148,7 @@ impl IoThreads {
         count
     }
 
-    /// Fails the requests that no thread has begun.
+    /// Completes the requests that no thread has started with ECANCELED.
     pub(super) fn cancel_queued(&mut self) {
         let mut state = self.shared.state();
         while let Some((_, key)) = state.requests.pop_front() {
@@ -153,7 +158,8 @@ impl IoThreads {
 }
 
 impl Drop for IoThreads {
-    /// Does not block for long: an executor with requests in flight is leaked, not dropped.
+    /// This does not block for long, because an executor with requests in flight is leaked instead
+    /// of dropped.
     fn drop(&mut self) {
         self.shared.state().is_closed = true;
         self.shared.wake_worker.notify_all();
@@ -175,10 +181,11 @@ impl PoolShared {
     }
 
     fn run_worker(&self) {
-        // On failure the thread shares the shard's CPU, which is only slower.
+        // On failure the thread shares the shard's CPU, which is slower but correct.
         let _ = rustix::thread::sched_setaffinity(None, &self.cpus);
         while let Some((request, key)) = self.next_request() {
-            // SAFETY: by the contract of `push`; the completion is published afterwards.
+            // SAFETY: the caller of `push` upholds the contract of `perform` until the completion
+            // has been taken, and the completion is published only after this call returns.
             let result = unsafe { request.perform() };
             let mut state = self.state();
             self.complete(&mut state, Completion { key, result });
@@ -189,7 +196,7 @@ impl PoolShared {
         }
     }
 
-    /// The next request, or `None` if this thread is to end.
+    /// Waits for the next request. Returns `None` if this thread should exit.
     fn next_request(&self) -> Option<(Request, u64)> {
         let mut state = self.state();
         while state.requests.is_empty() {

@@ -1,4 +1,4 @@
-//! What the executor of a thread, its tasks, files and buffers share.
+//! The state that a thread's executor shares with its tasks, files and buffers.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -17,45 +17,47 @@ thread_local! {
     static CURRENT: RefCell<Option<Rc<LocalState>>> = const { RefCell::new(None) };
 }
 
-/// One executor's state, local to its thread. Files keep it, so it may outlive the executor.
+/// One executor's thread-local state. Files hold a reference to it, so it may outlive the executor.
 pub(super) struct LocalState {
     pub(super) remote: Arc<RemoteQueue>,
-    /// Tasks that are to run, in their order.
+    /// The ready tasks, in FIFO order.
     pub(super) run_queue: RefCell<VecDeque<ReadyTask>>,
-    /// The same, woken by other threads.
+    /// The ready tasks that other threads have woken, in FIFO order.
     pub(super) remote_run_queue: RefCell<VecDeque<ReadyTask>>,
     pub(super) live_tasks: LiveTasks,
-    /// None once the executor has gone.
+    /// `None` once the executor has been dropped.
     pub(super) io_queues: RefCell<Option<IoQueues>>,
     pub(super) ops: OpTable,
     pub(super) timers: Rc<Timers>,
     pub(super) pool: Rc<BufferPool>,
-    /// Operations in flight when the loop was last idle; `None` if one has completed since.
+    /// The number of operations in flight when the loop was last idle. `None` if one has completed
+    /// since.
     pub(super) in_flight_at_idle: Cell<Option<usize>>,
     pub(super) iterations: Cell<u64>,
-    /// Tasks run, each time that one was run.
+    /// The number of task polls so far.
     pub(super) task_polls: Cell<u64>,
-    /// Who waits for the end of a turn that has not begun yet, or of this one.
+    /// The tasks that are waiting for the end of the current or the next event-loop iteration.
     pub(super) iteration_waiters: RefCell<Vec<Waker>>,
-    /// The executor is being dropped, and its tasks with it.
+    /// Whether the executor is being dropped, along with its tasks.
     pub(super) is_closing: Cell<bool>,
 }
 
-/// The executor of this thread. None as well while the thread ends.
+/// Returns the state of this thread's executor. `None` if there is no executor, or the thread is
+/// exiting.
 pub(super) fn current() -> Option<Rc<LocalState>> {
     CURRENT.try_with(|current| current.borrow().clone()).ok().flatten()
 }
 
-/// The executor of this thread.
+/// Returns the state of this thread's executor.
 ///
 /// # Panics
 ///
-/// Where there is none.
+/// If the thread has no executor.
 pub(super) fn expect_current() -> Rc<LocalState> {
     current().expect("this thread has no ring executor")
 }
 
-/// Makes `local` the executor of this thread, or none; answers who was.
+/// Sets or clears this thread's executor state, and returns the previous one.
 pub(super) fn replace(local: Option<Rc<LocalState>>) -> Option<Rc<LocalState>> {
     CURRENT.replace(local)
 }

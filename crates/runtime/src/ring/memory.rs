@@ -1,7 +1,7 @@
-//! The memory of buffers: a pool on huge pages, and aligned memory beyond it.
+//! The memory of buffers: a pool on huge pages, with aligned heap allocations as a fallback.
 //!
-//! The pool starts as address space. Each chunk becomes resident, and is registered with the ring,
-//! when a buffer first uses it.
+//! The pool starts as reserved address space. Each chunk becomes resident, and is registered with
+//! the ring, when a buffer first uses it.
 #![allow(unsafe_code, reason = "maps memory and lends it in pieces; contracts in docs/unsafe.md")]
 
 use std::alloc::{Layout, alloc_zeroed, dealloc, handle_alloc_error};
@@ -18,7 +18,8 @@ use super::uring::Uring;
 use crate::memory::huge_alloc::huge_page_bytes;
 use crate::memory::pages::{self, PoolPages};
 
-/// The smallest unit of registration. It holds the buffers of ordinary reads and writes.
+/// The smallest unit of registration. It is large enough for the buffers of ordinary reads and
+/// writes.
 const CHUNK_MIN: usize = 2 << 20;
 /// The size limit of a ring's buffer table on Linux 5.13.
 const CHUNKS_MAX: usize = 1024;
@@ -31,15 +32,15 @@ enum ChunkState {
     Refused,
 }
 
-/// One region of memory, lent in pieces of a power of two of blocks. It lives as long as a piece of
-/// it.
+/// One memory mapping, allocated in ranges whose size is a power of two of blocks. Each allocation
+/// keeps the pool alive.
 pub(super) struct BufferPool {
     map: *mut u8,
     map_len: usize,
     start: *mut u8,
     len: usize,
     allocator: RefCell<BuddyAllocator>,
-    /// Bytes of a chunk, as a power of two.
+    /// The base-2 logarithm of the chunk size in bytes.
     chunk_shift: u32,
     /// The chunks that may be registered, by their index in the ring's table.
     chunks: RefCell<Vec<ChunkState>>,
@@ -52,16 +53,18 @@ impl BufferPool {
         let len = len / BLOCK * BLOCK;
         let blocks = u32::try_from(len / BLOCK).map_err(|_| io::ErrorKind::OutOfMemory)?;
         let align = if len < huge_page_bytes() { BLOCK } else { huge_page_bytes() };
-        // So much more that an aligned start lies inside.
+        // Map `align` extra bytes, so that the mapping contains an aligned range of `len` bytes.
         let map_len = len.checked_add(align).ok_or(io::ErrorKind::OutOfMemory)?;
         let access = ProtFlags::READ | ProtFlags::WRITE;
-        // SAFETY: a new private anonymous mapping at an address of the kernel's choice.
+        // SAFETY: this creates a new private anonymous mapping at an address that the kernel
+        // chooses, so no existing memory is affected.
         let map = unsafe { mmap_anonymous(ptr::null_mut(), map_len, access, MapFlags::PRIVATE) }?;
         let map = map.cast::<u8>();
-        // SAFETY: less than `align`, by which the mapping is longer than `len`.
+        // SAFETY: the offset is less than `align`, and the mapping is `align` bytes longer than
+        // `len`, so the pointer stays in bounds.
         let start = unsafe { map.add(map.align_offset(align)) };
         let allocator = RefCell::new(BuddyAllocator::new(blocks));
-        // SAFETY: the range is in our mapping, of which nothing is lent yet.
+        // SAFETY: the range is within our own mapping, and no part of it has been allocated yet.
         let pages = unsafe { pages::request_huge_pages(start, len, huge) };
         let chunk_shift = len.div_ceil(CHUNKS_MAX).max(CHUNK_MIN).next_power_of_two().ilog2();
         let chunks = RefCell::default();
@@ -74,12 +77,13 @@ impl BufferPool {
         blocks.iter_mut().for_each(|block| block.bytes_mut()[0] = 0);
     }
 
-    /// On what pages it lies.
+    /// Returns the type of memory pages that back the pool.
     pub(super) fn pages(&self) -> PoolPages {
         self.pages
     }
 
-    /// Lets the first `lockable` bytes be registered with `ring`, and registers the first chunk.
+    /// Allows the first `lockable` bytes to be registered with `ring`, and registers the first
+    /// chunk.
     pub(super) fn attach(&self, ring: &Uring, lockable: usize) -> io::Result<()> {
         if self.len == 0 {
             return Ok(());
@@ -96,12 +100,13 @@ impl BufferPool {
         self.register(ring, 0)
     }
 
-    /// Forgets all registrations, because the ring is gone.
+    /// Forgets all registrations. Call it after the ring has been dropped.
     pub(super) fn detach(&self) {
         self.chunks.take();
     }
 
-    /// Registers a chunk. After a refusal it is used unregistered, and each I/O pins its pages.
+    /// Registers a chunk. If the kernel refuses, the chunk is used unregistered, and each I/O has
+    /// to pin its pages.
     pub(super) fn register(&self, ring: &Uring, index: u16) -> io::Result<()> {
         let at = usize::from(index) << self.chunk_shift;
         let chunk = libc::iovec {
@@ -117,13 +122,14 @@ impl BufferPool {
 
 impl Drop for BufferPool {
     fn drop(&mut self) {
-        // SAFETY: ours since `new`. Every piece that was lent keeps the pool, so none is out. An
-        // error could only mean a wrong range, and leaves it mapped.
+        // SAFETY: we have owned the mapping since `new`. Every allocation holds a reference to the
+        // pool, so none is outstanding. An error could only mean a wrong range, and leaves the
+        // memory mapped.
         let _ = unsafe { munmap(self.map.cast(), self.map_len) };
     }
 }
 
-/// Memory that one owner may write to, in whole blocks, aligned to them.
+/// Block-aligned memory, a whole number of blocks long, with a single owner.
 pub(super) struct Memory {
     start: NonNull<u8>,
     len: usize,
@@ -136,13 +142,13 @@ enum MemoryOrigin {
         at: u32,
         order: u8,
     },
-    /// The system's allocator.
+    /// The global allocator.
     Heap(Layout),
 }
 
 impl Memory {
-    /// `len` bytes of `pool`, or beyond it where it has no piece of that size. Contents are
-    /// whatever the memory held before.
+    /// Allocates `len` bytes from `pool`, or from the heap if the pool has no free range of that
+    /// size. The memory may contain old data.
     pub(super) fn new(pool: Option<&Rc<BufferPool>>, len: usize) -> Memory {
         assert!(
             len > 0 && len.is_multiple_of(BLOCK),
@@ -157,7 +163,8 @@ impl Memory {
             return None;
         }
         let at = pool.allocator.borrow_mut().allocate(order)?;
-        // SAFETY: the piece lies within the pool's mapping.
+        // SAFETY: the allocated range lies within the pool's mapping, so the pointer is in bounds
+        // and not null.
         let start = unsafe { NonNull::new_unchecked(pool.start.add(at as usize * BLOCK)) };
         Some(Memory {
             start,
@@ -168,46 +175,49 @@ impl Memory {
 
     fn from_heap(len: usize) -> Memory {
         let layout = Layout::from_size_align(len, BLOCK).expect("a length that memory can have");
-        // SAFETY: the length is not zero. Zeroed, since whoever reads it as bytes needs it
-        // initialised.
+        // SAFETY: the length is not zero. The memory is zeroed because it must be initialised
+        // before it is exposed as a byte slice.
         let start = unsafe { alloc_zeroed(layout) };
         let start = NonNull::new(start).unwrap_or_else(|| handle_alloc_error(layout));
         Memory { start, len, origin: MemoryOrigin::Heap(layout) }
     }
 
-    /// Its index in the ring's buffer table, if it is registered.
+    /// Returns the memory's index in the ring's buffer table, if it is registered.
     pub(super) fn registered_index(&self) -> Option<u16> {
         self.chunk_in_state(ChunkState::Registered)
     }
 
-    /// The index of its chunk, if that is still to be registered.
+    /// Returns the index of the memory's chunk, if that chunk has yet to be registered.
     pub(super) fn chunk_to_register(&self) -> Option<u16> {
         self.chunk_in_state(ChunkState::Unused)
     }
 
-    /// The index of the chunk that holds all of it, if there is one in this `state`.
+    /// Returns the index of the chunk that contains all of this memory, if there is one and it is
+    /// in `state`.
     fn chunk_in_state(&self, state: ChunkState) -> Option<u16> {
         let MemoryOrigin::BufferPool { pool, at, .. } = &self.origin else { return None };
-        // A piece is aligned to its size, so one that fits into a chunk never spans two.
+        // A range is aligned to its size, so a range that fits into a chunk never spans two.
         let index = (*at as usize * BLOCK) >> pool.chunk_shift;
         let fits = self.len <= 1 << pool.chunk_shift;
         (fits && pool.chunks.borrow().get(index) == Some(&state)).then_some(index as u16)
     }
 
-    /// Where it begins, for the kernel.
+    /// Returns the start address, to pass to the kernel.
     pub(super) fn pointer(&self) -> *mut u8 {
         self.start.as_ptr()
     }
 
     pub(super) fn bytes(&self) -> &[u8] {
-        // SAFETY: ours alone since `new` and initialised (the mapping and the allocation are
-        // zeroed); the kernel writes to it only while a read owns `self` by value.
+        // SAFETY: `self` has owned the memory exclusively since `new`, and it is initialised (both
+        // the mapping and the heap allocation start zeroed). The kernel writes to it only while a
+        // read operation owns `self` by value, so never during this borrow.
         unsafe { std::slice::from_raw_parts(self.start.as_ptr(), self.len) }
     }
 
     pub(super) fn bytes_mut(&mut self) -> &mut [u8] {
-        // SAFETY: as above. `&mut self` rules out other views; a write in flight holds a share of
-        // its buffer, so that nobody has it as `&mut` meanwhile.
+        // SAFETY: the memory is exclusively owned and initialised, and no read is filling it, as in
+        // `bytes`. `&mut self` rules out other slices. A write in flight holds a shared reference
+        // to its buffer, so no `&mut` can exist while the kernel reads the memory.
         unsafe { std::slice::from_raw_parts_mut(self.start.as_ptr(), self.len) }
     }
 }
@@ -218,7 +228,7 @@ impl Drop for Memory {
             MemoryOrigin::BufferPool { pool, at, order } => {
                 pool.allocator.borrow_mut().release(*at, *order)
             }
-            // SAFETY: allocated with this layout, freed once.
+            // SAFETY: the memory was allocated with this layout, and is freed only once.
             MemoryOrigin::Heap(layout) => unsafe { dealloc(self.start.as_ptr(), *layout) },
         }
     }

@@ -1,19 +1,19 @@
 //! The ring and epoll runtimes: one executor per thread, and the I/O of its tasks.
 //!
-//! It knows nothing of shards, budgets or panics' texts: that is the layer above, which is the same
-//! over glommio.
+//! This module knows nothing about shards, budgets or panic reporting. Those belong to the layer
+//! above, which is shared with glommio.
 //!
-//! | file | holds |
+//! | file | contents |
 //! | --- | --- |
-//! | `executor`, `turns` | the loop |
-//! | `tasks`, `remote` | tasks on this thread; and those that other threads have woken |
-//! | `request`, `ops` | an operation; what it keeps until it completes |
-//! | `queues` | the choice between `uring`, and `epoll` with `io_threads` |
-//! | `file`, `buffer` | what tasks work with |
-//! | `readable` | waits for what is none of these: an embedder's descriptors |
-//! | `memory`, `buddy` | the pool that buffers are from |
+//! | `executor`, `event_loop` | the executor and its event loop |
+//! | `tasks`, `remote` | tasks, and their wake-ups from other threads |
+//! | `request`, `ops` | I/O requests, and the resources that they hold until completion |
+//! | `queues` | dispatches to `uring`, or to `epoll` with `io_threads` |
+//! | `file`, `buffer` | the file and buffer types that tasks use |
+//! | `readable` | waits for descriptors of the embedding application |
+//! | `memory`, `buddy` | the buffer pool and its allocator |
 //! | `timers` | sleeps |
-//! | `local` | what all of these share on a thread |
+//! | `local` | the executor's thread-local state |
 
 mod buddy;
 mod buffer;

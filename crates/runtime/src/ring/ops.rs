@@ -1,5 +1,5 @@
-//! Operations under way: what each of them keeps until the kernel has answered, and who waits for
-//! it.
+//! Operations in flight: the resources that each one holds until it completes, and the task that
+//! waits for it.
 #![allow(unsafe_code, reason = "entries that name memory: docs/unsafe.md")]
 
 use std::cell::RefCell;
@@ -18,17 +18,17 @@ use super::queues::IoQueues;
 use super::request::{Completion, Request};
 use super::tasks::ignore_panic;
 
-/// What an operation keeps alive: the kernel may read or write it until it has answered.
+/// The resources that an operation keeps alive, because the kernel may use them until it completes.
 pub(super) struct OpResources {
-    /// Of a read.
+    /// The destination of a read.
     pub(super) buffer: Option<Buffer>,
-    /// Of a write.
+    /// The source of a write.
     pub(super) bytes: Option<Rc<Buffer>>,
     #[expect(dead_code, reason = "kept, not used")]
     pub(super) file: Rc<FileInner>,
 }
 
-/// The operations of one executor, by the number that the kernel gives back.
+/// The operations of one executor, indexed by the key that their completions carry.
 #[derive(Default)]
 pub(super) struct OpTable {
     slots: RefCell<Slots>,
@@ -42,7 +42,7 @@ struct Slots {
 
 enum Slot {
     Free,
-    /// With the kernel.
+    /// Queued or submitted, and not yet completed.
     InFlight {
         resources: OpResources,
         waiter: Waiter,
@@ -54,15 +54,15 @@ enum Slot {
 }
 
 enum Waiter {
-    /// It has not been polled yet.
+    /// The operation's future has not been polled yet.
     NotPolled,
     Waiting(Waker),
-    /// Dropped.
+    /// The operation's future was dropped.
     Dropped,
 }
 
 impl Slots {
-    /// Frees the slot of an operation that has ended.
+    /// Frees the slot of a completed operation, and returns its result and resources.
     fn remove_completed(&mut self, key: usize) -> (i32, OpResources) {
         let Slot::Completed { resources, result } = mem::replace(&mut self.all[key], Slot::Free)
         else {
@@ -89,7 +89,7 @@ impl OpTable {
         }
     }
 
-    /// Notes the kernel's answer and wakes whoever waits for it.
+    /// Records an operation's result, and wakes the task that is waiting for it.
     pub(super) fn complete(&self, completion: Completion) {
         let mut slots = self.slots.borrow_mut();
         let key = usize::try_from(completion.key).expect("a number that we gave");
@@ -108,7 +108,8 @@ impl OpTable {
             deferred.0 = Some(waker);
         }
         drop(slots);
-        // Wakers are anybody's code, and what is kept may be the last of a file.
+        // Both can run arbitrary code: a waker is not ours, and the resources may hold the last
+        // reference to a file.
         ignore_panic(|| match deferred {
             (Some(waker), _) => waker.wake(),
             (None, resources) => drop(resources),
@@ -116,11 +117,11 @@ impl OpTable {
     }
 }
 
-/// An operation that the kernel has or is about to get. Its future ends with the kernel's answer;
-/// dropped before, it loses the answer and nothing else.
+/// A future for a queued or submitted operation, which resolves to the kernel's result. Dropping it
+/// early loses the result, but does not cancel the operation or free its resources.
 pub(super) struct Op {
     local: Rc<LocalState>,
-    /// None once it has ended.
+    /// `None` once the result has been returned.
     key: Option<usize>,
 }
 
@@ -129,18 +130,21 @@ impl Op {
     ///
     /// # Safety
     ///
-    /// The request names no memory and no file but those of `kept`, which do not move with it.
+    /// The request must refer only to the memory and the file that `resources` holds. That memory
+    /// must not move when `resources` is moved.
     pub(super) unsafe fn start(
         local: &Rc<LocalState>,
         request: Request,
         resources: OpResources,
     ) -> Result<Op, (io::Error, OpResources)> {
-        // SAFETY: `start_with` keeps what the request names.
+        // SAFETY: `start_with` keeps the memory and the file that the request refers to alive until
+        // it completes.
         Op::start_with(local, resources, |queues, key| unsafe { queues.push(request, key) })
     }
 
-    /// Keeps `kept` until [`Ops::end`] is called with the completion of what `push` queues. Without a
-    /// completion it is leaked with the queues.
+    /// Calls `push` to queue an operation, and holds `resources` until [`OpTable::complete`]
+    /// receives its completion. If no completion arrives, the resources are leaked along with the
+    /// queues.
     fn start_with(
         local: &Rc<LocalState>,
         resources: OpResources,
@@ -161,7 +165,7 @@ impl Future for Op {
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<(i32, OpResources)> {
         let key = self.key.expect("polled after it was ready");
-        // Nothing that is not ours is called while the slots are borrowed.
+        // Clone the waker first, so that no foreign code runs while the slots are borrowed.
         let new = cx.waker().clone();
         let mut slots = self.local.ops.slots.borrow_mut();
         if let Slot::InFlight { waiter, .. } = &mut slots.all[key] {
@@ -177,23 +181,25 @@ impl Future for Op {
     }
 }
 
-/// An operation that may never end, and is of no use without its answer: dropped, it is cancelled.
+/// A wait for a descriptor to become readable. It may never complete and has no side effects, so
+/// dropping it cancels it.
 pub(super) struct ReadinessWait {
     op: Op,
 }
 
 impl ReadinessWait {
-    /// Waits until `fd` is readable.
+    /// Starts waiting until `fd` is readable.
     ///
     /// # Safety
     ///
-    /// `fd` is the descriptor of `kept`.
+    /// `fd` must be the descriptor of the file that `resources` holds.
     pub(super) unsafe fn start(
         local: &Rc<LocalState>,
         fd: RawFd,
         resources: OpResources,
     ) -> Result<ReadinessWait, (io::Error, OpResources)> {
-        // SAFETY: `start_with` keeps the descriptor.
+        // SAFETY: `start_with` holds `resources`, which keep the descriptor open until the wait
+        // completes.
         let op =
             Op::start_with(local, resources, |queues, key| unsafe { queues.push_wait(fd, key) })?;
         Ok(ReadinessWait { op })

@@ -8,7 +8,7 @@ use super::epoll::Epoll;
 use super::request::{Completion, Request, Wait};
 use super::uring::Uring;
 
-/// [`Uring`] documents the methods.
+/// The I/O backend of an executor. See [`Uring`] for the documentation of the methods.
 pub(super) enum IoQueues {
     Uring(Uring),
     Epoll(Epoll),
@@ -24,7 +24,7 @@ macro_rules! either {
 }
 
 impl IoQueues {
-    /// The ring, with which files and memory can be registered.
+    /// Returns the ring, for registering memory. `None` on epoll.
     pub(super) fn uring(&mut self) -> Option<&mut Uring> {
         match self {
             IoQueues::Uring(ring) => Some(ring),
@@ -34,10 +34,11 @@ impl IoQueues {
 
     /// # Safety
     ///
-    /// As for [`Uring::push`].
+    /// The same contract as for [`Uring::push`].
     #[inline]
     pub(super) unsafe fn push(&mut self, request: Request, key: u64) {
-        // SAFETY: guaranteed by the caller.
+        // SAFETY: the caller keeps the request's memory and file valid until its completion is
+        // taken, as both backends require.
         unsafe {
             match self {
                 IoQueues::Uring(ring) => ring.push(request.entry(), key),
@@ -48,9 +49,10 @@ impl IoQueues {
 
     /// # Safety
     ///
-    /// As for [`Uring::push`].
+    /// The same contract as for [`Uring::push`].
     pub(super) unsafe fn push_wait(&mut self, fd: RawFd, key: u64) {
-        // SAFETY: guaranteed by the caller.
+        // SAFETY: the caller keeps `fd` open until its completion is taken, as both backends
+        // require.
         unsafe { either!(self, it => it.push_wait(fd, key)) }
     }
 
@@ -66,7 +68,7 @@ impl IoQueues {
         either!(self, it => it.has_events())
     }
 
-    /// An error comes with the name of the system call.
+    /// See [`Uring::enter`]. An error is returned with the name of the system call that failed.
     pub(super) fn enter(&mut self, wait: Wait) -> Result<(), (&'static str, io::Error)> {
         match self {
             IoQueues::Uring(ring) => ring.enter(wait).map_err(|error| ("io_uring_enter", error)),

@@ -1,4 +1,4 @@
-//! Waiting for a descriptor that is none of the executor's files.
+//! Waits for a descriptor that is not one of the executor's files.
 #![allow(unsafe_code, reason = "entries that name descriptors: docs/unsafe.md")]
 
 use std::future::Future;
@@ -10,22 +10,24 @@ use super::file::File;
 use super::local;
 use super::ops::{OpResources, ReadinessWait};
 
-/// Ends when `fd` has something to read, an end or an error; at once where it has. The wait begins
-/// here and now, on a descriptor of its own, and ends with the future.
+/// Returns a future that completes when `fd` has data, end-of-file or an error to read, or at once
+/// if it already has. The wait starts in this call, on a duplicate of `fd`, and dropping the future
+/// cancels it.
 ///
 /// # Errors
-/// There is no descriptor left, or no executor.
+/// The process is out of descriptors, or this thread has no executor.
 pub(crate) fn readable(fd: BorrowedFd<'_>) -> io::Result<impl Future<Output = ()> + 'static> {
     let ended = || io::Error::other("the shard has ended");
     let local = local::current().ok_or_else(ended)?;
     let file = File::on_device(fd.try_clone_to_owned()?, 0)?;
     let number = file.as_fd().as_raw_fd();
     let resources = OpResources { buffer: None, bytes: None, file: Rc::clone(file.inner()) };
-    // SAFETY: this is the descriptor that is kept.
+    // SAFETY: `number` is the descriptor of the file that `resources` holds.
     let op =
         unsafe { ReadinessWait::start(&local, number, resources) }.map_err(|(error, _)| error)?;
     Ok(async move {
-        // An error is as good an answer: whoever waits asks the descriptor.
+        // An error also ends the wait. The caller finds out the actual state by reading the
+        // descriptor.
         let _ = op.await;
     })
 }

@@ -1,9 +1,10 @@
-//! The side of an executor that other threads see: tasks that they woke, and the way to wake the
-//! loop.
+//! The part of an executor that other threads use: a queue for the tasks that they wake, and a way
+//! to wake the event loop.
 //!
-//! The rule is the mailbox's. The loop says that it sleeps, fences, looks once more, and only then
-//! waits; a thread that wakes a task pushes it, fences, and makes the system call only where the
-//! loop said so, once for all who push until it is awake.
+//! The protocol is the same as the mailbox's. The loop sets `sleeping`, fences, checks for work
+//! once more, and only then waits. A waking thread pushes its task, fences, and writes to the
+//! eventfd only if `sleeping` is set. It clears the flag, so one system call serves all pushes
+//! until the loop is awake.
 #![allow(unsafe_code, reason = "a task goes through the list as a raw pointer: docs/unsafe.md")]
 
 use std::mem::ManuallyDrop;
@@ -15,16 +16,16 @@ use super::tasks::ReadyTask;
 
 /// Shared by an executor and the wakers of all its tasks.
 pub(super) struct RemoteQueue {
-    /// Tasks that other threads have woken: a stack, linked through the tasks. A task is on it once
-    /// at most, and only the loop takes any off, all at once, so there is no ABA.
+    /// The tasks that other threads have woken, as an intrusive stack. A task is on it at most
+    /// once, and only the event loop removes tasks, all at once, so there is no ABA problem.
     head: AtomicPtr<()>,
-    /// True while the loop waits in the kernel, and nobody has undertaken to wake it.
+    /// True while the event loop waits in the kernel and no thread has begun to wake it.
     sleeping: AtomicBool,
     /// The eventfd that wakes the loop.
     eventfd: OwnedFd,
 }
 
-/// The place of a task in the stack.
+/// A task's link to the next task in the stack.
 #[derive(Default)]
 pub(super) struct StackLink(AtomicPtr<()>);
 
@@ -37,16 +38,18 @@ impl RemoteQueue {
         self.eventfd.as_fd()
     }
 
-    /// Hands a task that was woken to its executor.
+    /// Hands a woken task to its executor.
     pub(super) fn push(&self, task: ReadyTask) {
         let raw = task.into_raw();
-        // SAFETY: the pointer is of `into_raw`; not dropped, as it is on its way into the stack.
+        // SAFETY: the pointer comes from `into_raw`. `ManuallyDrop` keeps the task from being
+        // dropped here, because its ownership passes to the stack.
         let task = ManuallyDrop::new(unsafe { ReadyTask::from_raw(raw) });
         let mut head = self.head.load(Ordering::Relaxed);
         loop {
             task.metadata().0.store(head, Ordering::Relaxed);
             let (new, release) = (raw.as_ptr(), Ordering::Release);
-            // Once it is in, the task is the loop's: it is not touched again here.
+            // Once the exchange succeeds, the event loop owns the task, so it must not be touched
+            // again here.
             match self.head.compare_exchange_weak(head, new, release, Ordering::Relaxed) {
                 Ok(_) => break,
                 Err(now) => head = now,
@@ -55,12 +58,14 @@ impl RemoteQueue {
         self.wake();
     }
 
-    /// Wakes the loop if it sleeps. The caller has already stored what the loop is to see.
+    /// Wakes the event loop if it is sleeping. The caller must already have published the work that
+    /// the loop should find.
     pub(super) fn wake(&self) {
         fence(Ordering::SeqCst);
         let sleeps = self.sleeping.load(Ordering::Relaxed);
         if sleeps && self.sleeping.swap(false, Ordering::Relaxed) {
-            // It fails only where the count is full, and then the loop is being woken already.
+            // The write fails only if the counter is full, in which case a wake-up is already
+            // pending.
             let _ = rustix::io::write(&self.eventfd, &1_u64.to_le_bytes());
         }
     }
@@ -69,7 +74,7 @@ impl RemoteQueue {
         self.head.load(Ordering::Relaxed).is_null()
     }
 
-    /// Takes all that other threads have woken, in the order in which it came.
+    /// Removes all tasks that other threads have woken, and passes them to `each` in FIFO order.
     pub(super) fn take(&self, mut each: impl FnMut(ReadyTask)) {
         if self.is_empty() {
             return;
@@ -77,26 +82,29 @@ impl RemoteQueue {
         let mut next = self.head.swap(ptr::null_mut(), Ordering::Acquire);
         let mut first = ptr::null_mut();
         while let Some(raw) = NonNull::new(next) {
-            // SAFETY: pushed by `push`, which gave it away; we are the only one who takes any off.
+            // SAFETY: the pointer comes from `into_raw` in `push`, which gave up ownership. Only
+            // this thread removes tasks from the stack.
             let task = ManuallyDrop::new(unsafe { ReadyTask::from_raw(raw) });
             next = task.metadata().0.swap(first, Ordering::Relaxed);
             first = raw.as_ptr();
         }
         while let Some(raw) = NonNull::new(first) {
-            // SAFETY: as above; it is dropped once, as each is in the list once.
+            // SAFETY: as in the loop above, the pointer comes from `push` and this thread owns it.
+            // Each task is in the list only once, so it is dropped only once.
             let task = unsafe { ReadyTask::from_raw(raw) };
             first = task.metadata().0.load(Ordering::Relaxed);
             each(task);
         }
     }
 
-    /// Says that the loop is about to wait. The caller looks for work once more before it does.
+    /// Announces that the event loop is about to wait. The caller must check for work once more
+    /// before it waits.
     pub(super) fn prepare_to_sleep(&self) {
         self.sleeping.store(true, Ordering::Relaxed);
         fence(Ordering::SeqCst);
     }
 
-    /// The loop is awake.
+    /// Announces that the event loop is no longer waiting.
     pub(super) fn mark_awake(&self) {
         self.sleeping.store(false, Ordering::Relaxed);
     }

@@ -10,7 +10,7 @@ use io_uring::{opcode, squeue};
 
 pub(crate) struct Request {
     pub(super) fd: RawFd,
-    /// Selects the I/O threads on epoll.
+    /// Selects the pool of I/O threads on the epoll runtime.
     pub(super) device: u64,
     pub(super) action: Action,
 }
@@ -18,7 +18,7 @@ pub(crate) struct Request {
 #[derive(Clone, Copy)]
 pub(super) enum Action {
     Read(Transfer),
-    /// With `RWF_DSYNC` if true.
+    /// The flag adds `RWF_DSYNC`.
     Write(Transfer, bool),
     Fdatasync,
 }
@@ -32,16 +32,18 @@ pub(super) struct Transfer {
     pub(super) fixed_index: Option<u16>,
 }
 
-// SAFETY: the pointer is used only by `perform`, whose caller guarantees access to the memory.
+// SAFETY: on another thread the pointer is dereferenced only by `perform`, whose caller guarantees
+// access to the memory.
 unsafe impl Send for Request {}
 
-/// The kernel moves less than 2 GiB per call; the caller requests the rest again.
+/// Caps the length of one call, because the kernel transfers less than 2 GiB at a time. The caller
+/// requests the rest again.
 pub(super) fn capped_len(len: usize) -> u32 {
     len.min(1 << 30) as u32
 }
 
 impl Request {
-    /// A write of memory that is not registered.
+    /// Creates a request that writes from unregistered memory.
     pub(crate) fn write(fd: BorrowedFd<'_>, bytes: &[u8], at: u64, is_synced: bool) -> Request {
         let transfer = Transfer {
             memory: bytes.as_ptr().cast_mut(),
@@ -74,14 +76,15 @@ impl Request {
         }
     }
 
-    /// Blocks until the operation completes, and returns what [`Ended::result`] describes.
+    /// Performs the operation as a blocking call, and returns a value like [`Completion::result`].
     ///
     /// # Safety
     ///
-    /// The descriptor is open and the memory is valid. Nothing else modifies the memory meanwhile,
-    /// or reads that of a read.
+    /// The descriptor must be open and the memory must be valid. Nothing else may modify the memory
+    /// during the call. If the request is a read, nothing else may read the memory either.
     pub(super) unsafe fn perform(&self) -> i32 {
-        // SAFETY: guaranteed by the caller.
+        // SAFETY: the caller guarantees that the descriptor is open, and that the memory is valid
+        // and free of conflicting accesses.
         let result = unsafe {
             match self.action {
                 Action::Read(Transfer { memory, len, at, .. }) => {
@@ -90,7 +93,7 @@ impl Request {
                 Action::Write(Transfer { memory, len, at, .. }, true) => {
                     let piece = libc::iovec { iov_base: memory.cast(), iov_len: len as usize };
                     match libc::pwritev2(self.fd, &piece, 1, at.cast_signed(), libc::RWF_DSYNC) {
-                        // Some emulators and sandboxes lack the call.
+                        // Some emulators and sandboxes lack `pwritev2`.
                         ..0 if matches!(errno(), libc::ENOSYS | libc::EOPNOTSUPP | libc::EPERM) => {
                             let count = libc::pwrite(
                                 self.fd,
@@ -120,11 +123,11 @@ fn errno() -> i32 {
     io::Error::last_os_error().raw_os_error().unwrap_or(libc::EIO)
 }
 
-/// An operation has ended.
+/// The outcome of a completed operation.
 #[derive(Clone, Copy)]
 pub(super) struct Completion {
     pub(super) key: u64,
-    /// As the kernel says it: a count, or an error's number below zero.
+    /// A byte count or a negated errno, as io_uring reports it.
     pub(super) result: i32,
 }
 

@@ -1,9 +1,9 @@
-//! Tasks: queued by whoever wakes them, run by the loop, dropped on their own thread.
+//! Tasks. Any thread may wake a task, but it runs and is dropped only on its executor's thread.
 //!
-//! The crate `async-task` keeps a task's state and its references in one allocation. A task that is
-//! woken, on any thread, comes here as a [`Ready`]: on its own thread it goes into the queue, from
-//! others through [`Remote`]. Where the last waker goes on another thread, the task is sent home in
-//! the same way, to be dropped there.
+//! The `async-task` crate keeps a task's state and reference count in one allocation. A woken task
+//! is scheduled as a [`ReadyTask`]: directly into the run queue on its own thread, and through
+//! [`RemoteQueue`] from other threads. If another thread drops the last waker, the task is sent
+//! back in the same way, to be dropped on its own thread.
 
 #![allow(unsafe_code, reason = "a pinned task that is dropped by hand: docs/unsafe.md")]
 
@@ -21,10 +21,11 @@ use async_task::{Builder, Runnable};
 use super::local::{self, LocalState};
 use super::remote::{RemoteQueue, StackLink};
 
-/// A task that is to run.
+/// A task that is ready to run.
 pub(super) type ReadyTask = Runnable<StackLink>;
 
-/// Wakers of all tasks that have not ended, by which the end of the executor finds them.
+/// The wakers of all unfinished tasks. The executor uses them to find and drop its tasks at
+/// shutdown.
 #[derive(Default)]
 pub(super) struct LiveTasks {
     wakers: RefCell<Vec<Option<Waker>>>,
@@ -54,13 +55,13 @@ impl LiveTasks {
         self.wakers.borrow().len() == self.free.borrow().len()
     }
 
-    /// Wakers of all of them by now.
+    /// Returns a waker for each unfinished task.
     pub(super) fn all_wakers(&self) -> Vec<Waker> {
         self.wakers.borrow().iter().flatten().cloned().collect()
     }
 }
 
-/// A task's place among those that have not ended.
+/// A task's entry in [`LiveTasks`], which is removed on drop.
 struct LiveTaskGuard {
     slot: usize,
     local: Rc<LocalState>,
@@ -72,7 +73,7 @@ impl Drop for LiveTaskGuard {
     }
 }
 
-/// A task whose panics stay in here: those of its destructor, too, over which `async-task` would
+/// Catches the panics of a task, including those of its destructor, on which `async-task` would
 /// abort.
 struct PanicSafeTask<F> {
     task: ManuallyDrop<F>,
@@ -83,7 +84,8 @@ impl<F: Future<Output = ()>> Future for PanicSafeTask<F> {
     type Output = ();
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
-        // SAFETY: the task is not moved out of its place, neither here nor when `self` is dropped.
+        // SAFETY: the task is structurally pinned: it is never moved out of `self`, neither here
+        // nor when `self` is dropped.
         let task = unsafe { self.map_unchecked_mut(|this| &mut *this.task) };
         let mut polled = Poll::Ready(());
         ignore_panic(|| polled = task.poll(cx));
@@ -93,13 +95,13 @@ impl<F: Future<Output = ()>> Future for PanicSafeTask<F> {
 
 impl<F> Drop for PanicSafeTask<F> {
     fn drop(&mut self) {
-        // SAFETY: dropped in its place, once, and not touched behind that.
+        // SAFETY: the task is dropped in place, exactly once, and is not accessed afterwards.
         ignore_panic(|| unsafe { ManuallyDrop::drop(&mut self.task) });
     }
 }
 
-/// Queues `task` behind those that are ready; never runs it before this returns. It runs to its
-/// end, or is dropped with the executor. A panic ends the task, and nobody hears of it.
+/// Queues `task` after the tasks that are already ready. It never runs before this returns. It runs
+/// to completion, or is dropped with the executor. A panic ends the task and is not reported.
 ///
 /// # Panics
 ///
@@ -107,7 +109,7 @@ impl<F> Drop for PanicSafeTask<F> {
 pub(crate) fn spawn(task: impl Future<Output = ()> + 'static) {
     let local = local::expect_current();
     if local.is_closing.get() {
-        // The destructor of a task has spawned one.
+        // A task's destructor is spawning during shutdown, so drop the new task at once.
         return ignore_panic(|| drop(task));
     }
     let live_guard =
@@ -127,8 +129,8 @@ thread_local! {
     static HAS_REMOTE_PRIORITY: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Calls `wakes`, which acts for other threads: the tasks that it wakes run as soon as those do
-/// that another thread has woken itself. On a thread of another runtime it is a plain call.
+/// Calls `wakes`, and schedules the tasks that it wakes with the same priority as tasks woken by
+/// other threads. On a thread of another runtime this is a plain call.
 pub(crate) fn with_remote_priority(wakes: impl FnOnce()) {
     struct Restore(bool);
     impl Drop for Restore {
@@ -140,7 +142,8 @@ pub(crate) fn with_remote_priority(wakes: impl FnOnce()) {
     wakes();
 }
 
-/// Where a task goes that was woken on this thread.
+/// Puts a woken task into a run queue if this is its executor's thread, and sends it to that thread
+/// otherwise.
 fn schedule(remote: &Arc<RemoteQueue>, ready: ReadyTask) {
     let elsewhere = match local::current() {
         Some(local) if Arc::ptr_eq(&local.remote, remote) => {
@@ -156,10 +159,11 @@ fn schedule(remote: &Arc<RemoteQueue>, ready: ReadyTask) {
     }
 }
 
-/// Calls what is not ours: a task, a waker, the destructor of either. A panic in it stays in here.
+/// Runs foreign code, such as a task, a waker or a destructor, and discards any panic from it.
 pub(super) fn ignore_panic(call: impl FnOnce()) {
     if let Err(payload) = catch_unwind(AssertUnwindSafe(call)) {
-        // Its own destructor may panic, and then that of the new one: such a chain is not followed.
+        // The payload's destructor may panic too, and so may that of the second payload. Leak the
+        // second to end the chain.
         if let Err(second) = catch_unwind(AssertUnwindSafe(|| drop(payload))) {
             std::mem::forget(second);
         }

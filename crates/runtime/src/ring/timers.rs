@@ -1,4 +1,5 @@
-//! Who sleeps, and until when. Nothing of it is with the kernel: the wait for I/O ends in time.
+//! The deadlines of sleeping tasks. No kernel timers are used: the event loop limits its wait for
+//! I/O to the earliest deadline.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -10,27 +11,27 @@ use std::time::{Duration, Instant};
 
 use super::local;
 
-/// The sleeps of one executor.
+/// The pending sleeps of one executor.
 #[derive(Default)]
 pub(super) struct Timers {
-    /// By the time that is waited for, and a number that tells equal times apart.
+    /// The wakers of sleeping tasks, by deadline and a sequence number that breaks ties.
     sleepers: RefCell<BTreeMap<(Instant, u64), Waker>>,
     next_sequence: Cell<u64>,
 }
 
 impl Timers {
-    /// When the first sleep ends.
+    /// Returns the earliest deadline.
     pub(super) fn next_deadline(&self) -> Option<Instant> {
         self.sleepers.borrow().first_key_value().map(|(key, _)| key.0)
     }
 
-    /// How many sleep.
+    /// Returns the number of pending sleeps.
     #[cfg(test)]
     pub(super) fn len(&self) -> usize {
         self.sleepers.borrow().len()
     }
 
-    /// A waker whose time has come by `now`, the earliest first.
+    /// Removes and returns the waker with the earliest deadline, if that is due by `now`.
     pub(super) fn pop_due(&self, now: Instant) -> Option<Waker> {
         let mut due = self.sleepers.borrow_mut();
         let first = due.first_entry().filter(|first| first.key().0 <= now)?;
@@ -38,11 +39,11 @@ impl Timers {
     }
 }
 
-/// Ends when `duration` has passed since it was polled first. Dropping it takes it off the list.
+/// Returns a future that completes `duration` after its first poll. Dropping it cancels the timer.
 ///
 /// # Panics
 ///
-/// When it is first polled on a thread without an executor.
+/// If it is first polled on a thread without an executor.
 pub(crate) fn sleep(duration: Duration) -> impl Future<Output = ()> + 'static {
     Sleep { duration, entry: None }
 }
@@ -53,7 +54,7 @@ struct Sleep {
 }
 
 struct TimerEntry {
-    /// None: later than the clock can tell.
+    /// `None` if the deadline overflows `Instant`, so that the sleep never ends.
     key: Option<(Instant, u64)>,
     timers: Rc<Timers>,
 }
@@ -75,7 +76,7 @@ impl Future for Sleep {
         } else {
             entry.timers.sleepers.borrow_mut().insert(key, cx.waker().clone())
         };
-        // Outside of the borrow: it may be the last of its task.
+        // Drop the waker outside the borrow, because it may be the last reference to its task.
         drop(old);
         if key.0 <= now { Poll::Ready(()) } else { Poll::Pending }
     }

@@ -1,4 +1,4 @@
-//! The two queues shared with the kernel: entries go in, completions come out, one call for both.
+//! Wraps an io_uring: queues entries, and submits them and reaps completions in one system call.
 #![allow(unsafe_code, reason = "hands memory to the kernel; contracts in docs/unsafe.md")]
 
 use std::collections::VecDeque;
@@ -11,39 +11,41 @@ use io_uring::{EnterFlags, IoUring, cqueue, opcode, squeue};
 
 use super::request::{Completion, Wait};
 
-/// Marks the number of a wait, which may never end: it takes no room from the others.
+/// The bit in `user_data` that marks a readiness wait. Such a wait may never complete, so it does
+/// not count against the in-flight limit.
 const WAIT_FLAG: u64 = 1 << 62;
 
-/// Completions that are of no operation carry these numbers; operations count from 0.
+/// The `user_data` values of internal entries. The keys of operations count up from 0.
 const EVENTFD_KEY: u64 = u64::MAX;
 const CANCEL_ALL_KEY: u64 = u64::MAX - 1;
 const CANCEL_WAIT_KEY: u64 = u64::MAX - 2;
 
-/// Room that is kept in the completion queue for entries that are of no operation.
+/// The completion queue slots that are reserved for internal entries.
 const RESERVED_COMPLETIONS: usize = 8;
 
-/// A ring, and what did not fit into it.
+/// An io_uring, with a backlog for entries that do not fit into it.
 pub(super) struct Uring {
     ring: IoUring,
-    /// Entries that wait for room: the kernel is never given more than its completion queue holds,
-    /// but for waits. Should many of those end at once, it keeps their completions elsewhere.
+    /// Entries that are waiting for capacity. The kernel is never given more operations than its
+    /// completion queue holds, apart from readiness waits. If many of those complete at once, the
+    /// kernel keeps them in its overflow list.
     backlog: VecDeque<squeue::Entry>,
-    /// Entries of operations that the kernel has, or finds in the queue.
+    /// The number of operations that are in the submission queue or submitted.
     in_flight: usize,
-    /// As many of these are waits, or cancel some.
+    /// How many of `in_flight` are readiness waits or their cancellations.
     waits: usize,
-    /// The others, at most.
+    /// The limit on operations in flight, not counting `waits`.
     in_flight_max: usize,
-    /// The descriptor by which other threads wake the loop.
+    /// The eventfd through which other threads wake the event loop.
     eventfd: RawFd,
-    /// Whether the kernel watches it.
+    /// Whether a multishot poll is armed on the eventfd.
     is_eventfd_armed: bool,
-    /// Calls of io_uring_enter.
+    /// The number of io_uring_enter calls so far.
     enter_count: u64,
 }
 
 impl Uring {
-    /// A ring with `entries` entries that watches `event`.
+    /// Creates a ring with `entries` submission entries, which polls the eventfd `event`.
     pub(super) fn new(entries: u32, eventfd: RawFd) -> io::Result<Uring> {
         let ring = build_ring(entries)?;
         if !ring.params().is_feature_ext_arg() || !ring.params().is_feature_nodrop() {
@@ -68,33 +70,35 @@ impl Uring {
     /// Creates the table of registered buffers, with `count` empty entries.
     pub(super) fn create_buffer_table(&self, count: usize) -> io::Result<()> {
         let empty = vec![libc::iovec { iov_base: ptr::null_mut(), iov_len: 0 }; count];
-        // SAFETY: the entries name no memory.
+        // SAFETY: all entries are null and empty, so they refer to no memory.
         unsafe { self.ring.submitter().register_buffers(&empty) }
     }
 
-    /// Registers a chunk of the pool at `index`, which faults it in and pins it until the ring is gone.
+    /// Registers a chunk of the pool at `index`, which faults it in and pins it until the ring is
+    /// dropped.
     pub(super) fn register_memory(&self, index: u16, chunk: libc::iovec) -> io::Result<()> {
-        // SAFETY: the executor keeps the pool longer than the ring. The kernel pins the pages, so
-        // they could not be reused even if they were unmapped.
+        // SAFETY: the executor keeps the pool alive longer than the ring. The kernel also pins the
+        // pages, so they could not be reused even if they were unmapped.
         unsafe { self.ring.submitter().register_buffers_update(index.into(), &[chunk], None) }
     }
 
-    /// Queues the operation with the number `key`.
+    /// Queues an operation whose completion will carry `key`.
     ///
     /// # Safety
     ///
-    /// Memory and file that the entry names stay as they are until [`Uring::take`] has brought the
-    /// completion with its key, or for ever.
+    /// The memory and the file that the entry refers to must stay valid and unchanged until
+    /// [`Uring::take`] has returned the completion with `key`. If that never happens, they must
+    /// stay so for ever.
     pub(super) unsafe fn push(&mut self, entry: squeue::Entry, key: u64) {
         self.queue(entry.user_data(key));
     }
 
-    /// Waits until `fd` is readable. Waits may never end, so they do not count against the limit
-    /// of operations in flight.
+    /// Queues a wait for `fd` to become readable. Such waits may never complete, so they do not
+    /// count against the limit on operations in flight.
     ///
     /// # Safety
     ///
-    /// As for [`Uring::push`].
+    /// The same contract as for [`Uring::push`].
     pub(super) unsafe fn push_wait(&mut self, fd: RawFd, key: u64) {
         let entry = opcode::PollAdd::new(Fd(fd), libc::POLLIN as u32).build();
         self.queue(entry.user_data(key | WAIT_FLAG));
@@ -114,14 +118,15 @@ impl Uring {
         is_within_limit && !self.ring.submission().is_full()
     }
 
-    /// Operations in flight that are no waits.
+    /// Returns the number of operations in flight, not counting readiness waits.
     fn file_ops_in_flight(&self) -> usize {
         self.in_flight - self.waits
     }
 
-    /// Puts an entry for which there is room into the kernel's queue.
+    /// Pushes an entry onto the submission queue. The caller has checked that there is capacity.
     fn push_now(&mut self, entry: &squeue::Entry) {
-        // SAFETY: by the contract of `push`.
+        // SAFETY: by the contract of `push`, the entry's memory and file stay valid until its
+        // completion has been taken.
         if unsafe { self.ring.submission().push(entry) }.is_ok() {
             self.in_flight += 1;
             self.waits += usize::from(is_wait(entry.get_user_data()));
@@ -130,13 +135,13 @@ impl Uring {
         }
     }
 
-    /// Moves what waits into the kernel's queue as far as there is room. True where it is only the
-    /// queue that has too little.
+    /// Moves entries from the backlog to the submission queue while there is capacity. Returns true
+    /// if more could be moved once the full submission queue has been submitted.
     fn flush_backlog(&mut self) -> bool {
         if !self.is_eventfd_armed && !self.ring.submission().is_full() {
             let watch = opcode::PollAdd::new(Fd(self.eventfd), libc::POLLIN as u32).multi(true);
             let watch = watch.build().user_data(EVENTFD_KEY);
-            // SAFETY: the entry names no memory, and a descriptor that outlives the ring.
+            // SAFETY: the entry refers to no memory, and the eventfd outlives the ring.
             self.is_eventfd_armed = unsafe { self.ring.submission().push(&watch) }.is_ok();
         }
         while let Some(entry) = self.backlog.pop_front() {
@@ -149,17 +154,17 @@ impl Uring {
         !self.is_eventfd_armed
     }
 
-    /// Operations that have not ended.
+    /// Returns the number of operations that have not completed, including the backlog.
     pub(super) fn outstanding_ops(&self) -> usize {
         self.in_flight + self.backlog.len()
     }
 
-    /// Of these, all but the waits that the kernel has.
+    /// Like `outstanding_ops`, but without the readiness waits that have left the backlog.
     pub(super) fn outstanding_file_ops(&self) -> usize {
         self.file_ops_in_flight() + self.backlog.len()
     }
 
-    /// Whether the kernel has something for us: a completion, or work that ends in one.
+    /// Whether a completion is available, or the kernel has deferred work that will produce one.
     pub(super) fn has_events(&mut self) -> bool {
         let needs_enter = {
             let entries = self.ring.submission();
@@ -168,14 +173,16 @@ impl Uring {
         needs_enter || !self.ring.completion().is_empty()
     }
 
-    /// Hands to the kernel what is queued, has it do what it has put off, and waits for a
-    /// completion. Without anything to do, and without a wait, it is no call.
+    /// Submits the queued entries, runs the kernel's deferred work, and waits for a completion as
+    /// `wait` allows. Makes no system call if there is nothing to do and no wait.
     pub(super) fn enter(&mut self, wait: Wait) -> io::Result<()> {
-        // Nothing may sleep here that has room there: what the kernel has by now may never end.
+        // Submit all backlog entries that fit before sleeping, because the operations submitted so
+        // far may never complete.
         while self.flush_backlog() {
             self.enter_once(Wait::NonBlocking)?;
             if self.ring.submission().is_full() {
-                // It is short of something, and took nothing: the loop comes again.
+                // The kernel is short of resources and accepted nothing. The next iteration
+                // retries.
                 return Ok(());
             }
         }
@@ -195,7 +202,8 @@ impl Uring {
         let entered = match wait {
             Wait::NonBlocking => {
                 let flags = if needs_enter { EnterFlags::GETEVENTS } else { EnterFlags::empty() };
-                // SAFETY: no argument is given, and the entries are as `push` was promised.
+                // SAFETY: no argument pointer is passed, and the queued entries are valid by the
+                // contract of `push`.
                 unsafe { submitter.enter::<libc::sigset_t>(queued as u32, 0, flags.bits(), None) }
             }
             Wait::Forever => submitter.submit_and_wait(1),
@@ -207,8 +215,8 @@ impl Uring {
         match entered {
             Ok(_) => Ok(()),
             Err(error) => match error.raw_os_error() {
-                // A signal; the time is over; or the kernel is short of memory or room, and what it
-                // did not take is still queued.
+                // A signal arrived, the timeout expired, or the kernel is short of memory or queue
+                // space. Entries that it did not accept remain queued.
                 Some(libc::EINTR | libc::ETIME | libc::EBUSY) => Ok(()),
                 Some(libc::EAGAIN) => {
                     std::thread::yield_now();
@@ -219,8 +227,8 @@ impl Uring {
         }
     }
 
-    /// Fills `into` with operations that have ended, and answers how many those are: fewer than it
-    /// has room for only where there are no more.
+    /// Fills `into` with completions, and returns their number. It is less than `into.len()` only
+    /// if no more are available.
     pub(super) fn take(&mut self, into: &mut [Completion]) -> usize {
         let mut count = 0;
         let mut completions = self.ring.completion();
@@ -245,23 +253,23 @@ impl Uring {
         count
     }
 
-    /// Asks the kernel to end the wait with the number `key`, which has not ended: its completion
-    /// comes all the same. The request stands behind it in every queue, and in front of what gets the
-    /// number next. It takes no room either.
+    /// Cancels the pending readiness wait with `key`. The wait still produces a completion. The
+    /// cancellation is queued after the wait and before any operation that reuses the key, so it
+    /// cannot hit the wrong one. Like the wait, it does not count against the in-flight limit.
     pub(super) fn cancel_wait(&mut self, key: u64) {
         self.queue(opcode::AsyncCancel::new(key | WAIT_FLAG).build().user_data(CANCEL_WAIT_KEY));
     }
 
-    /// Asks the kernel to end whatever is under way and can be ended.
+    /// Requests the cancellation of all operations in flight that can be cancelled.
     pub(super) fn cancel_all(&mut self) {
         let cancel =
             opcode::AsyncCancel2::new(CancelBuilder::any()).build().user_data(CANCEL_ALL_KEY);
-        // SAFETY: the entry names neither memory nor a file. Where there is no room, it is asked
-        // again.
+        // SAFETY: the entry refers to neither memory nor a file. If the queue is full, the caller
+        // tries again.
         let _ = unsafe { self.ring.submission().push(&cancel) };
     }
 
-    /// Calls of io_uring_enter so far.
+    /// Returns the number of io_uring_enter calls so far.
     #[cfg(test)]
     pub(super) fn enter_count(&self) -> u64 {
         self.enter_count
@@ -270,18 +278,20 @@ impl Uring {
 
 impl Drop for Uring {
     fn drop(&mut self) {
-        // The kernel closes a ring in the background, which would keep its memory locked. An error means that it has none.
+        // The kernel closes a ring in the background, which would keep its memory locked for a
+        // while. An error means that no buffers are registered.
         let _ = self.ring.submitter().unregister_buffers();
     }
 }
 
-/// Whether the number is of a wait, or of a request to end one.
+/// Whether the `user_data` value belongs to a readiness wait or its cancellation.
 fn is_wait(number: u64) -> bool {
     number & WAIT_FLAG != 0
 }
 
-/// A ring by one thread for itself, whose completions are made when the thread asks for them: it is
-/// not interrupted at its work. Older kernels get what they know of that.
+/// Builds a single-issuer ring with deferred task work, so that completions are processed only when
+/// the thread requests them and never interrupt it. Falls back to the flags that older kernels
+/// support.
 fn build_ring(entries: u32) -> io::Result<IoUring> {
     let completions = entries.saturating_mul(8).max(64);
     let base = || {
@@ -290,10 +300,10 @@ fn build_ring(entries: u32) -> io::Result<IoUring> {
         builder
     };
     let mut newest = base();
-    // Linux 6.1.
+    // These flags need Linux 6.1.
     newest.setup_single_issuer().setup_defer_taskrun().setup_taskrun_flag().setup_submit_all();
     let mut newer = base();
-    // Linux 5.19.
+    // These flags need Linux 5.19.
     newer.setup_coop_taskrun().setup_taskrun_flag().setup_submit_all();
     for builder in [newest, newer] {
         match builder.build(entries) {

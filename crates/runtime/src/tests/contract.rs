@@ -1,4 +1,4 @@
-//! The suite that the simulated platform passes as well.
+//! Runs the platform contract suite, which the simulated platform also passes.
 
 use super::*;
 
@@ -9,8 +9,8 @@ fn the_real_platform_keeps_the_contract() {
     });
 }
 
-/// The same through the page cache: what `DirectIo::Preferred` falls back to. Asked for by hand
-/// here, as the build's file system takes O_DIRECT.
+/// Runs the suite through the page cache, as `DirectIo::Preferred` falls back to. The test forces
+/// this mode, because the build's file system supports O_DIRECT.
 #[test]
 fn buffered_io_satisfies_the_platform_contract() {
     for_each_runtime(|runtime| {

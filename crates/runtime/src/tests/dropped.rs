@@ -1,4 +1,5 @@
-//! Futures that are dropped half way: the operation goes on, its buffer lives, the shard waits.
+//! Tests of I/O futures that are dropped early: the operation continues, its buffer stays alive,
+//! and the shard waits for it.
 
 use std::future::Future;
 use std::pin::pin;
@@ -11,7 +12,7 @@ use super::*;
 const CREATE: Open =
     Open { write: true, create_new: true, dsync: false, lock: false, short: false };
 
-/// Polls once; the operation has begun, and nobody will hear of its end.
+/// Polls `future` once to start its operation, and then drops it.
 fn start_and_drop<T>(future: impl Future<Output = T>) {
     let polled = pin!(future).poll(&mut Context::from_waker(Waker::noop()));
     assert!(matches!(polled, Poll::Pending), "it cannot be done yet");
@@ -27,7 +28,7 @@ fn a_write_completes_after_its_future_is_dropped() {
             let bytes = pattern_buffer(disk, 64 * BLOCK, block as u8);
             start_and_drop(file.write_at(bytes, block * 64 * BLOCK as u64));
         }
-        // Closing waits for them, although nobody else does.
+        // Closing waits for the writes, although their futures were dropped.
         file.close().await.expect("close");
         assert_eq!(disk.bytes_held().0, 0, "every buffer came back");
         let written = std::fs::read(&path).expect("it is there");
@@ -38,8 +39,8 @@ fn a_write_completes_after_its_future_is_dropped() {
     });
 }
 
-/// The kernel fills the buffers of reads that nobody waits for, while the shard ends. Freed too
-/// early, they corrupt the heap: 16 and 64 KiB reads did so within a few rounds.
+/// The kernel fills the buffers of abandoned reads while the shard shuts down. Freeing them too
+/// early corrupts the heap, which reads of 16 and 64 KiB triggered within a few rounds.
 #[test]
 fn abandoned_reads_complete_before_the_executor_is_dropped() {
     for round in 0..5 {
@@ -51,13 +52,13 @@ fn abandoned_reads_complete_before_the_executor_is_dropped() {
                 let len = if at % 2 == 0 { 4 * BLOCK } else { 16 * BLOCK };
                 start_and_drop(file.read_at(at * 4 * BLOCK as u64, len));
             }
-            // The handle is dropped with them in flight, and the main future ends here.
+            // The file is dropped with the reads in flight, and the main future ends here.
         });
     }
 }
 
-/// More writes than glommio's rings take at once, begun just before the main future ends: the shard
-/// does not leave while one of them is not even submitted.
+/// Starts more writes than glommio's rings hold, just before the main future ends. The shard must
+/// not exit while some of them have not even been submitted.
 #[test]
 fn a_shard_exits_only_after_its_writes_complete() {
     for_each_runtime(|runtime| {
@@ -99,7 +100,8 @@ fn a_dropped_read_leaves_the_queue_for_read_memory() {
     });
 }
 
-/// A task goes on reading while the shard ends: it is told no, and does not keep the shard.
+/// A task keeps reading while the shard shuts down. It gets an error, and does not prevent the
+/// shutdown.
 #[test]
 fn new_operations_are_refused_during_shutdown() {
     for_each_runtime(|runtime| {
@@ -111,7 +113,7 @@ fn new_operations_are_refused_during_shutdown() {
                 let disk = platform.disk().clone();
                 let file = disk.open(&dir.join("file"), CREATE).await.expect("create");
                 file.write_at(pattern_buffer(&disk, BLOCK, 1), 0).await.expect("write");
-                // A lease keeps the shard a while after the main future has ended.
+                // A lease keeps the shard running for a while after the main future has ended.
                 let lent = disk.lend(&pattern_buffer(&disk, BLOCK, 2), 0..BLOCK);
                 platform.spawn().spawn(async move {
                     let error = loop {

@@ -1,4 +1,4 @@
-//! Files: what is written comes back, ends where it ends, and errors keep their number.
+//! Tests of file I/O: round trips, reads at the end of a file, and error details.
 
 use corelog_io::{File, IoOp, Open};
 
@@ -35,12 +35,12 @@ fn reads_stop_at_the_end_of_the_file() {
         let disk = platform.disk();
         let file = disk.open(&dir.join("file"), CREATE).await.expect("create");
         file.write_at(pattern_buffer(disk, 2 * BLOCK, 3), 0).await.expect("write");
-        // At a block boundary, across it, and beyond.
+        // The file ends at a block boundary. Read across the end, at the end, and beyond it.
         assert_eq!(file.read_at(0, 4 * BLOCK).await.expect("read").as_ref().len(), 2 * BLOCK);
         let block = BLOCK as u64;
         assert!(file.read_at(2 * block, BLOCK).await.expect("read").as_ref().is_empty());
         assert!(file.read_at(900 * block, BLOCK).await.expect("read").as_ref().is_empty());
-        // Inside a block: 5000 bytes, of which 904 in the second one.
+        // Now the file ends inside a block: it has 5000 bytes, 904 of them in the second block.
         file.set_len(5000).await.expect("cut");
         let read = file.read_at(0, 4 * BLOCK).await.expect("read");
         assert!(read.as_ref() == &pattern_bytes(2 * BLOCK, 3)[..5000]);

@@ -1,4 +1,5 @@
-//! Tasks that other threads wake: such a thread may let go of the waker while the task ends.
+//! Tests of tasks that other threads wake. Such a thread may drop its waker just as the task
+//! completes.
 
 use std::future::poll_fn;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -11,17 +12,18 @@ use corelog_io::{File, Open, Spawn};
 
 use super::*;
 
-/// Tasks in a row. The moment that matters is a few instructions long: only the script
-/// `scripts/foreign-wakes.sh`, which makes it longer and runs more tasks, meets it for certain.
+/// The number of tasks to run in sequence. The race window is only a few instructions long. Only
+/// `scripts/foreign-wakes.sh`, which widens it and runs more tasks, hits it reliably.
 fn task_count() -> usize {
     corelog_testkit::campaign_size(200, 5_000)
 }
 
-/// The waking thread lets go so many turns of a spin after the task's last poll, at most.
+/// The maximum number of spins between the task's last poll and the other thread dropping its
+/// waker.
 const DROP_DELAY_SPINS_MAX: usize = 2048;
 
-/// Every task is woken from outside and ends while that thread lets go of its waker, a little
-/// earlier or later each time. A task that is freed twice shows as an abort of the test.
+/// Another thread wakes each task, and drops its waker while the task completes, with slightly
+/// different timing each time. A double free aborts the test.
 #[test]
 fn a_task_can_complete_while_another_thread_drops_its_waker() {
     let _cores = lock_two_cores();
@@ -60,7 +62,8 @@ fn a_task_can_complete_while_another_thread_drops_its_waker() {
                 reply.send(task.await).expect("it is waited for");
             });
             assert_eq!(receiver.await, Ok(at));
-            // The next task would lie where this one lay, and hide what happens to it.
+            // Wait for the waker to be dropped. Otherwise the next task would reuse this task's
+            // memory and hide a double free.
             while gone.load(Ordering::Acquire) < at {
                 platform.spawn().yield_now().await;
             }
@@ -71,7 +74,7 @@ fn a_task_can_complete_while_another_thread_drops_its_waker() {
     });
 }
 
-/// The same by the operations of files that end on a file thread.
+/// The same race, for file operations that complete on a file thread.
 #[test]
 fn file_operations_can_complete_while_their_thread_drops_the_waker() {
     const CREATE: Open =
@@ -90,7 +93,7 @@ fn file_operations_can_complete_while_their_thread_drops_the_waker() {
     });
 }
 
-/// Time for the file thread to let go, before the next task takes the same place.
+/// Gives the file thread time to drop its waker, before the next task reuses the same memory.
 async fn pause(platform: &RealPlatform) {
     let until = Instant::now() + Duration::from_micros(300);
     while Instant::now() < until {

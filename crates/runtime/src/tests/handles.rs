@@ -1,4 +1,4 @@
-//! Descriptors: flags that must survive, limits, and what is open when nothing is.
+//! Tests of descriptors: their open flags, non-regular files, and the descriptor limit.
 
 use std::fs;
 
@@ -7,7 +7,7 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use super::*;
 
-/// The open flags of this process's descriptors on `path`, as the kernel has them.
+/// Returns the kernel's open flags for each descriptor that this process has on `path`.
 fn open_flags_of(path: &Path) -> Vec<libc::c_int> {
     let numbers = fs::read_dir("/proc/self/fd").expect("proc is mounted").flatten();
     numbers
@@ -22,8 +22,9 @@ fn open_flags_of(path: &Path) -> Vec<libc::c_int> {
         .collect()
 }
 
-/// The runtime uses the one descriptor that we opened, without O_NONBLOCK, on which io_uring returns EAGAIN.
-/// A short file never has O_DSYNC; `tests/system/traced_syncs.rs` checks how it and the others are synced.
+/// The runtime must use the descriptor that we opened, and without O_NONBLOCK, which makes io_uring
+/// return EAGAIN. A short file never has O_DSYNC; `tests/system/traced_syncs.rs` checks how files
+/// are synced.
 #[test]
 fn open_flags_are_set_on_the_descriptor_that_does_the_io() {
     on_shard("flags", |platform, dir| async move {
@@ -52,8 +53,8 @@ fn open_flags_are_set_on_the_descriptor_that_does_the_io() {
     });
 }
 
-/// Only regular files: a FIFO under a segment's name neither opens nor stops the file thread. On
-/// buffered handles, as O_DIRECT refuses most of what is no file by itself.
+/// A FIFO with a segment's name must be refused without blocking the file thread. The test uses
+/// buffered I/O, because O_DIRECT itself refuses most non-regular files.
 #[test]
 fn opening_a_fifo_or_directory_is_refused() {
     for_each_runtime(|runtime| {
@@ -80,7 +81,7 @@ fn opening_a_fifo_or_directory_is_refused() {
     });
 }
 
-/// Runs in a process of its own, as it takes the descriptors of the whole process.
+/// Runs in its own process, because it exhausts the process's descriptors.
 #[test]
 fn running_out_of_descriptors_is_an_error_like_any_other() {
     let name = "tests::handles::running_out_of_descriptors_is_an_error_like_any_other";
@@ -101,7 +102,7 @@ fn running_out_of_descriptors_is_an_error_like_any_other() {
         };
         assert_eq!(error.source.raw_os_error(), Some(libc::EMFILE), "{error}");
         assert_eq!((error.op, error.path), (IoOp::Open, dir.join(open.len().to_string())));
-        // What is open works on, down to its close, and then there is room again.
+        // Files that are already open still work, and closing one frees a descriptor.
         let first = open.swap_remove(0);
         first.write_at(pattern_buffer(disk, BLOCK, 1), 0).await.expect("write");
         first.set_len(100).await.expect("cut");

@@ -1,4 +1,4 @@
-//! The runtime on real files: directories under the target directory, O_DIRECT, no mocks.
+//! Tests of the runtimes on real files under the target directory, with O_DIRECT and without mocks.
 
 mod contract;
 mod dropped;
@@ -32,13 +32,14 @@ use crate::observer::IoObserver;
 
 const MIB: usize = 1 << 20;
 
-/// Held by tests whose two threads race. Side by side on two cores they take twice as long as in turn.
+/// Serialises tests in which two threads race. On two cores, running them concurrently takes twice
+/// as long as running them one after another.
 pub(super) fn lock_two_cores() -> MutexGuard<'static, ()> {
     static CORES: Mutex<()> = Mutex::new(());
     CORES.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Runs `test` on each runtime, the fallback with io_uring denied.
+/// Runs `test` on each runtime. io_uring is denied while it runs on epoll.
 fn for_each_runtime(test: impl Fn(Runtime) + Sync) {
     for runtime in Runtime::ALL {
         println!("on {runtime}:");
@@ -48,7 +49,7 @@ fn for_each_runtime(test: impl Fn(Runtime) + Sync) {
     corelog_testkit::without_io_uring(libc::EPERM, || test(Runtime::Epoll));
 }
 
-/// A directory of the test's own, empty, on the file system of the build.
+/// Creates an empty directory for one test, on the file system of the target directory.
 fn fresh_dir(runtime: Runtime, name: &str) -> PathBuf {
     let base = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../target/tmp/runtime");
     let dir = own_dir::process_dir(&base).join(format!("{name}.{runtime}"));
@@ -78,7 +79,7 @@ impl IoObserver for CountingObserver {
     }
 }
 
-/// Small limits: several executors run at once in a test binary.
+/// Returns options with small limits, because several executors run at once in a test binary.
 fn options(runtime: Runtime, dir: &Path, shards: usize) -> RuntimeOptions {
     RuntimeOptions {
         runtime,
@@ -111,7 +112,7 @@ fn options(runtime: Runtime, dir: &Path, shards: usize) -> RuntimeOptions {
     }
 }
 
-/// A shard's main future out of a test's closure.
+/// Wraps a test's closure as a shard's main function.
 fn shard_main_from<F>(test: impl Fn(usize, RealPlatform) -> F + Send + Sync + 'static) -> ShardMain
 where
     F: Future<Output = ()> + 'static,
@@ -119,8 +120,8 @@ where
     Arc::new(move |shard, platform| Box::pin(test(shard, platform)))
 }
 
-/// Runs `test` on one shard of each runtime, over a fresh directory, and asserts that the shard ended
-/// clean.
+/// Runs `test` on one shard of each runtime, in a fresh directory, and asserts that the shard exits
+/// cleanly.
 fn on_shard<F>(name: &str, test: impl Fn(RealPlatform, PathBuf) -> F + Send + Sync + 'static)
 where
     F: Future<Output = ()> + 'static,
@@ -132,7 +133,7 @@ where
     });
 }
 
-/// The same on one runtime; answers the directory.
+/// Like `on_shard`, for one runtime. Returns the test's directory.
 fn on_shard_of<F>(
     runtime: Runtime,
     name: &str,
@@ -149,13 +150,13 @@ where
     dir
 }
 
-/// Polls `future` once.
+/// Polls `future` once, and returns whether it is still pending.
 async fn is_pending(future: &mut (impl Future + Unpin)) -> bool {
     let poll = |cx: &mut Context<'_>| Pin::new(&mut *future).poll(cx).is_pending().into();
     poll_fn(poll).await
 }
 
-/// A frozen buffer of `len` bytes that differ by place and by `seed`.
+/// Returns a frozen buffer of `len` bytes whose values depend on their position and on `seed`.
 fn pattern_buffer(disk: &RealDisk, len: usize, seed: u8) -> RealBytes {
     let mut buf = disk.alloc(len).expect("the budget has room");
     fill_pattern(buf.as_mut(), seed);

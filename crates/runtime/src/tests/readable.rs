@@ -1,4 +1,4 @@
-//! Waits for descriptors that are none of the engine's files.
+//! Tests of readiness waits on descriptors that are not the engine's files.
 
 use std::os::fd::{AsFd, OwnedFd};
 
@@ -9,7 +9,7 @@ use rustix::pipe::pipe;
 
 use super::*;
 
-/// Whether no descriptor of the pipe's other end is left.
+/// Whether all descriptors of the pipe's read end are closed.
 fn is_reader_closed(write: &OwnedFd) -> bool {
     let mut fds = [PollFd::new(write, PollFlags::OUT)];
     rustix::event::poll(&mut fds, Some(&Default::default())).unwrap();
@@ -30,7 +30,7 @@ fn a_readiness_wait_completes_only_when_the_descriptor_is_readable() {
             write
         });
         wait.await;
-        // What is there already ends it as well, and so does the end of the pipe.
+        // Data that is already available also completes a wait, and so does end-of-file.
         platform.spawn().readable(read.as_fd()).unwrap().await;
         drop(writer.join().unwrap());
         assert_eq!(rustix::io::read(&read, &mut [0; 8]).unwrap(), 1);

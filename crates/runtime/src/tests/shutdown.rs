@@ -1,4 +1,4 @@
-//! How shards end: after panics, with leases out, and from other threads' point of view.
+//! Tests of shard shutdown, including after panics and with leases that other threads still hold.
 
 use std::sync::mpsc;
 use std::thread;
@@ -79,7 +79,8 @@ fn bytes_lent_to_another_thread_stay_intact_and_are_returned() {
             let how = Open { create_new: true, ..Open::default() };
             let file = disk.open(&dir.join("file"), how).await.expect("create");
             for round in 0..200_u8 {
-                // Out of a frozen buffer and out of a read, which is where polls get them from.
+                // Lend alternately from a frozen buffer and from a read, which are the two sources
+                // of polled data.
                 let frozen = pattern_buffer(disk, 4 * BLOCK, round);
                 file.write_at(frozen.clone(), 0).await.expect("write");
                 let lent = if round % 2 == 0 {
@@ -96,8 +97,8 @@ fn bytes_lent_to_another_thread_stay_intact_and_are_returned() {
     reader.join().expect("every byte was as it was written");
 }
 
-/// Memory that is lent out runs short, comes back from a thread that knows nothing of the shard,
-/// and whoever waits for it goes on.
+/// A lease holds all of the read budget. Another thread drops it without notifying the shard, and
+/// the waiting read must still proceed.
 #[test]
 fn a_read_waits_until_a_lease_returns_its_memory() {
     on_shard("lease_wait", |platform, dir| async move {
@@ -139,7 +140,7 @@ fn leases_outstanding_at_shutdown_are_counted_and_stay_readable() {
     });
 }
 
-/// Whoever has closed the engine may unmount its file system.
+/// After the engine is closed, its file system must be free to be unmounted.
 #[test]
 fn nothing_in_the_directory_stays_open() {
     for_each_runtime(|runtime| {
@@ -155,8 +156,9 @@ fn nothing_in_the_directory_stays_open() {
     });
 }
 
-/// Thousands of trips to a file thread and back, each of them a chance for glommio to sleep over
-/// the answer (`glommio/timers.rs`): without the pulse this stood still for ever on a busy machine.
+/// Makes thousands of round trips to a file thread. Each is a chance for glommio to park although
+/// the result is ready (`glommio/timers.rs`). Without the heartbeat, this test hung on a busy
+/// machine.
 #[test]
 fn no_wakeup_from_a_file_thread_is_lost() {
     for_each_runtime(|runtime| {

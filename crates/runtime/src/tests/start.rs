@@ -1,4 +1,4 @@
-//! Starting: what is refused, in which words, and what is left behind.
+//! Tests of startup: shard numbering, placement, error messages and clean-up.
 
 use super::*;
 use crate::executor::placement::CpuPlacement;
@@ -54,7 +54,8 @@ fn a_pinned_shard_gets_a_cpu_and_requests_huge_pages() {
         let facts = threads.facts().shards[0];
         let alone = std::thread::available_parallelism().expect("it is known").get() == 1;
         assert_eq!(facts.placement == CpuPlacement::Unpinned, alone, "{facts:?}");
-        // Whether there are huge pages is the machine's; that they were asked for is ours.
+        // Whether huge pages are granted depends on the machine, so check only that they were
+        // requested.
         assert!(
             !matches!(
                 facts.pages,

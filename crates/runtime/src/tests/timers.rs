@@ -1,4 +1,4 @@
-//! Sleeps, the pulse behind them, and what the executor counts.
+//! Tests of sleeps, timer clean-up and the executor's counters.
 
 use std::cell::RefCell;
 use std::pin::pin;
@@ -19,7 +19,8 @@ fn sleeps_complete_in_deadline_order_and_never_early() {
             let (clock, ended, (end, task)) =
                 (platform.clock().clone(), Rc::clone(&ended), oneshot::channel());
             platform.spawn().spawn(async move {
-                // A sleep begins with its first poll, so these two enclose its deadline.
+                // A sleep starts at its first poll, so its deadline is between `earliest` and
+                // `latest`.
                 let (earliest, mut latest) = (Instant::now() + time, None);
                 let mut sleep = pin!(clock.sleep(time));
                 poll_fn(|cx| {
@@ -34,7 +35,7 @@ fn sleeps_complete_in_deadline_order_and_never_early() {
             });
             task
         });
-        // One that nobody waits for any more does not stand in the way of the others.
+        // A dropped sleep must not delay the others.
         let mut dropped = Box::pin(platform.clock().sleep(Duration::from_millis(5)));
         assert!(is_pending(&mut dropped).await);
         drop(dropped);
@@ -55,7 +56,7 @@ fn reading_the_executor_counts_does_not_reset_them() {
                 let _ = counts();
             });
         }
-        // They have run after one turn, and have been added up after the next.
+        // The tasks have run after one iteration, and are included in the counts after the next.
         platform.spawn().turn_to_io().await;
         platform.spawn().turn_to_io().await;
         let after = counts();
@@ -64,7 +65,7 @@ fn reading_the_executor_counts_does_not_reset_them() {
     });
 }
 
-/// What storage asks for after it has kept the shard busy.
+/// Storage calls `turn_to_io` after it has kept the shard busy.
 #[test]
 fn turn_to_io_always_advances_the_iteration_count() {
     on_shard("turns", |platform, _| async move {
@@ -98,7 +99,7 @@ fn timerfds_and_rings_are_closed_with_their_executor() {
     for round in 0..ROUNDS {
         on_shard(&format!("timers_go_{round}"), |platform, _| async move {
             platform.clock().sleep(Duration::from_millis(1)).await;
-            // Still asleep when the shard ends.
+            // This task is still asleep when the shard ends.
             let forgotten = platform.clone();
             platform.spawn().spawn(async move {
                 forgotten.clock().sleep(Duration::from_secs(3600)).await;

@@ -1,4 +1,5 @@
-//! The way in from any thread and any runtime: admission at the call, then the crossing.
+//! The client API for any thread and any runtime. A request is validated on the calling thread,
+//! then sent to the owning shard.
 
 use std::sync::Arc;
 
@@ -19,7 +20,8 @@ use crate::transport::reply::{Call, CallAndReply};
 use crate::transport::request::{PartitionOp, Reader, Request};
 use crate::transport::router::{MailboxRoute, Route, ShardHandle, Shards};
 
-/// A call keeps a batch up to this length, which fits into glibc's per-thread cache.
+/// For a batch up to this length, the call keeps a reference so that the caller's thread frees it.
+/// Such a batch fits into glibc's per-thread cache.
 const CALLER_FREED_BATCH_BYTES_MAX: usize = 1024;
 
 /// The future of an append.
@@ -31,17 +33,18 @@ pub type PollCall = Call<Records, PollError>;
 /// The future of a request for watermarks.
 pub type WatermarksCall = Call<Watermarks, PollError>;
 
-/// Appends to and polls from the partitions of all shards. Clone + Send + Sync; clones share one
-/// set of limits.
+/// Appends to and polls from the partitions of all shards. It is `Clone + Send + Sync`, and clones
+/// share one set of limits.
 ///
-/// Calls never wait. Each takes its place in the order when it is made: two appends of one thread
-/// to one partition are stored in the order of the calls, whichever is awaited first. Where
-/// something is full the call is refused with `Busy` at once and nothing is done; later calls may
-/// pass, so a caller that needs its order kept across `Busy` uses a [`Producer`].
+/// Calls never wait. A request is queued when the call is made, so two appends from one thread to
+/// one partition are stored in call order, whichever is awaited first. If a limit is reached, the
+/// call fails immediately with `Busy` and has no effect. Later calls may then succeed, so use a
+/// [`Producer`] to preserve order across `Busy`.
 ///
-/// The answer is a [`Call`]: a future for any runtime, or [`Call::wait`]. Dropping it gives up the
-/// answer, not the request: a dropped append may still be stored. The `.._blocking` twins wait on
-/// the calling thread; on a shard's own thread they answer `OnShard` and do nothing.
+/// Each method returns a [`Call`]: await it on any runtime, or block with [`Call::wait`]. Dropping
+/// it discards the result but does not cancel the request, so a dropped append may still be stored.
+/// The `.._blocking` variants block the calling thread. On a shard's thread they fail with
+/// `OnShard` and have no effect.
 #[derive(Clone)]
 pub struct Client {
     shards: Shards,
@@ -49,10 +52,11 @@ pub struct Client {
     epoch: Option<u64>,
 }
 
-/// A batch that is not on its way: bytes as they came, or admitted already.
+/// A batch that has not been queued yet: either unverified bytes, or a batch that is already
+/// admitted.
 pub(crate) enum UnsentBatch {
     Raw(Bytes),
-    /// Keeps its header.
+    /// Bytes whose header keeps its partition, offset and timestamp.
     Stamped(Bytes),
     Conditional(Bytes, Position),
     Admitted(AdmittedBatch),
@@ -89,7 +93,7 @@ impl UnsentBatch {
 }
 
 impl Shards {
-    /// A client with limits of its own.
+    /// Creates a client with its own limits.
     pub fn client(&self, limits: &ClientLimits) -> Client {
         Client::new(self.clone(), limits)
     }
@@ -113,11 +117,11 @@ impl Client {
         route.epoch().or(self.epoch).unwrap_or_else(|| self.shards.epoch())
     }
 
-    /// Appends `bytes`, exactly one batch as a producer builds it, to
-    /// `partition`. The bytes are verified here, on the calling thread, and cross by reference.
+    /// Appends `bytes`, which must be exactly one producer-built batch, to `partition`. The bytes
+    /// are verified on the calling thread and passed to the shard without copying.
     ///
-    /// Answered when `ack` is reached. Unsound bytes are `Refused` with the field and its position,
-    /// without asking a shard.
+    /// The call completes when the batch has reached `ack`. Invalid bytes fail with `Refused`,
+    /// which names the field and its position, and never reach a shard.
     pub fn append(&self, partition: PartitionId, bytes: Bytes, ack: Ack) -> AppendCall {
         self.append_by_mailbox(partition, UnsentBatch::Raw(bytes), ack)
     }
@@ -177,7 +181,7 @@ impl Client {
         self.append(partition, bytes, ack).wait()
     }
 
-    /// Ends when everything appended to `partition` before the call has reached `ack`.
+    /// Completes when everything appended to `partition` before the call has reached `ack`.
     pub fn flush(&self, partition: PartitionId, ack: Ack) -> FlushCall {
         self.flush_via(&MailboxRoute, partition, ack)
     }
@@ -188,8 +192,9 @@ impl Client {
         self.flush(partition, ack).wait()
     }
 
-    /// Whole batches from where `query` says. The records lend memory of the shard: see
-    /// [`Records`]. A dropped poll sends home what it would have got.
+    /// Reads whole batches from the position that `query` selects. The result references the
+    /// shard's buffers: see [`Records`]. If the call is dropped, those buffers are returned to the
+    /// shard.
     pub fn poll(&self, partition: PartitionId, query: PollQuery) -> PollCall {
         self.poll_via(&MailboxRoute, partition, query)
     }
@@ -204,7 +209,7 @@ impl Client {
         self.poll(partition, query).wait()
     }
 
-    /// Where the log of `partition` stands.
+    /// Returns the current watermarks of `partition`.
     pub fn watermarks(&self, partition: PartitionId) -> WatermarksCall {
         self.watermarks_via(&MailboxRoute, partition)
     }
@@ -215,7 +220,7 @@ impl Client {
         self.watermarks(partition).wait()
     }
 
-    /// Stores `offset`, that of the last message that `who` is done with.
+    /// Stores `offset` as the offset of the last message that consumer `who` has processed.
     pub fn store_offset(
         &self,
         partition: PartitionId,
@@ -226,7 +231,7 @@ impl Client {
         self.store_offset_via(&MailboxRoute, partition, who, Some(offset), ack)
     }
 
-    /// Deletes what `who` has stored.
+    /// Deletes the stored offset of consumer `who`.
     pub fn delete_offset(
         &self,
         partition: PartitionId,
@@ -236,7 +241,7 @@ impl Client {
         self.store_offset_via(&MailboxRoute, partition, who, None, ack)
     }
 
-    /// What `who` has stored.
+    /// Returns the stored offset of consumer `who`, if any.
     pub fn offset(
         &self,
         partition: PartitionId,
@@ -261,17 +266,18 @@ impl Client {
         })
     }
 
-    /// A handle whose appends keep their order across `Busy`. It shares this client's limits.
+    /// Creates a producer, whose appends keep their order across `Busy`. It shares this client's
+    /// limits.
     pub fn producer(&self, partition: PartitionId) -> Producer {
         Producer::new(self.pinned(), partition)
     }
 
-    /// Requests and bytes of this client that are not answered yet.
+    /// The number of requests and bytes that this client has in flight.
     pub fn in_flight(&self) -> (usize, usize) {
         self.budget.in_flight()
     }
 
-    /// The shards behind this client.
+    /// The shards that this client sends requests to.
     pub fn shards(&self) -> &Shards {
         &self.shards
     }
@@ -285,7 +291,8 @@ impl Client {
         ack: Ack,
     ) -> (AppendCall, Option<UnsentBatch>) {
         let (handle, epoch) = (self.shards.owner_of(partition), self.epoch(route));
-        // Room before admission: an overloaded engine must not verify what it will refuse.
+        // Reserve capacity before verifying the batch, so that an overloaded engine does not verify
+        // batches that it will refuse.
         let waiting = handle.appends.budget().waiters.reserved().requests;
         let capacity = match route.is_full(handle, waiting) && !handle.appends.is_closed() {
             true => Err(Unavailable::Busy),
@@ -369,7 +376,7 @@ impl Client {
     }
 }
 
-/// Passes an append to its shard, or returns the batch.
+/// Delivers an append to its shard. If delivery fails, the batch is returned too.
 pub(super) fn deliver_append(
     route: &impl Route,
     handle: &ShardHandle,

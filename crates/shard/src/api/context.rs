@@ -1,4 +1,4 @@
-//! The way in for code that runs ON a shard, such as a broker's connections.
+//! The client API for code that runs on a shard's thread, such as a broker's connections.
 
 use std::future::Future;
 use std::rc::Rc;
@@ -19,11 +19,12 @@ use crate::transport::request::Request;
 use crate::transport::router::{Route, ShardHandle};
 use crate::worker::shard::{BytesOf, Shard, ShardState};
 
-/// A shard from inside: as [`Client`], but partitions of this shard are called directly, without
-/// mailbox and wake; those of others cross. Cheap to clone; local to the shard's thread.
+/// Like [`Client`], for code that runs on a shard's thread. Partitions of this shard are called
+/// directly, without a mailbox or a wake-up. Requests for other partitions go through their shard's
+/// mailbox. It is cheap to clone and cannot leave the thread.
 ///
-/// Direct calls do not queue behind what waits in the mailbox. A partition's appends that all come
-/// through contexts of its shard keep the order of the calls.
+/// Direct calls overtake requests that wait in the mailbox. If all appends to a partition come
+/// through contexts of its shard, they are stored in call order.
 pub struct ShardContext<P: Platform, L: Lend<BytesOf<P>>> {
     state: Rc<ShardState<P, L>>,
     client: Rc<Client>,
@@ -66,7 +67,7 @@ impl<P: Platform, L: Lend<BytesOf<P>>> Clone for ShardContext<P, L> {
 }
 
 impl<P: Platform, L: Lend<BytesOf<P>>> Shard<P, L> {
-    /// Access for code that runs on this shard, with limits of its own.
+    /// Creates a context, with its own limits, for code that runs on this shard.
     pub fn context(&self, limits: &ClientLimits) -> ShardContext<P, L> {
         ShardContext::new(Rc::clone(&self.state), limits)
     }
@@ -90,18 +91,19 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardContext<P, L> {
         ShardContext { epoch: Some(self.client.epoch(self)), ..self.clone() }
     }
 
-    /// A clone whose polls are [`corelog_storage::Partition::poll_within`] this many bytes.
+    /// Returns a clone whose polls accept only batches of at most `bytes` bytes. See
+    /// [`corelog_storage::Partition::poll_within`].
     #[must_use]
     pub fn with_batch_limit(&self, bytes: usize) -> Self {
         ShardContext { batch_max: u32::try_from(bytes).unwrap_or(u32::MAX), ..self.clone() }
     }
 
-    /// The shard's number.
+    /// The shard's index.
     pub fn index(&self) -> usize {
         self.state.index()
     }
 
-    /// True where this shard owns `partition`.
+    /// Whether this shard owns `partition`.
     pub fn owns(&self, partition: PartitionId) -> bool {
         self.client.shards().owner(partition) == self.index()
     }
@@ -188,8 +190,8 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardContext<P, L> {
         self.client.watermarks_via(self, partition)
     }
 
-    /// The client that shares this context's limits, for code that leaves the shard. Its calls
-    /// cross by mailbox even to this shard.
+    /// A client that shares this context's limits, for code on other threads. Its requests always
+    /// go through the mailbox, even to this shard.
     pub fn client(&self) -> &Client {
         &self.client
     }
@@ -199,14 +201,14 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardContext<P, L> {
         self.state.platform().spawn().spawn(task);
     }
 
-    /// Lets other tasks and I/O run; a loop over many items calls it between slices.
+    /// Lets other tasks and I/O run. A loop over many items should call it periodically.
     pub fn yield_now(&self) -> impl Future<Output = ()> + 'static {
         self.state.platform().spawn().yield_now()
     }
 
-    /// Serves a run of what waits in the mailbox, now. A task that keeps the shard busy for long
-    /// calls it to keep other threads' requests from waiting for the end of it. True where it
-    /// served any.
+    /// Immediately serves one round of requests from the mailbox, and returns whether there were
+    /// any. A long-running task calls this so that requests from other threads need not wait until
+    /// it ends.
     pub fn look(&self) -> bool {
         self.state.drain().requests > 0
     }

@@ -40,18 +40,19 @@ impl Producer {
     /// Waits for capacity, and queues `batch` after this producer's earlier ones. The returned call
     /// completes when it has reached `ack`: `producer.send(batch, ack).await?.await?`.
     ///
-    /// Waiting sends are served in order, and other appends cannot take the capacity that they need. Await
-    /// or drop the returned calls: once a shard has 2,048 times `appends_in_flight` unread ones, sends
-    /// wait for that.
+    /// Waiting sends are served in order, and other appends cannot take the capacity that they
+    /// need. Await or drop the returned calls: once a shard has 2,048 times `appends_in_flight`
+    /// unread ones, sends wait for that.
     ///
     /// # Errors
-    /// `Refused` for an invalid batch, or `Closed`; nothing was stored then. The returned call has the
-    /// other errors of an append. Neither fails with `Busy`.
+    /// `Refused` for an invalid batch, or `Closed`; nothing was stored then. The returned call has
+    /// the other errors of an append. Neither fails with `Busy`.
     ///
     /// # Cancel safety
-    /// If this future is dropped, the batch is not stored. A send that is kept but not polled loses its
-    /// position and its reservation 10 to 20 ms after it was woken. Until then, other sends may wait
-    /// behind it, and appends may be `Busy`. Its next poll queues it again and doubles that period, up to 1.3 s.
+    /// If this future is dropped, the batch is not stored. A send that is kept but not polled loses
+    /// its position and its reservation 10 to 20 ms after it was woken. Until then, later sends may
+    /// have to wait for it, and appends may be `Busy`. Its next poll queues it again and doubles
+    /// that period, up to 1.3 s.
     pub async fn send(
         &mut self,
         batch: impl Into<Bytes>,
@@ -82,7 +83,7 @@ impl Producer {
         messages: impl IntoIterator<Item = Message<'a>>,
         ack: Ack,
     ) -> impl Future<Output = Result<AppendCall, AppendError>> + Send {
-        // Outside the future, which is then `Send` whatever the iterator is.
+        // Encode outside the future, so that the future is `Send` even if the iterator is not.
         let batch = self.client.build_batch(self.partition, messages);
         async move { self.enqueue(batch?, ack).await }
     }
@@ -117,21 +118,21 @@ impl Producer {
         }
     }
 
-    /// Tries the kept batch again; `None` where none is kept. Where it passed the checks before,
-    /// they are not made again.
+    /// Retries the batch that was kept after `Busy`, or returns `None` if there is none. A batch
+    /// that was already verified is not verified again.
     #[doc(hidden)]
     pub fn retry(&mut self) -> Option<AppendCall> {
         let (batch, ack) = self.refused_batch.take()?;
         Some(self.submit(batch, ack))
     }
 
-    /// True while a refused batch is kept.
+    /// Whether a refused batch is being kept for a retry.
     #[doc(hidden)]
     pub fn is_behind(&self) -> bool {
         self.refused_batch.is_some()
     }
 
-    /// Gives the kept batch up. True where there was one.
+    /// Discards the batch that was kept after `Busy`, and returns whether there was one.
     #[doc(hidden)]
     pub fn skip(&mut self) -> bool {
         self.refused_batch.take().is_some()

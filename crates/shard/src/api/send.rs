@@ -19,7 +19,8 @@ use crate::transport::wait_queue::{Ticket, WaitQueue};
 
 type SendResult = Result<AppendCall, AppendError>;
 
-/// The order of a context's waiting sends to each partition. A position here reserves no capacity.
+/// Keeps a context's waiting sends in order, per partition. A position in these queues reserves no
+/// capacity.
 #[derive(Default)]
 pub(super) struct SendOrder(RefCell<FxHashMap<PartitionId, Weak<WaitQueue>>>);
 
@@ -54,7 +55,8 @@ impl Client {
         }
     }
 
-    /// As [`Client::send_by`], but after the earlier sends in `order`, however late those are polled.
+    /// As [`Client::send_via`], but waits for the earlier sends in `order`, however late they are
+    /// polled.
     pub(super) async fn send_in_order(
         &self,
         route: &impl Route,
@@ -70,7 +72,8 @@ impl Client {
                 Continue(unsent) => batch = unsent,
             }
         }
-        // The watchdog gets only a clone, so it reports a close but cannot take the position away.
+        // The watchdog holds only a clone of the ticket, so it can report a shutdown but cannot
+        // revoke the queue position.
         let position = Arc::new(order.join(partition));
         let turn = || {
             let position = Arc::clone(&position);
@@ -128,8 +131,9 @@ impl Client {
     }
 }
 
-/// Waits for everything that an append of `len` bytes needs. Every send takes its resources in the same
-/// order, and keeps them while it waits for the next. The tickets keep its turn and its room in the mailbox.
+/// Waits for all resources that an append of `len` bytes needs. Every send acquires them in the
+/// same order, and holds them while it waits for the next. The returned tickets hold its queue
+/// position and its reserved mailbox space.
 async fn reserve(
     client: Arc<ClientBudget>,
     handle: Arc<ShardHandle>,
@@ -147,7 +151,8 @@ async fn reserve(
     Ok(([ticket, turn], appends.start_call_in_slot(slot, permit)?))
 }
 
-/// Continues with the batch if the append was `Busy`.
+/// Returns `Continue` with the batch if the append was refused with `Busy`, otherwise `Break` with
+/// the result.
 fn retry_if_busy(
     (call, unsent): (AppendCall, Option<UnsentBatch>),
 ) -> ControlFlow<SendResult, UnsentBatch> {

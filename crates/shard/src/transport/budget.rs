@@ -1,4 +1,4 @@
-//! The counters that hold a shard's requests and bytes in flight below its limits.
+//! The counters that keep a shard's in-flight requests and bytes within its limits.
 
 use std::sync::Arc;
 
@@ -6,7 +6,8 @@ use super::client_budget::{Charge, ClientBudget};
 use super::sync::{AtomicU64, AtomicUsize, Ordering};
 use super::wait_queue::WaitQueue;
 
-/// Requests and bytes in flight on one shard, below a limit of each. On cache lines of its own.
+/// Counts and limits the requests and bytes in flight on one shard. It is aligned to avoid false
+/// sharing.
 #[derive(Debug)]
 #[repr(align(128))]
 pub(crate) struct Budget {
@@ -15,7 +16,7 @@ pub(crate) struct Budget {
     requests_max: usize,
     bytes_max: usize,
     refused: AtomicU64,
-    /// Woken when a request completes, a reply slot is freed or the mailbox gets room.
+    /// Woken when a request completes, a reply slot is freed or the mailbox is drained.
     pub(crate) waiters: Arc<WaitQueue>,
 }
 
@@ -31,10 +32,10 @@ impl Budget {
         }
     }
 
-    /// Takes one request of `bytes` bytes, all of it or nothing.
+    /// Acquires capacity for one request of `bytes` bytes. On failure, nothing is acquired.
     ///
-    /// A request longer than the limit is taken when no bytes are in flight: it would be refused
-    /// for ever otherwise.
+    /// A request larger than the byte limit is accepted when no bytes are in flight. Otherwise it
+    /// could never succeed.
     pub(crate) fn take(&self, bytes: usize) -> bool {
         let taken = try_update_counter(&self.requests, |n| (n < self.requests_max).then(|| n + 1))
             && {
@@ -53,7 +54,8 @@ impl Budget {
         taken
     }
 
-    /// True if a new request of `bytes` does not fit beside those in flight and those that wait.
+    /// Whether a new request of `bytes` would exceed a limit, counting both in-flight and waiting
+    /// requests.
     fn is_full_for(&self, bytes: usize) -> bool {
         let (reserved, (requests, used)) = (self.waiters.reserved(), self.in_flight());
         let used = used.saturating_add(reserved.bytes);
@@ -61,7 +63,7 @@ impl Budget {
             || (used > 0 && used.saturating_add(bytes) > self.bytes_max)
     }
 
-    /// Gives back what [`Budget::take`] took.
+    /// Releases the capacity that [`Budget::take`] acquired.
     pub(crate) fn release(&self, bytes: usize) {
         self.requests.fetch_sub(1, Ordering::SeqCst);
         self.bytes.fetch_sub(bytes, Ordering::SeqCst);
@@ -72,21 +74,23 @@ impl Budget {
         (self.requests.load(Ordering::Relaxed), self.bytes.load(Ordering::Relaxed))
     }
 
-    /// Requests that found no room.
+    /// The number of requests that were refused for lack of capacity.
     pub(crate) fn refused(&self) -> u64 {
         self.refused.load(Ordering::Relaxed)
     }
 }
 
-/// The counters order nothing but themselves, so relaxed is enough.
+/// Applies `next` to `counter`, and returns whether it succeeded. The counters guard no other
+/// memory, so relaxed ordering is enough.
 fn try_update_counter(counter: &AtomicUsize, next: impl FnMut(usize) -> Option<usize>) -> bool {
     counter.fetch_update(Ordering::Relaxed, Ordering::Relaxed, next).is_ok()
 }
 
-/// A client's budget, and the number of the shard that it calls.
+/// A client's budget, and the index of the shard that it calls.
 pub(crate) type ClientAndShard<'a> = (&'a ClientBudget, usize);
 
-/// One request's share of two budgets, given back when dropped.
+/// The capacity that one request holds in the shard's and the client's budgets. It is released on
+/// drop.
 #[derive(Debug)]
 pub(crate) struct Permit {
     shard: Arc<Budget>,
@@ -130,7 +134,7 @@ impl Permit {
         })
     }
 
-    /// Returns the capacity. Waiters are woken only by the drop, so this may be called under a lock.
+    /// Releases the capacity. Waiters are woken only on drop, so this may be called under a lock.
     pub(crate) fn release(&mut self) {
         self.bytes.take().into_iter().for_each(|bytes| self.shard.release(bytes));
         self.client.iter_mut().for_each(Charge::release);

@@ -10,14 +10,15 @@ use std::sync::{Arc, PoisonError};
 use super::sync::{AtomicBool, AtomicUsize, Mutex};
 use super::wait_queue::{Reserved, WaitQueue};
 
-/// Bounds the size of a client. Further shards use the same shares again.
+/// Bounds a client's memory use. With more shards than this, several shards use the same share.
 const SHARES_MAX: usize = 64;
 
-/// The budget of a client and its clones. The alignment keeps it apart from its reference count.
+/// The budget of a client and its clones. The alignment avoids false sharing with the `Arc`'s
+/// reference count.
 #[derive(Debug)]
 #[repr(align(128))]
 pub(crate) struct ClientBudget {
-    /// A power of two of them.
+    /// The length is a power of two.
     shares: Box<[Arc<Share>]>,
     requests_max: usize,
     bytes_max: usize,
@@ -28,7 +29,7 @@ pub(crate) struct ClientBudget {
     is_transferring: AtomicBool,
 }
 
-/// Unused capacity, on cache lines of its own.
+/// One shard's share of the client's unused capacity. It is aligned to avoid false sharing.
 #[derive(Debug)]
 #[repr(align(128))]
 struct Share {
@@ -36,7 +37,8 @@ struct Share {
     bytes: AtomicUsize,
     /// Bytes by which a request in flight exceeds the whole limit.
     excess: AtomicUsize,
-    /// The appends to this shard that wait for capacity. Only the first one tries to get it.
+    /// The appends to this shard that wait for capacity. Only the first in the queue tries to
+    /// acquire it.
     send_queue: Arc<WaitQueue>,
     /// The sends to any shard that wait for the client's capacity.
     waiters: Arc<WaitQueue>,
@@ -77,9 +79,11 @@ impl ClientBudget {
     }
 
     /// Charges a request of `len` bytes to `shard`, or returns `None` if the client is at a limit.
-    /// A request larger than the limit takes all of it, so it passes when no bytes are in flight.
+    /// A request larger than the limit takes all of it, so it is accepted only when no bytes are in
+    /// flight.
     pub(crate) fn take(&self, shard: usize, len: usize) -> Option<Charge> {
-        // Only appends yield to waiting sends. A busy producer would lock out its client's polls otherwise.
+        // Only appends give way to waiting sends. Otherwise a busy producer would starve its
+        // client's polls.
         let reserved = if len > 0 { self.waiters().reserved() } else { Reserved::default() };
         self.take_unreserved(shard, len, reserved)
     }
@@ -109,7 +113,7 @@ impl ClientBudget {
         Some(Charge { share: Arc::clone(share), bytes, is_oversized, is_released: false })
     }
 
-    /// The order of the appends that wait to be sent to `shard`.
+    /// The queue of appends that wait to be sent to `shard`.
     pub(crate) fn send_queue(&self, shard: usize) -> &Arc<WaitQueue> {
         &self.shares[shard & (self.shares.len() - 1)].send_queue
     }
@@ -148,7 +152,7 @@ impl ClientBudget {
         if gathered < needed {
             self.is_transferring.store(true, SeqCst);
             for share in self.shares[index..].iter().chain(&self.shares[..index]) {
-                // Taking at least half makes the next transfer rare.
+                // Take at least half of the other share, so that transfers stay rare.
                 let part = |unused: usize| (needed - gathered).max(unused / 2).min(unused);
                 let rest = |unused| (unused > 0).then(|| unused - part(unused));
                 gathered += counter(share).fetch_update(SeqCst, SeqCst, rest).map_or(0, part);
@@ -171,7 +175,7 @@ impl Drop for Charge {
 }
 
 impl Charge {
-    /// Returns the capacity, once, without waking anyone.
+    /// Releases the capacity, at most once, without waking waiters.
     pub(crate) fn release(&mut self) {
         if std::mem::replace(&mut self.is_released, true) {
             return;

@@ -74,7 +74,8 @@ pub struct ShardStats {
     pub partitions: Vec<(PartitionId, PartitionStats)>,
     /// The 1,024 largest consumer lags, in no order. Empty if only totals were requested.
     pub consumers: Vec<ConsumerLag>,
-    /// The lag behind every offset that a group has stored. Empty if only totals were requested.
+    /// The lag of every offset that a consumer group has stored. Empty if only totals were
+    /// requested.
     pub groups: Vec<ConsumerLag>,
     /// Partitions that could not be opened or failed since, by id.
     pub failed: Vec<PartitionFailure>,
@@ -86,7 +87,7 @@ pub struct ShardStats {
     pub mailbox: usize,
     /// Unacknowledged appends.
     pub appends_in_flight: usize,
-    /// Their bytes.
+    /// The total bytes of the unacknowledged appends.
     pub append_bytes_in_flight: usize,
     /// Pending polls.
     pub polls_in_flight: usize,
@@ -111,19 +112,19 @@ pub struct ShardStats {
     pub deferred: usize,
     /// The shard's journal, if it has one or replays one.
     pub journal: Option<JournalStats>,
-    /// Its use of the object store, if there is one.
+    /// The shard's object store statistics, if it uses an object store.
     pub tier: Option<TierStats>,
 }
 
-/// What closing a shard found.
+/// The result of closing a shard.
 #[derive(Debug, Default)]
 #[non_exhaustive]
 pub struct CloseReport {
-    /// Partitions that closed in order.
+    /// The number of partitions that closed cleanly.
     pub closed: usize,
-    /// Partitions whose end is not in order; the next opening recovers them.
+    /// Partitions that did not close cleanly. They are recovered when they are next opened.
     pub failed: Vec<(PartitionId, CloseError)>,
-    /// Partitions that were out of service before.
+    /// Partitions that were already out of service.
     pub out_of_service: Vec<PartitionFailure>,
     /// Why the journal was not closed cleanly.
     pub journal: Option<IoError>,
@@ -134,9 +135,11 @@ pub struct CloseReport {
 pub struct Deferred {
     /// The partition.
     pub partition: PartitionId,
-    /// It is known to hold nothing, so its figures need no opening.
+    /// Whether the partition is known to be empty, so that its usage can be reported without
+    /// opening it.
     pub is_empty: bool,
 }
 
-/// Tells whoever opens deferred partitions that one is wanted. It must not block.
+/// A callback with which a shard requests work, such as opening a deferred partition. It must not
+/// block.
 pub type Bell = Arc<dyn Fn() + Send + Sync>;

@@ -1,4 +1,5 @@
-//! The shard that runs on this thread, for those who come by between two of its tasks.
+//! Tracks the shard that runs on this thread, so that the runtime can poll its mailbox between
+//! tasks and wake-ups can be routed to it.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -17,18 +18,21 @@ struct CurrentShard {
     shard: Rc<dyn PollMailbox>,
 }
 
-/// A shard that can be asked to look around.
+/// A shard whose mailbox the runtime can poll between tasks.
 pub(crate) trait PollMailbox {
-    /// Serves what has come in meanwhile, or sees that it is served soon. Cheap where nothing has.
+    /// Serves newly arrived requests and wake-ups, or ensures that they are served soon. It is
+    /// cheap if there are none.
     fn poll_mailbox(&self);
 }
 
-/// Has the shard of this thread look whether something came in from other threads: requests, of
-/// which it serves a run, and answers to its own tasks, which it wakes. To be called by the runtime
-/// between any two tasks: a shard that is busy would see it only when the runtime turns to its I/O.
-/// Without a shard on this thread it does nothing. A few nanoseconds where nothing has come.
+/// Polls the mailbox of this thread's shard: serves one round of requests from other threads, and
+/// wakes the local tasks whose responses have arrived.
+///
+/// The runtime should call this between any two tasks. Otherwise a busy shard would notice such
+/// work only when the runtime next processes I/O. It takes a few nanoseconds if nothing has
+/// arrived, and does nothing if this thread has no shard.
 pub fn glance() {
-    // Cloned: a waker is foreign code.
+    // Clone the shard to end the borrow, because polling it calls wakers, which run arbitrary code.
     let shard = CURRENT_SHARD
         .with_borrow(|current| current.as_ref().map(|current| Rc::clone(&current.shard)));
     if let Some(shard) = shard {
@@ -36,8 +40,9 @@ pub fn glance() {
     }
 }
 
-/// While it lives, the shard is its thread's. The first one where there are several (in a
-/// simulation); all of them are woken on that thread anyway.
+/// A guard that registers a shard as its thread's current shard. If several shards share a thread
+/// (in a simulation), the first is registered. Tasks of all of them are woken on that thread
+/// anyway.
 pub(crate) struct CurrentShardGuard {
     wake_queue: Arc<RemoteWakeQueue>,
 }
@@ -67,22 +72,23 @@ fn is_same_shard(current: &CurrentShard, wake_queue: &Arc<RemoteWakeQueue>) -> b
     Arc::ptr_eq(&current.wake_queue, wake_queue)
 }
 
-/// Somebody who waits, and where.
+/// The waker of a waiting task, and the wake queue of the shard on which the task runs.
 pub(crate) struct Waiter {
     waker: Waker,
-    /// `None` off the shards.
+    /// `None` if the task does not run on a shard.
     wake_queue: Option<Arc<RemoteWakeQueue>>,
 }
 
 impl Waiter {
-    /// One on this thread.
+    /// Creates a waiter for a task on the current thread.
     pub(crate) fn new(waker: Waker) -> Waiter {
         let wake_queue = CURRENT_SHARD
             .with_borrow(|current| current.as_ref().map(|current| Arc::clone(&current.wake_queue)));
         Waiter { waker, wake_queue }
     }
 
-    /// From any thread.
+    /// Wakes the task, through its shard's wake queue if that shard is on another thread. Callable
+    /// from any thread.
     pub(crate) fn wake(self) {
         let Waiter { waker, wake_queue } = self;
         match wake_queue {

@@ -1,16 +1,17 @@
-//! A stack of free slot numbers that any thread takes from and gives back to, without a lock and
-//! without allocating. Last in, first out: the slot that was used last is the one in the cache.
+//! A lock-free, allocation-free stack of free slot numbers, shared by all threads. It is last in,
+//! first out, because the most recently used slot is likely to be in the CPU cache.
 
 use super::sync::{AtomicU32, AtomicU64, Ordering};
 
-/// No slot. Slot numbers are below it.
+/// The sentinel for "no slot". Valid slot numbers are smaller.
 const NO_SLOT: u32 = u32::MAX;
 
-/// The head of the stack. Each slot keeps its own link to the slot below it.
+/// The head of the stack. Each slot stores its own link to the slot below it.
 ///
-/// The head carries a tag that grows with every change. Without it, a taker that read "slot 7, and
-/// 5 is below" and was then held up could put 5 on top although others have taken 7 and 5 and given
-/// 7 back in between. With 2^32 tags that takes four billion changes during one hold-up.
+/// The head carries a tag that is incremented on every change, to prevent the ABA problem. Without
+/// it, a thread that read "7 is on top, 5 is next" and was then preempted could make 5 the top,
+/// although other threads had meanwhile popped 7 and 5 and pushed 7 back. With a 32-bit tag, that
+/// would take four billion changes during one preemption.
 pub(crate) struct FreeStack {
     /// Tag in the upper half, slot number in the lower.
     head: AtomicU64,
@@ -22,7 +23,8 @@ impl FreeStack {
         FreeStack { head: AtomicU64::new(pack(0, NO_SLOT)) }
     }
 
-    /// Takes a slot off, if one is there. `link(n)` is the link of slot `n`.
+    /// Pops a slot, or returns `None` if the stack is empty. `link(n)` returns the link of slot
+    /// `n`.
     pub(crate) fn pop<'a>(&self, link: impl Fn(u32) -> &'a AtomicU32) -> Option<u32> {
         let mut head = self.head.load(Ordering::Acquire);
         loop {
@@ -30,7 +32,8 @@ impl FreeStack {
             if slot == NO_SLOT {
                 return None;
             }
-            // May be stale where another thread took the slot: then the exchange fails.
+            // The link may be stale if another thread has popped the slot. The compare-exchange
+            // then fails.
             let below = link(slot).load(Ordering::Relaxed);
             let new = pack(tag.wrapping_add(1), below);
             match self.head.compare_exchange_weak(head, new, Ordering::AcqRel, Ordering::Acquire) {

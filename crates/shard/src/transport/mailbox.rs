@@ -1,7 +1,7 @@
-//! A shard's mailbox: a bounded queue that any thread pushes into and one shard drains in runs.
+//! A shard's mailbox: a bounded queue that any thread pushes into and one shard drains.
 //!
-//! Order: what one thread pushed arrives in the order of its pushes. A push never waits: a full
-//! queue gives the message back. The wake rule is [`crate::transport::wake`]'s.
+//! Messages from one thread arrive in the order in which it pushed them. A push never waits: if the
+//! queue is full, the message is returned. See [`crate::transport::wake`] for the wake-up protocol.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -11,7 +11,8 @@ use crossbeam_channel as channel;
 
 use crate::transport::wake::SleepState;
 
-/// A mailbox for at most `depth` messages (at least 1), allocated here and now.
+/// Creates a mailbox for at most `depth` messages (at least 1). All its memory is allocated up
+/// front.
 pub(crate) fn mailbox<T>(depth: usize) -> (Sender<T>, Receiver<T>) {
     let (push, pop) = channel::bounded(depth.max(1));
     let sleep_state = Arc::new(SleepState::new());
@@ -21,7 +22,7 @@ pub(crate) fn mailbox<T>(depth: usize) -> (Sender<T>, Receiver<T>) {
     )
 }
 
-/// A push that did not happen; the message comes back.
+/// Why a push failed. Each variant returns the message.
 #[derive(Debug)]
 pub(crate) enum SendError<T> {
     /// The mailbox is full.
@@ -30,7 +31,7 @@ pub(crate) enum SendError<T> {
     Closed(T),
 }
 
-/// The senders' side.
+/// The sending side of a mailbox.
 pub(crate) struct Sender<T> {
     queue: channel::Sender<T>,
     sleep_state: Arc<SleepState>,
@@ -55,7 +56,8 @@ impl<T> Sender<T> {
         }
     }
 
-    /// True where a push would very likely be refused now. Saves the work that precedes a push.
+    /// Whether a push would very likely be refused now. Callers use it to avoid preparing a message
+    /// in vain.
     pub(crate) fn is_full(&self) -> bool {
         self.queue.is_full()
     }
@@ -64,38 +66,40 @@ impl<T> Sender<T> {
         self.queue.capacity().unwrap_or(usize::MAX).saturating_sub(self.len())
     }
 
-    /// Messages that wait.
+    /// The number of queued messages.
     pub(crate) fn len(&self) -> usize {
         self.queue.len()
     }
 }
 
-/// The shard's side. What waits when it is dropped stays in the queue until the last sender is
-/// dropped too, so whoever drops it drains it first.
+/// The shard's side of a mailbox. Drain it before dropping it, because queued messages are
+/// otherwise kept until the last sender is dropped.
 pub(crate) struct Receiver<T> {
     queue: channel::Receiver<T>,
     sleep_state: Arc<SleepState>,
 }
 
 impl<T> Receiver<T> {
-    /// The next message, if one is there.
+    /// Removes and returns the next message, if any.
     pub(crate) fn pop(&self) -> Option<T> {
         self.queue.try_recv().ok()
     }
 
-    /// True where no message waits.
+    /// Whether no message is queued.
     pub(crate) fn is_empty(&self) -> bool {
         self.queue.is_empty()
     }
 
-    /// The receiver's sleep, for others who wake it.
+    /// The receiver's sleep state, through which other event sources can wake it.
     pub(crate) fn sleep_state(&self) -> Arc<SleepState> {
         Arc::clone(&self.sleep_state)
     }
 
-    /// Ends when a message waits or `done` says true. Only pushes wake: `done` may become true only
-    /// by a message that someone else on this thread popped, or by one who notifies the receiver's
-    /// sleep behind it. One task at a time may await this: the mailbox has one waker. Cancel-safe.
+    /// Completes when a message is queued or `done` returns true. Cancel-safe.
+    ///
+    /// Changes of `done` do not wake the receiver by themselves. It may become true only because
+    /// other code on this thread popped a message, or if the code that changes it then notifies the
+    /// sleep state. Only one task at a time may await this, because the mailbox stores one waker.
     pub(crate) async fn ready_or(&self, done: impl Fn() -> bool) {
         let Receiver { queue, sleep_state } = self;
         poll_fn(|cx| {

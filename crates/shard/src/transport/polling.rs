@@ -7,12 +7,14 @@ pub use corelog_io::polling::{Expected, Scheduler};
 
 const NO_CPU: usize = usize::MAX;
 
-/// Shared by one shard and its callers. On the same CPU neither polls: it would only delay the other.
+/// The polling state shared by one shard and its callers. If both run on the same CPU, neither
+/// polls, because that would only delay the other.
 #[repr(align(128))]
 pub(crate) struct SharedPolling {
     pub(crate) scheduler: Scheduler,
     shard_cpu: AtomicUsize,
-    /// [`NO_CPU`] unless a thread has blocked on the shard since that last polled in vain.
+    /// The CPU of the last caller that blocked on the shard. Reset to [`NO_CPU`] when the shard
+    /// polls without success.
     caller_cpu: AtomicUsize,
 }
 
@@ -21,7 +23,8 @@ impl SharedPolling {
         SharedPolling { scheduler, shard_cpu: (scheduler.cpu)().into(), caller_cpu: NO_CPU.into() }
     }
 
-    /// On a caller's thread: returns when `is_answered`, or when it is better to sleep.
+    /// Polls on a caller's thread until `is_completed` returns true, or until it is better to
+    /// sleep.
     pub(crate) fn await_response(&self, is_completed: impl Fn() -> bool) {
         if self.record_cpu(&self.caller_cpu) != self.shard_cpu.load(Relaxed)
             && let Some(wait) = self.scheduler.begin(Expected::Response)
@@ -30,18 +33,20 @@ impl SharedPolling {
         }
     }
 
-    /// On the shard: true if a thread on another CPU has recently blocked on it.
+    /// Whether a thread on another CPU has recently blocked on the shard. Called on the shard's
+    /// thread.
     pub(crate) fn has_remote_caller(&self) -> bool {
         let caller = self.caller_cpu.load(Relaxed);
         caller != NO_CPU && caller != self.record_cpu(&self.shard_cpu)
     }
 
-    /// The shard has polled in vain.
+    /// Clears the recorded caller, after the shard has polled without success.
     pub(crate) fn forget_caller(&self) {
         self.caller_cpu.store(NO_CPU, Relaxed);
     }
 
-    /// Writes only a change, so that both threads keep the cache line.
+    /// Stores the current CPU in `noted` and returns it. It writes only on a change, so that the
+    /// cache line stays shared.
     fn record_cpu(&self, noted: &AtomicUsize) -> usize {
         let cpu = (self.scheduler.cpu)();
         if noted.load(Relaxed) != cpu {

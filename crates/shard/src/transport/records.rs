@@ -1,4 +1,4 @@
-//! What a poll gets: whole batches, as slices of memory that other threads may hold.
+//! The result of a poll: whole batches, as byte slices that other threads may hold.
 
 mod messages;
 
@@ -17,14 +17,14 @@ pub use messages::{Messages, Record};
 /// Lends a shard's memory to other threads.
 ///
 /// Buffers of a shard cannot leave its thread and are scarce; a lease is a `Bytes` that gives its
-/// buffer back to the shard when the last clone of it is dropped, on any thread. Whoever implements
-/// this keeps a budget and copies where it is used up.
+/// buffer back to the shard when the last clone of it is dropped, on any thread. An implementation
+/// should limit the memory that is lent, and copy once that limit is reached.
 pub trait Lend<B>: 'static {
-    /// `bytes[range]`, lent or copied.
+    /// Returns `bytes[range]`, either as a lease or as a copy.
     fn lend(&self, bytes: B, range: Range<usize>) -> Bytes;
 }
 
-/// Lends nothing: copies. For simulations, and for platforms whose buffers are plain memory.
+/// A lender that always copies. For simulations, and for platforms whose buffers are plain memory.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct CopyOut;
 
@@ -50,7 +50,7 @@ pub struct Records {
 }
 
 impl Records {
-    /// Turns a partition's answer into one that may leave the thread.
+    /// Converts a partition's poll result into records that may leave the shard's thread.
     pub(crate) fn lend<B>(polled: Polled<B>, lender: &impl Lend<B>) -> Self {
         let slices: Vec<Bytes> = polled
             .pieces
@@ -191,18 +191,18 @@ impl RecordBatch<'_> {
         matches!(self.bytes, Cow::Owned(_))
     }
 
-    /// Its header.
+    /// The batch's header.
     pub fn header(&self) -> &BatchHeader {
         &self.header
     }
 
-    /// Its frames, after a check of the layout. The engine verified the checksums before it served
-    /// the batch (unless `verify_reads` is off); [`RecordBatch::verify`] does it again.
+    /// Returns the parsed batch after checking its layout. The engine verified the checksums before
+    /// it served the batch (unless `verify_reads` is off); [`RecordBatch::verify`] does it again.
     pub fn open(&self) -> Result<Batch<'_>, FormatError> {
         UnverifiedBatch::new(&self.bytes)?.verify_layout()
     }
 
-    /// Its frames, after a check of the layout and of all checksums.
+    /// Returns the parsed batch after checking its layout and all checksums.
     pub fn verify(&self) -> Result<Batch<'_>, FormatError> {
         UnverifiedBatch::new(&self.bytes)?.verify_stored()
     }
@@ -222,7 +222,7 @@ impl RecordBatch<'_> {
 /// `verify_reads` is off) is an error and the last item; its position counts from the first slice.
 #[derive(Debug, Clone)]
 pub struct Batches<'a> {
-    /// What is left; the first slice from `at` on.
+    /// The unread slices. The first is read from `slice_offset` onwards.
     slices: &'a [Bytes],
     slice_offset: usize,
     position: u64,
@@ -249,14 +249,15 @@ impl<'a> Batches<'a> {
         let inside = |error: FormatError| error.inside(start);
         let header = self.peek(BATCH_HEADER_LEN).map_err(inside)?;
         let header = BatchHeader::parse(&header).map_err(inside)?;
-        // Bounded by the format's limit, and by what is there before anything is copied.
+        // The format bounds this length, and `peek` checks it against the available bytes before it
+        // copies anything.
         let len = header.batch_length as usize;
         let bytes = self.peek(len).map_err(inside)?;
         self.skip(len);
         Ok(RecordBatch { bytes, header })
     }
 
-    /// The next `len` bytes, borrowed where they lie in one slice.
+    /// Returns the next `len` bytes: borrowed if they are within one slice, otherwise copied.
     fn peek(&self, len: usize) -> Result<Cow<'a, [u8]>, FormatError> {
         let (first, rest) = self.slices.split_first().map_or((&[][..], &[][..]), |(f, r)| (f, r));
         let first = &first[self.slice_offset.min(first.len())..];

@@ -1,18 +1,19 @@
-//! Wakes that come home: an answer from another thread for a task on a shard.
+//! Delivers wake-ups from other threads to tasks that run on a shard.
 //!
-//! A runtime takes a wake from another thread in when it turns to its I/O. A shard that is busy does
-//! that late, so whoever waits on a shard is not woken by the thread that answers: his waker goes
-//! into the queue of his shard, which looks into it at the end of each task ([`crate::glance`]) and
-//! wakes him there. A shard that sleeps is woken by the rule of its mailbox ([`crate::transport::wake`]).
+//! A runtime notices a wake-up from another thread only when it processes I/O, which a busy shard
+//! does late. The responding thread therefore does not call the task's waker. It pushes the waker
+//! into a queue of the task's shard, which checks that queue after each task ([`crate::glance`])
+//! and calls the waker itself. A sleeping shard is woken by its mailbox's protocol
+//! ([`crate::transport::wake`]).
 //!
-//! | shard, as it ends | answering thread |
+//! | shard, when it stops | responding thread |
 //! | --- | --- |
-//! | sets `ended` | pushes |
+//! | sets `is_closed` | pushes |
 //! | fence | fence |
-//! | wakes all that is queued | reads `ended`; where it is set, wakes all that is queued itself |
+//! | calls all queued wakers | reads `is_closed`; if it is set, calls all queued wakers itself |
 //!
-//! So no waker stays in the queue of a shard that looks no more: one of the two fences is the later
-//! one, and behind it the push or the end is seen. `tests/loom.rs` walks through the interleavings.
+//! No waker is left in the queue of a stopped shard: the thread whose fence comes later sees the
+//! other thread's push or flag. `tests/loom.rs` checks the interleavings.
 
 use std::sync::Arc;
 use std::task::Waker;
@@ -21,7 +22,8 @@ use super::sync::{AtomicBool, Ordering, Queue, fence};
 use super::wake::SleepState;
 use crate::panics::catch_panic;
 
-/// Where those who wait on one shard are woken. One shard looks, any number of threads answer.
+/// The wakers that other threads have queued for the tasks of one shard. Any thread pushes, and the
+/// shard drains.
 pub(crate) struct RemoteWakeQueue {
     wakers: Queue<Waker>,
     sleep_state: Arc<SleepState>,
@@ -29,7 +31,7 @@ pub(crate) struct RemoteWakeQueue {
 }
 
 impl RemoteWakeQueue {
-    /// Of the shard that sleeps `sleep`, with room for `depth` wakes at a time.
+    /// Creates a queue for up to `depth` wakers. `sleep_state` is used to wake the shard.
     pub(crate) fn new(depth: usize, sleep_state: Arc<SleepState>) -> Self {
         RemoteWakeQueue {
             wakers: Queue::new(depth),
@@ -38,32 +40,33 @@ impl RemoteWakeQueue {
         }
     }
 
-    /// Another thread: has the shard wake `waker`. Where it cannot, this thread does.
+    /// Queues `waker` for the shard to call. If the queue is full or closed, the calling thread
+    /// calls it instead.
     pub(crate) fn send(&self, waker: Waker) {
         if let Err(waker) = self.wakers.push(waker) {
             return wake(waker);
         }
-        // Begins with the fence.
+        // `notify` begins with the fence that the protocol requires.
         self.sleep_state.notify();
         if self.is_closed.load(Ordering::Relaxed) {
             self.wake_until_empty();
         }
     }
 
-    /// True where nobody is to be woken.
+    /// Whether no waker is queued.
     pub(crate) fn is_empty(&self) -> bool {
         self.wakers.is_empty()
     }
 
-    /// The shard: wakes those who were queued when this was called.
+    /// Calls the wakers that were queued before this call. Called by the shard.
     pub(crate) fn wake_queued(&self) {
         for _ in 0..self.wakers.len() {
             self.wakers.pop().into_iter().for_each(wake);
         }
     }
 
-    /// The shard looks no more: everybody is woken by the thread that answers him. Callable from
-    /// any thread, any number of times.
+    /// Marks the shard as stopped and calls all queued wakers. From now on, responding threads call
+    /// wakers themselves. Callable from any thread, any number of times.
     pub(crate) fn close(&self) {
         self.is_closed.store(true, Ordering::Relaxed);
         fence(Ordering::SeqCst);
@@ -77,8 +80,9 @@ impl RemoteWakeQueue {
     }
 }
 
-/// A waker is foreign code: its panic is not that of the partition that answers.
+/// Calls `waker` and catches any panic. A waker is the caller's code, so its panic must not fail
+/// the responding partition.
 pub(crate) fn wake(waker: Waker) {
-    // The message went to the panic hook; there is nobody else to tell.
+    // The panic hook has already reported the message, so the error is ignored.
     let _ = catch_panic(|| waker.wake());
 }

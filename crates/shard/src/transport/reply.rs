@@ -1,18 +1,18 @@
-//! Answers on their way back: a table of slots that stands outside of every executor.
+//! Carries responses back to callers, through a table of slots that is independent of any executor.
 //!
-//! A request carries a [`Reply`], its caller holds a [`Call`]; both point to one slot. The slot, not
-//! the request, keeps the caller's waker and its share of the limits, so that
-//! [`Replies::fail_all`] answers everyone even where the shard's executor died with the requests
-//! inside, or was leaked with them.
+//! A request carries a [`Reply`] and its caller holds a [`Call`]; both refer to the same slot. The
+//! slot, not the request, stores the caller's waker and its permit. [`ReplyTable::fail_all`] can
+//! therefore complete every call even if the shard's executor died, or was leaked, while it held
+//! the requests.
 //!
-//! | slot | the shard answers | the caller drops its call | `fail_all` |
+//! | slot state | the shard responds | the caller drops its call | `fail_all` |
 //! | --- | --- | --- | --- |
-//! | waiting | answered, caller woken | abandoned; told, if watched | answered `Closed`, caller woken |
-//! | abandoned | free | | share given back |
-//! | answered | nothing (only after `fail_all`) | free | |
+//! | waiting | completed, caller woken | abandoned; shard notified on request | completed with `Closed`, caller woken |
+//! | abandoned | free | | permit released |
+//! | completed | no change (only after `fail_all`) | free | |
 //!
-//! A slot is free again only when both sides are done with it. After `fail_all` none is handed out
-//! any more, so a shard that comes back to life cannot answer someone else.
+//! A slot becomes free only when both sides are done with it. No slot is allocated after
+//! `fail_all`, so a late response cannot reach the wrong caller.
 
 use std::fmt;
 use std::future::Future;
@@ -29,7 +29,8 @@ use crate::transport::current::Waiter;
 use crate::transport::polling::SharedPolling;
 use crate::transport::slab::Slab;
 
-/// The slots of one kind of request to one shard. The alignment keeps it apart from its reference count.
+/// The reply slots for one kind of request to one shard. The alignment avoids false sharing with
+/// the `Arc`'s reference count.
 #[repr(align(128))]
 pub(crate) struct ReplyTable<V, E> {
     slab: Slab<Slot<V, E>>,
@@ -37,14 +38,14 @@ pub(crate) struct ReplyTable<V, E> {
     pub(crate) polling: OnceLock<Arc<SharedPolling>>,
     budget: Arc<Budget>,
     closed: AtomicBool,
-    /// Called with the slot when a caller drops a call whose reply is watched.
+    /// Called with the slot number when a caller drops a call that has `notify_on_cancel` set.
     on_cancel: Option<CancelCallback>,
 }
 
-/// See `Replies::tell`.
+/// A callback that receives the slot number of a cancelled call.
 pub(crate) type CancelCallback = Box<dyn Fn(u32) + Send + Sync>;
 
-/// The two ends of a slot: who asks and who answers.
+/// The two ends of a slot: the caller's and the shard's.
 pub(crate) type CallAndReply<V, E> = (Call<V, E>, Reply<V, E>);
 
 struct Slot<V, E> {
@@ -59,8 +60,8 @@ impl<V, E> Default for Slot<V, E> {
     }
 }
 
-/// Locked for a move only: no foreign code (a waker's, a value's drop) runs under the lock, so a
-/// shard never waits here for longer than a few instructions.
+/// The lock is held only to move values. No external code (a waker, or a value's destructor) runs
+/// under it, so a shard never waits for more than a few instructions.
 #[derive(Default)]
 enum SlotState<V, E> {
     #[default]
@@ -68,7 +69,7 @@ enum SlotState<V, E> {
     Waiting {
         waiter: Option<Waiter>,
         permit: Permit,
-        /// The shard wants to hear of it where the caller gives up.
+        /// Whether the shard is to be notified if the caller drops the call.
         notify_on_cancel: bool,
     },
     Abandoned {
@@ -78,12 +79,13 @@ enum SlotState<V, E> {
 }
 
 impl<V, E: From<Unavailable>> ReplyTable<V, E> {
-    /// Slots for `requests` requests in flight that hold `bytes` bytes together.
+    /// Creates a table for at most `requests` requests in flight, with at most `bytes` bytes in
+    /// total.
     pub(crate) fn new(requests: usize, bytes: usize) -> Arc<Self> {
         Self::with_cancel_callback(requests, bytes, None)
     }
 
-    /// As [`Replies::new`], of replies that can be watched.
+    /// As [`ReplyTable::new`], with a callback for cancelled calls.
     pub(crate) fn with_cancel_callback(
         requests: usize,
         bytes: usize,
@@ -98,12 +100,12 @@ impl<V, E: From<Unavailable>> ReplyTable<V, E> {
         })
     }
 
-    /// Requests and bytes in flight, and how many requests found no room.
+    /// The budget that counts in-flight requests and bytes, and refused requests.
     pub(crate) fn budget(&self) -> &Arc<Budget> {
         &self.budget
     }
 
-    /// Room for a request of `bytes` bytes, or the reason why not.
+    /// Acquires capacity for a request of `bytes` bytes, or fails with `Busy` or `Closed`.
     pub(crate) fn try_permit(
         &self,
         client: Option<ClientAndShard<'_>>,
@@ -115,7 +117,7 @@ impl<V, E: From<Unavailable>> ReplyTable<V, E> {
         Permit::take(&self.budget, client, bytes).ok_or(Unavailable::Busy)
     }
 
-    /// A slot, as its two ends.
+    /// Allocates a slot and returns its two ends.
     pub(crate) fn start_call(
         self: &Arc<Self>,
         permit: Permit,
@@ -123,7 +125,8 @@ impl<V, E: From<Unavailable>> ReplyTable<V, E> {
         self.start_call_in_slot(self.take_slot().ok_or(Unavailable::Busy)?, permit)
     }
 
-    /// A slot for [`Replies::begin_in`]. There is none while callers keep too many unread responses.
+    /// Allocates a slot for [`ReplyTable::start_call_in_slot`]. Returns `None` while callers keep
+    /// too many unread responses.
     pub(crate) fn take_slot(&self) -> Option<u32> {
         self.slab.take()
     }
@@ -135,9 +138,10 @@ impl<V, E: From<Unavailable>> ReplyTable<V, E> {
     ) -> Result<CallAndReply<V, E>, Unavailable> {
         {
             let mut state = self.lock(slot);
-            // Under the lock: either `fail_all` comes later to this slot, or this sees it.
+            // Checked under the slot's lock: either `fail_all` reaches this slot later, or this
+            // check sees the flag.
             if self.closed.load(Ordering::Relaxed) {
-                // The slot is not given back: nobody will ask for one again.
+                // The slot need not be freed, because a closed table never uses it again.
                 return Err(Unavailable::Closed);
             }
             *state = SlotState::Waiting { waiter: None, permit, notify_on_cancel: false };
@@ -152,12 +156,13 @@ impl<V, E: From<Unavailable>> ReplyTable<V, E> {
         self.closed.load(Ordering::Relaxed)
     }
 
-    /// Hands out no slot any more. What is on its way is still answered.
+    /// Refuses new calls from now on. Calls in flight still complete.
     pub(crate) fn close(&self) {
         self.closed.store(true, Ordering::SeqCst);
     }
 
-    /// Answers everyone `Closed`, now and for ever. Callable from any thread, any number of times.
+    /// Fails all pending and future calls with `Closed`. Callable from any thread, any number of
+    /// times.
     pub(crate) fn fail_all(&self) {
         self.close();
         for slot in self.slab.iter() {
@@ -194,7 +199,8 @@ impl<V, E> ReplyTable<V, E> {
         match mem::take(&mut *state) {
             SlotState::Waiting { waiter, mut permit, .. } => {
                 *state = SlotState::Completed(result);
-                // A caller that sees the answer must find room for its next request.
+                // Release the capacity first, so that a caller that sees the response can send its
+                // next request.
                 permit.release();
                 self.slab.get(slot).is_completed.store(true, Ordering::Relaxed);
                 drop(state);
@@ -206,7 +212,8 @@ impl<V, E> ReplyTable<V, E> {
                 drop(permit);
                 self.free_slot(slot);
             }
-            // `fail_all` was here first; the table is closed and the slot stays out of use.
+            // `fail_all` has already completed this slot. The table is closed, so the slot is not
+            // reused.
             other => *state = other,
         }
     }
@@ -216,7 +223,7 @@ fn wake(waiter: Option<Waiter>) {
     waiter.into_iter().for_each(Waiter::wake);
 }
 
-/// The answering side of a slot. Dropped unanswered, it answers `Closed`.
+/// The shard's end of a slot. If it is dropped without a response, the call fails with `Closed`.
 pub(crate) struct Reply<V, E: From<Unavailable>> {
     replies: Arc<ReplyTable<V, E>>,
     slot: u32,
@@ -224,19 +231,19 @@ pub(crate) struct Reply<V, E: From<Unavailable>> {
 }
 
 impl<V, E: From<Unavailable>> Reply<V, E> {
-    /// Answers; the caller is woken.
+    /// Completes the call with `result` and wakes the caller.
     pub(crate) fn send(mut self, result: Result<V, E>) {
         self.sent = true;
         self.replies.complete(self.slot, result);
     }
 
-    /// The slot's number: of one kind of request to one shard there is one with it at a time.
+    /// The slot's number, which is unique among the pending requests of one kind to one shard.
     pub(crate) fn slot(&self) -> u32 {
         self.slot
     }
 
-    /// True where nobody waits for the answer any more. Otherwise the table tells when that comes
-    /// to be (`Replies::telling`).
+    /// Whether the caller no longer waits for the response. If it still waits, this also arranges
+    /// for the table's cancel callback to run when the call is dropped.
     pub(crate) fn is_cancelled(&self) -> bool {
         match &mut *self.replies.lock(self.slot) {
             SlotState::Waiting { notify_on_cancel, .. } => {
@@ -263,12 +270,13 @@ impl<V, E: From<Unavailable>> Drop for Reply<V, E> {
 #[must_use = "the request is already queued; await this or call `wait` for its result"]
 pub struct Call<V, E> {
     state: CallState<V, E>,
-    /// A small batch, kept so that the caller frees it. The shard would contend for the allocator's lock.
+    /// A reference to a small batch, kept so that the caller's thread frees it. Freeing it on the
+    /// shard would contend for the allocator's lock.
     pub(crate) batch: Option<bytes::Bytes>,
 }
 
 enum CallState<V, E> {
-    /// Answered at the call.
+    /// The request was rejected without being queued.
     Refused(E),
     Waiting(CallerSlot<V, E>),
     Done,
@@ -303,7 +311,8 @@ impl<V, E: From<Unavailable>> Call<V, E> {
             && let Some(polling) = replies.polling.get()
         {
             let flag = &replies.slab.get(*slot).is_completed;
-            // With more requests in flight, one wake-up serves many.
+            // Busy-poll only for a lone request. With several in flight, one wake-up serves many of
+            // them.
             if !flag.load(Ordering::Relaxed) && replies.budget.in_flight().0 <= 1 {
                 polling.await_response(|| flag.load(Ordering::Relaxed));
             }
@@ -319,7 +328,7 @@ impl<V, E> Future for Call<V, E> {
     type Output = Result<V, E>;
 
     /// # Panics
-    /// When polled after it has answered.
+    /// If it is polled again after it has completed.
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<V, E>> {
         match mem::replace(&mut self.state, CallState::Done) {
             CallState::Refused(error) => Poll::Ready(Err(error)),
@@ -345,14 +354,16 @@ impl<V, E: fmt::Debug> fmt::Debug for Call<V, E> {
     }
 }
 
-/// The asking side of a slot. Dropped, it gives the slot up.
+/// The caller's end of a slot. Dropping it frees the slot, or abandons it if the response is still
+/// pending.
 struct CallerSlot<V, E> {
     replies: Arc<ReplyTable<V, E>>,
     slot: u32,
 }
 
 impl<V, E> CallerSlot<V, E> {
-    /// The answer, or the claim back with `cx`'s waker registered.
+    /// Returns the response if it has arrived. Otherwise registers the waker of `cx` and returns
+    /// `Err(self)`.
     fn poll(self, cx: &Context<'_>) -> Result<Result<V, E>, Self> {
         let mine = Waiter::new(cx.waker().clone());
         let mut state = self.replies.lock(self.slot);
@@ -365,7 +376,7 @@ impl<V, E> CallerSlot<V, E> {
             }
             SlotState::Completed(result) => {
                 drop(state);
-                // The slot is marked free; dropping the claim puts it back.
+                // The state is now `Free`. Dropping `self` returns the slot to the slab.
                 Ok(result)
             }
             SlotState::Free | SlotState::Abandoned { .. } => {
@@ -392,7 +403,7 @@ impl<V, E> Drop for CallerSlot<V, E> {
                 self.replies.free_slot(self.slot);
                 drop(unread);
             }
-            // Read by `poll`.
+            // `poll` has already taken the response.
             SlotState::Free => {
                 drop(state);
                 self.replies.free_slot(self.slot);

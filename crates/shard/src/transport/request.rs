@@ -1,4 +1,4 @@
-//! What crosses to a shard, each with the reply it is answered by.
+//! The requests that are sent to a shard, with their reply handles.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -16,9 +16,10 @@ use crate::transport::control_types::{Bell, CloseReport, Deferred, Scope, ShardS
 use crate::transport::records::Records;
 use crate::transport::reply::Reply;
 
-/// One request. The batch's bytes move by reference; nothing here is longer than a few cache lines.
+/// A request to a shard. Batch bytes are passed by reference, so no variant exceeds a few cache
+/// lines.
 pub(crate) enum Request {
-    /// What a partition is asked, and the caller's epoch.
+    /// An operation on a partition, with the caller's deletion epoch.
     PartitionOp(PartitionId, u64, PartitionOp),
     /// The partition was deleted in this epoch.
     Retire(PartitionId, u64),
@@ -27,13 +28,13 @@ pub(crate) enum Request {
         partition: PartitionId,
         reply: Reply<(), ControlError>,
     },
-    /// Recovery in place of a partition that had a fault.
+    /// Recovers in place a partition that has had a fault.
     Reopen {
         partition: PartitionId,
         reply: Reply<OpenReport, ControlError>,
     },
     Stats {
-        /// With each partition's.
+        /// Whether to include the statistics of each partition.
         include_partitions: bool,
         reply: Reply<ShardStats, ControlError>,
     },
@@ -47,7 +48,7 @@ pub(crate) enum Request {
     CloseAll {
         reply: Reply<CloseReport, ControlError>,
     },
-    /// Nobody waits any more for the poll with this slot.
+    /// The caller has dropped the poll that uses this reply slot.
     PollCancelled(u32),
     Journal(Box<JournalRequest>),
     Defer(Box<(Vec<Deferred>, Bell)>, Reply<(), ControlError>),
@@ -55,7 +56,7 @@ pub(crate) enum Request {
     EndDeferral(PartitionId),
 }
 
-/// A call of the shard's `Journal`.
+/// An operation on the shard's `Journal`.
 pub(crate) enum JournalRequest {
     Read(PathBuf, Reply<Recovered, ControlError>),
     Restore(Vec<(u64, Replay)>, Reply<(), ControlError>),
@@ -71,16 +72,16 @@ pub(crate) enum LogChange {
     ExtendOffsetRange(std::ops::Range<u64>),
 }
 
-/// Who polls.
+/// The kind of reader that issued a poll.
 #[derive(Clone, Copy)]
 pub(crate) enum Reader {
-    /// Takes batches of up to this many bytes.
+    /// A consumer, which accepts batches of up to this many bytes.
     Consumer(u32),
-    /// Takes whole batches, also above the visible end.
+    /// Replication, which reads whole batches, including those beyond the visible end.
     Replicator,
 }
 
-/// What an open partition answers.
+/// An operation on an open partition.
 pub(crate) enum PartitionOp {
     Append {
         batch: AdmittedBatch,
@@ -101,7 +102,7 @@ pub(crate) enum PartitionOp {
     Watermarks {
         reply: Reply<Watermarks, PollError>,
     },
-    /// Stores a consumer's offset; without one, deletes what it has stored.
+    /// Stores a consumer's offset, or deletes it if `offset` is `None`.
     StoreOffset {
         consumer: ConsumerKey,
         offset: Option<u64>,
@@ -123,7 +124,7 @@ pub(crate) enum PartitionOp {
         up_to: u64,
         reply: Reply<Trimmed, ControlError>,
     },
-    /// Raises the visible end, which 0 leaves as it is.
+    /// Raises the start offset, below which messages are hidden and then deleted.
     SetStart {
         start: u64,
         reply: Reply<LogBounds, ControlError>,
@@ -160,35 +161,36 @@ pub(crate) enum PartitionOp {
         source: Option<Arc<dyn corelog_storage::RepairSource>>,
         reply: Reply<LogBounds, ControlError>,
     },
-    /// Nobody waits for it.
+    /// Updates the partition's topic settings. It has no response.
     SetTopicSettings(Follow),
-    /// Has no response either.
+    /// Sets the partition's policy. It has no response.
     SetPolicy(Policy),
 }
 
-/// What a partition is told of its topic, whenever that changes.
+/// The topic settings that a partition follows. They are sent to it whenever they change.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Follow {
-    /// Until when it keeps its messages.
+    /// The retention rule for the topic's messages.
     pub retention: Retention,
-    /// The consumer groups that there are.
+    /// The ids of the existing consumer groups.
     pub groups: Arc<[u32]>,
-    /// The id that the next one gets: lower ones that are not in `groups` are gone for ever.
+    /// The id of the next consumer group. Lower ids that are not in `groups` were deleted
+    /// permanently.
     pub next_group: u32,
 }
 
-/// A partition to open.
+/// A request to open a partition.
 pub(crate) struct OpenRequest {
     pub(crate) partition: PartitionId,
     pub(crate) location: Place,
     pub(crate) config: LogConfig,
-    /// Its directory is missing or empty.
+    /// Whether the partition's directory is missing or empty.
     pub(crate) is_lost: bool,
     pub(crate) reply: Reply<OpenReport, ControlError>,
 }
 
 impl Request {
-    /// Bytes of the batch to append; 0 for everything else.
+    /// The length in bytes of the batch to append, or 0 for any other request.
     pub(crate) fn batch_len(&self) -> usize {
         match self {
             Request::PartitionOp(_, _, PartitionOp::Append { batch, .. }) => batch.len(),
@@ -196,7 +198,7 @@ impl Request {
         }
     }
 
-    /// When it was made, where it is timed.
+    /// The request's start time, if it is sampled for timing.
     pub(crate) fn sampled_start(&self) -> Option<SampledStart> {
         match self {
             Request::PartitionOp(
@@ -208,7 +210,7 @@ impl Request {
         }
     }
 
-    /// Answers without doing anything. A batch that was not appended comes back.
+    /// Fails the request with `why`, without executing it. For an append, returns the batch.
     pub(crate) fn refuse(self, why: Unavailable) -> Option<AdmittedBatch> {
         match self {
             Request::PartitionOp(_, _, op) => return op.refuse(why),
@@ -268,11 +270,11 @@ impl PartitionOp {
     }
 }
 
-/// The reply to an append, as the partition gives it.
+/// The reply handle through which a partition acknowledges an append.
 pub(crate) struct AppendReply {
     pub(crate) reply: Reply<Appended, AppendError>,
     pub(crate) ack: Ack,
-    /// Where it is timed.
+    /// `Some` if the append is sampled for timing.
     pub(crate) timer: Option<RequestTimer>,
 }
 

@@ -1,4 +1,4 @@
-//! All shards as other threads see them: where to push, and the tables their answers come from.
+//! The handles through which other threads reach the shards: each shard's mailbox and reply tables.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -20,13 +20,16 @@ use crate::transport::reply::{Call, CancelCallback, Reply, ReplyTable};
 use crate::transport::request::{Follow, OpenRequest, PartitionOp, Request};
 use crate::transport::watchdog::Watchdog;
 
-/// Requests in flight for which there is no limit of their own: openings, flushes and the like.
+/// The in-flight limit for each kind of request that has no configurable limit, such as opens and
+/// flushes.
 const CONTROL_REQUESTS_IN_FLIGHT: usize = 1024;
-/// Questions for statistics in flight: an answer is long where there are many partitions.
+/// The in-flight limit for statistics requests. It is low, because a response is large if there are
+/// many partitions.
 const STATS_IN_FLIGHT: usize = 16;
 
-/// The shards of one engine, from outside: makes clients, opens and closes partitions, and answers
-/// for shards that died. Clone + Send + Sync; clones are the same shards.
+/// A handle to all shards of an engine. It creates clients, opens and closes partitions, and fails
+/// the pending calls of dead shards. It is `Clone + Send + Sync`, and clones refer to the same
+/// shards.
 #[derive(Clone)]
 pub struct Shards {
     handles: Arc<[Arc<ShardHandle>]>,
@@ -35,8 +38,8 @@ pub struct Shards {
     pub(crate) devices: corelog_storage::Devices,
 }
 
-/// One shard's side of [`Shards`], to be moved into the shard's thread and made a
-/// [`crate::Shard`] there. Dropped instead, its shard is closed.
+/// One shard's receiving endpoint of [`Shards`]. Move it to the shard's thread and build a
+/// [`crate::Shard`] from it there. Dropping it instead closes the shard.
 pub struct Seat {
     pub(crate) inbox: Receiver<Request>,
     pub(crate) handle: Arc<ShardHandle>,
@@ -44,24 +47,24 @@ pub struct Seat {
     pub(crate) shards: Shards,
 }
 
-/// One shard, from outside.
+/// The sending endpoint of one shard: its mailbox, and one reply table per kind of request.
 pub(crate) struct ShardHandle {
     pub(crate) index: usize,
     pub(crate) ticks: Option<Ticks>,
     /// Requests that found the mailbox full.
     mailbox_full_count: AtomicU64,
     mailbox: Sender<Request>,
-    /// Where its own tasks are woken.
+    /// The queue through which other threads wake this shard's tasks.
     pub(crate) wake_queue: Arc<RemoteWakeQueue>,
-    /// For the batches on their way to it.
+    /// Reusable memory for the checksums of the batches that are sent to this shard.
     pub(crate) scratch: Scratch,
     pub(crate) appends: Arc<ReplyTable<corelog_storage::Appended, AppendError>>,
     /// Watches the sends that wait for capacity.
     pub(crate) watchdog: Arc<Watchdog>,
-    /// Asks the shard to run the watchdog.
+    /// Set when the shard should start the watchdog's task.
     pub(crate) is_watchdog_due: Arc<AtomicBool>,
     pub(crate) polls: Arc<ReplyTable<Records, PollError>>,
-    /// Somebody gave up a poll that waits, and the mailbox had no room to say so.
+    /// Set when a caller dropped a long poll, but the mailbox was too full for the cancellation.
     pub(crate) has_missed_cancellation: Arc<AtomicBool>,
     pub(crate) flushes: Arc<ReplyTable<(), AppendError>>,
     pub(crate) watermarks: Arc<ReplyTable<Watermarks, PollError>>,
@@ -86,13 +89,13 @@ pub(crate) struct ShardHandle {
 }
 
 impl Shards {
-    /// `count` shards (at least one) that take in what `limits` allow, each, and their seats in
-    /// order.
+    /// Creates `count` shards (at least one), each with these `limits`. Returns their handle and
+    /// one `Seat` per shard, in index order.
     pub fn new(count: usize, limits: &ShardLimits) -> (Shards, Vec<Seat>) {
         Self::with_clock(count, limits, None)
     }
 
-    /// As [`Shards::new`], and requests are timed by `ticks`.
+    /// As [`Shards::new`], but request latencies are measured with the clock `ticks`.
     pub fn timed(count: usize, limits: &ShardLimits, ticks: Ticks) -> (Shards, Vec<Seat>) {
         Self::with_clock(count, limits, Some(ticks))
     }
@@ -115,18 +118,18 @@ impl Shards {
         (shards, seats)
     }
 
-    /// How many there are.
+    /// The number of shards.
     pub fn count(&self) -> usize {
         self.handles.len()
     }
 
-    /// The number of the shard that owns `partition`.
+    /// The index of the shard that owns `partition`.
     pub fn owner(&self, partition: PartitionId) -> usize {
         partition.owner(self.count())
     }
 
-    /// Opens a partition on the shard that owns it: recovers what is in `place`, or creates it.
-    /// Where that fails the shard remembers why and answers so until an opening succeeds.
+    /// Opens a partition on the shard that owns it, by recovering or creating the log at `place`.
+    /// If that fails, requests to the partition return the failure until a later open succeeds.
     pub fn open(
         &self,
         partition: PartitionId,
@@ -150,29 +153,30 @@ impl Shards {
         })
     }
 
-    /// Closes a partition: everything appended before becomes durable, its files are cut to their
-    /// exact length. Afterwards it is unknown.
+    /// Closes a partition. Everything appended so far becomes durable, and its files are truncated
+    /// to their exact length. Later requests fail with `UnknownPartition`.
     pub fn close(&self, partition: PartitionId) -> Call<(), ControlError> {
         let handle = self.owner_of(partition);
         handle
             .call(&handle.closes, None, &MailboxRoute, |reply| Request::Close { partition, reply })
     }
 
-    /// Recovers in place a partition that is open and has had a fault
-    /// ([`corelog_storage::Partition::reopen`]); it takes appends afterwards. Polls are served until
-    /// the old life's I/O has ended; what is asked from then on waits for the end of the recovery.
-    /// Where that fails the shard remembers why and answers so until an opening succeeds.
+    /// Recovers in place an open partition that has had a fault
+    /// ([`corelog_storage::Partition::reopen`]), so that it accepts appends again. Polls are served
+    /// until the old instance's I/O has ended, and later requests wait for the recovery. If
+    /// recovery fails, requests return the failure until a later open succeeds.
     pub fn reopen(&self, partition: PartitionId) -> Call<OpenReport, ControlError> {
         let handle = self.owner_of(partition);
         handle
             .call(&handle.opens, None, &MailboxRoute, |reply| Request::Reopen { partition, reply })
     }
 
-    /// Tells a partition what it has to know of its topic. Behind an opening that is on its way it
-    /// counts from the end of that; after a reopening it has to be told again.
+    /// Sends a partition its topic's settings. If the partition is being opened, they take effect
+    /// once it is open. They must be sent again after the partition is reopened.
     ///
     /// # Errors
-    /// `Busy` where the mailbox is full: tell it again. A partition that is not served forgets it.
+    /// `Busy` if the mailbox is full: call again. A partition that is not being served discards the
+    /// settings.
     pub fn follow(&self, partition: PartitionId, follow: Follow) -> Result<(), Unavailable> {
         self.notify(
             partition,
@@ -216,8 +220,8 @@ impl Shards {
         }
     }
 
-    /// Counters of shard `index` and of each of its partitions. The shard does it in slices, beside
-    /// everything else; the partitions are not of one moment.
+    /// Returns the counters of shard `index` and of each of its partitions. The shard collects them
+    /// in chunks between other work, so they are not an atomic snapshot.
     ///
     /// # Panics
     /// When there is no such shard.
@@ -225,7 +229,8 @@ impl Shards {
         self.request_stats(index, true)
     }
 
-    /// As [`Shards::stats`] without the partitions: as cheap with ten thousand as with one.
+    /// As [`Shards::stats`] without the per-partition statistics, which makes it cheap even with
+    /// ten thousand partitions.
     ///
     /// # Panics
     /// When there is no such shard.
@@ -243,8 +248,9 @@ impl Shards {
         handle.call(&handle.stats, None, &MailboxRoute, request)
     }
 
-    /// What the open partitions of `scope` hold that shard `index` owns, by id. Those that are not
-    /// open are not in the answer; deferred ones are opened for it unless they are empty.
+    /// Returns the storage usage of each open partition in `scope` that shard `index` owns, sorted
+    /// by id. Partitions that are not open are omitted. Deferred partitions are opened first,
+    /// unless they are empty.
     ///
     /// # Panics
     /// When there is no such shard.
@@ -267,8 +273,8 @@ impl Shards {
         handle.call(&handle.usage, None, &MailboxRoute, |reply| Request::KnownUsage { reply })
     }
 
-    /// Closes shard `index`: it serves what came in before this call, takes nothing more, closes
-    /// every partition and ends. The call answers when all of that is done.
+    /// Closes shard `index`. It serves the requests that arrived before this call, refuses new
+    /// ones, closes every partition and stops. The call completes when all of that is done.
     ///
     /// # Panics
     /// When there is no such shard.
@@ -277,8 +283,8 @@ impl Shards {
         handle.call(&handle.shutdowns, None, &MailboxRoute, |reply| Request::CloseAll { reply })
     }
 
-    /// Answers `Closed` to everyone who waits for shard `index`, now and for ever. For whoever
-    /// watches over the shard's thread, when it ended or its executor had to be leaked. Callable
+    /// Fails all pending and future calls to shard `index` with `Closed`. The supervisor of the
+    /// shard's thread calls this if the thread has ended or its executor had to be leaked. Callable
     /// from any thread, any number of times.
     ///
     /// # Panics
@@ -298,10 +304,11 @@ impl Shards {
 
 /// How a request gets to its shard.
 pub(crate) trait Route {
-    /// Delivers `request`; where that cannot be it comes back with the reason.
+    /// Delivers `request`. On failure, returns the request and the reason.
     fn deliver(&self, to: &ShardHandle, request: Request) -> Option<(Request, Unavailable)>;
 
-    /// True if the mailbox has no room beyond `reserved` requests. This saves the work before a refused delivery.
+    /// Whether the mailbox has no free space beyond `reserved` requests. Callers use it to avoid
+    /// preparing a request that would be refused.
     fn is_full(&self, to: &ShardHandle, reserved: usize) -> bool;
 
     /// True if requests to this shard bypass its mailbox.
@@ -314,13 +321,13 @@ pub(crate) trait Route {
         None
     }
 
-    /// The longest batch that polls on this route take, in bytes.
+    /// The length in bytes of the longest batch that polls on this route accept.
     fn batch_max(&self) -> u32 {
         u32::MAX
     }
 }
 
-/// From any thread: through the mailbox.
+/// The route through the shard's mailbox, which works from any thread.
 pub(crate) struct MailboxRoute;
 
 impl Route for MailboxRoute {
@@ -346,8 +353,8 @@ impl Route for MailboxRoute {
 }
 
 impl Seat {
-    /// Answers everyone `Closed` and drops what waits: batches hold memory, and the queue would
-    /// keep them until the last client is gone.
+    /// Fails all calls with `Closed` and drops the queued requests. The queue would otherwise keep
+    /// their batches in memory until the last client is dropped.
     pub(crate) fn close(&self) {
         self.handle.fail_all();
         while self.inbox.pop().is_some() {}
@@ -415,7 +422,7 @@ impl ShardHandle {
         (Arc::new(handle), inbox)
     }
 
-    /// The present, where the request that is made now is to be timed.
+    /// Returns the current time if the request being made is to be timed.
     pub(crate) fn sampled_start(&self) -> Option<SampledStart> {
         sampled_start(self.ticks)
     }
@@ -452,7 +459,7 @@ impl ShardHandle {
         }
     }
 
-    /// Refuses all calls from now on; what is on its way is still answered.
+    /// Refuses all new calls. Calls in flight still complete.
     pub(crate) fn refuse_new_calls(&self) {
         self.appends.close();
         self.watchdog.close();
@@ -505,7 +512,8 @@ impl ShardHandle {
     }
 }
 
-/// Notifies the shard that a caller dropped a long poll. Sets `missed` if the mailbox is full.
+/// Returns a callback that notifies the shard when a caller drops a long poll. The callback sets
+/// `missed` if the mailbox is full.
 fn cancel_notifier(mailbox: Sender<Request>, missed: Arc<AtomicBool>) -> CancelCallback {
     Box::new(move |slot| {
         if let Err(SendError::Full(_)) = mailbox.try_send(Request::PollCancelled(slot)) {

@@ -1,4 +1,5 @@
-//! Numbered slots that are made once and used for ever: a steady crossing allocates nothing.
+//! Numbered slots that are allocated once and then reused, so cross-shard requests allocate nothing
+//! in the steady state.
 //!
 //! A slab starts small and doubles when all slots are in use. It exceeds its capacity only if
 //! callers keep responses that they have neither read nor dropped.
@@ -22,11 +23,11 @@ pub(crate) struct Slab<S> {
     first_chunk_bits: u32,
     chunks_max: usize,
     free: FreeStack,
-    /// Chunks made so far.
+    /// The number of chunks allocated so far.
     chunk_count: Mutex<usize>,
 }
 
-/// Aligned to a cache line: neighbours are used by different threads.
+/// Aligned to a cache line, because adjacent entries are used by different threads.
 #[repr(align(64))]
 struct Entry<S> {
     link: AtomicU32,
@@ -34,7 +35,7 @@ struct Entry<S> {
 }
 
 impl<S: Default> Slab<S> {
-    /// A slab with room for `capacity` slots, rounded up to a power of two, at most 2^20.
+    /// Creates a slab for `capacity` slots, rounded up to a power of two, at most 2^20.
     pub(crate) fn new(capacity: usize) -> Self {
         let capacity_bits = capacity.clamp(1, 1 << CAPACITY_BITS).next_power_of_two().ilog2();
         let first_chunk_bits = capacity_bits.min(FIRST_CHUNK_BITS);
@@ -51,23 +52,25 @@ impl<S: Default> Slab<S> {
         slab
     }
 
-    /// A slot for the caller alone. `None` where the last doubling is used up too.
+    /// Allocates a slot for the caller's exclusive use. Returns `None` if all slots are in use and
+    /// the slab cannot grow further.
     pub(crate) fn take(&self) -> Option<u32> {
         self.free.pop(|slot| &self.entry(slot).link).or_else(|| self.grow())
     }
 
-    /// Gives a slot back that [`Slab::take`] gave.
+    /// Releases a slot that [`Slab::take`] returned.
     pub(crate) fn release(&self, slot: u32) {
         self.free.push(slot, |slot| &self.entry(slot).link);
     }
 
-    /// What is in `slot`, a number that [`Slab::take`] has given once.
+    /// Returns the item in `slot`, which must be a number that [`Slab::take`] has returned.
     pub(crate) fn get(&self, slot: u32) -> &S {
         &self.entry(slot).item
     }
 
-    /// All slots that there are, in use or not. A thread that takes a slot which this misses sees
-    /// everything that the caller stored before.
+    /// Iterates over all existing slots, whether in use or not. If another thread takes a newer
+    /// slot that this iteration misses, that thread sees everything that the caller stored before
+    /// this call.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &S> {
         let chunk_count = *self.chunk_count.lock().unwrap_or_else(PoisonError::into_inner);
         self.chunks[..chunk_count]
@@ -89,7 +92,8 @@ impl<S: Default> Slab<S> {
         &entries[index as usize]
     }
 
-    /// Makes the next chunk and gives its first slot. Rare; whoever comes meanwhile waits.
+    /// Allocates the next chunk and returns its first slot. This is rare, so concurrent callers
+    /// simply wait for the lock.
     fn grow(&self) -> Option<u32> {
         let mut chunk_count = self.chunk_count.lock().unwrap_or_else(PoisonError::into_inner);
         // Another thread may have grown the slab while this one waited.
@@ -106,7 +110,8 @@ impl<S: Default> Slab<S> {
         let entries = (0..len).map(|_| entry()).collect();
         assert!(self.chunks[*chunk_count].set(entries).is_ok(), "chunks are made under the lock");
         *chunk_count += 1;
-        // Lowest number on top, so that few slots stay in the cache.
+        // Push in reverse so that the lowest number is on top, which keeps the cached working set
+        // small.
         (first + 1..first + len).rev().for_each(|slot| self.release(slot));
         Some(first)
     }

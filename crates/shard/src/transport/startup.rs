@@ -14,7 +14,8 @@ use crate::transport::request::{JournalRequest, Request};
 use crate::transport::router::{MailboxRoute, Shards};
 
 impl Shards {
-    /// Has shard `index` read a journal file: see [`corelog_storage::Journal`], here and below.
+    /// Reads a journal file on shard `index`. For this and the other journal methods, see
+    /// [`corelog_storage::Journal`].
     pub fn read_journal(&self, index: usize, path: PathBuf) -> Call<Recovered, ControlError> {
         let handle = self.handle(index);
         handle.call(&handle.journals, None, &MailboxRoute, |reply| {
@@ -22,8 +23,9 @@ impl Shards {
         })
     }
 
-    /// Gives shard `index` the batches of its partitions, by incarnation. Only partitions that are
-    /// opened after this call use the journal, so make it even without batches.
+    /// Passes shard `index` the journaled batches to replay, keyed by partition incarnation. Only
+    /// partitions that are opened after this call use the journal, so call it even if there are no
+    /// batches.
     pub fn restore_journal(
         &self,
         index: usize,
@@ -32,7 +34,8 @@ impl Shards {
         self.call_journal(index, |reply| JournalRequest::Restore(replays, reply))
     }
 
-    /// Makes the journal of shard `index` automatic. It rings `bell` when its file is needed.
+    /// Makes the journal of shard `index` automatic: it calls `bell` when it needs its file to be
+    /// created.
     pub fn automate_journal(&self, index: usize, bell: Bell) -> Call<(), ControlError> {
         self.call_journal(index, |reply| JournalRequest::MakeAutomatic(bell, reply))
     }
@@ -42,12 +45,13 @@ impl Shards {
         self.call_journal(index, |reply| JournalRequest::Create(config, reply))
     }
 
-    /// Lets the journal of shard `index` take batches. [`Shards::close_all`] closes it.
+    /// Starts the journal of shard `index`, so that it accepts batches. [`Shards::close_all`]
+    /// closes it.
     pub fn start_journal(&self, index: usize) -> Call<(), ControlError> {
         self.call_journal(index, JournalRequest::Start)
     }
 
-    /// Gives up the journaled batches of a partition that is closed and deleted.
+    /// Discards the journaled batches of a partition that is closed and deleted.
     ///
     /// # Errors
     /// `Busy` if the mailbox is full: call again.
@@ -56,7 +60,8 @@ impl Shards {
     }
 
     /// Makes requests to these partitions of shard `index` wait until [`Shards::admit`]. The first
-    /// request to each rings `bell`, on the shard's thread. Closing one ends its deferral.
+    /// request to each partition calls `bell`, on the shard's thread. Closing a partition ends its
+    /// deferral.
     pub fn defer(
         &self,
         index: usize,

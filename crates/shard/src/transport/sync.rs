@@ -8,20 +8,21 @@ pub(crate) use std::sync::{Mutex, MutexGuard, OnceLock};
 
 use crossbeam_channel as channel;
 
-/// A bounded queue between any threads that nobody waits at.
+/// A bounded multi-producer, multi-consumer queue whose operations never block.
 pub(crate) struct Queue<T> {
     push: channel::Sender<T>,
     pop: channel::Receiver<T>,
 }
 
 impl<T> Queue<T> {
-    /// A queue for at most `depth` items (at least 1), allocated here and now.
+    /// Creates a queue for at most `depth` items (at least 1). All its memory is allocated up
+    /// front.
     pub(crate) fn new(depth: usize) -> Self {
         let (push, pop) = channel::bounded(depth.max(1));
         Queue { push, pop }
     }
 
-    /// Puts `item` last; where the queue is full it comes back.
+    /// Appends `item`, or returns it if the queue is full.
     pub(crate) fn push(&self, item: T) -> Result<(), T> {
         self.push.try_send(item).map_err(channel::TrySendError::into_inner)
     }

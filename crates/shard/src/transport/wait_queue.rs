@@ -1,8 +1,8 @@
 //! Callers that wait for capacity, in order of arrival.
 //!
 //! Only the first waiter tries to get capacity, and new requests must leave what all waiters have
-//! reserved. A waiter joins and then tries, while a releaser changes its counter and then looks for
-//! waiters. Each has a fence in between, so one of them sees the other.
+//! reserved. A waiter joins and then tries, while a releaser changes its counter and then checks
+//! for waiters. Each has a fence in between, so one of them sees the other.
 //!
 //! A ticket that is not polled blocks the queue, so callers' futures wait through the `watchdog`.
 
@@ -15,14 +15,15 @@ use std::task::Poll;
 use super::current::Waiter;
 use super::sync::{AtomicBool, Mutex, MutexGuard, Ordering, fence};
 
-/// Capacity that a request must leave for those that wait.
+/// The capacity that a new request must leave for the waiters.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Reserved {
     pub(crate) requests: usize,
     pub(crate) bytes: usize,
 }
 
-/// Every request reads it, so the alignment keeps it apart from counters that change.
+/// A first-in, first-out queue of waiters. Every request reads it, so it is aligned to avoid false
+/// sharing with frequently written counters.
 #[derive(Default)]
 #[repr(align(128))]
 pub(crate) struct WaitQueue {
@@ -56,7 +57,7 @@ impl WaitQueue {
         Reserved { requests: tickets.waiters.len(), bytes: tickets.bytes }
     }
 
-    /// Reserves one request of `bytes` until the ticket is dropped.
+    /// Joins the queue, reserving one request of `bytes` bytes until the ticket is dropped.
     pub(crate) fn join(self: &Arc<Self>, bytes: usize) -> Ticket {
         let mut tickets = self.lock();
         let number = tickets.waiters.last_key_value().map_or(0, |(last, _)| last + 1);

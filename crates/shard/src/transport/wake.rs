@@ -1,63 +1,66 @@
-//! The wake rule of a mailbox: a flag that says "the receiver sleeps" and one registered waker.
+//! The wake-up protocol of a mailbox: a flag that is set while the receiver sleeps, and one
+//! registered waker.
 //!
-//! A wake of a parked executor costs a system call on the sender's side and tens of microseconds
-//! until the receiver runs, so a sender wakes only a receiver that sleeps, and only one sender of
-//! many does it. The rule:
+//! Waking a parked executor costs the sender a system call, and the receiver runs only tens of
+//! microseconds later. A receiver is therefore woken only if it sleeps, and by only one of the
+//! senders:
 //!
 //! | receiver | sender |
 //! | --- | --- |
 //! | registers its waker, sets `sleeping` | pushes |
 //! | fence | fence |
-//! | looks into the queue again | reads `sleeping`; wakes if it turned it off |
-//! | parks, or turns `sleeping` off and goes on | |
+//! | checks the queue again | clears `sleeping`; if it was set, wakes the receiver |
+//! | parks, or clears `sleeping` and continues | |
 //!
-//! The two fences are one total order: either the receiver's is the later one, and then its second
-//! look sees the push, or the sender's is, and then it sees `sleeping`. Without them both may read
-//! the past (store, then load, is the one order that x86 too turns round) and the message would lie
-//! in the queue of a receiver that sleeps. `tests/loom.rs` walks through the interleavings.
+//! The two fences are totally ordered. If the receiver's comes later, its second check sees the
+//! push. If the sender's comes later, the sender sees `sleeping`. Without the fences both could
+//! read stale values (even x86 reorders a store with a later load), and the message would stay in
+//! the queue of a sleeping receiver. `tests/loom.rs` checks the interleavings.
 
 use std::sync::PoisonError;
 use std::task::Waker;
 
 use super::sync::{AtomicBool, Mutex, Ordering, fence};
 
-/// The receiver's sleep, seen by both sides. One receiver, any number of senders.
+/// The receiver's sleep flag and waker, shared by one receiver and any number of senders.
 pub(crate) struct SleepState {
     sleeping: AtomicBool,
-    /// Locked for a move of the waker only: it is cloned before, and woken or dropped after, so
-    /// that no foreign code runs inside and neither side can be held up here.
+    /// The lock is held only to move the waker. Cloning, waking and dropping happen outside it, so
+    /// no external code can delay either side.
     waker: Mutex<Option<Waker>>,
 }
 
 impl SleepState {
-    /// A receiver that is awake.
+    /// Creates the state of a receiver that is awake.
     pub(crate) fn new() -> Self {
         SleepState { sleeping: AtomicBool::new(false), waker: Mutex::new(None) }
     }
 
-    /// Receiver: announces sleep. It must look into the queue once more after this call, and park
-    /// only if that look finds nothing; otherwise [`Sleep::awake`] takes the announcement back.
+    /// Marks the receiver as sleeping. The receiver must then check the queue once more, and park
+    /// only if it is empty. Otherwise it calls [`SleepState::mark_awake`].
     pub(crate) fn prepare_to_sleep(&self, waker: &Waker) {
         let mine = waker.clone();
         let old = self.swap_waker(Some(mine));
-        // Both sides change the flag by exchange only, so that each change has seen the one before.
+        // Both sides change the flag only with `swap`, so each change synchronises with the
+        // previous one.
         self.sleeping.swap(true, Ordering::AcqRel);
         fence(Ordering::SeqCst);
         drop(old);
     }
 
-    /// Receiver: takes its announcement back, so that senders do not wake a receiver that runs.
+    /// Marks the receiver as awake, so that senders do not wake it while it runs.
     pub(crate) fn mark_awake(&self) {
-        // Only the receiver turns the flag on, so it never misses that it is on.
+        // Only the receiver sets the flag, so this relaxed load cannot miss that it is set.
         if self.sleeping.load(Ordering::Relaxed) {
             self.sleeping.swap(false, Ordering::AcqRel);
         }
     }
 
-    /// Sender: to be called after each push. True where it woke the receiver.
+    /// Wakes the receiver if it sleeps, and returns whether it did. A sender calls this after each
+    /// push.
     ///
-    /// A sender that comes late may take the waker of a newer sleep than the one whose flag it
-    /// turned off. The receiver then runs once for nothing and registers again.
+    /// A delayed sender may clear the flag of one sleep and take the waker of a later one. The
+    /// receiver then wakes spuriously and registers again.
     pub(crate) fn notify(&self) -> bool {
         fence(Ordering::SeqCst);
         // The load keeps the flag's cache line shared while the receiver is busy.

@@ -130,7 +130,8 @@ impl Watchdog {
         }
         let overdue: Vec<_> = overdue.iter().filter_map(|id| state.entries.remove(id)).collect();
         if !overdue.is_empty() {
-            // Waking the rest finds all unpolled futures in one more grace period, instead of one each.
+            // Wake all other waiters too, so that every unpolled future is detected within one more
+            // grace period, instead of one period per future.
             others.extend(state.entries.values_mut().filter_map(|entry| entry.waiter.take()));
         }
         let is_running = state.entries.values().any(|entry| entry.waiter.is_none());

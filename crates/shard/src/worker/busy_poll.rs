@@ -1,4 +1,5 @@
-//! The shard's side of [`crate::transport::polling`]: it stays awake for a thread that blocks on it.
+//! The shard's side of [`crate::transport::polling`]: the shard busy-polls instead of sleeping
+//! while a thread blocks on it.
 
 use std::sync::Arc;
 
@@ -25,7 +26,8 @@ impl<P: Platform, L: Lend<BytesOf<P>>> Shard<P, L> {
 }
 
 impl<P: Platform, L> ShardState<P, L> {
-    /// Polls until the next request, if a blocked caller is likely to send one soon. Tasks and I/O go on.
+    /// Busy-polls until the next request, if a blocked caller is likely to send one soon. Tasks and
+    /// I/O keep running.
     pub(super) async fn busy_poll(&self) {
         let handle = &self.endpoint.handle;
         let Some(polling) = handle.appends.polling.get() else { return };

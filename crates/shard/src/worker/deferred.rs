@@ -1,4 +1,5 @@
-//! Partitions that are opened on first use. Their requests wait here, in order, until they are admitted.
+//! Partitions that are opened on first use. Their requests wait here, in order, until the deferral
+//! ends.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -14,13 +15,13 @@ use crate::transport::records::Lend;
 use crate::transport::request::PartitionOp;
 use crate::worker::shard::{BytesOf, ShardState};
 
-/// Partitions that one request for figures has opened at a time.
+/// The maximum number of deferred partitions that one usage request asks to have opened at a time.
 const OPEN_REQUESTS_AT_ONCE: usize = 64;
-/// How often that request looks whether they are.
+/// How often a usage request checks whether its deferred partitions have been opened.
 const OPEN_CHECK_INTERVAL: Duration = Duration::from_millis(1);
 
 struct DeferredEntry {
-    /// Bounded by the limits on what is in flight.
+    /// The queued operations. The in-flight limits bound their number.
     waiting: Vec<PartitionOp>,
     is_requested: bool,
     is_empty: bool,
@@ -54,7 +55,8 @@ impl DeferredPartitions {
         }
     }
 
-    /// Keeps `ask` if its partition is deferred. Notifications pass: they are repeated at the opening.
+    /// Queues `op` if its partition is deferred, otherwise returns it. Settings updates are never
+    /// queued, because they are sent again when the partition is opened.
     pub(crate) fn queue_if_deferred(
         &self,
         id: PartitionId,
@@ -78,7 +80,7 @@ impl DeferredPartitions {
         }
     }
 
-    /// The partitions that were asked for and are not yet admitted.
+    /// The deferred partitions that have been requested but not opened yet.
     pub(crate) fn requested(&self) -> Vec<PartitionId> {
         let entries = self.entries.borrow();
         let mut requested = self.requested.borrow_mut();
@@ -86,19 +88,21 @@ impl DeferredPartitions {
         requested.clone()
     }
 
-    /// Ends the deferral, and returns what waited.
+    /// Ends the deferral and returns the queued operations.
     pub(crate) fn remove(&self, id: PartitionId) -> Option<Vec<PartitionOp>> {
         self.entries.borrow_mut().remove(&id).map(|entry| entry.waiting)
     }
 
-    /// Refuses what waits for a partition that is closed before it was opened. False if it was not deferred.
+    /// Ends the deferral of a partition that is closed before it was opened, and refuses its queued
+    /// operations. Returns false if it was not deferred.
     pub(crate) fn close(&self, id: PartitionId) -> bool {
         let Some(waiting) = self.remove(id) else { return false };
         waiting.into_iter().for_each(|op| drop(op.refuse(Unavailable::UnknownPartition(id))));
         true
     }
 
-    /// The deferred partitions of `scope` that are known to be empty, or those that are not, in order.
+    /// Returns the deferred partitions in `scope` whose `is_empty` flag has the given value, sorted
+    /// by id.
     pub(crate) fn in_scope(&self, scope: Scope, is_empty: bool) -> Vec<PartitionId> {
         let first = match scope {
             Scope::All => PartitionId::new(0, 0, 0),
@@ -117,7 +121,8 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
         self.deferred.remove(id).into_iter().flatten().for_each(|op| self.dispatch(id, op));
     }
 
-    /// Has `ids` opened, and waits until they are admitted or the shard ends.
+    /// Requests that the partitions `ids` be opened, and waits until their deferrals end or the
+    /// shard shuts down.
     pub(crate) async fn wait_until_opened(&self, ids: &[PartitionId]) {
         for ids in ids.chunks(OPEN_REQUESTS_AT_ONCE) {
             for id in ids {

@@ -7,8 +7,8 @@ use std::collections::HashMap;
 
 use crate::placement::PartitionId;
 
-/// The epoch in which each id was last retired on one shard. Ids are reused lowest first, so this
-/// is bounded by the ids that were ever in use.
+/// The epoch in which each partition id was last retired on one shard. The lowest free id is reused
+/// first, so the map grows no larger than the set of ids that were ever in use.
 #[derive(Default)]
 pub(crate) struct RetiredIds {
     epochs: HashMap<PartitionId, u64>,

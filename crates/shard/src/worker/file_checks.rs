@@ -17,7 +17,7 @@ use crate::worker::shard::{BytesOf, Shard, ShardState};
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Partitions that are checked per interval. If the shard has more, they take turns.
 const PARTITIONS_PER_CHECK_MAX: usize = 1024;
-/// Lookups in one request to the disk.
+/// The number of path lookups in one request to the disk.
 const LOOKUPS_PER_REQUEST: usize = 64;
 
 /// Each target has at most one check in flight, so a device that hangs delays only its own checks.

@@ -1,4 +1,4 @@
-//! The shard's journal, which exists from the first request for it.
+//! Serves requests to the shard's journal, which is instantiated on the first such request.
 
 use std::rc::Rc;
 use std::sync::Arc;

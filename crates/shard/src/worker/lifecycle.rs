@@ -1,4 +1,4 @@
-//! Partitions come and go: opening, closing, and the end of the shard.
+//! Opens and closes partitions, and shuts the shard down.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -24,18 +24,18 @@ use crate::worker::partitions::OpenPartition;
 use crate::worker::shard::{BytesOf, ShardState};
 use crate::worker::tasks::TaskCounter;
 
-/// How long the end of a shard waits for requests that are under way before it begins to close.
+/// How long a shutdown waits for requests in flight before it begins to close partitions.
 const SHUTDOWN_DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How a close went: the storage's answer, or the panic that ended it.
+/// The outcome of closing a partition: the storage layer's result, or a panic.
 enum CloseOutcome {
     Done(Result<(), CloseError>),
     Panicked(PartitionFailure),
 }
 
 impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
-    /// Opens as soon as one of the places for openings is free. From now on what the partition is
-    /// asked waits for the end of it.
+    /// Opens a partition as soon as the limit on concurrent opens allows. From now on, requests to
+    /// the partition wait until it is open.
     pub(crate) fn open(self: &Rc<Self>, request: OpenRequest) {
         let begun = self.partitions.borrow_mut().begin_opening(request.partition);
         if let Err(error) = begun {
@@ -82,8 +82,8 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
         done.into_iter().map(|(_, result)| result).collect()
     }
 
-    /// Does `work` for each of `items`, `ShardLimits::openings` at a time, and ends when all is
-    /// done.
+    /// Runs `work` for each of `items`, at most `ShardLimits::openings` at a time, and waits for
+    /// all of them.
     async fn for_each_concurrently<T: 'static, F: Future<Output = ()> + 'static>(
         self: &Rc<Self>,
         items: impl Iterator<Item = T>,
@@ -107,7 +107,7 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
         group.wait_until_idle().await;
     }
 
-    /// Opens a partition whose id is reserved, then serves what waited for it.
+    /// Opens a partition whose id is reserved, then serves the requests that waited for it.
     async fn open_one(
         self: &Rc<Self>,
         id: PartitionId,
@@ -139,8 +139,8 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
         self.finish_open(id, opened, false)
     }
 
-    /// Puts a partition that was opened or recovered in its place, or the reason why not, and
-    /// serves what waited for it.
+    /// Records the result of opening or recovering a partition, serves the requests that waited for
+    /// it, and notifies the observer.
     pub(crate) fn finish_open(
         self: &Rc<Self>,
         id: PartitionId,
@@ -205,12 +205,11 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
         }
     }
 
-    /// The end: what came in before was served, now everything is closed. Who comes too late is
-    /// answered by the drop of the shard.
+    /// Shuts the shard down by closing all partitions and the journal. Earlier requests have
+    /// already been dispatched. Later ones fail with `Closed` when the shard is dropped.
     pub(crate) async fn shut_down(self: &Rc<Self>) {
-        // Openings, polls and flushes first: they came before. But one that the device never
-        // answers must not keep the other partitions from their close.
-        // Polls that wait for messages wait no longer.
+        // End the long polls, and let earlier opens, polls and flushes finish. The wait is bounded,
+        // so that I/O that hangs cannot keep the other partitions from being closed.
         self.partitions
             .borrow()
             .open_partitions()
@@ -220,7 +219,7 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
         let report = Rc::new(RefCell::new(CloseReport::default()));
         self.close_all_partitions(&report).await;
         self.tasks.wait_until_idle().await;
-        // What was opened or recovered meanwhile.
+        // Close the partitions that were opened or recovered in the meantime.
         self.close_all_partitions(&report).await;
         let mut report = report.take();
         if let Some(journal) = self.journal.get() {
@@ -233,7 +232,7 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
         }
     }
 
-    /// Waits until no task runs, but no longer than `patience`.
+    /// Waits until no task is running, or until `timeout` has passed.
     async fn wait_for_tasks(&self, timeout: Duration) {
         let mut idle = pin!(self.tasks.wait_until_idle());
         let mut sleep = pin!(self.platform().clock().sleep(timeout));

@@ -1,4 +1,5 @@
-//! Truncates, resets or widens a partition. Its other requests wait meanwhile, in order.
+//! Truncates or resets a partition, or extends its offset range. Its other requests wait meanwhile,
+//! in order.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -15,7 +16,7 @@ use crate::transport::request::LogChange;
 use crate::worker::partitions::OpenPartition;
 use crate::worker::shard::{BytesOf, ShardState};
 
-/// The partition that replaces a cut one, or why there is none.
+/// The partition instance that replaces the old one after a change, or why it could not be opened.
 type ReopenResult<P> = Result<(OpenPartition<P>, OpenReport), FailureReason>;
 
 impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
@@ -35,7 +36,7 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
             let done = catch_panic_async(apply_change(&old, change)).await;
             match done.unwrap_or_else(|message| Ok(Some(Err(FailureReason::Panicked(message))))) {
                 Ok(Some(successor)) => {
-                    // Before the requests that waited change them.
+                    // Read the bounds before the queued requests change them.
                     let bounds = successor.as_ref().map_or(&old, |(new, _)| new).bounds();
                     reply.send(state.finish_open(id, successor, false).map(|_| bounds));
                 }
@@ -50,7 +51,7 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
     }
 }
 
-/// `None` if there is nothing to change.
+/// Applies `change` and reopens the partition. Returns `None` if there is nothing to change.
 async fn apply_change<P: Platform>(
     old: &OpenPartition<P>,
     change: LogChange,

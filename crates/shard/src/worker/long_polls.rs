@@ -1,10 +1,10 @@
-//! Polls that wait for messages, and callers that give up meanwhile.
+//! Cancels long polls (polls that wait for messages) when their callers drop them.
 //!
-//! A poll that waits has a place among the polls in flight, perhaps for an hour. Where its caller
-//! drops the call, nobody would take the answer, and the place would stay taken: consumers that come
-//! and go would be answered `Busy` before long. So a call that is dropped while its poll waits tells
-//! the shard, and the poll ends. It goes by mailbox, as everything does; where that is full a flag
-//! says it, which the shard looks at when it next drains.
+//! A long poll counts towards the limit of polls in flight, perhaps for an hour. If it kept waiting
+//! after its call was dropped, short-lived consumers would soon exhaust that limit and get `Busy`.
+//! Dropping the call therefore notifies the shard, which ends the poll. The notification goes
+//! through the mailbox. If the mailbox is full, a flag is set instead, which the shard checks on
+//! its next drain.
 
 use std::cell::RefCell;
 use std::collections::HashMap;
@@ -16,15 +16,15 @@ use std::task::{Poll, Waker};
 use crate::error::Unavailable;
 use crate::transport::reply::Reply;
 
-/// Those that wait on this shard, by the slots of their replies.
+/// The wakers of this shard's long polls, keyed by reply slot.
 #[derive(Default)]
 pub(crate) struct LongPolls {
     wakers: RefCell<HashMap<u32, Waker>>,
 }
 
 impl LongPolls {
-    /// `work` to its end, or nothing where the caller has given up before. Work that does not have
-    /// to wait is not disturbed.
+    /// Runs `work` to completion, or returns `None` if the caller cancels first. Work that
+    /// completes without waiting is never cancelled.
     pub(crate) async fn run_unless_cancelled<V, E: From<Unavailable>, T>(
         &self,
         reply: &Reply<V, E>,
@@ -38,7 +38,8 @@ impl LongPolls {
             }
             let old = self.wakers.borrow_mut().insert(entry.slot, cx.waker().clone());
             drop(old);
-            // Behind the entry: whoever gives up from here on is heard.
+            // Check only after registering the waker, so that a later cancellation cannot be
+            // missed.
             if reply.is_cancelled() { Poll::Ready(None) } else { Poll::Pending }
         })
         .await;
@@ -46,14 +47,15 @@ impl LongPolls {
         done
     }
 
-    /// The caller of the poll with this slot has given up. It may be another poll's by now, which
-    /// then looks for itself.
+    /// Wakes the poll in `slot` after a cancellation. The slot may belong to another poll by now,
+    /// so the woken poll checks whether it was cancelled.
     pub(crate) fn wake_cancelled(&self, slot: u32) {
         let waker = self.wakers.borrow_mut().remove(&slot);
         waker.into_iter().for_each(Waker::wake);
     }
 
-    /// Where somebody could not say that he gave up, all look for themselves.
+    /// If a cancellation did not fit into the mailbox, wakes all long polls so that each checks
+    /// whether it was cancelled.
     pub(crate) fn check_missed_cancellations(&self, missed: &AtomicBool) {
         if missed.load(Ordering::Relaxed) && missed.swap(false, Ordering::Acquire) {
             let all = self.wakers.take();
@@ -62,7 +64,7 @@ impl LongPolls {
     }
 }
 
-/// The place of one that waits; it is left with it, however that ends.
+/// A guard that removes a long poll's waker when the poll ends, for whatever reason.
 struct WakerRegistration<'a> {
     long_polls: &'a LongPolls,
     slot: u32,

@@ -1,4 +1,4 @@
-//! The partitions that a shard owns: open ones, and those on their way in or out or failed.
+//! The table of a shard's partitions and their states, such as opening, open, closing or failed.
 
 use corelog_io::Platform;
 use corelog_storage::Partition;
@@ -10,17 +10,18 @@ use crate::transport::request::{AppendReply, PartitionOp};
 
 pub(crate) type OpenPartition<P> = Partition<P, AppendReply>;
 
-/// What a shard knows of one partition. An id that is not in the map is unknown.
+/// The state of one partition. An id that is not in the map is unknown.
 enum PartitionState<P: Platform> {
-    /// Requests wait here in order, bounded by the limits on what is in flight. Returning `Busy`
-    /// instead would let a later request overtake the refused one. The failure of the last attempt
-    /// is reported until this one succeeds.
+    /// The partition is being opened. Requests wait here in order, bounded by the in-flight limits.
+    /// Returning `Busy` instead would let a later request overtake the refused one. The failure of
+    /// the previous attempt is reported until this one succeeds.
     Opening(Vec<PartitionOp>, Option<FailureReason>),
     Serving(OpenPartition<P>),
-    /// It is being truncated, reset or recovered. Requests wait as for an opening, and the statistics
-    /// and the condition remain those of the old instance.
+    /// The partition is being truncated, reset or recovered. Requests wait in order, and statistics
+    /// and health are still reported from the old instance.
     Paused(OpenPartition<P>, Vec<PartitionOp>),
-    /// It had a fault, and its I/O has to end before it is recovered. It serves polls until then.
+    /// The partition has had a fault, and its I/O must end before it is recovered. It serves polls
+    /// until then.
     Draining(OpenPartition<P>),
     Closing,
     Failed(FailureReason),
@@ -52,11 +53,12 @@ impl<P: Platform> PartitionState<P> {
     }
 }
 
-/// Where a partition's request goes. Refusals are answered by the caller, outside of every borrow.
+/// The result of routing an operation to its partition. The caller sends any refusal after it has
+/// released its borrows.
 pub(crate) enum RouteResult<P: Platform> {
     Ready(OpenPartition<P>, PartitionOp),
     Refused(PartitionOp, Unavailable),
-    /// It waits for the end of the opening.
+    /// The operation was queued until the partition is open.
     Queued,
 }
 
@@ -70,7 +72,7 @@ impl<P: Platform> Partitions<P> {
         Partitions { entries: FxHashMap::default() }
     }
 
-    /// Where `ask` goes.
+    /// Routes `op` to its partition, queues it or refuses it, depending on the partition's state.
     pub(crate) fn route(&mut self, id: PartitionId, op: PartitionOp) -> RouteResult<P> {
         match self.entries.get_mut(&id) {
             Some(PartitionState::Serving(partition) | PartitionState::Draining(partition)) => {
@@ -89,7 +91,8 @@ impl<P: Platform> Partitions<P> {
         }
     }
 
-    /// Reserves the id for an opening. Unknown ids and failed partitions may be opened.
+    /// Reserves the id while its partition is opened. Only unknown ids and failed partitions may be
+    /// opened.
     pub(crate) fn begin_opening(&mut self, id: PartitionId) -> Result<(), ControlError> {
         let failed = match self.entries.get(&id) {
             None => None,
@@ -100,14 +103,15 @@ impl<P: Platform> Partitions<P> {
         Ok(())
     }
 
-    /// Makes requests to an open partition wait, until [`Partitions::opened`] is called.
+    /// Makes requests to an open partition wait, until [`Partitions::finish_open`] is called.
     pub(crate) fn pause(&mut self, id: PartitionId) -> Result<(), ControlError> {
         let partition = self.get(id).ok_or(ControlError::InUse(id))?;
         self.entries.insert(id, PartitionState::Paused(partition, Vec::new()));
         Ok(())
     }
 
-    /// The opening is done, well or not. What waited for it comes back, to be routed again.
+    /// Records that opening has succeeded or failed. Returns the queued operations, to be routed
+    /// again.
     pub(crate) fn finish_open(
         &mut self,
         id: PartitionId,
@@ -122,7 +126,7 @@ impl<P: Platform> Partitions<P> {
         }
     }
 
-    /// The partition, where it is open.
+    /// Returns the partition if it is open.
     pub(crate) fn get(&self, id: PartitionId) -> Option<OpenPartition<P>> {
         match self.entries.get(&id) {
             Some(PartitionState::Serving(partition)) => Some(partition.clone()),
@@ -130,7 +134,7 @@ impl<P: Platform> Partitions<P> {
         }
     }
 
-    /// The partition, where it is open or about to be recovered.
+    /// Returns the partition's instance if it is open, paused or about to be recovered.
     pub(crate) fn instance(&self, id: PartitionId) -> Option<&OpenPartition<P>> {
         self.entries.get(&id)?.instance()
     }
@@ -146,7 +150,7 @@ impl<P: Platform> Partitions<P> {
         open.filter(|partition| partition.fault().is_some()).count()
     }
 
-    /// All known partitions, in order.
+    /// The ids of all known partitions, sorted.
     pub(crate) fn ids(&self) -> Vec<PartitionId> {
         let mut ids: Vec<_> = self.entries.keys().copied().collect();
         ids.sort_unstable();
@@ -167,7 +171,8 @@ impl<P: Platform> Partitions<P> {
         failure
     }
 
-    /// Hands the partition over for closing. Failed ones are forgotten: there is nothing to close.
+    /// Marks the partition as closing and returns it. A failed partition has nothing to close, so
+    /// it is just removed.
     pub(crate) fn begin_closing(
         &mut self,
         id: PartitionId,
@@ -193,7 +198,8 @@ impl<P: Platform> Partitions<P> {
         }
     }
 
-    /// Hands over a partition that had a fault, for its end and recovery.
+    /// Marks a poisoned partition as draining and returns it, so that it can be closed and
+    /// recovered.
     pub(crate) fn begin_draining(
         &mut self,
         id: PartitionId,
@@ -224,7 +230,7 @@ impl<P: Platform> Partitions<P> {
         }
     }
 
-    /// Undoes [`Partitions::begin_ending`] for a partition that has not been closed.
+    /// Undoes [`Partitions::begin_draining`] for a partition that has not been closed.
     pub(crate) fn cancel_draining(&mut self, id: PartitionId) {
         if let Some(PartitionState::Draining(old)) = self.entries.get(&id) {
             self.entries.insert(id, PartitionState::Serving(old.clone()));
@@ -246,14 +252,15 @@ impl<P: Platform> Partitions<P> {
         }
     }
 
-    /// The close is done, well or not: the id is unknown. A failure during it stays known.
+    /// Removes the partition once closing has ended, successfully or not. A partition that panicked
+    /// meanwhile stays recorded as failed.
     pub(crate) fn finish_close(&mut self, id: PartitionId) {
         if matches!(self.entries.get(&id), Some(PartitionState::Closing)) {
             self.entries.remove(&id);
         }
     }
 
-    /// Open partitions, by id.
+    /// The open partitions, including paused and draining ones, sorted by id.
     pub(crate) fn open_partitions(&self) -> Vec<(PartitionId, &OpenPartition<P>)> {
         let mut open: Vec<_> =
             self.entries.iter().filter_map(|(id, entry)| Some((*id, entry.instance()?))).collect();
@@ -261,7 +268,7 @@ impl<P: Platform> Partitions<P> {
         open
     }
 
-    /// Partitions that failed, in order.
+    /// The failed partitions, sorted by id.
     pub(crate) fn failures(&self) -> Vec<PartitionFailure> {
         let mut failures: Vec<_> =
             self.entries.iter().filter_map(|(id, entry)| entry.failure(*id)).collect();

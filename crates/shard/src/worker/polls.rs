@@ -1,4 +1,4 @@
-//! A poll on its shard: answered at once where memory has its messages, else by a task.
+//! Serves polls on their shard: inline if the messages are in memory, otherwise in a task.
 
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
@@ -18,18 +18,19 @@ use crate::transport::request::{PartitionOp, Reader};
 use crate::worker::partitions::OpenPartition;
 use crate::worker::shard::{BytesOf, ShardState};
 
-/// Bytes that are answered at once in a row. The next poll is a task, so that a loop of polls on
-/// the shard lets others run.
+/// The number of bytes that consecutive polls may return inline. The next poll then runs as a task,
+/// so that a polling loop on the shard lets other tasks run.
 const INLINE_BYTES_MAX: usize = 4 << 20;
-/// What a smaller poll counts for, bytes.
+/// The minimum number of bytes that a poll counts towards the inline limit.
 const CHARGED_BYTES_MIN: usize = 64 << 10;
 
-/// Whether a poll may do without a task.
+/// Decides whether a poll may be served inline, without a task.
 #[derive(Default)]
 pub(crate) struct InlinePolls {
     inline_bytes: Cell<usize>,
-    /// Tasks of each partition whose polls read or commit a consumer's offset. No other such poll
-    /// overtakes them: one may commit where the next begins.
+    /// Per partition, the number of running poll tasks that read or commit a consumer offset.
+    /// Another such poll must not overtake them, because one poll may commit the offset at which
+    /// the next starts.
     offset_poll_tasks: RefCell<HashMap<PartitionId, usize>>,
 }
 
@@ -38,7 +39,7 @@ fn uses_consumer_offset(query: &PollQuery) -> bool {
 }
 
 impl InlinePolls {
-    /// Other tasks have had their turn.
+    /// Resets the count of inline bytes, after other tasks have had a chance to run.
     pub(crate) fn reset_inline_bytes(&self) {
         self.inline_bytes.set(0);
     }
@@ -121,13 +122,14 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
                 Some(polled) => state.reply_to_poll(id, polled, reply),
                 None => {}
             }
-            // The end of a task is a cheap moment to see what came in meanwhile: a shard that is
-            // busy with reads would come to its mailbox late otherwise.
+            // The end of a task is a cheap moment to check the mailbox. A shard that is busy with
+            // reads would otherwise check it late.
             state.drain();
         });
     }
 
-    /// Reports how long a poll took, unless it waited for messages, or the damage that it has found.
+    /// Reports a poll's latency (unless it waited for messages) or the damage that it found, and
+    /// converts its result to `Records`.
     fn report_and_lend(
         &self,
         id: PartitionId,
@@ -145,7 +147,8 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
                 };
                 what.zip(timer).into_iter().for_each(|(what, timer)| timer.report_latency(what));
             }
-            // Replication reads to learn what a replica holds. Repair reports a hole that it cannot fill.
+            // Replication reads only to learn what a replica holds, so a hole is not reported here.
+            // Repair reports any hole that it cannot fill.
             Err(error) if error.is_hole() && matches!(reader, Reader::Replicator) => {}
             Err(error @ (Corrupt { .. } | Unreadable { .. })) => {
                 self.reporter.report_event(id, &ShardNotice::Damaged(error));
@@ -155,7 +158,7 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
         polled.map(|polled| Records::lend(polled, &self.lender))
     }
 
-    /// The outer error is the message of a panic.
+    /// Sends the poll's result to the caller. The outer error of `polled` is a panic message.
     fn reply_to_poll(
         &self,
         id: PartitionId,

@@ -1,4 +1,4 @@
-//! A partition that had a fault is recovered in place, on its shard, beside all others.
+//! Recovers a partition in place after a fault, while the shard keeps serving the others.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -15,7 +15,8 @@ use crate::worker::partitions::OpenPartition;
 use crate::worker::shard::{BytesOf, ShardState};
 
 impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
-    /// Begins the end of the old life, if there was a fault.
+    /// Closes the poisoned instance and recovers the partition. Fails with `NotPoisoned` if it has
+    /// had no fault.
     pub(crate) fn reopen(self: &Rc<Self>, id: PartitionId, reply: Reply<OpenReport, ControlError>) {
         let begun = self.partitions.borrow_mut().begin_draining(id);
         let old = match begun {
@@ -36,7 +37,8 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
         id: PartitionId,
         old: OpenPartition<P>,
     ) -> Result<OpenReport, ControlError> {
-        // Recovery would take whatever is at the path for the log, and could assign its offsets again.
+        // Refuse if the files were removed or replaced. Recovery would treat whatever is now at the
+        // path as the log, and could assign the same offsets again.
         let _ = catch_panic_async(Partition::check_files(std::slice::from_ref(&old))).await;
         if old.has_removed_files() {
             self.partitions.borrow_mut().cancel_draining(id);
@@ -44,7 +46,8 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
                 AppendError::OutOfService(Condition::FilesRemoved).into(),
             ));
         }
-        // That it is closed after a fault is no news; what matters is that its I/O has ended.
+        // A close error is expected after a fault, and is ignored. It only matters that the
+        // partition's I/O has ended.
         if let Err(message) = catch_panic_async(old.close()).await {
             return Err(Unavailable::PartitionFailed(self.fail_partition(id, message)).into());
         }
@@ -52,7 +55,8 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
         let opened = match catch_panic_async(old.reopen()).await {
             Ok(Ok(opened)) => Ok(opened),
             Ok(Err(ReopenError::Open(error))) => Err(FailureReason::Open(Arc::new(error))),
-            // It had a fault and is at rest: neither can be said of it.
+            // The other errors are impossible for an idle partition that has had a fault, so they
+            // indicate a bug.
             Ok(Err(bug)) => Err(FailureReason::Panicked(bug.to_string().into())),
             Err(message) => Err(FailureReason::Panicked(message)),
         };

@@ -1,5 +1,5 @@
-//! Deletes what has become old or too much, in all partitions that have a rule for it, about once a
-//! second; and on demand.
+//! Applies age and size retention about once a second, to all partitions that have a rule. It also
+//! runs on-demand operations, such as trims, as tasks.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -20,11 +20,11 @@ use crate::worker::shard::{BytesOf, ShardState};
 
 const PASS_INTERVAL: Duration = Duration::from_millis(900);
 
-/// The rules of a shard's partitions; those that keep everything have none.
+/// The retention rules of a shard's partitions. A partition that keeps everything has no entry.
 #[derive(Default)]
 pub(crate) struct RetentionRules {
     rules: RefCell<BTreeMap<PartitionId, Retention>>,
-    /// A task looks after them.
+    /// Whether the retention task is running.
     is_task_running: Cell<bool>,
 }
 
@@ -35,7 +35,7 @@ impl RetentionRules {
 }
 
 impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
-    /// `rule` counts for partition `id` from now on.
+    /// Sets the retention rule of partition `id`, and starts the retention task if necessary.
     pub(crate) fn set_retention(self: &Rc<Self>, id: PartitionId, rule: Retention) {
         if rule.keeps_all() {
             self.retention_rules.rules.borrow_mut().remove(&id);
@@ -45,7 +45,8 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
         if self.retention_rules.is_task_running.replace(true) {
             return;
         }
-        // It must not keep the shard alive, nor be waited for: it ends with the shard.
+        // The task must not keep the shard alive or delay its shutdown, so it holds a weak
+        // reference and is not counted.
         let (state, platform) = (Rc::downgrade(self), self.platform().clone());
         self.platform().spawn().spawn(async move {
             loop {
@@ -58,23 +59,24 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
         });
     }
 
-    /// A life of the partition ends or begins, and has no rule until it is told one: it may be
-    /// another topic's than the one before.
+    /// Removes the partition's rule when it is opened or closed. The next instance with this id may
+    /// belong to another topic, so it must not inherit the rule.
     pub(crate) fn forget_retention(&self, id: PartitionId) {
         self.retention_rules.rules.borrow_mut().remove(&id);
     }
 
-    /// One pass. False where no rule is left.
+    /// Runs one retention pass over all partitions. Returns false if no rule is left.
     async fn run_retention_pass(self: &Rc<Self>) -> bool {
         let ids: Vec<_> = self.retention_rules.rules.borrow().keys().copied().collect();
         for id in ids {
-            // As it stands when its turn has come: it may be another life's by now.
+            // Read the rule only now, because the partition may have been replaced since the pass
+            // began.
             let rule = self.retention_rules.rules.borrow().get(&id).copied();
             let Some((rule, partition)) = rule.zip(self.partitions.borrow().get(id)) else {
                 continue;
             };
             let running = self.tasks.enter();
-            // What could not be removed now is tried again the next time.
+            // Segments that cannot be deleted now are retried in the next pass.
             match catch_panic_async(partition.retain(rule)).await {
                 Ok(
                     Ok(_)
@@ -94,7 +96,7 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
         has_rules
     }
 
-    /// Answers `reply` when `work` on partition `id` has ended.
+    /// Runs `work` on partition `id` as a task, and sends its result to `reply`.
     pub(crate) fn spawn_control_op<V: 'static, E: 'static>(
         self: &Rc<Self>,
         id: PartitionId,
@@ -111,7 +113,7 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
         });
     }
 
-    /// Answers `reply` when `stored` has ended.
+    /// Awaits the offset update `stored` in a task, and sends its result to `reply`.
     pub(crate) fn spawn_offset_update(
         self: &Rc<Self>,
         id: PartitionId,

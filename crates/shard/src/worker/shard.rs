@@ -1,8 +1,8 @@
 //! A shard: one thread's partitions, and the loop that drains its mailbox.
 //!
-//! Appends, flushes and questions are handed to their partition in the order in which they came, in
-//! the loop itself; a partition never makes it wait. What has to wait (a poll's reads, a flush, an
-//! opening) is a task. All of it is contained: a panic takes one partition out of service.
+//! The loop itself passes appends, flushes and queries to their partition, in arrival order, and a
+//! partition never blocks it. Work that must wait (a poll's reads, a flush, opening a partition)
+//! runs as a task. Panics are caught, and take only the affected partition out of service.
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::VecDeque;
@@ -44,10 +44,10 @@ use crate::worker::tasks::TaskCounter;
 
 pub(crate) type BytesOf<P> = <<P as Platform>::Disk as Disk>::Bytes;
 
-/// A shard, on its thread. [`Shard::run`] is its life.
+/// A shard on its own thread. [`Shard::run`] is its main loop.
 ///
-/// Dropped without having run to its end, all who wait for it are answered `Closed`; what was
-/// appended and not written yet is then as after a crash.
+/// If it is dropped before `run` has completed, all pending calls fail with `Closed`. Data that was
+/// appended but not yet written is then in the same state as after a crash.
 pub struct Shard<P: Platform, L: Lend<BytesOf<P>>> {
     pub(crate) state: Rc<ShardState<P, L>>,
 }
@@ -61,12 +61,13 @@ pub(crate) struct ShardState<P: Platform, L> {
     pub(crate) deferred: DeferredPartitions,
     pub(crate) journal: OnceCell<Journal<P>>,
     pub(crate) tasks: TaskCounter,
-    /// The loop's, while it waits for its mailbox.
+    /// The main loop's waker, while the loop waits for its mailbox.
     idle_waker: RefCell<Option<Waker>>,
     /// Polls that wait for messages.
     pub(crate) long_polls: Rc<LongPolls>,
     pub(crate) inline_polls: InlinePolls,
-    /// Openings that wait for one of `limits.openings` places, and how many have one.
+    /// Open requests that wait because `limits.openings` opens are already running. The next field
+    /// counts the running ones.
     pub(crate) queued_opens: RefCell<VecDeque<OpenRequest>>,
     pub(crate) running_opens: Cell<usize>,
     /// Set by the first request to close the shard.
@@ -74,12 +75,12 @@ pub(crate) struct ShardState<P: Platform, L> {
     pub(crate) request_count: Cell<u64>,
     pub(crate) drain_count: Cell<u64>,
     pub(crate) retention_rules: RetentionRules,
-    /// A task is measuring sealed segments.
+    /// Whether a task is measuring sealed segments.
     pub(crate) is_measuring: Cell<bool>,
     pub(crate) reporter: EventReporter,
 }
 
-/// What a run over the mailbox came to.
+/// The amount of work that one drain of the mailbox has done.
 #[derive(Default)]
 pub(crate) struct DrainStats {
     pub(crate) requests: usize,
@@ -88,12 +89,13 @@ pub(crate) struct DrainStats {
 }
 
 impl<P: Platform, L: Lend<BytesOf<P>>> Shard<P, L> {
-    /// The shard of `seat`, on the calling thread. `limits` are what its partitions share.
+    /// Creates the shard for the endpoint `seat`, on the calling thread. Its partitions share
+    /// `limits`.
     pub fn new(seat: Seat, platform: P, lender: L, limits: SharedLimits) -> Self {
         Self::with_observer(seat, platform, lender, limits, None)
     }
 
-    /// As [`Shard::new`], with somebody who is told what happens.
+    /// As [`Shard::new`], with an observer that receives latencies and events.
     pub fn observed(
         seat: Seat,
         platform: P,
@@ -165,14 +167,14 @@ impl<P: Platform, L: Lend<BytesOf<P>>> Shard<P, L> {
         self.state.shared.use_tier(store, ownership, config);
     }
 
-    /// The shard's number.
+    /// The shard's index.
     pub fn index(&self) -> usize {
         self.state.index()
     }
 
-    /// Opens many partitions before the shard runs, `ShardLimits::openings` at a time, and tells
-    /// how each went, in the order given. One that fails is remembered and answered with the
-    /// reason; the others are not affected.
+    /// Opens many partitions before the shard runs, `ShardLimits::openings` at a time, and returns
+    /// their results in the given order. If a partition fails to open, requests to it return that
+    /// failure. The others are not affected.
     pub async fn open_all(
         &self,
         partitions: Vec<(PartitionId, Place, LogConfig)>,
@@ -180,8 +182,9 @@ impl<P: Platform, L: Lend<BytesOf<P>>> Shard<P, L> {
         self.state.open_all(partitions).await
     }
 
-    /// Serves until [`crate::Shards::close_all`] ends it, with everything closed and answered.
-    /// Not to be cancelled: a shard that is dropped half way is a crash of its partitions.
+    /// Serves requests until [`crate::Shards::close_all`] has closed every partition and completed
+    /// every call. Do not cancel it: dropping a running shard is equivalent to a crash of its
+    /// partitions.
     pub async fn run(self) {
         let _mark = ShardThread::enter();
         let state = &self.state;
@@ -191,8 +194,9 @@ impl<P: Platform, L: Lend<BytesOf<P>>> Shard<P, L> {
             state.wait_for_work().await;
             state.start_watchdog_if_due();
             state.inline_polls.reset_inline_bytes();
-            // Under load the mailbox is never empty: others get their turn between two runs. After
-            // one that copied much the device may have run dry: it gets what is ready for it.
+            // Under load the mailbox is never empty, so yield to other tasks after each drain. If
+            // the drain copied many bytes, the device may have become idle, so submit the pending
+            // I/O as well.
             if state.drain().bytes >= state.endpoint.limits.run_bytes {
                 state.platform().spawn().turn_to_io().await;
             } else {
@@ -205,7 +209,8 @@ impl<P: Platform, L: Lend<BytesOf<P>>> Shard<P, L> {
 }
 
 impl<P: Platform, L: Lend<BytesOf<P>>> Drop for Shard<P, L> {
-    /// Contexts and tasks may keep the state alive; nobody waits for them.
+    /// Fails all pending calls now, because contexts and tasks may keep the state alive
+    /// indefinitely.
     fn drop(&mut self) {
         self.state.endpoint.close();
     }
@@ -220,12 +225,12 @@ impl<P: Platform, L> ShardState<P, L> {
         self.shared.platform()
     }
 
-    /// Ends when something has come in from other threads, or the shard is to end.
+    /// Waits until a request or wake-up arrives from another thread, or the shard is to shut down.
     async fn wait_for_work(&self) {
         let ShardHandle { wake_queue, is_watchdog_due, .. } = &*self.endpoint.handle;
         let has_work = || !wake_queue.is_empty() || is_watchdog_due.load(Ordering::Relaxed);
-        // A task that looks into the mailbox may have met the end: its push woke this loop, which
-        // finds the mailbox empty.
+        // Another task may have drained the mailbox and served the shutdown request. The push of
+        // that request still wakes this loop, which then finds the mailbox empty.
         let mut ready =
             pin!(self.endpoint.inbox.ready_or(|| self.is_shutting_down() || has_work()));
         poll_fn(|cx| {
@@ -241,7 +246,7 @@ impl<P: Platform, L> ShardState<P, L> {
     fn start_watchdog_if_due(&self) {
         let ShardHandle { watchdog, is_watchdog_due, .. } = &*self.endpoint.handle;
         if is_watchdog_due.load(Ordering::Relaxed) {
-            // It is not set again until this run has ended.
+            // The flag is not set again until the watchdog task spawned here has ended.
             is_watchdog_due.store(false, Ordering::Relaxed);
             let (watchdog, platform) = (Arc::clone(watchdog), self.platform().clone());
             let run = async move { watchdog.run(|tick| platform.clock().sleep(tick)).await };
@@ -253,7 +258,7 @@ impl<P: Platform, L> ShardState<P, L> {
         self.platform().spawn().yield_now().await;
     }
 
-    /// Spawns a task that a close waits for.
+    /// Spawns a task that the shard's shutdown waits for.
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + 'static) {
         let running = self.tasks.enter();
         self.platform().spawn().spawn(then(task, move |()| drop(running)));
@@ -276,8 +281,8 @@ impl<P: Platform, L> ShardState<P, L> {
 }
 
 impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
-    /// Serves what waits in the mailbox, until `ShardLimits::run_requests` or `run_bytes` are
-    /// reached.
+    /// Serves requests from the mailbox, until it is empty or `ShardLimits::run_requests` or
+    /// `run_bytes` is reached.
     pub(crate) fn drain(self: &Rc<Self>) -> DrainStats {
         self.endpoint.handle.wake_queue.wake_queued();
         let mut drained = DrainStats::default();
@@ -295,7 +300,8 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
         drained
     }
 
-    /// The next request of a run that has taken `drained` so far.
+    /// Returns the next request, unless the mailbox is empty or `drained` has reached a per-drain
+    /// limit.
     fn next_request(&self, drained: &mut DrainStats) -> Option<Request> {
         let limits = &self.endpoint.limits;
         let is_over = drained.requests >= limits.run_requests.max(1)
@@ -306,7 +312,7 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
         Some(request)
     }
 
-    /// Serves one request: hands it over, or begins a task for it.
+    /// Serves one request, either inline or by spawning a task.
     pub(crate) fn serve(self: &Rc<Self>, request: Request) {
         self.request_count.set(self.request_count.get() + 1);
         match request {
@@ -335,13 +341,15 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
             Request::PollCancelled(slot) => self.long_polls.wake_cancelled(slot),
             Request::CloseAll { reply } => {
                 self.endpoint.handle.refuse_new_calls();
-                // Two that crossed: the later one is dropped, which answers `Closed`.
+                // If two shutdown requests race, the later reply is dropped, which fails its call
+                // with `Closed`.
                 self.shutdown_reply.borrow_mut().get_or_insert(reply);
             }
         }
     }
 
-    /// Hands what a partition is asked to it, if it is open.
+    /// Passes an operation to its partition if that is open. Otherwise the operation is queued or
+    /// refused.
     pub(crate) fn dispatch(self: &Rc<Self>, id: PartitionId, op: PartitionOp) {
         let Some(op) = self.deferred.queue_if_deferred(id, op) else { return };
         let routed = self.partitions.borrow_mut().route(id, op);
@@ -354,12 +362,13 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
             RouteResult::Queued => return,
         };
         let done = match op {
-            // A panic drops the reply, which answers `Closed`: stored or not, who knows.
+            // A panic drops the reply, which fails the call with `Closed`. The batch may or may not
+            // be stored.
             PartitionOp::Append { batch, ack, sampled_start, reply } => catch_panic(|| {
                 let reply = AppendReply { reply, ack, timer: self.reporter.timer(sampled_start) };
                 partition.append(batch, ack, reply);
             }),
-            // Takes its place behind the appends that came before, here and now.
+            // Start the flush inline, so that it is ordered directly after the earlier appends.
             PartitionOp::Flush { ack, reply } => catch_panic(|| partition.flush(ack))
                 .map(|flushed| self.spawn_flush(id, flushed, reply)),
             PartitionOp::Poll { query, reader, sampled_start, reply } => {
@@ -473,12 +482,12 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
 impl<P: Platform, L: Lend<BytesOf<P>>> PollMailbox for Rc<ShardState<P, L>> {
     fn poll_mailbox(&self) {
         self.endpoint.handle.wake_queue.wake_queued();
-        // A loop that does not rest has its turn soon, and looks itself.
+        // If the main loop is not idle, it will run soon and check the mailbox itself.
         if self.endpoint.inbox.is_empty() || self.idle_waker.borrow().is_none() {
             return;
         }
-        // Served here and now: behind all other tasks the loop would come late. One run only, what
-        // is more is the loop's.
+        // Serve the requests immediately, because the main loop would run only after all other
+        // tasks. Drain only once, and leave the rest to the loop.
         self.inline_polls.reset_inline_bytes();
         let is_long = self.drain().bytes >= self.endpoint.limits.run_bytes;
         if is_long || !self.endpoint.inbox.is_empty() {
@@ -488,7 +497,8 @@ impl<P: Platform, L: Lend<BytesOf<P>>> PollMailbox for Rc<ShardState<P, L>> {
     }
 }
 
-/// Code on the shard: own partitions directly, others through their mailbox.
+/// The route for code on the shard: its own partitions are called directly, and others through
+/// their shard's mailbox.
 impl<P: Platform, L: Lend<BytesOf<P>>> Route for Rc<ShardState<P, L>> {
     fn deliver(&self, to: &ShardHandle, request: Request) -> Option<(Request, Unavailable)> {
         if self.is_direct(to) {

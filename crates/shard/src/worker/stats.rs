@@ -1,4 +1,4 @@
-//! What a shard tells about itself.
+//! Collects a shard's statistics.
 
 use std::cmp::Reverse;
 use std::rc::Rc;
@@ -13,15 +13,15 @@ use crate::transport::records::Lend;
 use crate::transport::reply::Reply;
 use crate::worker::shard::{BytesOf, ShardState};
 
-/// Partitions between two looks of the shard at what else there is to do.
+/// The number of partitions to process before yielding to other tasks.
 const PARTITIONS_PER_YIELD: usize = 64;
 
-/// Consumers whose lag a shard reports.
+/// The maximum number of consumer lags that a shard reports.
 const LAGS_MAX: usize = 1024;
 
 impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
-    /// Answers `reply` with the shard's counters, and with those of each partition where these are
-    /// asked for, too: of a run of them at a time, so that ten thousand keep nobody waiting.
+    /// Responds with the shard's counters and, if `partitions` is set, those of each partition.
+    /// Partitions are processed in chunks, so that even ten thousand do not delay other requests.
     pub(crate) fn serve_stats(
         self: &Rc<Self>,
         partitions: bool,
@@ -40,7 +40,8 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
             for run in ids.chunks(PARTITIONS_PER_YIELD) {
                 {
                     let partitions = state.partitions.borrow();
-                    // At the same moment, so that a partition cannot be missing from both lists.
+                    // Collect failures and statistics without yielding in between, so that a
+                    // partition cannot be missing from both lists.
                     failed.extend(run.iter().filter_map(|id| partitions.failure(*id)));
                     let known = run.iter().filter_map(|id| Some((*id, partitions.instance(*id)?)));
                     for (id, partition) in known {

@@ -5,7 +5,7 @@ use std::future::poll_fn;
 use std::rc::Rc;
 use std::task::{Poll, Waker};
 
-/// How many tasks run.
+/// A counter of running tasks.
 #[derive(Clone, Default)]
 pub(crate) struct TaskCounter {
     inner: Rc<Inner>,
@@ -17,22 +17,23 @@ struct Inner {
     waiter: RefCell<Option<Waker>>,
 }
 
-/// One running task; dropped when it ends, also by a panic or when its executor drops it.
+/// A guard that counts one running task. It is dropped when the task ends, panics or is dropped by
+/// its executor.
 pub(crate) struct TaskGuard(Rc<Inner>);
 
 impl TaskCounter {
-    /// Counts a task that begins.
+    /// Counts a new task until the returned guard is dropped.
     pub(crate) fn enter(&self) -> TaskGuard {
         self.inner.running.set(self.inner.running.get() + 1);
         TaskGuard(Rc::clone(&self.inner))
     }
 
-    /// Tasks that run now.
+    /// The number of running tasks.
     pub(crate) fn running(&self) -> usize {
         self.inner.running.get()
     }
 
-    /// Ends when no task runs. For one waiter at a time.
+    /// Waits until no task is running. Only one waiter at a time is supported.
     pub(crate) async fn wait_until_idle(&self) {
         poll_fn(|cx| {
             if self.running() == 0 {

@@ -1,4 +1,4 @@
-//! What the partitions of a shard hold, in one answer for many of them.
+//! Collects the storage usage of many partitions of a shard into one response.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -14,15 +14,16 @@ use crate::transport::records::Lend;
 use crate::transport::reply::Reply;
 use crate::worker::shard::{BytesOf, ShardState};
 
-/// Partitions between two looks of the shard at what else there is to do.
+/// The number of partitions to process before yielding to other tasks.
 const PARTITIONS_PER_YIELD: usize = 64;
 
-/// A request for known figures waits this many pauses for the measurement that it has started.
+/// A request for known usage sleeps at most this many times while it waits for the measurement that
+/// it started.
 const MEASUREMENT_CHECKS_MAX: usize = 50;
 const MEASUREMENT_CHECK_INTERVAL: Duration = Duration::from_millis(5);
 
 impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
-    /// Answers `reply` with what the open partitions of `scope` hold, by id.
+    /// Responds with the storage usage of the open partitions in `scope`, sorted by id.
     pub(crate) fn serve_usage(
         self: &Rc<Self>,
         scope: Scope,
@@ -77,7 +78,8 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
         });
     }
 
-    /// Responds with the figures of all partitions that need no opening. A slow disk does not delay that.
+    /// Responds with the usage of all partitions that need not be opened first. A slow disk delays
+    /// the response only briefly.
     pub(crate) fn serve_known_usage(
         self: &Rc<Self>,
         reply: Reply<Vec<(PartitionId, Figures)>, ControlError>,
@@ -127,7 +129,7 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
     }
 }
 
-/// The figures of a partition that has never been used.
+/// The usage of a partition that has never been used.
 fn empty_usage(id: PartitionId) -> (PartitionId, Figures) {
     let mut usage = Figures::default();
     usage.segments = 1;

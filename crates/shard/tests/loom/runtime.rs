@@ -1,7 +1,8 @@
-//! The runtime's lock-free stacks: returned leases and tasks that other threads woke.
+//! Loom models of the runtime's lock-free stacks, which hold returned leases and tasks that other
+//! threads woke.
 //!
-//! The runtime's dependencies do not compile with `--cfg loom`. `scripts/loom.sh` therefore extracts
-//! its modules `lease` and `remote`, and this file stands in for what they import.
+//! The runtime's dependencies do not compile with `--cfg loom`. `scripts/loom.sh` therefore
+//! extracts its modules `lease` and `remote`, and this file stands in for what they import.
 #![allow(dead_code, unused_unsafe, reason = "the models use parts of the modules, with safe mocks")]
 
 use std::sync::Arc;
@@ -15,7 +16,8 @@ include!(env!("CORELOG_LOOM_MODULES"));
 loom::lazy_static! {
     static ref EVENT: Notify = Notify::new();
     static ref LINKS: [remote::StackLink; 2] = Default::default();
-    /// Plain memory that a stack hands over. Loom reports any access that is not ordered.
+    /// Non-atomic memory whose ownership passes through a stack. Loom reports any unsynchronised
+    /// access.
     static ref MEMORY: [Cell<bool>; 2] = Default::default();
 }
 
@@ -78,7 +80,8 @@ fn model(run: fn()) {
     let mut model = loom::model::Builder::new();
     model.preemption_bound = Some(2);
     model.check(move || {
-        // Initialising these on another thread would order it with this one.
+        // Initialise these here. Lazy initialisation on another thread would add synchronisation
+        // that could hide a race.
         let _ = (&*EVENT, &*LINKS, &*MEMORY);
         run();
     });

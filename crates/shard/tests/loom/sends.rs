@@ -85,7 +85,7 @@ fn a_request_that_loses_a_race_does_not_leave_a_waiting_send_unwoken() {
     });
 }
 
-/// Whether a watched send got the shard's whole budget.
+/// Waits under the watchdog for the shard's whole budget, and returns whether it was acquired.
 async fn send(watchdog: &Arc<Watchdog>, shard: &Arc<Budget>) -> bool {
     let wait = || {
         let shard = Arc::clone(shard);

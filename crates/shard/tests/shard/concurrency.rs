@@ -1,4 +1,4 @@
-//! Concurrency as other engines got it wrong (their reports, our tests): one entry each.
+//! Tests for concurrency bugs that were reported in other storage engines, one test per report.
 
 use crate::common::*;
 
@@ -11,9 +11,9 @@ use corelog_io::{Clock, IoOp, Platform, Spawn};
 use corelog_shard::ClientLimits;
 use corelog_storage::{Ack, LogConfig};
 
-/// CON-5, appenders that read the same tail: sixteen tasks append to one partition, each in its own
-/// rhythm. Offsets are unique and dense, the log holds what each append was told, and each task's
-/// batches stand in the order of its calls.
+/// CON-5, two appends get the same offset: sixteen tasks append to one partition, each at its own
+/// pace. Offsets are unique and dense, each batch is at its acknowledged offset, and each task's
+/// batches are stored in call order.
 #[test]
 fn many_appenders_share_one_partition_without_a_gap() {
     const TASKS: u64 = 16;
@@ -37,7 +37,8 @@ fn many_appenders_share_one_partition_without_a_gap() {
                         if (task + n) % 4 == 0 {
                             spawner.yield_now().await;
                         }
-                        // Read in another order than made: the order of the calls counts.
+                        // Await the calls in reverse: only the order in which they were made
+                        // matters.
                         if n % 5 == 4 {
                             while let Some((number, call)) = calls.pop() {
                                 let offset = call.await.unwrap().base_offset;
@@ -68,16 +69,16 @@ fn many_appenders_share_one_partition_without_a_gap() {
     }
 }
 
-/// CON-7, a sync inside a critical section: every sync of one partition takes 200 ms. Appends to a
-/// neighbour on the same shard and polls of the slow one do not feel it, and the waiting appends
-/// share syncs.
+/// CON-7, a sync inside a critical section: every sync of one partition takes 200 ms. This delays
+/// neither appends to another partition on the same shard nor polls of the slow partition, and the
+/// waiting appends share syncs.
 #[test]
 fn a_slow_sync_delays_only_the_appends_that_wait_for_it() {
     let sim = Sim::new(3);
     sim.run(async {
         let shards = start_with_partitions(&sim, 1, 2).await;
         let client = shards.client(&ClientLimits::default());
-        // The first append waits for space, which is another matter.
+        // The first append waits for space allocation, which is not under test.
         client.append(id(0), batch([99]), Ack::Written).await.unwrap();
         let delay = Fault::delay(Duration::from_millis(200)).of(IoOp::Sync).on("/2-0/").for_ever();
         sim.disk().inject(delay);
@@ -143,8 +144,8 @@ fn flushes_from_many_tasks_store_everything_once() {
     }
 }
 
-/// CON-2, a reader that holds up writers: records are held while the log rolls through segments
-/// and closes. Neither waits for them, and they stay readable.
+/// CON-2, a reader blocks writers: poll results are held while the log rolls over to new segments
+/// and closes. Neither operation waits for them, and they stay readable.
 #[test]
 fn held_records_block_neither_segment_rollover_nor_close() {
     let sim = Sim::new(4);

@@ -1,4 +1,4 @@
-//! Polls that memory answers without a task.
+//! Tests of polls that are served inline from memory, without a task.
 
 use std::cell::Cell;
 use std::pin::pin;

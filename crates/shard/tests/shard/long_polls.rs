@@ -1,4 +1,4 @@
-//! Polls that wait: what they cost is counted in polls of tasks, and none of it is left behind.
+//! Tests of long polls: their cost in executor steps, and that they leak nothing.
 
 use std::time::Duration;
 
@@ -27,7 +27,7 @@ async fn stats(shards: &Shards) -> ShardStats {
     shards.stats(0).await.unwrap()
 }
 
-/// One poll a partition, each behind the end `end`.
+/// Starts one long poll per partition, each at the end offset `end`.
 async fn start_long_polls(sim: &Sim, client: &Client, end: u64) -> Vec<PendingPoll> {
     let start_poll = |partition| client.poll(id(partition), long_poll_query(end, 10 * HOUR));
     let calls: Vec<_> = (0..POLLS).map(start_poll).collect();
@@ -53,7 +53,7 @@ fn idle_long_polls_cost_nothing_and_an_append_wakes_only_its_partitions_poll() {
         sleep(&sim, HOUR).await;
         assert_eq!(sim.steps() - before, with_none, "an hour of waiting ran tasks");
 
-        // What one append costs with nobody waiting there, and with one.
+        // Compare the cost of an append with and without a long poll on its partition.
         let steps_of_append = async |partition| {
             let before = sim.steps();
             client.append(id(partition), batch([7]), Ack::Written).await.unwrap();
@@ -100,10 +100,10 @@ fn a_cancelled_long_poll_promptly_frees_its_in_flight_slot() {
                 let refused = client.poll(id(0), long_poll_query(0, HOUR));
                 let busy = matches!(refused.refusal(), Some(PollError::Busy));
                 assert!(busy, "all places are taken: {:?}", refused.refusal());
-                // All at once: more than the mailbox has room for.
+                // Cancel all polls at once, which overflows the smaller mailboxes.
                 drop((calls, refused));
                 settle().await;
-                // Whoever found the mailbox full is heard with the next request.
+                // Cancellations that found the mailbox full are noticed with the next request.
                 client.watermarks(id(0)).await.unwrap();
                 settle().await;
                 let stats = stats(&shards).await;
@@ -127,7 +127,7 @@ fn cancelling_a_long_poll_does_not_cancel_others() {
                 sleep(&sim, Duration::from_millis(5)).await;
             }
             drop(calls.remove((number % 5) as usize));
-            // It may get the slot that was given up a moment ago.
+            // This poll may reuse the reply slot of the poll that was just cancelled.
             calls.push(client.poll(id(0), long_poll_query(number, HOUR)));
             sleep(&sim, Duration::from_millis(number % 3)).await;
             client.append(id(0), batch([number]), Ack::Appended).await.unwrap();

@@ -1,5 +1,5 @@
-//! What comes from other threads reaches a shard that is busy: its runtime has it look around between
-//! two tasks, and nobody has to turn to I/O for it.
+//! Tests that requests and wake-ups from other threads reach a busy shard when the runtime polls
+//! its mailbox between tasks, without waiting for I/O processing.
 
 use crate::common::*;
 
@@ -32,17 +32,18 @@ fn poll<F: Future>(future: Pin<&mut F>, wakes: &Arc<WakeCounter>) -> Poll<F::Out
     future.poll(&mut Context::from_waker(&Waker::from(Arc::clone(wakes))))
 }
 
-/// `work` on a thread of its own, to its end.
+/// Runs `work` on a new thread and waits for its result.
 fn on_other_thread<T: Send>(work: impl FnOnce() -> T + Send) -> T {
     thread::scope(|scope| scope.spawn(work).join().unwrap())
 }
 
-/// A partition of shard `owner`.
+/// Returns a partition that shard `owner` owns.
 fn partition_owned_by(shards: &Shards, owner: usize) -> corelog_shard::PartitionId {
     (0..).map(id).find(|id| shards.owner(*id) == owner).unwrap()
 }
 
-/// A call that waits on this thread for shard `of`, which never answers.
+/// Starts a call to shard `of`, which is not running, and registers `wakes` as its waker on this
+/// thread.
 fn pending_call(shards: &Shards, of: usize, wakes: &Arc<WakeCounter>) -> WatermarksCall {
     let client = shards.client(&ClientLimits::default());
     let mut call = client.watermarks(partition_owned_by(shards, of));
@@ -70,7 +71,7 @@ fn a_mailbox_poll_serves_one_round_and_leaves_the_rest_to_the_main_loop() {
         let call_wakes = Arc::new(WakeCounter::default());
         let send_request = || on_other_thread(|| client.watermarks(id(0)));
         let mut call = send_request();
-        // This wake a runtime takes in when it turns to its I/O.
+        // The push wakes the main loop, but a runtime would notice that only when it processes I/O.
         assert_eq!(loop_wakes.count(), 1);
         assert!(poll(Pin::new(&mut call), &call_wakes).is_pending());
         glance();
@@ -134,7 +135,7 @@ fn a_sleeping_shard_wakes_tasks_with_responses_when_it_next_runs() {
 fn the_responding_thread_wakes_a_task_if_the_wake_queue_is_full_or_closed() {
     let sim = Sim::new(1);
     sim.run(async {
-        // Room for one request in each mailbox, and for one wake.
+        // Each mailbox holds one request, and each wake queue holds one waker.
         let limits = ShardLimits { mailbox_requests: 1, ..ShardLimits::default() };
         let (shards, mut seats) = Shards::new(4, &limits);
         let mut run = Box::pin(shard(seats.remove(0), &sim).run());

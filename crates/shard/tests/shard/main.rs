@@ -1,4 +1,5 @@
-//! The tests of this crate, as one program: its code is generic, and each program compiles all of it.
+//! The crate's tests, in one binary: the code under test is generic, so each additional binary
+//! would compile all of it again.
 
 mod common;
 mod concurrency;

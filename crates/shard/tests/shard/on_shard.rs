@@ -1,4 +1,4 @@
-//! Code on a shard, and the memory that leaves it.
+//! Tests of `ShardContext`, and of the buffers that a shard lends to other threads.
 
 use crate::common::*;
 
@@ -33,7 +33,7 @@ fn a_context_calls_its_own_partitions_directly_and_others_by_mailbox() {
         assert!(context.owns(own) && !context.owns(other));
         assert_eq!((context.index(), both[1].index()), (0, 1));
 
-        // No shard runs yet: what is direct needs no loop, and no room in the mailbox.
+        // No shard is running yet: direct calls need neither the main loop nor mailbox space.
         let client = shards.client(&ClientLimits::default());
         let first = context.append(own, batch([1]), Ack::Appended).await.unwrap();
         let second = context.append(own, batch([2]), Ack::Durable).await.unwrap();
@@ -63,13 +63,14 @@ fn a_context_calls_its_own_partitions_directly_and_others_by_mailbox() {
         assert!(matches!(unknown, Err(AppendError::UnknownPartition(_) | AppendError::Busy)));
         sim.platform().spawn().spawn(both.pop().unwrap().run());
         close_shards(&shards).await;
-        // What is left of the shard refuses; nothing hangs.
+        // After the shard has closed, its context refuses calls instead of hanging.
         let late = context.append(own, batch([4]), Ack::Appended);
         assert!(matches!(late.refusal(), Some(AppendError::Closed)));
     });
 }
 
-/// The end may be met by a task that looks into the mailbox while the shard's loop sleeps.
+/// A task that drains the mailbox may receive the shutdown request while the shard's main loop
+/// sleeps.
 #[test]
 fn a_shutdown_request_drained_by_a_task_still_stops_the_main_loop() {
     for seed in 0..20 {
@@ -112,7 +113,7 @@ fn a_context_runs_tasks_on_its_shard() {
     });
 }
 
-/// Lends with a count of what is out, as a runtime with leases does.
+/// A lender that counts its outstanding leases, as a real runtime does.
 struct CountingLender(Arc<AtomicUsize>);
 
 struct Lease(Vec<u8>, Arc<AtomicUsize>);
@@ -168,7 +169,8 @@ fn leases_are_returned_wherever_their_records_are_dropped() {
         drop(kept);
         assert_eq!(lent(), 0);
 
-        // Answered and never read; dropped before the answer; refused by the end of the shard.
+        // Three cases: a response that is never read, a call dropped before its response, and
+        // records held past the shard's shutdown.
         let unread = poll();
         client.watermarks(id(0)).await.unwrap();
         while client.in_flight().0 > 0 {

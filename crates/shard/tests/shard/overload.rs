@@ -1,4 +1,5 @@
-//! Full mailboxes and limits: `Busy` at once, nothing stored, and the order kept across it.
+//! Tests of full mailboxes and limits: requests fail immediately with `Busy`, nothing is stored,
+//! and a producer keeps its order.
 
 use crate::common::*;
 
@@ -7,7 +8,8 @@ use corelog_io::{Platform, Spawn};
 use corelog_shard::{AppendError, ClientLimits, PollError, ShardLimits, Shards};
 use corelog_storage::Ack;
 
-/// A shard that does not run yet, so that its mailbox fills.
+/// Creates a shard with a mailbox for `requests` requests. It is not running yet, so the mailbox
+/// fills.
 fn shard_with_mailbox_capacity(requests: usize) -> (Shards, corelog_shard::Seat) {
     let limits = ShardLimits { mailbox_requests: requests, ..ShardLimits::default() };
     let (shards, seats) = Shards::new(1, &limits);
@@ -34,7 +36,7 @@ fn a_full_mailbox_returns_busy_immediately_and_stores_nothing() {
         sim.platform().spawn().spawn(shard(seat, &sim).run());
         open.await.unwrap();
         let last = client.append(id(0), batch([4]), Ack::Durable);
-        // The first two came while the partition was being opened, and keep their places.
+        // The first two appends arrived while the partition was being opened, and keep their order.
         for (call, offset) in [(first, 0), (second, 1), (last, 2)] {
             assert_eq!(call.await.unwrap().base_offset, offset);
         }
@@ -42,8 +44,8 @@ fn a_full_mailbox_returns_busy_immediately_and_stores_nothing() {
     });
 }
 
-/// Drives appends 0..30 into a mailbox of 2 that is drained now and then. With a producer the log
-/// has them in order, whatever was refused.
+/// Sends appends 0..30 through a mailbox of capacity 2 that is drained occasionally. With a
+/// producer they are stored in order, however many were refused.
 #[test]
 fn a_producer_keeps_its_order_across_busy() {
     let mut busy = 0;
@@ -66,7 +68,8 @@ fn a_producer_keeps_its_order_across_busy() {
                     if rng.chance(1, 2) {
                         sim.platform().spawn().yield_now().await;
                     }
-                    // Impatient: the next one must not overtake, though there may be room now.
+                    // The next append must not overtake the refused one, even if there is capacity
+                    // now.
                     let next = producer.append(batch([n + 1]), Ack::Written);
                     assert!(matches!(next.refusal(), Some(AppendError::OutOfTurn)));
                     call = producer.retry().expect("it is kept");
@@ -130,7 +133,7 @@ fn requests_and_bytes_in_flight_are_limited_per_client_and_per_shard() {
     assert!(polls[1].refusal().is_none());
     assert!(matches!(polls[2].refusal(), Some(PollError::Busy)), "the shard's polls");
 
-    // The shard goes away: everyone is answered and all shares come back.
+    // Dropping the shard fails all calls and releases all their capacity.
     drop(seats);
     for client in [&one, &two, &free] {
         assert_eq!(client.in_flight(), (0, 0));
@@ -142,7 +145,7 @@ fn client_limits(requests: usize, bytes: usize) -> ClientLimits {
     limits(requests, bytes)
 }
 
-/// An overloaded shard refuses before the bytes are walked: even unsound ones get `Busy`.
+/// An overloaded shard refuses a batch before verifying it, so even invalid bytes get `Busy`.
 #[test]
 fn busy_is_returned_before_the_batch_is_verified() {
     let (shards, _seat) = shard_with_mailbox_capacity(1);

@@ -1,4 +1,5 @@
-//! A partition that had a fault is recovered on its shard; nobody else notices, nobody is forgotten.
+//! Tests of in-place recovery after a fault: other partitions are unaffected, and no request is
+//! lost.
 
 use std::time::Duration;
 
@@ -8,7 +9,8 @@ use corelog_io::{Clock, IoOp};
 use corelog_shard::{AppendError, Client, ClientLimits, ControlError, Shards, Unavailable};
 use corelog_storage::Ack;
 
-/// Two partitions, of which the first has failed at a write while it held `0` and `1`.
+/// Opens two partitions that hold the messages `0` and `1`, and poisons the first with a write
+/// error.
 async fn setup_with_one_poisoned_partition(sim: &Sim) -> (Shards, Client) {
     let shards = start_with_partitions(sim, 1, 2).await;
     let client = shards.client(&ClientLimits::default());
@@ -36,7 +38,7 @@ fn a_reopened_partition_accepts_appends_and_does_not_delay_others() {
     let sim = Sim::new(1);
     sim.run(async {
         let (shards, client) = setup_with_one_poisoned_partition(&sim).await;
-        // Recovery takes its time: what comes meanwhile waits for it, in order.
+        // Slow down recovery. Requests that arrive meanwhile must wait for it, in order.
         let slow = Fault::delay(Duration::from_secs(5)).of(IoOp::Read).on("/2-0/").for_ever();
         let slow = sim.disk().inject(slow);
         let before = sim.clock().elapsed();
@@ -76,7 +78,7 @@ fn the_poisoned_instance_serves_polls_until_its_io_has_ended() {
         let stuck = client.append(id(0), batch([2]), Ack::Written);
         sim.clock().sleep(Duration::from_millis(1)).await;
         sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Allocate).on("/2-0/"));
-        // More than the space that is reserved.
+        // The batch exceeds the preallocated space, so it triggers the failing allocation.
         let big: Vec<_> = (3..40_000).collect();
         let big = client.append(id(0), batch(big), Ack::Written);
         assert!(big.await.is_err() && stuck.await.is_err());
@@ -135,8 +137,8 @@ fn a_failed_recovery_is_reported_until_an_open_succeeds() {
     });
 }
 
-/// A read that never comes back holds up its own poll and the end of the shard, and nothing else:
-/// the other partitions are closed, durably, and their locks are free.
+/// I/O that hangs delays only its own request and the end of the shutdown. The other partitions are
+/// still closed cleanly.
 #[test]
 fn hung_io_does_not_keep_other_partitions_from_closing() {
     let sim = Sim::new(5);

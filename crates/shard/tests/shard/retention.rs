@@ -1,4 +1,4 @@
-//! A topic's rule is told to the shard, which acts within a second, whatever it did before.
+//! Tests of retention: a shard applies a new rule within a second, whatever rules it had before.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use corelog_io::sim::Sim;
 use corelog_shard::{Client, ClientLimits, Follow, Shards};
 use corelog_storage::{Ack, ConsumerKey, Place, Retention};
 
-/// What a topic's owner is promised.
+/// The time within which a retention rule is promised to take effect.
 const RETENTION_DEADLINE: Duration = Duration::from_secs(1);
 const SEGMENT_BYTES: u64 = 1 << 20;
 
@@ -27,7 +27,7 @@ async fn setup_with_sealed_segments(sim: &Sim) -> (Shards, Client) {
     for number in 0..40 {
         client.append(id(0), large_batch(number), Ack::Durable).await.unwrap();
     }
-    // Seals are over.
+    // Wait until the full segments have been sealed.
     sim.clock().sleep(Duration::from_secs(5)).await;
     (shards, client)
 }
@@ -40,7 +40,8 @@ async fn start_offset(client: &Client) -> u64 {
     client.watermarks(id(0)).await.unwrap().start()
 }
 
-/// Told at any point between two passes, of a shard that has a rule already and of one that had none.
+/// The rule is set at various times between two retention passes, on shards with and without an
+/// earlier rule.
 #[test]
 fn a_new_retention_rule_takes_effect_within_a_second() {
     let by_age = Retention { expiry: Some(Duration::from_secs(1)), sealed_bytes: None };
@@ -67,7 +68,8 @@ fn a_new_retention_rule_takes_effect_within_a_second() {
                 sim.clock().sleep(RETENTION_DEADLINE).await;
                 let acted = start_offset(&client).await;
                 assert!(acted > 0, "{rule:?}, {had_one}, {after_ms} ms into the time between two");
-                // A pass drops so many; the rest follows, up to what the rule lets go.
+                // One pass deletes a limited number of segments. Later passes delete the rest that
+                // the rule allows.
                 sim.clock().sleep(3 * RETENTION_DEADLINE).await;
                 let (rest, end) = (start_offset(&client).await, 40);
                 match rule.sealed_bytes {
@@ -80,7 +82,6 @@ fn a_new_retention_rule_takes_effect_within_a_second() {
     }
 }
 
-/// A rule that is taken back acts no more.
 #[test]
 fn a_removed_retention_rule_deletes_no_more_segments() {
     let sim = Sim::new(2);
@@ -104,8 +105,8 @@ fn a_removed_retention_rule_deletes_no_more_segments() {
     });
 }
 
-/// A rule goes with the life that was told it, however soon the next one begins: that may be another
-/// topic's, which keeps everything.
+/// A rule applies only to the partition instance that received it, however soon the id is reused.
+/// The next instance may belong to another topic that keeps everything.
 #[test]
 fn a_retention_rule_is_discarded_when_its_partition_is_closed() {
     let by_size = Retention { expiry: None, sealed_bytes: Some(2 * SEGMENT_BYTES) };
@@ -132,7 +133,7 @@ fn a_retention_rule_is_discarded_when_its_partition_is_closed() {
     }
 }
 
-/// What somebody has not read holds it up, and a group that goes does no more.
+/// Messages that a consumer group has not read hold back retention, until the group is deleted.
 #[test]
 fn unread_messages_are_retained_until_their_group_is_deleted() {
     let sim = Sim::new(3);

@@ -28,7 +28,7 @@ impl Wake for WakeCounter {
     }
 }
 
-/// Polls a send that must wait. The result counts its wake-ups.
+/// Polls a send once and asserts that it is pending. Returns a counter of its wake-ups.
 fn assert_pending(send: Pin<&mut impl Future>) -> Arc<WakeCounter> {
     let wakes = Arc::new(WakeCounter(0.into()));
     assert!(send.poll(&mut Context::from_waker(&Waker::from(Arc::clone(&wakes)))).is_pending());
@@ -135,7 +135,7 @@ fn unpolled_sends_release_every_limit_and_complete_later() {
                 assert_pending(send.as_mut());
             }
             first.await.unwrap();
-            // Too short for one grace period per send.
+            // This pause would be too short if the watchdog needed one grace period per send.
             pause(&sim, 100).await;
             for client in [&client, &shards.client(&client_limit)] {
                 client.append(id(0), batch([0]), Ack::Written).await.unwrap();
@@ -160,7 +160,8 @@ fn a_large_send_on_a_slow_executor_is_not_starved() {
         let mut producer = client.producer(id(0));
         let mut large = pin!(producer.send(batch(1..100), Ack::Written));
         let mut rounds = 0;
-        // Unless the send's reservation has lasted, a small append is in flight whenever it is polled.
+        // Each round puts a small append in flight before the large send is polled. The loop ends
+        // once the send's reservation outlasts a round, so that the small append is refused.
         while client.append(id(0), batch([0]), Ack::Written).refusal().is_none() {
             assert_pending(large.as_mut());
             pause(&sim, 100).await;

@@ -1,4 +1,4 @@
-//! What a shard does with requests: stores, serves, refuses, opens and closes.
+//! Tests of basic request handling: appending, polling, refusing, opening and closing.
 
 use crate::common::*;
 
@@ -36,7 +36,7 @@ fn appended_messages_are_polled_back_and_partitions_are_independent() {
             let marks = client.watermarks(id(partition)).await.unwrap();
             assert_eq!((marks.start(), marks.durable(), marks.appended()), (0, end, end));
         }
-        // From the middle of a batch: the first one is cut.
+        // A poll that starts inside a batch returns only the rest of that batch.
         let records = client.poll(id(1), query_from(1)).await.unwrap();
         assert_eq!(message_numbers(&records), [1, 10, 11]);
         close_shards(&shards).await;
@@ -155,7 +155,8 @@ fn a_closed_partition_is_unknown_and_opens_again_with_its_data() {
     });
 }
 
-/// Everything that came in before the end is served, stored and answered, whatever its ack.
+/// Every request that arrived before the shutdown is served, stored and acknowledged, whatever its
+/// ack level.
 #[test]
 fn closing_a_shard_flushes_and_completes_all_earlier_requests() {
     for seed in 0..20 {
@@ -206,8 +207,8 @@ fn closing_a_shard_flushes_and_completes_all_earlier_requests() {
     }
 }
 
-/// What is on its way when the shard ends is waited for: an opening that came later than the list
-/// of what to close would stay open for ever.
+/// A shutdown waits for opens in flight. Otherwise, a partition that finished opening after the
+/// shutdown had listed the open partitions would never be closed.
 #[test]
 fn a_partition_that_is_still_opening_is_closed_with_the_shard() {
     for seed in 0..10 {
@@ -231,7 +232,8 @@ fn a_partition_that_is_still_opening_is_closed_with_the_shard() {
     }
 }
 
-/// Each opening needs memory and descriptors: ten thousand partitions are not opened at once.
+/// Opening a partition needs memory and file descriptors, so ten thousand must not be opened at
+/// once.
 #[test]
 fn concurrent_partition_opens_are_limited() {
     let sim = Sim::new(9);
@@ -290,7 +292,7 @@ fn statistics_count_requests_batches_and_polls() {
         let (found, partition) = &stats.partitions[1];
         assert_eq!((*found, partition.batches, partition.polls), (id(1), 5, 1));
         assert_eq!(partition.watermarks.durable(), 5);
-        // Two openings, five appends, a poll and this question.
+        // Two opens, five appends, a poll and this statistics request.
         assert_eq!(stats.requests, 9);
         assert!((1..=9).contains(&stats.runs), "{}", stats.runs);
         assert_eq!(
@@ -321,7 +323,8 @@ fn a_shard_with_a_busy_mailbox_yields_to_other_tasks() {
         for call in calls {
             call.await.unwrap();
         }
-        // Every second poll is the shard's, on average; 1000 requests are 100 runs.
+        // The 1000 requests take 100 drains, and on average the executor runs the shard and this
+        // task equally often.
         assert!(turns >= 50, "{turns} turns in {} us", clock.now_us() - start);
     });
 }

@@ -1,4 +1,5 @@
-//! Shards that go away, and bugs: everyone is answered, nothing else is hurt.
+//! Tests of dead shards and panics: every call completes, and other shards and partitions are
+//! unaffected.
 
 use crate::common::*;
 
@@ -23,8 +24,8 @@ fn poll_once<F: Future + Unpin>(future: &mut F) -> Poll<F::Output> {
     pin!(future).poll(&mut Context::from_waker(Waker::noop()))
 }
 
-/// A shard with requests in every stage: in the mailbox, in a partition, on the disk. `leave` ends
-/// it one way or another.
+/// Sets up a shard with requests at every stage (in the mailbox, in a partition, on the disk),
+/// terminates it with `terminate`, and asserts that every call fails with `Closed`.
 fn assert_all_calls_fail_closed(
     terminate: impl FnOnce(&Shards, std::pin::Pin<Box<dyn Future<Output = ()>>>),
 ) {
@@ -106,7 +107,7 @@ fn blocking_calls_on_a_shards_own_thread_are_errors_and_do_nothing() {
         assert!(matches!(client.poll_blocking(id(0), query_from(0)), Err(PollError::OnShard)));
         assert!(matches!(client.watermarks_blocking(id(0)), Err(PollError::OnShard)));
         assert_eq!(client.in_flight(), (0, 0));
-        // One that was made before goes its way.
+        // An append that was already queued proceeds, although waiting for it fails.
         let made = client.append(id(0), batch([2]), Ack::Appended);
         assert!(matches!(made.wait(), Err(AppendError::OnShard)));
         let stored = client.append(id(0), batch([3]), Ack::Durable).await.unwrap();
@@ -117,7 +118,7 @@ fn blocking_calls_on_a_shards_own_thread_are_errors_and_do_nothing() {
     });
 }
 
-/// The simulated platform, with a clock that panics when asked after the fuse was lit.
+/// The simulated platform, with a clock that panics once on the next read after it is armed.
 #[derive(Clone)]
 struct PanickingPlatform {
     sim: SimPlatform,
@@ -163,7 +164,7 @@ impl Platform for PanickingPlatform {
     }
 }
 
-/// Lends by copying, and panics once after the fuse was lit.
+/// A lender that copies, and panics once after it is armed.
 struct PanickingLender(Rc<Cell<bool>>);
 
 impl<B: AsRef<[u8]>> Lend<B> for PanickingLender {
@@ -173,8 +174,8 @@ impl<B: AsRef<[u8]>> Lend<B> for PanickingLender {
     }
 }
 
-/// A bug in a partition's append and one in a poll: that partition is out of service until it is
-/// opened again, with everything it had; the shard and the other partitions do not notice.
+/// One partition panics in an append and another in a poll. Each is out of service until it is
+/// opened again, and keeps its data. The shard and the third partition are unaffected.
 #[test]
 fn a_panic_takes_one_partition_out_of_service() {
     let sim = Sim::new(3);
@@ -225,7 +226,8 @@ fn a_panic_takes_one_partition_out_of_service() {
     });
 }
 
-/// A waker that panics is its owner's bug: the append is stored, the partition serves on.
+/// A waker that panics is the caller's bug: the append is stored, and the partition stays in
+/// service.
 #[test]
 fn a_panic_in_a_callers_waker_does_not_fail_the_partition() {
     struct PanickingWaker;

@@ -1,5 +1,5 @@
-//! What a shard counts and tells: sums that outlive partitions, statistics that keep nobody waiting,
-//! times and news for whoever watches.
+//! Tests of a shard's statistics and observer: totals outlive partitions, collection does not delay
+//! other requests, and latencies and events are reported.
 
 use std::cell::RefCell;
 use std::future::Future;
@@ -70,7 +70,7 @@ fn collecting_statistics_of_many_partitions_does_not_delay_other_requests() {
         let shards = start_with_partitions(&sim, 1, 300).await;
         let client = shards.client(&limits(100, 1 << 20));
         let mut stats = pin!(shards.stats(0));
-        // Asked later, answered sooner.
+        // This request is made later, but completes first.
         client.watermarks(id(7)).await.unwrap();
         let mut cx = Context::from_waker(Waker::noop());
         assert!(stats.as_mut().poll(&mut cx).is_pending());
@@ -85,7 +85,8 @@ fn collecting_statistics_of_many_partitions_does_not_delay_other_requests() {
     });
 }
 
-/// Queues, tasks, buffers and handles: at rest, while a write and a poll are under way, and after.
+/// Checks queues, tasks, buffers and handles when idle, while a write and a poll are in flight, and
+/// afterwards.
 #[test]
 fn statistics_report_the_work_that_is_in_flight() {
     let sim = Sim::new(35);
@@ -122,7 +123,7 @@ fn statistics_report_the_work_that_is_in_flight() {
     });
 }
 
-/// Who asks sees what still waits behind it.
+/// Each statistics request sees the requests that are still queued after it.
 #[test]
 fn statistics_report_the_current_mailbox_length() {
     let sim = Sim::new(36);
@@ -158,7 +159,7 @@ fn requests_refused_by_a_full_mailbox_are_counted() {
     });
 }
 
-/// Remembers what it is told.
+/// An observer that records the latency samples and events that it receives.
 #[derive(Default)]
 struct RecordingObserver {
     samples: RefCell<Vec<Took>>,
@@ -180,7 +181,7 @@ impl Observer for RecordingObserver {
     }
 }
 
-/// Goes on by 50 us with each look, so that all requests are timed.
+/// A clock that advances by 50 us on each read, so that all requests are timed.
 fn ticks() -> u64 {
     static NOW: AtomicU64 = AtomicU64::new(1 << 20);
     NOW.fetch_add(50_000, Ordering::Relaxed)
@@ -214,7 +215,7 @@ fn an_observer_receives_latencies_and_events() {
             Took::Append(Ack::Durable),
             Took::Crossing,
             Took::PollOfMemory,
-            // Of one that waits nothing but its way.
+            // For a poll that waits for messages, only the time in the mailbox is reported.
             Took::Crossing,
         ];
         assert_eq!(*recorder.samples.borrow(), took);

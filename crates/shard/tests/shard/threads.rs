@@ -1,8 +1,9 @@
-//! Real threads against shards on threads of their own: nothing is lost, hangs or is reordered.
+//! Tests with real client threads and one thread per shard: no request is lost, hangs or is
+//! reordered.
 //!
-//! The shards run on the simulated platform. Its executor has no way to park, so a task beside the
-//! shard keeps it turning; the shard itself is polled only when it was woken, so a lost wake of the
-//! mailbox hangs these tests.
+//! The shards run on the simulated platform. Its executor cannot park, so an extra task keeps it
+//! spinning. The shard itself is polled only when it is woken, so a lost mailbox wake-up hangs
+//! these tests.
 
 use crate::common::*;
 
@@ -17,12 +18,13 @@ use corelog_shard::{
 use corelog_storage::Ack;
 use corelog_testkit::campaign_size;
 
-/// Shards on threads; each has `partitions` of the test's topic that are its own.
+/// Starts `count` shards, each on its own thread. Each opens the partitions in `0..partitions` that
+/// it owns.
 fn start(count: usize, partitions: u32, limits: &ShardLimits) -> (Shards, Vec<JoinHandle<()>>) {
     start_with(count, partitions, limits, |_| {})
 }
 
-/// As [`start`], and each shard begins with `guests`.
+/// As [`start`], but each shard first calls `spawn_tasks` with its context.
 fn start_with(
     count: usize,
     partitions: u32,
@@ -47,7 +49,8 @@ fn start_with(
                     let keeper = spawn.clone();
                     spawn.spawn(async move {
                         for turn in 0_u64.. {
-                            // Rarely: on a busy machine, this gives away a whole time slice.
+                            // Yield the CPU only rarely: on a busy machine, it gives away a whole
+                            // time slice.
                             if turn.is_multiple_of(128) {
                                 thread::yield_now();
                             }
@@ -71,7 +74,8 @@ fn stop(shards: &Shards, threads: Vec<JoinHandle<()>>) {
     threads.into_iter().for_each(|thread| thread.join().unwrap());
 }
 
-/// Appends `each` numbers, some calls in flight at once, against limits that answer `Busy` often.
+/// Appends `each` numbered batches, several at a time, and retries after `Busy`. Returns how often
+/// it got `Busy`.
 fn produce(client: &Client, partition: u32, who: u64, each: u64) -> u64 {
     let mut producer = client.producer(id(partition));
     let (mut calls, mut busy) = (Vec::new(), 0);
@@ -138,8 +142,8 @@ fn producers_on_threads_keep_their_order_through_busy_mailboxes() {
     stop(&shards, threads);
 }
 
-/// Threads call while the shard ends: each call is answered, stored or `Closed`, and what was
-/// answered with an offset has one of its own.
+/// Threads make calls while the shard shuts down. Each call either succeeds or fails with `Closed`,
+/// and no offset is acknowledged twice.
 #[test]
 fn calls_that_race_with_shutdown_all_complete() {
     for round in 0..20 {
@@ -169,7 +173,7 @@ fn calls_that_race_with_shutdown_all_complete() {
                     })
                 })
                 .collect();
-            // The end comes at another point in each round.
+            // Shut down after a different number of appends in each round.
             drop(completed);
             completions.iter().take(3 + round).for_each(drop);
             stop(&shards, threads);
@@ -183,13 +187,15 @@ fn calls_that_race_with_shutdown_all_complete() {
     }
 }
 
-/// Tasks on two shards ask each other's, one question at a time, while a thread asks as well: every
-/// answer comes home to a shard that is about to sleep, or to one that runs. A lost one hangs this.
+/// Tasks on two shards send requests to each other's shard, one at a time, while another thread
+/// sends requests too. Responses thus reach shards that are running or about to sleep. A lost
+/// response hangs this test.
 #[test]
 fn requests_between_two_shards_lose_no_response() {
     const TASKS: usize = 3;
     let each = campaign_size(400, 3_000);
-    // Fewer places for wakes than tasks that wait: some come by the answering thread.
+    // The wake queue is smaller than the number of waiting tasks, so the responding thread wakes
+    // some of them directly.
     let limits = ShardLimits { mailbox_requests: 2, ..ShardLimits::default() };
     let (done, all_done) = mpsc::channel();
     let (shards, threads) = start_with(2, 2, &limits, move |here| {
@@ -201,7 +207,8 @@ fn requests_between_two_shards_lose_no_response() {
                 while completed < each {
                     match task.watermarks(other).await {
                         Ok(_) => completed += 1,
-                        // Its mailbox is full, or it is still opening.
+                        // The other shard's mailbox is full, or the partition is still being
+                        // opened.
                         Err(PollError::Busy | PollError::UnknownPartition(_)) => {
                             task.yield_now().await;
                         }

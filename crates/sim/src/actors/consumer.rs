@@ -1,5 +1,6 @@
-//! One who stores offsets: goes on behind what is stored, with and without auto-commit, waits for
-//! messages, goes back, and deletes what it stored. Nobody else stores for it.
+//! The consumer actor. It polls after its stored offset with and without auto-commit, waits for
+//! messages, and stores, lowers and deletes its offset. No other actor stores an offset for its
+//! key.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -16,13 +17,14 @@ use crate::oracle::{OffsetValue, PollBounds};
 use crate::probes::Probe;
 use crate::world::World;
 
-/// The name of a partition's consumer of this number: consumers and groups by turns.
+/// Returns the key of a partition's consumer actor. Even numbers are consumers, and odd numbers are
+/// consumer groups.
 pub(crate) fn consumer_key(number: usize) -> ConsumerKey {
     let kind = [ConsumerKind::Consumer, ConsumerKind::ConsumerGroup][number % 2];
     ConsumerKey { kind, id: number as u32 }
 }
 
-/// Consumes until the life winds down.
+/// Consumes until the process winds down.
 pub(super) async fn consume(world: Rc<World>, partition: usize, number: usize, mut rng: Rng) {
     let params = world.params.partition(partition).clone();
     let consumer = consumer_key(number);
@@ -77,7 +79,7 @@ async fn store_offset(
     let (least, end) = match (params.rewinds, next) {
         (true, _) | (false, Some(None)) => (0, before.may + 1),
         (false, Some(Some(stored))) => (stored, before.may + 1),
-        // It could go back without knowing it.
+        // The stored offset is unknown, so a store could lower it by accident. Read it first.
         (false, None) => return check_stored_offset(world, partition, handle, consumer).await,
     };
     let offset = match rng.below(6) {
@@ -96,7 +98,7 @@ async fn store_offset(
     let outcome = handle.store_offset(consumer, Some(offset), ack).await;
     world.log_event(&format!("p{partition} {consumer:?} stores {offset} for {ack:?}: {outcome:?}"));
     let after = handle.watermarks().await.map(|marks| poll_bounds(world, partition, handle, marks));
-    // A fault that came meanwhile has taken what was not written.
+    // A fault during the store may have discarded unwritten batches.
     let must = match world.injected_faults.borrow().has_errors() {
         true => poll_bounds(world, partition, handle, marks).must,
         false => before.must,
@@ -111,7 +113,8 @@ async fn store_offset(
         OffsetOutcome::Ok(()) if after.is_some_and(|after| offset >= after.may) => {
             world.fail(format!("partition {partition}: offset {offset} is not there, and stored"));
         }
-        // One that others had stored may be gone when this is answered.
+        // Another consumer's offset may have counted towards the limit and been deleted before this
+        // response arrived.
         OffsetOutcome::TooMany
             if !is_at_limit
                 && world.partitions[partition].oracle.borrow().offset_attempts()
@@ -146,7 +149,7 @@ async fn delete_offset(
     if now.0 != incarnation {
         return;
     }
-    // The group may have gone meanwhile, in front of this.
+    // The consumer group may have been deleted just before this request.
     if matches!(outcome, OffsetOutcome::NothingStored)
         && !may_have_no_offset
         && now.1 == external_changes
@@ -188,13 +191,13 @@ async fn check_stored_offset(
     }
 }
 
-/// Which life of the partition this is, and how often others have changed what is stored in it.
+/// Returns the partition's incarnation, and the number of external changes to its stored offsets.
 fn offset_versions(world: &World, partition: usize) -> (u64, u64) {
     let oracle = world.partitions[partition].oracle.borrow();
     (oracle.incarnation(), oracle.external_offset_changes())
 }
 
-/// Where polls end now: an offset at or above it is not there.
+/// Returns the current bounds for polls, which also limit the offsets that can be stored.
 fn poll_bounds(
     world: &World,
     partition: usize,
@@ -205,7 +208,7 @@ fn poll_bounds(
     handle.poll_bounds(marks, fsync, world.injected_faults.borrow().has_errors())
 }
 
-/// Tells the oracle how a store or a deletion was answered.
+/// Reports the result of storing or deleting an offset to the oracle.
 fn record_offset_outcome(
     world: &World,
     partition: usize,
@@ -248,7 +251,7 @@ fn record_offset_outcome(
     }
 }
 
-/// Whether the world has given cause for this answer.
+/// Whether the outcome is normal, or is an error that an injected fault explains.
 fn is_explained<T>(world: &World, outcome: &OffsetOutcome<T>) -> bool {
     match outcome {
         OffsetOutcome::NotDurable(cause)

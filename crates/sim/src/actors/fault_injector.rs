@@ -1,4 +1,5 @@
-//! Makes the world misbehave, and keeps book of it: what has no entry must not fail.
+//! The fault injector. It records the errors and shortages that it injects, and any other error
+//! fails the run.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -11,7 +12,7 @@ use crate::file_damage;
 use crate::probes::Probe;
 use crate::world::World;
 
-/// Operations that are made to fail, and the number they answer.
+/// The operations that can be made to fail, each with its errno.
 const ERRORS: &[(IoOp, i32)] = &[
     (IoOp::Write, errno::EIO),
     (IoOp::Write, errno::ENOSPC),
@@ -27,10 +28,9 @@ const ERRORS: &[(IoOp, i32)] = &[
     (IoOp::Remove, errno::EIO),
 ];
 
-/// Files that a fault is narrowed to.
+/// Path substrings that restrict a fault to certain files.
 const FILES: &[&str] = &[".log", ".log", ".index", "manifest", "consumer_offsets", "/"];
 
-/// One thing that goes wrong.
 #[derive(Clone, Copy)]
 enum FaultKind {
     Slow,
@@ -46,7 +46,7 @@ enum FaultKind {
     JournalError,
 }
 
-/// One after the other, with pauses; ends when the life winds down.
+/// Injects faults one at a time, with pauses. Stops early if the process winds down.
 pub(super) async fn inject_faults(world: Rc<World>, mut rng: Rng) {
     let faults = world.params.wrongs;
     let kinds = [
@@ -64,7 +64,7 @@ pub(super) async fn inject_faults(world: Rc<World>, mut rng: Rng) {
         (faults.errors && world.params.journal, FaultKind::JournalError),
     ];
     let kinds: Vec<FaultKind> = kinds.iter().filter(|(is, _)| *is).map(|(_, kind)| *kind).collect();
-    // Early, while there are batches to come.
+    // Inject journal faults early, while producers still have batches to send.
     match (world.params.journal && faults.actions > 0).then(|| rng.below(4)) {
         Some(0) if faults.stall => hang_partition_io(&world, &mut rng),
         Some(1) if faults.errors => fail_journal(&world, &mut rng),
@@ -94,7 +94,8 @@ pub(super) async fn inject_faults(world: Rc<World>, mut rng: Rng) {
     }
 }
 
-/// One partition's drains hang until the life winds down, so that it pins its journal.
+/// Makes one partition's writes or syncs hang until the process winds down. Its batches then cannot
+/// drain, and pin the journal's space.
 fn hang_partition_io(world: &World, rng: &mut Rng) {
     let (op, partition) =
         ([IoOp::Write, IoOp::Sync][rng.index(2)], rng.index(world.partitions.len()));
@@ -112,7 +113,7 @@ fn fail_journal(world: &World, rng: &mut Rng) {
     world.sim.disk().inject(fault.from_nth(nth).times(times));
 }
 
-/// A write is answered Ok and is lost, or lands elsewhere in its file.
+/// Makes a write report success although it is lost, or lands at another position in its file.
 fn lose_or_misdirect_write(world: &World, rng: &mut Rng) {
     let file = [".log", ".log", ".index"][rng.index(3)];
     let by = rng.between(1, 20) as i64 - 10;
@@ -122,7 +123,8 @@ fn lose_or_misdirect_write(world: &World, rng: &mut Rng) {
     world.sim.disk().inject(fault.on(file).from_nth(rng.between(1, 6)));
 }
 
-/// Before a life's first opening: some openings meet errors.
+/// Sometimes injects faults before a process opens its partitions, so that recovery encounters
+/// errors.
 pub(crate) fn inject_recovery_faults(world: &World, rng: &mut Rng) {
     if world.params.journal && world.params.wrongs.full && rng.chance(1, 3) {
         world.log_event("the disk is full");
@@ -149,7 +151,7 @@ pub(crate) fn inject_recovery_faults(world: &World, rng: &mut Rng) {
     world.sim.disk().inject(fault.from_nth(rng.between(1, 4)));
 }
 
-/// Everything works again.
+/// Lifts all injected faults and resource limits.
 pub(crate) fn lift_faults(world: &World) {
     let disk = world.sim.disk();
     disk.lift_all();
@@ -198,7 +200,7 @@ fn fail_operations(world: &World, rng: &mut Rng) {
     world.sim.disk().inject(Fault::fail(errno).of(op).on(file).from_nth(nth).times(times));
 }
 
-/// Space runs out, and returns.
+/// Fills the disk for a while, then frees the space again.
 async fn fill_disk(world: &World, rng: &mut Rng) {
     let disk = world.sim.disk();
     let left = [0, 4 << 10, 100 << 10, 2 << 20][rng.index(4)];
@@ -221,7 +223,7 @@ async fn limit_descriptors(world: &World, rng: &mut Rng) {
     world.log_event("descriptors are back");
 }
 
-/// Others use the shard's memory.
+/// Shrinks the buffer pool for a while, as if other work used the shard's memory.
 async fn limit_buffers(world: &World, rng: &mut Rng) {
     let buffers = world.sim.disk().buffers();
     let left = [0, 4 << 10, 64 << 10][rng.index(3)];
@@ -239,7 +241,8 @@ async fn disturb_clock(world: &World, rng: &mut Rng) {
     if rng.chance(1, 3) {
         world.log_event("the ceiling of the clock is held");
         clock.hold_ceiling(true);
-        // The ceiling lies up to two seconds ahead: only a step brings the clock there.
+        // The timestamp upper bound is up to two seconds ahead, so the clock must be stepped to
+        // reach it.
         clock.step(rng.between(0, 3_000_000) as i64);
         world.latest_us();
         world.sleep_us(rng.between(1_000, 100_000)).await;

@@ -1,5 +1,5 @@
-//! Those who do things in a life, each a task of its own with a generator of its own: producers,
-//! readers, consumers that store offsets, an operator a partition, and one who makes things go wrong.
+//! The actors of a process: producers, readers, consumers that store offsets, one operator per
+//! partition, and a fault injector. Each is a task with its own random number generator.
 
 mod consumer;
 mod fault_injector;
@@ -23,14 +23,14 @@ pub(crate) use operator::{delete_segments, reopen};
 pub(crate) use producer::record_append_outcome;
 pub(crate) use reader::read_all;
 
-/// The actors of one life that are not done.
+/// Counts the actors of a process that are still running.
 #[derive(Clone, Default)]
 pub(crate) struct ActorSet {
     running: Rc<Cell<usize>>,
 }
 
 impl ActorSet {
-    /// Begins all actors of a life.
+    /// Spawns all actors of a process.
     pub(crate) fn spawn_all(world: &Rc<World>, engine: &Rc<Engine>, rng: &mut Rng) -> Self {
         let actors = ActorSet::default();
         for partition in 0..world.partitions.len() {
@@ -56,7 +56,7 @@ impl ActorSet {
         actors
     }
 
-    /// Spawns a task that the end of the life waits for.
+    /// Spawns a task that the process waits for when it winds down.
     pub(crate) fn spawn(&self, world: &World, actor: impl Future<Output = ()> + 'static) {
         self.running.set(self.running.get() + 1);
         let running = Rc::clone(&self.running);
@@ -66,7 +66,7 @@ impl ActorSet {
         });
     }
 
-    /// How many are not done.
+    /// Returns the number of actors that have not finished.
     pub(crate) fn running(&self) -> usize {
         self.running.get()
     }

@@ -1,5 +1,5 @@
-//! An operator: flushes, asks where the log stands, lets its front go, empties it, closes and opens
-//! it again, mends what is poisoned.
+//! The operator actor. It flushes, checks the watermarks, trims, applies retention, purges and
+//! reopens a partition, and recovers it if it is poisoned.
 
 use std::rc::Rc;
 
@@ -15,7 +15,7 @@ use crate::probes::Probe;
 use crate::purge::purge;
 use crate::world::World;
 
-/// Works on one partition until the life winds down.
+/// Operates on one partition until the process winds down.
 pub(super) async fn operate(world: Rc<World>, engine: Rc<Engine>, partition: usize, mut rng: Rng) {
     let params = world.params.partition(partition).clone();
     while !world.winding_down.get() {
@@ -56,12 +56,13 @@ async fn flush(world: &World, partition: usize, rng: &mut Rng) {
             part.poisoned.set(true);
             world.may_poison(partition, cause)
         }
-        // A sync needs the file, which a parked partition has to open again.
+        // A sync needs the segment file, so a partition that has closed it to save descriptors must
+        // open it again.
         AppendOutcome::Unopened(cause) | AppendOutcome::NoFile(cause) => {
             world.injected_faults.borrow().explains_error(cause)
         }
         AppendOutcome::Closed | AppendOutcome::Busy | AppendOutcome::Gone => true,
-        // A flush needs no space, begins no segment and gives no offset away.
+        // A flush needs no space, creates no segment and assigns no offset.
         AppendOutcome::Full(_)
         | AppendOutcome::NoSegment(_)
         | AppendOutcome::NoOffsets(_)
@@ -98,7 +99,8 @@ async fn trim(world: &World, partition: usize, rng: &mut Rng) {
     check_trim(world, partition, "trim", result, Probe::Trimmed);
 }
 
-/// Whoever serves the partition learns of its topic's rule and groups, or acts on the rule at once.
+/// Sends the topic's retention rule and consumer groups to the partition. A direct partition
+/// applies the rule immediately.
 async fn apply_retention(world: &World, partition: usize, rng: &mut Rng) {
     let Some(handle) = world.handle(partition) else { return };
     let params = world.params.partition(partition);
@@ -121,7 +123,7 @@ async fn apply_retention(world: &World, partition: usize, rng: &mut Rng) {
         world.log_event(&format!("p{partition} retention: {result:?}"));
         check_trim(world, partition, "trim", result, Probe::Retained);
     }
-    // A group that goes takes what it stored along.
+    // Deleting a consumer group also deletes its stored offset.
     let keys: Vec<_> = (0..params.consumers).map(super::consumer_key).collect();
     let groups: Vec<_> =
         keys.into_iter().filter(|consumer| consumer.kind == ConsumerKind::ConsumerGroup).collect();
@@ -137,14 +139,14 @@ async fn apply_retention(world: &World, partition: usize, rng: &mut Rng) {
         }
     };
     set_deletion_pending(true);
-    // The same groups come again here, so none is gone for ever.
+    // The simulator reuses group ids, so `next_group` is 0 and no id is retired for good.
     let follow = Follow { retention: params.retention, groups: kept.into(), next_group: 0 };
     let was_sent = handle.send_topic_settings(&follow);
     world.log_event(&format!("p{partition} follows {follow:?}: {was_sent}"));
     if was_sent && !matches!(handle, PartitionHandle::Direct(_)) && !params.retention.keeps_all() {
         part.has_retention_rule.set(true);
     }
-    // What is asked behind it is answered behind it.
+    // The shard handles requests in order, so a response proves that it has applied the settings.
     while was_sent && !handle.round_trip().await {
         world.sleep_us(500).await;
     }
@@ -202,7 +204,7 @@ fn check_trim(
     }
 }
 
-/// Closes the partition and opens it again, until that works.
+/// Closes and reopens the partition, retrying until the open succeeds.
 pub(crate) async fn reopen(world: &World, engine: &Engine, partition: usize) {
     let part = &world.partitions[partition];
     if part.is_reopening.replace(true) {

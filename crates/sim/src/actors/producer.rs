@@ -1,5 +1,5 @@
-//! A producer: appends without waiting for the answers, which tasks of their own hold against the
-//! oracle.
+//! The producer actor. It usually appends without waiting, and separate tasks check the responses
+//! against the oracle.
 
 use std::future::Future;
 use std::rc::Rc;
@@ -16,7 +16,7 @@ use crate::params::AccessPath;
 use crate::probes::Probe;
 use crate::world::World;
 
-/// Appends its share of a life.
+/// Sends this producer's appends for one process.
 pub(super) async fn produce(
     world: Rc<World>,
     partition: usize,
@@ -49,7 +49,7 @@ pub(super) async fn produce(
             let outcome = response.await;
             record_append_outcome(&task_world, partition, call, outcome);
         };
-        // Mostly the next append does not wait for the answer of this one.
+        // Usually the next append does not wait for this response.
         if rng.chance(1, 4) { check_response.await } else { actors.spawn(&world, check_response) }
     }
 }
@@ -78,7 +78,7 @@ fn append(
     (call, handle.append(bytes, ack))
 }
 
-/// One append of a `Producer`, tried until it is on its way.
+/// Appends one batch through a `Producer`, retrying until the shard accepts it.
 async fn append_with_retries(
     world: &Rc<World>,
     partition: usize,
@@ -99,7 +99,7 @@ async fn append_with_retries(
         return spawn_response_check(world, partition, call, response, actors);
     }
     record_append_outcome(world, partition, call, classify_shard_append(response.await));
-    // Whoever appends now is out of turn.
+    // Until the refused batch is retried, any other append must fail with `OutOfTurn`.
     let late = producer.append(bytes, ack).await;
     match classify_shard_append(late) {
         AppendOutcome::OutOfTurn => world.hit(Probe::OutOfTurn),
@@ -109,12 +109,13 @@ async fn append_with_retries(
     while producer.is_behind() && !world.winding_down.get() {
         world.sleep_us(pause_us).await;
         pause_us = (pause_us * 2).min(10_000);
-        // What waits for the end of an opening may be answered before the oracle hears of it, and
-        // would count as recovered.
+        // An append that waits for an open may be acknowledged before the oracle learns of the
+        // open, and would then count as recovered.
         if world.partitions[partition].is_opening.get() {
             continue;
         }
-        // Each try takes its place anew: other producers' appends may stand before it by now.
+        // Each retry gets a new position in the call order, because other producers' appends may
+        // precede it by now.
         world.partitions[partition].oracle.borrow_mut().record_retry(call);
         let Some(response) = producer.retry() else { break };
         if !producer.is_behind() {
@@ -139,7 +140,7 @@ fn spawn_response_check(
     });
 }
 
-/// Tells the oracle how an append was answered.
+/// Reports the result of an append to the oracle, and checks that any error has a cause.
 pub(crate) fn record_append_outcome(
     world: &World,
     partition: usize,

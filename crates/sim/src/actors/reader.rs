@@ -1,4 +1,4 @@
-//! A reader: polls of every kind, each answer held against the oracle.
+//! The reader actor. It sends polls of every kind and checks each response against the oracle.
 
 use std::future::{Future, poll_fn};
 use std::pin::pin;
@@ -16,10 +16,10 @@ use crate::oracle::{OffsetValue, PollBounds, PollRequest, PollResponse, PollSumm
 use crate::probes::Probe;
 use crate::world::World;
 
-/// So long a wait is longer than anything that holds up a read.
+/// A wait that is longer than any delay that can be injected into a read.
 const LONG_WAIT: Duration = Duration::from_secs(10);
 
-/// Polls until the life winds down.
+/// Polls until the process winds down.
 pub(super) async fn read(world: Rc<World>, partition: usize, mut rng: Rng) {
     let params = world.params.partition(partition).clone();
     let mut next = 0;
@@ -34,7 +34,7 @@ pub(super) async fn read(world: Rc<World>, partition: usize, mut rng: Rng) {
             2 if !times.is_empty() => From::Timestamp(times[rng.index(times.len())] - rng.below(2)),
             3 => From::Offset(rng.below(end + 3)),
             4 => From::Offset([0, end, u64::MAX][rng.index(3)]),
-            // Mostly one after the other, as consumers do.
+            // Most polls are sequential, like those of real consumers.
             _ => From::Offset(next),
         };
         let max_messages = [0, 1, 3, 1_000, u32::MAX][rng.index(5)];
@@ -47,7 +47,7 @@ pub(super) async fn read(world: Rc<World>, partition: usize, mut rng: Rng) {
     }
 }
 
-/// One poll, judged. Where it was served, the offset to go on from.
+/// Sends one poll and checks the response. Returns the offset to continue from, if there is one.
 pub(super) async fn poll(
     world: &World,
     partition: usize,
@@ -78,18 +78,19 @@ pub(super) async fn poll(
     if world.sim.disk().count(IoOp::Read) > read {
         world.hit(Probe::FromDisk);
     }
-    // Of a life that is over: nobody knows any more what it held.
+    // The partition was purged during the poll, and the oracle no longer knows its old content.
     if part.oracle.borrow().incarnation() != incarnation {
         return None;
     }
-    // A fault that came meanwhile has taken what was not written.
+    // A fault during the poll may have discarded unwritten batches.
     let faults = world.injected_faults.borrow().has_errors();
     let before = if faults { handle.poll_bounds(marks, fsync, true) } else { before };
     let next = next.filter(|_| part.oracle.borrow().external_offset_changes() == external_changes);
     let request = PollRequest { from, max_messages, max_bytes, next, before };
     commit.record_outcome(world, partition, &outcome, long_poll.is_interrupted(world, partition));
     let PollOutcome::Ok(response) = &outcome else {
-        // What was asked for may have been trimmed meanwhile: it begins at the new start.
+        // The requested offset may have been trimmed meanwhile, in which case the poll began at the
+        // new start.
         let start = handle.watermarks().await.map_or(marks.start(), |marks| marks.start());
         let from = match from {
             From::Offset(offset) => From::Offset(offset.max(start)),
@@ -97,7 +98,8 @@ pub(super) async fn poll(
         };
         return check_poll_error(world, partition, from, &outcome);
     };
-    // Busy, or the partition is closed meanwhile: what it may serve is not known any more.
+    // If the shard is busy or the partition was closed, the bounds are unknown and the response
+    // cannot be checked.
     let after = handle.poll_bounds(handle.watermarks().await?, fsync, true);
     if part.oracle.borrow().incarnation() != incarnation {
         return None;
@@ -138,15 +140,15 @@ fn hit_poll_probes(world: &World, summary: PollSummary, is_next: bool) {
     }
 }
 
-/// What a poll is to commit, if anything.
+/// The auto-commit of a poll, if it requested one.
 struct AutoCommit(Option<CommitAttempt>);
 
 struct CommitAttempt {
     consumer: ConsumerKey,
     number: usize,
-    /// As many others as may had stored something by then.
+    /// Other consumers may already have reached the consumer limit when the poll began.
     was_at_limit: bool,
-    /// How often something was to be stored by then.
+    /// The number of attempts to store an offset when the poll began.
     attempts_before: u64,
 }
 
@@ -157,7 +159,7 @@ impl AutoCommit {
             consumer.is_some_and(|consumer| is_at_consumer_limit(world, partition, consumer));
         let mut oracle = world.partitions[partition].oracle.borrow_mut();
         AutoCommit(consumer.map(|consumer| {
-            // How far it will get nobody knows before its answer.
+            // The committed offset is unknown until the response arrives.
             let number = oracle.record_offset_attempt(consumer, OffsetValue::Anything, now_us);
             CommitAttempt {
                 consumer,
@@ -183,7 +185,7 @@ impl AutoCommit {
         match outcome {
             PollOutcome::Ok(response) if response.messages > 0 => {
                 world.hit(Probe::AutoStored);
-                // Another one may have come in between, and gone again.
+                // Another consumer may have stored an offset and deleted it again during the poll.
                 let too_many = world.params.partition(partition).consumers
                     > world.params.limits.consumers
                     && (is_full || oracle.offset_attempts() != attempts_before);
@@ -202,7 +204,7 @@ fn is_at_consumer_limit(world: &World, partition: usize, consumer: ConsumerKey) 
     others >= world.params.limits.consumers
 }
 
-/// A poll that may wait: since when, and what had been closed by then.
+/// A poll that may wait for messages: its start time, and the partition's close count at that time.
 #[derive(Clone, Copy)]
 struct LongPoll {
     started_at: Duration,
@@ -215,13 +217,14 @@ impl LongPoll {
         LongPoll { started_at: world.sim.clock().elapsed(), close_attempts }
     }
 
-    /// Somebody has begun to close the partition: it need not wait then.
+    /// Whether a close of the partition has begun, which allows the poll to return early.
     fn is_interrupted(self, world: &World, partition: usize) -> bool {
         let part = &world.partitions[partition];
         part.close_attempts.get() != self.close_attempts || part.is_reopening.get()
     }
 
-    /// The answer, and where the log stood when half of the time was over.
+    /// Runs the poll. Returns its outcome, and the watermarks after half of `max_wait` if it waited
+    /// that long.
     async fn run(
         self,
         world: &World,
@@ -251,7 +254,8 @@ impl LongPoll {
         (outcome, middle.flatten())
     }
 
-    /// It waited as long as it was asked to, and no longer than it had to.
+    /// Checks that an empty poll waited for all of `max_wait`, and that a poll stopped waiting once
+    /// messages were available.
     fn check_wait(
         self,
         world: &World,
@@ -283,7 +287,8 @@ impl LongPoll {
             }
             return Ok(());
         }
-        // What is read may be slow; only where half of the time is long that cannot be the reason.
+        // A read may be slow, so a late response is a violation only if `max_wait` is too long for
+        // that to explain it.
         if response.messages == 0 || (max_wait >= LONG_WAIT && waited >= max_wait) {
             return Err(format!(
                 "{from:?} was there after half of {max_wait:?}; {} messages after {waited:?}",
@@ -294,7 +299,8 @@ impl LongPoll {
     }
 }
 
-/// Judges an answer that served nothing.
+/// Checks that a failed poll has a cause. Returns the resume offset if the poll reported
+/// corruption.
 fn check_poll_error(
     world: &World,
     partition: usize,
@@ -332,8 +338,8 @@ fn check_poll_error(
     None
 }
 
-/// Polls everything from the first retained offset to the end, in steps of random size, and holds
-/// the whole against the oracle.
+/// Polls from the first retained offset to the end, in steps of random size, and checks the whole
+/// log against the oracle.
 pub(crate) async fn read_all(world: &World, partition: usize, rng: &mut Rng) {
     let Some(handle) = world.handle(partition) else { return };
     let fsync = world.params.partition(partition).config.enforce_fsync;
@@ -357,7 +363,7 @@ pub(crate) async fn read_all(world: &World, partition: usize, rng: &mut Rng) {
         let corrupt = world.probes().count(Probe::CorruptRead);
         let after = poll(world, partition, &handle, query).await;
         if world.probes().count(Probe::CorruptRead) > corrupt {
-            // Over the damage, or it hides all that follows.
+            // Skip the damage, so that the rest of the log is checked too.
             let resume = after.unwrap_or(end);
             let checked =
                 world.partitions[partition].oracle.borrow().check_skipped_offsets(next..resume);
@@ -370,7 +376,7 @@ pub(crate) async fn read_all(world: &World, partition: usize, rng: &mut Rng) {
         }
         match after {
             Some(after) if after > next => next = after,
-            // Busy, or an error that has a cause: again, but not for ever.
+            // `Busy`, or an injected error. Retry a limited number of times.
             _ if tries < 1_000 => {
                 tries += 1;
                 if tries == 100 {

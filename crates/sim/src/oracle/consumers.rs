@@ -1,13 +1,13 @@
-//! What consumers may have stored.
+//! The oracle's model of stored consumer offsets.
 //!
-//! | the contract | here |
+//! | guarantee | checked in |
 //! | --- | --- |
-//! | what is told is what was stored last; a refused store changes nothing | [`Oracle::offset_told`] |
-//! | an offset that was answered as durable survives every crash | [`Oracle::offset_stored`] |
-//! | what an opening finds is durable within a second, or when it is closed | `Consumers::opened` |
-//! | else it is durable within a second, or lost with everything that was stored after it | [`Oracle::offsets_aged`] |
-//! | never above the end of a log that was opened, and for good | `Consumers::opened` |
-//! | auto-commit never goes back | [`Oracle::auto_stored`] |
+//! | a read returns the last stored offset; a refused store changes nothing | [`Oracle::check_stored_offset`] |
+//! | an offset that was acknowledged as durable survives every crash | [`Oracle::record_offset_stored`] |
+//! | a recovered offset is durable within a second, or when the partition is closed | `ConsumerOffsets::record_open` |
+//! | any other offset is durable within a second, or is lost with all later stores | [`Oracle::mark_old_offsets_durable`] |
+//! | recovery permanently lowers an offset that is beyond the log's end | `ConsumerOffsets::record_open` |
+//! | auto-commit never lowers an offset | [`Oracle::record_auto_commit`] |
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,16 +15,16 @@ use corelog_storage::ConsumerKey;
 
 use super::{Oracle, Violation};
 
-/// Without faults a store that nobody waits for is durable after this; promised is a second, and
-/// the store itself takes time.
+/// Without faults, any stored offset is durable after this time. The guarantee is one second, and
+/// the rest allows for the write itself.
 const DURABLE_AFTER_US: u64 = 2_000_000;
 
-/// What may be stored for somebody.
+/// A possible value of a consumer's stored offset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum OffsetValue {
     Nothing,
     At(u64),
-    /// Nobody knows: an answer was lost.
+    /// The value is unknown, for example because a response was lost.
     Anything,
 }
 
@@ -34,22 +34,24 @@ struct OffsetUpdate {
     at_us: u64,
 }
 
-/// What one of them has stored: everything since it was known for sure, in order.
+/// The values that one consumer's offset may have had since the partition was opened, oldest first.
 #[derive(Debug, Clone)]
 struct OffsetHistory {
     updates: Vec<OffsetUpdate>,
-    /// The number of the attempt at `set[0]`. An opening rebuilds `set`, and earlier numbers become void.
+    /// The number of the attempt at `updates[0]`. Opening the partition rebuilds `updates` and
+    /// invalidates earlier numbers.
     first_attempt: usize,
-    /// In force is one from here on.
+    /// The current value is one of `updates[current_from..]`.
     current_from: usize,
-    /// A crash leaves one from here on.
+    /// The value after a crash is one of `updates[durable_from..]`.
     durable_from: usize,
-    /// Nothing was stored since the opening: what is told is what the disk has.
+    /// Nothing was stored since the partition was opened, so a read returns the value recovered
+    /// from disk.
     is_unchanged_since_open: bool,
-    /// The disk did not give everything back at the opening, and nothing was stored over it since: a
-    /// later opening may find what this one did not.
+    /// Recovery may have failed to read the offset, and it has not been overwritten since. A later
+    /// recovery may still find the old value.
     was_unreadable: bool,
-    /// Somebody else may change it at any moment.
+    /// The consumer group is being deleted, so the offset may disappear at any moment.
     is_deletion_pending: bool,
 }
 
@@ -77,10 +79,10 @@ impl OffsetHistory {
         self.possible_values().all(|value| value == OffsetValue::Nothing)
     }
 
-    /// The highest that may be in force; `None` where nothing may be.
+    /// Returns the highest possible current offset, or `None` if there may be no offset.
     fn highest(&self) -> Option<u64> {
         self.possible_values().try_fold(0, |highest, value| match value {
-            // No log has it, so it is refused.
+            // No log contains this offset, so storing it is always refused.
             OffsetValue::At(u64::MAX) => Some(highest),
             OffsetValue::At(offset) => Some(offset.max(highest)),
             OffsetValue::Nothing | OffsetValue::Anything => None,
@@ -88,27 +90,28 @@ impl OffsetHistory {
     }
 }
 
-/// A number for each, in a map's order.
+/// A `ConsumerKey` as an ordered map key: its kind and id.
 type SortKey = (u8, u32);
 
 fn sort_key(consumer: ConsumerKey) -> SortKey {
     (consumer.kind.code(), consumer.id)
 }
 
-/// All that is stored in one partition.
+/// The possible stored offsets of all consumers of one partition.
 #[derive(Debug, Default)]
 pub(super) struct ConsumerOffsets {
     histories: BTreeMap<SortKey, OffsetHistory>,
-    /// How often somebody else was about to forget, or had forgotten, what is stored.
+    /// Incremented when the deletion of a consumer group begins, and when it ends.
     external_changes: u64,
-    /// How often something was to be stored.
+    /// The number of attempts to store or delete an offset.
     attempts: u64,
 }
 
 impl ConsumerOffsets {
-    /// The log ends at `end` at an opening. With `lost` nobody knows what the disk gave back.
-    /// What it finds may be a killed process's, and not durable for a second from `at_us` on. Answers
-    /// how many were put down.
+    /// Records that the partition was opened and its log ends at `end`. With `lost`, read errors
+    /// may have left any value. A recovered offset may be a killed process's unsynced write, so it
+    /// is durable only a second after `at_us`. Returns the number of possible offsets that were
+    /// lowered to fit the log.
     pub(super) fn record_open(&mut self, end: u64, lost: bool, at_us: u64) -> u64 {
         let mut lowered = 0;
         for history in self.histories.values_mut() {
@@ -139,24 +142,26 @@ impl ConsumerOffsets {
         lowered
     }
 
-    /// What was in memory is gone, however much time passes before the next opening.
+    /// Records a crash. Offsets that were only in memory can no longer become durable with time.
     pub(super) fn record_crash(&mut self) {
         let sets = self.histories.values_mut().flat_map(|history| &mut history.updates);
         sets.for_each(|set| set.at_us = u64::MAX);
     }
 
-    /// The partition was closed in order: what is in force is durable.
+    /// Records a clean close, which makes the current offsets durable.
     pub(super) fn record_close(&mut self) {
         let history = self.histories.values_mut().filter(|history| !history.was_unreadable);
         history.for_each(|history| history.durable_from = history.current_from);
     }
 
-    /// The highest that the lowest stored offset may be; `None` where perhaps nobody stored one.
+    /// Returns an upper bound of the lowest stored offset, or `None` if possibly no consumer has an
+    /// offset.
     pub(super) fn lowest_offset_upper_bound(&self) -> Option<u64> {
         self.histories.values().filter_map(OffsetHistory::highest).min()
     }
 
-    /// The lowest that it may be; `None` where surely nobody stored one.
+    /// Returns a lower bound of the lowest stored offset, or `None` if certainly no consumer has an
+    /// offset.
     pub(super) fn lowest_offset_lower_bound(&self) -> Option<u64> {
         let least = |value| match value {
             OffsetValue::Nothing => None,
@@ -172,8 +177,8 @@ impl ConsumerOffsets {
 }
 
 impl Oracle {
-    /// `who` is about to store `value`, as the only one who stores for it. The answer names the
-    /// attempt.
+    /// Records that `consumer` is about to store `value`. No other actor may store an offset for
+    /// it. Returns the attempt's number.
     pub(crate) fn record_offset_attempt(
         &mut self,
         consumer: ConsumerKey,
@@ -189,7 +194,7 @@ impl Oracle {
         attempt
     }
 
-    /// The attempt has changed nothing.
+    /// Records that the attempt changed nothing.
     pub(crate) fn record_offset_refusal(&mut self, consumer: ConsumerKey, attempt: usize) {
         let history = self.consumers.history_mut(consumer);
         let Some(attempt) = attempt.checked_sub(history.first_attempt) else { return };
@@ -201,7 +206,8 @@ impl Oracle {
         }
     }
 
-    /// The attempt is in force, or what was stored behind it.
+    /// Records that the attempt took effect, so the current value comes from it or from a later
+    /// attempt.
     pub(crate) fn record_offset_stored(
         &mut self,
         consumer: ConsumerKey,
@@ -221,7 +227,8 @@ impl Oracle {
         self.update_consumer_barrier();
     }
 
-    /// Somebody else may from now on forget what `who` has stored, or has done so.
+    /// Records the start or end of a consumer group's deletion, during which its offset may
+    /// disappear at any moment.
     pub(crate) fn set_offset_deletion_pending(&mut self, consumer: ConsumerKey, is_pending: bool) {
         self.consumers.external_changes += 1;
         let history = self.consumers.history_mut(consumer);
@@ -231,8 +238,8 @@ impl Oracle {
         self.update_consumer_barrier();
     }
 
-    /// A poll has served `who` up to `last` and was to commit that. `may_fail`: it may have been one
-    /// too many, or too late.
+    /// Records that a poll with auto-commit served `consumer` up to `last`. With `may_fail`, the
+    /// commit may have had no effect, for example because of the consumer limit or a close.
     pub(crate) fn record_auto_commit(
         &mut self,
         consumer: ConsumerKey,
@@ -245,7 +252,7 @@ impl Oracle {
         let Some(OffsetValue::Anything) = history.updates.get(attempt).map(|set| set.value) else {
             return;
         };
-        // What somebody else did meanwhile may have come before it or behind it.
+        // A concurrent change may have been applied before or after this commit.
         if history.is_deletion_pending || history.updates.len() > attempt + 1 {
             return;
         }
@@ -270,8 +277,9 @@ impl Oracle {
         history.updates.extend(after.into_iter().map(|value| OffsetUpdate { value, at_us }));
     }
 
-    /// `who` has been told that this is stored, having asked when [`Oracle::loosened`] was
-    /// `loosened`. True where a crash has taken something newer.
+    /// Checks the offset that a read returned for `consumer`. `external_changes` is the value of
+    /// [`Oracle::external_offset_changes`] when the request was sent. Returns true if a crash lost
+    /// a newer offset.
     pub(crate) fn check_stored_offset(
         &mut self,
         consumer: ConsumerKey,
@@ -279,7 +287,7 @@ impl Oracle {
         external_changes: u64,
     ) -> Result<bool, Violation> {
         let end = self.known_end();
-        // Others may have changed it while the answer was on its way.
+        // A group deletion may have changed the offset while the response was in flight.
         let still_holds = self.consumers.external_changes == external_changes;
         let history = self.consumers.history_mut(consumer);
         let value = reported.map_or(OffsetValue::Nothing, OffsetValue::At);
@@ -308,17 +316,18 @@ impl Oracle {
         Ok(is_older)
     }
 
-    /// A number that changes whenever something is to be stored.
+    /// Returns a counter of the attempts to store or delete an offset.
     pub(crate) fn offset_attempts(&self) -> u64 {
         self.consumers.attempts
     }
 
-    /// A number that changes when others change what is stored.
+    /// Returns a counter that changes when the deletion of a consumer group begins or ends.
     pub(crate) fn external_offset_changes(&self) -> u64 {
         self.consumers.external_changes
     }
 
-    /// The one offset that `who` has stored, where that is known.
+    /// Returns the consumer's stored offset: `Some(None)` if it has none, and `None` if the oracle
+    /// is not certain.
     pub(crate) fn known_offset(&self, consumer: ConsumerKey) -> Option<Option<u64>> {
         let Some(history) = self.consumers.histories.get(&sort_key(consumer)) else {
             return Some(None);
@@ -334,7 +343,6 @@ impl Oracle {
         }
     }
 
-    /// Whether nothing may be stored for `who`.
     pub(crate) fn may_have_no_offset(&self, consumer: ConsumerKey) -> bool {
         let history = self.consumers.histories.get(&sort_key(consumer));
         history.is_none_or(|history| {
@@ -342,13 +350,14 @@ impl Oracle {
         })
     }
 
-    /// How many others may have something stored.
+    /// Returns the number of other consumers that may have a stored offset.
     pub(crate) fn other_consumer_count(&self, consumer: ConsumerKey) -> usize {
         let others = self.consumers.histories.iter().filter(|(of, _)| **of != sort_key(consumer));
         others.filter(|(_, history)| !history.is_certainly_absent()).count()
     }
 
-    /// A life without faults ends: what is older than a second is durable.
+    /// Marks offsets that are older than `DURABLE_AFTER_US` as durable. Called when a process
+    /// without faults ends.
     pub(crate) fn mark_old_offsets_durable(&mut self, now_us: u64) {
         for history in self.consumers.histories.values_mut() {
             let at_us = history.updates[history.current_from].at_us;

@@ -1,7 +1,8 @@
-//! Where the disk lied or rotted: what may be missing there, and no more than that.
+//! The oracle's model of injected damage. It determines which batches may be missing, and excuses
+//! no others.
 //!
-//! Damage is known as bytes of segment files. Which batches they are follows from the lengths of
-//! the batches before them in the file, as batches lie back to back.
+//! Damage is recorded as byte ranges of segment files. Batches are stored back to back, so the
+//! lengths of the preceding batches determine which batches a range affects.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -11,7 +12,7 @@ use corelog_storage::From;
 
 use super::{BatchState, Oracle, Violation};
 
-/// A poll's answer that names damage.
+/// The location of the corruption that a poll reported.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct CorruptionReport {
     #[expect(dead_code, reason = "for the message")]
@@ -23,16 +24,17 @@ pub(crate) struct CorruptionReport {
 
 #[derive(Default)]
 pub(super) struct KnownDamage {
-    /// First offset of the segment, and the bytes of its file.
+    /// Each entry is a segment's first offset and a damaged byte range of its file.
     damaged_ranges: Vec<(u64, Range<u64>)>,
     /// First offsets of all segments.
     segments: BTreeSet<u64>,
-    /// Everything from here on may be cut at the next opening: damage above the mark is a torn
-    /// tail.
+    /// The next recovery may truncate the log from this offset, because it treats damage above the
+    /// durable mark as a torn tail.
     truncatable_from: Option<u64>,
     /// Offsets whose batches a damaged journal cannot deliver.
     lost_from_journal: Vec<Range<u64>>,
-    /// The first of them that no opening has dealt with, and whether the log may end there.
+    /// The first lost offset that no recovery has handled yet. The next field says whether the log
+    /// may end there.
     journal_loss: Option<u64>,
     ends_at_journal_loss: bool,
 }
@@ -42,7 +44,7 @@ impl KnownDamage {
         !self.damaged_ranges.is_empty() || !self.lost_from_journal.is_empty()
     }
 
-    /// What is still owed of `promised`.
+    /// Lowers `guaranteed_end` to the first offset at which damage allows the log to end.
     pub(super) fn required_end(&self, guaranteed_end: u64) -> u64 {
         let loss = self.journal_loss.filter(|_| self.ends_at_journal_loss);
         self.truncatable_from.into_iter().chain(loss).fold(guaranteed_end, u64::min)
@@ -64,40 +66,45 @@ impl KnownDamage {
 }
 
 impl Oracle {
-    /// These bytes of a segment's file are not what they should be. Up to `u64::MAX`: they could
-    /// not be read, which is no reason to cut them.
+    /// Records that these bytes of a segment are damaged. A range that ends at `u64::MAX` means
+    /// that they were unreadable, which does not allow recovery to truncate them.
     pub(crate) fn record_damage(&mut self, segment: u64, bytes: Range<u64>) {
         self.damage.damaged_ranges.push((segment, bytes));
     }
 
-    /// Damage has taken the journal's copy of these offsets. They may be missing, but stay taken.
+    /// Records that damage destroyed the journal's copy of these offsets. Their batches may be
+    /// missing, but the offsets must not be reused.
     pub(crate) fn record_journal_loss(&mut self, offsets: Range<u64>) {
         let first = self.damage.journal_loss.unwrap_or(u64::MAX).min(offsets.start);
         self.damage.journal_loss = Some(first);
         self.damage.lost_from_journal.push(offsets);
     }
 
-    /// Replay has left a gap before the journal's batches. That is allowed where the log could be cut.
+    /// Records a gap that replay left before the journal's batches. It is accepted only if damage
+    /// allowed recovery to truncate the log there.
     pub(crate) fn record_replay_gap(&mut self, gap: Range<u64>) {
         if self.damage.truncatable_from.is_some_and(|from| from <= gap.start) {
             self.damage.lost_from_journal.push(gap);
         }
     }
 
-    /// That damage was reported as a loss of unknown victims, or looks like a torn write.
+    /// Allows the log to end at the first lost batch. This applies if the journal cannot identify
+    /// the lost batches, or the damage resembles a torn write.
     pub(crate) fn allow_end_at_journal_loss(&mut self) {
         self.damage.ends_at_journal_loss = true;
     }
 
-    /// What the last crash was allowed to take below `end` may be missing, with its offsets taken.
+    /// Allows the batches below `end` that the last crash could lose to be missing, with their
+    /// offsets still assigned.
     pub(crate) fn allow_torn_journal_below(&mut self, end: u64) {
         self.damage
             .lost_from_journal
             .extend((self.kill_safe_end < end).then_some(self.kill_safe_end..end));
     }
 
-    /// The log ends at `end` now. An interrupted start may have continued it in a new segment, after bytes that it
-    /// could not read. That shows in an end beyond all appends, or in the damage that the start has `recorded`.
+    /// Infers whether an interrupted recovery skipped unreadable bytes and continued the log in a
+    /// new segment. The evidence is an `end` beyond all possible appends, or the segment's presence
+    /// in the `recorded` damage.
     pub(crate) fn infer_skipped_bytes(&mut self, end: u64, recorded: &[u64]) {
         let open = self.sent.iter().filter(|sent| sent.state == BatchState::Unknown);
         let most: usize = open.map(|sent| sent.batch.frame_ends.len()).sum();
@@ -110,17 +117,18 @@ impl Oracle {
         }
     }
 
-    /// The segments that are there now.
+    /// Sets the first offsets of the segments that exist now.
     pub(crate) fn set_segments(&mut self, segments: BTreeSet<u64>) {
         self.damage.segments = segments;
     }
 
-    /// Whether an opening may find damage.
+    /// Whether recovery may find damage.
     pub(crate) fn expects_damage(&self) -> bool {
         self.damage.has_any()
     }
 
-    /// The partition is about to be opened, with the durable mark there.
+    /// Computes the offset from which the coming recovery may truncate the log, given the durable
+    /// `mark`.
     pub(crate) fn prepare_for_open(&mut self, mark: Mark) {
         let mut truncatable_from = None;
         for (segment, bytes) in &self.damage.damaged_ranges {
@@ -138,8 +146,8 @@ impl Oracle {
         self.damage.truncatable_from = truncatable_from;
     }
 
-    /// A bit has flipped while the partition is being opened, with the durable mark there by then:
-    /// whether the opening has read it before, nobody knows.
+    /// Records that a bit flipped during recovery, when the durable mark was `mark`. Recovery may
+    /// have read the byte before or after the flip.
     pub(crate) fn record_bit_flip_during_open(&mut self, mark: Mark) {
         let before = self.damage.truncatable_from;
         self.prepare_for_open(mark);
@@ -147,14 +155,15 @@ impl Oracle {
         self.damage.truncatable_from = both.into_iter().flatten().min();
     }
 
-    /// The opening is over, and the log ends at `end`.
+    /// Records that recovery has finished, with the log ending at `end`.
     pub(super) fn finish_open(&mut self, end: u64) {
         self.damage.truncatable_from = None;
         (self.damage.journal_loss, self.damage.ends_at_journal_loss) = (None, false);
         self.damage.lost_from_journal.iter_mut().for_each(|lost| lost.end = lost.end.min(end));
     }
 
-    /// The first batch of `segment` that ends behind `position`, or where what is known of it ends.
+    /// Returns the base offset of the first batch in `segment` that ends after `position`, or else
+    /// the end of its known batches.
     fn first_affected_offset(&self, segment: u64, position: u64) -> u64 {
         let mut last = segment;
         for (base, end, bytes) in self.known_batches_in(segment) {
@@ -166,15 +175,16 @@ impl Oracle {
         last
     }
 
-    /// Whether a write may have been interrupted at `position` of a segment: not where a batch is known
-    /// to stand that a crash must not take.
+    /// Whether a write may have been torn at `position` of a segment. That is impossible within a
+    /// batch that must survive a crash.
     pub(crate) fn may_be_torn(&self, segment: u64, position: u64) -> bool {
         let mut known = self.known_batches_in(segment);
         let touched = known.find(|(_, _, bytes)| bytes.end > position);
         touched.is_none_or(|(_, end, _)| end > self.kill_safe_end)
     }
 
-    /// What is known of a segment from its start on without a gap: base and end offset, and bytes.
+    /// Returns the base offset, end offset and byte range of each known batch of a segment, up to
+    /// the first gap.
     fn known_batches_in(&self, segment: u64) -> impl Iterator<Item = (u64, u64, Range<u64>)> {
         let next_segment = self.damage.segments.range(segment + 1..).next().copied();
         let (mut next, mut position) = (segment, 0);
@@ -189,18 +199,18 @@ impl Oracle {
         })
     }
 
-    /// Whether damage may hide the message at `offset`: some lies in its segment, at its batch or
-    /// before it.
+    /// Whether damage may hide the message at `offset`: its segment is damaged at or before its
+    /// batch, or a journal lost it.
     fn may_be_hidden_by_damage(&self, offset: u64) -> bool {
         let segment = self.damage.segment_of(offset);
         let batch = self.known_batches_in(segment).find(|(_, end, _)| *end > offset);
-        // What cannot be placed lies behind a gap, which is damage itself.
+        // A batch with an unknown position follows a gap, so any damage in the segment may hide it.
         let end = batch.map_or(u64::MAX, |(_, _, bytes)| bytes.end);
         self.damage.ranges_in(segment).any(|harm| harm.start < end)
             || self.damage.lost_from_journal.iter().any(|lost| lost.contains(&offset))
     }
 
-    /// Whether a poll may answer with this.
+    /// Checks that injected damage explains the corruption that a poll reported.
     pub(crate) fn check_corruption_report(
         &self,
         from: From,
@@ -219,7 +229,7 @@ impl Oracle {
         }
     }
 
-    /// Whether damage explains that nothing of `offsets` was served.
+    /// Checks that damage explains why no message of `offsets` was served.
     pub(crate) fn check_skipped_offsets(&self, offsets: Range<u64>) -> Result<(), Violation> {
         let mut known = self.log.range(offsets.clone());
         match known.find(|(base, _)| !self.may_be_hidden_by_damage(**base)) {
@@ -232,7 +242,8 @@ impl Oracle {
         (from..to).contains(&self.damage.segment_of(to)) || self.may_be_hidden_by_damage(from)
     }
 
-    /// Where the batches of a segment begin, with their offset and time: what an index might say.
+    /// Returns the base offset, timestamp and position of each known batch of a segment, as an
+    /// index would list them.
     pub(crate) fn index_entries(&self, segment: u64) -> Vec<(u64, u64, u64)> {
         let known = self.known_batches_in(segment);
         known.map(|(base, _, bytes)| (base, self.log[&base].time, bytes.start)).collect()

@@ -1,18 +1,20 @@
-//! What one partition owes, as plain code that knows the contract and nothing of its makers.
+//! The oracle: a model of the guarantees of one partition. It is based on the documented contract
+//! and shares no logic with the implementation.
 //!
-//! | the contract (docs/architecture.md, docs/durability.md) | here |
+//! | guarantee (docs/architecture.md, docs/durability.md) | checked in |
 //! | --- | --- |
-//! | an answered batch has the offset and time it was answered with; calls keep their order | [`Oracle::answered`] |
-//! | offsets and times grow, without overlap, and are never used again | [`Oracle::answered`] |
-//! | `written` survives a kill, `durable` a power cut, and all that precedes them; the rest goes as a suffix | `lives` |
-//! | nothing comes back that was refused or lost; nothing is stored twice | `lives` |
-//! | a poll serves what was sent, byte for byte, from where it was asked, nothing beyond what it may | `served` |
-//! | what lies where the disk was damaged may be missing, but is never served wrong | `damage` |
-//! | the front of the log goes where it may, and never comes back | `retained` |
-//! | stored offsets are kept, and never above the log's end | `consumers` |
+//! | an acknowledged batch keeps its offset and timestamp; batches are stored in call order | [`Oracle::record_ack`] |
+//! | offsets and timestamps increase, without overlap, and are never reused | [`Oracle::record_ack`] |
+//! | `written` batches survive a kill and `durable` ones a power cut, with all earlier batches; only a suffix is lost | `recovery` |
+//! | a refused or lost batch never appears; no batch is stored twice | `recovery` |
+//! | a poll returns the sent bytes, from the requested offset and within its bounds | `polls` |
+//! | damaged batches may be missing, but are never served with wrong content | `damage` |
+//! | the log's start advances only as permitted, and never moves back | `retention` |
+//! | stored offsets are kept, and are never above the log's end | `consumers` |
 //!
-//! The oracle knows every batch that was sent, and the log as far as answers and polls have told.
-//! What was sent and not answered may or may not be in the log; it is learnt when it is seen.
+//! The oracle knows every batch that was sent, and the parts of the log that acknowledgements and
+//! polls have revealed. An unacknowledged batch may or may not be in the log, until a poll returns
+//! it.
 
 mod consumers;
 mod damage;
@@ -33,17 +35,17 @@ pub(crate) use damage::CorruptionReport;
 pub(crate) use polls::{PollBounds, PollRequest, PollResponse, PollSummary};
 pub(crate) use recovery::Crash;
 
-/// A broken promise, in words.
+/// The description of a violated guarantee.
 pub(crate) type Violation = String;
 
-/// Where a sent batch is.
+/// Whether a sent batch is in the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum BatchState {
-    /// Not answered, or answered in a way that leaves it open.
+    /// There was no response, or the response left the outcome unknown.
     Unknown,
     /// In the log, at this base offset.
     Stored(u64),
-    /// Refused, or lost in a crash: it must never be seen.
+    /// Refused, or lost in a crash. No poll may return the batch.
     Absent,
 }
 
@@ -51,7 +53,8 @@ struct SentBatch {
     batch: ProducerBatch,
     ack: Ack,
     state: BatchState,
-    /// Its place in the order of calls. A refused batch that is offered again gets a new one.
+    /// The batch's position in the call order. A refused batch gets a new position when it is
+    /// retried.
     order: usize,
 }
 
@@ -63,32 +66,34 @@ struct LogEntry {
     end: u64,
 }
 
-/// Everything that is owed for one partition.
+/// The model of one partition's guarantees.
 pub(crate) struct Oracle {
     partition_id: u32,
     enforce_fsync: bool,
-    /// By number of the batch, which is that of its first call.
+    /// All sent batches, indexed by batch number.
     sent: Vec<SentBatch>,
-    /// Calls so far.
+    /// The number of append calls so far, including retries.
     calls: usize,
-    /// By base offset.
+    /// The batches that are known to be in the log, by base offset.
     log: BTreeMap<u64, LogEntry>,
     retention: retention::RetentionState,
     consumers: consumers::ConsumerOffsets,
-    /// Which life of the partition's id this is, and the first call that can belong to it.
+    /// The partition's current incarnation. The next field is the first call that can belong to it.
     incarnation: u64,
     first_call_of_incarnation: usize,
-    /// A kill takes nothing below this offset.
+    /// Everything below this offset must survive a kill.
     kill_safe_end: u64,
-    /// A power cut takes nothing below this offset.
+    /// Everything below this offset must survive a power cut.
     power_cut_safe_end: u64,
-    /// Calls below these numbers have reached `Written`, `Durable`: a flush said so.
+    /// Flushes have confirmed that calls below these numbers reached `Written` and `Durable`,
+    /// respectively.
     flushed: [usize; 2],
-    /// The log's end when it was opened; what is appended since lies above.
+    /// The log's end when it was last opened. Later appends get offsets from here on.
     end_at_open: u64,
-    /// Calls before then.
+    /// The number of calls before the partition was last opened.
     first_call_since_open: usize,
-    /// Highest time ever stamped and seen; and as it stood at the opening.
+    /// The highest timestamp that was ever seen. The next field is its value when the partition was
+    /// last opened.
     time_max: u64,
     time_max_at_open: u64,
     damage: damage::KnownDamage,
@@ -125,17 +130,16 @@ impl Oracle {
         }
     }
 
-    /// Calls so far: what a flush that is made now covers.
+    /// Returns the number of append calls so far. A flush issued now covers all of them.
     pub(crate) fn calls(&self) -> usize {
         self.calls
     }
 
-    /// The number of the next batch.
     pub(crate) fn next_batch_number(&self) -> usize {
         self.sent.len()
     }
 
-    /// `append` is called with this batch, now.
+    /// Records that `append` is being called with this batch. Returns the batch's number.
     pub(crate) fn record_append(&mut self, batch: ProducerBatch, ack: Ack) -> usize {
         let ack = if self.enforce_fsync { Ack::Durable } else { ack };
         self.sent.push(SentBatch { batch, ack, state: BatchState::Unknown, order: self.calls });
@@ -143,14 +147,14 @@ impl Oracle {
         self.sent.len() - 1
     }
 
-    /// The batch of a refused call is offered again, now.
+    /// Records that a refused batch is being sent again.
     pub(crate) fn record_retry(&mut self, call: usize) {
         self.sent[call].state = BatchState::Unknown;
         self.sent[call].order = self.calls;
         self.calls += 1;
     }
 
-    /// Call `call` was answered: the batch is stored.
+    /// Records and checks the acknowledgement of batch `call`.
     pub(crate) fn record_ack(&mut self, call: usize, appended: Appended) -> Result<(), Violation> {
         if self.is_from_old_incarnation(call) {
             return Ok(());
@@ -172,7 +176,7 @@ impl Oracle {
         Ok(())
     }
 
-    /// Call `call` was refused, and nothing stored.
+    /// Records that batch `call` was refused. Fails if the batch is known to be in the log.
     pub(crate) fn record_refusal(&mut self, call: usize) -> Result<(), Violation> {
         if self.is_from_old_incarnation(call) {
             return Ok(());
@@ -184,7 +188,7 @@ impl Oracle {
         Ok(())
     }
 
-    /// A flush to `ack` has ended that was made when `calls` calls had been made.
+    /// Records the completion of a flush to level `ack` that was issued after `calls` append calls.
     pub(crate) fn flushed(&mut self, ack: Ack, calls: usize) {
         let ack = if self.enforce_fsync { Ack::Durable } else { ack };
         if ack >= Ack::Written {
@@ -199,7 +203,7 @@ impl Oracle {
         }
     }
 
-    /// What a request that is issued now must observe at least.
+    /// Returns the minimum start and end that a request issued now must observe.
     pub(crate) fn observed_bounds(&self) -> ObservedBounds {
         ObservedBounds { start: self.start(), end: self.known_end() }
     }
@@ -218,7 +222,7 @@ impl Oracle {
         }
         self.check_start(start, before.start, latest_us)?;
         let known = before.end;
-        // Behind damage the marks may stand above offsets that nothing was ever stored at.
+        // After damage, the watermarks may cover offsets at which no batch was ever stored.
         let most = if self.damage.has_any() { self.known_end() } else { u64::MAX };
         self.record_guarantee(written.min(most), Ack::Written);
         self.record_guarantee(durable.min(most), Ack::Durable);
@@ -228,7 +232,7 @@ impl Oracle {
         Ok(())
     }
 
-    /// Everything below `end` has reached `ack`.
+    /// Records that everything below `end` has reached level `ack`.
     fn record_guarantee(&mut self, end: u64, ack: Ack) {
         if ack >= Ack::Written {
             self.kill_safe_end = self.kill_safe_end.max(end);
@@ -238,7 +242,7 @@ impl Oracle {
         }
     }
 
-    /// The batch of `call` stands at `base`: holds that against all that is known.
+    /// Records that batch `call` is stored at offset `base`, and checks that against the known log.
     fn record_stored_batch(&mut self, call: usize, base: u64, time: u64) -> Result<(), Violation> {
         let Some(sent) = self.sent.get(call) else {
             return Err(format!("batch {call} at offset {base} was never sent"));
@@ -284,7 +288,8 @@ impl Oracle {
         Ok(())
     }
 
-    /// Offsets do not overlap; calls and times grow along the log.
+    /// Checks that offsets do not overlap, and that call order and timestamps increase along the
+    /// log.
     fn check_neighbours(
         &self,
         call: usize,
@@ -316,12 +321,12 @@ impl Oracle {
         Ok(())
     }
 
-    /// Where the log ends, as far as is known.
+    /// Returns the end offset of the last batch that is known to be in the log.
     pub(crate) fn known_end(&self) -> u64 {
         self.log.last_key_value().map_or(0, |(_, entry)| entry.end)
     }
 
-    /// Times of what is known to be in the log.
+    /// Returns the timestamps of the batches that are known to be in the log.
     pub(crate) fn timestamps(&self) -> Vec<u64> {
         self.log.values().map(|entry| entry.time).collect()
     }

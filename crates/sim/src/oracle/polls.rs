@@ -1,4 +1,4 @@
-//! What polls may answer.
+//! The oracle's checks of poll responses.
 
 use corelog_format::{BatchHeader, UnverifiedBatch};
 use corelog_storage::{Ack, From};
@@ -6,37 +6,38 @@ use corelog_storage::{Ack, From};
 use super::{BatchState, Oracle, Violation};
 use crate::batches::parse_message_id;
 
-/// Where a poll was allowed to read at some moment.
+/// The range of offsets that a poll could read at one moment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct PollBounds {
     /// First retained offset.
     pub(crate) start: u64,
-    /// Everything below must be served.
+    /// Every message below this offset must be available.
     pub(crate) must: u64,
-    /// Nothing at or above may be served.
+    /// No message at or above this offset may be served.
     pub(crate) may: u64,
 }
 
 impl PollBounds {
-    /// The same, without what was trimmed away until the log's bounds were `later`.
+    /// Returns these bounds with the start raised to that of `later`, which excludes messages
+    /// trimmed in between.
     pub(crate) fn without_trimmed(self, later: PollBounds) -> PollBounds {
         PollBounds { start: self.start.max(later.start), ..self }
     }
 }
 
-/// One poll.
+/// A poll's query, and the state of the log when it was sent.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct PollRequest {
     pub(crate) from: From,
     pub(crate) max_messages: u32,
     pub(crate) max_bytes: usize,
-    /// For a poll of what is next: the offset that is stored, where that is known.
+    /// For `From::Next`, the consumer's stored offset, if the oracle knows it.
     pub(crate) next: Option<Option<u64>>,
-    /// As it stood before the call.
+    /// The bounds before the poll was sent.
     pub(crate) before: PollBounds,
 }
 
-/// What it was answered.
+/// The result of a successful poll.
 #[derive(Debug, Clone)]
 pub(crate) struct PollResponse {
     pub(crate) bytes: Vec<u8>,
@@ -45,19 +46,21 @@ pub(crate) struct PollResponse {
     pub(crate) next: u64,
 }
 
-/// What an answer held.
+/// The properties of a checked response, which are used for probes.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct PollSummary {
     pub(crate) batches: u64,
     pub(crate) has_partial_batch: bool,
-    /// A batch was sent in an earlier life and never answered.
+    /// The response has a batch that was sent before the partition was last opened and never
+    /// acknowledged.
     pub(crate) has_unacknowledged_batch: bool,
-    /// A time was asked for of which the answer is known.
+    /// The poll was by timestamp, and its first batch was checked against the known timestamps.
     pub(crate) is_timestamp_checked: bool,
 }
 
 impl Oracle {
-    /// Holds an answer against everything known. `after` is as it stood when the answer was there.
+    /// Checks a poll's response against the model. `after` holds the bounds when the response
+    /// arrived.
     pub(crate) fn check_poll(
         &mut self,
         request: &PollRequest,
@@ -79,14 +82,14 @@ impl Oracle {
             ));
         }
         if self.enforce_fsync && response.messages > 0 {
-            // Nobody reads what a power cut takes back.
+            // With `enforce_fsync`, any message that a poll returns must survive a power cut.
             self.record_guarantee(response.next, Ack::Durable);
         }
         self.check_first_offset(request, response, after, &mut summary)?;
         Ok(summary)
     }
 
-    /// The answer begins where it was asked to.
+    /// Checks that the response begins at the requested offset.
     fn check_first_offset(
         &self,
         request: &PollRequest,
@@ -101,7 +104,7 @@ impl Oracle {
             return Err(format!("served {first}, below the start {} ({request:?})", before.start));
         }
         let back = |end: u64, count: u32, start: u64| end.saturating_sub(count.into()).max(start);
-        // The lowest and the highest place where it may begin.
+        // The lowest and highest offsets at which the response may begin.
         let (low, high) = match request.from {
             From::Offset(offset) => (offset.max(before.start), offset.max(after.start)),
             From::First => (before.start, after.start),
@@ -132,7 +135,8 @@ impl Oracle {
         }
     }
 
-    /// The first batch at or after `time`, as far as that is known.
+    /// Checks that the response begins with the first known batch whose timestamp is at or after
+    /// `time`.
     fn check_timestamp_poll(
         &self,
         request: &PollRequest,
@@ -148,7 +152,7 @@ impl Oracle {
                 Err(format!("begins at {first}, but offset {base} has time {time} ({request:?})"))
             }
             (Some(first), _) => {
-                // `learn` has placed it.
+                // `record_served_batches` has already added this batch to `log`.
                 let stamped = self.log.get(&first).map(|entry| entry.time);
                 if stamped.is_none_or(|stamped| stamped < time) {
                     return Err(format!(
@@ -159,7 +163,7 @@ impl Oracle {
                 Ok(())
             }
             (None, _) => {
-                // One that was trimmed away meanwhile need not be found.
+                // A batch that was trimmed during the poll need not be found.
                 let mut kept = self.log.range(request.before.start..);
                 let kept = kept.find(|(_, entry)| entry.time >= time && entry.end > after.start);
                 match kept {
@@ -175,8 +179,8 @@ impl Oracle {
         }
     }
 
-    /// Takes the served bytes apart: each batch is sound, is one that was sent, and continues the
-    /// one before.
+    /// Parses the served bytes and records their batches. Each must have a valid checksum, match a
+    /// sent batch, and continue the previous batch.
     fn record_served_batches(&mut self, response: &PollResponse) -> Result<PollSummary, Violation> {
         let mut rest = &response.bytes[..];
         let mut summary = PollSummary::default();
@@ -217,8 +221,8 @@ impl Oracle {
         })
     }
 
-    /// The frames are those that were sent, the header is the sent one with what the owner stamps.
-    /// True where it is a part of a batch.
+    /// Checks that the frames and the header are as sent, apart from the fields that the partition
+    /// stamps. Returns true if only part of the batch was served.
     fn check_batch_bytes(
         &mut self,
         header: &BatchHeader,
@@ -250,7 +254,7 @@ impl Oracle {
             base_offset: base,
             base_timestamp: header.base_timestamp,
             batch_length: 256 + frames.len() as u64,
-            // Verified before.
+            // The caller has already verified the checksum.
             batch_checksum: header.batch_checksum,
             message_count: header.message_count,
             ..original

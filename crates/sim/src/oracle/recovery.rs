@@ -1,10 +1,11 @@
-//! Crashes and openings: what must have survived, and what must never come back.
+//! The oracle's checks of crashes and recovery: which batches must survive, and which must never
+//! reappear.
 
 use corelog_storage::{Ack, Watermarks};
 
 use super::{BatchState, ObservedBounds, Oracle, Violation};
 
-/// How a life ended.
+/// The way in which a process ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Crash {
     /// The process died.
@@ -13,17 +14,17 @@ pub(crate) enum Crash {
     PowerCut,
 }
 
-/// What an opening told about what was lost.
+/// The permitted losses that a recovery revealed.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct RecoveryLosses {
-    /// Batches that were answered and that the crash was allowed to take.
+    /// The number of acknowledged batches that the crash lost, as their acknowledgement level
+    /// allows.
     pub(crate) lost_batches: u64,
-    /// Stored offsets that may have been above the end, and were put down to it.
+    /// The number of possible consumer offsets that were beyond the log's end, and were lowered.
     pub(crate) lowered_offsets: u64,
 }
 
 impl Oracle {
-    /// The life ends.
     pub(crate) fn record_crash(&mut self, crash: Crash) {
         if crash == Crash::PowerCut {
             self.kill_safe_end = self.power_cut_safe_end;
@@ -32,19 +33,18 @@ impl Oracle {
         self.consumers.record_crash();
     }
 
-    /// The partition was closed in order, after so many calls.
+    /// Records a clean close that was issued after `calls` append calls.
     pub(crate) fn record_close(&mut self, calls: usize) {
         self.flushed(Ack::Durable, calls);
         self.consumers.record_close();
     }
 
-    /// Which life of the partition's id this is.
     pub(crate) fn incarnation(&self) -> u64 {
         self.incarnation
     }
 
-    /// The id is about to be opened in this life. With a new one everything begins anew: nothing that
-    /// was sent before may ever be seen again.
+    /// Sets the incarnation that is about to be opened. A new incarnation resets the model, and no
+    /// batch sent earlier may appear again.
     pub(crate) fn set_incarnation(&mut self, incarnation: u64) {
         if incarnation == self.incarnation {
             return;
@@ -60,12 +60,12 @@ impl Oracle {
         };
     }
 
-    /// True where the batch was sent to a life of the id that is over.
+    /// Whether the batch was sent to an earlier incarnation of the partition.
     pub(super) fn is_from_old_incarnation(&self, call: usize) -> bool {
         self.sent[call].order < self.first_call_of_incarnation
     }
 
-    /// Whether a log may end there when it is opened.
+    /// Checks that a recovered log that ends at `end` includes every guaranteed batch.
     pub(super) fn check_end(&self, end: u64) -> Result<(), Violation> {
         let required_end = self.damage.required_end(self.kill_safe_end);
         if end < required_end {
@@ -76,8 +76,8 @@ impl Oracle {
         Ok(())
     }
 
-    /// The partition was opened and stands at `marks`.
-    /// Stored offsets are in doubt where they are `lost`.
+    /// Records and checks the watermarks after recovery. With `lost`, read errors may have left the
+    /// stored consumer offsets with any value.
     pub(crate) fn record_open(
         &mut self,
         marks: Watermarks,
@@ -110,8 +110,9 @@ impl Oracle {
         Ok(losses)
     }
 
-    /// Everything from `start` to `end` was polled: what was sent before the
-    /// opening and not seen is gone for good.
+    /// Records that everything from `start` to `end` was polled, and checks that it has no
+    /// unexplained gap. A batch that was sent before the last open and has not been seen must never
+    /// appear.
     pub(crate) fn record_full_read(&mut self, start: u64, end: u64) -> Result<(), Violation> {
         let mut next = start;
         for (base, entry) in self.log.range(start..end) {

@@ -1,54 +1,54 @@
-//! Where the log begins: what may move that, and what must not.
+//! The oracle's checks of the log's start offset.
 //!
-//! | the contract | here |
+//! | guarantee | checked in |
 //! | --- | --- |
-//! | the first retained offset never goes back, whatever crashes | [`Oracle::check_start`] |
-//! | it moves to where a batch begins, and only where somebody asked for that | [`Oracle::check_start`] |
-//! | retention and deletions stop at the lowest offset that anybody has stored | [`Oracle::barrier_may_rise`] |
-//! | by age goes what is old, by size what is too much | `check_rule` |
+//! | the start never moves back, even after a crash | [`Oracle::check_start`] |
+//! | the start moves only to a batch boundary, and only on request or by a retention rule | [`Oracle::check_start`] |
+//! | retention and deletions stop at the lowest stored consumer offset | [`Oracle::update_consumer_barrier`] |
+//! | retention deletes only data that has expired or exceeds the size limit | `check_rule` |
 
 use corelog_storage::Retention;
 
 use super::{BatchState, Oracle, Violation};
 
-/// Who may move the start, and how far.
+/// The log's start, and the requests and rules that allow it to advance.
 #[derive(Debug, Default)]
 pub(super) struct RetentionState {
-    /// As it was told last.
+    /// The highest start that the partition has reported.
     pub(super) start: u64,
-    /// The highest offset below which a trim was asked to drop what it can.
+    /// The highest offset up to which a trim was requested.
     max_trim_offset: u64,
-    /// Segments were to be deleted by count.
+    /// A deletion of segments by count was requested.
     was_deletion_requested: bool,
     /// The rule that was in force, if any.
     rule: Option<Retention>,
-    /// The highest that the lowest stored offset may have been since nobody was about to move the
-    /// start; `None` where perhaps nobody had stored one.
+    /// The highest value that the lowest stored consumer offset may have had since the barrier was
+    /// reset. `None` if possibly no consumer had an offset.
     consumer_barrier: Option<u64>,
 }
 
 impl Oracle {
-    /// A trim up to this offset is asked for: from now on the log may begin later.
+    /// Records a request to trim up to this offset, which allows the start to advance from now on.
     pub(crate) fn record_trim_request(&mut self, up_to: u64) {
         self.retention.max_trim_offset = self.retention.max_trim_offset.max(up_to);
     }
 
-    /// Segments are to be deleted by count.
+    /// Records a request to delete segments by count.
     pub(crate) fn record_deletion_request(&mut self) {
         self.retention.was_deletion_requested = true;
     }
 
-    /// This rule is in force from now on.
     pub(crate) fn set_retention_rule(&mut self, rule: Retention) {
         self.retention.rule = Some(rule);
     }
 
-    /// Nobody is about to move the start: what consumers had stored before does not matter.
+    /// Resets the barrier to the current consumer offsets. Call it only while no operation can move
+    /// the start, when earlier offsets no longer matter.
     pub(crate) fn reset_consumer_barrier(&mut self) {
         self.retention.consumer_barrier = self.consumers.lowest_offset_upper_bound();
     }
 
-    /// The lowest stored offset may have become another one.
+    /// Raises the barrier if the lowest stored offset may have increased.
     pub(super) fn update_consumer_barrier(&mut self) {
         self.retention.consumer_barrier =
             match (self.retention.consumer_barrier, self.consumers.lowest_offset_upper_bound()) {
@@ -57,42 +57,42 @@ impl Oracle {
             };
     }
 
-    /// A trim or a deletion has ended: the start is durable.
+    /// Records and checks the durable start after a trim or deletion.
     pub(crate) fn record_trim(&mut self, start: u64, latest_us: u64) -> Result<(), Violation> {
         self.check_start(start, self.start(), latest_us)
     }
 
-    /// Whether the message at `offset` may have been let go: it lies below the start, or a step that
-    /// moves that may have been cut short.
+    /// Whether the message at `offset` may have been trimmed: it is below the start, or an
+    /// interrupted operation may have moved the start.
     pub(crate) fn may_be_trimmed(&self, offset: u64) -> bool {
         let RetentionState { start, max_trim_offset, was_deletion_requested, rule, .. } =
             self.retention;
         offset < start.max(max_trim_offset) || was_deletion_requested || rule.is_some()
     }
 
-    /// The manifest is lost, and files of segments that were dropped are there again: the log may seem
+    /// Records that the manifest is lost while files of trimmed segments remain. The log may appear
     /// to begin at any of them, with a hole at `offset`.
     pub(crate) fn record_lost_start(&mut self, offset: u64) {
         self.retention.start = 0;
-        // Whatever stands before it may be missing in part.
+        // Any segment before the hole may be partly missing.
         for segment in self.damage.segments_up_to(offset) {
             self.record_damage(segment, 0..u64::MAX);
         }
     }
 
-    /// The manifest is lost, and the oldest file, which perhaps could not be removed, begins at `first`:
-    /// nothing says any more that it was dropped.
+    /// Allows the start to move back to `first`, where the oldest file begins. That file's removal
+    /// may have failed, and only the lost manifest recorded that it was trimmed.
     pub(crate) fn allow_start_at(&mut self, first: u64) {
         self.retention.start = self.retention.start.min(first);
     }
 
-    /// Where it begins, as it was told last.
+    /// Returns the log's start, as last reported.
     pub(crate) fn start(&self) -> u64 {
         self.retention.start
     }
 
-    /// Whether a batch may begin at `start`: one that is known to, or one of an earlier life whose append
-    /// was never answered, and that nobody has read since.
+    /// Whether a batch may begin at `start`: either a known batch, or an unacknowledged batch that
+    /// no poll has returned yet.
     fn may_be_batch_boundary(&self, start: u64) -> bool {
         let before = self.log.range(..start).next_back();
         let is_gap = before.is_none_or(|(_, entry)| entry.end <= start);
@@ -100,8 +100,8 @@ impl Oracle {
         self.log.contains_key(&start) || is_gap && is_open
     }
 
-    /// The log is reported to begin at `start`, and began at `before` when the request was issued.
-    /// No clock was ever beyond `latest_us`.
+    /// Checks a reported `start`. `before` is the start when the request was issued, and
+    /// `latest_us` is the highest time that the clock has shown.
     pub(super) fn check_start(
         &mut self,
         start: u64,
@@ -140,7 +140,7 @@ impl Oracle {
         Ok(())
     }
 
-    /// What stood from `from` to `start` was old, or too much.
+    /// Checks that the batches from `from` to `start` had expired or exceeded the size limit.
     fn check_rule(
         &self,
         rule: Retention,
@@ -148,7 +148,7 @@ impl Oracle {
         start: u64,
         latest_us: u64,
     ) -> Result<(), Violation> {
-        // What lay below was asked to go, whatever its age.
+        // A trim request covers the batches below this offset, whatever their age.
         let trimmed = from.max(self.retention.max_trim_offset);
         let young = rule.expiry.and_then(|expiry| {
             let expiry_us = expiry.as_micros() as u64;
@@ -171,8 +171,9 @@ impl Oracle {
         ))
     }
 
-    /// Sealed segments that must be gone by now, of these, which are their first offsets and
-    /// lengths with the active one last: `now_us` is well behind the last pass.
+    /// Returns the first offset of the oldest sealed segment if retention should have deleted it by
+    /// `now_us`. `segments` holds first offsets and lengths, with the active segment last. `now_us`
+    /// must be earlier than the last retention pass.
     pub(crate) fn overdue_segment(&self, segments: &[(u64, u64)], now_us: u64) -> Option<u64> {
         let rule = self.retention.rule?;
         if self.damage.has_any() {

@@ -1,4 +1,4 @@
-//! Each promise, broken once: an oracle that never objects proves nothing.
+//! Violates each guarantee once, to show that the oracle detects it.
 
 use corelog_io::sim::Rng;
 use corelog_storage::{Ack, Appended, ConsumerKey, From};
@@ -8,7 +8,7 @@ use crate::batches::{BatchSizes, ProducerBatch};
 
 const SIZES: BatchSizes = BatchSizes { messages: 1, bytes: 100, giant_in: 1_000_000 };
 
-/// An oracle to which three batches of one message were appended, for `acks`, not answered yet.
+/// Returns an oracle with three unacknowledged appends of one message each, at the levels `acks`.
 fn oracle_with_pending_appends(acks: [Ack; 3]) -> Oracle {
     let mut oracle = Oracle::new(7, false);
     for (number, ack) in acks.into_iter().enumerate() {
@@ -39,7 +39,8 @@ fn poll_request(from: From) -> PollRequest {
     PollRequest { from, max_messages: 10, max_bytes: 1_000, next: None, before: bounds(3) }
 }
 
-/// Three batches at 0, 1, 2 with times 10, 11, 12.
+/// Returns an oracle with three acknowledged batches at offsets 0, 1 and 2, with timestamps 10, 11
+/// and 12.
 fn oracle_with_acked_appends(acks: [Ack; 3]) -> Oracle {
     let mut oracle = oracle_with_pending_appends(acks);
     for call in 0..3 {
@@ -66,7 +67,7 @@ fn contradictory_acknowledgements_are_rejected() {
 #[test]
 fn the_ack_level_determines_which_batches_must_survive_a_crash() {
     use Ack::{Appended, Durable, Written};
-    // The lowest end that an opening may show.
+    // The lowest end offset that the log may have after recovery.
     let least = |acks, crash| {
         let check_end = |end: u64| {
             let mut oracle = oracle_with_acked_appends(acks);
@@ -131,7 +132,7 @@ fn a_served_batch_with_a_changed_byte_is_rejected() {
         bad.bytes[at] ^= 1;
         oracle.check_poll(&poll_request(From::Offset(1)), &bad, bounds(3)).unwrap_err();
     }
-    // Sound, but another time than it was answered with.
+    // The batch is valid, but its timestamp differs from the acknowledged one.
     let mut oracle = oracle_with_acked_appends([Ack::Written; 3]);
     oracle
         .check_poll(&poll_request(From::Offset(1)), &served_batch(1, 1, 15), bounds(3))
@@ -148,14 +149,15 @@ fn damage_excuses_only_the_batches_that_it_affects() {
     oracle.check_skipped_offsets(1..2).unwrap();
     oracle.check_skipped_offsets(0..1).unwrap_err();
     oracle.check_skipped_offsets(2..3).unwrap_err();
-    // Below the mark nothing may be cut, above it all from the damage on.
+    // Damage below the durable mark allows no truncation. Damage above it allows truncation from
+    // the damaged batch on.
     let mark = |position| corelog_format::Mark { position, ..Default::default() };
     oracle.prepare_for_open(mark(second + 1_000));
     oracle.check_end(1).unwrap_err();
     oracle.prepare_for_open(mark(second));
     oracle.check_end(0).unwrap_err();
     oracle.check_end(1).unwrap();
-    // One that comes while it is opened takes nothing back of what is there already.
+    // A bit flip during recovery does not revoke a truncation that was already allowed.
     oracle.record_bit_flip_during_open(mark(second + 1_000));
     oracle.check_end(0).unwrap_err();
     oracle.check_end(1).unwrap();
@@ -196,7 +198,7 @@ fn the_start_advances_only_as_requests_and_retention_allow() {
         oracle.set_retention_rule(corelog_storage::Retention { expiry: None, sealed_bytes });
     };
     moved(by_size, 1, 99).unwrap_err();
-    // Never back.
+    // The start never moves back.
     let mut oracle = oracle_with_acked_appends([Ack::Durable; 3]);
     oracle.record_trim_request(2);
     oracle.record_trim(2, 99).unwrap();
@@ -219,7 +221,7 @@ fn a_deletion_must_keep_messages_that_a_consumer_has_not_read() {
     moved(0, 1).unwrap();
     moved(0, 2).unwrap_err();
     moved(1, 2).unwrap();
-    // What was stored before the start was about to move does not matter.
+    // A higher offset that was stored before the barrier was reset does not allow the deletion.
     let mut oracle = oracle_with_acked_appends([Ack::Durable; 3]);
     for stored in [2, 0] {
         let attempt = oracle.record_offset_attempt(consumer_key(1), OffsetValue::At(stored), 1);
@@ -235,7 +237,8 @@ fn the_log_must_start_at_a_possible_batch_boundary() {
     let begins = |offsets: &[u64], start: u64| {
         let mut oracle = oracle_with_pending_appends([Ack::Written; 3]);
         for (number, offset) in offsets.iter().enumerate() {
-            // The last one's answer is told for the last call: those between are not answered.
+            // The last offset belongs to the last call, so any call in between stays
+            // unacknowledged.
             let call = if number + 1 == offsets.len() { 2 } else { number };
             oracle.record_ack(call, appended(*offset, 10 + *offset)).unwrap();
         }
@@ -243,10 +246,10 @@ fn the_log_must_start_at_a_possible_batch_boundary() {
         oracle.record_trim(start, 99)
     };
     begins(&[0, 1, 2], 1).unwrap();
-    // A batch that nobody was told of, and nobody has read, stands at 1.
+    // An unacknowledged batch that no poll has returned may begin at offset 1.
     begins(&[0, 2], 1).unwrap();
     begins(&[0, 2], 2).unwrap();
-    // All are known, and none stands there.
+    // All batches are known, and none begins at offset 1.
     begins(&[0, 2, 3], 1).unwrap_err();
 }
 
@@ -260,7 +263,7 @@ fn check_offset(
 
 #[test]
 fn a_reported_consumer_offset_must_be_a_possible_value() {
-    // Stored as durable, then another one in memory, then a crash at an end of the log.
+    // Stores offset 1 durably and offset 2 only in memory, then recovers a log that ends at `end`.
     let after = |end: u64, reported: Option<u64>| {
         let mut oracle = oracle_with_acked_appends([Ack::Durable; 3]);
         for (stored, durable) in [(0, false), (1, true), (2, false)] {
@@ -278,7 +281,7 @@ fn a_reported_consumer_offset_must_be_a_possible_value() {
     after(1, Some(0)).unwrap();
     after(0, None).unwrap();
     after(0, Some(0)).unwrap_err();
-    // In memory the last one counts, and a refused one does not.
+    // Without a crash, the last stored offset counts and a refused store has no effect.
     let mut oracle = oracle_with_acked_appends([Ack::Durable; 3]);
     let attempt = oracle.record_offset_attempt(consumer_key(1), OffsetValue::At(1), 1);
     oracle.record_offset_stored(consumer_key(1), attempt, false);
@@ -288,15 +291,15 @@ fn a_reported_consumer_offset_must_be_a_possible_value() {
     check_offset(&mut oracle, consumer_key(1), Some(2)).unwrap_err();
     check_offset(&mut oracle, consumer_key(1), Some(1)).unwrap();
     check_offset(&mut oracle, consumer_key(2), None).unwrap();
-    // A poll commits, and never goes back.
+    // Auto-commit never lowers the offset.
     let attempt = oracle.record_offset_attempt(consumer_key(1), OffsetValue::Anything, 1);
     oracle.record_auto_commit(consumer_key(1), attempt, 0, false);
     check_offset(&mut oracle, consumer_key(1), Some(0)).unwrap_err();
     check_offset(&mut oracle, consumer_key(1), Some(1)).unwrap();
 }
 
-/// What a read that failed has hidden is there again at a later opening, closed in order or not, unless
-/// something was stored over it.
+/// An offset that a read error hid may reappear at a later recovery, even after a clean close,
+/// unless it was overwritten.
 #[test]
 fn an_offset_hidden_by_a_read_error_may_reappear_unless_overwritten() {
     let later = |store: bool, lost: bool| {
@@ -331,7 +334,7 @@ fn an_offset_read_during_a_group_deletion_may_be_stale() {
     oracle.set_offset_deletion_pending(consumer_key(1), false);
     oracle.check_stored_offset(consumer_key(1), Some(1), changes_at_request).unwrap();
     assert!(oracle.may_have_no_offset(consumer_key(1)));
-    // Asked behind it, the answer holds.
+    // A read that is sent after the deletion determines the offset.
     check_offset(&mut oracle, consumer_key(1), Some(1)).unwrap();
     assert!(!oracle.may_have_no_offset(consumer_key(1)));
     check_offset(&mut oracle, consumer_key(1), None).unwrap_err();
@@ -346,7 +349,7 @@ fn acknowledged_batches_cannot_count_as_torn_or_trimmed_without_a_request() {
     let len = |number: u64| served_batch(number, number, 10).bytes.len() as u64;
     assert!(!oracle.may_be_torn(0, 0) && !oracle.may_be_torn(0, len(0)));
     assert!(oracle.may_be_torn(0, len(0) + len(1)));
-    // Nor is a hole in the log what was trimmed, unless that was asked for.
+    // A hole in the log counts as trimmed only if a trim was requested.
     assert!(!oracle.may_be_trimmed(0));
     oracle.record_trim_request(1);
     assert!(oracle.may_be_trimmed(0) && !oracle.may_be_trimmed(1));
@@ -359,14 +362,15 @@ fn a_new_incarnation_keeps_no_batches_or_offsets_of_the_old_one() {
     oracle.record_offset_stored(consumer_key(1), attempt, true);
     oracle.set_incarnation(2);
     assert_eq!((oracle.known_end(), oracle.known_offset(consumer_key(1))), (0, Some(None)));
-    // What was answered late is of no interest, what is served is.
+    // A late acknowledgement for the old incarnation is ignored, but serving one of its batches is
+    // a violation.
     oracle.record_ack(1, appended(1, 11)).unwrap();
     let poll = PollRequest { before: bounds(1), ..poll_request(From::First) };
     oracle.check_poll(&poll, &served_batch(0, 0, 10), bounds(1)).unwrap_err();
 }
 
-/// What a killed process has stored last may fall back until the opening behind it has made it
-/// durable.
+/// A killed process's last offset may revert to an older one, until the process that recovered it
+/// has made it durable.
 #[test]
 fn a_recovered_offset_becomes_durable_after_a_delay_or_a_close() {
     let later = |aged_us: Option<u64>, closed: bool, reported: u64| {

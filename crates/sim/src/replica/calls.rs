@@ -22,7 +22,7 @@ pub(super) enum Reply {
     Snapshot(Box<Snapshot>),
 }
 
-/// What an error says about the log.
+/// The effect that a failed request may have had on the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ErrorClass {
     /// The request does not fit the log, which is unchanged.
@@ -33,15 +33,15 @@ pub(super) enum ErrorClass {
     Unchanged,
     /// After an I/O error, the request may have taken effect.
     Unknown,
-    /// A read has met a hole that ends at this offset.
+    /// A read reached a hole that ends at this offset.
     Hole(u64),
-    /// Nothing in the scenario can cause it: damage, for example.
+    /// An error that nothing in this scenario can cause, such as damage.
     Impossible,
 }
 
 pub(super) type Response = Result<Reply, (ErrorClass, String)>;
 
-/// Sends `request` now.
+/// Sends `request` immediately, and returns a future of its response.
 pub(super) fn send(client: &Client, request: &Request) -> Pin<Box<dyn Future<Output = Response>>> {
     fn map_response<T, E: ToString + 'static>(
         call: impl Future<Output = Result<T, E>> + 'static,

@@ -18,12 +18,12 @@ use crate::params::one_of;
 
 pub(super) const INCARNATION: u64 = 1;
 
-/// The committed batches, without bytes if they are damaged.
+/// The committed batches that the peers hold. A damaged batch has no bytes.
 #[derive(Default)]
 pub(super) struct Peers(Mutex<Vec<(Range<u64>, Option<Bytes>)>>);
 
 impl Peers {
-    /// From now on they hold the visible batches of `log`.
+    /// Replaces the peers' batches with the visible batches of `log`.
     pub(super) fn copy_from(&self, log: &LogModel, mut is_damaged: impl FnMut() -> bool) {
         let visible = log.batches.iter().filter(|batch| batch.offsets.end <= log.visible);
         let held =
@@ -67,7 +67,7 @@ impl Tier {
             .unwrap_or_default()
     }
 
-    /// True if the current owner has stored an object after those that the manifest lists.
+    /// Whether the current owner has uploaded an object beyond the end of the bucket's manifest.
     pub(super) fn is_uploading(&self) -> bool {
         let manifest = self.manifest();
         self.store.with(|objects| {
@@ -76,7 +76,7 @@ impl Tier {
         })
     }
 
-    /// Fails unless sound segments hold all of `offsets`.
+    /// Fails unless undamaged segments in the bucket hold all of `offsets`.
     pub(super) fn check_published(&self, offsets: Range<u64>) -> CheckResult {
         let manifest = self.manifest();
         match offsets.into_iter().find(|at| manifest.holding(*at).is_none_or(|it| it.is_damaged)) {

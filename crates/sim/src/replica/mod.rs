@@ -1,14 +1,14 @@
-//! The replica scenario: one partition on one shard, with pipelined requests, I/O errors and crashes.
-//! The seed enables the journal, tiering and holes independently.
+//! The replica scenario: one partition on one shard, with pipelined requests, I/O errors and
+//! crashes. The seed enables the journal, tiering and holes independently.
 //!
 //! | file | job |
 //! | --- | --- |
-//! | `requests` | draws requests |
+//! | `requests` | generates random requests |
 //! | `calls` | sends them and classifies the responses |
 //! | `copies` | the repair source and the bucket |
-//! | `oracle` | the logs that the responses allow |
+//! | `oracle` | the logs that are consistent with the responses |
 //! | `process` | one process: recovers the log, compares it with the oracle, sends requests |
-//! | `world` | what survives a crash: the disk, its hard links, the history |
+//! | `world` | the state that survives a crash: the disk, its hard links, the history |
 
 mod calls;
 mod copies;

@@ -1,7 +1,8 @@
-//! The logs that a replica may have, given its requests and responses. It knows nothing of files.
+//! The logs that a replica may have, given its requests and responses. The model does not include
+//! files.
 //!
-//! Requests take effect in order. One with an unknown outcome forks the set of possible logs; reading
-//! the whole log after recovery reduces the set to one again.
+//! Requests take effect in order. One with an unknown outcome forks the set of possible logs;
+//! reading the whole log after recovery reduces the set to one again.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::fmt;
@@ -15,7 +16,7 @@ use super::calls::Reply;
 use super::requests::{Batch, Request};
 use crate::batches::message_id;
 
-/// What a read returned.
+/// The offsets and content that a read returned.
 pub(super) struct ReadResult {
     pub(super) offsets: Range<u64>,
     pub(super) content: ReadContent,
@@ -24,7 +25,7 @@ pub(super) struct ReadResult {
 pub(super) enum ReadContent {
     /// Whole batches, as stored.
     Batches(Vec<u8>),
-    /// The ids of a consumer's messages.
+    /// The ids of the messages that a poll returned.
     Messages(Vec<u128>),
     /// The last batches of a backup whose earlier ones may be evicted or missing.
     Suffix(Vec<u8>),
@@ -40,13 +41,14 @@ impl fmt::Debug for ReadResult {
 /// One possible log.
 #[derive(Debug, Clone, Default)]
 pub(super) struct LogModel {
-    /// From `origin` to `end`. Trimmed ones stay, as a read may overtake a trim.
+    /// The batches from `origin` to `end`. Trimmed batches are kept, because a read may overtake a
+    /// trim.
     pub(super) batches: Vec<Rc<Batch>>,
     /// The start after the last recovery or reset.
     pub(super) origin: u64,
     /// The highest start that was acknowledged.
     pub(super) start: u64,
-    /// The highest offset that a trim has asked for.
+    /// The highest offset up to which a trim was requested.
     trim_to: u64,
     pub(super) visible: u64,
     pub(super) end: u64,
@@ -54,9 +56,10 @@ pub(super) struct LogModel {
     written: u64,
     /// Recovery must always find the batches below this offset.
     durable: u64,
-    /// An interrupted truncation or reset may have removed batches of this range that were written.
+    /// An interrupted truncation or reset may have removed the written batches in this range.
     cutting: Range<u64>,
-    /// Offsets that may be unreadable, because they were expected instead of appended.
+    /// Offsets that may be unreadable, because `expect_offsets` reserved them instead of an append
+    /// storing them.
     pub(super) holes: BTreeSet<u64>,
 }
 
@@ -134,7 +137,7 @@ impl LogModel {
         offset == self.end || self.batches.iter().any(|batch| batch.offsets.start == offset)
     }
 
-    /// No trim may move the start beyond this.
+    /// Returns the highest offset to which a trim may move the start.
     fn start_max(&self) -> u64 {
         self.trim_to.min(self.visible).max(self.origin)
     }
@@ -144,7 +147,7 @@ impl LogModel {
         self.batches.iter().filter(move |batch| overlaps(&batch.offsets))
     }
 
-    /// True if `seen` is a part of this log that its reader may see.
+    /// Whether `seen` matches a part of this log that the reader is allowed to see.
     fn contains(&self, ReadResult { offsets, content }: &ReadResult) -> bool {
         let mut batches = self.overlapping(offsets);
         match content {
@@ -197,7 +200,8 @@ pub(super) struct Oracle {
     pending: VecDeque<Request>,
     /// The logs that were possible at the start of the pipeline, and after each response since.
     past_logs: Vec<LogModel>,
-    /// The pipeline's reads, each with its place in `past`. A read may see any later log.
+    /// The pipeline's reads, each with an index into `past_logs`. A read may match the log at that
+    /// index or any later one.
     reads: Vec<(usize, Request, ReadResult)>,
 }
 
@@ -207,7 +211,7 @@ impl Oracle {
         Oracle { enforce_fsync, possible: vec![LogModel::default()], pending, past_logs, reads }
     }
 
-    /// The log, if no outcome is unknown.
+    /// Returns the only possible log. Valid only if no request has an unknown outcome.
     pub(super) fn log(&self) -> &LogModel {
         &self.possible[0]
     }
@@ -228,7 +232,7 @@ impl Oracle {
             && !self.pending.iter().any(|it| matches!(it, Request::Cut(_) | Request::Trim(_)))
     }
 
-    /// From now on every offset must be readable.
+    /// Records that all holes are filled, so every offset must be readable from now on.
     pub(super) fn record_repair(&mut self) {
         self.possible.iter_mut().for_each(|log| log.holes.clear());
     }
@@ -289,7 +293,7 @@ impl Oracle {
             Some(log)
         })?;
         if let Reply::Read(seen) = reply {
-            // It is no error to miss batches that were still in flight when the read began.
+            // A read may miss batches that were still in flight when it began.
             self.reads.push((if seen.offsets.is_empty() { 0 } else { index }, request, seen));
         }
         Ok(())
@@ -335,8 +339,9 @@ impl Oracle {
         Ok(())
     }
 
-    /// Recovery has found `seen`, which is durable from now on. The visible end survives only if the
-    /// partition was reopened in place. Returns true if a truncation or reset stopped halfway.
+    /// Checks the batches that recovery found, which are durable from now on. The visible end
+    /// survives only if the partition was reopened in place. Returns true if a truncation or reset
+    /// stopped halfway.
     pub(super) fn record_recovery(
         &mut self,
         bounds: LogBounds,

@@ -21,7 +21,8 @@ use crate::params::one_of;
 /// Each injected error occurs once, so recovery must succeed within this many attempts.
 const RECOVERIES_MAX: usize = 20;
 
-/// The operations of a truncation, a reset or a recovery: kind, part of the path, typical count.
+/// The disk operations of a truncation, reset or recovery, as kind, path substring and typical
+/// count.
 const FAULT_POINTS: &[(IoOp, &str, u64)] = &[
     (IoOp::Write, "manifest", 4),
     (IoOp::Write, ".log", 4),
@@ -110,10 +111,10 @@ impl<'a> Process<'a> {
                 self.await_upload().await;
             }
             if self.rng.chance(1, 10) {
-                // Long enough for the mark to be stored.
+                // Long enough for the durable mark to be stored.
                 self.sleep_us(1_100_000).await;
             }
-            // A timer of 1 µs would use up the steps during a slow write.
+            // A 1 µs flush timer would exhaust the step limit during a slow write.
             let may_be_slow = world.config.flush_after > Duration::from_micros(1);
             let is_usable = if may_be_slow
                 && world.is_journaled
@@ -127,7 +128,7 @@ impl<'a> Process<'a> {
             if !is_usable {
                 self.recover().await?;
             }
-            // Any later sync would hide one that the cut has left out.
+            // Crash now, because a later sync would mask a sync that the truncation omitted.
             if self.has_just_truncated && self.rng.chance(1, 2) {
                 break;
             }
@@ -140,13 +141,14 @@ impl<'a> Process<'a> {
         Ok(())
     }
 
-    /// Commits a sealed segment just before a slow drain, which its upload and eviction overtake.
+    /// Commits a sealed segment just before a slow journal drain, so that the segment's upload and
+    /// eviction overtake the drain.
     async fn drain_slowly(&mut self, has_faults: bool) -> CheckResult<bool> {
         let script = Request::fill_segment_script(self.world.oracle.borrow().log(), &mut self.rng);
         if !self.run_pipeline(script, has_faults).await? {
             return Ok(false);
         }
-        // Batches bypass the journal for a second after a long one.
+        // After a large batch, batches bypass the journal for a second.
         self.sleep_us(1_100_000).await;
         for op in [IoOp::Write, IoOp::Sync] {
             self.world.sim.disk().inject(Fault::delay(Duration::from_secs(1)).of(op).on(".log"));
@@ -159,7 +161,8 @@ impl<'a> Process<'a> {
         self.world.tier.as_ref().is_some_and(|tier| tier.is_uploading())
     }
 
-    /// Lets the next requests meet an upload and the eviction after it, if one begins soon.
+    /// Waits up to a second for an upload to begin, so that the next requests race with it and with
+    /// the eviction after it.
     async fn await_upload(&self) {
         for _ in 0..500 {
             if self.is_uploading() {
@@ -169,7 +172,7 @@ impl<'a> Process<'a> {
         }
     }
 
-    /// Once everything is committed and the peers are sound, every hole must be filled and every sealed
+    /// Commits everything and repairs the peers. Every hole must then be filled, and every sealed
     /// segment published.
     async fn check_repair_and_upload(&self) -> CheckResult {
         let world = self.world;
@@ -194,7 +197,7 @@ impl<'a> Process<'a> {
         self.world.sim.clock().sleep(Duration::from_micros(us)).await;
     }
 
-    /// Arranges a crash or an error in one of the next disk operations.
+    /// Injects a crash or an error into one of the next disk operations.
     fn inject_fault(&mut self) -> CheckResult {
         let (op, path, count) = one_of(&mut self.rng, FAULT_POINTS);
         let is_crash = self.halt.is_none() && self.rng.chance(3, 5);
@@ -310,7 +313,7 @@ impl<'a> Process<'a> {
         Ok(is_usable)
     }
 
-    /// Accepts an error only if an injected one can have caused it.
+    /// Accepts an error only if an injected error can have caused it.
     fn require_injected_cause(
         &self,
         (kind, error): (ErrorClass, String),
@@ -321,7 +324,8 @@ impl<'a> Process<'a> {
         }
     }
 
-    /// Counts the states that `response` shows. The oracle has not seen it yet.
+    /// Hits the probe that `response` reaches, if any. Must be called before the response is passed
+    /// to the oracle.
     fn hit_response_probes(&mut self, request: &Request, response: &Response) {
         let oracle = self.world.oracle.borrow();
         let (log, follows_truncation) = (oracle.log(), self.has_just_truncated);
@@ -411,14 +415,15 @@ impl<'a> Process<'a> {
     }
 
     async fn open(&self) -> Result<OpenReport, ControlError> {
-        // It may be closed or have failed already.
+        // The error is ignored, because the partition may already be closed or failed.
         let _ = self.shards.close(ID).await;
         let location =
             Place { root: "/".into(), dir: DIR.into(), partition_id: 0, incarnation: INCARNATION };
         self.shards.open(ID, location, self.world.config.clone()).await
     }
 
-    /// Reads the whole log and shows it to the oracle. False if an injected error prevented that.
+    /// Reads the whole log and checks it against the oracle. Returns false if an injected error
+    /// prevented that.
     async fn compare_with_oracle(&self, is_in_place: bool) -> CheckResult<bool> {
         let bounds = self.client.set_visible(ID, 0).await.map_err(|error| error.to_string())?;
         let (mut next, mut seen) = (bounds.start, Vec::new());

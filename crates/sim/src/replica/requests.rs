@@ -1,4 +1,5 @@
-//! Draws a replica's requests. Most are valid for the log that the earlier ones should leave.
+//! Generates random requests for a replica. Most are valid for the log that the earlier requests
+//! should produce.
 
 use std::fmt;
 use std::ops::Range;
@@ -14,14 +15,14 @@ use super::oracle::LogModel;
 use crate::batches::message_id;
 use crate::params::one_of;
 
-/// Message counts and payload lengths. With so few, a replacement often has the length of the batch
-/// that it replaces, so that stale bytes after it look like a valid continuation.
+/// Pairs of message count and payload length. There are few, so that a replacement batch often has
+/// the same length as the original, and stale bytes after it look like a valid continuation.
 const SHAPES: &[(usize, usize)] = &[(1, 100), (1, 100), (3, 3_000), (2, 180_000), (1, 530_000)];
 
-/// The timestamp of a batch is within this many microseconds after that multiple of its offset.
+/// A batch's timestamp is its offset times this value, plus a random amount below this value.
 const US_PER_OFFSET: u64 = 1_000;
 
-/// A stamped batch.
+/// A batch whose header already has its offset and timestamp.
 pub(super) struct Batch {
     /// Unique in a run.
     pub(super) number: u64,
@@ -60,7 +61,8 @@ impl fmt::Debug for Batch {
 pub(super) enum Request {
     Append(Rc<Batch>, Ack),
     Cut(Cut),
-    /// Lowers the start, unless that is `u64::MAX`, and continues after batches that only the peers have.
+    /// Calls `expect_offsets`: lowers the log's start to `start`, unless that is `u64::MAX`, and
+    /// moves the end past the `missing` batches, which only the peers have.
     Expect {
         start: u64,
         missing: Vec<Rc<Batch>>,
@@ -73,7 +75,7 @@ pub(super) enum Request {
 }
 
 impl Request {
-    /// Valid only for this very log.
+    /// Returns a random `Expect` request, which is valid only for exactly this log.
     pub(super) fn random_expect(log: &LogModel, rng: &mut Rng) -> Self {
         let mut missing: Vec<Rc<Batch>> = Vec::new();
         for _ in 0..rng.below(6) {
@@ -85,7 +87,7 @@ impl Request {
         Request::Expect { start: one_of(rng, &[log.origin, log.origin, u64::MAX]), missing }
     }
 
-    /// Batches that fill a segment and begin the next.
+    /// Returns appends that fill a segment and begin the next.
     pub(super) fn fill_segment_script(log: &LogModel, rng: &mut Rng) -> Vec<Self> {
         let append = |at| {
             Request::Append(
@@ -96,7 +98,8 @@ impl Request {
         [0, 4, 8].map(append).into()
     }
 
-    /// A batch for the journal, and a hidden one that has it drained.
+    /// Returns requests that append a small batch to the journal, then a large hidden batch that
+    /// forces a drain.
     pub(super) fn drain_script(log: &LogModel, rng: &mut Rng) -> Vec<Self> {
         let mut append = |offset, len| {
             Request::Append(Rc::new(Batch::with_shape(offset, (1, len), rng)), Ack::Durable)
@@ -104,7 +107,8 @@ impl Request {
         vec![Request::SetVisible(log.end + 1), append(log.end, 100), append(log.end + 1, 180_000)]
     }
 
-    /// A state machine resets only forwards, and often knows of a commit before it has the batch.
+    /// Adapts the request to a replicated state machine, which resets only forwards and often
+    /// learns of a commit before it has the batch.
     pub(super) fn adapt_to_state_machine(self, log: &LogModel, rng: &mut Rng) -> Self {
         match self {
             Request::Cut(Cut::Reset(_)) => Request::Cut(Cut::Reset(log.end + 1_000)),

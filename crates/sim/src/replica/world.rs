@@ -36,9 +36,9 @@ pub(super) struct World {
     pub(super) has_journal: Cell<bool>,
     pub(super) backlog: Cell<BacklogState>,
     pub(super) tier: Option<Tier>,
-    /// Only with them does the log get holes.
+    /// The repair source. The log gets holes only in runs that have peers.
     pub(super) peers: Option<Arc<Peers>>,
-    /// Segments that a backup shares.
+    /// The segments that are hard-linked into a backup.
     linked_segments: RefCell<BTreeSet<PathBuf>>,
 }
 
@@ -87,7 +87,8 @@ impl World {
         }
     }
 
-    /// True if a batch that was visible must never be replaced, in any process.
+    /// Whether the run models a replicated state machine, in which no process may replace a batch
+    /// that was once visible.
     pub(super) fn is_state_machine(&self) -> bool {
         self.is_journaled || self.tier.is_some()
     }
@@ -97,7 +98,7 @@ impl World {
         self.sim.disk().files().iter().filter_map(|path| segment_at(path)).max().unwrap_or(0)
     }
 
-    /// Counts the states that `event` shows.
+    /// Updates the backlog state and hits the probes that a disk operation reaches.
     fn hit_event_probes(&self, event: &Event) {
         let segment = segment_at(&event.path);
         self.backlog.update(|it| it.after(event, JOURNAL.as_ref(), segment.is_some()));
@@ -149,8 +150,8 @@ impl World {
         Ok(())
     }
 
-    /// A snapshot is complete, or says that it is not: each offset is in a file, is left to the bucket,
-    /// or is reported as missing. Only a read error excuses reporting an offset that a file holds.
+    /// Checks that each offset of a snapshot is in a file, in the bucket, or reported as missing.
+    /// An offset that a file holds may be reported as missing only after a read error.
     pub(super) fn check_coverage(&self, snapshot: &Snapshot, has_had_error: bool) -> CheckResult {
         let (mut stored, missing) = (BTreeSet::new(), snapshot.missing());
         for segment in snapshot.sealed() {
@@ -185,8 +186,8 @@ impl World {
         Ok(())
     }
 
-    /// Links the snapshot's sealed segments, as a backup does, and returns what the backup holds
-    /// from the first segment at or after offset `from`.
+    /// Hard-links the snapshot's sealed segments, as a backup does. Returns the backup's content,
+    /// starting with the first segment at or after offset `from`.
     pub(super) fn back_up(&self, snapshot: &Snapshot, from: u64) -> CheckResult<ReadResult> {
         let (disk, end, mut bytes) = (self.sim.disk(), snapshot.end(), Vec::new());
         let lost = |error| format!("a segment of {snapshot:?} is lost: {error}");
@@ -195,7 +196,8 @@ impl World {
             if *segment >= from {
                 bytes.extend(disk.contents(&path).map_err(lost)?);
             }
-            // Reserved space may remain if a seal's sync has failed. No batch here ends in a zero.
+            // Strip preallocated zeros, which may remain if the sync during sealing failed. No
+            // generated batch ends in a zero.
             bytes.truncate(bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1));
             disk.hard_link(&path).map_err(lost)?;
             self.linked_segments.borrow_mut().insert(path);

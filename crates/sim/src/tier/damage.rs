@@ -1,4 +1,5 @@
-//! Damages files and objects between two runs, and always leaves one sound copy of each message.
+//! Damages files and objects between two processes, and always leaves one intact copy of each
+//! message.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -15,18 +16,18 @@ use super::world::{INCARNATION, World};
 use crate::Probe;
 use crate::params::one_of;
 
-/// What was damaged since both copies were last found sound.
+/// The files and objects that were damaged since both copies were last verified.
 #[derive(Default, PartialEq, Eq)]
 pub(super) struct InjectedDamage {
-    /// The first offsets of local segments.
+    /// The first offsets of the damaged local segments.
     pub(super) local_segments: BTreeSet<u64>,
-    /// The first offsets of objects.
+    /// The first offsets of the segments whose log object in the bucket is damaged.
     pub(super) log_objects: BTreeSet<u64>,
     pub(super) index_objects: BTreeSet<u64>,
     has_older_manifest: bool,
     pub(super) in_local_manifest: bool,
     pub(super) in_manifest_copy: bool,
-    /// What was put in the place of the bucket's manifest.
+    /// The bytes that replaced the bucket's manifest. `Some(None)` if the manifest was deleted.
     pub(super) remote_manifest: Option<Option<Bytes>>,
 }
 
@@ -35,17 +36,18 @@ impl InjectedDamage {
         *self == InjectedDamage::default()
     }
 
-    /// True if, without the local manifest, trimmed segments could not be told from lost ones.
+    /// Whether the local manifest is the last reliable record of the log's start. Without it,
+    /// trimmed segments would be indistinguishable from lost ones.
     fn needs_local_start(&self) -> bool {
         self.has_older_manifest && self.in_manifest_copy && self.remote_manifest.is_some()
     }
 
-    /// The same without the bucket's manifest.
+    /// Whether the bucket's manifest is the last reliable record of the log's start.
     fn needs_remote_start(&self) -> bool {
         self.has_older_manifest && self.in_manifest_copy && self.in_local_manifest
     }
 
-    /// True if a restore may lack published messages.
+    /// Whether an object in the bucket is damaged, so that a restore may lack published messages.
     pub(super) fn is_in_bucket(&self) -> bool {
         !self.log_objects.is_empty()
             || !self.index_objects.is_empty()
@@ -53,7 +55,7 @@ impl InjectedDamage {
     }
 }
 
-/// `bytes` truncated, with a flipped bit or with a zeroed end; `None` if they are lost.
+/// Returns `bytes` truncated, with a flipped bit or with a zeroed end, or `None` for a deletion.
 fn damage_bytes(bytes: &[u8], rng: &mut Rng) -> Option<Vec<u8>> {
     let (mut bytes, at) = (bytes.to_vec(), rng.index(bytes.len().max(1)));
     match rng.below(6) {
@@ -66,8 +68,8 @@ fn damage_bytes(bytes: &[u8], rng: &mut Rng) -> Option<Vec<u8>> {
 }
 
 impl World {
-    /// Without its manifest a log cannot tell a torn tail from damage, so that is only damaged if the
-    /// last run `was_settled`.
+    /// Damages random files and objects. The local manifest is damaged only if the last process
+    /// `was_settled`, because without it recovery cannot distinguish a torn tail from damage.
     pub(super) fn inject_damage(&self, rng: &mut Rng, was_settled: bool) {
         let segments = self.published.borrow().segments.clone();
         if self.is_restoring.get() || segments.is_empty() {
@@ -124,7 +126,8 @@ impl World {
     }
 
     fn damage_remote_manifest(&self, rng: &mut Rng) {
-        // A former owner's delayed write would find its condition met again.
+        // Wait for delayed writes first. Otherwise a former owner's conditional write could match
+        // the replaced manifest and succeed.
         self.sim.run(self.sim.clock().sleep(Duration::from_secs(30)));
         let (key, bytes) = (manifest_key(INCARNATION), self.published.borrow().encode());
         self.replace_object(&key, self.older_or_damaged(&bytes, rng));
@@ -171,7 +174,7 @@ impl World {
         });
     }
 
-    /// Checks that the manifests, all objects and all retained files of a settled node are sound.
+    /// Checks that the manifests, all objects and all retained files of a settled node are intact.
     pub(super) fn check_repaired(&self) -> CheckResult {
         let decode = |bytes: &[u8]| RemoteManifest::decode(bytes, INCARNATION).ok();
         let stored = self.read_object(&manifest_key(INCARNATION)).and_then(|bytes| decode(&bytes));

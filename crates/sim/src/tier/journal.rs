@@ -1,4 +1,4 @@
-//! A node's journal, and where its batches are.
+//! The path of a node's journal, and the tracking of its backlog.
 
 use std::path::{Path, PathBuf};
 
@@ -12,7 +12,7 @@ pub(super) fn path(ledger: &NodeLedger) -> PathBuf {
     Path::new("/").join(journal_file_name(ledger.number as u32))
 }
 
-/// Where the journaled batches are after `event`.
+/// Returns the state of the journal's backlog after the disk operation `event`.
 pub(super) fn backlog_after(
     backlog: BacklogState,
     ledger: &NodeLedger,

@@ -1,4 +1,5 @@
-//! What one node's log must hold. A message's bytes follow from its offset and the node that wrote it.
+//! The expected content of one node's log. A message's payload is derived from its offset and the
+//! node that wrote it.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -10,23 +11,25 @@ use corelog_io::sim::Rng;
 
 pub(super) struct NodeLedger {
     pub(super) number: usize,
-    /// Its durable record of ownership.
+    /// The node's durable record of its ownership of the bucket.
     pub(super) owner: Cell<Owner>,
-    /// The offset from which each node, up to this one, has written the log.
+    /// For each node up to this one, the first offset that it wrote.
     pub(super) writer_start_offsets: Vec<u64>,
-    /// Everything below was acknowledged as durable.
+    /// Every message below this offset was acknowledged as durable.
     pub(super) durable_end: Cell<u64>,
-    /// The start is at least the first, which a trim has reported, and at most the second.
+    /// The highest start that a trim has reported. The next field is the highest start that a trim
+    /// has requested.
     pub(super) start_min: Cell<u64>,
     pub(super) start_max: Cell<u64>,
     /// Timestamps of acknowledged batches, by base offset.
     pub(super) timestamps: RefCell<BTreeMap<u64, u64>>,
-    /// Its catalog lists a journal.
+    /// Whether the node's catalog lists a journal.
     pub(super) has_journal: Cell<bool>,
-    /// An earlier version of its manifest in the bucket.
+    /// An earlier version of the bucket's manifest, which injected damage may put back.
     pub(super) older_manifest: RefCell<Option<Vec<u8>>>,
-    /// A rebuilt local manifest does not record whether its start was a trim or a guess. Without the
-    /// copy of the bucket's manifest it counts as a guess, which undoes a trim that is not published.
+    /// Whether the local manifest was lost and rebuilt. A rebuilt manifest does not record whether
+    /// its start came from a trim or was guessed from the files. Without the copy of the bucket's
+    /// manifest it counts as guessed, which undoes an unpublished trim.
     pub(super) has_rebuilt_manifest: Cell<bool>,
 }
 
@@ -68,7 +71,7 @@ impl NodeLedger {
         format!("/{}", self.number)
     }
 
-    /// The first offset of the segment at `path`, if it is one of this node.
+    /// Returns the first offset of the segment at `path`, if the segment belongs to this node.
     pub(super) fn segment_at(&self, path: &Path) -> Option<u64> {
         let (base, kind) = parse_file_name(path.strip_prefix(self.dir()).ok()?.to_str()?)?;
         (kind == FileKind::Log).then_some(base)

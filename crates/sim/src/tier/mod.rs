@@ -1,10 +1,11 @@
-//! The tier scenario: one partition and a faulty object store, with crashes at any step, and restores
-//! while the former owner keeps running. Each seed ends with a run that must delete nothing.
+//! The tier scenario: one partition and a faulty object store, with crashes at any step, and
+//! restores while the former owner keeps running. Each seed ends with a process that must delete
+//! nothing.
 //!
 //! | file | job |
 //! | --- | --- |
-//! | `world` | what survives a crash: disk, bucket, ledgers; the bucket's invariants |
-//! | `ledger` | what one node's log must hold |
+//! | `world` | the state that survives a crash (disk, bucket, ledgers), and the bucket's invariants |
+//! | `ledger` | the expected content of one node's log |
 //! | `journal` | the journal, which half of the seeds use |
 //! | `damage` | damage to one copy, and the check that it was repaired |
 //! | `node` | a running node: appends, trims and checked polls |
@@ -76,7 +77,7 @@ fn run_processes(world: &World, rng: &mut Rng) -> CheckResult {
     let last = async {
         let node = start_and_settle_node(world, rng).await?;
         node.read_all(rng).await?;
-        // The bucket alone holds the whole log.
+        // A restore from the bucket alone must recover the whole log.
         let end = node.ledger.durable_end.get();
         world.restore().await?;
         let restored = Node::start(world, world.owner_ledger()).await?;
@@ -84,7 +85,7 @@ fn run_processes(world: &World, rng: &mut Rng) -> CheckResult {
             return Err(format!("restored up to {} of {end}", restored.ledger.durable_end.get()));
         }
         restored.read_all(rng).await?;
-        // This leaves uploads, evictions and garbage for the next run.
+        // This leaves uploads, evictions and garbage for the next process.
         restored.run_workload(rng, 12, false).await
     };
     world.sim.run_until_halt(STEPS_MAX, last).unwrap_or(Err("the last process is stuck".into()))?;
@@ -93,13 +94,14 @@ fn run_processes(world: &World, rng: &mut Rng) -> CheckResult {
     checked.ok_or("a process that may not delete is stuck")?
 }
 
-/// Runs a node that is not known to be current, or serves a one-off command.
+/// Runs a node that may be outdated or serves a one-off command, and checks that it deletes
+/// nothing.
 async fn run_node_that_must_not_delete(world: &World, rng: &mut Rng) -> CheckResult {
     let mode = one_of(
         rng,
         &[StartMode::OneOff, StartMode::Backup, StartMode::Fenced, StartMode::StaleCopy],
     );
-    // Without its store, a stale copy cannot be told from the owner.
+    // A stale copy needs a working store, because only the bucket shows that it is not the owner.
     if mode != StartMode::StaleCopy {
         world.set_store_faults(one_of(rng, &[0, 10, 100]), rng.fork());
     }
@@ -109,7 +111,7 @@ async fn run_node_that_must_not_delete(world: &World, rng: &mut Rng) -> CheckRes
 /// Starts a node without faults, and waits until it has nothing left to do.
 async fn start_and_settle_node<'a>(world: &'a World, rng: &mut Rng) -> CheckResult<Node<'a>> {
     world.set_store_faults(0, rng.fork());
-    // Delayed requests land.
+    // Wait for delayed store requests to take effect.
     world.sim.clock().sleep(Duration::from_secs(30)).await;
     if world.is_restoring.get() {
         world.restore().await?;
@@ -122,7 +124,8 @@ async fn start_and_settle_node<'a>(world: &'a World, rng: &mut Rng) -> CheckResu
     Ok(node)
 }
 
-/// Runs until it is halted, or a disk error has poisoned the partition.
+/// Runs a node under faults, until it finishes its steps or is halted. Sometimes a second node then
+/// restores from the bucket while the first keeps running.
 async fn run_faulty_process(world: &World, mut rng: Rng) -> CheckResult {
     if world.is_restoring.get() {
         world.restore().await?;
@@ -169,7 +172,7 @@ async fn run_faulty_process(world: &World, mut rng: Rng) -> CheckResult {
     join_all(actors).await.into_iter().collect()
 }
 
-/// Local steps of publishing and eviction: kind, and part of the path.
+/// The local disk operations of publishing and eviction, as kind and path substring.
 const PUBLISH_FAULT_POINTS: &[(IoOp, &str)] = &[
     (IoOp::Write, "tier-manifest"),
     (IoOp::Rename, "tier-manifest"),
@@ -178,7 +181,7 @@ const PUBLISH_FAULT_POINTS: &[(IoOp, &str)] = &[
     (IoOp::Remove, ".index"),
 ];
 
-/// The same for a repair.
+/// The local disk operations of a repair, as kind and path substring.
 const REPAIR_FAULT_POINTS: &[(IoOp, &str)] = &[
     (IoOp::Write, "repair.tmp"),
     (IoOp::Sync, "repair.tmp"),

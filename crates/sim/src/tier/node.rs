@@ -31,9 +31,9 @@ pub(super) enum StartMode {
     Service,
     OneOff,
     Backup,
-    /// It was fenced in an earlier run.
+    /// The node was fenced in an earlier process.
     Fenced,
-    /// Only the bucket shows that it is outdated.
+    /// A copy of the node's directory that only the bucket shows to be outdated.
     StaleCopy,
 }
 
@@ -46,7 +46,7 @@ pub(super) struct Node<'a> {
     /// A read of a local file may return wrong bytes once.
     pub(super) may_misread: Cell<bool>,
     pub(super) has_disk_faults: Cell<bool>,
-    /// Both local records of the log's start were lost when it started.
+    /// Both local records of the log's start offset were lost when the node started.
     has_lost_start: bool,
 }
 
@@ -146,7 +146,7 @@ impl<'a> Node<'a> {
         self.has_lost_start && (is_replaced || self.world.damage.borrow().in_manifest_copy)
     }
 
-    /// The log's start and end, which must fit the ledger.
+    /// Returns the log's start and end, after checking them against the ledger.
     async fn checked_bounds(&self) -> CheckResult<(u64, u64)> {
         let marks = self.client.watermarks(ID).await.map_err(|error| error.to_string())?;
         let (start, end, ledger) = (marks.start(), marks.appended(), &self.ledger);
@@ -161,7 +161,8 @@ impl<'a> Node<'a> {
         Ok((start, end))
     }
 
-    /// A former owner does not read: the new one may have deleted its segments.
+    /// Runs `steps` random operations. `reads` is false for a former owner, because the new owner
+    /// may have deleted its segments.
     pub(super) async fn run_workload(&self, rng: &mut Rng, steps: u64, reads: bool) -> CheckResult {
         for _ in 0..steps {
             let (start, end) = self.checked_bounds().await?;
@@ -182,7 +183,8 @@ impl<'a> Node<'a> {
         Ok(())
     }
 
-    /// Fails if sound objects were replaced.
+    /// Returns the tiering statistics. Fails if an object was repaired although the bucket had no
+    /// damage.
     async fn checked_stats(&self) -> CheckResult<TierStats> {
         let totals = self.shards.totals(0).await.map_err(|error| error.to_string())?;
         let stats = totals.tier.unwrap_or_default();
@@ -204,7 +206,8 @@ impl<'a> Node<'a> {
         Ok(scrubbed.next)
     }
 
-    /// Whether `from` may meet damage: in a bad read, or while the bucket's copy cannot be used.
+    /// Whether a poll from `from` may report corruption: after an injected bad read, or while
+    /// faults prevent a repair from the bucket.
     fn may_be_corrupt(&self, from: From) -> bool {
         // A lookup by time needs the repaired file.
         let is_blocked = self.world.has_store_faults.get()
@@ -246,7 +249,8 @@ impl<'a> Node<'a> {
         }
     }
 
-    /// Polls from `start` or, with faults, from any later offset or time. Returns the next offset.
+    /// Polls from `start` or, with faults, from a random later offset or timestamp. Checks the
+    /// messages and returns the next offset.
     async fn poll(
         &self,
         rng: &mut Rng,
@@ -292,7 +296,8 @@ impl<'a> Node<'a> {
         Ok(records.next_offset())
     }
 
-    /// Runs with a policy that releases every segment. Nothing may be deleted, and a backup accepts no send.
+    /// Sets a retention rule that would delete every segment, and checks that nothing is deleted. A
+    /// backup must also refuse appends.
     pub(super) async fn check_deletes_nothing(&self, mode: StartMode) -> CheckResult {
         let before = self.checked_bounds().await?;
         let retention = Retention { expiry: Some(Duration::from_micros(1)), sealed_bytes: Some(0) };
@@ -317,8 +322,8 @@ impl<'a> Node<'a> {
         Ok(())
     }
 
-    /// Without faults, everything must be published, all garbage deleted, and all damage repaired by
-    /// one scrub.
+    /// Waits for background work without faults. Everything must then be published, all garbage
+    /// deleted, and all damage repaired by one scrub.
     pub(super) async fn settle(&self) -> CheckResult {
         let (world, (start, end)) = (self.world, self.checked_bounds().await?);
         self.append(end, 1).await?;
@@ -335,7 +340,8 @@ impl<'a> Node<'a> {
         {
             return Err(format!("not settled, with {unlisted} unlisted objects: {stats:?}"));
         }
-        // The copy of the bucket's manifest is replaced without a sync of its name.
+        // The engine replaces the copy of the bucket's manifest without syncing the directory, so
+        // sync it here.
         world
             .sim
             .disk()
@@ -343,7 +349,7 @@ impl<'a> Node<'a> {
             .await
             .map_err(|error| error.to_string())?;
         world.log_event("settled");
-        // A trim that a crash has interrupted is final now, or forgotten.
+        // A trim that a crash interrupted has by now either taken effect or been discarded.
         self.ledger.start_min.set(self.checked_bounds().await?.0);
         world.check_repaired()
     }

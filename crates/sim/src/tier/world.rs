@@ -46,7 +46,7 @@ pub(super) struct World {
     violation: Rc<RefCell<Option<String>>>,
 }
 
-/// What must hold after every change of the bucket.
+/// Checks the invariants that must hold after every change to the bucket.
 fn check_bucket_invariants(
     before: &RemoteManifest,
     now: &RemoteManifest,
@@ -177,7 +177,7 @@ impl World {
         Rc::clone(&self.owner_ledger.borrow())
     }
 
-    /// Makes `percent` of the requests go wrong.
+    /// Injects a fault into `percent` per cent of the store's requests.
     pub(super) fn set_store_faults(&self, percent: u64, mut rng: Rng) {
         self.has_store_faults.set(percent > 0);
         self.log_event(&format!("{percent}% of the requests fail"));
@@ -186,7 +186,8 @@ impl World {
             let delay = Duration::from_millis(one_of(&mut rng, &[1, 300, 3_000, 20_000]));
             let special = match op {
                 StoreOp::PutIf => StoreFault::Conflict,
-                // A second flip would be damage.
+                // Flip a bit in only one read per object, because two bad reads would count as
+                // damage.
                 StoreOp::GetRange if !flipped.contains(key) => StoreFault::Flip,
                 _ => StoreFault::Fail(Duration::ZERO),
             };
@@ -215,7 +216,8 @@ impl World {
         })
     }
 
-    /// Ends the process. Every message that has left the disk must be published, or trimmed.
+    /// Crashes the process, and checks that every message that is no longer on the local disk was
+    /// published or trimmed.
     pub(super) fn crash(&self, is_power_cut: bool, seed: u64) -> CheckResult {
         self.log_event(if is_power_cut { "power cut" } else { "kill" });
         let (disk, ledger) = (self.sim.disk(), self.owner_ledger());
@@ -254,7 +256,7 @@ impl World {
         self.check_no_violation()
     }
 
-    /// Makes a new node from the bucket, repeating the attempt while the store fails.
+    /// Restores a new node from the bucket, retrying while the store fails.
     pub(super) async fn restore(&self) -> CheckResult {
         self.is_restoring.set(true);
         let (store, former) = (self.store.shared(), self.owner_ledger());
@@ -285,7 +287,7 @@ impl World {
                 .put(format!("{}/{name}", ledger.dir()), &bytes)
                 .map_err(|e| e.to_string())?;
         }
-        // The new machine's clock is behind.
+        // The new machine's clock lags by two seconds.
         self.sim.clock().step(-2_000_000);
         self.damage.take();
         self.owner_ledger.replace(Rc::new(ledger));

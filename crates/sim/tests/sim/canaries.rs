@@ -1,10 +1,10 @@
-//! The simulator catches the mistakes that it exists for, within seconds; see docs/testing.md for how
-//! to add one.
+//! Checks that the simulator catches each canary (a deliberate bug) within seconds. See
+//! crates/sim/README.md for how to add one.
 
 use corelog_sim::{Failure, Scenario};
 use corelog_storage::canary::{Canary, set};
 
-/// Seeds within which each mistake must show. Without the mistake all of them pass (`sim/seeds.rs`).
+/// Each canary must be caught within this many seeds.
 const SEEDS: u64 = 300;
 
 fn first_failure(canary: Canary) -> Failure {
@@ -13,7 +13,8 @@ fn first_failure(canary: Canary) -> Failure {
     failure
 }
 
-/// The first seed that fails as expected with `canary` built in, which must fail the same way twice.
+/// Returns the first expected failure with `canary` enabled. Its seed must fail the same way twice,
+/// and pass without the canary.
 fn first_failure_in(
     scenario: Scenario,
     canary: Canary,
@@ -55,7 +56,7 @@ fn a_skipped_sync_is_caught() {
 #[test]
 fn trusting_an_index_entry_above_the_durable_mark_is_caught() {
     let failure = first_failure(Canary::TrustedIndex);
-    // The hole is met by whoever comes there first: the opening itself, or a poll.
+    // Either recovery or a poll finds the hole, whichever reaches it first.
     let broken = &failure.violation;
     assert!(["missing", "Corrupt", "open"].iter().any(|what| broken.contains(what)), "{failure}");
 }
@@ -69,7 +70,8 @@ fn retention_that_deletes_unread_messages_is_caught() {
 #[test]
 fn deleting_a_segment_before_the_new_start_is_durable_is_caught() {
     let failure = first_failure(Canary::EarlyUnlink);
-    // Whoever meets the hole: an opening after a crash, or a poll where the start could not be stored.
+    // The hole is found by recovery after a crash, or by a poll if the new start could not be
+    // stored.
     let broken = &failure.violation;
     assert!(
         ["missing", "Missing", "Corrupt", "open", "NotFound"].iter().any(|w| broken.contains(w)),

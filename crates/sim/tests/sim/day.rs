@@ -1,5 +1,6 @@
-//! A day in the life of a partition, simulated: little is appended, old segments go, the clock is set
-//! forward and back, consumers wait; and nothing grows, drifts or is forgotten. Takes seconds.
+//! Simulates one partition for a day, with a low append rate, retention, clock steps and long
+//! polls. Checks that resource use does not grow and that timers stay accurate. Takes a few
+//! seconds.
 
 use std::cell::{Cell, RefCell};
 use std::path::PathBuf;
@@ -19,22 +20,22 @@ const HOURS: u64 = 24;
 const HOUR: Duration = Duration::from_secs(3600);
 /// How long messages are kept.
 const EXPIRY: Duration = Duration::from_secs(20 * 60);
-/// A pass of retention begins this long after the end of the one before (`shard/retention`).
+/// A retention pass begins this long after the previous pass ends (`shard/retention`).
 const RETENTION_INTERVAL: Duration = Duration::from_millis(900);
-/// What the simulated disk and a busy thread may add to any time.
+/// The delay that the simulated disk and a busy thread may add to any duration.
 const SLACK: Duration = Duration::from_millis(60);
 const FLUSH_AFTER: Duration = Duration::from_millis(250);
 const MAX_WAIT: Duration = Duration::from_secs(7);
 const ID: PartitionId = PartitionId::new(1, 2, 3);
 const DIR: &str = "/day/1/2/3";
 
-/// What the actors know together.
+/// The state that the actors share.
 struct DayFixture {
     sim: Sim,
     shards: Shards,
     client: Client,
     is_over: Cell<bool>,
-    /// Base time of each batch of one message, by offset, as it was answered.
+    /// The acknowledged timestamp of each single-message batch, indexed by offset.
     timestamps: RefCell<Vec<u64>>,
     /// The highest time that the wall clock has shown.
     latest_us: Cell<u64>,
@@ -84,8 +85,8 @@ async fn run_day(day: &Rc<DayFixture>) {
     let mut rng = Rng::new(5);
     let (mut baseline, mut clock_shift) = (ResourceBaseline::default(), 0);
     for hour in 0..HOURS {
-        // Set forward, and the next hour back again, by up to 20 minutes; not in the hours that are
-        // the measure.
+        // Step the clock forward by up to 20 minutes, and back again an hour later. The first two
+        // hours are the baseline and have no steps.
         if hour > 1 {
             let by = if clock_shift > 0 {
                 -clock_shift
@@ -116,7 +117,7 @@ async fn run_day(day: &Rc<DayFixture>) {
     assert!(timed_out > 1_000 && woken > 10_000, "{timed_out} waits in vain, {woken} not");
 }
 
-/// `actor`, counted by `actors` until it ends.
+/// Wraps `actor` so that it holds a reference to `actors` until it ends.
 fn track_actor(
     actors: &Rc<()>,
     actor: impl Future<Output = ()> + 'static,
@@ -143,7 +144,7 @@ fn batch(number: u64) -> Bytes {
     builder.finish().unwrap().into()
 }
 
-/// One message every few seconds, and now and then none for a while.
+/// Appends one message every few seconds, with an occasional longer pause.
 async fn produce(day: Rc<DayFixture>) {
     let mut rng = Rng::new(1);
     for number in 0.. {
@@ -162,7 +163,7 @@ async fn produce(day: Rc<DayFixture>) {
         assert!(appended.base_timestamp > before, "time went back: {appended:?} after {before}");
         day.timestamps.borrow_mut().push(appended.base_timestamp);
         if ack == Ack::Appended && rng.below(20) == 0 {
-            // Nobody waits for it, and it goes out in its time all the same.
+            // The flush timer must write the batch in time, although no request waits for it.
             sleep(&day, FLUSH_AFTER + SLACK).await;
             let marks = day.client.watermarks(ID).await.unwrap();
             assert!(marks.written() > number, "{marks:?}: {number} is still in memory");
@@ -171,7 +172,7 @@ async fn produce(day: Rc<DayFixture>) {
     }
 }
 
-/// Waits for the next message, and the next.
+/// Long-polls for each next message, and checks how long each poll waits.
 async fn consume(day: Rc<DayFixture>, number: u64) {
     let mut next = 0;
     while !day.is_over.get() {
@@ -187,23 +188,24 @@ async fn consume(day: Rc<DayFixture>, number: u64) {
             continue;
         }
         assert!(took < MAX_WAIT + SLACK, "served after {took:?}");
-        // It keeps up, so nothing that it wants is deleted before it comes.
+        // The consumer keeps up, so retention deletes no message before it is read.
         assert_eq!(records.first_offset(), Some(next), "without a gap");
         next = records.next_offset();
         day.served_polls.set(day.served_polls.get() + 1);
     }
 }
 
-/// First offsets of the segments that are there.
+/// Returns the first offsets of the segments on disk.
 fn segments(day: &DayFixture) -> Vec<u64> {
     let files = day.sim.disk().files();
     let names = files.iter().filter_map(|path| path.file_name()?.to_str());
     names.filter_map(|name| name.strip_suffix(".log")?.parse().ok()).collect()
 }
 
-/// What is kept is young enough, what went was old enough.
+/// Checks that retention has deleted exactly the expired segments, and that the log starts at its
+/// oldest file.
 async fn check_retention(day: &DayFixture) {
-    // A pass is over since the clock was set.
+    // Wait until a full retention pass has run since the last clock step.
     sleep(day, 2 * RETENTION_INTERVAL + SLACK).await;
     let now = day.sim.clock().now_us();
     let segments = segments(day);
@@ -212,7 +214,8 @@ async fn check_retention(day: &DayFixture) {
     assert_eq!(start, segments[0], "the log begins with its oldest file");
 }
 
-/// What lies in sealed segments is not older than it may be, what went before was old enough.
+/// Checks that no sealed segment is overdue for deletion, and that the last deleted segment had
+/// expired.
 fn check_ages(day: &DayFixture, segments: &[u64], now: u64) {
     let expiry = EXPIRY.as_micros() as u64;
     let passes_ago = now - (2 * RETENTION_INTERVAL + SLACK).as_micros() as u64;
@@ -228,7 +231,7 @@ fn check_ages(day: &DayFixture, segments: &[u64], now: u64) {
     }
 }
 
-/// The most that was seen in the second hour; no later hour may hold more.
+/// The peak resource use of the first two hours, against which later hours are checked.
 #[derive(Default)]
 struct ResourceBaseline {
     tasks: usize,
@@ -243,7 +246,7 @@ impl ResourceBaseline {
         assert!(stats.cached_bytes <= 1 << 20, "the cache holds {}", stats.cached_bytes);
         assert!(stats.open_handles <= 4, "{} handles for reading", stats.open_handles);
         assert!(stats.polls_in_flight <= 3 && stats.appends_in_flight <= 1, "{stats:?}");
-        // The tail's window, one write, and what is cached.
+        // The limit covers the tail buffer, one write and the cache.
         let used = disk.buffers().used() + disk.read_bytes_held();
         assert!(used <= 2 << 20, "{used} bytes of buffers");
         let files = disk.open_files() - stats.open_handles;
@@ -255,7 +258,7 @@ impl ResourceBaseline {
         }
         assert!(stats.tasks <= self.tasks, "{} tasks after {hour} hours", stats.tasks);
         assert!(files <= self.files, "{files} open files after {hour} hours");
-        // A clock that is set back keeps messages for longer: by as much as it goes back.
+        // Setting the clock back extends retention by the size of the step.
         let most = 2 * self.disk_bytes + (2 << 20);
         assert!(disk.used() <= most, "{} bytes after {hour} hours, {most} at most", disk.used());
     }

@@ -1,8 +1,9 @@
-//! The scenario with journals: the contract holds, and its rare states are reached.
+//! A sample of the journal scenario: the guarantees hold, and its rare states are reached.
 
 use corelog_sim::{Campaign, CampaignResult, Probes, Scenario};
 
-/// A place where few seeds reach every probe. Changes to the engine shift what each seed does.
+/// The first seed, chosen so that few seeds are needed to reach every probe. Changes to the engine
+/// alter what each seed does.
 const FIRST_SEED: u64 = 160;
 const SEEDS_MAX: u64 = 600;
 const SEEDS_PER_STEP: u64 = 20;

@@ -16,7 +16,8 @@ fn replica_seeds_pass_and_reach_every_probe() {
     assert!(probes.missed().is_empty(), "not all were reached in {SEEDS} seeds:\n{probes}");
 }
 
-/// The first seed that fails with `canary`. It must fail the same way twice, and pass without.
+/// Returns the first failure with `canary` enabled. Its seed must fail the same way twice, and pass
+/// without the canary.
 fn first_failure(canary: Canary) -> Failure {
     let run = |canary, seed| Scenario::Replica.run_after(move || set(canary), seed, 100);
     let failed = (0..SEEDS).find_map(|seed| run(Some(canary), seed).err());

@@ -1,8 +1,9 @@
-//! A fixed run of seeds: the contract holds, the edges are reached, and a seed is a whole report.
+//! A fixed set of seeds: the guarantees hold, the rare states are reached, and each seed is
+//! reproducible.
 
 use corelog_sim::{Campaign, CampaignResult, run};
 
-/// Seeds of the run that is part of every test run; `scripts/sim.sh` runs on from there.
+/// The number of seeds in every test run. `scripts/sim.sh` runs longer campaigns on other seeds.
 const SEEDS: u64 = 200;
 
 #[test]

@@ -1,6 +1,6 @@
-//! `corelog-dump verify` and recovery on the same files, thousands of damages, each from a seed: they
-//! never disagree, and both are held to what the test itself knows to stand there. And what a repair
-//! leaves is opened and served as the repair said.
+//! Runs `corelog-dump verify` and recovery on the same randomly damaged files, for thousands of
+//! seeds. The two must agree with each other, and with the test's own record of the intact batches.
+//! Also checks that a repaired log opens and is served as the repair reported.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -18,13 +18,15 @@ use crate::common::{
     try_open,
 };
 
-/// Seeds of each kind in the full campaign.
+/// The number of seeds of each test in the full campaign.
 const VERIFY_SEEDS: u64 = 6_000;
 const REPAIR_SEEDS: u64 = 1_500;
-/// The mark's and every batch's time: below what the simulated clock allows.
+/// The base of all batch and mark timestamps. It is below the simulated clock's timestamp upper
+/// bound.
 const BASE_TIMESTAMP: u64 = 1_000;
 
-/// `CORELOG_SEEDS=N` runs the first N of them, `A..B` those and no others: one alone, or a part.
+/// Returns the seeds to run. `CORELOG_SEEDS=N` selects the first N, and `CORELOG_SEEDS=A..B`
+/// selects that range.
 fn seed_range(default_range: Range<u64>) -> Range<u64> {
     let number = |text: &str| text.parse::<u64>().expect("CORELOG_SEEDS is N or A..B");
     match std::env::var("CORELOG_SEEDS") {
@@ -41,18 +43,18 @@ fn seed_range(default_range: Range<u64>) -> Range<u64> {
 struct Segment {
     first_offset: u64,
     bytes: Vec<u8>,
-    /// Where its batches stand.
+    /// The byte range of each batch.
     batches: Vec<Range<usize>>,
     next_offset: u64,
     index: Vec<u8>,
 }
 
-/// A partition at rest.
+/// The files of a closed partition.
 #[derive(Clone)]
 struct PartitionFiles {
     segments: Vec<Segment>,
     manifest: Option<Vec<u8>>,
-    /// What an append may not get.
+    /// The offset after the last written message.
     next_offset: u64,
 }
 
@@ -74,7 +76,8 @@ fn random_segment(first_offset: u64, rng: &mut Rng) -> Segment {
     Segment { first_offset, bytes, batches, next_offset: next, index }
 }
 
-/// Some segments, with a mark somewhere, or without one.
+/// Generates one to three segments, and usually a manifest with a durable mark at a random batch
+/// boundary.
 fn random_partition(rng: &mut Rng) -> PartitionFiles {
     let mut segments: Vec<Segment> = Vec::new();
     for _ in 0..rng.between(1, 3) {
@@ -109,22 +112,22 @@ fn message_count(segment: &Segment, at: &Range<usize>) -> u64 {
     u64::from(u32::from_le_bytes(count))
 }
 
-/// What was done to a segment.
+/// A kind of damage to a segment.
 #[derive(Debug, Clone, Copy)]
 enum DamageKind {
     BitFlip,
     Truncation,
     Zeros,
     Noise,
-    /// A batch is missing, and what was behind it stands where it stood.
+    /// A batch is removed, and the following bytes move up to its position.
     RemovedBatch,
-    /// A batch stands twice, and what was behind it stands further behind.
+    /// A batch is duplicated, which shifts the following bytes.
     DuplicatedBatch,
-    /// Zeros behind the end.
+    /// Zeros are appended to the file.
     TrailingZeros,
 }
 
-/// Harms one place of one segment, and says which and how.
+/// Damages a random segment once. Returns the segment's first offset and the kind of damage.
 fn damage_random_segment(files: &mut PartitionFiles, rng: &mut Rng) -> (u64, DamageKind) {
     let number = rng.index(files.segments.len());
     let segment = &mut files.segments[number];
@@ -161,21 +164,20 @@ fn damage_random_segment(files: &mut PartitionFiles, rng: &mut Rng) -> (u64, Dam
     (segment.first_offset, harm)
 }
 
-/// A batch as it was written.
+/// A batch as it was written, and its state after the damage.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct WrittenBatch {
-    /// Its bytes.
     bytes: Vec<u8>,
-    /// Whether all of them are still there, whole and in order.
+    /// Whether the file still contains the complete batch, in order after the earlier batches.
     is_intact: bool,
-    /// They are, but elsewhere in the file; or bytes were both taken out of it and put in, so that
-    /// what stands where it was need not stand between what it stood between.
+    /// The batch is intact but at another position. Also set if one batch was removed and another
+    /// duplicated, because a batch at its old position may then have different neighbours.
     is_moved: bool,
-    /// All of its header is where it was.
+    /// The complete header is still at its original position.
     has_header: bool,
 }
 
-/// What was written to each segment, by offset, and what is left of it.
+/// Returns each segment's written batches by base offset, with their state after the damage.
 fn batch_states(
     before: &PartitionFiles,
     after: &PartitionFiles,
@@ -211,7 +213,7 @@ fn segment_batch_states(
     all
 }
 
-/// The files in a directory, and in a simulated one.
+/// Writes the files both to a real directory and to the simulated disk.
 fn write_files(files: &PartitionFiles, dir: &Path, sim: &Sim) {
     for segment in &files.segments {
         let first = segment.first_offset;
@@ -229,14 +231,14 @@ fn write_files(files: &PartitionFiles, dir: &Path, sim: &Sim) {
     }
 }
 
-/// What reading from the first offset to the last brings.
+/// The result of polling a log from its first offset to its end.
 #[derive(Debug, Default)]
 struct ReadResult {
     /// The batches that were served, with their base offsets.
     served: Vec<(u64, Vec<u8>)>,
-    /// Offsets that an answer named as damaged.
+    /// The offset ranges that polls reported as corrupt.
     corrupt_ranges: Vec<Range<u64>>,
-    /// The log's end, for the engine.
+    /// The log's end according to the engine.
     end: u64,
 }
 
@@ -265,7 +267,8 @@ async fn read_whole_log(log: &Log) -> ReadResult {
     }
 }
 
-/// Damage that is part of the log: what stands behind the end of a sealed segment is read by nobody.
+/// Returns the files in which `verify` found damage. Damage after the end of a sealed segment is
+/// ignored, because the engine never reads it.
 fn damaged_files<'v>(files: &PartitionFiles, verified: &'v Verdicts) -> Vec<&'v FileVerdict> {
     let last = files.segments.last().map(|segment| segment.first_offset);
     let counts = |file: &&FileVerdict| {
@@ -288,37 +291,40 @@ fn engine_reports_damage(report: &OpenReport, read: &ReadResult) -> bool {
         || !read.corrupt_ranges.is_empty()
 }
 
-/// One damaged log, and what was said about it.
+/// One damaged log, and the results of `verify`, recovery and polling.
 struct DamageCase {
     random_partition: PartitionFiles,
     written: Vec<BTreeMap<u64, WrittenBatch>>,
     verified: Verdicts,
     report: OpenReport,
     read_whole_log: ReadResult,
-    /// What recovery has put aside.
+    /// The contents of the files that recovery moved to quarantine.
     quarantined: Vec<Vec<u8>>,
 }
 
-/// Why a batch that verifies is not served, where that is right.
+/// A valid reason why an intact batch is not served.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum SkipReason {
-    /// It stood above the mark behind a tear, was cut, and a copy is in quarantine.
+    /// The batch followed a torn write above the durable mark, so recovery truncated it and kept a
+    /// copy in quarantine.
     Quarantined,
-    /// It does not stand in its place, which no device does to it: a reader goes by offsets and
-    /// places, and serves what fits both. A repair gives it a place. Where its offset
-    /// cannot have been given, by the mark or by the bytes that are lost before it, the log ends
-    /// in front of it, and only the opening names the damage.
+    /// The batch is at the wrong position, which no real device causes. A reader serves only
+    /// batches whose offset and position both fit, until a repair relocates the batch. If the
+    /// durable mark or the number of lost bytes before it rules out its offset, the log ends before
+    /// the batch, and only recovery reports the damage.
     Moved,
-    /// `verify` takes it for a batch in a message's payload and names it lost: it does not stand in
-    /// its place, and nothing around it tells. Or it calls the damage before it a torn tail.
+    /// The batch has moved, and `verify` does not count it. `verify` either mistakes the batch for
+    /// part of a message's payload and reports it as lost, or classifies the damage before it as a
+    /// torn tail.
     UncountedByVerify,
-    /// Damage before it has taken the header that says where it begins, and behind it another
-    /// header is missing, or not in its place, before the next place that the index names: nothing
-    /// tells it from a batch in a message's payload. Named, and stepped over.
+    /// Damage destroyed an earlier header, and a later header is missing or misplaced before the
+    /// next indexed position. The batch is then indistinguishable from one embedded in a message's
+    /// payload, so polls report it as corrupt and skip it.
     BetweenLostHeaders,
 }
 
-/// Why the batch with this offset is not served.
+/// Returns a valid reason why the batch at `offset` in segment `number` is not served, if there is
+/// one.
 fn skip_reason(case: &DamageCase, number: usize, offset: u64) -> Option<SkipReason> {
     let batches = &case.written[number];
     let batch = &batches[&offset];
@@ -344,7 +350,8 @@ fn skip_reason(case: &DamageCase, number: usize, offset: u64) -> Option<SkipReas
     (is_hidden && !whole_to_the_end).then_some(SkipReason::BetweenLostHeaders)
 }
 
-/// Why the two disagree, with each other or with what stands there; otherwise what is excused.
+/// Checks that `verify` and the engine agree with each other and with the files. Returns the
+/// reasons for all skipped batches, or a description of the disagreement.
 fn check_agreement(case: &DamageCase) -> Result<Vec<SkipReason>, String> {
     let DamageCase { random_partition, written, verified, report, read_whole_log, .. } = case;
     let harmed = damaged_files(random_partition, verified);
@@ -362,7 +369,7 @@ fn check_agreement(case: &DamageCase) -> Result<Vec<SkipReason>, String> {
     let is_lost = |offset: &u64| {
         verified.lost.iter().any(|(from, to)| from <= offset && to.is_none_or(|to| *offset < to))
     };
-    // Behind a tear nothing is named lost: it is a tail that was never durable.
+    // Batches after a torn write are not reported as lost, because they were never durable.
     let is_torn = |segment: &Segment| {
         let same = |file: &&FileVerdict| file.first_offset == Some(segment.first_offset);
         verified.files.iter().find(same).is_some_and(|file| file.verdict == Verdict::TornTail)
@@ -413,7 +420,8 @@ fn check_agreement(case: &DamageCase) -> Result<Vec<SkipReason>, String> {
     Ok(excused)
 }
 
-/// The log of one seed, damaged, verified, opened and read; and what was done to it.
+/// Generates, damages, verifies, opens and reads the log of one seed. Also returns the damage that
+/// was applied.
 fn run_case(seed: u64) -> (DamageCase, Vec<(u64, DamageKind)>) {
     let mut rng = Rng::new(seed);
     let before = random_partition(&mut rng);
@@ -481,7 +489,7 @@ fn verify_and_recovery_agree_on_randomly_damaged_logs() {
     if rounds < VERIFY_SEEDS {
         return;
     }
-    // Of each verdict there were many, and every excuse is needed.
+    // A full campaign must produce every verdict often, and need each of these skip reasons.
     assert!(verdict_counts.iter().all(|count| *count > 100), "{verdict_counts:?}");
     for excuse in [SkipReason::Quarantined, SkipReason::Moved, SkipReason::BetweenLostHeaders] {
         let count = excused.iter().filter(|one| **one == excuse).count();
@@ -492,7 +500,8 @@ fn verify_and_recovery_agree_on_randomly_damaged_logs() {
     assert!(doubted <= rounds / 1_000, "{doubted} batches are taken for others");
 }
 
-/// Appends, perhaps until it rolls; drops old segments; is closed or killed.
+/// Appends batches, enough to fill several segments if `rolls` is set. Sometimes trims old
+/// segments, and sometimes closes the log.
 async fn run_workload(sim: &Sim, rng: &mut Rng, rolls: bool) {
     let config = LogConfig { segment_bytes: 1 << 20, ..LogConfig::default() };
     let (log, _) = try_open(sim.platform(), config).await.expect("it opens");
@@ -514,7 +523,7 @@ async fn run_workload(sim: &Sim, rng: &mut Rng, rolls: bool) {
     }
 }
 
-/// TOOL-1: what an engine has written is clean, and there is nothing to say about it.
+/// TOOL-1: `verify` reports no findings for logs that the engine has written.
 #[test]
 fn verify_reports_undamaged_logs_as_clean() {
     let mut rolled = 0;
@@ -545,7 +554,7 @@ fn verify_reports_undamaged_logs_as_clean() {
     assert!(rolled >= seeds.count() / 100, "{rolled}");
 }
 
-/// What stands in the directory goes to the simulated disk, where recovery opens it.
+/// Copies the directory's files to the simulated disk, so that recovery can open them.
 fn copy_to_sim_disk(dir: &Path, sim: &Sim) {
     for entry in fs::read_dir(dir).expect("listed").flatten() {
         if entry.file_type().is_ok_and(|kind| kind.is_file()) {
@@ -593,7 +602,7 @@ fn a_repaired_log_is_served_with_only_the_announced_losses() {
             assert!(report.damage.is_empty(), "{}", what());
             assert!(appended >= durable_end(&files), "{}", what());
         }
-        // Every hole that polls name was announced.
+        // The repair must have announced every hole that polls report.
         for named in &read.corrupt_ranges {
             let is_announced = done.lost.iter().any(|(from, to)| {
                 *from <= named.start && to.is_none_or(|to| named.end <= to || named.end == u64::MAX)

@@ -1,4 +1,5 @@
-//! What the disk answered: watermarks move, appends are answered, or the partition is poisoned.
+//! Handles I/O completions, which advance the watermarks, acknowledge appends or poison the
+//! partition.
 
 use std::sync::Arc;
 
@@ -14,7 +15,7 @@ use crate::batch::Ack;
 use crate::error::{AppendError, Fault};
 
 impl<D: Disk, A> Appender<D, A> {
-    /// A write has landed. True where `written` moved.
+    /// Handles the completion of write `id`. Returns whether `written` has advanced.
     pub(crate) fn on_write_completed(&mut self, id: u64) -> bool {
         let Some(position) = self.writes.on_completed(id) else { return false };
         let (before, ready_before) = (self.written.position, self.ready_responses.len());
@@ -38,12 +39,13 @@ impl<D: Disk, A> Appender<D, A> {
         true
     }
 
-    /// Number of the first write that has not landed, counted as `Memory` numbers chunks.
+    /// The id of the first write that has not completed. Write ids equal the numbers of the chunks
+    /// in `Memory`.
     pub(crate) fn first_incomplete_write_id(&self) -> u64 {
         self.writes.first_id()
     }
 
-    /// A sync that covered `mark` has returned; with `None` it failed.
+    /// Handles the completion of a sync that covered `mark`. `None` means that the sync failed.
     pub(crate) fn on_sync_completed(&mut self, mark: Option<Mark>) {
         self.end_step(|busy| &mut busy.syncing);
         if let Some(mark) = mark {
@@ -60,7 +62,8 @@ impl<D: Disk, A> Appender<D, A> {
     }
 
     pub(super) fn complete_waiters(&mut self) {
-        // After a fault nobody is told that anything is safe: it was answered `Poisoned`.
+        // After a fault, every waiter has already received `Poisoned`, and nothing more is
+        // acknowledged.
         if self.fault.is_none() {
             self.complete_journal_waiters();
             let (written, durable) = (self.written.next_offset, self.durable.next_offset);
@@ -68,7 +71,8 @@ impl<D: Disk, A> Appender<D, A> {
         }
     }
 
-    /// The file has space up to `to`; with `None` the attempt was a fault.
+    /// Records that the file is allocated up to `to`. `None` means that the allocation caused a
+    /// fault.
     pub(crate) fn on_allocation_completed(&mut self, to: Option<u64>) {
         self.end_step(|busy| &mut busy.allocating);
         if let Some(to) = to {
@@ -76,7 +80,8 @@ impl<D: Disk, A> Appender<D, A> {
         }
     }
 
-    /// There is no space up to `to`. Whoever cannot do with less is answered: then it is true.
+    /// Handles an allocation up to `to` that failed for lack of space. If a smaller allocation
+    /// would not fit the next batch, this refuses the batch and returns true.
     pub(crate) fn on_disk_full(&mut self, to: u64, error: IoError) -> bool {
         self.end_step(|busy| &mut busy.allocating);
         let need = self.next_batch_len().map(|len| align_up(self.tail.end() + len));
@@ -107,20 +112,20 @@ impl<D: Disk, A> Appender<D, A> {
         }
     }
 
-    /// The active file was cut to `mark` and synced.
+    /// Records that the active file was truncated to `mark` and synced.
     pub(crate) fn on_sealed(&mut self, mark: Mark) {
         assert!(
             self.roll == RollState::Sealing || self.is_closed(),
             "only a roll or a close seals a segment"
         );
         self.set_durable(mark);
-        // The cut gave back what was reserved behind the end.
+        // The truncation has freed the space that was preallocated after the end.
         self.preallocation = Preallocation::new(mark.position, &self.config);
         self.complete_waiters();
     }
 
-    /// The next segment could not be begun: the append that needed it is answered, the next one
-    /// tries again.
+    /// Handles a failure to create the next segment. The append that needed it is refused, and the
+    /// next append tries again.
     pub(crate) fn on_roll_failed(&mut self, error: IoError) {
         let error = Arc::new(error);
         self.refuse_next_batch(match error.is_full() {
@@ -129,7 +134,8 @@ impl<D: Disk, A> Appender<D, A> {
         });
     }
 
-    /// The active segment is sealed and durable; the empty one at `mark` is the active one now.
+    /// Switches to the empty segment at `mark`, after the previous segment was sealed and made
+    /// durable.
     pub(crate) fn on_rolled(&mut self, mark: Mark, reserved: u64) {
         self.roll.apply(RollEvent::NextSegmentCreated);
         assert!(
@@ -144,14 +150,15 @@ impl<D: Disk, A> Appender<D, A> {
         self.complete_waiters();
     }
 
-    /// The log begins at `start` now: the segments below are dropped.
+    /// Records that the log now begins at `start`, because the earlier segments were deleted.
     pub(crate) fn on_trimmed(&mut self, start: u64) {
         self.watermarks.set_start(start);
     }
 
-    /// The task that sealed is over: index and mark are stored, or it stopped at an error.
+    /// Records that the seal task has ended, either after storing the index and the mark, or with
+    /// an error.
     pub(crate) fn on_seal_ended(&mut self) {
-        // After a panic, its guard may end it a second time.
+        // After a panic, the task's panic guard may call this a second time.
         if self.roll.is_in_flight() || (self.fault.is_none() && !std::thread::panicking()) {
             self.roll.apply(RollEvent::SealEnded);
         }
@@ -171,9 +178,9 @@ impl<D: Disk, A> Appender<D, A> {
         self.sync_ahead.on_retry();
     }
 
-    /// Step `what` of the disk failed for good: no more appends, nobody is told that anything
-    /// that was on its way is safe. What is on its way stays so until it has ended: a close waits
-    /// for it, so that the next life finds a still file.
+    /// Records a fatal I/O error, fails all queued and waiting requests, and refuses further
+    /// appends. I/O that is in flight is still tracked until it completes. A close waits for that
+    /// I/O, so that the file no longer changes when the partition is reopened.
     pub(crate) fn poison(&mut self, fault: Arc<Fault>) {
         if self.fault.is_some() {
             return;
@@ -195,8 +202,9 @@ impl<D: Disk, A> Appender<D, A> {
         self.fault = Some(fault);
     }
 
-    /// After a fault, and when nothing is in flight: lets go of the buffers that were to be
-    /// written, and says where `written` stands for good. Nobody will read what is above.
+    /// After a fault, frees the buffers that will never be written and returns the final `written`
+    /// mark. No poll reads beyond that mark. Returns `None` if there is no fault or a write is
+    /// still in flight.
     pub(crate) fn discard_unwritten(&mut self) -> Option<Mark> {
         if self.fault.is_none() || self.writes.in_flight() > 0 {
             return None;

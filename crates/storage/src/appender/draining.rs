@@ -1,4 +1,5 @@
-//! The drain: the backlog's batches are copied into the tail, and so reach the segment.
+//! Draining: copies journaled batches from the backlog into the tail buffer, from which they are
+//! written to the segment.
 
 use std::rc::Rc;
 
@@ -16,7 +17,7 @@ use crate::resources::tail_cache::BatchLocation;
 use crate::signal::Promise;
 
 impl<D: Disk, A> Appender<D, A> {
-    /// Why the backlog is not drained.
+    /// The error of the last drain, if it failed.
     pub(crate) fn drain_failure(&self) -> Option<&AppendError> {
         self.journaling.as_ref()?.drain_failure.as_ref()
     }
@@ -25,7 +26,7 @@ impl<D: Disk, A> Appender<D, A> {
         self.journaling.as_ref().is_some_and(|j| j.drain_target > self.appended.next_offset)
     }
 
-    /// Where `entry` goes if it is copied next.
+    /// The location in the segment that `entry` gets if it is copied next.
     fn location_of(&self, entry: &BacklogEntry) -> BatchLocation {
         let BacklogEntry { base_offset, base_timestamp, message_count, .. } = *entry;
         let (position, len) = (self.tail.end(), entry.bytes.len() as u64);
@@ -40,13 +41,14 @@ impl<D: Disk, A> Appender<D, A> {
         Some((self.location_of(entry), entry.bytes.clone()))
     }
 
-    /// Copies more of the backlog; `None` if no drain is under way.
+    /// Copies more of the backlog. Returns `None` if no drain is in progress.
     pub(super) fn drain(&mut self, context: &StepContext<'_, D>) -> Option<StepResult<D::Bytes>> {
         if self.is_draining() && !context.has_file {
             return Some(self.open_file().map_or(StepResult::Blocked, StepResult::Perform));
         }
         let (location, bytes) = self.next_to_drain()?;
-        // To wait for space in the middle of a window would split its write.
+        // Reserve space before a window is opened, because waiting for space in the middle of a
+        // window would split its write.
         let wanted = match self.tail.is_dirty() {
             true => 0,
             false => self.preallocation.plan_drain(location.position, self.uncopied_bytes() as u64),
@@ -69,7 +71,7 @@ impl<D: Disk, A> Appender<D, A> {
         Some(StepResult::Progressed)
     }
 
-    /// Copies batches as long as the open window and the segment have room for them.
+    /// Copies batches for as long as they fit into the open window and the segment.
     fn copy_whole_batches(&mut self, context: &StepContext<'_, D>) {
         let backlog = Rc::clone(&self.journaling().backlog);
         let backlog = backlog.borrow();
@@ -89,11 +91,13 @@ impl<D: Disk, A> Appender<D, A> {
             self.tail.copy(&entry.bytes);
             self.record_copied_batch(context, location);
         }
-        // A window is written as a whole, so only its last batch can end what is written.
+        // A window is written as a whole, so `written` can only advance to the end of its last
+        // batch.
         self.unwritten_batch_ends.push_back(self.appended);
     }
 
-    /// Keeps `promise` when everything that is stamped now is durable in the segment.
+    /// Starts a drain. Resolves `promise` when all batches that are stamped now are durable in the
+    /// segment.
     pub(crate) fn begin_drain(&mut self, promise: Promise<Result<(), AppendError>>) {
         let (waiter, end) = (Waiter::Flush(promise), self.watermarks.appended());
         if let Some(error) = self.refusal_error() {
@@ -106,7 +110,7 @@ impl<D: Disk, A> Appender<D, A> {
         self.waiters.push(Ack::Durable, end, waiter);
     }
 
-    /// Ends the drain that is under way, and refuses what waits for it.
+    /// Aborts the drain that is in progress, and refuses the requests that wait for it.
     pub(super) fn abort_drain(&mut self, error: AppendError) {
         let Some(journaling) = &mut self.journaling else { return };
         (journaling.drain_target, journaling.drain_failure) = (0, Some(error.clone()));
@@ -117,7 +121,8 @@ impl<D: Disk, A> Appender<D, A> {
         }
     }
 
-    /// True if a close may go ahead: the backlog is copied or stays in the journal, and nobody waits.
+    /// Whether the backlog allows a close: no request waits for the journal, and the backlog is
+    /// either copied or left in the journal after a failed drain. Always true after a fault.
     pub(super) fn backlog_allows_close(&self) -> bool {
         self.journaling.as_ref().is_none_or(|j| {
             let is_abandoned = j.drain_failure.is_some() && !self.is_draining();
@@ -126,12 +131,13 @@ impl<D: Disk, A> Appender<D, A> {
         })
     }
 
-    /// The next close tries once more to drain.
+    /// Clears the last drain's error, so that a close tries once more to drain.
     pub(super) fn clear_drain_failure(&mut self) {
         self.journaling.iter_mut().for_each(|journaling| journaling.drain_failure = None);
     }
 
-    /// The stored mark has reached `next_offset`, and the journal has released what is below.
+    /// Records that the stored mark has reached `next_offset`, and that the journal has released
+    /// the batches below it.
     pub(crate) fn on_mark_stored(&mut self, next_offset: u64, is_replayed: bool) {
         let Some(journaling) = &mut self.journaling else { return };
         journaling.is_drain_requested = false;

@@ -1,29 +1,34 @@
-//! Whether the next write waits for those whom the last one has answered.
+//! Group commit: decides whether the next write waits for the producers that the last write
+//! acknowledged.
 //!
-//! Producers that append again as soon as they are answered split into two groups that take turns:
-//! the next write has left before the answered ones are back. Where they are tasks of this shard, one
-//! turn of its queue brings them all, and one write does for two. No time is waited for. Where they are
-//! elsewhere the turn only delays the write, so one that brought too few is not tried again for long.
+//! Producers that append again as soon as they are acknowledged split into two alternating groups,
+//! because the next write starts before the acknowledged producers have appended again. If the
+//! producers are tasks on this shard, yielding for one event-loop iteration collects all their
+//! appends, so one write replaces two. No timer is involved. If they run elsewhere, the yield only
+//! delays the write, so yielding is suspended for a while after a yield that collected too few
+//! appends.
 
-/// Fewer answers than this are no group.
+/// The fewest acknowledgements from one write that justify a yield.
 const GROUP_ACKS_MIN: usize = 4;
 
-/// Behind a longer write the device would idle for longer than a second write takes, bytes.
+/// The longest write that is followed by a yield, in bytes. After a longer write, the device would
+/// be idle for longer than a second write takes.
 const GROUP_WRITE_BYTES_MAX: u64 = 64 << 10;
 
-/// Groups that are answered without a turn behind one that did not pay.
+/// The number of groups that are acknowledged without a yield, after a yield that collected too few
+/// appends.
 const BACKOFF_GROUPS: u32 = 64;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum GroupCommit {
-    /// So many groups are still to be passed over.
+    /// No yield is due. The given number of groups is still to be acknowledged without one.
     Inactive(u32),
-    /// A turn is due, or has begun; it pays when `missing` more appends have come.
+    /// A yield is due or has begun. It is worthwhile if `missing_appends` more appends arrive.
     Yielding { has_begun: bool, missing_appends: usize },
 }
 
 impl GroupCommit {
-    /// A write of `bytes` has landed and answers `answers` calls.
+    /// Records that a write of `bytes` has completed and has acknowledged `acks` requests.
     pub(super) fn on_write_completed(&mut self, acks: usize, bytes: u64) {
         match self {
             _ if acks < GROUP_ACKS_MIN || bytes > GROUP_WRITE_BYTES_MAX => {}
@@ -35,7 +40,7 @@ impl GroupCommit {
         }
     }
 
-    /// True, once, where a turn is due.
+    /// Begins the yield if one is due and has not begun yet. Returns whether it did.
     pub(super) fn begin_yield(&mut self) -> bool {
         let GroupCommit::Yielding { has_begun, .. } = self else { return false };
         !std::mem::replace(has_begun, true)
@@ -46,14 +51,14 @@ impl GroupCommit {
         matches!(self, GroupCommit::Yielding { .. })
     }
 
-    /// An append has come.
+    /// Records the arrival of an append.
     pub(super) fn on_append(&mut self) {
         if let GroupCommit::Yielding { missing_appends, .. } = self {
             *missing_appends = missing_appends.saturating_sub(1);
         }
     }
 
-    /// The turn is over.
+    /// Ends the yield, and suspends yielding if too few appends have arrived.
     pub(super) fn end_yield(&mut self) {
         let was_worthwhile = matches!(self, GroupCommit::Yielding { missing_appends: 0, .. });
         *self = GroupCommit::Inactive(if was_worthwhile { 0 } else { BACKOFF_GROUPS });
@@ -64,7 +69,8 @@ impl GroupCommit {
 mod tests {
     use super::*;
 
-    /// Turns that are taken behind 130 writes, where `back` of those answered come within one.
+    /// Counts the yields after 130 writes, if `returning` of the acknowledged producers append
+    /// again during each yield.
     fn count_yields(acks: usize, bytes: u64, returning: usize) -> usize {
         let (mut group_commit, mut yields) = (GroupCommit::Inactive(0), 0);
         for _ in 0..130 {

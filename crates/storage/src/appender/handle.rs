@@ -1,5 +1,5 @@
-//! The active file's handle may be given up while the appender rests, and is asked for again before
-//! anything is stamped or synced.
+//! Parking: an idle appender's file may be closed to save file descriptors. It is reopened before
+//! the next batch is stamped or synced.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use super::{Action, Appender};
 use crate::error::AppendError;
 
 impl<D: Disk, A> Appender<D, A> {
-    /// Asks for the handle, once.
+    /// Requests that the file be reopened, unless it is already being opened or closed.
     pub(super) fn open_file(&mut self) -> Option<Action<D::Bytes>> {
         if self.in_flight.opening || self.in_flight.closing_idle_file {
             return None;
@@ -19,10 +19,11 @@ impl<D: Disk, A> Appender<D, A> {
         Some(Action::OpenFile)
     }
 
-    /// True where nothing needs the handle until the next call comes.
+    /// Whether the file handle is not needed until the next request arrives.
     pub(crate) fn is_idle(&self) -> bool {
         let is_closing = !self.lifecycle.is_open();
-        // Room in the journal may depend on a drain that needs this handle.
+        // A partition that waits for journal space counts as idle, because the drain that frees the
+        // space may need its handle.
         let awaits_journal = self.is_in_mode(JournalMode::AwaitsSpace);
         // A drain or a roll that a fault has interrupted never ends.
         let is_in_progress =
@@ -33,7 +34,8 @@ impl<D: Disk, A> Appender<D, A> {
             && self.is_quiescent()
     }
 
-    /// The handle is given up, until [`Appender::parked`]. False where it is needed.
+    /// Begins to close the idle file, until [`Appender::on_parked`] is called. Returns false if the
+    /// handle is still needed.
     pub(crate) fn begin_parking(&mut self) -> bool {
         if !self.is_idle() {
             return false;
@@ -42,14 +44,14 @@ impl<D: Disk, A> Appender<D, A> {
         true
     }
 
-    /// Others wait for the handle: bytes that only wait for `flush_after` go now. True where that is
-    /// news.
+    /// Makes buffered bytes be written without waiting for `flush_after`, because other partitions
+    /// wait for a file handle. Returns whether this changed anything.
     pub(crate) fn expedite_flush(&mut self) -> bool {
         self.tail.is_dirty() && !std::mem::replace(&mut self.flush_now, true)
     }
 
-    /// The file is closed, and may be opened again. The queues go with it: else every partition would
-    /// keep what its longest burst has needed, however many partitions there are.
+    /// Records that the file is closed and may be reopened. The queues are shrunk too. Otherwise
+    /// each of many partitions would keep the memory that its longest burst needed.
     pub(crate) fn on_parked(&mut self) {
         self.end_step(|busy| &mut busy.closing_idle_file);
         self.pending.shrink_to_fit();
@@ -61,17 +63,18 @@ impl<D: Disk, A> Appender<D, A> {
         self.journaling.iter_mut().for_each(|journaling| journaling.waiters.shrink());
     }
 
-    /// The file is open again.
+    /// Records that the file was reopened.
     pub(crate) fn on_file_opened(&mut self) {
         self.end_step(|busy| &mut busy.opening);
     }
 
-    /// The file could not be opened again. Whoever needed it is answered; the next one tries anew.
+    /// Handles a failure to reopen the file. The requests that needed it are refused, and the next
+    /// request tries again.
     pub(crate) fn on_open_failed(&mut self, error: Arc<IoError>) {
         self.end_step(|busy| &mut busy.opening);
         self.roll.apply(RollEvent::OpenFailed);
         let error = AppendError::NoFile(error);
-        // Only a flush can wait for a sync without having kept the handle.
+        // Only a flush can be waiting for a sync while the file is closed.
         self.waiters.refuse_above(0, &error, &mut self.ready_responses);
         self.refuse_next_batch(error);
     }

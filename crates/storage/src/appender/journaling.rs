@@ -1,8 +1,8 @@
-//! The appender's state with a journal. `routing` decides which way a batch goes, and `draining` copies
-//! the backlog into the tail.
+//! The appender's additional state when the shard has a journal. `routing` decides whether a batch
+//! goes to the journal or the segment, and `draining` copies the backlog into the tail buffer.
 //!
-//! The marks `appended`, `written` and `durable` describe the segment. The watermarks describe the log,
-//! which continues in the backlog.
+//! The marks `appended`, `written` and `durable` describe only the segment. The watermarks describe
+//! the whole log, including the backlog.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -19,33 +19,36 @@ use crate::journal::JournalProgress;
 use crate::journal::backlog::Backlog;
 use crate::watermarks::Watermarks;
 
-/// What an appender keeps for its journal. A journaled append uses only the fields before `progress`.
+/// The journal-related state of an appender. A journaled append uses only the fields before
+/// `progress`.
 #[repr(C)]
 pub(super) struct JournalingState<A> {
     pub(super) mode: JournalMode,
     /// A batch was journaled since the partition was opened, so its consumer offsets are loaded.
     pub(super) has_journaled: bool,
-    /// A drain was asked for, so that the journal can be used again.
+    /// Whether a drain of the old backlog was requested, so that the partition can switch back to
+    /// the journal.
     pub(super) is_drain_requested: bool,
     /// The offset after the last journaled batch, and that batch's timestamp.
     pub(super) end: u64,
     pub(super) last_timestamp: u64,
-    /// Bytes of the backlog that are not in the tail yet.
+    /// The bytes of the backlog that are not copied into the tail buffer yet.
     pub(super) uncopied_bytes: usize,
     pub(super) traffic: TrafficStats,
-    /// Who waits for journaled batches.
+    /// The requests that wait for journaled batches to be written or synced.
     pub(super) waiters: WaitQueues<A>,
     progress: Rc<JournalProgress>,
     pub(super) backlog: Rc<RefCell<Backlog>>,
-    /// The backlog is copied up to this offset.
+    /// The offset up to which the backlog is to be drained.
     pub(super) drain_target: u64,
-    /// Why the last drain failed. Appends then go to the segment, so each retries it.
+    /// The error of the last drain. While it is set, appends go to the segment, so each append
+    /// retries the drain.
     pub(super) drain_failure: Option<AppendError>,
 }
 
 impl<D: Disk, A> Appender<D, A> {
-    /// Lets this new appender use a journal. `backlog` continues its log; that of a replay that is not
-    /// settled may be empty.
+    /// Attaches a journal to this new appender. `backlog` holds the batches that follow those in
+    /// the segment. It may be empty even if a replay has not finished.
     pub(crate) fn use_journal(
         &mut self,
         progress: Rc<JournalProgress>,
@@ -72,7 +75,7 @@ impl<D: Disk, A> Appender<D, A> {
         });
     }
 
-    /// Where the log stands, in the segments and in the journal.
+    /// The current watermarks of the log, including the batches in the journal.
     pub(crate) fn watermarks(&self) -> Watermarks {
         let mut marks = self.watermarks;
         if let Some(journaling) = &self.journaling
@@ -98,7 +101,7 @@ impl<D: Disk, A> Appender<D, A> {
         self.journaling.as_ref().is_some_and(|journaling| journaling.mode == mode)
     }
 
-    /// The condition that [`Mode::FastPath`] caches.
+    /// Whether appends may bypass the request queue. [`JournalMode::FastPath`] caches this result.
     pub(super) fn may_skip_queue(&self) -> bool {
         self.journaling.as_ref().is_some_and(|j| j.has_journaled && j.drain_failure.is_none())
             && self.ends_in_journal()
@@ -106,7 +109,7 @@ impl<D: Disk, A> Appender<D, A> {
             && self.refusal_error().is_none()
     }
 
-    /// Recomputes what the appender caches, and panics on a difference.
+    /// Panics if the appender's cached state is inconsistent.
     pub(crate) fn check_invariants(&self) {
         assert!(
             !self.is_on_fast_path() || self.may_skip_queue(),
@@ -123,8 +126,9 @@ impl<D: Disk, A> Appender<D, A> {
             .for_each(|journaling| journaling.mode.leave(JournalMode::FastPath));
     }
 
-    /// Frees the empty queues of a partition that uses the journal. With many partitions, memory that
-    /// was just freed is in the CPU's cache and their own is not.
+    /// Frees the empty queues of a partition that uses the journal. With many partitions,
+    /// allocating recently freed memory is faster than reusing a partition's own, which is no
+    /// longer in the CPU's cache.
     pub(crate) fn free_empty_queues(&mut self) {
         if self.ends_in_journal() && self.pending.is_empty() && self.ready_responses.is_empty() {
             self.pending.shrink_to_fit();
@@ -132,7 +136,7 @@ impl<D: Disk, A> Appender<D, A> {
         }
     }
 
-    /// As [`Appender::shed_queues`], for the answers alone.
+    /// Like [`Appender::free_empty_queues`], but only for the queue of responses.
     pub(crate) fn shrink_response_queue(&mut self) {
         self.ready_responses.shrink_to_fit();
     }
@@ -156,19 +160,21 @@ impl<D: Disk, A> Appender<D, A> {
         self.appended.last_timestamp.max(journaled).max(self.last_repaired_timestamp_us)
     }
 
-    /// A sealed segment holds a batch of this time. If it has filled a hole, that may be the last batch.
+    /// Records the timestamp of a batch that was repaired in a sealed segment. If the repair filled
+    /// a hole, that batch may be the log's last.
     pub(crate) fn record_repaired_timestamp(&mut self, timestamp: u64) {
         self.last_repaired_timestamp_us = self.last_repaired_timestamp_us.max(timestamp);
     }
 
-    /// The journal has brought the batches below `end` to `level`.
+    /// Records that the batches below `end` have reached `level` in the journal.
     pub(crate) fn on_journal_progress(&mut self, level: Ack, end: u64) {
         self.watermarks.raise(Ack::Written, end);
         self.watermarks.raise(level, end);
         self.complete_journal_waiters();
     }
 
-    /// Moves the answers that the watermarks have reached to `ready`. After a fault nobody waits.
+    /// Moves the journal's waiters whose offsets the watermarks have reached to `ready_responses`.
+    /// After a fault there are no waiters.
     pub(super) fn complete_journal_waiters(&mut self) {
         if let Some(journaling) = &mut self.journaling {
             let (written, durable) = (self.watermarks.written(), self.watermarks.durable());

@@ -1,17 +1,26 @@
-//! The appender: a state machine that stamps batches, copies them into the tail, and says what the
-//! disk must do next. It does no I/O itself and never awaits.
+//! The appender: a state machine that stamps batches (assigns their offsets and timestamps), copies
+//! them into the tail buffer, and returns the I/O to perform next. It does no I/O itself and never
+//! awaits.
 //!
-//! What an answer promises: `Appended` - the batch has its offset and readers see it; `Written` -
-//! every byte up to and with the batch is in the device; `Durable` - a sync that began after that
-//! has returned. Batches are stamped in the order of the calls, and an answer of a later batch never
-//! says more than the earlier ones have.
+//! The acknowledgement levels guarantee the following:
 //!
-//! When bytes leave: a full window at once, next to others in flight; the partial rest only when
-//! nothing is in flight and someone waits for it, a threshold was reached, `flush_after` has passed,
-//! or another partition waits for the handle. So while a write is out, what arrives gathers, and one
-//! write then answers all of it. Only the end of a lone awaited batch is written beside its beginning.
-//! Every write also waits for the shard's scheduler (`scheduling`).
-//! `sizing` says how long a window is, `regroup` when that write waits a turn for more.
+//! - `Appended`: the batch has its offset, and readers see it.
+//! - `Written`: every byte up to the end of the batch is written to the device.
+//! - `Durable`: a sync that began after that write has returned.
+//!
+//! Batches are stamped in call order. A batch never reaches a level before the earlier batches have
+//! reached it.
+//!
+//! The tail buffer is called a *window*. A full window is written immediately, even if other writes
+//! are in flight. A partial window is written only when no write is in flight, and a request waits
+//! for it, a flush threshold is reached, `flush_after` has passed, or another partition waits for
+//! the file handle. Batches therefore accumulate during a write, and the next write covers all of
+//! them. As an exception, if a single batch is awaited, its end is written concurrently with its
+//! beginning.
+//!
+//! Every write also waits for the shard's scheduler (`scheduling`). `sizing` chooses the length of
+//! a window, and `group_commit` decides whether a write waits one event-loop iteration for more
+//! appends.
 
 mod completion;
 mod draining;
@@ -61,65 +70,70 @@ use crate::segment::index::SparseIndex;
 use crate::stats::PartitionCounters;
 use crate::watermarks::Watermarks;
 
-/// What the partition must do for its appender.
+/// An action that the partition must perform for its appender.
 pub(crate) enum Action<S> {
-    /// Write `bytes` at `at` of the active file, then [`Appender::wrote`].
+    /// Write `bytes` at position `at` of the active file, then call
+    /// [`Appender::on_write_completed`].
     Write { id: u64, bytes: S, at: u64, request: IoRequest },
-    /// Open the active file again, then [`Appender::file_opened`] or [`Appender::no_file`].
+    /// Reopen the active file, then call [`Appender::on_file_opened`] or
+    /// [`Appender::on_open_failed`].
     OpenFile,
-    /// Sync the active file, then [`Appender::synced`].
+    /// Sync the active file, then call [`Appender::on_sync_completed`].
     Sync(Mark),
-    /// Allocate the active file up to this length, then [`Appender::allocated`].
+    /// Allocate the active file up to this length, then call [`Appender::on_allocation_completed`].
     Allocate(u64),
-    /// Nothing is in flight: seal the active segment and begin the next.
+    /// Seal the active segment and create the next one. No I/O is in flight.
     Seal,
-    /// Nothing is in flight and nothing comes: close the files.
+    /// Close the files. No I/O is in flight, and no more requests are accepted.
     Close,
-    /// Give the answers, let the tasks run that they wake, then [`Appender::regrouped`].
+    /// Send the ready responses, yield to the tasks that they wake, then call
+    /// [`Appender::on_yield_ended`].
     YieldForGroupCommit,
-    /// Come back after `flush_after`: [`Appender::flush_due`].
+    /// Call [`Appender::on_flush_timer`] after `flush_after`.
     FlushTimer { is_awaited: bool },
-    /// No buffer, no timestamp, or backpressure: try again shortly ([`Appender::retry`]).
+    /// Call [`Appender::on_retry_timer`] shortly. An append is blocked by backpressure, or for lack
+    /// of a buffer or a timestamp.
     Retry,
-    /// Push this batch into the journal, before anything else.
+    /// Push this batch into the journal, before performing any other action.
     PushToJournal(StampedBatch, FlushUrgency),
-    /// Have the journal bring the batches below this offset to this level, then
-    /// [`Appender::journal_reached`].
+    /// Make the journal flush the batches below this offset to this level, then call
+    /// [`Appender::on_journal_progress`].
     FlushJournal(Ack, u64),
-    /// The journal has no room: [`Appender::journal_admitted`] when it has.
+    /// Wait until the journal has free space, then call [`Appender::on_journal_space`].
     AwaitJournalSpace,
-    /// Drain the backlog.
+    /// Drain the backlog of journaled batches to the segment.
     Drain,
 }
 
-/// What the appender is lent for one step.
+/// The partition's resources and state that the appender borrows for one step.
 pub(crate) struct StepContext<'a, D: Disk> {
     pub(crate) alloc: &'a dyn Fn(usize) -> Option<D::Buf>,
     pub(crate) memory: &'a RefCell<TailCache<D::Bytes>>,
     pub(crate) index: &'a RefCell<SparseIndex>,
-    /// Asked only for a stamp: most steps need no time.
+    /// Reads the clock. It is called lazily, because most steps do not need the time.
     pub(crate) now_us: &'a dyn Fn() -> u64,
     pub(crate) max_timestamp_us: u64,
-    /// No batch below this offset is ever truncated.
+    /// The end of the messages that polls may see. No batch below this offset is ever truncated.
     pub(crate) visible_end: u64,
     pub(crate) scheduler: &'a dyn WriteScheduling,
-    /// The active file is open.
+    /// Whether the active segment's file is open.
     pub(crate) has_file: bool,
-    /// Asks the journal to take a small batch: see `Journal::offer`.
+    /// Offers a small batch to the journal. See `Journal::offer`.
     pub(crate) offer_to_journal: &'a dyn Fn(u64, bool, &mut u64) -> OfferResult,
 }
 
-/// A stamped batch that is being copied.
+/// A stamped batch that is being copied into the tail buffer.
 struct CurrentBatch<A> {
     header: [u8; BATCH_HEADER_LEN],
     bytes: Bytes,
     copied_bytes: usize,
     location: BatchLocation,
-    /// `None` for a batch of the backlog.
+    /// The requested level and the callback to acknowledge; `None` for a batch that is drained from
+    /// the backlog.
     waiter: Option<(Ack, A)>,
 }
 
-/// Which background step is under way; each at most once.
+/// The background steps that are in flight. At most one of each kind runs at a time.
 #[derive(Default)]
 struct InFlightSteps {
     allocating: bool,
@@ -130,16 +144,19 @@ struct InFlightSteps {
     closing_idle_file: bool,
 }
 
-/// A journaled append uses only the fields up to `journaling`, which are together for the CPU's cache.
+/// The write state machine of one partition. A journaled append uses only the fields up to
+/// `journaling`, which are adjacent for cache locality.
 #[repr(C)]
 pub(crate) struct Appender<D: Disk, A> {
     partition_id: u32,
     config: Rc<LogConfig>,
-    /// With a journal, `written` and `durable` may lag: [`Appender::watermarks`] does not.
+    /// With a journal, `written` and `durable` may be stale here. [`Appender::watermarks`] returns
+    /// the current values.
     watermarks: Watermarks,
-    /// New timestamps are above this, even if the batches that had it were lost or truncated.
+    /// A lower bound for new timestamps, which holds even if the batches that reached it were lost
+    /// or truncated.
     timestamp_floor_us: u64,
-    /// The latest timestamp of a batch that a repair has brought.
+    /// The latest timestamp of any batch that a repair has restored.
     last_repaired_timestamp_us: u64,
     counters: PartitionCounters,
     fault: Option<Arc<Fault>>,
@@ -154,21 +171,22 @@ pub(crate) struct Appender<D: Disk, A> {
     tail: Tail<D::Buf>,
     writes: WriteQueue<D::Bytes>,
     waiters: WaitQueues<A>,
-    /// Ends of appended batches that are not written yet; of a drain, only the last in each window.
+    /// The end marks of batches that are appended but not written yet. A drain may add only the
+    /// last batch of each window.
     unwritten_batch_ends: VecDeque<Mark>,
     written: Mark,
     durable: Mark,
     preallocation: Preallocation,
     sync_ahead: SyncAhead,
     in_flight: InFlightSteps,
-    /// Messages in the tail that no write covers.
+    /// The number of messages in the tail buffer that are not part of a write yet.
     unsent_messages: u64,
     flush_now: bool,
     roll: RollState,
     lifecycle: Lifecycle,
 }
 
-/// What an attempt to place or copy came to.
+/// The result of an attempt to stamp or copy a batch.
 enum StepResult<S> {
     Progressed,
     Blocked,
@@ -217,7 +235,7 @@ impl<D: Disk, A> Appender<D, A> {
         }
     }
 
-    /// This new appender, with a log that is known to be durable only up to `mark`.
+    /// Configures a new appender whose log is known to be durable only up to `mark`.
     pub(crate) fn with_durable_mark(mut self, mark: Mark) -> Self {
         let (start, end) = (self.watermarks.start(), self.written.next_offset);
         self.watermarks = Watermarks::new(start, mark.next_offset.max(start));
@@ -227,7 +245,7 @@ impl<D: Disk, A> Appender<D, A> {
         self
     }
 
-    /// This new appender, issuing only timestamps above `floor_us`.
+    /// Configures a new appender to assign only timestamps above `timestamp_floor_us`.
     pub(crate) fn with_timestamp_floor(self, timestamp_floor_us: u64) -> Self {
         Appender { timestamp_floor_us, ..self }
     }
@@ -280,8 +298,8 @@ impl<D: Disk, A> Appender<D, A> {
         self.preallocation.allocated_bytes()
     }
 
-    /// Where polls may end: what a power cut would take back is not shown on an `enforce_fsync`
-    /// topic, and after a fault only what the device has.
+    /// The offset at which polls end. An `enforce_fsync` topic exposes only durable messages. Other
+    /// topics expose appended messages, or only written ones after a fault.
     pub(crate) fn readable_end(&self) -> u64 {
         match (self.config.enforce_fsync, &self.fault) {
             (true, _) => self.watermarks.durable(),
@@ -290,11 +308,11 @@ impl<D: Disk, A> Appender<D, A> {
         }
     }
 
-    /// Takes work at its place in the order, or refuses it at once.
+    /// Queues a request after the earlier ones, or refuses it immediately.
     pub(crate) fn push(&mut self, request: PendingRequest<A>) {
         self.leave_fast_path();
         match (self.refusal_error(), request) {
-            // A poisoned partition still closes: its handles go back.
+            // A poisoned partition can still be closed, to release its file handles.
             (Some(_), PendingRequest::Close) => self.lifecycle.advance(Lifecycle::Closing),
             (Some(error), request) => {
                 self.ready_responses.extend(request.into_error_response(error))
@@ -326,7 +344,8 @@ impl<D: Disk, A> Appender<D, A> {
         }
     }
 
-    /// Refuses work, with `why` where nothing else speaks against it.
+    /// Refuses a request with `why`. If the partition is poisoned or closed, that error is used
+    /// instead.
     pub(crate) fn refuse(&mut self, request: PendingRequest<A>, why: AppendError) {
         let error = self.refusal_error().unwrap_or(why);
         self.ready_responses.extend(request.into_error_response(error));
@@ -340,7 +359,8 @@ impl<D: Disk, A> Appender<D, A> {
         }
     }
 
-    /// The next thing to do; `None` where only a completion or a new call can move it on.
+    /// Returns the next action, or `None` if the appender must wait for a completion or a new
+    /// request.
     pub(crate) fn next_action(&mut self, context: &StepContext<'_, D>) -> Option<Action<D::Bytes>> {
         loop {
             if self.fault.is_some() {
@@ -394,13 +414,13 @@ impl<D: Disk, A> Appender<D, A> {
         }
     }
 
-    /// Copies what is stamped, or stamps what is next.
+    /// Continues to copy the current batch, or starts on the next batch or request.
     fn advance(&mut self, context: &StepContext<'_, D>) -> StepResult<D::Bytes> {
         if self.current_batch.as_ref().is_some_and(|current| current.waiter.is_some()) {
             return self.copy_current_batch(context);
         }
         self.check_conditional_append();
-        // The journal takes batches while a drain or a roll is under way.
+        // The journal accepts batches even while a drain or a roll is in progress.
         let is_direct = match self.route_first_pending(context) {
             Route::Handled(step) => return step,
             route => matches!(route, Route::Segment),
@@ -443,7 +463,8 @@ impl<D: Disk, A> Appender<D, A> {
         }
     }
 
-    /// Ends a step of [`Busy`]. After a panic, its guard may already have ended it.
+    /// Marks a step of [`InFlightSteps`] as finished. After a panic, the step's panic guard may
+    /// already have done so.
     #[track_caller]
     fn end_step(&mut self, step: fn(&mut InFlightSteps) -> &mut bool) {
         let has_failed = self.fault.is_some() || std::thread::panicking();
@@ -493,7 +514,7 @@ impl<D: Disk, A> Appender<D, A> {
         let Some(to) = self.preallocation.advance_allocation(self.tail.end()) else {
             return StepResult::Blocked;
         };
-        // No append waits for a drain's allocation.
+        // Do not allocate ahead for a drain, because no append waits for a drain's allocation.
         if self.in_flight.allocating || !self.lifecycle.is_open() || self.ends_in_journal() {
             return StepResult::Blocked;
         }
@@ -502,7 +523,8 @@ impl<D: Disk, A> Appender<D, A> {
     }
 
     fn is_partial_write_due(&self) -> bool {
-        // The end of a lone batch need not wait for its beginning.
+        // If a single batch is awaited, its end can be written while its beginning is still in
+        // flight.
         let is_lone = self.unwritten_batch_ends.len() == 1
             && self.current_batch.is_none()
             && self.pending.is_empty()
@@ -514,7 +536,7 @@ impl<D: Disk, A> Appender<D, A> {
             return false;
         }
         let unsent_bytes = self.tail.end() - self.tail.dispatched_end();
-        // A request that waits for more than `written` waits for the tail.
+        // A request that waits for an offset above `written` needs the tail buffer to be written.
         self.waiters.highest_awaited_offset() > self.written.next_offset
             || self.flush_now
             || self.awaits_sync()
@@ -524,10 +546,10 @@ impl<D: Disk, A> Appender<D, A> {
             || unsent_bytes >= self.config.size_of_messages_required_to_save
     }
 
-    /// Nothing to copy, nothing on its way: the active file is still.
+    /// Whether there is nothing to copy or write, and no operation on the active file is in flight.
     fn is_quiescent(&self) -> bool {
         let busy = &self.in_flight;
-        // After a fault nothing more is sent: what is queued stays there.
+        // After a fault, queued writes are never dispatched, so only the writes in flight count.
         let written = match self.fault {
             Some(_) => self.writes.in_flight() == 0,
             None => self.writes.is_empty() && !self.tail.is_dirty(),
@@ -570,7 +592,7 @@ impl<D: Disk, A> Appender<D, A> {
             charge: None,
         };
         memory.borrow_mut().push_chunk(chunk);
-        // What stands in front of the new bytes was copied out of the block before.
+        // The bytes before the new ones were copied from the previous write's partial last block.
         self.counters.add(|c| &c.bytes_carried, from - buffer_start);
         self.unsent_messages = 0;
         self.writes.push(write);

@@ -1,25 +1,29 @@
-//! How much of the active file is allocated, and when to ask for more.
+//! Tracks how much of the active file is allocated, and decides when to allocate more.
 //!
-//! Space is reserved before an offset is stamped, so that nothing stamped is ever withdrawn. Steps
-//! grow fourfold with the partition's rate: a partition that writes little reserves little, a fast one
-//! asks rarely, ahead of need, and off the append's path.
+//! Space is allocated before a batch gets its offset, so that a full disk never revokes an offset.
+//! Each allocation step is four times as large as the previous one. A partition that writes little
+//! therefore reserves little, and a fast partition allocates rarely and in advance, without
+//! delaying appends.
 
 use corelog_io::align_up;
 
 use crate::config::LogConfig;
 
 const STEP_MIN: u64 = 64 << 10;
-/// The largest piece that ext4 takes from its buddy lists, which are aligned. A longer one goes
-/// wherever it fits, mostly right behind a block group's bitmaps.
+/// The largest extent that ext4 takes from its buddy lists, which are aligned. A longer extent is
+/// placed wherever it fits, usually right after a block group's bitmaps.
 const STEP_MAX: u64 = 32 << 20;
-/// For small synced batches the steps are filled with zeros (see `Partition::allocate`), which costs
-/// the device a second write of every byte: stay a little ahead, no more.
+/// The largest step that is filled with zeros, as is done for small synced batches (see
+/// `Partition::allocate`). Zero-filling writes every byte twice, so it stays only slightly ahead of
+/// the log.
 const STEP_MAX_ZEROED: u64 = 4 << 20;
 
-/// Zeros save a metadata update per write. From this mean batch length on, they cost more than that.
+/// Zero-filling saves a metadata update per write. At or above this mean batch length, it costs
+/// more than it saves.
 const ZERO_FILL_BATCH_BYTES_MAX: u64 = 128 << 10;
-/// Steps of this length and more end at multiples of it. From the second on they are exact powers of
-/// two, which ext4 places aligned on the device: writes that are aligned in the file stay so.
+/// Steps of at least this length end at a multiple of it. After the first such step, they are exact
+/// powers of two, which ext4 aligns on the device. Writes that are aligned in the file are then
+/// aligned on the device too.
 const STEP_ALIGNMENT: u64 = 1 << 20;
 
 pub(crate) struct Preallocation {
@@ -29,14 +33,15 @@ pub(crate) struct Preallocation {
     /// Moving average of recent batch lengths.
     mean_batch_bytes: u64,
     segment_bytes: u64,
-    /// The last request found no space: ask for no more than is needed.
+    /// Whether the last allocation failed for lack of space. If so, only the bytes that are needed
+    /// are requested.
     is_disk_full: bool,
-    /// The whole segment at once.
+    /// Whether the whole segment is allocated at once.
     allocates_whole_segment: bool,
 }
 
 impl Preallocation {
-    /// A file of which `reserved` bytes are allocated.
+    /// Creates the state for a file with `allocated_bytes` allocated bytes.
     pub(crate) fn new(allocated_bytes: u64, config: &LogConfig) -> Self {
         let (segment_bytes, allocates_whole_segment) =
             (config.segment_bytes, config.preallocate_segments);
@@ -51,15 +56,15 @@ impl Preallocation {
         }
     }
 
-    /// Notes the length of the next batch.
+    /// Adds the length of the next batch to the moving average.
     pub(crate) fn record_batch_len(&mut self, len: u64) {
         self.mean_batch_bytes =
             if self.mean_batch_bytes == 0 { len } else { (3 * self.mean_batch_bytes + len) / 4 };
         self.step = self.step.min(self.step_max());
     }
 
-    /// Makes a step last for several drains of `len` bytes, and returns how many of them to reserve
-    /// after `end` before the drain starts: none if space is scarce.
+    /// Enlarges the step so that it lasts for several drains of `len` bytes. Returns the number of
+    /// bytes to reserve after `end` before the drain starts, which is 0 if disk space is scarce.
     pub(crate) fn plan_drain(&mut self, end: u64, len: u64) -> u64 {
         self.step = self.step.max((4 * len).next_power_of_two().min(STEP_ALIGNMENT));
         if self.is_disk_full { 0 } else { len.min(self.segment_bytes.saturating_sub(end)) }
@@ -78,18 +83,20 @@ impl Preallocation {
         self.allocated_bytes
     }
 
-    /// The length to allocate so that bytes up to `end` fit; `None` where they do.
+    /// The file length to allocate so that the bytes up to `end` fit, or `None` if they already
+    /// fit.
     pub(crate) fn required_allocation(&self, end: u64) -> Option<u64> {
         (end > self.allocated_bytes)
             .then(|| if self.is_disk_full { align_up(end) } else { self.target_len(end) })
     }
 
-    /// The length to allocate ahead of need with the log at `end`; `None` where enough is left.
-    /// A log that reserved nothing yet, and one that is close to its segment's end, ask for none.
+    /// The file length to allocate in advance when the log ends at `end`. Returns `None` if enough
+    /// space is left, if nothing was allocated yet, if the disk is full, or if the whole segment is
+    /// allocated.
     pub(crate) fn advance_allocation(&self, end: u64) -> Option<u64> {
         let left = self.allocated_bytes.saturating_sub(end);
         let grown = self.step > STEP_MIN;
-        // Half of the step before this one.
+        // `step / 8` is half of the previous step.
         let wanted = grown && !self.is_disk_full && left < self.step / 8;
         (wanted && self.allocated_bytes < self.segment_bytes).then(|| self.target_len(end))
     }
@@ -102,7 +109,7 @@ impl Preallocation {
             let from = if end < self.allocated_bytes + step { self.allocated_bytes } else { end };
             (from + step).next_multiple_of(STEP_ALIGNMENT)
         };
-        // Never beyond the segment, but for a last batch that crosses its end.
+        // Allocate beyond the segment size only for a last batch that crosses it.
         align_up(end.max(self.segment_bytes.min(to)))
     }
 

@@ -1,9 +1,10 @@
-//! Which way a batch goes, to the segment or to the journal, and its stamping for the journal.
+//! Routes each batch to the segment or to the journal, and stamps the batches that go to the
+//! journal.
 //!
 //! | switch | when | how |
 //! | --- | --- | --- |
-//! | to the segment | 64 KiB arrive at once, or the journal declines | the backlog is copied first |
-//! | to the journal | a second without such a burst, and the journal accepts | the segment is synced first |
+//! | to the segment | 64 KiB arrive in one burst, or the journal declines | the backlog is copied first |
+//! | to the journal | a second passes without such a burst, and the journal accepts | the segment is synced first |
 
 use corelog_format::JOURNAL_BATCH_BYTES;
 use corelog_io::Disk;
@@ -21,16 +22,18 @@ use crate::watermarks::Watermarks;
 
 /// Batches that arrive within this many microseconds count as one burst.
 const BURST_US: u64 = 5_000;
-/// After a burst that fills a write, batches go to the segment for this many microseconds.
+/// After a burst that is large enough for its own write, batches go to the segment for this many
+/// microseconds.
 const JOURNAL_BYPASS_US: u64 = 1_000_000;
-/// From this mean batch length on, a write of its own costs less than writing it twice and syncing it,
-/// unless it has to be durable anyway. It doubles for awaited writes, which cannot gather further batches.
+/// At or above this mean batch length, a direct segment write costs less than writing the batch
+/// twice and syncing it, unless it has to be durable anyway. The limit doubles for `Written`
+/// appends, whose writes cannot wait for further batches.
 const SMALL_BATCH_BYTES: usize = 8 << 10;
 
-/// How a partition's batches have been arriving.
+/// The recent arrival pattern of a partition's batches.
 #[derive(Default)]
 pub(super) struct TrafficStats {
-    /// Belongs to the journal's count of active partitions.
+    /// The last period in which the journal counted this partition as active.
     last_active_period: u64,
     burst_start_us: u64,
     bypass_start_us: Option<u64>,
@@ -57,21 +60,22 @@ impl TrafficStats {
     }
 }
 
-/// Where the front of the queue goes.
+/// The route of the request at the front of the queue.
 pub(super) enum Route<S> {
-    /// To the segment, after the backlog.
+    /// The request goes to the segment, after the backlog is drained.
     Segment,
-    /// Nowhere yet.
+    /// The request stays in the queue for now.
     Wait,
     Handled(StepResult<S>),
 }
 
-/// A batch for the journal, and its answer if that need not wait.
+/// A stamped batch for the journal, its urgency, and its response if that can be sent immediately.
 pub(crate) type JournaledAppend<A> = (StampedBatch, FlushUrgency, Option<ReadyResponse<A>>);
 
 impl<D: Disk, A> Appender<D, A> {
-    /// Notes the arrival of a batch. True if the journal takes it without the queue: then
-    /// [`Appender::stamp_for_journal`] must follow, and otherwise [`Appender::push`].
+    /// Records the arrival of a batch, and returns whether the journal accepts it on the fast path,
+    /// bypassing the queue. If so, the caller must call [`Appender::stamp_for_journal`] next, and
+    /// otherwise [`Appender::push`].
     pub(crate) fn try_fast_path(
         &mut self,
         (batch, ack): (&AdmittedBatch, Ack),
@@ -91,13 +95,14 @@ impl<D: Disk, A> Appender<D, A> {
             return true;
         }
         if self.pending.capacity() == 0 {
-            // A queue that is shed after each batch needs room for one.
+            // The queue is freed after each batch, so allocate just one entry.
             self.pending.reserve_exact(1);
         }
         false
     }
 
-    /// A batch as the journal counts it, unless it would bypass the journal anyway.
+    /// Describes a batch for the journal's cost model. Returns `None` if the batch would bypass the
+    /// journal anyway.
     pub(crate) fn describe_arrival(
         &self,
         bytes: usize,
@@ -121,7 +126,7 @@ impl<D: Disk, A> Appender<D, A> {
         self.journaling().traffic.bypass_start_us = Some(now_us);
     }
 
-    /// Offers a batch of `len` bytes to the journal, unless it is better off in the segment.
+    /// Offers a batch of `len` bytes to the journal, unless it is large or follows a large burst.
     fn offer_to_journal(
         &mut self,
         len: usize,
@@ -145,7 +150,7 @@ impl<D: Disk, A> Appender<D, A> {
         }
     }
 
-    /// Gives the front of the queue to the journal, if it is to go there.
+    /// Routes the request at the front of the queue, and handles it if it belongs to the journal.
     pub(super) fn route_first_pending(&mut self, context: &StepContext<'_, D>) -> Route<D::Bytes> {
         let Some(journaling) = &mut self.journaling else { return Route::Segment };
         journaling.mode.leave(JournalMode::AwaitsSync);
@@ -178,7 +183,7 @@ impl<D: Disk, A> Appender<D, A> {
 
     fn route_flush(&mut self, ack: Ack) -> Route<D::Bytes> {
         self.watermarks = self.watermarks();
-        // Earlier requests are answered first.
+        // Earlier requests are acknowledged first.
         self.complete_journal_waiters();
         let end = self.watermarks.appended();
         let is_reached = end <= self.watermarks.for_level(ack);
@@ -217,7 +222,8 @@ impl<D: Disk, A> Appender<D, A> {
         let journaling = self.journaling();
         match offer {
             OfferResult::Decline => Route::Segment,
-            // A backlog has no gap, so the one from before the segment's batches goes first.
+            // A backlog must have no gap, so the old backlog, which precedes the segment's last
+            // batches, must be drained first.
             _ if !ends_in_journal && journaling.backlog.borrow().first().is_some() => {
                 match std::mem::replace(&mut journaling.is_drain_requested, true) {
                     true => Route::Segment,
@@ -241,7 +247,8 @@ impl<D: Disk, A> Appender<D, A> {
         }
     }
 
-    /// False for a stamped batch that is refused, or is hidden: a replay would undo its truncation.
+    /// Returns false for an already stamped batch that does not continue the log, or that is not
+    /// visible yet. Such a batch may still be truncated, and a journal replay would bring it back.
     fn may_journal_first_pending(&self, visible: u64) -> bool {
         let Some(PendingRequest::Append { batch, .. }) = self.pending.front() else { return true };
         batch.stamped_header().is_none_or(|header| {
@@ -250,7 +257,8 @@ impl<D: Disk, A> Appender<D, A> {
         })
     }
 
-    /// Stamps the batch at the front of the queue for the journal, if there is an offset and a time for it.
+    /// Stamps the batch at the front of the queue for the journal, if offsets and a timestamp are
+    /// available for it.
     fn journal_first_pending(
         &mut self,
         now_us: u64,
@@ -279,7 +287,7 @@ impl<D: Disk, A> Appender<D, A> {
         StepResult::Perform(Action::PushToJournal(stamped, urgency))
     }
 
-    /// Adds a batch that the journal has accepted to the log.
+    /// Stamps a batch that the journal has accepted, and adds it to the log.
     pub(crate) fn stamp_for_journal(
         &mut self,
         batch: AdmittedBatch,

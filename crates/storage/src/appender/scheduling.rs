@@ -1,4 +1,5 @@
-//! The appender's side of the I/O scheduler: the class of its writes, and windows that grow while they wait.
+//! The appender's interface to the I/O scheduler. It chooses the I/O class of each write, and grows
+//! a window while the device is congested.
 
 use std::ops::Range;
 
@@ -8,17 +9,20 @@ use super::{Appender, StepContext};
 use crate::batch::Ack;
 use crate::resources::scheduler::{IoClass, IoRequest, Transfer};
 
-/// What the appender asks of the scheduler. After a refusal, the driver runs when it is the partition's turn.
+/// The scheduler's methods that the appender uses. After a refusal, the scheduler resumes the
+/// partition's driver once the partition may proceed.
 pub(crate) trait WriteScheduling {
-    /// Whether a write may start. The partition has `unwritten` bytes in all.
+    /// Whether a write may start. `unwritten` is the partition's total number of unwritten bytes.
     fn may_write(&self, request: IoRequest, unwritten: usize) -> bool;
     /// Whether one more batch may be acknowledged before it is written.
     fn may_buffer(&self, bytes: usize) -> bool;
-    /// Whether the partition may have this many bytes in write buffers. It must retry after a refusal.
+    /// Whether the partition may hold this many bytes in write buffers. After a refusal, the
+    /// partition must retry by itself.
     fn may_hold(&self, bytes: usize) -> bool;
     /// The longest write for this device.
     fn max_write_bytes(&self) -> usize;
-    /// True if a copy costs less than another write.
+    /// Whether the device is so busy that copying into a larger buffer costs less than an
+    /// additional write.
     fn is_congested(&self) -> bool;
 }
 
@@ -57,7 +61,8 @@ impl<D: Disk, A> Appender<D, A> {
         context.scheduler.may_write(request, self.unwritten_bytes()).then_some(request)
     }
 
-    /// Moves a full window into a buffer with room for `more` bytes, if that is better than writing it.
+    /// Moves a full window into a larger buffer that has space for `more` bytes, if that is cheaper
+    /// than writing it. Returns whether it did.
     pub(super) fn grow_window(&mut self, context: &StepContext<'_, D>, more: usize) -> bool {
         let held = self.tail.buffer_len();
         let wanted = (held + more)

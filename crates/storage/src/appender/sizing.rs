@@ -1,35 +1,37 @@
-//! How long the tail's next window is. A full window is a write, so this decides the writes' shape.
+//! Chooses the length of the tail's next window (its write buffer). A full window becomes one
+//! write, so this determines the size and alignment of writes.
 //!
-//! - What arrives together should be one write: a window has room for as much as came between the
-//!   last two partial writes, a burst.
-//! - A stream wants long writes: behind a full window comes one of twice its length.
-//! - The longest writes end at multiples of their length in the file, so that they do not straddle the
-//!   stripes, erase blocks or large pages of what is below.
+//! - Batches that arrive together should share a write. A window is therefore as large as the last
+//!   burst, which is the number of bytes between the last two partial writes.
+//! - A continuous stream benefits from long writes, so a full window is followed by a window of
+//!   twice its length.
+//! - Writes of the maximum length end at multiples of that length in the file, so that they do not
+//!   straddle the stripes, erase blocks or large pages of the underlying storage.
 
 use std::time::Duration;
 
 use corelog_io::BLOCK;
 
-/// Longest buffer that is taken on the guess that a burst comes again, bytes.
+/// The longest buffer that is allocated speculatively for a burst that may recur, in bytes.
 const BURST_BYTES_MAX: u64 = 64 << 10;
 
-/// A wrong guess holds its buffer for `flush_after`, while other partitions may wait for one: there
-/// is none where that is longer than this.
+/// Buffers are allocated speculatively only if `flush_after` is at most this long. An oversized
+/// buffer is held for `flush_after`, while other partitions may be waiting for buffers.
 const SPECULATION_FLUSH_AFTER_MAX: Duration = Duration::from_millis(20);
 
 pub(super) struct WindowSizing {
     max_write_bytes: usize,
     max_burst_bytes: u64,
-    /// Bytes cut since the last partial window.
+    /// The bytes queued for writing since the last partial window.
     current_burst_bytes: u64,
-    /// What the next window is to hold behind its carry; 0 behind a full one.
+    /// The number of new bytes that the next window is expected to hold; 0 after a full window.
     expected_burst_bytes: usize,
-    /// Twice the last window, where that was full.
+    /// Twice the length of the last window if it was full, and otherwise 0.
     doubled_window_bytes: usize,
 }
 
 impl WindowSizing {
-    /// For writes of up to `largest` bytes, a power of two.
+    /// Creates the state for writes of up to `largest` bytes, which must be a power of two.
     pub(super) fn new(max_write_bytes: usize, flush_after: Duration) -> WindowSizing {
         let max_burst_bytes =
             if flush_after <= SPECULATION_FLUSH_AFTER_MAX { BURST_BYTES_MAX } else { 0 };
@@ -42,7 +44,8 @@ impl WindowSizing {
         }
     }
 
-    /// A window in a buffer of `held` bytes was cut, with `new` bytes in it.
+    /// Records that a window with `new` new bytes, in a buffer of `held` bytes, was queued for
+    /// writing.
     pub(super) fn record_window(&mut self, new: u64, held: usize, was_full: bool) {
         self.current_burst_bytes += new;
         (self.expected_burst_bytes, self.doubled_window_bytes) = match was_full {
@@ -59,8 +62,9 @@ impl WindowSizing {
         self.max_write_bytes.min(limit)
     }
 
-    /// Bytes of the buffer for a window at position `start`, with `carry` bytes in front and `known`
-    /// ones waiting; and how many of them the window may use.
+    /// Returns the buffer length for a window at position `start`, and how much of that buffer the
+    /// window may use. The window begins with `carry` bytes of the last partial block, and `known`
+    /// bytes are waiting to be copied.
     pub(super) fn next_window_size(
         &self,
         start: u64,
@@ -72,7 +76,7 @@ impl WindowSizing {
         let guessed = (carry + self.expected_burst_bytes).min(BURST_BYTES_MAX as usize);
         let wanted = (carry + known).max(guessed).max(self.doubled_window_bytes);
         let buffer = wanted.clamp(BLOCK, largest).next_power_of_two();
-        // What fits one write is not made two.
+        // Do not split data that fits into one write just to align it.
         if (carry + known).max(self.doubled_window_bytes) <= largest {
             return (buffer, buffer);
         }

@@ -1,4 +1,4 @@
-//! Stamping and copying: a batch gets its offset and time, and its bytes go into the tail.
+//! Stamps a batch with its offset and timestamp, and copies its bytes into the tail buffer.
 
 use corelog_format::{BATCH_HEADER_LEN, BatchHeader, IndexEntry, Mark};
 use corelog_io::{BLOCK, Disk, align_down};
@@ -11,7 +11,8 @@ use crate::error::AppendError;
 use crate::resources::tail_cache::BatchLocation;
 
 impl<D: Disk, A> Appender<D, A> {
-    /// The timestamp of a batch that is already stamped, if it continues the log at `next_offset`.
+    /// Checks that an already stamped batch continues the log at `next_offset`, and returns its
+    /// timestamp.
     pub(super) fn check_continues_log(
         &self,
         header: &BatchHeader,
@@ -28,7 +29,7 @@ impl<D: Disk, A> Appender<D, A> {
                 found: header.base_offset,
             });
         }
-        // The upper limit leaves room for later timestamps.
+        // The upper limit ensures that later timestamps do not overflow.
         match header.base_timestamp {
             found if found <= last || found > i64::MAX as u64 => {
                 Err(AppendError::WrongTimestamp { last, found })
@@ -37,9 +38,9 @@ impl<D: Disk, A> Appender<D, A> {
         }
     }
 
-    /// Turns a conditional append at the front of the queue into a flush if it would get another offset.
-    /// A writer takes the conflict as proof that its earlier attempt is stored, so it must not be
-    /// reported before the log has reached the requested level.
+    /// Turns a conditional append at the front of the queue into a flush if it would get the wrong
+    /// offset. A producer treats the conflict as proof that its earlier attempt is stored, so the
+    /// conflict must not be reported before the log has reached the requested level.
     pub(super) fn check_conditional_append(&mut self) {
         let end = self.watermarks.appended();
         let conflicts = |request: &mut PendingRequest<A>| matches!(request, PendingRequest::Append { batch, .. } if !batch.allows_offset(end));
@@ -59,7 +60,8 @@ impl<D: Disk, A> Appender<D, A> {
         self.last_timestamp().max(self.timestamp_floor_us).saturating_add(1)
     }
 
-    /// What has to happen before the segment takes `len` more bytes, if anything.
+    /// Starts the roll or the allocation that the segment needs for `len` more bytes. Returns
+    /// `None` if they already fit.
     pub(super) fn ensure_segment_space(&mut self, len: u64) -> Option<StepResult<D::Bytes>> {
         let end = self.tail.end();
         if end >= self.config.segment_bytes || self.roll == RollState::Failed {
@@ -73,8 +75,8 @@ impl<D: Disk, A> Appender<D, A> {
         })
     }
 
-    /// Stamps the batch at the front of the queue, if there is room, space and time for it. `kept_us`
-    /// is the timestamp of one that is already stamped.
+    /// Stamps the batch at the front of the queue, unless it must wait for disk space, buffer
+    /// capacity or a timestamp. `existing_timestamp` is set for a batch that is already stamped.
     pub(super) fn stamp_first_pending(
         &mut self,
         context: &StepContext<'_, D>,
@@ -170,18 +172,20 @@ impl<D: Disk, A> Appender<D, A> {
                     self.tail.open_window(buf, usable);
                     return true;
                 }
-                // Scarce memory: a smaller window still makes progress.
+                // Buffers are scarce, but a smaller window still makes progress.
                 None if capacity > BLOCK => capacity /= 2,
-                // A batch longer than the pool: the parts of it that are written make room.
+                // The batch may be larger than the buffer pool. Evicting its written parts frees
+                // buffers.
                 None if self.evict_written_chunks(context) => {}
                 None => return false,
             }
         }
     }
 
-    /// Drops this partition's written chunks, also those that the batch under way begins in. True
-    /// where there were any. Not before everything appended is written: a poll may have served a
-    /// batch whose head is in such a chunk and whose end is in flight.
+    /// Evicts this partition's written chunks from memory, including chunks in which the current
+    /// batch begins, and returns whether there were any. It evicts nothing until all appended
+    /// batches are written, because a poll may have served a batch that begins in such a chunk and
+    /// whose end is still in flight.
     fn evict_written_chunks(&self, context: &StepContext<'_, D>) -> bool {
         if self.written.position < self.appended.position {
             return false;
@@ -195,7 +199,7 @@ impl<D: Disk, A> Appender<D, A> {
         memory.first_chunk() > first
     }
 
-    /// The batch is whole in memory: readers may see it.
+    /// Records that a batch is completely copied, so that readers can see it.
     pub(super) fn record_copied_batch(
         &mut self,
         context: &StepContext<'_, D>,
@@ -220,7 +224,7 @@ impl<D: Disk, A> Appender<D, A> {
         context.index.borrow_mut().record_batch(entry, self.config.index_step);
     }
 
-    /// The current batch is copied.
+    /// Completes the append of the current batch, after its last byte was copied.
     fn finish_current_batch(&mut self, context: &StepContext<'_, D>) {
         let Some(current) = self.current_batch.take() else { return };
         let location = current.location;

@@ -1,18 +1,20 @@
-//! The appender's exclusive states. Each changes through one function, which rejects impossible steps.
+//! The appender's state enums. Each changes through one function, which panics on an invalid
+//! transition.
 
-/// Progress from one segment to the next.
+/// The state of the roll from one segment to the next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum RollState {
     /// The active segment takes batches.
     Open,
-    /// It is sealed once nothing is in flight.
+    /// The active segment will be sealed once no I/O is in flight.
     Due,
     Sealing,
     /// The next segment takes batches while the sealed one's index and the mark are stored.
     Storing,
-    /// As `Storing`, and the next segment is already full.
+    /// Like `Storing`, but the next segment is already due to be sealed too.
     StoringAndDue,
-    /// The next batch retries the roll. The next segment's file may exist, so this one must not grow.
+    /// The roll has failed, and the next batch retries it. The next segment's file may already
+    /// exist, so the active segment must not grow.
     Failed,
 }
 
@@ -48,7 +50,7 @@ impl RollState {
         matches!(self, RollState::Due | RollState::Sealing | RollState::StoringAndDue)
     }
 
-    /// True while the task that seals is running.
+    /// Whether the seal task is running.
     pub(super) fn is_in_flight(self) -> bool {
         matches!(self, RollState::Sealing | RollState::Storing | RollState::StoringAndDue)
     }
@@ -77,20 +79,22 @@ impl Lifecycle {
 /// How the next batch of a partition with a journal is routed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum JournalMode {
-    /// To the segment: the backlog is being replayed, and no batch may follow it into the journal.
+    /// Batches go to the segment, because the journal of an earlier run is still being replayed.
     Replay,
-    /// Through the queue.
+    /// Batches go through the request queue, where each is routed.
     Queued,
-    /// Past the queue: the log ends in the journal, and nothing is queued or wrong.
+    /// Batches bypass the queue. This requires that the log ends in the journal, the queue is empty
+    /// and nothing has failed.
     FastPath,
-    /// It waits for room in the journal.
+    /// The next batch waits for free space in the journal.
     AwaitsSpace,
-    /// It waits until the segment is durable.
+    /// The next batch waits until the segment is durable, and then goes to the journal.
     AwaitsSync,
 }
 
 impl JournalMode {
-    /// Every change leads from or to `Queued`, and a replay never begins again.
+    /// Switches to the mode `to`. Every transition must start or end at `Queued`, and none may
+    /// return to `Replay`.
     #[track_caller]
     pub(super) fn change(&mut self, to: JournalMode) {
         let is_allowed = to != JournalMode::Replay
@@ -99,7 +103,7 @@ impl JournalMode {
         *self = to;
     }
 
-    /// Ends `mode` if it is the current one.
+    /// Returns to `Queued` if the current mode is `mode`.
     pub(super) fn leave(&mut self, mode: JournalMode) {
         if *self == mode {
             self.change(JournalMode::Queued);

@@ -1,28 +1,32 @@
-//! Syncs a segment while it grows, so that its seal finds little in the device's cache.
+//! Syncs a segment while it grows, so that little unsynced data is left in the device's cache when
+//! it is sealed.
 //!
-//! Appends wait for the seal's sync, but not for these. A producer that is faster than the cache drains would
-//! still reach the end with much unsynced. So during one sync it may fill a third of the rest of the segment,
-//! and is paced beyond that: the syncs get shorter towards the end, and no append waits for a whole one.
+//! Appends wait for the seal's sync, but not for these early syncs. A producer that is faster than
+//! the device can flush its cache would still reach the segment's end with much unsynced data.
+//! During one sync it may therefore fill only a third of the remaining segment, and is throttled
+//! beyond that. The syncs get shorter towards the end, and no append waits for a whole sync.
 
 use corelog_io::Disk;
 
 use super::Appender;
 
-/// The fewest bytes between two syncs.
+/// The minimum number of bytes between two early syncs.
 const SYNC_INTERVAL_BYTES_MIN: u64 = 8 << 20;
-/// Bytes that a paced partition gains per retry, which is about one per millisecond.
+/// The bytes by which a throttled partition may advance per retry. There is about one retry per
+/// millisecond.
 const THROTTLED_BYTES_PER_RETRY: u64 = 128 << 10;
 
 #[derive(Default)]
 pub(super) struct SyncAhead {
-    /// During a sync, batches that begin after this position are paced.
+    /// During a sync, batches that begin after this position are throttled.
     throttle_position: u64,
-    /// The scheduler wants the device flushed.
+    /// Whether the scheduler has requested a flush of the device's cache.
     is_requested: bool,
 }
 
 impl SyncAhead {
-    /// A sync begins while the log ends at `end`, `left` bytes before the end of the segment.
+    /// Records that a sync begins while the log ends at position `end`, with `left` bytes remaining
+    /// in the segment.
     pub(super) fn on_sync_started(&mut self, end: u64, left: u64) {
         self.throttle_position = end + (left / 3).max(SYNC_INTERVAL_BYTES_MIN);
         self.is_requested = false;
@@ -38,7 +42,8 @@ impl<D: Disk, A> Appender<D, A> {
         self.config.segment_bytes.saturating_sub(self.tail.end())
     }
 
-    /// A flush slows the writes beside it, so a burst is first synced after a third of the segment.
+    /// A device flush slows down concurrent writes, so a burst is first synced when it has filled a
+    /// third of the segment.
     pub(super) fn is_sync_ahead_due(&self) -> bool {
         let unsynced = self.written.position.saturating_sub(self.durable.position);
         let is_growing = self.lifecycle.is_open() && !self.roll.blocks_appends();

@@ -21,33 +21,36 @@ impl<D: Disk, A> Appender<D, A> {
         }
     }
 
-    /// Makes [`Appender::unsynced`] durable, or drops `promise` if that is empty. Unlike a flush, this does not
-    /// queue behind appends that wait for space.
+    /// Makes the offsets in [`Appender::unsynced_offsets`] durable, or drops `promise` if there are
+    /// none. Unlike a flush, this does not wait for queued appends that lack disk space.
     pub(crate) fn sync_segment(&mut self, promise: Promise<Result<(), AppendError>>) {
         if !self.unsynced_offsets().is_empty() {
-            // A drain may already wait for batches that it has yet to copy.
+            // A drain may already be waiting for batches that it has yet to copy, and waiters must
+            // stay in offset order.
             let end = self.appended.next_offset.max(self.waiters.highest_awaited_durable_offset());
             self.waiters.push(Ack::Durable, end, Waiter::Flush(promise));
         }
     }
 
-    /// The next batch goes to the journal when the segment is durable.
+    /// Whether the next batch waits for the segment to be durable before it goes to the journal.
     pub(super) fn awaits_sync(&self) -> bool {
         self.is_in_mode(JournalMode::AwaitsSync)
     }
 
     pub(super) fn is_sync_due(&self, has_file: bool) -> bool {
-        // A sync that began now would complete no request, so another would have to follow.
+        // A sync that started now would not cover any waiting request, so a second sync would have
+        // to follow.
         let is_early = self.waiters.lowest_awaited_durable_offset() > self.written.next_offset;
         let is_wanted = (self.waiters.highest_awaited_durable_offset() > self.durable.next_offset
             && !is_early)
             || (self.awaits_sync() && self.written == self.appended)
             || (has_file && self.is_sync_ahead_due());
-        // A drain of several writes needs one sync.
+        // A drain of several writes should be synced only once, after its last write.
         let splits_drain = is_early && self.ends_in_journal();
         !self.config.enforce_fsync
             && !self.in_flight.syncing
-            // A seal syncs too. Of two syncs, one may succeed although the other has lost the data.
+            // A seal syncs too. If two syncs overlap, one may report success although the other has
+            // failed and lost the data.
             && self.roll != RollState::Sealing
             && !splits_drain
             && is_wanted

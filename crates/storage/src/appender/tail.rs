@@ -1,10 +1,11 @@
-//! The end of the log in memory: one open buffer over a block-aligned window of the active file.
+//! The tail buffer, which holds the end of the log in memory. It is one open buffer over a
+//! block-aligned range of the active file, called the *window*.
 //!
-//! Blocks are 4096 bytes and batches are not aligned, so the last, partial block is kept and
-//! rewritten with what follows. With 4,094 bytes in the log, a batch of 10 bytes touches two
-//! blocks: the window opens at 0, the 4,094 bytes that are already in the file are copied in front
-//! (the carry), and the write covers 0..8192 with 4,088 zeros behind byte 4,104. Afterwards the
-//! carry is the 8 bytes of the second block.
+//! Blocks are 4096 bytes and batches are not aligned, so the last, partial block (the *carry*) is
+//! kept and rewritten with the bytes that follow. For example, with 4,094 bytes in the log, a batch
+//! of 10 bytes touches two blocks. The window opens at 0 and begins with a copy of the 4,094 bytes
+//! that are already in the file. The write covers 0..8192, with 4,088 zeros after byte 4,104. The
+//! new carry is the 8 bytes of the second block.
 
 use corelog_io::{BLOCK, Buf, align_down, align_up};
 
@@ -15,35 +16,37 @@ const COPY_PIECE_BYTES: usize = 1024;
 /// The undispatched end of the active segment. Positions are bytes in the segment's file.
 pub(crate) struct Tail<B> {
     window: Option<Window<B>>,
-    /// Logical end: the next byte goes here.
+    /// The logical end of the segment, where the next byte is appended.
     end: u64,
-    /// First byte that no dispatched write covers; `sent <= end`.
+    /// The first position that is not part of a write yet; `dispatched_end <= end`.
     dispatched_end: u64,
-    /// Bytes of the block that holds `sent`, up to `sent`: an idle partition keeps this much and
-    /// no buffer.
+    /// The partial last block: the bytes from the last block boundary up to `dispatched_end`. An
+    /// idle partition keeps only these bytes, and no buffer.
     partial_block: Vec<u8>,
 }
 
 struct Window<B> {
     junk_buffer: B,
-    /// File position of the buffer's first byte, a multiple of the block.
+    /// The file position of the buffer's first byte, which is block-aligned.
     start: u64,
     capacity: usize,
 }
 
-/// A piece cut off the tail, ready to be written: `bytes` go to `start`; `from..end` is new.
+/// A buffer that was taken from the tail, to be written at position `start`. The range `from..end`
+/// holds the new bytes.
 pub(crate) struct TailWrite<S> {
     pub(crate) bytes: S,
     pub(crate) start: u64,
     pub(crate) from: u64,
     pub(crate) end: u64,
-    /// Memory that the bytes hold on to: the whole buffer, however little of it is used.
+    /// The length of the whole underlying buffer, which stays allocated however little of it is
+    /// used.
     pub(crate) buffer_len: usize,
 }
 
 impl<B: Buf> Tail<B> {
-    /// A tail at logical end `end`; `last_block` are the bytes of the file from the block boundary
-    /// at or below `end` up to `end`.
+    /// Creates a tail that ends at `end`. `last_block` holds the file's bytes from the last block
+    /// boundary up to `end`.
     pub(crate) fn new(end: u64, last_block: &[u8]) -> Self {
         let kept = (end - align_down(end)) as usize;
         assert_eq!(last_block.len(), kept, "the carry must end at the logical end {end}");
@@ -59,7 +62,7 @@ impl<B: Buf> Tail<B> {
         self.dispatched_end
     }
 
-    /// True where bytes wait to be dispatched.
+    /// Whether there are bytes that are not part of a write yet.
     pub(crate) fn is_dirty(&self) -> bool {
         self.end > self.dispatched_end
     }
@@ -72,18 +75,19 @@ impl<B: Buf> Tail<B> {
         }
     }
 
-    /// True where there is a window and it is full: it must be cut before anything else.
+    /// Whether a window is open and full, so that no more bytes can be copied into it.
     pub(crate) fn is_full(&self) -> bool {
         self.window.is_some() && self.free_bytes() == 0
     }
 
-    /// Bytes that a window opened now would hold before any new byte.
+    /// The length of the partial last block, with which a new window would begin.
     pub(crate) fn partial_block_len(&self) -> usize {
         (self.end - align_down(self.end)) as usize
     }
 
-    /// Opens a window on up to `usable` bytes of `buf`, whole blocks, at the block of the logical end.
-    /// Only with a clean tail: a window that holds nothing new may be replaced by a larger one.
+    /// Opens a window in `buf`, starting at the block that contains the logical end. The window
+    /// uses at most `usable` bytes, which must be whole blocks. The tail must not be dirty. An open
+    /// window without new bytes is replaced.
     pub(crate) fn open_window(&mut self, mut junk_buffer: B, usable: usize) {
         assert!(!self.is_dirty(), "a window with undispatched bytes cannot be replaced");
         let (start, carry) = (align_down(self.end), self.partial_block_len());
@@ -125,7 +129,8 @@ impl<B: Buf> Tail<B> {
         count
     }
 
-    /// Undispatched bytes, for readers: they begin at [`Tail::sent`].
+    /// The bytes that are not part of a write yet, for readers. They begin at
+    /// [`Tail::dispatched_end`].
     pub(crate) fn undispatched_bytes(&self) -> &[u8] {
         match &self.window {
             Some(window) => {
@@ -137,8 +142,8 @@ impl<B: Buf> Tail<B> {
         }
     }
 
-    /// Cuts everything off for dispatch, zero-padded to the block, and keeps the partial last
-    /// block as carry. `None` where nothing is new.
+    /// Takes the window for writing, padded with zeros to a block boundary, and keeps the partial
+    /// last block as the carry. Returns `None` if there are no new bytes.
     pub(crate) fn take_write(&mut self) -> Option<TailWrite<B::Bytes>> {
         if !self.is_dirty() {
             return None;
@@ -146,7 +151,7 @@ impl<B: Buf> Tail<B> {
         let Window { mut junk_buffer, start, .. } = self.window.take()?;
         let used = (self.end - start) as usize;
         let padded = (align_up(self.end) - start) as usize;
-        // Buffers come with another write's bytes in them: they must not reach the file.
+        // A reused buffer contains bytes of an earlier write, which must not reach the file.
         junk_buffer.as_mut()[used..padded].fill(0);
         let kept = self.partial_block_len();
         self.partial_block.clear();
@@ -158,17 +163,17 @@ impl<B: Buf> Tail<B> {
         Some(write)
     }
 
-    /// Gives back the memory that the carry does not use.
+    /// Frees the carry's unused capacity.
     pub(crate) fn shrink(&mut self) {
         self.partial_block = self.partial_block.to_vec();
     }
 
-    /// Gives the window back with all that is in it: nothing of it will be dispatched or read.
+    /// Frees the window even if it has new bytes, which are then never written or read.
     pub(crate) fn discard_window(&mut self) {
         self.window = None;
     }
 
-    /// Gives the window back where it holds nothing new.
+    /// Frees the window if it has no new bytes.
     pub(crate) fn release_if_clean(&mut self) {
         if !self.is_dirty() {
             self.window = None;

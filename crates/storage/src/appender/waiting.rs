@@ -1,4 +1,5 @@
-//! Who waits for what: appends not yet stamped, and stamped ones whose bytes are on their way.
+//! The appender's requests: those that are not stamped yet, and those that wait for a write or a
+//! sync.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -7,23 +8,23 @@ use crate::batch::{Ack, AdmittedBatch, Answer, Appended};
 use crate::error::AppendError;
 use crate::signal::Promise;
 
-/// Work in the order in which it was called.
+/// A request in the appender's queue, which is processed in call order.
 pub(crate) enum PendingRequest<A> {
     Append {
         batch: AdmittedBatch,
         ack: Ack,
         responder: A,
     },
-    /// Everything before it must reach `ack`.
+    /// Completes when all earlier appends have reached `ack`.
     Flush {
         ack: Ack,
         waiter: Waiter<A>,
     },
-    /// Everything before it must be durable, and nothing comes after it.
+    /// Makes all earlier appends durable and closes the partition. It is always the last request.
     Close,
 }
 
-/// One who is answered when a watermark reaches `end_offset`.
+/// A request that gets its response when a watermark reaches its end offset.
 pub(crate) enum Waiter<A> {
     Append(A, Appended),
     /// A conditional append that found the log ending at this offset.
@@ -31,14 +32,15 @@ pub(crate) enum Waiter<A> {
     Flush(Promise<Result<(), AppendError>>),
 }
 
-/// An answer that is due. Given outside of every borrow of the partition's state.
+/// A response that is ready to be sent. It is sent while none of the partition's state is borrowed.
 pub(crate) enum ReadyResponse<A> {
     Append(A, Result<Appended, AppendError>),
     Flush(Promise<Result<(), AppendError>>, Result<(), AppendError>),
 }
 
 impl<A: Answer> ReadyResponse<A> {
-    /// An append that has failed. A conflict is a result, not a failure.
+    /// Whether this responds to an append that failed. A conflict of a conditional append does not
+    /// count as a failure.
     pub(crate) fn is_refused_append(&self) -> bool {
         matches!(self, ReadyResponse::Append(_, Err(error)) if !matches!(error, AppendError::Conflict(_)))
     }
@@ -73,7 +75,7 @@ impl<A> Waiter<A> {
 }
 
 impl<A> PendingRequest<A> {
-    /// The refusal of work that was not begun; a close needs none.
+    /// Converts a request that was not started into an error response. A close needs no response.
     pub(crate) fn into_error_response(self, error: AppendError) -> Option<ReadyResponse<A>> {
         match self {
             PendingRequest::Append { responder, .. } => {
@@ -85,7 +87,8 @@ impl<A> PendingRequest<A> {
     }
 }
 
-/// Stamped appends and flushes, in offset order for each watermark.
+/// The appends and flushes that wait for the `written` or the `durable` watermark, each queue in
+/// offset order.
 pub(crate) struct WaitQueues<A> {
     written: VecDeque<(u64, Waiter<A>)>,
     durable: VecDeque<(u64, Waiter<A>)>,
@@ -96,13 +99,14 @@ impl<A> WaitQueues<A> {
         WaitQueues { written: VecDeque::new(), durable: VecDeque::new() }
     }
 
-    /// Gives back the memory that nobody waits in.
+    /// Frees the queues' unused capacity.
     pub(crate) fn shrink(&mut self) {
         self.written.shrink_to_fit();
         self.durable.shrink_to_fit();
     }
 
-    /// Adds a waiter for `written` or `durable`; offsets of calls ascend.
+    /// Adds a waiter for `written` or `durable`. `end_offset` must not be below that of the queue's
+    /// last waiter.
     pub(crate) fn push(&mut self, ack: Ack, end_offset: u64, waiter: Waiter<A>) {
         let queue = match ack {
             Ack::Durable => &mut self.durable,
@@ -112,28 +116,28 @@ impl<A> WaitQueues<A> {
         queue.push_back((end_offset, waiter));
     }
 
-    /// The highest offset anyone waits to see written (or durable, which needs written first).
+    /// The highest offset that must be written for any waiter, including those that wait for
+    /// durability.
     pub(crate) fn highest_awaited_offset(&self) -> u64 {
         let last = |queue: &VecDeque<(u64, Waiter<A>)>| queue.back().map_or(0, |w| w.0);
         last(&self.written).max(last(&self.durable))
     }
 
-    /// The highest offset anyone waits to see durable.
+    /// The highest offset that a waiter needs to be durable, or 0.
     pub(crate) fn highest_awaited_durable_offset(&self) -> u64 {
         self.durable.back().map_or(0, |waiter| waiter.0)
     }
 
-    /// The lowest offset anyone waits to see durable.
+    /// The lowest offset that a waiter needs to be durable, or 0.
     pub(crate) fn lowest_awaited_durable_offset(&self) -> u64 {
         self.durable.front().map_or(0, |waiter| waiter.0)
     }
 
-    /// True where nobody waits.
     pub(crate) fn is_empty(&self) -> bool {
         self.written.is_empty() && self.durable.is_empty()
     }
 
-    /// Refuses those who wait for a sync of offsets above `end`.
+    /// Fails the waiters that need an offset above `end` to be durable.
     pub(crate) fn refuse_above(
         &mut self,
         end: u64,
@@ -146,7 +150,7 @@ impl<A> WaitQueues<A> {
         );
     }
 
-    /// Moves those who are satisfied to `ready`.
+    /// Moves the waiters whose offsets the watermarks have reached to `ready`.
     pub(crate) fn complete_reached(
         &mut self,
         written: u64,
@@ -160,7 +164,7 @@ impl<A> WaitQueues<A> {
         }
     }
 
-    /// Fails everyone.
+    /// Fails all waiters with `fault`.
     pub(crate) fn fail_all(
         &mut self,
         fault: &Arc<crate::Fault>,

@@ -1,7 +1,9 @@
-//! Writes of the active segment in file order: which may go out, and how far the prefix is done.
+//! The queue of the active segment's writes, in file order. It decides which writes may be
+//! dispatched, and tracks the completed prefix.
 //!
-//! Completion may come out of order; `written` is the longest prefix that is done. Two writes that
-//! share a block (the second rewrites the first one's partial tail) are never in flight together.
+//! Writes may complete out of order, and `written` is the end of the longest completed prefix. Two
+//! writes that share a block, because the second rewrites the first one's partial last block, are
+//! never in flight together.
 
 use std::collections::VecDeque;
 
@@ -9,7 +11,7 @@ use corelog_io::align_up;
 
 use super::tail::TailWrite;
 
-/// One write's way. The only transitions are downwards.
+/// The state of one write. It moves through the variants in order.
 enum WriteState<S> {
     Queued(S),
     Dispatched,
@@ -26,7 +28,7 @@ struct SegmentWrite<S> {
 /// The queue of one partition's writes.
 pub(crate) struct WriteQueue<S> {
     queue: VecDeque<SegmentWrite<S>>,
-    /// Id of the queue's first write; ids count up for ever.
+    /// The id of the first write in the queue. Ids are consecutive and never reused.
     first_id: u64,
     in_flight: usize,
     in_flight_limit: usize,
@@ -39,14 +41,14 @@ impl<S> WriteQueue<S> {
         WriteQueue { queue: VecDeque::new(), first_id: 0, in_flight: 0, in_flight_limit }
     }
 
-    /// True where nothing is queued or in flight.
+    /// Whether no write is queued or in flight.
     pub(crate) fn is_empty(&self) -> bool {
         self.queue.is_empty()
     }
 
-    /// True where as much waits behind writes in flight as may: further bytes wait outside of the
-    /// shard's buffers. A write that never comes back would get hold of all of them otherwise, and
-    /// the shard's other partitions would find none.
+    /// Whether the queue has reached its maximum length, so that no more buffers may be filled.
+    /// Without this limit, a partition with a hung write would take all of the shard's buffers and
+    /// starve the other partitions.
     pub(crate) fn is_backed_up(&self) -> bool {
         self.queue.len() >= 2 * self.in_flight_limit
     }
@@ -55,17 +57,17 @@ impl<S> WriteQueue<S> {
         self.in_flight
     }
 
-    /// Id of the first write that has not landed.
+    /// The id of the first write that has not completed.
     pub(crate) fn first_id(&self) -> u64 {
         self.first_id
     }
 
-    /// Gives back the memory that no write stands in.
+    /// Frees the queue's unused capacity.
     pub(crate) fn shrink(&mut self) {
         self.queue.shrink_to_fit();
     }
 
-    /// Puts a cut at the end.
+    /// Queues a write, which must continue the previous one.
     pub(crate) fn push(&mut self, write: TailWrite<S>) {
         if let Some(last) = self.queue.back() {
             assert!(write.start >= last.start && write.from == last.end, "cuts must be contiguous");
@@ -76,8 +78,9 @@ impl<S> WriteQueue<S> {
 
     /// The index of the next write that may be dispatched.
     ///
-    /// A write waits only for the one before it, and only where they share a block: if three share
-    /// one, the second went out after the first was done.
+    /// A write waits only for its predecessor, and only if they share a block. That is enough even
+    /// if three writes share a block, because the second is dispatched only after the first has
+    /// completed.
     pub(crate) fn next_dispatchable(&self) -> Option<usize> {
         if self.in_flight == self.in_flight_limit {
             return None;
@@ -91,7 +94,7 @@ impl<S> WriteQueue<S> {
         self.queue[index].start..self.queue[index].end
     }
 
-    /// No write in flight touches a block of write `index`.
+    /// Whether write `index` shares no block with an incomplete earlier write.
     fn is_unblocked(&self, index: usize) -> bool {
         let Some(before) = index.checked_sub(1).map(|index| &self.queue[index]) else {
             return true;
@@ -110,18 +113,20 @@ impl<S> WriteQueue<S> {
         (self.first_id + index as u64, bytes, write.start)
     }
 
-    /// Write `id` has failed: it is no longer in flight, and the prefix never passes it.
+    /// Records that a write has failed. It is no longer in flight, and the completed prefix never
+    /// passes it.
     pub(crate) fn on_failed(&mut self, _id: u64) {
         self.in_flight -= 1;
     }
 
-    /// Lets go of what is not sent, where nothing is in flight and nothing will be sent any more.
+    /// Discards the queued writes after a fault. No write may be in flight.
     pub(crate) fn discard_all(&mut self) {
         assert_eq!(self.in_flight, 0, "what is in flight is still needed");
         self.queue.clear();
     }
 
-    /// Write `id` has landed. Says how far the contiguous prefix reaches now, where it moved.
+    /// Records that write `id` has completed. Returns the new end of the completed prefix, if it
+    /// has advanced.
     pub(crate) fn on_completed(&mut self, id: u64) -> Option<u64> {
         let index = usize::try_from(id - self.first_id).expect("ids count from the queue's front");
         let state = &mut self.queue[index].state;
@@ -148,7 +153,7 @@ mod tests {
         TailWrite { bytes: end, start, from, end, buffer_len: 4096 }
     }
 
-    /// The id of the next write that may go out.
+    /// Dispatches the next write that is ready, and returns its id.
     fn dispatch_next(writes: &mut WriteQueue<u64>) -> Option<u64> {
         writes.next_dispatchable().map(|index| writes.dispatch(index).0)
     }

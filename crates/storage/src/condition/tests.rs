@@ -1,4 +1,5 @@
-//! Derives the table from what each operation needs and what each condition lacks.
+//! Derives the table of verdicts from the preconditions that each operation requires and each
+//! condition violates.
 
 use super::Condition::{self, *};
 use super::Operation::{self, *};
@@ -9,9 +10,9 @@ use Precondition::*;
 enum Precondition {
     /// The partition is open.
     Open,
-    /// It is not about to close.
+    /// The partition is not about to close.
     Running,
-    /// It can reach its evicted segments.
+    /// The partition can reach its evicted segments.
     StoreReachable,
     /// The disk accepts writes.
     DiskWritable,
@@ -23,13 +24,13 @@ enum Precondition {
     JournalIntact,
     /// The consumer offsets are known.
     OffsetsKnown,
-    /// Nothing suggests that the bucket holds the next offset.
+    /// There is no sign that the bucket already holds the next offset.
     NextOffsetUnused,
-    /// Nothing suggests that the directory was superseded.
+    /// There is no sign that a newer copy has superseded the directory.
     NotSuperseded,
     /// The comparison of the files with the bucket is not pending.
     ComparedWithBucket,
-    /// No messages have yet to be copied from other replicas.
+    /// No messages remain to be copied from other replicas.
     ReplicaComplete,
 }
 
@@ -61,22 +62,24 @@ fn required_preconditions() -> [(Operation, Vec<Precondition>); Retain as usize 
         (Fetch, vec![Running, StoreReachable]),
         (LongRead, vec![Running]),
         (Maintain, writing(&[Running])),
-        // Rule 1.
+        // Rule 1: delete or assign offsets only if the partition's state is known to be current.
         (Append, writing(&[OffsetsKnown, NextOffsetUnused])),
         (Trim, writing(&[NotSuperseded])),
         (Retain, writing(&[NotSuperseded, ComparedWithBucket, OffsetsKnown])),
-        // Rule 2.
+        // Rule 2: a log that may be incomplete or diverged is not ready.
         (
             Ready,
             writing(&[Running, OffsetsKnown, NextOffsetUnused, NotSuperseded, ReplicaComplete]),
         ),
-        // Rule 3. The search for losses also checks the other copies of each range.
+        // Rule 3: accept no loss while another copy may exist. The search for losses also checks
+        // the other copies of each range.
         (ConfirmLoss, vec![Running, FilesAtTheirPaths, ComparedWithBucket]),
         (
             AcceptLoss,
             vec![Running, FilesAtTheirPaths, ComparedWithBucket, NotSuperseded, DiskWritable],
         ),
-        // Rule 4. After a lost journal, a backup saves the rest and then reports what is missing.
+        // Rule 4: a result is complete, or fails. After a lost journal, a backup saves the rest and
+        // then reports what is missing.
         (Backup, vec![Open, FilesAtTheirPaths, DirectoryIntact, OffsetsKnown, ReplicaComplete]),
         (
             HandOver,
@@ -103,7 +106,8 @@ fn every_verdict_in_the_table_follows_from_the_preconditions() {
                 {
                     Verdict::Proceed
                 }
-                // These concern the node, which outlives one open instance of a partition.
+                // These operations concern the node, which outlives one open instance of a
+                // partition.
                 (Stopping | Closed, Ready | HandOver) => Verdict::Wait(Event::Replaced),
                 (Reconciling | Starting, _) if operation != Ready => {
                     Verdict::Wait(Event::BucketRead)

@@ -26,7 +26,7 @@ pub enum OffsetError {
     /// The consumer group was deleted. Nothing was changed.
     #[display("consumer group {id} was deleted; choose an existing group")]
     GroupIsGone {
-        /// Its id.
+        /// The group's id.
         id: u32,
     },
     /// The partition has the maximum number of stored offsets. Nothing was changed.
@@ -35,9 +35,8 @@ pub enum OffsetError {
         /// The maximum.
         max: usize,
     },
-    /// The stored offsets could not be read when the partition was opened. They are left as they
-    /// are; nothing is stored over them. They are read again each second, unless a newer release
-    /// wrote them.
+    /// The stored offsets could not be read when the partition was opened. Their file is not
+    /// overwritten. The read is retried every second, unless a newer release wrote the file.
     #[display(
         "the stored offsets could not be read; {} and retry, or upgrade if a newer release wrote \
          them: {_0}", _0.remedy()

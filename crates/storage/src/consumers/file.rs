@@ -1,4 +1,5 @@
-//! The file of the stored offsets, and the reference server's, which are read once.
+//! Reads and writes the consumer offsets file. Offsets in the format of the reference server (Iggy)
+//! are imported once.
 
 use std::path::Path;
 
@@ -14,27 +15,29 @@ use crate::dir::{PartitionDir, read_range, write_padded};
 use crate::resources::scheduler::{IoClass, Transfer};
 use crate::resources::{FileOf, Shared};
 
-/// Its name in a partition's directory.
+/// The name of the consumer offsets file in a partition's directory.
 pub(crate) const CONSUMERS_FILE: &str = "consumer_offsets";
-/// The next one, while it is made.
+/// The name of a new consumer offsets file while it is being written.
 pub(crate) const CONSUMERS_TEMPORARY: &str = "consumer_offsets.tmp";
 /// An empty file that marks [`CONSUMERS_FILE`] as lacking offsets which the bucket has yet to restore.
 pub(crate) const CONSUMERS_PARTIAL: &str = "consumer_offsets.partial";
-/// Where the reference server keeps its own: a directory for consumers, one for groups.
+/// The directory in which the reference server (Iggy) stores offsets, with one subdirectory for
+/// consumers and one for groups.
 pub(crate) const REFERENCE_DIR: &str = "offsets";
 
-/// Most bytes read at once.
+/// The maximum length of one read, in bytes.
 const READ_BYTES_MAX: usize = 1 << 20;
 
 /// A table with this many entries ends in its first sector, which a device writes atomically.
 const ENTRIES_IN_SECTOR: usize = (512 - offset_table::LEN) / offset_entry::LEN;
 
-/// Where the next table goes.
+/// The state of the offsets file. The file has two slots, and each write of the offset table
+/// replaces the older one.
 #[derive(Debug, Default)]
 pub(crate) struct OffsetsFile {
     sequence: u64,
     next_slot: Slot,
-    /// Bytes of each slot; 0 where there is no file.
+    /// The length of each slot in bytes, or 0 if the next write must create a new file.
     slot_len: usize,
     /// The file was found at startup. A killed process may have left it unsynced.
     needs_sync: bool,
@@ -42,36 +45,38 @@ pub(crate) struct OffsetsFile {
     sole_slot_entries: Option<usize>,
 }
 
-/// What stands in a partition's directory.
+/// The result of loading the consumer offsets from a partition's directory.
 #[derive(Debug)]
 pub(crate) enum LoadedOffsets {
     Absent,
     Stored(Vec<OffsetEntry>),
-    /// The reference server's.
+    /// Offsets that were read from the reference server's files.
     Imported(Vec<OffsetEntry>),
-    /// The disk does not say.
+    /// The offsets could not be read because of an I/O error.
     Unreadable(IoError),
-    /// A newer release wrote it.
+    /// The file was written by a newer release.
     NewerFormat(IoError),
 }
 
-/// What of it the partition's directory lists.
+/// Which of the consumer offset files exist in the partition's directory.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct OffsetFileListing {
-    /// The offsets could not be read when the partition was opened.
+    /// Whether this is a retry, after the offsets could not be read when the partition was opened.
     is_retry: bool,
-    /// [`CONSUMERS_FILE`].
+    /// Whether [`CONSUMERS_FILE`] exists.
     pub(crate) has_offsets_file: bool,
-    /// [`CONSUMERS_TEMPORARY`]: the name of the file may not be durable.
+    /// Whether [`CONSUMERS_TEMPORARY`] exists. If so, the name of the offsets file may not be
+    /// durable.
     pub(crate) has_temporary_file: bool,
-    /// [`CONSUMERS_PARTIAL`].
+    /// Whether [`CONSUMERS_PARTIAL`] exists.
     pub(crate) has_partial_marker: bool,
-    /// [`REFERENCE_DIR`].
+    /// Whether [`REFERENCE_DIR`] exists.
     pub(crate) has_reference_dir: bool,
 }
 
 impl OffsetFileListing {
-    /// Nobody has looked.
+    /// The value for a retry, which does not list the directory and so tries every file that may
+    /// hold offsets.
     pub(crate) const FOR_RETRY: OffsetFileListing = OffsetFileListing {
         is_retry: true,
         has_offsets_file: true,
@@ -81,9 +86,10 @@ impl OffsetFileListing {
     };
 }
 
-/// Reads what is stored in `dir`, as far as it is `listed` there: of ten thousand partitions most
-/// have nothing. Reads it once more where descriptors had run out and others could give some back.
-/// Damage is told by the flag: consumers begin again then.
+/// Loads the consumer offsets from `dir`. It opens only the files in `listed`, because most of many
+/// thousands of partitions have none. If file descriptors have run out, it closes idle files and
+/// retries once. The returned flag is true if the file is damaged, in which case consumers start
+/// again from the beginning.
 pub(crate) async fn load<P: Platform>(
     shared: &Shared<P>,
     dir: &Path,
@@ -144,8 +150,9 @@ pub(super) async fn read_offsets_file<D: Disk>(
     found(read_file(disk, &dir.join(CONSUMERS_FILE), max, is_retry).await)
 }
 
-/// Reads a file, or nothing if it exceeds `max` bytes. An unreadable part counts as damaged, except on a
-/// retry: an I/O error may be transient, and must not reset the consumers of a running partition.
+/// Reads a whole file, or returns no bytes if it is longer than `max`. An unreadable part counts as
+/// damaged, except on a retry, because a transient I/O error must not reset the consumers of a
+/// running partition.
 async fn read_file<D: Disk>(
     disk: &D,
     path: &Path,
@@ -171,8 +178,9 @@ async fn read_file<D: Disk>(
     Ok(bytes)
 }
 
-/// The reference server's files: one a consumer, named by its id. One that is damaged is left out:
-/// that consumer begins again, as it would there.
+/// Imports the reference server's offset files. There is one per consumer, named by its id. A
+/// damaged file is skipped, so that consumer starts again from the beginning, as it would on the
+/// reference server.
 async fn import_reference_offsets<D: Disk>(disk: &D, dir: &Path) -> Result<LoadedOffsets, IoError> {
     let mut entries = Vec::new();
     for (kind, name) in
@@ -194,8 +202,8 @@ async fn import_reference_offsets<D: Disk>(disk: &D, dir: &Path) -> Result<Loade
 }
 
 impl OffsetsFile {
-    /// Makes durable what was found at the opening. After a failed sync nobody knows what the disk
-    /// has: the next store makes a new file then.
+    /// Makes the file that was found at startup durable. If the sync fails, the contents on disk
+    /// are unknown, so the next write creates a new file.
     pub(crate) async fn sync_after_startup<P: Platform>(
         &mut self,
         dir: &PartitionDir<P>,
@@ -217,14 +225,14 @@ impl OffsetsFile {
         }
         file.sync().await.inspect_err(|_| self.abandon_file())?;
         file.close().await?;
-        // It may have got its name just before the end.
+        // The previous run may have renamed the file without syncing the directory.
         dir.sync().await?;
         self.needs_sync = false;
         Ok(())
     }
 
-    /// Stores `entries`, ascending, durably: in the slot that does not hold the last ones, or in a
-    /// new file with longer slots. After an error the last ones stand.
+    /// Durably stores `entries`, which must be sorted. They go into the older slot, or into a new
+    /// file if they need longer slots. After an error, the previous offsets remain stored.
     pub(crate) async fn store<P: Platform>(
         &mut self,
         dir: &PartitionDir<P>,
@@ -232,7 +240,8 @@ impl OffsetsFile {
     ) -> Result<(), IoError> {
         let need = OffsetTable::slot_len(entries.len());
         if self.slot_len > 0 {
-            // Before the only slot is written over that a power cut would surely leave.
+            // Sync the newer slot before overwriting the older one, which may be the only slot that
+            // would survive a power cut.
             self.sync_after_startup(dir).await?;
         }
         let sequence = self.sequence + 1;
@@ -279,12 +288,14 @@ impl OffsetsFile {
         };
         if let Err(error) = drafted.await {
             if self.slot_len > 0 {
-                // The old file stays in use. A leftover would make the next startup replace it.
+                // The old file stays in use. A leftover temporary file would make the next startup
+                // replace it.
                 dir.remove_incomplete(CONSUMERS_TEMPORARY).await;
             }
             return Err(error);
         }
-        // After an error it is unknown which file has the name, and how long its slots are.
+        // If the rename or its sync fails, it is unknown which file has the name, and how long its
+        // slots are.
         self.abandon_file();
         dir.rename(CONSUMERS_TEMPORARY, CONSUMERS_FILE).await?;
         dir.leave_marker_on_error(dir.sync().await, CONSUMERS_TEMPORARY).await?;

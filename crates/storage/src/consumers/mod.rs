@@ -1,14 +1,14 @@
-//! What consumers and consumer groups have stored: one offset each, of the last message they are
-//! done with.
+//! The stored offsets of consumers and consumer groups. Each is the offset of the last message that
+//! was processed.
 //!
-//! Offsets live in memory and follow to their file in groups, at once where somebody waits and
-//! within a second otherwise: one task stores, what comes meanwhile goes with the next time. Every
-//! store is durable when it has returned.
+//! Offsets are kept in memory and written to their file together: immediately if a request waits
+//! for that, and otherwise within a second. One task writes at a time, and changes that arrive
+//! meanwhile are part of its next write. Every write is durable when it returns.
 //!
-//! An offset is never above the log's end. At an opening one that is, since a crash took what it
-//! was stored for, is put down to the last message, durably, before anything is appended:
-//! otherwise new messages would get offsets that count as consumed. Where the stored offsets cannot
-//! be read at an opening, appends are refused until they are (`unread`).
+//! An offset is never beyond the end of the log. If a crash has lost the messages that an offset
+//! refers to, startup durably lowers it to the last message before anything is appended. Otherwise
+//! new messages would get offsets that count as consumed. If the offsets cannot be read at startup,
+//! appends are refused until a retry succeeds (see `reread`).
 
 mod error;
 mod file;
@@ -36,40 +36,40 @@ pub(crate) use store::{OffsetsOwner, StoresOffsets};
 /// The stored offsets of one partition.
 pub(crate) struct ConsumerOffsets {
     state: RefCell<OffsetsState>,
-    /// Raised when somebody waits for the next store.
+    /// Raised when a request waits for the next write of the offsets.
     store_requested: Rc<Signal>,
-    /// Raised when no task stores any more.
+    /// Raised when the task that writes the offsets has ended.
     writer_finished: Rc<Signal>,
 }
 
 #[derive(Default)]
 struct OffsetsState {
     offsets: BTreeMap<ConsumerKey, u64>,
-    /// The task that stores borrows it, through [`store::Storing`].
+    /// The task that writes the offsets takes this while it runs, through [`store::OffsetWriter`].
     file: OffsetsFile,
-    /// Why stored offsets cannot be used: nobody knows them.
+    /// Set while the stored offsets are unknown, because their file could not be read.
     read_failure: Option<OffsetsReadFailure>,
-    /// Where the log ended when it was opened: what is above was stored for messages that are gone.
+    /// The end of the log when it was opened. Stored offsets at or above it refer to lost messages.
     initial_log_end: u64,
     groups: KnownGroups,
-    /// [`CONSUMERS_PARTIAL`] exists.
+    /// Whether the marker file [`CONSUMERS_PARTIAL`] exists.
     is_marked_partial: bool,
-    /// Number of the last change, and of the last one that is durable.
+    /// The sequence numbers of the last change and of the last durable change.
     last_change: u64,
     last_durable_change: u64,
-    /// Number of the last change that the file has, durably or not.
+    /// The sequence number of the last change that is in the file, whether or not it is durable.
     last_written_change: u64,
-    /// The lowest offset that a crash leaves; `None` where it leaves none.
+    /// The lowest offset that would be recovered after a crash, or `None` if no offset would be.
     lowest_durable_offset: Option<u64>,
     waiters: Vec<(u64, Promise<Result<(), OffsetError>>)>,
-    /// A task stores, or waits for its time.
+    /// Whether a task is writing the offsets, or is waiting for its timer to do so.
     has_writer: bool,
     is_closed: bool,
 }
 
 impl ConsumerOffsets {
-    /// Takes what startup has found for a log whose messages end at `end`. Also returns whether that must be
-    /// stored before the log is used.
+    /// Creates the offsets from those loaded at startup, for a log that ends at `end`. Also returns
+    /// whether they must be stored before the log is used.
     pub(crate) fn new(
         loaded: LoadedOffsets,
         file: OffsetsFile,
@@ -96,8 +96,8 @@ impl ConsumerOffsets {
         )
     }
 
-    /// The lowest offset that is in force: what lies above it must not be deleted. 0 where nobody
-    /// knows.
+    /// The lowest current offset. Messages above it must not be deleted. Returns 0 while the
+    /// offsets are unreadable.
     pub(crate) fn lowest_offset(&self) -> Option<u64> {
         let state = self.state.borrow();
         match state.read_failure {
@@ -122,7 +122,7 @@ impl ConsumerOffsets {
         keys.filter(|key| key.kind == ConsumerKind::ConsumerGroup).map(|key| key.id).collect()
     }
 
-    /// The lowest offset that is in force now, or would be again after a crash.
+    /// The lowest offset that is current now, or that would be recovered after a crash.
     pub(crate) fn lowest_current_or_durable_offset(&self) -> Option<u64> {
         let stored = self.state.borrow().lowest_durable_offset;
         [self.lowest_offset(), stored].into_iter().flatten().min()
@@ -133,12 +133,13 @@ impl ConsumerOffsets {
     }
 }
 
-/// What a partition knows of its topic's consumer groups, whose ids are never used again.
+/// The consumer groups of the partition's topic, as far as the partition knows them. Group ids are
+/// never reused.
 #[derive(Default)]
 struct KnownGroups {
-    /// `None` until they are told.
+    /// The ids of the existing groups; `None` until they are reported to the partition.
     existing_ids: Option<Arc<[u32]>>,
-    /// A group with this id or a higher one may be there, without having been heard of so far.
+    /// Groups with this id or a higher one may exist without having been reported yet.
     next_id: u32,
 }
 
@@ -164,10 +165,10 @@ impl OffsetsState {
         }
     }
 
-    /// Takes what was found, none of it above the end; says whether it has to be stored before
-    /// anything is appended, or `None` where nobody knows what there is.
+    /// Adopts the loaded offsets, lowering any that are beyond the end of the log. Returns whether
+    /// they must be stored before anything is appended, or `None` if they could not be read.
     fn apply_loaded(&mut self, loaded: LoadedOffsets) -> Option<bool> {
-        // What a killed process has stored last may not be durable yet.
+        // The last offsets that a killed process wrote may not be durable yet.
         let settled = !matches!(loaded, LoadedOffsets::Stored(_));
         let is_retryable = !matches!(loaded, LoadedOffsets::NewerFormat(_));
         let (entries, mut must_store) = match loaded {
@@ -185,7 +186,8 @@ impl OffsetsState {
         };
         self.offsets.clear();
         for OffsetEntry { kind, id, offset } in entries {
-            // In an empty log there is nothing that could have been consumed.
+            // An empty log has no messages that could have been consumed, so its offsets are
+            // dropped.
             if let Some(last) = self.initial_log_end.checked_sub(1) {
                 self.offsets.insert(ConsumerKey { kind, id }, offset.min(last));
             }
@@ -197,7 +199,7 @@ impl OffsetsState {
         Some(must_store)
     }
 
-    /// Forgets what groups have stored that are gone; true where there was something.
+    /// Removes the offsets of deleted groups. Returns whether there were any.
     fn remove_deleted_groups(&mut self) -> bool {
         let Some(alive) = self.groups.existing_ids.clone() else { return false };
         let before = self.offsets.len();
@@ -209,14 +211,14 @@ impl OffsetsState {
 }
 
 impl ConsumerOffsets {
-    /// What `who` has stored, unless the offsets are unknown or closed.
+    /// The stored offset of `key`. Fails if the offsets are unreadable or the partition is closed.
     pub(crate) fn offset(&self, key: ConsumerKey) -> Result<Option<u64>, OffsetError> {
         let state = self.state.borrow();
         state.check_usable()?;
         Ok(state.offsets.get(&key).copied())
     }
 
-    /// Forgets what `who` has stored, and returns the number of the change.
+    /// Removes the stored offset of `key`, and returns the sequence number of the change.
     pub(crate) fn remove(&self, key: ConsumerKey) -> Result<u64, OffsetError> {
         let mut state = self.state.borrow_mut();
         state.check_usable()?;
@@ -225,11 +227,11 @@ impl ConsumerOffsets {
         Ok(state.last_change)
     }
 
-    /// Forgets the offsets of groups that are not `alive`. True if there were any.
+    /// Removes the offsets of the groups that are not in `alive`. Returns whether there were any.
     pub(crate) fn retain_groups(&self, alive: &Arc<[u32]>, next_id: u32) -> bool {
         let mut state = self.state.borrow_mut();
         state.groups = KnownGroups { existing_ids: Some(Arc::clone(alive)), next_id };
-        // Offsets that are not read yet are filtered when they are.
+        // If the offsets are unreadable now, they are filtered once they have been read.
         state.check_usable().is_ok() && state.remove_deleted_groups()
     }
 }

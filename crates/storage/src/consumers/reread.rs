@@ -1,9 +1,9 @@
-//! Stored offsets that could not be read at an opening, for want of descriptors perhaps: they are read
-//! again each second, until it works.
+//! Retries the read of consumer offsets that were unreadable at startup, for example for lack of
+//! file descriptors. The read is retried every second until it succeeds.
 //!
-//! Until then nobody knows them. One may lie above the log's end, since a crash took what it was stored
-//! for, and what was appended now would count as consumed when it is read at last; so appends are
-//! refused. Polls that name their place are served.
+//! Appends are refused until then. A crash may have left a stored offset beyond the end of the log,
+//! and messages appended now would count as consumed once that offset is read. Polls that do not
+//! depend on a stored offset are served.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -18,23 +18,24 @@ use crate::notice::Notice;
 /// The time between two attempts.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Why stored offsets are not known.
+/// A failure to read the stored offsets.
 pub(super) struct OffsetsReadFailure {
     pub(super) error: Arc<IoError>,
-    /// Another attempt may go otherwise: it is not a newer release's file.
+    /// Whether a retry may succeed. It cannot if a newer release wrote the file.
     pub(super) is_retryable: bool,
 }
 
 impl ConsumerOffsets {
-    /// Why nothing may be appended yet; `None` where the stored offsets are known.
+    /// The error that keeps the stored offsets from being read, and so blocks appends. `None` if
+    /// the offsets are known.
     pub(crate) fn read_error(&self) -> Option<Arc<IoError>> {
         self.state.borrow().read_failure.as_ref().map(|unread| Arc::clone(&unread.error))
     }
 }
 
-/// Retries the offsets of an [`Owner`] that could not read them.
+/// Retries the read of an [`OffsetsOwner`]'s unreadable offsets.
 pub(crate) trait RereadsOffsets: OffsetsOwner {
-    /// Tells of offsets that could not be read, and sees that they are read again.
+    /// If the offsets are unreadable, reports that and schedules a retry.
     fn handle_unreadable_offsets(self: &Rc<Self>) {
         let Some(why) = self.consumers().read_error() else { return };
         self.set_offsets_unreadable(true);
@@ -42,7 +43,8 @@ pub(crate) trait RereadsOffsets: OffsetsOwner {
         self.schedule_offsets_reread();
     }
 
-    /// Holds nothing of the partition meanwhile: it may be closed, or go.
+    /// Schedules a retry. The timer holds only a weak reference, so the partition can be closed or
+    /// dropped meanwhile.
     fn schedule_offsets_reread(self: &Rc<Self>) {
         {
             let state = self.consumers().state.borrow();
@@ -68,7 +70,7 @@ pub(crate) trait RereadsOffsets: OffsetsOwner {
         if state.borrow().is_closed {
             return;
         }
-        // A close waits for the end of it.
+        // Holding the writer makes a close wait for this read.
         let mut writer = OffsetWriter::begin(self);
         let location = &self.dir().location;
         let (loaded, table, damaged) = load(

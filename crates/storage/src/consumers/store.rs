@@ -1,4 +1,5 @@
-//! Writes changed offsets to their file, in groups, from one task at a time.
+//! Writes changed offsets to their file. One task writes at a time, and each write covers all
+//! changes so far.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -13,10 +14,10 @@ use crate::consumer_key::ConsumerKey;
 use crate::dir::PartitionDir;
 use crate::signal::{Promise, first_of};
 
-/// A stored offset that nobody waits for is durable within this time.
+/// An offset change that no request waits for becomes durable within this time.
 const STORE_WITHIN: Duration = Duration::from_secs(1);
 
-/// What stored offsets need of their partition.
+/// The interface that consumer offsets need from their partition.
 pub(crate) trait OffsetsOwner: Sized + 'static {
     type Platform: Platform;
 
@@ -36,26 +37,29 @@ pub(crate) trait OffsetsOwner: Sized + 'static {
     fn dir(&self) -> &PartitionDir<Self::Platform>;
 }
 
-/// Changes offsets and writes them to their file, on behalf of an [`Owner`].
+/// Changes offsets and writes them to their file, on behalf of an [`OffsetsOwner`].
 pub(crate) trait StoresOffsets: OffsetsOwner {
-    /// As a poll with auto-commit does: never goes back, and nobody waits.
+    /// Commits an offset for a poll with auto-commit. It never lowers the offset, and does not wait
+    /// for durability.
     fn commit_offset(self: &Rc<Self>, key: ConsumerKey, offset: u64) {
         let before = self.consumers().get(key);
         if before.is_ok_and(|before| before.is_none_or(|before| before < offset)) {
-            // Too many consumers, or a log that closes: the next poll begins there again.
+            // This fails if there are too many consumers or the log is closing. The next poll then
+            // starts at the old offset again.
             if self.put_offset(key, offset).is_ok() {
                 self.store_offsets_soon();
             }
         }
     }
 
-    /// Requests a store even if no offset has changed, so that it removes [`CONSUMERS_PARTIAL`].
+    /// Requests a write even if no offset has changed, so that the write removes the marker
+    /// [`CONSUMERS_PARTIAL`].
     fn on_offsets_restored(self: &Rc<Self>) {
         self.consumers().state.borrow_mut().last_change += 1;
         self.store_offsets_soon();
     }
 
-    /// The number of the change.
+    /// Sets an offset in memory, and returns the sequence number of the change.
     fn put_offset(&self, key: ConsumerKey, offset: u64) -> Result<u64, OffsetError> {
         let end = self.end_offset();
         let max = self.dir().shared.limits().consumers;
@@ -77,7 +81,7 @@ pub(crate) trait StoresOffsets: OffsetsOwner {
         Ok(state.last_change)
     }
 
-    /// The answer to a change, when `ack` is reached.
+    /// Returns a future that yields the result of a change once the change has reached `ack`.
     fn acknowledge_offset_change(
         self: &Rc<Self>,
         changed: Result<u64, OffsetError>,
@@ -97,7 +101,7 @@ pub(crate) trait StoresOffsets: OffsetsOwner {
         }
     }
 
-    /// Sees that a task stores what has changed.
+    /// Starts a task that writes the changed offsets, unless one is already running.
     fn store_offsets_soon(self: &Rc<Self>) {
         let state = self.consumers().state.borrow();
         if state.has_writer || state.is_durable() || state.is_closed {
@@ -113,7 +117,7 @@ pub(crate) trait StoresOffsets: OffsetsOwner {
                     let sleep = inner.dir().shared.platform().clock().sleep(STORE_WITHIN);
                     first_of(sleep, store_requested).await;
                 }
-                // After a failure it is tried again in its time.
+                // After a failure, the next iteration of the loop retries.
                 let _ = writer.store().await;
                 let state = inner.consumers().state.borrow();
                 if state.is_closed || state.is_durable() {
@@ -123,12 +127,12 @@ pub(crate) trait StoresOffsets: OffsetsOwner {
         });
     }
 
-    /// Stores what an opening has found to need it.
+    /// Stores the offsets immediately, at startup or at a close.
     async fn store_offsets_now(self: &Rc<Self>) -> Result<(), IoError> {
         OffsetWriter::begin(self).store().await
     }
 
-    /// Ends when what is in force now is durable, or cannot be made so now.
+    /// Waits until the current offsets are durable, or an attempt to store them has failed.
     async fn flush_offset_changes(self: &Rc<Self>) {
         let state = &self.consumers().state;
         if state.borrow().check_usable().is_ok() && !state.borrow().is_durable() {
@@ -138,7 +142,8 @@ pub(crate) trait StoresOffsets: OffsetsOwner {
         }
     }
 
-    /// Replaces the file if it is damaged or missing, unless it is being written. True if it did.
+    /// Rewrites the offsets file if it is damaged or missing, unless a write is already in
+    /// progress. Returns whether it did.
     async fn scrub_offsets(self: &Rc<Self>) -> Result<bool, IoError> {
         self.flush_offset_changes().await;
         let state = &self.consumers().state;
@@ -159,7 +164,7 @@ pub(crate) trait StoresOffsets: OffsetsOwner {
         Ok(state.borrow().last_durable_change > stored)
     }
 
-    /// The partition closes: takes no more changes, and stores what is not stored.
+    /// Refuses further changes and stores the remaining ones, because the partition is closing.
     async fn close_offsets(self: &Rc<Self>) -> Result<(), IoError> {
         let ConsumerOffsets { state, store_requested, writer_finished } = self.consumers();
         state.borrow_mut().is_closed = true;
@@ -188,8 +193,8 @@ impl ConsumerOffsets {
     }
 }
 
-/// The one who stores. Dropped, by a panic too, it lets the next one, and whoever waits for it is
-/// not left waiting.
+/// The exclusive right to write the offsets file. Dropping it, even by a panic, lets the next
+/// writer start and fails the requests that still wait.
 pub(super) struct OffsetWriter<O: OffsetsOwner> {
     owner: Rc<O>,
     pub(super) file: OffsetsFile,
@@ -202,8 +207,8 @@ impl<O: OffsetsOwner> OffsetWriter<O> {
         OffsetWriter { owner: Rc::clone(owner), file: std::mem::take(&mut state.file) }
     }
 
-    /// Writes `entries`. A new file removes the evidence that offsets were lost, so a marker replaces that
-    /// evidence until the file is complete again.
+    /// Writes `entries`. A new file would hide that offsets were lost, so a marker file records the
+    /// loss until the offsets have been restored.
     async fn write(&mut self, entries: Vec<OffsetEntry>) -> Result<(), IoError> {
         let (dir, state) = (self.owner.dir(), &self.owner.consumers().state);
         let (is_partial, is_marked) =

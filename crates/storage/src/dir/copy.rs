@@ -1,7 +1,8 @@
 //! The local copy of a partition's remote manifest.
 //!
-//! It lets a partition open, count and expire its segments without the bucket, and replaces a manifest
-//! that the bucket has lost. It may lag: on a full disk, eviction must not wait for it.
+//! The copy lets a partition open, count and expire its segments without the bucket, and replaces a
+//! manifest that the bucket has lost. It may be out of date, because eviction must not wait for it
+//! on a full disk.
 
 use std::path::Path;
 
@@ -11,10 +12,10 @@ use corelog_io::{Disk, File, IoError, Open};
 
 use super::read_lossy;
 
-/// The copy while it is written.
+/// The name of the copy while it is being written.
 pub(crate) const TEMPORARY_FILE: &str = "tier-manifest.tmp";
 
-/// The copy in `dir`; `None` if it is damaged or unreadable.
+/// Loads the copy in `dir`. Returns `None` if it is damaged or unreadable.
 pub(crate) async fn load<D: Disk>(
     disk: &D,
     dir: &Path,

@@ -9,7 +9,7 @@ use super::PartitionDir;
 use crate::resources::{BytesOf, FileOf, Shared};
 use crate::segment::audit::READ_BYTES;
 
-/// What a new file holds.
+/// The contents of a new file.
 pub(crate) enum FileContent<'a, F> {
     Bytes(&'a [u8]),
     /// A range of another file.
@@ -80,8 +80,9 @@ pub(crate) async fn write_padded<P: Platform>(
     Ok(())
 }
 
-/// The bytes of `range`, which need not be aligned; fewer at the end of the file. Callers write them
-/// back or take them as proof of damage, so they are read twice. A third read decides where those differ.
+/// Reads `range`, which need not be aligned, and returns fewer bytes at the end of the file.
+/// Callers write the bytes back or treat them as proof of damage, so they are read twice. A third
+/// read decides any bytes that differ.
 pub(crate) async fn read_range<F: File>(file: &F, range: Range<u64>) -> Result<Vec<u8>, IoError> {
     let start = align_down(range.start);
     let read = || file.read_at(start, (align_up(range.end) - start) as usize);
@@ -104,7 +105,8 @@ pub(crate) async fn read_lossy<F: File>(
 ) -> Result<(Vec<u8>, Vec<u64>), IoError> {
     const READ_STEP_BYTES: usize = 4 << 20;
     let (mut bytes, mut unreadable) = (Vec::with_capacity(len.next_multiple_of(BLOCK)), Vec::new());
-    // Below `careful_to` it reads single blocks, to find those that fail.
+    // After a failed read, single blocks are read up to `single_blocks_end`, to find the unreadable
+    // ones.
     let (mut at, mut single_blocks_end) = (0, 0);
     while at < len && at == bytes.len() {
         let step = if at < single_blocks_end {
@@ -129,7 +131,7 @@ pub(crate) async fn read_lossy<F: File>(
     Ok((bytes, unreadable))
 }
 
-/// The bytes of `range` within the `blocks` that were read for it.
+/// Extracts the bytes of `range` from the aligned `blocks` that were read for it.
 pub(crate) fn slice_of_blocks(blocks: &[u8], range: Range<u64>) -> &[u8] {
     let bytes = blocks.get((range.start - align_down(range.start)) as usize..).unwrap_or_default();
     &bytes[..bytes.len().min((range.end - range.start) as usize)]

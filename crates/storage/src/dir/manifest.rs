@@ -1,8 +1,10 @@
-//! The manifest: the log's start and its durable mark, in two slots so that a torn write loses neither.
+//! The manifest file, which stores the log's start and its durable mark. It has two slots, so that
+//! a torn write loses neither value.
 //!
-//! An ordinary advance of the mark takes one slot, because the mark may lag. A close and every other change take
-//! both, so that a damaged slot cannot undo them. The second is written only after the first is durable. Slots
-//! that differ in more than an advance are *unsettled*: what was read from them may not be durable.
+//! An ordinary advance of the mark writes one slot, because the mark is allowed to lag. A close and
+//! every other change write both slots, so that damage to one slot cannot undo them. The second
+//! slot is written only after the first is durable. Slots that differ by more than an advance are
+//! *unsettled*: the values read from them may not be durable.
 
 use corelog_format::{Manifest, ManifestError, Mark, SLOT_LEN, Slot, TieredManifest};
 use corelog_io::{Buf, File, IoError, Open, Platform, found};
@@ -15,7 +17,7 @@ use crate::resources::scheduler::{IoClass, Transfer};
 /// Name of the manifest in a partition's directory: slot A at byte 0, slot B at 4096.
 pub const MANIFEST_FILE: &str = "manifest";
 
-/// How a file with two slots is opened to store one durably.
+/// The open options for durably writing one slot of a two-slot file.
 pub(crate) const OPEN_FOR_SLOT_WRITE: Open =
     Open { write: true, dsync: true, create_new: false, lock: false, short: true };
 
@@ -24,16 +26,17 @@ pub(crate) fn empty_segment_mark(offset: u64, last_timestamp: u64) -> Mark {
     Mark { segment: offset, position: 0, next_offset: offset, last_timestamp }
 }
 
-/// What a manifest records.
+/// The offsets and the durable mark that a manifest records.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct ManifestBounds {
     /// The first retained offset.
     pub(crate) start: u64,
     /// The first offset that was not evicted.
     pub(crate) local_start: u64,
-    /// Batches below this offset may be another server's, and their timestamps may go back.
+    /// Batches below this offset may have been written by another server, so their timestamps may
+    /// not be in order.
     pub(crate) adopted_end: u64,
-    /// Everything below it was synced.
+    /// The durable mark, below which everything was synced.
     pub(crate) mark: Mark,
 }
 
@@ -71,30 +74,32 @@ impl ManifestBounds {
         }
     }
 
-    /// True if this is `older`, or an ordinary advance of it. A mark at the start of a segment may follow a gap.
+    /// Whether these bounds equal `older`, or differ only by an ordinary advance of the mark. A
+    /// mark at the start of a segment is not an ordinary advance, because it may follow a gap.
     fn equals_or_advances(self, older: ManifestBounds) -> bool {
         let is_ahead = self.mark.position > 0 && self.mark.next_offset > older.mark.next_offset;
         self == older || (is_ahead && self == ManifestBounds { mark: self.mark, ..older })
     }
 }
 
-/// The state of the manifest file. Storing it requires exclusive access to this.
+/// The in-memory state of the manifest file. Writing the file requires exclusive access to this
+/// value.
 #[derive(Debug, Default)]
 pub(crate) struct ManifestState {
     bounds: ManifestBounds,
     sequence: u64,
     next_slot: Slot,
     is_settled: bool,
-    /// The older slot holds an earlier mark.
+    /// Whether the older slot holds an earlier mark than the newer slot.
     is_older_slot_stale: bool,
-    /// This run has stored the last advance durably.
+    /// Whether this run has stored the last advance of the mark durably.
     is_advance_flushed: bool,
-    /// A commit has failed, and the file may hold its bounds.
+    /// Whether a commit has failed, so that the file may hold the uncommitted bounds.
     needs_rollback: bool,
 }
 
 impl ManifestState {
-    /// For a manifest that is yet to be stored.
+    /// Creates the state of a manifest that has not been stored yet.
     pub(crate) fn new(bounds: ManifestBounds) -> ManifestState {
         ManifestState { bounds, is_settled: true, ..ManifestState::default() }
     }
@@ -108,9 +113,9 @@ impl ManifestState {
     }
 }
 
-/// What a directory has of a manifest.
+/// The result of loading a partition's manifest.
 pub(crate) enum LoadedManifest {
-    /// No file, or one that was never written.
+    /// The file does not exist, or was never written.
     Missing,
     /// Neither slot is valid.
     Damaged,
@@ -163,7 +168,7 @@ impl<P: Platform> PartitionDir<P> {
         file.close().await
     }
 
-    /// Makes what was read from the manifest durable, in both slots.
+    /// Rewrites both slots, so that the bounds that were read from the manifest are durable.
     pub(crate) async fn rewrite_manifest(
         &self,
         manifest: &mut ManifestState,
@@ -172,7 +177,7 @@ impl<P: Platform> PartitionDir<P> {
         self.settle_manifest(manifest).await
     }
 
-    /// Overwrites what a failed commit may have stored.
+    /// Restores the previous bounds in both slots, if a commit has failed.
     pub(crate) async fn roll_back_manifest(
         &self,
         manifest: &mut ManifestState,
@@ -187,7 +192,7 @@ impl<P: Platform> PartitionDir<P> {
     async fn settle_manifest(&self, manifest: &mut ManifestState) -> Result<(), IoError> {
         self.roll_back_manifest(manifest).await?;
         if !manifest.is_settled && !canary::is(Canary::OneSlot) {
-            // The same bytes as before, so a torn write changes nothing.
+            // This rewrites the newer slot with the same bytes, so a torn write changes nothing.
             self.write_slot(
                 manifest.next_slot.other(),
                 manifest.sequence,
@@ -201,8 +206,8 @@ impl<P: Platform> PartitionDir<P> {
         Ok(())
     }
 
-    /// Moves the mark over batches that were synced. After an error, or a power cut unless `is_flushed`, the
-    /// stored mark lags.
+    /// Advances the stored mark over batches that were synced. The stored mark may lag after an
+    /// error, or after a power cut if `is_flushed` is false.
     pub(crate) async fn advance_mark(
         &self,
         manifest: &mut ManifestState,
@@ -233,8 +238,8 @@ impl<P: Platform> PartitionDir<P> {
         Ok(())
     }
 
-    /// Stores `bounds` durably, in both slots. After an error `marker` has the old bounds, but until the
-    /// rollback the next recovery may find the new ones.
+    /// Stores `bounds` durably, in both slots. After an error `manifest` keeps the old bounds, but
+    /// a recovery may find the new ones until they are rolled back.
     pub(crate) async fn commit_manifest(
         &self,
         manifest: &mut ManifestState,
@@ -259,7 +264,7 @@ impl<P: Platform> PartitionDir<P> {
         Ok(())
     }
 
-    /// Writes the older slot. After an error the next write takes the same one.
+    /// Writes the older slot. After an error, the next write uses the same slot.
     async fn write_next_slot(
         &self,
         manifest: &mut ManifestState,

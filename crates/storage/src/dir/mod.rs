@@ -27,7 +27,7 @@ use crate::canary::{self, Canary};
 use crate::config::Place;
 use crate::resources::{FileOf, Shared};
 
-/// Ends the temporary name of a record that replaces another.
+/// The suffix of the temporary file that replaces an existing marker file.
 pub(crate) const MARKER_TEMPORARY_SUFFIX: &str = ".record.tmp";
 
 /// A partition's directory, for one recovery or one open partition. Names are relative to it.
@@ -76,7 +76,7 @@ impl<P: Platform> PartitionDir<P> {
         self.shared.platform().disk()
     }
 
-    /// Makes all earlier changes of names durable.
+    /// Syncs the directory, which makes all earlier creations, renames and removals durable.
     pub(crate) async fn sync(&self) -> Result<(), IoError> {
         self.sync_folder(&self.location.dir).await
     }
@@ -84,7 +84,8 @@ impl<P: Platform> PartitionDir<P> {
     async fn sync_folder(&self, folder: &Path) -> Result<(), IoError> {
         self.check_not_failed()?;
         let synced = self.disk().sync_dir(folder).await;
-        // A failure to open the folder has lost nothing.
+        // A failure to open the folder loses no changes, so only a failure of the sync itself is
+        // latched.
         if let Some(error) = synced.as_ref().err().filter(|error| error.op == IoOp::SyncDir) {
             self.latch_failure(error);
         }
@@ -92,7 +93,8 @@ impl<P: Platform> PartitionDir<P> {
         synced.and(self.check_not_failed())
     }
 
-    /// Creates a file that must not exist. After an error it may exist, even if descriptors have run out.
+    /// Creates a file that must not exist yet. After an error the file may exist, even if the error
+    /// is a lack of file descriptors.
     pub(crate) async fn create(&self, name: &str, how: Open) -> Result<FileOf<P>, IoError> {
         self.check_not_failed()?;
         self.disk().open(&self.path(name), Open { create_new: true, ..how }).await
@@ -116,8 +118,9 @@ impl<P: Platform> PartitionDir<P> {
         self.create_empty(name).await.map(drop)
     }
 
-    /// Creates an empty file, durably. One from an earlier attempt is replaced, because its sync may have failed.
-    /// The replacement is atomic, because that attempt may also have succeeded and acted on its record.
+    /// Durably creates an empty marker file. A file from an earlier attempt is replaced, because
+    /// its sync may have failed. The replacement is atomic, because that attempt may also have
+    /// succeeded, and later steps may rely on the marker.
     pub(crate) async fn create_marker_file(&self, name: &str) -> Result<(), IoError> {
         self.check_not_failed()?;
         if !self.create_empty(name).await? {
@@ -136,8 +139,8 @@ impl<P: Platform> PartitionDir<P> {
         synced
     }
 
-    /// Returns `synced`. After a failure it leaves the empty file `trace`, which makes the next recovery repeat the
-    /// change.
+    /// Returns `synced`. If that is an error, it first tries to create the empty file `trace`,
+    /// which makes the next recovery repeat the change.
     pub(crate) async fn leave_marker_on_error(
         &self,
         synced: Result<(), IoError>,
@@ -149,7 +152,7 @@ impl<P: Platform> PartitionDir<P> {
         synced
     }
 
-    /// False if the name exists.
+    /// Creates an empty file. Returns false if the name already exists.
     async fn create_empty(&self, name: &str) -> Result<bool, IoError> {
         let how = Open { create_new: true, short: true, ..Open::default() };
         match self.shared.open(&self.path(name), how).await {
@@ -191,7 +194,8 @@ impl<P: Platform> PartitionDir<P> {
         let Some(parent) = folder.parent() else { return Ok(()) };
         let synced = self.sync_folder(parent).await;
         if synced.is_err() {
-            // The next attempt must create it again. A folder that is not empty stays.
+            // Remove the folder, so that the next attempt creates it again. A folder that is not
+            // empty is not removed.
             let _ = self.disk().remove_dir(folder).await;
         }
         synced

@@ -1,5 +1,5 @@
-//! Keeps what recovery or a repair takes out of the log. Every method is durable on return, and repeating an
-//! interrupted one leaves a single copy.
+//! The quarantine folder, which keeps the data that recovery or a repair removes from the log.
+//! Every method is durable on return, and repeating an interrupted call leaves a single copy.
 
 use std::ops::Range;
 use std::path::PathBuf;
@@ -16,7 +16,8 @@ impl<P: Platform> PartitionDir<P> {
         self.sync_folder(&self.path(QUARANTINE_DIR)).await
     }
 
-    /// Files enter the folder only after a sync of its name. An empty one may have had a failed sync.
+    /// Creates the folder durably. Files are added only after its name was synced, so a folder with
+    /// files is durable. An empty folder is recreated, because its sync may have failed.
     async fn create_quarantine(&self) -> Result<(), IoError> {
         let folder = &self.path(QUARANTINE_DIR);
         match self.disk().list(folder).await {
@@ -27,7 +28,7 @@ impl<P: Platform> PartitionDir<P> {
         self.create_folder(folder).await
     }
 
-    /// Stores `content` in quarantine as `name`, in place of an earlier copy.
+    /// Stores `content` in quarantine as `name`, replacing an earlier copy.
     pub(crate) async fn quarantine_content(
         &self,
         name: &str,
@@ -39,7 +40,8 @@ impl<P: Platform> PartitionDir<P> {
         self.sync_quarantine().await.map(|()| self.path(&name))
     }
 
-    /// Stores an altered tail. The copy of an earlier one at this `offset` gets a number.
+    /// Stores a log tail that was found to be altered. An earlier copy for the same `offset` is
+    /// kept under a numbered name.
     pub(crate) async fn quarantine_altered_tail(
         &self,
         offset: u64,
@@ -50,7 +52,8 @@ impl<P: Platform> PartitionDir<P> {
         if let Some(copy) = &found(DirReader::new(self).open(&name).await)?
             && !read_range(copy, 0..1).await.is_ok_and(|first| first.is_empty())
         {
-            // An interrupted recovery has stored this copy durably, and then truncated the tail.
+            // If there is no tail, an interrupted recovery has already stored this copy durably and
+            // then truncated the tail.
             let Some((file, at)) = &tail else { return Ok(self.path(&name)) };
             if !is_identical_copy(copy, file, at).await? {
                 let (_, numbered) =
@@ -62,7 +65,8 @@ impl<P: Platform> PartitionDir<P> {
         self.quarantine_content(&altered_file_name(offset), tail).await
     }
 
-    /// Stores `range` of `file` as a numbered copy of `stem`. Copies of other bytes stay.
+    /// Stores `range` of `file` in quarantine as `{stem}.{number}`. Earlier copies with different
+    /// contents are kept.
     pub(crate) async fn quarantine_range(
         &self,
         stem: &str,
@@ -71,7 +75,7 @@ impl<P: Platform> PartitionDir<P> {
     ) -> Result<PathBuf, IoError> {
         let (copies, mut name) = self.list_quarantined_copies(stem).await?;
         for copy in copies {
-            // It is written again, because the sync of its name may have failed.
+            // An identical copy is overwritten, because the sync of its name may have failed.
             if is_identical_copy(&DirReader::new(self).open(&copy).await?, file, &range).await? {
                 name = copy;
             }
@@ -80,7 +84,8 @@ impl<P: Platform> PartitionDir<P> {
         self.sync_quarantine().await.map(|()| self.path(&name))
     }
 
-    /// The names of the numbered copies of `stem` in quarantine, and the name for the next.
+    /// Returns the names of the numbered copies of `stem` in quarantine, and the name for the next
+    /// copy.
     pub(crate) async fn list_quarantined_copies(
         &self,
         stem: &str,

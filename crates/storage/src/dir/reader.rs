@@ -1,4 +1,5 @@
-//! Read-only access to a partition's directory, for recovery's survey.
+//! Read-only access to a partition's directory, for the phase of recovery that only inspects the
+//! files.
 
 use std::ffi::OsString;
 use std::path::Path;
@@ -13,7 +14,8 @@ use crate::error::OpenError;
 use crate::resources::FileOf;
 use crate::segment::index::{self, SparseIndex};
 
-/// It exposes neither the disk nor any method that changes a name or the manifest.
+/// A view of a partition's directory that exposes neither the disk nor any method that changes a
+/// name or the manifest.
 pub(crate) struct DirReader<'a, P: Platform> {
     dir: &'a PartitionDir<P>,
     pub(crate) location: &'a Place,
@@ -32,7 +34,8 @@ impl<'a, P: Platform> DirReader<'a, P> {
         self.dir.shared.open(&self.dir.path(name), Open::default()).await
     }
 
-    /// Locks a segment. The file is writable only because the executor and the appender inherit it with the lock.
+    /// Opens and locks a segment. The file is writable only because recovery's executor and the
+    /// appender later take over the locked handle.
     pub(crate) async fn lock(&self, segment: u64, dsync: bool) -> Result<FileOf<P>, IoError> {
         self.dir.lock_segment(segment, dsync).await
     }

@@ -10,9 +10,9 @@ use crate::resources::FileOf;
 
 /// Why a segment was not created.
 pub(crate) enum CreateSegmentError {
-    /// Nothing has changed; the next attempt may succeed.
+    /// The log is unchanged, and the next attempt may succeed.
     Retryable(IoError),
-    /// It is unknown what a crash would leave.
+    /// A sync has failed, so it is unknown whether the segment would survive a crash.
     Fatal(IoError),
 }
 
@@ -54,7 +54,7 @@ impl<P: Platform> PartitionDir<P> {
             })
         };
         if let Err(why) = synced.await {
-            // The next attempt needs the lock.
+            // Close the file to release its lock for the next attempt.
             let _ = file.close().await;
             return Err(why);
         }

@@ -1,5 +1,5 @@
-//! Puts a repaired segment in the place of the damaged one. Only names change, so a backup that shares the
-//! original by hard link is unaffected.
+//! Replaces a damaged segment with its repaired copy. Only names change, so a backup that shares
+//! the original by hard link is unaffected.
 //!
 //! | step | a crash after it leaves |
 //! | --- | --- |
@@ -15,11 +15,12 @@ use corelog_io::{Disk, IoError, Platform};
 
 use super::PartitionDir;
 
-/// The repaired segment while it is written.
+/// The name of the repaired segment while it is being written.
 pub(crate) const TEMPORARY_FILE: &str = "repair.tmp";
 
 impl<P: Platform> PartitionDir<P> {
-    /// Makes [`TEMPORARY_FILE`] the log of `segment`, durably. Returns where the original is kept.
+    /// Durably makes [`TEMPORARY_FILE`] the log file of `segment`. Returns the path of the original
+    /// in quarantine.
     pub(crate) async fn swap_in_repaired_segment(
         &self,
         segment: u64,
@@ -41,7 +42,7 @@ impl<P: Platform> PartitionDir<P> {
         };
         let (swapped, kept) = (swapped.await, kept.as_ref().map(|name| self.path(name)));
         if let (Err(_), Some(kept)) = (&swapped, &kept) {
-            // Even a poisoned partition still serves the original.
+            // Move the original back, because even a poisoned partition still serves it.
             let _ = self.disk().rename(kept, &self.path(&log)).await;
         }
         swapped?;

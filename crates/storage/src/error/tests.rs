@@ -1,4 +1,4 @@
-//! Every error says what happened, where, and what to do.
+//! Checks that every error message says what happened, where, and what to do.
 
 use std::io;
 
@@ -22,14 +22,15 @@ fn fault() -> Arc<Fault> {
     })
 }
 
-/// What must stand in a message beside the action: the system's error with path and position, or
-/// what the error itself says about the place.
+/// The text that each kind of message must contain besides the remedy, such as the OS error with
+/// its path and position.
 const IO_ERROR_PARTS: &[&str] = &["cannot write", PATH, "byte 8192", "Input/output error"];
 const FAULT_PARTS: &[&str] = &[PATH, "byte 8192", "Input/output error", "1700000000000000"];
 const NO_REQUIRED_PARTS: &[&str] = &[];
 
 fn append_errors() -> Vec<(AppendError, &'static [&'static str])> {
-    // A new variant does not compile here until it has a row.
+    // This exhaustive match stops compiling when a variant is added, as a reminder to add it to the
+    // list below.
     let _known = |error: &AppendError| match error {
         AppendError::StorageFull(_)
         | AppendError::NoSegment(_)
@@ -204,7 +205,7 @@ fn assert_messages_contain<E: std::error::Error>(errors: Vec<(E, &[&str])>) {
             assert!(text.contains(part), "{part:?} is missing: {text}");
         }
         assert!(!text.contains('\n') && text.len() < 400, "one line: {text}");
-        // The system's error is kept, for callers that decide by its number.
+        // The OS error must be in the source chain, for callers that check its error number.
         let mentions_io_error = parts.contains(&PATH) && parts.contains(&"byte 8192");
         let mut source = error.source();
         let mut found = false;
@@ -216,7 +217,7 @@ fn assert_messages_contain<E: std::error::Error>(errors: Vec<(E, &[&str])>) {
     }
 }
 
-/// Who has no descriptors left is not sent to check a disk.
+/// A lack of file descriptors must not produce the advice to check the disk.
 #[test]
 fn running_out_of_descriptors_advises_raising_the_limit() {
     let error = || IoError::new(IoOp::Open, PATH, io::Error::from_raw_os_error(24));

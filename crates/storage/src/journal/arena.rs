@@ -6,17 +6,18 @@ use std::collections::VecDeque;
 
 use bytes::{Bytes, BytesMut};
 
-/// Bytes of a chunk: many batches of any length, so that little is left over.
+/// The length of a chunk in bytes. It holds many batches of any allowed length, so little space is
+/// wasted at its end.
 const CHUNK_BYTES: usize = 1 << 20;
 
 #[derive(Default)]
 pub(super) struct Arena {
-    /// What is unused of each chunk, oldest first.
+    /// The unused remainder of each chunk, oldest first.
     chunks: VecDeque<BytesMut>,
 }
 
 impl Arena {
-    /// A copy of `header` followed by `frames`.
+    /// Copies `header` followed by `frames` into the arena, and returns the copy.
     pub(super) fn copy_batch(&mut self, header: &[u8], frames: &[u8]) -> Bytes {
         let len = header.len() + frames.len();
         let mut chunk = match self.chunks.pop_back_if(|chunk| chunk.capacity() >= len) {

@@ -13,11 +13,13 @@ pub(crate) struct BacklogEntry {
     pub(crate) base_offset: u64,
     pub(crate) base_timestamp: u64,
     pub(crate) message_count: u32,
-    /// Position of its group in the ring.
+    /// The position in the journal's ring of the group that contains the batch.
     pub(crate) position: u64,
-    /// Recovered from after a torn write, which may have held its predecessors.
+    /// Whether the batch was recovered from after a torn write, which may have held its
+    /// predecessors.
     pub(crate) may_be_torn: bool,
-    /// Recovered from a journal with a lost part, which may have held its predecessors.
+    /// Whether the batch was recovered from a journal with a lost part, which may have held its
+    /// predecessors.
     pub(crate) may_follow_loss: bool,
 }
 
@@ -27,14 +29,16 @@ impl BacklogEntry {
     }
 }
 
-/// Batches in offset order. Those of an open partition have no gap.
+/// A partition's journaled batches, in offset order. While the partition is open, they have no gap.
 #[derive(Debug, Default)]
 pub(crate) struct Backlog {
     entries: VecDeque<BacklogEntry>,
     bytes: usize,
-    /// Of the last batch. Every step of the partition asks for it, and the entry is rarely in the cache.
+    /// The end offset of the last batch. It is cached here because every step of the partition
+    /// reads it, and the entry is rarely in the CPU's cache.
     end_offset: u64,
-    /// Batches that the last drain released: about as many will gather again.
+    /// The number of batches that the last drain released. About as many are expected to accumulate
+    /// again.
     expected_len: usize,
 }
 
@@ -87,14 +91,14 @@ impl Backlog {
         self.end_offset = entry.end_offset();
         let len = self.entries.len();
         if len == self.entries.capacity() {
-            // Doubling would waste tens of MiB over many partitions.
+            // Doubling the capacity would waste tens of MiB across many partitions.
             let likely = self.expected_len.saturating_sub(len).min(4 * len + 4);
             self.entries.reserve_exact(likely.max(len / 4) + 2);
         }
         self.entries.push_back(entry);
     }
 
-    /// Drops the batches below `offset`, and returns their bytes.
+    /// Drops the batches below `offset`, and returns their total length in bytes.
     pub(crate) fn release(&mut self, offset: u64) -> usize {
         let count = self.entries.partition_point(|entry| entry.end_offset() <= offset);
         let released = self.entries.drain(..count).map(|entry| entry.bytes.len()).sum();

@@ -1,44 +1,51 @@
 //! Measures whether the journal would cost the device less than segment writes. No I/O.
 //!
-//! The count is of the writes that each route would need, so it does not depend on the route taken. Batches
-//! share a write if they arrive within `flush_after`, or within a write's latency if they are awaited.
+//! The model counts the writes that each route would need, so its result does not depend on the
+//! route that is in use. Batches share a write if they arrive within `flush_after`, or within a
+//! write's latency if they are awaited.
 
 use std::time::Duration;
 
 use crate::resources::scheduler::DeviceCapacity;
 
 const PERIOD_US: u64 = 100_000;
-/// Fewer segment writes per period burden no device.
+/// With fewer segment writes per period than this, no device is loaded enough to need the journal.
 const WRITES_PER_PERIOD_MIN: f64 = 25.0;
-/// Segment writes that one journal write must replace. Awaited ones run in parallel on a fast device.
+/// The minimum number of segment writes that one journal write must replace. The second, higher
+/// value applies to awaited writes on a fast device, which runs them in parallel.
 const WRITE_RATIO_MIN: f64 = 1.4;
 const PARALLEL_WRITE_RATIO_MIN: f64 = 4.0;
 /// A device is short of IOPS if it gives a shard fewer than this.
 const LOW_IOPS: f64 = 5_000.0;
-/// The journal writes each byte twice and syncs it, so it can use this part of the bandwidth.
+/// The journal writes each byte twice and syncs it, so it achieves only this fraction of the
+/// device's bandwidth.
 const BANDWIDTH_EFFICIENCY: f64 = 0.35;
 /// Bytes per second that a shard is assumed to get until that is measured.
 const ASSUMED_BANDWIDTH: f64 = 80e6;
-/// The mean segment write below which the journal pays: with bandwidth to spare, and with IOPS to spare.
+/// The mean length of segment writes below which the journal is cheaper. The first value applies if
+/// there is spare bandwidth, and the second if there are spare IOPS.
 const SMALL_WRITE_BYTES: f64 = 16_384.0;
 const TINY_WRITE_BYTES: f64 = 8_192.0;
-/// A switch costs each partition a sync or a drain, so the journal stays within this margin.
+/// The hysteresis factor for the thresholds while the journal is in use. Switching the route costs
+/// each partition a sync or a drain.
 const HYSTERESIS: f64 = 1.2;
-/// Periods for which the journal stays without a gain. One with a loss counts tenfold.
+/// The number of periods for which the journal stays in use without being cheaper. A period in
+/// which it is more expensive counts as ten.
 const GRACE_PERIODS: u64 = 100;
-/// Writes that the journal must have been able to save before it is worth its space.
+/// The number of writes that the journal would have saved before its file is worth creating.
 const SAVED_WRITES_MIN: u64 = 500;
-/// Batches of a partition that are further apart would each need a drain of their own.
+/// If a partition's batches are further apart than this many microseconds, each would need its own
+/// drain.
 pub(super) const RARE_BATCH_GAP_US: u64 = 10_000_000;
 
-/// A small batch.
+/// The arrival of a small batch, as input to the cost model.
 #[derive(Clone, Copy)]
 pub(crate) struct BatchArrival {
     pub(crate) now_us: u64,
     pub(crate) bytes: usize,
-    /// How long it may be buffered; `None` if its acknowledgement waits for the write.
+    /// How long the batch may be buffered; `None` if its acknowledgement waits for the write.
     pub(crate) flush_after: Option<Duration>,
-    /// The batch before it went to the journal.
+    /// Whether the partition's previous batch went to the journal.
     pub(crate) follows_journaled: bool,
 }
 
@@ -50,20 +57,21 @@ struct PeriodCounts {
     journal_writes: u64,
 }
 
-/// The buffered or the awaited batches of a shard.
+/// The cost statistics for one class of a shard's batches: either the buffered or the awaited ones.
 #[derive(Default)]
 struct ClassCosts {
     period: u64,
     counts: PeriodCounts,
     last_journal_write_us: u64,
     was_cheaper: bool,
-    /// The journal is used while this is not 0.
+    /// The number of periods for which the journal stays in use; 0 if it is not in use.
     remaining_periods: u64,
     saved_writes: u64,
 }
 
 impl ClassCosts {
-    /// Whether the journal gains or loses on this period's batches; `None` if it makes no difference.
+    /// Whether the journal is cheaper or more expensive for this period's batches; `None` if it
+    /// makes no difference.
     fn is_journal_cheaper(&self, is_awaited: bool, device: DeviceCapacity) -> Option<bool> {
         let (bytes, writes) = (self.counts.bytes as f64, self.counts.segment_writes as f64);
         let margin = if self.remaining_periods > 0 { HYSTERESIS } else { 1.0 };
@@ -84,7 +92,8 @@ impl ClassCosts {
             if is_awaited && scarce.is_none() { PARALLEL_WRITE_RATIO_MIN } else { WRITE_RATIO_MIN };
         let is_shared = margin * writes
             >= WRITES_PER_PERIOD_MIN.max(sharing * self.counts.journal_writes as f64);
-        // Backpressure can slow a load down until it seems to share nothing.
+        // Backpressure can slow the load so much that its batches no longer appear to share journal
+        // writes.
         let is_throttled = !is_awaited
             && fewest >= PARALLEL_WRITE_RATIO_MIN
             && scarce.is_some_and(|requests| 2.0 * fewest * 1e6 / PERIOD_US as f64 >= requests);
@@ -118,8 +127,8 @@ impl ClassCosts {
 pub(super) struct CostModel([ClassCosts; 2]);
 
 impl CostModel {
-    /// Counts `batch`, and returns whether it is cheaper in the journal. `write_us` belongs to its partition:
-    /// the arrival of the batch that began its last segment write, or 0.
+    /// Records `batch`, and returns whether it is cheaper in the journal. `write_us` is the
+    /// partition's state: the arrival time of the batch that began its last segment write, or 0.
     pub(super) fn record_batch(
         &mut self,
         batch: BatchArrival,
@@ -127,7 +136,7 @@ impl CostModel {
         device: DeviceCapacity,
     ) -> bool {
         let (now_us, is_awaited) = (batch.now_us, batch.flush_after.is_none());
-        // A partition with both kinds of batch must not switch back and forth.
+        // A partition with both buffered and awaited batches must not switch back and forth.
         let stays =
             batch.follows_journaled && self.0[usize::from(!is_awaited)].remaining_periods > 0;
         let (class, period) = (&mut self.0[usize::from(is_awaited)], now_us / PERIOD_US);
@@ -150,7 +159,7 @@ impl CostModel {
         (class.remaining_periods > 0 || stays) && !is_rare
     }
 
-    /// True if the gain has lasted long enough to allocate a journal.
+    /// Whether the journal has been cheaper for long enough to justify creating its file.
     pub(super) fn justifies_journal(&self) -> bool {
         self.0.iter().any(|class| class.saved_writes >= SAVED_WRITES_MIN)
     }

@@ -1,4 +1,5 @@
-//! Carries out the journal's steps. Each I/O is a task of its own, and its end pumps again.
+//! Carries out the journal's steps. Each I/O runs in its own task, which runs the next steps when
+//! it completes.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::{Rc, Weak};
@@ -13,7 +14,8 @@ use super::{Journal, JournalCore, JournalNotice, JournaledPartition};
 use crate::batch::Ack;
 use crate::resources::scheduler::{TimedLog, TimedSync, UnsyncedAge};
 
-/// The tick syncs what is written every second. The timer covers a shorter interval and a long `flush_after`.
+/// The journal's tick syncs written groups every second. The sync timer is needed only for a
+/// shorter interval or a long `flush_after`.
 impl<P: Platform> TimedLog for JournalCore<P> {
     fn age(&self) -> &UnsyncedAge {
         &self.unsynced_age
@@ -29,7 +31,8 @@ impl<P: Platform> JournalCore<P> {
         self.shared.platform().clock().now_us()
     }
 
-    /// Does everything that can be done now. A call from within a step leaves it to the outer one.
+    /// Runs all steps that are possible now. A re-entrant call returns immediately, because the
+    /// outer call continues the loop.
     pub(super) fn run_steps(self: &Rc<Self>) {
         if self.is_running_steps.replace(true) {
             return;
@@ -114,7 +117,8 @@ impl<P: Platform> JournalCore<P> {
         }
     }
 
-    /// Runs `work`, then tells `ended` whether it succeeded. A failure is the journal's fault.
+    /// Runs `work` in a task, then calls `ended` with whether it succeeded. A failure puts the
+    /// journal into its fault state.
     fn spawn_io(
         self: &Rc<Self>,
         work: impl AsyncFnOnce(&Self, &JournalFile<P>) -> Result<(), IoError> + 'static,

@@ -13,15 +13,17 @@ use super::ring::RecordGroup;
 use crate::resources::scheduler::{IoClass, Transfer};
 use crate::resources::{FileOf, Shared};
 
-/// Two handles of one file.
+/// The journal file, opened twice: with and without `O_DSYNC`.
 pub(super) struct JournalFile<P: Platform> {
     shared: Shared<P>,
     pub(super) path: PathBuf,
     /// The last lookup of `path` did not find this file.
     pub(super) is_removed: Cell<bool>,
-    /// Locked. Without [`Open::dsync`], which would make `written` wait for a flush.
+    /// The handle that holds the lock. It is opened without [`Open::dsync`], which would make
+    /// `Written` appends wait for a device flush.
     handle: FileOf<P>,
-    /// With it: for the head, and for a group that is to be durable when all before it are.
+    /// The `O_DSYNC` handle. It writes the head, and groups that must be durable when all earlier
+    /// groups already are.
     dsync_handle: FileOf<P>,
     sequence: Cell<u64>,
 }
@@ -61,9 +63,11 @@ impl<P: Platform> JournalFile<P> {
         Ok((files, head))
     }
 
-    /// Stores `head` in both slots: a damaged slot must not bring back a start that is overwritten.
+    /// Stores `head` in both slots, so that damage to one slot cannot bring back an older start
+    /// position whose records were overwritten.
     pub(super) async fn store_head(&self, head: JournalHead) -> Result<(), IoError> {
-        // After a failure the same slot is next: the other may be the only valid one.
+        // After a failure the same slot is written next, because the other slot may be the only
+        // valid one.
         for _ in 0..2 {
             let sequence = self.sequence.get() + 1;
             let slot = if sequence.is_multiple_of(2) { Slot::B } else { Slot::A };
@@ -84,7 +88,8 @@ impl<P: Platform> JournalFile<P> {
         self.write_pieces(true, range, |_, into| into.fill(0)).await
     }
 
-    /// Writes `range`, in pieces if buffers are scarce. `fill` is told how many bytes are done.
+    /// Writes `range`, in pieces if buffers are scarce. `fill` receives each piece's offset within
+    /// the range, and its buffer.
     async fn write_pieces(
         &self,
         is_synced: bool,
@@ -95,7 +100,7 @@ impl<P: Platform> JournalFile<P> {
         let kind = (IoClass::Journal, Transfer::write(is_synced));
         let (mut done, len) = (0, (range.end - range.start) as usize);
         while done < len {
-            // Like an append, it waits for a buffer without a timeout.
+            // Retry on a timeout: like an append, a journal write waits indefinitely for a buffer.
             let Ok(mut buf) = self.shared.alloc_up_to(len - done, &self.path).await else {
                 continue;
             };

@@ -1,28 +1,30 @@
-//! A shard's journal: one write and one sync for the small batches of all its partitions.
+//! A shard's journal: a write-ahead log that lets the small batches of all its partitions share one
+//! write and one sync.
 //!
-//! A journaled batch stays in its partition's backlog, which serves polls, until a drain has copied it
-//! to the segment, synced that and stored the mark. The file is read only at startup.
+//! A journaled batch also stays in memory, in its partition's *backlog*, which serves polls. It is
+//! released after a *drain* has copied it to the segment, synced the segment and stored the durable
+//! mark. The journal file is read only at startup.
 //!
-//! 1. A batch enters the journal only if its predecessors are in it or durable in the segment. A
-//!    segment is therefore always a prefix of the log.
+//! 1. A batch enters the journal only if its predecessors are in the journal or durable in the
+//!    segment. The segments therefore always hold a prefix of the log.
 //! 2. Space is reused only after every batch in it is below a stored mark or belongs to a deleted
-//!    partition, and both slots of the head have passed it.
-//! 3. Replay selects by incarnation, offset and timestamp, so it can be repeated.
-//! 4. A journal is never continued after a restart: it is replayed, and a new one is created.
+//!    partition, and the start position in both slots of the journal's head has passed it.
+//! 3. Replay selects batches by incarnation, offset and timestamp, so it can be repeated.
+//! 4. A journal is never continued after a restart. It is replayed, and a new one is created.
 //!
 //! | file | contents |
 //! | --- | --- |
 //! | `backlog`, `arena` | a partition's journaled batches, and their memory |
-//! | `ring` | groups, positions and what is written and synced; no I/O |
+//! | `ring` | groups of records, and the written and synced positions; no I/O |
 //! | `overlap` | whether a durable group waits for more records |
 //! | `cost` | whether batches are cheaper in the journal than in their segments |
-//! | `pins` | which partition holds which part of the ring |
+//! | `pins` | which partition still needs which part of the ring |
 //! | `state` | decides the next step: admission, writes, syncs, drains; no I/O |
 //! | `driver` | carries out those steps |
 //! | `file` | creates the file and stores its head |
 //! | `recovered` | reads the file of an earlier run |
 //! | `removal` | detects that the file is no longer at its path |
-//! | `salvage` | finds its batches after a damaged header |
+//! | `salvage` | finds the batches that follow a damaged header |
 
 mod arena;
 pub(crate) mod backlog;
@@ -64,22 +66,24 @@ use crate::resources::Shared;
 use crate::resources::scheduler::UnsyncedAge;
 use crate::signal::Signal;
 
-/// What a new journal is like.
+/// The configuration of a new journal.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct JournalConfig {
-    /// The file, which must not exist. Its directory must.
+    /// The path of the journal file. The file must not exist, but its directory must.
     pub path: PathBuf,
     /// Bytes of the ring: a multiple of 4 KiB from 256 KiB to 4 GiB. It also bounds the backlogs.
     pub bytes: u64,
     /// The engine's shard count. Default 1.
     pub shards: u32,
-    /// A random number that producers cannot know.
+    /// A random number that is mixed into the checksums, so that producers cannot forge journal
+    /// records.
     pub salt: u64,
     /// The journal is used while more partitions than this receive small batches; with 0, for every batch
     /// that fits. Default 8.
     pub direct_partitions: usize,
-    /// It is also used whenever that costs the device less, by measurement. Default false.
+    /// Whether the journal is also used whenever measurements show that it costs the device less.
+    /// Default false.
     pub routes_by_cost: bool,
 }
 
@@ -96,9 +100,9 @@ impl JournalConfig {
 pub enum JournalNotice<'a> {
     /// A write or a sync failed. Partitions with batches that were not durable are poisoned.
     Failed(&'a IoError),
-    /// The journal is full, and a partition that cannot be drained keeps it so.
+    /// The journal is full, and its space cannot be freed because a partition cannot be drained.
     Stalled,
-    /// It takes batches again.
+    /// The journal accepts batches again.
     Resumed,
 }
 
@@ -106,9 +110,9 @@ pub enum JournalNotice<'a> {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct JournalStats {
-    /// It is started, and has neither failed nor stalled.
+    /// Whether the journal is started, and has neither failed nor stalled.
     pub is_active: bool,
-    /// It is automatic, has not been needed yet and has nothing to replay.
+    /// Whether the journal is automatic, has not been needed yet and has nothing to replay.
     pub is_on_standby: bool,
     /// Bytes of the ring; 0 until it is created.
     pub capacity_bytes: u64,
@@ -116,9 +120,9 @@ pub struct JournalStats {
     pub used_bytes: u64,
     /// Bytes of batches that wait in memory to be drained.
     pub backlog_bytes: u64,
-    /// Partitions that have such batches.
+    /// Partitions that have batches waiting to be drained.
     pub backlog_partitions: usize,
-    /// Age of the oldest of them, in microseconds.
+    /// The age of the oldest batch that waits to be drained, in microseconds.
     pub drain_lag_us: u64,
     /// Partitions that wait for journal space.
     pub waiting_partitions: usize,
@@ -126,9 +130,10 @@ pub struct JournalStats {
     pub replays: usize,
     /// Batches journaled.
     pub batches: u64,
-    /// Groups written.
+    /// Writes to the journal, one per group of records.
     pub writes: u64,
-    /// Their bytes, with headers and padding. Over `capacity_bytes` this is the number of laps.
+    /// The bytes written, including headers and padding. Divided by `capacity_bytes`, this gives
+    /// the number of times that the ring has wrapped.
     pub bytes_written: u64,
     /// Syncs begun, including groups whose write is durable by itself.
     pub syncs: u64,
@@ -140,32 +145,37 @@ pub struct JournalStats {
     pub faults: u64,
 }
 
-/// The positions below which a journal's groups are written and synced. A partition's watermarks follow
-/// from them, so the journal visits only partitions in which somebody waits.
+/// The positions below which a journal's groups are written and synced. Partitions derive their
+/// watermarks from these positions, so the journal only has to notify partitions that have waiting
+/// requests.
 #[derive(Default)]
 pub(crate) struct JournalProgress {
     pub(crate) written: Cell<u64>,
     pub(crate) synced: Cell<u64>,
 }
 
-/// A partition, as its journal sees it.
+/// The callbacks through which a journal notifies and drains a partition.
 pub(crate) trait JournaledPartition {
-    /// The batches below `end_offset`, for which it waits, have reached `level` in the journal.
+    /// Reports that the awaited batches below `end_offset` have reached `level` in the journal.
     fn on_journal_progress(self: Rc<Self>, level: Ack, end_offset: u64);
-    /// The journal makes nothing more durable. The partition's batches in it end at `end_offset`.
+    /// Reports that the journal has failed and makes nothing more durable. The partition's
+    /// journaled batches end at `end_offset`.
     fn on_journal_failure(self: Rc<Self>, end_offset: u64, error: &IoError);
-    /// What it waited for is over: it offers its next batch again.
+    /// Reports that the wait for journal space has ended, so the partition should offer its next
+    /// batch again.
     fn on_journal_space(self: Rc<Self>);
-    /// Makes one attempt to drain its backlog. After a failure it retries by itself.
+    /// Makes one attempt to drain the partition's backlog. After a failure, the partition retries
+    /// by itself.
     fn drain(self: Rc<Self>) -> Pin<Box<dyn Future<Output = ()>>>;
 }
 
 /// The journal of one shard. Cheap to clone; local to its thread.
 ///
-/// Its partitions are opened with [`Partition::open_journaled`](crate::Partition::open_journaled) and
-/// must have distinct incarnations. At startup:
+/// Its partitions are opened with [`Partition::open_journaled`](crate::Partition::open_journaled)
+/// and must have distinct incarnations. At startup:
 ///
-/// 1. [`Journal::read`] each file of the last run, and [`Journal::restore`] its batches on their owners.
+/// 1. [`Journal::read`] each file of the last run, and [`Journal::restore`] its batches on the
+///    shards that own their partitions.
 /// 2. Open the partitions. They take appends at once, without the journal.
 /// 3. When [`JournalStats::replays`] is 0 on every shard, remove the old files.
 /// 4. [`Journal::create`] the new file and [`Journal::start`].
@@ -188,13 +198,13 @@ struct JournalCore<P: Platform> {
     on_file_needed: Cell<Option<Box<dyn FnOnce()>>>,
     is_running_steps: Cell<bool>,
     unsynced_age: UnsyncedAge,
-    /// Raised whenever there is no further step.
+    /// Raised whenever the driver has run out of steps.
     became_idle: Rc<Signal>,
     observer: Box<dyn Fn(&JournalNotice<'_>)>,
 }
 
 impl<P: Platform> Journal<P> {
-    /// A journal that has no file yet. `observer` must not call it.
+    /// Creates a journal that has no file yet. `observer` must not call back into the journal.
     pub fn new(shared: Shared<P>, observer: impl Fn(&JournalNotice<'_>) + 'static) -> Self {
         let core = JournalCore {
             unsynced_age: shared.new_unsynced_age(),
@@ -218,7 +228,7 @@ impl<P: Platform> Journal<P> {
         self.core.on_file_needed.set(Some(Box::new(on_need)));
     }
 
-    /// Reads a journal of an earlier run, of any shard, and makes what it holds durable.
+    /// Reads any shard's journal file from an earlier run, and makes its records durable.
     ///
     /// # Errors
     /// The file is locked, is of a newer release, or cannot be read for a reason other than damage.
@@ -231,7 +241,7 @@ impl<P: Platform> Journal<P> {
         self.core.state.borrow_mut().pins.restore(incarnation, replay);
     }
 
-    /// Gives up the batches of a partition that is closed and deleted.
+    /// Discards the batches of a partition that is closed and deleted.
     pub fn forget(&self, incarnation: u64) {
         self.core.state.borrow_mut().pins.forget(incarnation);
         self.core.run_steps();
@@ -253,13 +263,14 @@ impl<P: Platform> Journal<P> {
         Ok(())
     }
 
-    /// Begins to take batches, if the file was created. A replica's hidden batches bypass it.
+    /// Starts to accept batches, if the file was created. A replica's batches that are not visible
+    /// yet bypass the journal.
     pub fn start(&self) {
         self.core.state.borrow_mut().start();
     }
 
-    /// Makes every journaled batch durable and closes the file. Close the partitions first: what they
-    /// could not drain stays in the file.
+    /// Makes every journaled batch durable and closes the file. Close the partitions first. Batches
+    /// that they could not drain stay in the file.
     ///
     /// # Errors
     /// The head was not stored. The next startup reads the file as after a crash.
@@ -281,7 +292,7 @@ impl<P: Platform> Journal<P> {
         }
     }
 
-    /// Its fill and counts.
+    /// Returns the journal's current usage and counters.
     pub fn stats(&self) -> JournalStats {
         self.core.state.borrow().stats(self.core.now_us())
     }
@@ -290,8 +301,9 @@ impl<P: Platform> Journal<P> {
         self.core.state.borrow().is_automatic
     }
 
-    /// Counts a small batch, and returns whether it is cheaper here than in its segment. `write_us` is the
-    /// partition's own, and begins at 0.
+    /// Records a small batch in the cost model, and returns whether it is cheaper in the journal
+    /// than in its segment. `write_us` is state that the partition keeps between calls,
+    /// initially 0.
     pub(crate) fn is_cheaper(&self, batch: BatchArrival, write_us: &mut u64) -> bool {
         let Some(costs) = &mut *self.core.cost_model.borrow_mut() else { return false };
         let is_cheaper = costs.record_batch(batch, write_us, self.core.shared.capacity());
@@ -303,8 +315,9 @@ impl<P: Platform> Journal<P> {
         is_cheaper
     }
 
-    /// Whether it takes a batch now. `gains` says whether the batch counts towards `direct_partitions`, and
-    /// what [`Journal::is_cheaper`] has returned. `period` is the partition's own, and begins at 0.
+    /// Returns whether the journal accepts a batch now. `benefits` holds whether the batch counts
+    /// towards `direct_partitions`, and the result of [`Journal::is_cheaper`]. `period` is state
+    /// that the partition keeps between calls, initially 0.
     pub(crate) fn offer(
         &self,
         now_us: u64,
@@ -314,19 +327,21 @@ impl<P: Platform> Journal<P> {
         self.core.state.borrow_mut().offer(now_us, benefits, period)
     }
 
-    /// Calls [`Member::admitted`] when an offer would not be answered with [`Offer::Wait`].
+    /// Calls [`JournaledPartition::on_journal_space`] once an offer would no longer return
+    /// [`OfferResult::Wait`].
     pub(crate) fn await_space(&self, partition: Weak<dyn JournaledPartition>) {
         self.core.state.borrow_mut().await_space(partition);
         self.core.run_steps();
     }
 
-    /// Takes the batch for which [`Journal::offer`] has just answered [`Offer::Take`].
+    /// Adds the batch for which [`Journal::offer`] has just returned [`OfferResult::Accept`].
     pub(crate) fn push(&self, owner: BatchOwner<'_>, batch: StampedBatch, urgency: FlushUrgency) {
         self.core.state.borrow_mut().push(owner, batch, urgency);
         self.core.run_steps();
     }
 
-    /// Brings everything that was pushed to `level` without delay, then calls [`Member::reached`].
+    /// Flushes all pushed batches to `level` without delay, then calls
+    /// [`JournaledPartition::on_journal_progress`].
     pub(crate) fn flush(
         &self,
         partition: Weak<dyn JournaledPartition>,
@@ -337,7 +352,8 @@ impl<P: Platform> Journal<P> {
         self.request_flush(level);
     }
 
-    /// Calls [`Member::reached`] when the batches that a partition has pushed are written.
+    /// Calls [`JournaledPartition::on_journal_progress`] when the batches that a partition has
+    /// pushed are written.
     pub(crate) fn notify_when_written(&self, incarnation: u64) {
         let mut state = self.core.state.borrow_mut();
         if let Some(receipt) = state.pins.waiter_for(incarnation) {
@@ -354,8 +370,9 @@ impl<P: Platform> Journal<P> {
         Rc::clone(&self.core.state.borrow().progress)
     }
 
-    /// Tries to make a partition's batches durable in the journal, and returns how far they have come.
-    /// `None` if that is unknown, so that any of them may have been acknowledged.
+    /// Tries to make a partition's batches durable in the journal, and returns how far they are
+    /// written and durable. Returns `None` if that is unknown, in which case any of them may have
+    /// been acknowledged.
     pub(crate) async fn sync_partition_batches(
         &self,
         incarnation: u64,
@@ -369,25 +386,28 @@ impl<P: Platform> Journal<P> {
         }
     }
 
-    /// A partition's stored mark has reached `next_offset`.
+    /// Releases a partition's batches below `next_offset`, which its stored mark has reached.
     pub(crate) fn release(&self, incarnation: u64, next_offset: u64) {
         self.core.state.borrow_mut().release(incarnation, next_offset);
         self.core.run_steps();
     }
 
-    /// True, once, for a partition whose replay is [`Replay::forked`].
+    /// Whether the partition's replay was marked with [`Replay::forked`]. This clears the flag.
     pub(crate) fn take_fork_flag(&self, incarnation: u64) -> bool {
         self.core.state.borrow_mut().pins.forked.remove(&incarnation)
     }
 
-    /// What a partition that is being opened has to replay, from an earlier run or an earlier opening.
+    /// Returns the batches that a partition must replay as it opens, from an earlier run or an
+    /// earlier open instance. Also returns the error, if any, because of which it may have lost
+    /// batches.
     pub(crate) fn batches_to_replay(
         &self,
         incarnation: u64,
     ) -> (Vec<BacklogEntry>, Option<Arc<IoError>>) {
         let (entries, earlier, possible_loss) =
             self.core.state.borrow_mut().pins.hand_over_for_replay(incarnation);
-        // After a panic it may still be alive, and must not write.
+        // After a panic, the earlier instance of the partition may still be alive. Poison it, so
+        // that it cannot write.
         if let Some(earlier) = earlier {
             let why = std::io::Error::other("the partition was opened again");
             earlier.on_journal_failure(
@@ -409,23 +429,24 @@ impl<P: Platform> Journal<P> {
 pub(crate) struct JournaledOffsets {
     pub(crate) written: u64,
     pub(crate) durable: u64,
-    /// Where the batches end.
+    /// The offset after the partition's last journaled batch.
     end: u64,
 }
 
 impl JournaledOffsets {
-    /// Every batch below `end` is durable.
+    /// Returns the state in which every batch below `end` is durable.
     pub(crate) fn all_durable(end: u64) -> JournaledOffsets {
         JournaledOffsets { written: end, durable: end, end }
     }
 }
 
-/// A batch on its way into the journal.
+/// A batch that has its offset and timestamp, and is ready to be pushed into the journal.
 pub(crate) struct StampedBatch {
     pub(crate) header: BatchHeader,
-    /// With the producer's bytes, whose header is not stamped.
+    /// The backlog entry. Its bytes are still the producer's, with the unstamped header.
     pub(crate) entry: BacklogEntry,
-    /// The level at which [`Member::reached`] is called; never for [`Ack::Appended`].
+    /// The level at which [`JournaledPartition::on_journal_progress`] is called. With
+    /// [`Ack::Appended`] it is not called.
     pub(crate) awaited_level: Ack,
 }
 

@@ -1,17 +1,18 @@
 //! Decides whether a durable group waits for the producers that were just acknowledged. No I/O.
 //!
-//! Waiting makes one write of two, but leaves the CPU idle during the write and the device idle during
-//! the wait. If a round of appends takes longer than a write, two groups that alternate are faster.
+//! Waiting merges two writes into one, but leaves the CPU idle during the write and the device idle
+//! during the wait. If a round of appends takes longer than a write, two groups that alternate are
+//! faster.
 
 #[derive(Default)]
 pub(super) struct OverlapEstimator {
-    /// Moving averages in microseconds: the time from an acknowledgement to the next appends, per append,
-    /// and the time of a durable write.
+    /// Moving averages in microseconds: the time per append while acknowledged producers append
+    /// again, and the duration of a durable write.
     append_us: f32,
     write_us: f32,
     /// When the last batch was appended or the last write ended.
     last_event_us: u64,
-    /// Records of the last durable group whose producers have not appended again.
+    /// The number of records in the last durable group whose producers have not appended again yet.
     expected_appends: usize,
 }
 
@@ -25,14 +26,15 @@ impl OverlapEstimator {
     }
 
     pub(super) fn record_write(&mut self, records: usize, began_us: u64, now_us: u64) {
-        // One stall of the device must not count for long.
+        // Limit the sample, so that a single stall of the device does not distort the average for
+        // long.
         let took_us = (now_us.abs_diff(began_us) as f32).min(2.0 * self.write_us + 100.0);
         self.write_us += (took_us - self.write_us) / 8.0;
         (self.expected_appends, self.last_event_us) = (records, now_us);
     }
 
-    /// True if a group of `records` is better written at once. A small one is not: it would occupy the
-    /// device and overlap with nothing.
+    /// Whether a group of `records` should be written immediately, overlapping with the remaining
+    /// appends. A small group should not, because it would occupy the device for little benefit.
     pub(super) fn should_write_now(&self, records: usize) -> bool {
         let round = records + self.expected_appends;
         self.expected_appends > 0
@@ -45,7 +47,8 @@ impl OverlapEstimator {
 mod tests {
     use super::*;
 
-    /// After many rounds of 64 appends that take `append_us` each, with writes of 200 microseconds.
+    /// Returns the estimator after many rounds of 64 appends that take `append_us` each, with
+    /// writes of 200 microseconds.
     fn warmed_up_estimator(append_us: u64) -> OverlapEstimator {
         let (mut overlap, mut now_us) = (OverlapEstimator::default(), 0);
         for _ in 0..100 {

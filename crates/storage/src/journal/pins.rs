@@ -1,4 +1,6 @@
-//! Which partitions keep the ring from being reused, and which of them is drained next.
+//! Tracks the journal space that each partition pins, and chooses the partition to drain next. A
+//! *pin* is the position of a partition's oldest undrained batch, and keeps the ring from being
+//! reused.
 //!
 //! The backlogs are registered here, so that they outlive a partition that fails or panics.
 
@@ -13,15 +15,17 @@ use super::backlog::{Backlog, BacklogEntry};
 use super::ring::{JournalWaiter, Ring};
 use super::{BatchOwner, JournaledOffsets, JournaledPartition, Replay};
 
-/// A backlog that is not empty.
+/// The registration of a partition's non-empty backlog.
 struct RegisteredBacklog {
     backlog: Rc<RefCell<Backlog>>,
     partition: Option<Weak<dyn JournaledPartition>>,
-    /// Position of its oldest batch; `None` if the batches are from an earlier run.
+    /// The ring position of the backlog's oldest batch; `None` if the batches are from an earlier
+    /// run.
     pin: Option<u64>,
-    /// Batches from an earlier run could not be made durable in its journal.
+    /// Whether the batches are from an earlier run and could not be made durable in that run's
+    /// journal.
     is_unsynced: bool,
-    /// The salt of that journal.
+    /// The salt of the earlier run's journal, if the batches come from there.
     salt: Option<u64>,
 }
 
@@ -31,19 +35,21 @@ pub(super) struct Pins {
     backlogs: HashMap<u64, RegisteredBacklog>,
     /// Position and incarnation of every pin.
     by_position: BTreeSet<(u64, u64)>,
-    /// Those whose partition was not yet asked to drain.
+    /// The pins whose partitions have not been requested to drain yet.
     without_drain_request: BTreeSet<(u64, u64)>,
     /// Pins of partitions that receive no more batches.
     idle: Vec<(u64, u64)>,
-    /// Why a partition may have lost batches.
+    /// For each partition that may have lost batches, the error that explains why.
     possible_losses: HashMap<u64, Arc<IoError>>,
-    /// The partitions that have yet to record a fork.
+    /// The partitions that have yet to record a fork: a point from which offsets are assigned again
+    /// after an accepted loss.
     pub(super) forked: std::collections::HashSet<u64>,
     /// Bytes of the pinned backlogs.
     bytes: u64,
 }
 
-/// The batches of a backlog, its partition if that is still alive, and its doubt.
+/// The batches of a backlog, its partition if that is still alive, and the error because of which
+/// batches may be lost.
 type ReplayHandover = (Vec<BacklogEntry>, Option<Rc<dyn JournaledPartition>>, Option<Arc<IoError>>);
 
 impl Pins {
@@ -94,7 +100,7 @@ impl Pins {
         self.without_drain_request.remove(&(position, incarnation));
     }
 
-    /// Drops a partition's batches below `next_offset`, and returns their bytes.
+    /// Drops a partition's batches below `next_offset`, and returns their total length in bytes.
     pub(super) fn release(&mut self, incarnation: u64, next_offset: u64) -> u64 {
         let Some(registered) = self.backlogs.get_mut(&incarnation) else { return 0 };
         let Some(before) = registered.pin else { return 0 };
@@ -113,7 +119,7 @@ impl Pins {
         released
     }
 
-    /// Makes the partitions without a batch from `position` on due for a drain.
+    /// Schedules a drain for each partition that has no batch at or after `position`.
     pub(super) fn schedule_idle_drains(&mut self, position: u64) {
         let is_idle = |(_, incarnation): &(u64, u64)| {
             let backlog = self.backlogs[incarnation].backlog.borrow();
@@ -123,7 +129,8 @@ impl Pins {
             self.without_drain_request.range(..(position, 0)).copied().filter(is_idle).collect();
     }
 
-    /// The partition with the oldest pin below `position` that was not yet asked to drain, or an idle one.
+    /// Returns the next partition to drain: the one with the oldest pin below `position`, or else
+    /// an idle one. Each pin is returned only once.
     pub(super) fn next_to_drain(&mut self, position: u64) -> Option<Rc<dyn JournaledPartition>> {
         while let Some(pin @ (_, incarnation)) = self
             .without_drain_request
@@ -143,7 +150,8 @@ impl Pins {
         None
     }
 
-    /// An open partition that has batches in this run's journal, and where those end.
+    /// Returns a waiter for all of a partition's batches, if it is open and has batches in this
+    /// run's journal.
     pub(super) fn waiter_for(&self, incarnation: u64) -> Option<JournalWaiter> {
         let RegisteredBacklog { backlog, partition, .. } = self.backlogs.get(&incarnation)?;
         Some(JournalWaiter {
@@ -172,7 +180,8 @@ impl Pins {
             .extend(replay.possible_loss.map(|possible_loss| (incarnation, possible_loss)));
     }
 
-    /// The slot stays as it is until [`Pins::forget`]: the opening may fail.
+    /// Returns a copy of a partition's backlog for replay. The backlog stays registered until
+    /// [`Pins::forget`], because opening the partition may fail.
     pub(super) fn hand_over_for_replay(&mut self, incarnation: u64) -> ReplayHandover {
         let possible_loss = self.possible_losses.get(&incarnation).cloned();
         let Some(registered) = self.backlogs.get_mut(&incarnation) else {
@@ -186,8 +195,9 @@ impl Pins {
         )
     }
 
-    /// How far a partition's batches have come in their journal; `ring` is this run's. `None` if that is
-    /// unknown, because an earlier run's journal could not be synced.
+    /// How far a partition's batches are written and durable in their journal. `ring` is the
+    /// current run's. Returns `None` if that is unknown, because an earlier run's journal could not
+    /// be synced.
     pub(super) fn journaled_offsets(
         &self,
         incarnation: u64,

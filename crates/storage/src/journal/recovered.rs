@@ -16,23 +16,23 @@ use crate::dir::{read_lossy, write_padded};
 use crate::error::OpenError;
 use crate::resources::{FileOf, Shared};
 
-/// Bytes written again at once.
+/// The maximum length of one write when unsynced records are rewritten, in bytes.
 const REWRITE_BYTES: usize = 1 << 20;
 
-/// What one partition replays when it is opened.
+/// The journaled batches that one partition replays when it is opened.
 #[derive(Debug, Clone, Default)]
 pub struct Replay {
     pub(super) entries: Vec<BacklogEntry>,
     pub(super) possible_loss: Option<Arc<IoError>>,
-    /// Its last batches could not be made durable in the journal.
+    /// Whether the last batches could not be made durable in the journal.
     pub(super) is_unsynced: bool,
     pub(super) is_forked: bool,
-    /// Identifies the journal.
+    /// The salt of the journal that the batches come from, which identifies it.
     pub(super) salt: u64,
 }
 
 impl Replay {
-    /// Batches in it. Some may already be in the segment.
+    /// The number of batches to replay. Some may already be in the segment.
     pub fn batches(&self) -> usize {
         self.entries.len()
     }
@@ -42,13 +42,15 @@ impl Replay {
         self.entries.last().map(|entry| entry.base_timestamp)
     }
 
-    /// Makes the partition record a fork at its end: the loss of later batches was accepted.
+    /// Makes the partition record a fork at its end, from which offsets are assigned again. Use
+    /// this when the loss of later batches was accepted.
     #[must_use]
     pub fn forked(self) -> Self {
         Replay { is_forked: true, ..self }
     }
 
-    /// Makes the partition open read-only, with `why` as its fault: it may have lost batches.
+    /// Marks the partition as possibly having lost batches. It opens read-only, with `why` as its
+    /// fault.
     #[must_use]
     pub fn in_doubt(self, why: Arc<IoError>) -> Self {
         Replay { possible_loss: Some(why), ..self }
@@ -67,15 +69,17 @@ pub struct Recovered {
     pub is_absent: bool,
     /// Synced batches that do not verify. Each is lost unless its segment has it.
     pub damaged_batches: u64,
-    /// Why synced records cannot be identified.
+    /// The error that describes the damage, if synced records were lost and their partitions are
+    /// unknown.
     pub loss: Option<Arc<IoError>>,
-    /// Records from this position on come after the loss.
+    /// The position at which the last lost range ends.
     loss_end: u64,
 }
 
 impl Recovered {
-    /// True if the loss may include the last batches of this partition, given that it used this
-    /// journal. A later record shows exactly what a partition has lost. Ask before taking its replay.
+    /// Whether the loss may include the last batches of this partition, assuming that it used this
+    /// journal. If the partition has a record after the loss, its offsets show exactly what was
+    /// lost. Call this before removing the partition's replay.
     pub fn may_have_lost(&self, incarnation: u64) -> bool {
         let last = self.replays.get(&incarnation).and_then(|replay| replay.entries.last());
         self.loss.is_some() && last.is_none_or(|entry| entry.position < self.loss_end)
@@ -91,7 +95,7 @@ pub(super) async fn read<P: Platform>(
     path: &Path,
 ) -> Result<Recovered, OpenError> {
     let absent = Recovered { is_absent: true, ..Recovered::default() };
-    // The lock waits out the writes of a process that was killed.
+    // The lock ensures that the writes of a killed process have finished.
     let how = Open { write: true, lock: true, ..Open::default() };
     let mut opened = shared.open(path, how).await;
     let is_read_only = opened.as_ref().is_err_and(IoError::is_read_only);
@@ -140,12 +144,13 @@ async fn read_opened_file<P: Platform>(
             Recovered::loss_error(path, format!("the journal is damaged at byte {at}"));
         recovered.loss_end = last.end;
     }
-    // A failure only matters to a partition that cannot be drained either.
+    // A failed sync only matters to a partition that cannot be drained either.
     let is_synced = !is_read_only
         && rewrite_unsynced_records(shared, file, path, &head, &scan, &ring).await.is_ok();
     let ring = Bytes::from(ring);
     for record in scan.records {
-        // After a loss a gap may be part of it, so its offsets have to stay taken.
+        // If synced records were lost, a gap may belong to that loss rather than to a torn write,
+        // so its offsets must not be reused.
         let may_be_torn = record.position >= scan.torn_from && scan.lost.is_empty();
         if may_be_torn && !record.is_intact {
             continue;

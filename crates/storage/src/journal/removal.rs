@@ -9,10 +9,11 @@ use super::Journal;
 use super::file::JournalFile;
 
 impl<P: Platform> Journal<P> {
-    /// Looks up the journal's path. If the file is not there, its batches are drained, and
-    /// [`Partition::check_files`](crate::Partition::check_files) stops the appends. Cancel-safe.
+    /// Checks that the journal file is still at its path. If it is not, its batches are drained,
+    /// and [`Partition::check_files`](crate::Partition::check_files) stops the appends.
+    /// Cancel-safe.
     pub async fn check_file(&self) {
-        // The files are not held during the lookup, so that a close can release them.
+        // The file is not held during the lookup, so that a close can release it.
         let Some(path) = self.file_if_running().map(|files| files.path.clone()) else { return };
         let found = self.core.shared.platform().disk().look_up(vec![path]).await.pop();
         let Some(files) = self.file_if_running() else { return };
@@ -30,7 +31,8 @@ impl<P: Platform> Journal<P> {
         files.as_ref().filter(|files| files.is_removed.get()).map(|files| files.path.clone())
     }
 
-    /// Until a journal is started, its owner may remove the file and create another.
+    /// Returns the file only while the journal is running. Before that, its owner may remove the
+    /// file and create another.
     fn file_if_running(&self) -> Option<Rc<JournalFile<P>>> {
         self.core.file.borrow().clone().filter(|_| self.core.state.borrow().is_running())
     }

@@ -1,6 +1,8 @@
-//! The ring: records gather into groups, and a prefix of the groups is written and synced. No I/O.
+//! The journal's ring buffer. It collects records into groups, each of which is one write, and
+//! tracks the written and synced prefix of the groups. It does no I/O.
 //!
-//! `head.start <= written <= open.position` and `synced <= written`; all are positions of groups.
+//! `head.start <= written <= open_group.position` and `synced <= written`. All of these are
+//! positions of groups.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -15,32 +17,33 @@ use super::JournaledPartition;
 use crate::batch::Ack;
 use crate::canary::{self, Canary};
 
-/// A group of this many bytes is written at once.
+/// The maximum length of a group, in bytes. A full group is written immediately.
 const GROUP_BYTES_MAX: u64 = 512 << 10;
-/// Groups in flight.
+/// The maximum number of group writes in flight.
 const WRITES_IN_FLIGHT_MAX: usize = 8;
-/// Bytes that may wait to be written.
+/// The maximum number of bytes that may wait to be written.
 const UNWRITTEN_BYTES_MAX: u64 = 8 << 20;
-/// Bytes that are written without a sync if nobody asks for one.
+/// A sync starts after this many unsynced bytes, even if no request needs one.
 const UNSYNCED_BYTES_MAX: u64 = 16 << 20;
-/// During the first lap, zeros are written this far ahead of small durable groups, in pieces of this size.
-/// A durable write to blocks that were written before changes no file system metadata.
+/// During the first lap of the ring, zeros are written this far ahead of small durable groups, in
+/// pieces of this size. A durable write to blocks that were written before changes no file system
+/// metadata.
 const ZERO_FILL_BYTES: u64 = 1 << 20;
-/// For a group of this many bytes, the zeros cost more than they save.
+/// For groups of at least this many bytes, zero-filling costs more than it saves.
 const ZERO_FILL_GROUP_BYTES_MAX: u64 = 128 << 10;
 
 /// How soon a batch has to be written.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct FlushUrgency {
-    /// The level that somebody waits for.
+    /// The level that a request waits for.
     pub(crate) ack: Ack,
-    /// It is written after this time at the latest,
+    /// The batch is written after this time at the latest.
     pub(crate) flush_after: Duration,
-    /// or when this many bytes have gathered.
+    /// The batch is written at the latest when its group has this many bytes.
     pub(crate) flush_bytes: u64,
 }
 
-/// A partition that waits for its batches below `end_offset`.
+/// A partition that waits for its batches below `end_offset` to be written or synced.
 pub(super) struct JournalWaiter {
     pub(super) partition: Weak<dyn JournaledPartition>,
     pub(super) end_offset: u64,
@@ -49,11 +52,12 @@ pub(super) struct JournalWaiter {
 /// Records that are written together.
 pub(super) struct RecordGroup {
     pub(super) position: u64,
-    /// Its byte in the file.
+    /// The group's byte offset in the journal file.
     pub(super) file_offset: u64,
-    /// Bytes, without padding.
+    /// The group's length in bytes, without padding.
     pub(super) len: u64,
-    /// Its write makes it durable. Until it is dispatched: every record wants that.
+    /// Whether the group is written with `O_DSYNC`. Before it is dispatched, this means that every
+    /// record requests durability.
     pub(super) is_durable: bool,
     header: [u8; journal_group::LEN],
     records: Vec<([u8; journal_record::LEN], Bytes)>,
@@ -90,25 +94,27 @@ impl RecordGroup {
 }
 
 pub(super) struct Ring {
-    /// As it is stored in both slots.
+    /// The journal's head, as it is stored in both slots.
     pub(super) head: JournalHead,
     open_group: RecordGroup,
     queued: VecDeque<RecordGroup>,
-    /// Groups that were dispatched: position, the next group's, and whether it has landed.
+    /// The dispatched groups, each with its position, the next group's position, and whether its
+    /// write has completed.
     in_flight: VecDeque<(u64, u64, bool)>,
     pub(super) written: u64,
     pub(super) synced: u64,
-    /// Groups that begin below these are waited for.
+    /// Groups that begin below these positions must be written and synced, respectively.
     write_target: u64,
     sync_target: u64,
-    /// The shortest timer that runs for the open group.
+    /// The shortest flush timer that is running for the open group.
     timer: Option<Duration>,
     timer_to_start: Option<Duration>,
-    /// Where the zeros end, and those of them that are in flight.
+    /// The end of the zero-filled space, and the range of the zero-fill that is in flight.
     zeroed_end: u64,
     zero_fill_in_flight: Option<Range<u64>>,
     needs_zero_fill: bool,
-    /// Receipts that wait for a write and for a sync, with the position of their group.
+    /// The partitions that wait for a write and for a sync, respectively, each with the position of
+    /// its group.
     write_waiters: VecDeque<(u64, JournalWaiter)>,
     sync_waiters: VecDeque<(u64, JournalWaiter)>,
 }
@@ -142,7 +148,8 @@ impl Ring {
         }
     }
 
-    /// True if any record would fit without overwriting what the head still names.
+    /// Whether a record of the maximum length would fit without overwriting records after the
+    /// stored head's start.
     pub(super) fn has_space(&self) -> bool {
         self.end() + JOURNAL_GROUP_ROOM <= self.head.start + self.head.size
     }
@@ -181,7 +188,7 @@ impl Ring {
         position
     }
 
-    /// `receipt` becomes news when everything that was pushed has reached `level`.
+    /// Registers `waiter` to be notified when all records pushed so far have reached `level`.
     pub(super) fn add_waiter(&mut self, level: Ack, waiter: JournalWaiter) {
         let position =
             self.open_group.position.saturating_sub(self.open_group.records.is_empty().into());
@@ -190,12 +197,12 @@ impl Ring {
         queue.push_back((position, waiter));
     }
 
-    /// Every group that has a record begins below this position.
+    /// An exclusive upper bound for the positions of all groups that have records.
     pub(super) fn pushed_bound(&self) -> u64 {
         self.open_group.position + u64::from(!self.open_group.records.is_empty())
     }
 
-    /// Everything that was pushed is to reach `level`.
+    /// Requests that all records pushed so far reach `level`.
     pub(super) fn request_flush(&mut self, level: Ack) {
         let below = self.pushed_bound();
         if level >= Ack::Written {
@@ -206,7 +213,7 @@ impl Ring {
         }
     }
 
-    /// A timer to start, and the group that it is for.
+    /// Takes the flush timer that should be started, with the position of its group.
     pub(super) fn take_timer(&mut self) -> Option<(Duration, u64)> {
         self.timer_to_start.take().map(|after| (after, self.open_group.position))
     }
@@ -215,8 +222,9 @@ impl Ring {
         self.write_target = self.write_target.max(position + 1);
     }
 
-    /// True if the open group is waited for and nothing is on its way, so more would gather in vain.
-    /// One that only durable appends wait for lets a sync end first: then it needs none of its own.
+    /// Whether the open group is awaited and all earlier groups are written, so that there is no
+    /// reason to collect more records. A group of only durable appends also waits until the earlier
+    /// groups are synced, because it then needs no separate sync.
     pub(super) fn should_close_group(&self) -> bool {
         let completed = if self.open_group.is_durable { self.synced } else { self.written };
         self.write_target > self.open_group.position
@@ -224,12 +232,12 @@ impl Ring {
             && !self.open_group.records.is_empty()
     }
 
-    /// The records of the open group, if all of them are to be durable.
+    /// The number of records in the open group if all of them must be durable, and otherwise 0.
     pub(super) fn durable_records(&self) -> usize {
         if self.open_group.is_durable { self.open_group.records() } else { 0 }
     }
 
-    /// Closes the open group.
+    /// Queues the open group for writing, unless it is empty, and opens a new one.
     pub(super) fn close_group(&mut self) {
         if !self.open_group.records.is_empty() {
             let next = RecordGroup::new(&self.head, self.end(), self.open_group.records.len());
@@ -252,7 +260,7 @@ impl Ring {
         Some(group)
     }
 
-    /// The bytes of the file to fill with zeros next. No group has ever been written there.
+    /// The next byte range of the file to fill with zeros. No group has ever been written there.
     pub(super) fn next_zero_fill(&mut self) -> Option<Range<u64>> {
         if !std::mem::take(&mut self.needs_zero_fill) || self.zero_fill_in_flight.is_some() {
             return None;
@@ -282,7 +290,7 @@ impl Ring {
         }
     }
 
-    /// Asks for a sync of what is written.
+    /// Requests a sync of the groups that are written.
     pub(super) fn request_sync_of_written(&mut self) {
         self.sync_target = self.sync_target.max(self.written);
     }
@@ -297,7 +305,8 @@ impl Ring {
         if canary::is(Canary::UnsyncedJournal) { self.written } else { self.synced }
     }
 
-    /// The next partition that has news, with the level and the offset that it has reached.
+    /// Takes the next waiting partition to notify, with the level and the offset that its batches
+    /// have reached.
     pub(super) fn next_notification(&mut self) -> Option<(Weak<dyn JournaledPartition>, Ack, u64)> {
         let synced = self.durable();
         if let Some((_, waiter)) = self.write_waiters.pop_front_if(|(at, _)| *at < self.written) {

@@ -1,7 +1,8 @@
-//! Recovers the sound batches that a damaged group or record header hides from a journal's scan.
+//! Recovers intact batches that the journal scan misses because a group header or a record header
+//! is damaged.
 //!
-//! A record's header can be computed from its batch and incarnation. Its checksum includes the journal's
-//! salt and the position, so neither a payload nor an earlier lap is accepted.
+//! A record's header can be computed from its batch and incarnation. Its checksum includes the
+//! journal's salt and the position, so neither a payload nor an earlier lap is accepted.
 
 use std::ops::Range;
 
@@ -12,7 +13,8 @@ use corelog_io::{BLOCK, align_down};
 
 use super::backlog::BacklogEntry;
 
-/// The batches at the positions `lost`, with their incarnations. Others may remain hidden.
+/// Returns the intact batches that can be found in the range `lost`, with their incarnations. It
+/// may not find all of them.
 pub(super) fn salvage(
     head: &JournalHead,
     ring: &Bytes,
@@ -52,7 +54,8 @@ fn record_at(head: &JournalHead, ring: &Bytes, position: u64) -> Option<(u64, Ba
     Some((incarnation, entry))
 }
 
-/// The incarnation for which the header of `batch` differs from `stored` in at most one byte.
+/// Finds the incarnation for which the computed record header of `batch` differs from `stored` in
+/// at most one byte.
 fn find_incarnation(
     head: &JournalHead,
     position: u64,

@@ -6,8 +6,9 @@
 //! | over seven eighths | bytes are admitted in proportion to what drains release |
 //! | full | appends wait; if nothing is released for two seconds, they go to their segments |
 //!
-//! Partitions that are written in turn all pin the oldest groups, so no space is freed until the last
-//! of them is drained. Pacing spreads that wait over many appends.
+//! Partitions that are appended to round-robin all pin the oldest groups, so no space is freed
+//! until the last of them is drained. Admitting bytes gradually (pacing) spreads that wait over
+//! many appends.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -29,45 +30,47 @@ use super::{
 use crate::batch::Ack;
 use crate::canary::{self, Canary};
 
-/// Drains that the journal runs at a time.
+/// The maximum number of concurrent drains.
 const CONCURRENT_DRAINS_MAX: usize = 64;
-/// The journal syncs, stores its head and looks for a stall this often.
+/// The interval at which the journal syncs, stores its head and checks for a stall.
 pub(super) const TICK: Duration = Duration::from_secs(1);
-/// Ticks without progress after which waiting appends go to their segments.
+/// The number of ticks without progress after which waiting appends go to their segments.
 const STALL_TICKS: u32 = 3;
 /// A batch is drained after this many ticks at the latest.
 const BATCH_AGE_TICKS_MAX: usize = 600;
-/// An automatic journal drains a partition that was idle for one to two times this many ticks.
+/// An automatic journal drains a partition after it has been idle for between one and two times
+/// this many ticks.
 const IDLE_TICKS: usize = 10;
-/// The most bytes that pacing admits at once.
+/// The maximum pacing credit, in bytes.
 const PACING_CREDIT_MAX: i64 = 1 << 20;
 /// Partitions count as active for one to two periods of this many microseconds.
 const ACTIVITY_PERIOD_US: u64 = 1_000_000;
 
-/// The journal's answer to a small batch.
+/// The journal's decision on a small batch that is offered to it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum OfferResult {
     Accept,
     Wait,
-    /// It goes to its segment.
+    /// The batch must go to its segment.
     Decline,
 }
 
-/// What the driver has to do.
+/// The next step for the journal's driver to perform.
 pub(super) enum JournalStep {
     Write(RecordGroup),
-    /// Fill these bytes of the file with zeros, then [`State::wrote_zeros`].
+    /// Fill this range of the file with zeros, then call [`JournalState::on_zero_fill_completed`].
     ZeroFill(Range<u64>),
-    /// Let the other tasks run once, then [`State::gathered`].
+    /// Yield once, so that other tasks can add records, then call
+    /// [`JournalState::on_gather_ended`].
     GatherRecords,
-    /// Let the thread pass its writes to the device, then [`State::submitted`].
+    /// Let the thread submit its writes to the device, then call [`JournalState::on_submitted`].
     Submit,
-    /// After this time, [`State::timer_ended`] for this group.
+    /// After this time, call [`JournalState::on_flush_timer`] for the group at this position.
     StartFlushTimer(Duration, u64),
-    /// Sync what is written up to here.
+    /// Sync the file, which is written up to this position.
     Sync(u64),
     StoreHead(JournalHead),
-    /// After [`TICK`], [`State::tick`].
+    /// After [`TICK`], call [`JournalState::tick`].
     Tick,
     NotifyProgress(Weak<dyn JournaledPartition>, Ack, u64),
     NotifyFailure(JournalWaiter, Rc<IoError>),
@@ -85,7 +88,8 @@ enum Phase {
     Closing,
 }
 
-/// News wait until a write that is to overlap with them is with the device.
+/// The progress of a write that should overlap with the producers' next appends. Acknowledgements
+/// are delayed until it has been submitted to the device.
 #[derive(Default, PartialEq, Eq)]
 enum SubmitState {
     #[default]
@@ -94,7 +98,7 @@ enum SubmitState {
     InProgress,
 }
 
-/// Steps that are under way.
+/// The steps that are in flight.
 #[derive(Default)]
 struct InFlightJournalSteps {
     writes: usize,
@@ -131,38 +135,43 @@ pub(super) struct JournalState {
     arena: Arena,
     pub(super) overlap: OverlapEstimator,
     pub(super) progress: Rc<JournalProgress>,
-    /// Backlogs are drained when their traffic stops.
+    /// Whether the journal is automatic, so that backlogs are drained when their traffic stops.
     pub(super) is_automatic: bool,
-    /// Bytes that may wait to be written, for the device's current speed.
+    /// The number of bytes that may wait to be written, based on the device's current speed.
     pub(super) unwritten_bytes_max: Option<u64>,
     ticks: usize,
     last_accepted_us: u64,
-    /// The last pause was short. To drain in each would cost more writes than the journal saves.
+    /// Whether the last pause in traffic was short. Draining in every short pause would cost more
+    /// writes than the journal saves.
     is_bursty: bool,
     ring: Option<Ring>,
     phase: Phase,
     in_flight: InFlightJournalSteps,
-    /// Until every backlog is drained and the head has passed all records.
+    /// The error that stopped the journal. It is cleared once every backlog is drained and the
+    /// stored head has passed all records.
     fault: Option<Rc<IoError>>,
-    /// Partitions that are yet to be told of the fault.
+    /// The partitions that have yet to be notified of the fault.
     partitions_to_fail: VecDeque<JournalWaiter>,
     is_stalled: bool,
     direct_partitions: usize,
     activity: ActivePartitionCounter,
     space_waiters: VecDeque<Weak<dyn JournaledPartition>>,
-    /// Bytes that pacing admits.
+    /// The number of bytes that may still be admitted while the journal is nearly full. Drains add
+    /// to it.
     pacing_credit: i64,
-    /// Ticks in a row at which partitions waited and nothing had been released.
+    /// The number of consecutive ticks in which partitions waited for space and the journal made no
+    /// progress.
     ticks_without_progress: u32,
     is_head_due: bool,
     /// The ring's end at each of the last ticks.
     ends_by_tick: VecDeque<u64>,
-    /// Batches below this position are too old to stay.
+    /// Batches below this position are due to be drained, however much space is free.
     drain_below: u64,
     counts: JournalStats,
 }
 
-/// Drains begin when less than this is free. The later they do, the more each one writes.
+/// Drains begin when fewer than this many bytes are free. The later they begin, the larger each
+/// drain's write is.
 fn headroom(ring: &Ring) -> u64 {
     (ring.head.size / 4).max(2 * JOURNAL_GROUP_ROOM)
 }
@@ -277,8 +286,8 @@ impl JournalState {
     pub(super) fn release(&mut self, incarnation: u64, next_offset: u64) {
         let released = self.pins.release(incarnation, next_offset);
         let Some(ring) = self.ring.as_ref().filter(|_| released > 0) else { return };
-        // The free space has to last until the other backlogs are drained. As drains go on the ratio
-        // falls, so it may begin at twice that.
+        // The free space has to last until the other backlogs are drained. The ratio of free to
+        // pinned bytes falls as the drains proceed, so the credit can start at twice that ratio.
         let free = ring.head.size.saturating_sub(ring.end() - self.oldest_needed_position(ring));
         let ratio = (2.0 * free as f64 / self.pins.bytes().max(1) as f64).min(4.0);
         self.pacing_credit =
@@ -292,7 +301,7 @@ impl JournalState {
         if self.phase == Phase::Stopped {
             return None;
         }
-        // The device gets its work before anyone is woken.
+        // Start I/O before notifying partitions, so that the device is busy while they run.
         self.next_io_step()
             .or_else(|| self.next_callback_step())
             .or_else(|| self.next_maintenance_step())
@@ -328,7 +337,8 @@ impl JournalState {
 
     fn next_callback_step(&mut self) -> Option<JournalStep> {
         let ring = self.ring.as_mut()?;
-        // A failure comes after all news, or batches that are durable would be reported as lost.
+        // Report all progress before a failure. Otherwise durable batches would be reported as
+        // lost.
         if (self.in_flight.submitting == SubmitState::Idle || self.fault.is_some())
             && let Some((partition, level, end_offset)) = ring.next_notification()
         {
@@ -392,7 +402,8 @@ impl JournalState {
             .then_some(JournalStep::Tick)
     }
 
-    /// The head that describes the ring now. After a fault there is none until all of it is unused.
+    /// The head that describes the ring now. After a fault, this is `None` until the whole ring is
+    /// unused.
     fn current_head(&self, ring: &Ring) -> Option<JournalHead> {
         let start = match self.fault {
             None => self.oldest_needed_position(ring),
@@ -450,7 +461,8 @@ impl JournalState {
         }
     }
 
-    /// True if this ends a fault.
+    /// Records that `head` was stored, or with `None` that storing it failed. Returns whether this
+    /// ends a fault.
     pub(super) fn on_head_stored(&mut self, head: Option<JournalHead>) -> bool {
         self.in_flight.storing_head = false;
         let Some(head) = head else { return false };
@@ -478,7 +490,7 @@ impl JournalState {
         self.in_flight.drains -= 1;
     }
 
-    /// True for the first fault.
+    /// Records an I/O error. Returns whether it is the first of this fault.
     pub(super) fn record_fault(&mut self, error: &IoError) -> bool {
         self.counts.faults += 1;
         let is_first = self.fault.is_none();
@@ -521,7 +533,7 @@ impl JournalState {
         }
     }
 
-    /// As [`Pins::reached`]; pending while a sync may still raise it.
+    /// Like [`Pins::journaled_offsets`], but pending while a sync may still raise the result.
     pub(super) fn journaled_offsets(&self, incarnation: u64) -> Poll<Option<JournaledOffsets>> {
         let reached = self.pins.journaled_offsets(incarnation, self.ring.as_ref());
         let is_synced = self.ring.as_ref().is_none_or(|ring| ring.synced == ring.end());

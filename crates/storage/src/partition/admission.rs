@@ -12,7 +12,8 @@ use crate::error::{AppendError, LogError};
 use crate::signal::run_with_deadline;
 
 impl<P: Platform, A: Answer> Inner<P, A> {
-    /// The only place where a condition is set. `Refilling` is derived from the state of repair.
+    /// The only function that sets a condition. `Refilling` is never set, but is derived from the
+    /// repair state.
     pub(super) fn set_condition(&self, condition: Condition, holds: bool) {
         self.view.status.set(condition, holds);
         self.admits_appends.set(self.is_admitting());
@@ -27,8 +28,9 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         self.view.status.check(operation).map_err(|condition| self.refusal_error(condition))
     }
 
-    /// Abandons `work` once the partition has closed, because it may wait for a silent store. By then
-    /// it does not hold the marker, so it is not changing a file.
+    /// Runs `work`, but cancels it once the partition has closed, because it may be waiting for an
+    /// unresponsive object store. By then `work` cannot hold the manifest lock, so it is not
+    /// changing a file.
     pub(super) async fn run_until_closed<T>(
         &self,
         work: impl Future<Output = Result<T, LogError>>,
@@ -40,7 +42,8 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         run_with_deadline(closed, work).await.ok_or(AppendError::Closed)?
     }
 
-    /// The error of `condition`, with the I/O error that caused it.
+    /// The error for a request that `condition` refuses, including the I/O error that caused the
+    /// condition.
     pub(super) fn refusal_error(&self, condition: Condition) -> AppendError {
         use Condition::*;
         let detailed = match condition {

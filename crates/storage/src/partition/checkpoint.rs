@@ -1,4 +1,5 @@
-//! When the durable mark is stored: at most 64 MiB or one second behind what is synced.
+//! Checkpoints: stores the durable mark, so that it lags the synced data by at most 64 MiB or one
+//! second.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -19,28 +20,31 @@ use crate::segment::set::index_path;
 use crate::signal::Signal;
 
 const LAG_BYTES_MAX: u64 = 64 << 20;
-/// Fewer index entries are not worth their I/O if a partition uses the journal: recovery walks that much more
-/// instead. Truncating the index to its length costs a read and a second write.
+/// A partition that uses the journal stores its index only when it has this many new entries. Fewer
+/// are not worth the I/O, and recovery scans the unindexed part instead. Truncating the index to
+/// its length costs a read and a second write.
 const UNSAVED_INDEX_ENTRIES_MIN: usize = 12;
 const LAG_TIME_MAX: Duration = Duration::from_secs(1);
 
-/// The marker, and whether someone is storing it or about to. Whoever has the marker may also write
-/// index files: so no two tasks write one.
+/// An async lock for the manifest state, and the state of scheduled checkpoints. Only the holder of
+/// the lock may write index files, so two tasks never write the same index.
 #[derive(Default)]
 pub(super) struct CheckpointState {
-    /// `None` while a task has it.
+    /// `None` while a task holds the lock.
     manifest: Cell<Option<ManifestState>>,
     /// The partition is closed, so nothing more is stored.
     is_closed: Cell<bool>,
     unlocked: Rc<Signal>,
     stored_mark: Cell<Mark>,
-    /// A task waits for its time to store the mark.
+    /// Whether a task will store the mark when its timer expires.
     has_timed_checkpoint: Cell<bool>,
-    /// A task stores the mark as soon as it gets the marker.
+    /// Whether a task will store the mark as soon as it gets the lock.
     has_immediate_checkpoint: Cell<bool>,
-    /// The last attempt failed: the next one waits for its time.
+    /// Whether the last attempt to store the mark failed. If so, the next attempt waits for the
+    /// timer.
     last_store_failed: Cell<bool>,
-    /// Recovery was not completed. The mark stays, or the next one would take its remaining steps for done.
+    /// Whether recovery was left incomplete. The mark must then not move, or the next recovery
+    /// would skip the remaining steps.
     is_frozen: bool,
 }
 
@@ -55,7 +59,7 @@ impl CheckpointState {
         }
     }
 
-    /// Takes the marker, waiting for whoever has it; `None` after the end.
+    /// Waits for the manifest lock. Returns `None` once the partition is closed.
     pub(super) async fn lock_manifest(&self) -> Option<ManifestGuard<'_>> {
         while !self.is_closed.get() {
             match self.manifest.take() {
@@ -66,12 +70,13 @@ impl CheckpointState {
         None
     }
 
-    /// The mark as it is stored.
+    /// The durable mark that the manifest currently holds.
     pub(super) fn stored_mark(&self) -> Mark {
         self.stored_mark.get()
     }
 
-    /// Whether a task is about to store the mark, at once or in its time: one of each is enough.
+    /// The flag that says whether an immediate checkpoint (`now`) or a timed one is scheduled. One
+    /// of each kind is enough.
     fn scheduled_flag(&self, now: bool) -> &Cell<bool> {
         if now { &self.has_immediate_checkpoint } else { &self.has_timed_checkpoint }
     }
@@ -88,8 +93,8 @@ impl CheckpointState {
     }
 }
 
-/// The marker while someone has it. It goes back when this is dropped, by a panic as well: a close
-/// waits for it.
+/// Exclusive access to the manifest state. The lock is released on drop, even during a panic,
+/// because a close waits for it.
 pub(super) struct ManifestGuard<'a> {
     checkpoints: &'a CheckpointState,
     pub(super) manifest: ManifestState,
@@ -104,7 +109,7 @@ impl Drop for ManifestGuard<'_> {
 }
 
 impl<P: Platform, A: Answer> Inner<P, A> {
-    /// `durable` has moved: see that the mark follows.
+    /// Schedules a checkpoint after the `durable` watermark has advanced.
     pub(super) fn schedule_checkpoint(self: &Rc<Self>) {
         if self.journal_link.as_ref().is_some_and(|link| link.is_draining()) {
             return;
@@ -139,18 +144,18 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         let durable = self.appender.borrow().durable();
         let skips_index = durable == self.files.marks.stored_mark()
             || (self.appender.borrow().ends_in_journal() && !self.is_index_due());
-        // After an error the mark lags until the next sync, which is always allowed.
+        // An error is ignored. The stored mark then lags until the next sync, which is always safe.
         let _ = match skips_index {
             true => self.store_mark(guard, durable, true).await,
             false => self.store_index_and_mark(guard, durable, false).await,
         };
     }
 
-    /// The segment before the active one is sealed: stores its index, and the mark.
+    /// Stores the index of the segment that was just sealed, and then the mark.
     pub(super) async fn checkpoint_seal(&self, sealed: u64, index: &SparseIndex) {
         let Some(guard) = self.files.save_sealed_index(sealed, index, true).await else { return };
         let mark = self.appender.borrow().durable();
-        // The mark lags until the next sync tries again: that is always allowed.
+        // An error is ignored. The stored mark then lags until the next sync, which is always safe.
         let _ = self.store_index_and_mark(guard, mark, false).await;
     }
 
@@ -158,19 +163,20 @@ impl<P: Platform, A: Answer> Inner<P, A> {
     pub(super) async fn checkpoint_now(&self) -> Option<Mark> {
         let guard = self.files.marks.lock_manifest().await?;
         let mark = self.appender.borrow().durable();
-        // A lagging mark is always allowed.
+        // An error is ignored, because it is always safe for the stored mark to lag.
         let _ = self.store_index_and_mark(guard, mark, false).await;
         Some(mark)
     }
 
-    /// A drain has synced the segment: stores the mark, and the index if enough of it is new.
+    /// Stores the mark after a drain has synced the segment. Also stores the index if it has enough
+    /// new entries.
     pub(super) async fn checkpoint_drain(&self) {
         let Some(guard) = self.files.marks.lock_manifest().await else { return };
         let mark = self.appender.borrow().durable();
         if self.is_index_due() {
             let _ = self.save_index(false).await;
         }
-        // The drain tries again.
+        // An error is ignored, because the drain is retried if the stored mark lags.
         let _ = self.store_mark(guard, mark, false).await;
     }
 
@@ -195,7 +201,8 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         result
     }
 
-    /// Stores the mark, and the active index beside it. Marks never go back: an older one is skipped.
+    /// Stores the active segment's index and then the mark. A mark that is not ahead of the stored
+    /// one is skipped.
     async fn store_index_and_mark(
         &self,
         guard: ManifestGuard<'_>,
@@ -236,7 +243,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         let write = self.view.index.borrow().prepare_write(|len| self.shared.alloc(len));
         let Some(write) = write else { return Ok(()) };
         let entries = self.files.write_index(active, write, durable).await?;
-        // A roll may have put the next segment's index in its place.
+        // A roll may have replaced the index with that of the next segment meanwhile.
         if self.view.segments.borrow().active() == active {
             self.view.index.borrow_mut().mark_saved(entries);
         }
@@ -245,8 +252,8 @@ impl<P: Platform, A: Answer> Inner<P, A> {
 }
 
 impl<P: Platform> LogFiles<P> {
-    /// Stores the index of a sealed segment, and returns the marker that it took for that. An index that
-    /// cannot be stored is rebuilt later.
+    /// Stores the index of a sealed segment, and returns the manifest lock that it acquired to do
+    /// so. An index that cannot be stored is rebuilt later.
     pub(super) async fn save_sealed_index(
         &self,
         sealed: u64,
@@ -254,7 +261,8 @@ impl<P: Platform> LogFiles<P> {
         durable: bool,
     ) -> Option<ManifestGuard<'_>> {
         let guard = self.marks.lock_manifest().await?;
-        // An index without its log would stay for good, if a trim has removed that meanwhile.
+        // A trim may have removed the segment meanwhile. An index file without its log would never
+        // be deleted.
         let is_kept = self.segments.borrow().first() <= sealed;
         if is_kept && let Some(write) = index.prepare_write(|len| self.shared.alloc(len)) {
             let _ = self.write_index(sealed, write, durable).await;
@@ -262,7 +270,8 @@ impl<P: Platform> LogFiles<P> {
         Some(guard)
     }
 
-    /// Writes what is new to the index file of `segment`; says how many entries it has then.
+    /// Writes the new entries to the index file of `segment`, and returns the number of entries in
+    /// the file.
     async fn write_index(
         &self,
         segment: u64,

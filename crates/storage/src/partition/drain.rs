@@ -1,7 +1,8 @@
-//! A partition's side of the journal: it pushes batches, hears what became of them, and drains.
+//! Connects a partition to its shard's journal: pushes batches, handles the journal's
+//! notifications, and drains the backlog.
 //!
-//! A drain copies the backlog to the segment through the appender, syncs it and stores the mark. Appends
-//! go on meanwhile.
+//! A drain copies the backlog to the segment through the appender, syncs the segment and stores the
+//! durable mark. Appends continue meanwhile.
 
 use std::cell::{Cell, RefCell};
 use std::pin::Pin;
@@ -26,26 +27,29 @@ use crate::signal::Promise;
 
 /// A backlog of this many bytes is drained, however empty the journal is.
 const BACKLOG_BYTES_MAX: usize = 1 << 20;
-/// The wait after a failed drain doubles from the first to the second.
+/// The first and the longest delay before a failed drain is retried. The delay doubles after each
+/// failure.
 const RETRY_DELAYS: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(8)];
 
-/// A partition's journal and its drains.
+/// A partition's handle to the journal, with its backlog and the state of its drains.
 pub(super) struct JournalLink<P: Platform> {
     pub(super) journal: Journal<P>,
     pub(super) backlog: Rc<RefCell<Backlog>>,
     incarnation: u64,
-    /// The state and the last result of [`Journal::is_cheaper`].
+    /// The partition's state for [`Journal::is_cheaper`], and that function's last result.
     last_segment_write_us: Cell<u64>,
     is_cheaper: Cell<bool>,
-    /// A replay is settled when the stored mark reaches this offset.
+    /// The replay is complete when the stored mark reaches this offset. `None` if no replay is in
+    /// progress.
     replay_end: Cell<Option<u64>>,
     running_drains: Cell<usize>,
-    /// The wait of the retry that is scheduled.
+    /// The delay of the scheduled retry of a drain, if there is one.
     retry_delay: Cell<Option<Duration>>,
 }
 
 impl<P: Platform> JournalLink<P> {
-    /// `replay` has the journaled batches that continue the segments, and where the whole replay ends.
+    /// `replay` holds the journaled batches that follow those in the segments, and the offset at
+    /// which the whole replay ends.
     pub(super) fn new(
         journal: Journal<P>,
         incarnation: u64,
@@ -113,7 +117,8 @@ impl<P: Platform, A: Answer> JournaledPartition for Inner<P, A> {
             return;
         }
         if end_offset <= self.appender.borrow().watermarks().durable() {
-            // A flush waits for the last group, which need not hold its batches.
+            // The partition's batches are already durable. A flush may still be waiting, because it
+            // waits for the journal's last group, which need not hold them.
             return self.on_journal_progress(Ack::Durable, end_offset);
         }
         self.poison(error.duplicate());
@@ -156,17 +161,20 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         }
     }
 
-    /// After a flush, brings the batches of an automatic journal to the segment, for programs that read it.
-    /// If that fails they stay in the journal, where they have the level that was requested.
+    /// After a flush, drains the batches of an automatic journal to the segment, for programs that
+    /// read segment files. If that fails, the batches stay in the journal, where they already have
+    /// the requested durability.
     pub(super) async fn drain_after_flush(self: Rc<Self>) {
-        // A producer that flushes often would pay for a drain each time.
+        // Bypass the journal for a while. Otherwise a producer that flushes often would pay for a
+        // drain each time.
         self.update_appender(|appender| {
             appender.bypass_journal(self.shared.platform().clock().now_us())
         });
         if self.journal_link().backlog.borrow().end_offset()
             > self.appender.borrow().written().next_offset
         {
-            // The flush does not wait for the index and the mark.
+            // The flush waits for the segment's sync, but not for the index and the mark to be
+            // stored.
             let (promise, synced) = Promise::new();
             self.update_appender(|appender| appender.begin_drain(promise));
             self.spawn_drain();
@@ -178,11 +186,12 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         self.spawn(then(drain(self), drop));
     }
 
-    /// Lets the journal go of what is below the mark that is stored, at `next_offset`.
+    /// Releases the journaled batches below the stored mark, which is now at `next_offset`.
     pub(super) fn release_journaled_batches(&self, next_offset: u64) {
         let Some(link) = &self.journal_link else { return };
         let incarnation = self.view.location.incarnation;
-        // After a fault, what could not be replayed may not be in quarantine.
+        // After a fault, keep the replay, because batches that could not be replayed may not be in
+        // quarantine yet.
         let is_sound = self.appender.borrow().fault().is_none();
         let is_replayed = link.replay_end.get().is_some_and(|end| end <= next_offset && is_sound);
         match link.replay_end.get() {
@@ -212,11 +221,12 @@ impl<P: Platform, A: Answer> Inner<P, A> {
     }
 }
 
-/// Moves everything that is stamped now below the stored mark. Takes its place when called. A failure
-/// is retried until the partition is closed or poisoned.
+/// Drains all batches that are stamped now, and stores a durable mark that covers them. The drain
+/// is queued when this is called, not when the future is polled. A failure is retried until the
+/// partition is closed or poisoned.
 ///
 /// # Errors
-/// The batches are not durable in the segment. A mark that lags is no error.
+/// The batches are not durable in the segment. A failure to store the mark is not an error.
 pub(super) fn drain<P: Platform, A: Answer>(
     inner: &Rc<Inner<P, A>>,
 ) -> impl Future<Output = Result<(), AppendError>> + use<P, A> {
@@ -247,7 +257,7 @@ fn drain_or_retry<P: Platform, A: Answer>(
         if stored.next_offset < end && !is_over {
             inner.schedule_drain_retry(retry_after);
         }
-        // Syncs leave the mark to a drain that is under way.
+        // Syncs that completed during the drain did not schedule a checkpoint, so schedule one now.
         if inner.appender.borrow().durable() != stored && !is_over {
             inner.schedule_checkpoint();
         }

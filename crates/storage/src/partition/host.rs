@@ -1,4 +1,4 @@
-//! What tiering and repair may ask of their partition.
+//! The interface through which tiering and repair change their partition.
 
 use std::pin::Pin;
 use std::rc::Rc;
@@ -24,13 +24,13 @@ pub(super) trait PartitionHost {
     fn set_conditions(self: Rc<Self>, conditions: &[(Condition, bool)]);
     /// Keeps the partition alive while `task` runs, and poisons it if the task panics.
     fn guard(self: Rc<Self>, task: BoxedTask) -> BoxedTask;
-    /// Seals the active segment if its first batch has this age.
+    /// Seals the active segment if its first batch is at least `age` old.
     fn seal(self: Rc<Self>, age: Duration) -> BoxedTask;
     /// Stores the durable mark.
     fn checkpoint(self: Rc<Self>) -> BoxedTask;
     /// Deletes the segments below `start`, which the bucket has recorded.
     fn trim(self: Rc<Self>, start: u64) -> BoxedTask;
-    /// Applies a `start` that the manifest has recorded.
+    /// Raises the log's start offset to `start`, which the manifest has recorded.
     fn raise_start(&self, start: u64);
     /// Keeps new timestamps above that of a repaired batch.
     fn raise_timestamp(&self, timestamp: u64);

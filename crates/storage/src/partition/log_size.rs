@@ -11,7 +11,7 @@ use crate::batch::Answer;
 pub struct Figures {
     /// Segments, the active one included.
     pub segments: usize,
-    /// The bytes of their batches, including those not yet written.
+    /// The bytes of all batches, including those not yet written.
     pub bytes: u64,
     /// Messages that polls can see.
     pub messages: u64,
@@ -26,8 +26,8 @@ pub struct Figures {
 }
 
 impl<P: Platform, A: Answer> Partition<P, A> {
-    /// The size of the log. Like [`Partition::sealed_segments`], the first call reads the end of each
-    /// segment that was sealed before this opening. Cancel-safe.
+    /// Returns the size of the log. Like [`Partition::sealed_segments`], the first call reads the
+    /// end of each segment that was sealed before the partition was opened. Cancel-safe.
     pub async fn figures(&self) -> Figures {
         self.inner.files.local_segments().await;
         self.known_figures()

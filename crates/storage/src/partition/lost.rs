@@ -1,6 +1,8 @@
-//! A partition whose directory is missing or empty: it serves what the bucket holds, and writes nothing.
+//! A partition whose directory is missing or empty: it serves what the bucket holds, and writes
+//! nothing.
 //!
-//! The directory may only be unmounted, and may hold later messages, so no offset is issued.
+//! The directory may merely be unmounted and may hold later messages, so the partition assigns no
+//! offsets.
 
 use corelog_io::{IoError, IoOp, Platform};
 

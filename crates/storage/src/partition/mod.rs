@@ -1,6 +1,7 @@
-//! One partition: what its owner asks of it, and what its parts share.
+//! One partition: its public API, and the state that its submodules share.
 //!
-//! Everything lives on one thread. The appender decides what happens next; `driver` does it.
+//! Everything runs on one thread. The appender decides what happens next, and `driver` carries it
+//! out.
 
 mod admission;
 mod checkpoint;
@@ -92,33 +93,35 @@ impl<P: Platform, A: Answer> Clone for Partition<P, A> {
     }
 }
 
-/// A journaled append uses only the fields before `view`, which are together for the CPU's cache.
+/// The state that all handles and tasks of a partition share. A journaled append uses only the
+/// fields before `view`, which are adjacent for cache locality.
 #[repr(C)]
 struct Inner<P: Platform, A: Answer> {
     shared: Shared<P>,
     config: Rc<LogConfig>,
     appender: AppenderCell<P::Disk, A>,
     changed: Rc<Signal>,
-    /// Where polls ended when `changed` was raised last.
+    /// The readable end offset at the time when `changed` was last raised.
     announced_end: Cell<u64>,
-    /// A task gives the answers that are due.
+    /// Whether a task is scheduled to send the ready responses.
     is_response_task_scheduled: Cell<bool>,
-    /// The last stamp was ahead of the wall clock, which was reported.
+    /// Whether the last timestamp was ahead of the wall clock, which has then been reported.
     is_ahead_of_clock: Cell<bool>,
-    /// The condition allows appends, and no request is delayed.
+    /// Whether the partition's condition allows appends and no request is delayed.
     admits_appends: Cell<bool>,
     journal_link: Option<JournalLink<P>>,
     view: Rc<LogView<P>>,
     files: Rc<LogFiles<P>>,
     /// Requests that wait for the condition to change. The limits on requests in flight bound them.
     delayed_requests: RefCell<VecDeque<PendingRequest<A>>>,
-    /// The active segment's file; `None` while parked, with a fault at the opening, once closed.
+    /// The active segment's file. `None` while it is parked (closed to save descriptors), after a
+    /// fault during recovery, and after a close.
     file: RefCell<Option<ActiveFile<FileOf<P>>>>,
-    /// The active segment's identity, which is kept while it is parked.
+    /// The identity of the active segment's file, which is kept while the file is parked.
     file_id: Cell<Option<FileId>>,
-    /// Its device; `None` if recovery has opened no segment for writing.
+    /// The device of the active segment; `None` if recovery opened no segment for writing.
     device: Option<u64>,
-    /// The file was used since others have asked for it last.
+    /// Whether the file was used since the last attempt to park it.
     was_file_used: Cell<bool>,
     writer: WriterState,
     unsynced_age: UnsyncedAge,
@@ -126,11 +129,12 @@ struct Inner<P: Platform, A: Answer> {
     retention_block: RetentionBlockState,
     consumers: ConsumerOffsets,
     close_promise: RefCell<Option<Promise<Result<(), CloseError>>>>,
-    /// Number of the first chunk that is not under the cache's budget yet.
+    /// The number of the first written chunk that is not charged to the cache's budget yet.
     first_uncached_chunk: Cell<u64>,
-    /// Appends are refused for want of space: that was told.
+    /// Whether appends are refused for lack of disk space, which has then been reported.
     is_storage_full: Cell<bool>,
-    /// Closed for a truncation or reset: a new [`Partition`] takes its place.
+    /// Whether the partition was closed for a truncation or a reset, and a new [`Partition`]
+    /// replaces it.
     is_replaced: Cell<bool>,
     /// Recovery after a restart could not sync the log, so any of it may have been acknowledged as durable.
     is_durable_end_unknown: Cell<bool>,
@@ -140,7 +144,7 @@ struct Inner<P: Platform, A: Answer> {
     repairer: OnceCell<Rc<Repairer<P>>>,
 }
 
-/// What a partition begins with.
+/// The state from which a partition is assembled after recovery.
 struct InitialState<P: Platform> {
     opened: OpenedLog<P>,
     journal_link: Option<JournalLink<P>>,
@@ -165,8 +169,8 @@ impl<P: Platform> InitialState<P> {
     }
 }
 
-/// Recovers the log, once more where descriptors had run out and others could give some back:
-/// running it twice equals running it once.
+/// Recovers the log. If file descriptors have run out, it closes idle files and retries once, which
+/// is safe because recovery is idempotent.
 async fn recover<P: Platform>(
     shared: &Shared<P>,
     place: &Place,
@@ -182,8 +186,8 @@ async fn recover<P: Platform>(
 }
 
 impl<P: Platform, A: Answer> Partition<P, A> {
-    /// Opens the partition in `place`, creating it where nothing is there, recovering it where it
-    /// was not closed. Data that is damaged is reported, never a reason to refuse.
+    /// Opens the partition at `place`. It is created if it does not exist, and recovered if it was
+    /// not closed cleanly. Damaged data is reported, and never makes this fail.
     pub async fn open(
         shared: Shared<P>,
         place: Place,
@@ -192,7 +196,8 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         Self::open_with(shared, None, place, config, None).await
     }
 
-    /// Every opening. `synced` is how far a predecessor that had a fault has synced the segments.
+    /// The common path of every open. `synced` is how far an earlier, poisoned instance of the
+    /// partition had synced the segments.
     async fn open_with(
         shared: Shared<P>,
         journal: Option<Journal<P>>,
@@ -228,12 +233,13 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         if damaged {
             report.damage.push(OpenDamage::ConsumerOffsets);
         }
-        // A lost journal may come back, so the consumer offsets are not lowered.
+        // A lost journal may still be restored, so the consumer offsets are not lowered.
         let end = if start.condition == Condition::JournalLost { u64::MAX } else { start.end };
         let (consumers, must_store) = ConsumerOffsets::new(loaded, table, listed, end);
         report.stored_groups = consumers.group_ids();
         let recorded = std::mem::take(&mut start.opened.records.damaged);
-        // A log without consumers has no such file either, so only the copy shows that one is missing.
+        // A log without consumers has no offsets file either, so only the copy of the bucket's
+        // manifest shows that the file is missing.
         let copy = start.opened.records.remote.as_ref();
         let is_missing =
             !listed.has_offsets_file && copy.is_some_and(|copy| !copy.offsets.is_empty());
@@ -270,7 +276,8 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     ) -> Rc<Inner<P, A>> {
         let InitialState { opened, journal_link, timestamp_floor_us, condition, .. } = start;
         let ManifestBounds { start, local_start, adopted_end, .. } = opened.marker.bounds();
-        // A manifest that was rebuilt from the files begins with the first of them.
+        // A manifest that was rebuilt from the local files starts at the first of them, although
+        // the bucket may hold earlier segments.
         let is_start_unknown = shared.tier().is_some()
             && opened.records.remote.is_none()
             && start == local_start
@@ -381,9 +388,9 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         inner
     }
 
-    /// Appends `batch` behind everything whose `append` was called before. Never waits: `answer`
-    /// is called when `ack` is reached: before this returns where it can be, or in the thread's
-    /// next turn where the call has sent a write, which goes first.
+    /// Appends `batch` after all earlier appends, without blocking. `answer` is called when the
+    /// batch reaches `ack`, if possible before this returns. If the call has started a write,
+    /// `answer` is deferred to the next event-loop iteration, so that the write is submitted first.
     pub fn append(&self, batch: AdmittedBatch, ack: Ack, responder: A) {
         if !batch.allows_incarnation(|| self.inner.view.location.incarnation) {
             let request = PendingRequest::Append { batch, ack, responder };
@@ -408,12 +415,13 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     #[doc(hidden)]
     pub fn prefetch<'a>(_partitions: impl Iterator<Item = &'a Self> + Clone) {}
 
-    /// Ends when everything appended before the call has reached `ack`. Takes its place when
-    /// called. Dropping the future does not undo the flush.
+    /// Completes when all batches appended before the call have reached `ack`. The flush is queued
+    /// when this is called, not when the future is polled. Dropping the future does not cancel it.
     pub fn flush(&self, ack: Ack) -> impl Future<Output = Result<(), AppendError>> + use<P, A> {
         let (promise, done) = Promise::new();
         self.inner.admit(PendingRequest::Flush { ack, waiter: Waiter::Flush(promise) });
-        // A replica's owner makes every partition durable at each of its checkpoints.
+        // The replication layer makes every partition durable at each of its checkpoints, which
+        // should not cause a drain.
         let is_routine = ack == Ack::Durable && self.inner.shared.has_replicas();
         let automatic = self
             .inner
@@ -430,7 +438,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         }
     }
 
-    /// Where the log stands.
+    /// Returns the current watermarks of the log.
     pub fn watermarks(&self) -> Watermarks {
         self.inner.appender.borrow().watermarks()
     }
@@ -440,12 +448,13 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         self.inner.view.visible_end()
     }
 
-    /// Ends when polls may see more than at the time of the call. Cancel-safe.
+    /// Completes when polls may see more messages than at the time of the call. Cancel-safe.
     pub fn changed(&self) -> impl Future<Output = ()> + 'static {
         self.inner.changed.wait()
     }
 
-    /// Polls that wait for messages are answered with what is there, from now on.
+    /// Stops long polls from waiting. Current and future polls return the messages that are
+    /// available.
     pub fn end_waits(&self) {
         self.inner.set_condition(Condition::Stopping, true);
         self.inner.changed.raise();
@@ -456,7 +465,8 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         self.stats().condition
     }
 
-    /// Repairs damaged batches from `source`, if the bucket lacks them. It survives [`Partition::reopen`].
+    /// Sets the source from which damaged batches are repaired if the bucket lacks them. The
+    /// setting survives [`Partition::reopen`].
     pub fn set_repair_source(&self, source: Option<Arc<dyn RepairSource>>) {
         self.inner.repairer().set_source(source);
     }
@@ -472,7 +482,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             }
             LossQuery::Known | LossQuery::All | LossQuery::Accepted => Operation::Poll,
         })?;
-        // Only recovery can tell what the removal has lost.
+        // Only recovery can determine which messages were lost with the removed files.
         if self.has_removed_files() && !matches!(query, LossQuery::Accepted) {
             return Err(AppendError::OutOfService(Condition::FilesRemoved).into());
         }
@@ -484,8 +494,9 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         self.inner.appender.borrow().fault().cloned()
     }
 
-    /// Makes everything durable, cuts the active file to its exact length, stores the index and
-    /// the mark at the end, and gives the handles back. Appends after the call are refused.
+    /// Closes the partition. This makes everything durable, truncates the active file to its exact
+    /// length, stores the index and the final durable mark, and releases the file handles. Later
+    /// appends are refused.
     pub async fn close(&self) -> Result<(), CloseError> {
         let (promise, done) = Promise::new();
         if self.inner.close_promise.borrow().is_some() || self.inner.appender.borrow().is_closed() {
@@ -496,7 +507,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         self.inner.admit(PendingRequest::Close);
         match (done.await, self.fault()) {
             (Some(result), _) => result,
-            // A panic ended it.
+            // The close task has panicked.
             (None, Some(fault)) => Err(CloseError::Poisoned(fault)),
             (None, None) => Err(CloseError::Closed),
         }
@@ -528,14 +539,14 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         self.repairer.get_or_init(|| Repairer::new(&self.files))
     }
 
-    /// The segments of both tiers.
+    /// The number of segments, both local and evicted.
     fn segment_count(&self) -> usize {
         let local = self.view.segments.borrow();
         local.len()
             + self.view.remote.as_ref().map_or(0, |remote| remote.evicted(local.first()).len())
     }
 
-    /// The active file. Only asked for while the partition is open and not parked.
+    /// The active segment's file, or `None` if the partition is closed or its file is parked.
     fn active_file(&self) -> Option<Rc<FileOf<P>>> {
         self.file.borrow().as_ref().map(|active| Rc::clone(&active.file))
     }

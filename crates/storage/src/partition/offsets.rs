@@ -13,29 +13,33 @@ use crate::consumers::{ConsumerOffsets, OffsetError, OffsetsOwner, StoresOffsets
 use crate::dir::PartitionDir;
 
 impl<P: Platform, A: Answer> Partition<P, A> {
-    /// Every consumer and group with its stored offset.
+    /// Returns every consumer and group with its stored offset.
     pub fn consumer_offsets(&self) -> Vec<(ConsumerKey, u64)> {
         self.inner.consumers.all()
     }
 
-    /// As [`Partition::consumer_offsets`], but fails where their file could not be read.
+    /// Like [`Partition::consumer_offsets`], but fails if the offsets file could not be read.
     pub fn known_consumer_offsets(&self) -> Result<Vec<(ConsumerKey, u64)>, OffsetError> {
         self.consumer_offset(ConsumerKey::group(0)).map(|_| self.consumer_offsets())
     }
 
-    /// What `who` has stored; `None` where it has stored nothing.
+    /// Returns the offset stored for the consumer or group `who`, or `None` if there is none.
     pub fn consumer_offset(&self, who: ConsumerKey) -> Result<Option<u64>, OffsetError> {
         self.inner.consumers.offset(who)
     }
 
-    /// Stores `offset`, that of the last message `who` is done with; it may go back. In force when
-    /// this returns. Ends at once with [`Ack::Appended`]: it is durable within a second then; with
-    /// the others when it is durable. Dropping the future does not take it back.
+    /// Stores `offset`, the offset of the last message that the consumer `who` has processed. It
+    /// may be lower than the previous one. The offset takes effect as soon as this function
+    /// returns.
+    ///
+    /// With [`Ack::Appended`] the future completes at once, and the offset becomes durable within a
+    /// second. With the other levels it completes when the offset is durable. Dropping the future
+    /// does not undo the change.
     ///
     /// # Errors
-    /// An offset at or above the end of what polls see, and one more consumer than the shard allows,
-    /// change nothing. After [`OffsetError::Io`] the offset is in force and not durable; it is tried
-    /// again.
+    /// Fails without any change if `offset` is at or above the visible end of the log, or if the
+    /// shard's limit on consumers would be exceeded. After [`OffsetError::Io`] the offset is in
+    /// effect but not durable, and the write is retried.
     pub fn store_offset(
         &self,
         who: ConsumerKey,
@@ -46,10 +50,11 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         self.inner.acknowledge_offset_change(changed, ack)
     }
 
-    /// Forgets what `who` has stored. As [`Partition::store_offset`].
+    /// Deletes the offset stored for `who`, with the same guarantees as
+    /// [`Partition::store_offset`].
     ///
     /// # Errors
-    /// As there; [`OffsetError::NothingStored`] where there was nothing.
+    /// The I/O errors of `store_offset`, or [`OffsetError::NothingStored`] if no offset was stored.
     pub fn delete_offset(
         &self,
         who: ConsumerKey,
@@ -59,9 +64,9 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         self.inner.acknowledge_offset_change(changed, ack)
     }
 
-    /// Forgets what consumer groups have stored that are none of `alive`: they are gone, and those
-    /// with an id below `next` never come again, so nothing is stored for them any more. Durable
-    /// within a second.
+    /// Deletes the offsets of the consumer groups that are not in `alive`. Group ids below `next`
+    /// are never reused, so no further offsets are stored for such deleted groups. The change
+    /// becomes durable within a second.
     pub fn keep_groups(&self, alive: &Arc<[u32]>, next: u32) {
         if self.inner.consumers.retain_groups(alive, next) {
             self.inner.store_offsets_soon();

@@ -1,4 +1,5 @@
-//! A partition gives the handle of its active segment up, and gets one again: see `actives`.
+//! Parking: a partition closes the handle of its active segment to stay within the shard's limit on
+//! open files, and reopens it when needed. See `actives`.
 
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
@@ -18,7 +19,7 @@ impl<P: Platform, A: Answer> HandleHolder for Inner<P, A> {
     fn park(self: Rc<Self>) -> ParkResult {
         match &*self.file.borrow() {
             None => return ParkResult::NoHandle,
-            // A task that has just ended its I/O may still have it for a moment.
+            // A task that has just finished its I/O may still hold the handle briefly.
             Some(active) if Rc::strong_count(&active.file) > 1 => return ParkResult::Busy,
             Some(_) if self.was_file_used.replace(false) => return ParkResult::Busy,
             Some(_) => {}
@@ -40,11 +41,12 @@ impl<P: Platform, A: Answer> HandleHolder for Inner<P, A> {
 
 impl<P: Platform, A: Answer> Inner<P, A> {
     async fn close_parked_file(self: &Rc<Self>, file: Rc<FileOf<P>>, permit: HandlePermit) {
-        // Some file systems tell of a lost write when the file is closed.
+        // Some file systems report a lost write only when the file is closed.
         if let Err(error) = close_if_last(Some(file)).await {
             self.poison(error);
         }
-        // A drain has copied old batches, which nobody is waiting to read.
+        // The tail buffer only holds old batches that a drain copied, and no poll is waiting for
+        // them.
         if self.appender.borrow().ends_in_journal() && self.appender.borrow().fault().is_none() {
             self.view.tail_cache.borrow_mut().clear();
         }
@@ -53,7 +55,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         self.run_driver();
     }
 
-    /// Gets a handle for the active segment again, for what waits for one.
+    /// Reopens the active segment for the requests that are waiting for its handle.
     pub(super) async fn unpark(self: &Rc<Self>) {
         let permit = self.shared.active_files().acquire_permit().await;
         match self.open_active().await {
@@ -70,8 +72,9 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         self.run_driver();
     }
 
-    /// True where the log at `end` is as a close leaves it: of exact length, durable, its mark and
-    /// index stored. So is one that was opened and not appended to.
+    /// Whether the log, ending at `end`, is in the state that a clean close leaves: its file has
+    /// the exact length and is durable, and its mark and index are stored. This also holds for a
+    /// log that was opened and never appended to.
     pub(super) fn is_in_closed_state(&self, end: Mark) -> bool {
         let appender = self.appender.borrow();
         appender.allocated_bytes() == end.position
@@ -80,7 +83,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
             && !self.view.index.borrow().is_unsaved()
     }
 
-    /// The active file, opened anew and locked.
+    /// Opens and locks the active segment's file again.
     pub(super) async fn open_active(self: &Rc<Self>) -> Result<FileOf<P>, IoError> {
         let active = self.view.segments.borrow().active();
         let file = self.files.dir.lock_segment(active, self.config.enforce_fsync).await?;
@@ -88,29 +91,31 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         Ok(file)
     }
 
-    /// `file` is the active segment's, open since the opening of the partition.
+    /// Registers the active segment's `file`, which recovery opened, with the shard's open-file
+    /// limit.
     pub(super) fn register_active_file(self: &Rc<Self>, file: Rc<FileOf<P>>) {
         let actives = self.shared.active_files();
         self.set_active_file(file, actives.force_permit());
         actives.park_surplus();
     }
 
-    /// `file` is the active segment's, by `permit`.
+    /// Stores `file` as the active segment's handle, together with its open-file `permit`.
     pub(super) fn set_active_file(self: &Rc<Self>, file: Rc<FileOf<P>>, permit: HandlePermit) {
         *self.file.borrow_mut() = Some(ActiveFile { file, permit });
         let holder: Weak<Self> = Rc::downgrade(self);
         self.shared.active_files().register_holder(holder);
     }
 
-    /// Who waits for a handle does not wait for this partition's `flush_after`.
+    /// Writes buffered data now, so that a partition waiting for a file handle does not also wait
+    /// for this partition's `flush_after`.
     fn flush_before_parking(self: &Rc<Self>) {
         if self.update_appender(|appender| appender.expedite_flush()) {
             self.spawn_driver();
         }
     }
 
-    /// Somebody waits for a handle and this partition may have come to rest: looks who has, when
-    /// the task that brought it here has ended.
+    /// If another partition is waiting for a file handle and this one has become idle, schedules a
+    /// scan for partitions to park. The scan runs after the current task has finished.
     pub(super) fn schedule_parking_scan(self: &Rc<Self>) {
         let actives = self.shared.active_files();
         if !actives.needs_parking() || (self.journal_link.is_some() && self.file.borrow().is_none())

@@ -28,12 +28,12 @@ use crate::signal::first_of;
 type PollResult<P> = Result<Polled<BytesOf<P>>, PollError>;
 
 impl<P: Platform, A: Answer> Partition<P, A> {
-    /// Whole batches from the place that `query` names, at most as much as it allows and at least
-    /// one batch where there is one. Batches are as they were stored; one that is selected in part
-    /// gets a recomputed header (message-batches.md) and keeps its frames.
+    /// Returns batches from the start position of `query`, within its limits, and at least one
+    /// batch if any is available. Batches are returned as stored. A partly selected batch gets a
+    /// recomputed header (message-batches.md), and its frames are unchanged.
     ///
-    /// Damage behind the first served batch ends the answer early; damage at its start is the
-    /// error. Cancel-safe.
+    /// Damage after the first returned batch ends the reply early. Damage at the start position is
+    /// returned as an error. Cancel-safe.
     pub fn poll(&self, query: PollQuery) -> impl Future<Output = PollResult<P>> {
         self.poll_as(ReaderKind::Consumer, query)
     }
@@ -69,13 +69,14 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         polled
     }
 
-    /// What [`Partition::poll`] would answer, where that begins at a message in the memory of the
-    /// log's end and cuts no long batch. Else `None`: nothing is done or counted then.
+    /// Returns the same result as [`Partition::poll`] without waiting, if the first message is in
+    /// memory and no long batch has to be sliced. Otherwise returns `None`, and changes and counts
+    /// nothing.
     pub fn poll_memory(&self, query: PollQuery) -> Option<Polled<BytesOf<P>>> {
         self.poll_memory_within(query, usize::MAX)
     }
 
-    /// The same for [`Partition::poll_within`].
+    /// Like [`Partition::poll_memory`], with the batch size limit of [`Partition::poll_within`].
     pub fn poll_memory_within(
         &self,
         query: PollQuery,
@@ -89,7 +90,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         Some(polled)
     }
 
-    /// Commits and counts what a poll returns.
+    /// Commits the consumer offset, if the query requests that, and updates the poll counters.
     fn commit_and_count(&self, query: PollQuery, polled: &Polled<BytesOf<P>>) {
         if let (Some(who), true) = (query.commit, polled.messages > 0) {
             self.inner.commit_offset(who, polled.next_offset - 1);
@@ -100,7 +101,8 @@ impl<P: Platform, A: Answer> Partition<P, A> {
 }
 
 impl<P: Platform, A: Answer> Inner<P, A> {
-    /// `query`, starting after a consumer's stored offset instead of naming the consumer.
+    /// Returns `query` with a `From::Next` start replaced by the offset after the consumer's stored
+    /// one.
     fn resolve_start(&self, query: PollQuery) -> Result<PollQuery, PollError> {
         let From::Next(who) = query.from else { return Ok(query) };
         let stored = self.consumers.get(who).map_err(PollError::Offsets)?;
@@ -133,18 +135,20 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         loop {
             let (start, end) = self.view.readable_range(reader)?;
             let files = self.file_versions();
-            // Boxed, and apart from the result, so that the future of a poll stays small.
+            // The error handling is boxed, and awaited after the result is dropped, so that a
+            // poll's future stays small.
             let failed = {
                 let polled = read::poll(&self.view, query, reader, start, end).await;
                 if let Some(segment) = self.view.index_to_rebuild.take() {
                     super::reindex::start_rebuild(&self.files, segment);
                 }
                 if self.is_replaced.get() {
-                    // Once it is closed, its files may already hold the batches of its successor.
+                    // Once this partition is closed, its files may already hold the batches of the
+                    // instance that replaced it.
                     self.view.readable_range(reader)?;
                 }
                 if self.files.replacement_count.get() != files.1 {
-                    // It may have cached the file that a repair has replaced meanwhile.
+                    // The poll may have cached a file that a repair has replaced meanwhile.
                     self.view.invalidate_sealed_caches();
                     continue;
                 }
@@ -161,8 +165,8 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         }
     }
 
-    /// A number that grows when segments are evicted or evicted ones become known, and the count of
-    /// repairs.
+    /// Returns two counters that reveal changes to the files. The first grows when segments are
+    /// evicted or evicted segments become known. The second counts the files replaced by repairs.
     fn file_versions(&self) -> (u64, u64) {
         let first = self.view.segments.borrow().first();
         let published =
@@ -179,8 +183,8 @@ impl<P: Platform, A: Answer> Inner<P, A> {
             && !wanted.is_some_and(|offset| self.files.gaps.covers(&(offset..offset + 1)))
     }
 
-    /// Serves a failed poll from another copy, or returns where to repeat it. `files` are from when it
-    /// began.
+    /// Serves a failed poll from another copy, or returns the position from which to retry it.
+    /// `files` is the result of `file_versions` from when the poll began.
     async fn handle_poll_error(
         self: &Rc<Self>,
         (query, reader): (PollQuery, ReaderKind),
@@ -188,7 +192,8 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         files: (u64, u64),
         mut error: PollError,
     ) -> Result<ControlFlow<Polled<BytesOf<P>>, From>, PollError> {
-        // What it was about to read was deleted, evicted or repaired meanwhile.
+        // Whether the data that the poll was about to read was deleted, evicted or repaired
+        // meanwhile.
         let has_changed = || {
             self.view
                 .readable_range(reader)
@@ -223,7 +228,8 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         let Some((_, resume)) = damage else { return Err(error) };
         let rule = match self.policy.get().on_gap {
             rule if rule == OnGap::Fail || reader == ReaderKind::Replicator => return Err(error),
-            // A file that has vanished during this run may only be unmounted, so skipping it takes a decision.
+            // A file that has vanished during this run may only be unmounted, so it is skipped only
+            // if its loss was accepted.
             _ if matches!(error, PollError::Io(_)) => OnGap::SkipRepaired,
             rule => rule,
         };
@@ -235,7 +241,8 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         if self.files.gaps.record_skip(resume) {
             self.shared.notify(&Notice::GapSkipped { from: wanted, resume });
         }
-        // The damage may have stopped a lookup by time before its target.
+        // The damage may have stopped a lookup by time before its target, so skip the batches that
+        // are too old.
         while let From::Timestamp(time) = query.from
             && let Some(older) =
                 local_batch_header(&self.files, resume).await.filter(|it| it.base_timestamp < time)

@@ -1,10 +1,11 @@
-//! An index of a sealed segment that is of no use is made again, beside the polls.
+//! Rebuilds a sealed segment's faulty index in the background, while polls continue.
 //!
-//! Whoever looks a batch up knows how good the index was: the entry before a batch is less than a
-//! step away, unless entries are missing, and an entry whose batch does not verify lies. Then the
-//! segment is walked once, in the background, and the new index kept and written. On a shard one is
-//! made at a time, 256 KiB read at once, and a segment's at most once in the life of its partition;
-//! whatever goes wrong leaves the polls as they were: slower, not wrong.
+//! A lookup reveals a faulty index. Entries are missing if the batch is more than an index step
+//! after its entry, and an entry is wrong if its batch does not verify. The segment is then scanned
+//! once, and the new index is cached and written.
+//!
+//! A shard rebuilds one index at a time, in reads of 256 KiB. Each segment is rebuilt at most once
+//! while its partition is open. If a rebuild fails, polls stay slower but correct.
 
 use std::rc::Rc;
 
@@ -17,7 +18,7 @@ use crate::resources::scheduler::IoClass;
 use crate::segment::index::SparseIndex;
 use crate::segment::scanner::{BatchWalker, expect_at};
 
-/// Read at once.
+/// The size of each read.
 const READ_BYTES: usize = 256 << 10;
 
 /// Begins to rebuild the index of `segment`, unless it is active or that was tried before.
@@ -38,8 +39,9 @@ pub(super) fn start_rebuild<P: Platform>(log: &Rc<LogFiles<P>>, segment: u64) {
     });
 }
 
-/// The index of a segment that ends where the next begins. `None` where it does not, for damage or
-/// for an error: the old index may know places behind that a walk does not reach.
+/// Builds the index of `segment`, which should end at offset `after`. Returns `None` if damage or
+/// an error stops the scan earlier. The old index is then kept, because it may have entries beyond
+/// that point.
 async fn build_index<P: Platform>(
     log: &Rc<LogFiles<P>>,
     segment: u64,

@@ -36,7 +36,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         }
     }
 
-    /// True in [`Condition::FilesRemoved`].
+    /// Whether the partition is in the condition [`Condition::FilesRemoved`].
     pub fn has_removed_files(&self) -> bool {
         self.inner.view.status.holds(Condition::FilesRemoved)
     }
@@ -65,14 +65,16 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         }
     }
 
-    /// Fails if the active segment is not at its path. After a roll, no later check would detect that.
+    /// Fails if the active segment's file is no longer at its path. After the roll, no check would
+    /// detect that.
     pub(super) async fn check_before_roll(self: &Rc<Self>) -> Result<(), IoError> {
         let paths = Vec::from_iter(self.watched_path());
         let found = self.shared.platform().disk().look_up(paths).await;
         found.into_iter().try_for_each(|found| self.verify_active_file(found))
     }
 
-    /// Fails if what was `found` at the active segment's path is not that segment.
+    /// Fails if `found`, the result of looking up the active segment's path, is not that segment's
+    /// file.
     pub(super) fn verify_active_file(self: &Rc<Self>, found: Lookup) -> Result<(), IoError> {
         if found.is_removed(self.file_id.get()) != Some(true) {
             return Ok(());

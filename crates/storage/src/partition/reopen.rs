@@ -1,9 +1,10 @@
-//! After a fault: the old life ends, and recovery runs in place.
+//! Reopens a poisoned partition: closes it, and runs recovery in the same directory.
 //!
-//! Why this is a recovery and not a flag that is taken back: after a failed write nobody knows which
-//! blocks hold what; after a failed sync what can be read need not be what a power cut leaves. So
-//! everything above the durable mark is read, verified and written again (`recover/execute/rewrite`), and
-//! what does not verify is cut. What was answered as `written` or `durable` is there afterwards.
+//! Clearing the poisoned flag would not be enough. After a failed write, the contents of the blocks
+//! are unknown. After a failed sync, data that can be read may not survive a power cut. So
+//! everything above the durable mark is read, verified and written again
+//! (`recover/execute/rewrite`), and data that does not verify is truncated. Batches that were
+//! acknowledged as `written` or `durable` are preserved.
 
 use corelog_format::Mark;
 use corelog_io::Platform;
@@ -15,16 +16,17 @@ use crate::error::{CloseError, OpenError, ReopenError};
 use crate::recover::OpenReport;
 
 impl<P: Platform, A: Answer> Partition<P, A> {
-    /// Ends the life of this partition, which had a fault, and begins a new one in the same place
-    /// with the same configuration. The answer is a partition that takes appends; this one stays
-    /// closed, whatever the answer is.
+    /// Closes this poisoned partition, and opens a new instance in the same directory with the same
+    /// configuration. The returned partition accepts appends. This instance stays closed, whatever
+    /// the result.
     ///
-    /// First everything in flight ends, and only then files are closed and their locks let go:
-    /// until then polls are served as before. A write that never comes back is waited for without
-    /// end, as it might land in the new life. A caller that wants to know when that wait is over
-    /// calls [`Partition::close`] first; this may be called behind it.
+    /// All I/O in flight completes before the files are closed and unlocked, and polls are served
+    /// until then. There is no timeout for a write that hangs, because it could otherwise land in
+    /// the new instance's files. To find out when that wait is over, call [`Partition::close`]
+    /// first, and then this method.
     ///
-    /// Not cancel-safe: a dropped future leaves the partition closing or closed; open it again.
+    /// Not cancel-safe: a dropped future leaves the partition closing or closed, and it must be
+    /// opened again.
     ///
     /// # Errors
     /// See [`ReopenError`].
@@ -52,7 +54,8 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         })
     }
 
-    /// Opens this closed partition again, with the state that is not in its files.
+    /// Opens a new instance of this closed partition, and copies over the state that is not stored
+    /// in its files.
     pub(super) async fn open_successor(
         &self,
         synced: Option<Mark>,
@@ -69,7 +72,8 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         if let Some((new, old)) = new.tiering.as_ref().zip(inner.tiering.as_ref()) {
             new.inherit(old);
         }
-        // No flush succeeds on a read-only file system, so a backup takes everything that polls serve.
+        // No flush succeeds on a read-only file system, so a backup includes everything that polls
+        // can read.
         let serves_unsynced = !new.config.enforce_fsync
             && partition.fault().is_some_and(|it| it.error.is_read_only());
         new.is_durable_end_unknown

@@ -21,13 +21,13 @@ use crate::recover::{OpenDamage, OpenReport, apply_change, quarantine_batches};
 use crate::resources::Shared;
 
 impl<P: Platform, A: Answer> Partition<P, A> {
-    /// As [`Partition::open`], for a partition whose small batches may go to `journal`. Batches that the
-    /// journal holds for it are written to the segment first. Without space they are served from memory,
-    /// and appends are refused until there is some.
+    /// Like [`Partition::open`], for a partition whose small batches may go to `journal`. Batches
+    /// that the journal holds for the partition are written to the segment first. If the disk is
+    /// full, they are served from memory, and appends are refused until space is available.
     ///
     /// # Errors
-    /// As there, or an earlier run's batches can be made durable neither in the journal nor in the segment.
-    /// The journal keeps them for the next attempt.
+    /// The errors of `open`. It also fails if an earlier run's batches can be made durable neither
+    /// in the journal nor in the segment. The journal then keeps them for the next attempt.
     pub async fn open_journaled(
         shared: Shared<P>,
         journal: Journal<P>,
@@ -104,7 +104,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         let dir = PartitionDir::new(shared.clone(), place.clone().into());
         let is_read_only = opened.is_read_only();
         match quarantine_batches(&dir, &config, &unreplayed, tear, report).await {
-            // The journal keeps them until a replay succeeds.
+            // The journal keeps these batches until a replay succeeds.
             Err(_) if is_read_only => {}
             Err(OpenError::Io(error)) if error.is_full() => opened.fault = Some(error),
             kept => kept?,
@@ -138,7 +138,8 @@ impl<P: Platform, A: Answer> Partition<P, A> {
                 entries.pop();
             }
             report.replayed_batches += entries.len() as u64;
-            // The journal makes a batch durable only if no unsynced batch lies before it in the segment.
+            // The journal makes a batch durable only if no unsynced batch precedes it in the
+            // segment.
             let synced = opened.unsynced_from.unwrap_or(opened.end).next_offset;
             let copied = unsynced_copies.last().map_or(synced, BacklogEntry::end_offset);
             let anchored = match (copied == start, entries.is_empty()) {
@@ -147,7 +148,8 @@ impl<P: Platform, A: Answer> Partition<P, A> {
                 (false, false) => synced,
             };
             if anchored > synced {
-                // A snapshot takes what is durable above the segment's mark from the backlog.
+                // A snapshot reads the durable batches above the segment's mark from the backlog,
+                // so they must be in it.
                 entries.splice(..0, std::mem::take(&mut unsynced_copies));
             }
             let journal_link =
@@ -182,7 +184,8 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         unreachable!("the last run ends the log")
     }
 
-    /// Completes a replay. If the drain has failed, only the journal has the batches that it `reached`.
+    /// Completes a replay. If the drain has failed, the batches are only in the journal, and
+    /// `reached` says how far they are written and durable there.
     fn finish_replay(
         &self,
         failure: Option<IoError>,

@@ -25,7 +25,7 @@ pub struct LogBounds {
 }
 
 impl<P: Platform, A: Answer> Partition<P, A> {
-    /// The bounds now. Appends that are still queued do not count.
+    /// Returns the current bounds. Appends that are still queued do not count.
     pub fn bounds(&self) -> LogBounds {
         let last_timestamp = self.inner.appender.borrow().last_timestamp();
         LogBounds {
@@ -43,7 +43,8 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         let previous = self.inner.view.visible_start.get();
         let start = start.max(previous);
         self.inner.view.visible_start.set(start);
-        // Otherwise only an offset that has yet to be replicated can be below it.
+        // Unless consumers are ignored, the start can only pass a consumer offset that is not
+        // replicated yet, which needs no report.
         if self.inner.policy.get().ignore_consumers {
             self.report_overtaken(previous.max(self.watermarks().start())..start);
         }
@@ -53,7 +54,8 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         let partition = self.clone();
         self.inner.spawn(async move {
             let inner = &partition.inner;
-            // The retention pass repeats and reports other failures.
+            // Only a running backup is waited for here. The retention pass retries and reports
+            // other failures.
             while inner.files.may_maintain()
                 && inner.view.visible_start.get() == start
                 && matches!(partition.trim(start).await, Err(TrimError::BackupRunning))

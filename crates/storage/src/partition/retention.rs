@@ -1,5 +1,6 @@
-//! Which of the oldest segments go: by age, by size, or so many of them. Never the active one, and
-//! what a consumer has not read yet only if the [`Policy`] allows it.
+//! Selects the oldest segments for deletion: by age, by total size or by count. The active segment
+//! is never deleted. Messages that a consumer has not read are deleted only if the [`Policy`]
+//! allows it.
 
 use std::cell::Cell;
 use std::ops::Range;
@@ -17,7 +18,8 @@ use crate::policy::{Policy, RetentionHold};
 use crate::read::latest_foreign;
 use crate::tier::permit::{DeletionDenial, DeletionReason};
 
-/// Most segments that one pass drops: the rest follows with the next.
+/// The maximum number of segments that one retention pass deletes. The next pass continues with the
+/// rest.
 const MAX_SEGMENTS_PER_PASS: usize = 16;
 
 const BLOCKING_CONSUMERS_MAX: usize = 16;
@@ -25,7 +27,8 @@ const BLOCKING_CONSUMERS_MAX: usize = 16;
 /// How often blocked retention is reported, in microseconds.
 const REPORT_EVERY_US: u64 = 600_000_000;
 
-/// The hold that the last retention pass found, and when one was last reported.
+/// The consumer that blocked the last retention pass, and when a blocking consumer was last
+/// reported.
 #[derive(Default)]
 pub(super) struct RetentionBlockState {
     pub(super) hold: Cell<Option<RetentionHold>>,
@@ -33,7 +36,7 @@ pub(super) struct RetentionBlockState {
 }
 
 impl RetentionBlockState {
-    /// Records `hold`. True if it is to be reported.
+    /// Records that a consumer blocks retention. Returns whether that should be reported now.
     fn record(&self, hold: RetentionHold, now_us: u64) -> bool {
         self.hold.set(Some(hold));
         let is_due = self.last_reported.get().is_none_or(|(consumer, at_us)| {
@@ -46,24 +49,26 @@ impl RetentionBlockState {
     }
 }
 
-/// What a consumer with this stored offset has not read of `due`.
+/// Describes how much of the `due` segments a consumer with this stored offset has not read.
+/// Returns `None` if it has read them all.
 fn hold(due: &[SealedSegment], (consumer, offset): (ConsumerKey, u64)) -> Option<RetentionHold> {
     let unread = due.iter().filter(|segment| segment.end_offset > offset + 1);
     let bytes = unread.filter_map(|segment| segment.bytes).sum();
     (due.last()?.end_offset > offset + 1).then_some(RetentionHold { consumer, offset, bytes })
 }
 
-/// Until when a partition keeps its messages. The default keeps them for ever.
+/// The limits on how long, and how much, a partition retains. The default keeps messages for ever.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Retention {
-    /// Sealed segments whose last batch is older than this may go.
+    /// Sealed segments whose last batch is older than this may be deleted.
     pub expiry: Option<Duration>,
-    /// The oldest sealed segments may go while all of them have more bytes than this.
+    /// The oldest sealed segments may be deleted while the total size of the sealed segments
+    /// exceeds this many bytes.
     pub sealed_bytes: Option<u64>,
 }
 
 impl Retention {
-    /// True where nothing is ever dropped.
+    /// Whether no limit is set, so that nothing is ever deleted.
     pub fn keeps_all(&self) -> bool {
         self.expiry.is_none() && self.sealed_bytes.is_none()
     }
@@ -76,13 +81,14 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         self.inner.retention_block.hold.set(None);
     }
 
-    /// Drops what `rule` lets go, oldest first, and what a trim does ([`Partition::trim`]): up to 16
-    /// segments, none of which holds a message above the lowest offset that a consumer or group
-    /// has stored. The partition's [`Policy`] adds to these rules. Nothing is dropped while the rule,
-    /// the offsets or the ownership of the bucket may be outdated.
+    /// Deletes the oldest segments that exceed the limits of `rule`, in the same way as
+    /// [`Partition::trim`]. One call deletes up to 16 segments, and no segment with a message above
+    /// the lowest offset that a consumer or group has stored. The partition's [`Policy`] adds to
+    /// these rules. Nothing is deleted while the rule, the offsets or the ownership of the bucket
+    /// may be outdated.
     ///
     /// # Errors
-    /// As [`Partition::trim`].
+    /// The errors of [`Partition::trim`].
     pub async fn retain(&self, rule: Retention) -> Result<Trimmed, TrimError> {
         let policy = self.inner.policy.get();
         if rule.keeps_all() && policy.sealed_bytes.is_none() {
@@ -102,7 +108,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             if self.start_after_deleting(&due, !policy.ignore_consumers).is_some() {
                 coordinator.retention_due(self.inner.view.location.incarnation);
             }
-            // A segment below the start may have been sealed since it was set.
+            // A segment below the visible start may have been sealed since that start was set.
             let start = self.inner.view.visible_start.get();
             return match trim::first_kept(&self.inner, start) {
                 Some(_) => self.trim(start).await,
@@ -112,7 +118,8 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         self.delete(&due, reason).await
     }
 
-    /// Where the log would begin after `deletion`; `None` if it releases nothing. Deletes nothing.
+    /// Returns where the log would begin after `deletion`, or `None` if that would remove nothing.
+    /// Nothing is deleted here.
     pub async fn plan_start(&self, rule: Retention, deletion: Deletion) -> Option<PlannedStart> {
         match deletion {
             Deletion::Retention { now_us } => {
@@ -147,7 +154,8 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         sealed
     }
 
-    /// The segments that one pass releases, no later than `latest_us`. Reports a consumer that holds them.
+    /// Returns the segments that one retention pass may delete. Their age is judged at the current
+    /// time, or at `latest_us` if that is earlier. Reports a consumer that blocks their deletion.
     async fn segments_due_for_deletion(
         &self,
         rule: Retention,
@@ -162,7 +170,8 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         let count = by_age.max(by_size.min(MAX_SEGMENTS_PER_PASS)).max(by_policy);
         let due = expired(&sealed, rule.expiry, now_us).max(by_size).max(by_policy);
         match self.slowest_blocking_consumer(&sealed[..due]) {
-            // The pass after a seal does not know the expiry, so it cannot tell what is held.
+            // The pass that follows a seal does not know the expiry, so it cannot determine whether
+            // a consumer blocks retention.
             _ if rule.keeps_all() || policy.ignore_consumers => {}
             Some(hold) if self.inner.retention_block.record(hold, now_us) => {
                 self.inner.shared.notify(&Notice::RetentionBlocked(hold));
@@ -187,7 +196,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             .query_backlog(|all| all.first().is_some_and(|e| has_expired(e.base_timestamp)))
             && !inner.journal_link().is_draining()
         {
-            // A drain that hangs must not hold up the pass. The next one looks again.
+            // A drain that hangs must not hold up this retention pass. The next pass checks again.
             inner.spawn_drain();
             for _ in (0..1000).take_while(|_| inner.journal_link().is_draining()) {
                 clock.sleep(Duration::from_millis(1)).await;
@@ -222,7 +231,8 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             .collect()
     }
 
-    /// Deletes `due`. Unless it spares unread messages, it reports the slowest consumer that it overtakes.
+    /// Deletes the `due` segments. If `reason` allows deleting unread messages, reports the slowest
+    /// consumer that loses some.
     async fn delete(
         &self,
         due: &[SealedSegment],
@@ -268,9 +278,11 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         sealed
     }
 
-    /// How many of the oldest have expired. Times of another server may go back: what its segment
-    /// ends with says nothing about the batches before, so all of them are looked at before it
-    /// goes. That reads the segment, once; one a pass.
+    /// Returns how many of the oldest segments have expired.
+    ///
+    /// Timestamps assigned by another server may decrease, so the last batch of such a segment need
+    /// not be its newest. All of its batches are therefore checked before it is deleted. That reads
+    /// the segment once, and a pass reads at most one segment.
     async fn count_fully_expired(
         &self,
         sealed: &[SealedSegment],
@@ -284,7 +296,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             if segment.first_offset >= foreign.end() {
                 break;
             }
-            // The bucket's manifest has the latest time of an evicted one.
+            // For an evicted segment, the bucket's manifest already has the latest timestamp.
             if segment.first_offset < self.inner.view.segments.borrow().first() {
                 continue;
             }
@@ -293,7 +305,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
                 return index;
             }
             let latest = latest_foreign(&self.inner.view, segment.first_offset).await;
-            // What cannot be looked at now stays for now.
+            // A segment that cannot be read now is kept for now.
             let Ok(latest) = latest else { return index };
             let last_timestamp = segment.last_timestamp.max(latest);
             if expired(&[SealedSegment { last_timestamp, ..*segment }], expiry, now_us) == 0 {
@@ -308,11 +320,12 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     }
 }
 
-/// How many of the oldest have expired. One with a younger batch keeps those behind it.
+/// Returns how many of the oldest segments have expired. Counting stops at the first segment that
+/// has not.
 fn expired(sealed: &[SealedSegment], expiry: Option<Duration>, now_us: u64) -> usize {
     let Some(expiry) = expiry else { return 0 };
     let expiry_us = u64::try_from(expiry.as_micros()).unwrap_or(u64::MAX);
-    // A time of 0 says nothing about an age.
+    // A timestamp of 0 means that the age is unknown.
     let is_old = |segment: &&SealedSegment| {
         segment.last_timestamp != 0
             && segment.last_timestamp.checked_add(expiry_us).is_some_and(|end| end <= now_us)
@@ -320,7 +333,8 @@ fn expired(sealed: &[SealedSegment], expiry: Option<Duration>, now_us: u64) -> u
     sealed.iter().take_while(is_old).count()
 }
 
-/// How many of the oldest are above the budget. One whose length nobody knows counts as empty.
+/// Returns how many of the oldest segments must be deleted to fit in `budget` bytes. A segment of
+/// unknown length counts as empty.
 fn count_over_budget(sealed: &[SealedSegment], budget: Option<u64>) -> usize {
     let Some(budget) = budget else { return 0 };
     let mut all: u64 = sealed.iter().filter_map(|segment| segment.bytes).sum();
@@ -336,7 +350,7 @@ fn count_over_budget(sealed: &[SealedSegment], budget: Option<u64>) -> usize {
 mod tests {
     use super::*;
 
-    /// Segments of ten messages; bytes and last time of each.
+    /// Builds segments of ten messages each from pairs of length in bytes and last timestamp.
     fn sealed(segments: &[(Option<u64>, u64)]) -> Vec<SealedSegment> {
         let segment =
             |(number, (bytes, last_timestamp)): (u64, &(Option<u64>, u64))| SealedSegment {

@@ -1,11 +1,19 @@
-//! The end of a segment: sealed when it is full, cut when the partition closes.
+//! Finishes the active segment: seals it when it is full, and truncates it to its exact length when
+//! the partition closes.
 //!
-//! Order of a roll, and why: all writes have landed; the file is cut to its exact length and
-//! synced, so that nothing in the next segment can become durable before everything in this one;
-//! the next file is created and its directory synced, so that the first durable answer in it is not
-//! lost with its name; appends go on; the index is stored (a hint, its failure is no fault); the
-//! mark moves. A crash between any two leaves what recovery expects: a complete segment, and perhaps an
-//! empty one behind it.
+//! A roll has these steps:
+//!
+//! 1. All writes complete.
+//! 2. The file is truncated to its exact length and synced, so that nothing in the next segment can
+//!    become durable before all of this one.
+//! 3. The next file is created and the directory is synced, so that a crash cannot lose the file
+//!    after a durable acknowledgement.
+//! 4. Appends resume.
+//! 5. The index is stored. It is only a hint, so a failure does not poison the partition.
+//! 6. The durable mark advances.
+//!
+//! A crash between any two steps leaves what recovery expects: a complete segment, perhaps followed
+//! by an empty one.
 
 use std::rc::Rc;
 
@@ -25,8 +33,8 @@ use crate::resources::scheduler::close_if_last;
 use crate::segment::index::SparseIndex;
 use crate::segment::set::SealedInfo;
 
-/// Seals the active segment and begins the next. Appends go on as soon as it has begun; a close
-/// waits until index and mark are stored, too.
+/// Seals the active segment and starts the next one. Appends resume as soon as the new segment
+/// exists. A close also waits until the index and the mark are stored.
 pub(super) async fn seal<P: Platform, A: Answer>(inner: &Rc<Inner<P, A>>) {
     let end = inner.appender.borrow().appended();
     if let Some(index) = seal_and_start_next(inner, end).await {
@@ -34,14 +42,15 @@ pub(super) async fn seal<P: Platform, A: Answer>(inner: &Rc<Inner<P, A>>) {
         inner.checkpoint_seal(end.segment, &index).await;
         inner.tiering.iter().for_each(|tiering| tiering.schedule_all());
         if inner.policy.get().sealed_bytes.is_some() {
-            // The next seal waits for this. The periodic pass retries and reports a failure.
+            // The next seal waits for this retention pass. If it fails, the periodic pass retries
+            // and reports the failure.
             let _ = Partition { inner: Rc::clone(inner) }.retain(Retention::default()).await;
         }
     }
     inner.drive(|appender| appender.on_seal_ended());
 }
 
-/// The index of the segment that was sealed, where the next one has begun.
+/// Returns the index of the sealed segment, or `None` if the next segment could not be started.
 async fn seal_and_start_next<P: Platform, A: Answer>(
     inner: &Rc<Inner<P, A>>,
     end: Mark,
@@ -64,7 +73,7 @@ async fn seal_and_start_next<P: Platform, A: Answer>(
         created => created,
     };
     match created {
-        // It was poisoned meanwhile.
+        // The partition was poisoned meanwhile.
         Ok(file) if inner.appender.borrow().fault().is_some() => drop(file.close().await),
         Ok(file) => return Some(activate_next_segment(inner, end, file)),
         Err(CreateSegmentError::Retryable(error)) => {
@@ -79,7 +88,7 @@ async fn seal_and_start_next<P: Platform, A: Answer>(
     None
 }
 
-/// Cuts the active file to its logical end and makes all of it durable.
+/// Truncates the active file to its logical end, and syncs it.
 async fn finish_file<P: Platform, A: Answer>(
     inner: &Rc<Inner<P, A>>,
     end: Mark,
@@ -87,7 +96,8 @@ async fn finish_file<P: Platform, A: Answer>(
     let file = match inner.active_file() {
         Some(file) => file,
         None => {
-            // Parked, and it closes. So many close at a time as are allowed to: that is a limit, too.
+            // The partition is parked and is closing. It needs no open-file permit, because the
+            // number of concurrent closes is limited too.
             let file = Rc::new(inner.open_active().await?);
             inner.set_active_file(Rc::clone(&file), inner.shared.active_files().force_permit());
             file
@@ -98,7 +108,8 @@ async fn finish_file<P: Platform, A: Answer>(
     inner.shared.sync_segment(&file).await
 }
 
-/// The next segment takes over; its file is empty and its name durable.
+/// Makes `file` the active segment, and returns the sealed segment's index. `file` is empty, and
+/// its directory entry is durable.
 fn activate_next_segment<P: Platform, A: Answer>(
     inner: &Rc<Inner<P, A>>,
     sealed: Mark,
@@ -125,7 +136,8 @@ fn activate_next_segment<P: Platform, A: Answer>(
     index
 }
 
-/// Everything was dispatched and has landed, or the partition is poisoned: leave it in order.
+/// Closes the partition's files. The caller ensures that all writes have completed, or that the
+/// partition is poisoned.
 pub(super) async fn close<P: Platform, A: Answer>(
     inner: &Rc<Inner<P, A>>,
 ) -> Result<(), CloseError> {
@@ -135,11 +147,11 @@ pub(super) async fn close<P: Platform, A: Answer>(
     let offsets = inner.close_offsets().await;
     let fault = inner.appender.borrow().fault().cloned();
     let mut result = match fault {
-        // It has accepted nothing.
+        // A partition without a directory has accepted no appends.
         Some(_) if inner.view.status.holds(Condition::DirectoryLost) => Ok(()),
         Some(fault) => {
-            // Whoever stores the mark does so before the next life does. Where it cannot be stored
-            // it lags, which is always allowed.
+            // Any store of the mark must finish before a reopened partition stores its own. If the
+            // mark cannot be stored it lags, which is always safe.
             let _ = inner.checkpoint_close(None).await;
             Err(CloseError::Poisoned(fault))
         }
@@ -149,12 +161,13 @@ pub(super) async fn close<P: Platform, A: Answer>(
         // The rest of the backlog stays in the journal.
         result = result.and(Err(error.duplicate().into()));
     }
-    // Polls read through handles of their own: this one is the last, and its lock goes with it.
+    // Polls read through their own handles, so this is the last reference, and closing it releases
+    // the file lock.
     if let Some(ActiveFile { file, permit: _permit }) = inner.file.take() {
         result = result.and(close_if_last(Some(file)).await.map_err(CloseError::from));
     }
-    // A log that cannot be read at its next opening does not say up to where it was stamped. What is
-    // above the ceiling is none of ours.
+    // Remember the last timestamp, in case the log is unreadable at the next open. A timestamp
+    // above the clock's upper bound was not assigned by this server.
     let stamped = inner.appender.borrow().last_timestamp();
     if stamped <= inner.shared.platform().clock().ceiling_us() {
         inner.shared.record_last_timestamp(&inner.view.location, stamped);

@@ -20,12 +20,14 @@ use crate::notice::Notice;
 use crate::tier::TierError;
 use crate::tier::remote::DamageState;
 
-/// Shorter pauses are added up, and longer ones are split so that a close need not wait.
+/// Rate-limit delays below `PAUSE_MIN` accumulate. Delays above `PAUSE_MAX` are split, so that a
+/// close need not wait.
 const PAUSE_MIN: Duration = Duration::from_millis(2);
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 /// A repair that is postponed for longer counts as failed.
 const REPAIR_GRACE: Duration = Duration::from_secs(30);
-/// What the requests for one segment count for, besides their bytes.
+/// The number of bytes that the rate limit charges for one segment's requests, in addition to the
+/// bytes read.
 const SEGMENT_COST: u64 = 32 << 10;
 
 /// The result of [`Partition::scrub`].
@@ -38,7 +40,7 @@ pub struct Scrubbed {
     pub bytes: u64,
     /// Files and objects that were damaged or missing. A loss that the operator has accepted does not count.
     pub damaged: u64,
-    /// Those of them that were repaired.
+    /// The number of damaged files and objects that were repaired.
     pub repaired: u64,
     /// Files and objects that could not be checked, because the disk or the store failed.
     pub unchecked: u64,
@@ -93,7 +95,7 @@ struct Scrub<'a, P: Platform, A: Answer> {
     inner: &'a Rc<Inner<P, A>>,
     repairer: &'a Rc<Repairer<P>>,
     bytes_per_second: u64,
-    /// The pause that is due.
+    /// The delay that the rate limit requires and that has not been slept yet.
     pending_delay: Cell<Duration>,
     result: RefCell<Scrubbed>,
 }
@@ -132,7 +134,8 @@ impl<P: Platform, A: Answer> Scrub<'_, P, A> {
         }
     }
 
-    /// Returns the end of `segment`, unless it is active.
+    /// Verifies the local file of `segment`. Returns its end offset, or `None` if it is the active
+    /// segment.
     async fn check_local_segment(&self, segment: u64) -> Option<u64> {
         let (offsets, bytes) = self.inner.files.extent_of(segment);
         match self.repairer.verify(segment, &async |len| self.count_and_throttle(len).await).await {
@@ -222,7 +225,8 @@ impl<P: Platform, A: Answer> Scrub<'_, P, A> {
             self.count_damage(true);
         }
         drop(taken);
-        // A damaged file is the evidence that the bucket's offsets count.
+        // A damaged offsets file signals that the offsets must be restored from the bucket, so it
+        // is not rewritten before then.
         let is_awaited = inner.tiering.as_ref().is_some_and(|it| it.state().lacks_offsets);
         if !is_awaited && inner.scrub_offsets().await? {
             self.count_damage(true);

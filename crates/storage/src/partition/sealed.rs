@@ -1,5 +1,5 @@
-//! What a retention rule needs to know about each sealed segment: where it begins, how long it is,
-//! how old its last batch is.
+//! Describes sealed segments for retention: their offsets, their length and the timestamp of their
+//! last batch.
 
 use std::ops::Range;
 use std::rc::Rc;
@@ -15,20 +15,24 @@ use crate::resources::FileOf;
 use crate::segment::scanner::{WalkTarget, walk_to};
 use crate::segment::set::SealedInfo;
 
-/// A sealed segment. Its messages are those from `first_offset` up to, not with, `end_offset`.
+/// A sealed segment. It holds the messages from `first_offset` up to, but excluding, `end_offset`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct SealedSegment {
     /// Offset of its first message, which is its file name.
     pub first_offset: u64,
-    /// First offset of the segment behind it: [`Partition::trim`] up to here drops it.
+    /// The first offset of the next segment. A [`Partition::trim`] up to this offset deletes this
+    /// segment.
     pub end_offset: u64,
-    /// Length of its log file, bytes; `None` where the disk could not say.
+    /// The length of its log file in bytes, or `None` if that could not be determined.
     pub bytes: Option<u64>,
-    /// `base_timestamp` of its last batch, microseconds since the epoch: no batch of the segment is
-    /// younger than this. Where its end cannot be read, that of the log's last batch. Among batches
-    /// that another server has stamped, whose times may go back, the latest behind the last entry
-    /// of its index: [`Partition::retain`] looks at those before it, too.
+    /// The `base_timestamp` of its last batch, in microseconds since the epoch. No batch of the
+    /// segment is newer. If the end of the segment cannot be read, this is the timestamp of the
+    /// log's last batch.
+    ///
+    /// Timestamps assigned by another server may decrease. For such batches, this is the latest
+    /// timestamp after the segment's last index entry, and [`Partition::retain`] also checks the
+    /// earlier batches.
     pub last_timestamp: u64,
 }
 
@@ -40,9 +44,11 @@ impl SealedSegment {
 }
 
 impl<P: Platform, A: Answer> Partition<P, A> {
-    /// The sealed segments, oldest first. Costs a look into each that was sealed before this
-    /// opening, at its first use (its index and the last step of its log), and no I/O later.
-    /// Those that are only in the object store are included. Cancel-safe.
+    /// Returns the sealed segments, oldest first, including segments that are only in the object
+    /// store.
+    ///
+    /// The first call reads the index and the last index step of each segment that was sealed
+    /// before the partition was opened. Later calls do no I/O. Cancel-safe.
     pub async fn sealed_segments(&self) -> Vec<SealedSegment> {
         let local = self.inner.files.local_segments().await;
         let Some(remote) = &self.inner.view.remote else { return local };
@@ -73,7 +79,7 @@ impl<P: Platform> LogFiles<P> {
                     measured.unwrap_or((None, None))
                 }
             };
-            // It may have been trimmed away while others were looked at.
+            // The segment may have been trimmed while this task was waiting for I/O.
             if first_offset < self.segments.borrow().first() {
                 continue;
             }

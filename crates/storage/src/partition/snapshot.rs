@@ -1,4 +1,4 @@
-//! What a backup needs to copy a partition while appends continue.
+//! Snapshots, which let a backup copy a partition while appends continue.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -26,7 +26,7 @@ use crate::journal::backlog::BacklogEntry;
 pub struct Snapshot {
     manifest: Manifest,
     log_start: u64,
-    /// A replica serves nothing below this.
+    /// A replica serves no offsets below this one.
     visible_start: u64,
     /// Durable batches after the mark, which could not be drained.
     journaled: Vec<BacklogEntry>,
@@ -36,14 +36,15 @@ pub struct Snapshot {
     gaps: Vec<Range<u64>>,
     forks: Vec<Fork>,
     damaged: BTreeSet<u64>,
-    /// The offsets that neither a file nor an evicted object holds, including those given up.
+    /// The offsets that neither a file nor an evicted segment's object holds, including accepted
+    /// losses.
     holes: Vec<Range<u64>>,
     _pin: Arc<()>,
 }
 
 impl Snapshot {
-    /// Names and contents of all files of a partition that continues what the bucket holds of it. Only
-    /// the consumer groups in `groups` keep their offsets.
+    /// Returns the names and contents of all files of a partition that is restored from the bucket
+    /// manifest `remote`. Only the consumer groups in `groups` keep their offsets.
     pub fn restored_files(mut remote: RemoteManifest, groups: &[u32]) -> Vec<(String, Vec<u8>)> {
         let (end, last_timestamp) = (remote.end(), remote.last_timestamp);
         let (incarnation, mark) = (remote.incarnation, empty_segment_mark(end, last_timestamp));
@@ -144,8 +145,8 @@ impl Snapshot {
         self.holes.push(self.end_including_journaled().next_offset..offsets.end);
     }
 
-    /// Describes a copy that has the evicted segments too, and does not refer to the bucket. Timestamps
-    /// may go back below the offset `unordered_end`.
+    /// Turns this into the snapshot of a copy that also has the evicted segments, and does not
+    /// refer to the bucket. Timestamps may decrease below the offset `unordered_end`.
     pub fn make_self_contained(&mut self, unordered_end: u64) {
         self.manifest.first_offset = self.log_start;
         self.manifest.adopted_end = self.manifest.adopted_end.max(unordered_end);
@@ -212,7 +213,8 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         let inner = Rc::clone(&self.inner);
         let pin = inner.files.pin.borrow().upgrade().unwrap_or_default();
         inner.files.pin.replace(Arc::downgrade(&pin));
-        // Taken before the flush, so that none is beyond the prefix.
+        // The consumer offsets are read before the flush, so that none is beyond the durable
+        // prefix.
         let offsets = inner.check_allowed(Operation::Backup).map(|()| inner.consumers.entries());
         let flushed = self.flush(Ack::Durable);
         async move {

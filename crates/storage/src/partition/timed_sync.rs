@@ -1,4 +1,4 @@
-//! A partition's side of the sync timer.
+//! Syncs a partition when the shard's sync timer fires.
 
 use std::rc::Rc;
 
@@ -18,7 +18,8 @@ impl<P: Platform, A: Answer> TimedLog for Inner<P, A> {
         Rc::clone(&self).spawn(async move {
             let (promise, synced) = Promise::new();
             self.drive(|appender| appender.sync_segment(promise));
-            // Storing the mark here puts its I/O and its descriptor under the timer's limits too.
+            // The mark is stored here so that the timer's limits on I/O and file descriptors apply
+            // to it too.
             if let Some(Ok(())) = synced.await {
                 self.checkpoint_without_delay().await;
             }

@@ -1,18 +1,20 @@
-//! The front of the log goes: sealed segments that lie wholly below an offset are dropped. (Others
-//! say "delete records", "prefix truncation" or "delete segments".)
+//! Prefix truncation: deletes the sealed segments that are entirely below an offset. Other systems
+//! call this "delete records" or "delete segments".
 //!
-//! | step | a crash behind it leaves |
+//! | Step | State after a crash |
 //! | --- | --- |
-//! | the first retained offset is durable in the manifest | files below it, which opening removes and never serves |
-//! | `start` moves; polls, hints and handles let go of what is below | the same |
-//! | index and log files are removed, the oldest first | some of them |
-//! | the directory is synced | none, or any of them, as the power cut likes |
+//! | The first retained offset is stored durably in the manifest | Files below it remain; recovery removes them and never serves them |
+//! | `start` advances; polls, hints and handles release the data below it | The same |
+//! | Index and log files are removed, oldest first | Some of the files remain |
+//! | The directory is synced | No files remain, though any may after a power cut before the sync |
 //!
-//! So the log never begins earlier than it was said to, and never has a hole. All of it runs beside
-//! the appends. A poll that has a file open reads on in it; one that was about to open a file that
-//! has gone begins again at the new start. Whoever trims has the marker meanwhile: no index file is
-//! written beside it, two trims follow each other, and a close waits until the last file is removed,
-//! since names may be used again in the next life.
+//! So the log never starts before a start that was reported, and never has a hole. Appends continue
+//! throughout. A poll that has a file open continues to read it, and a poll that was about to open
+//! a deleted file restarts at the new start.
+//!
+//! A trim holds the manifest lock. So no index file is written concurrently, trims run one at a
+//! time, and a close waits until the last file is removed. A close must wait because the reopened
+//! partition may reuse the file names.
 
 use std::rc::Rc;
 
@@ -40,16 +42,18 @@ pub struct Trimmed {
 }
 
 impl<P: Platform, A: Answer> Partition<P, A> {
-    /// Drops the oldest sealed segments of which every message lies below `up_to`; the active one
-    /// always stays. When this has ended the new start is durable and the files are removed.
+    /// Deletes the oldest sealed segments whose messages are all below `up_to`. The active segment
+    /// is never deleted. When the future completes, the new start is durable and the files are
+    /// removed.
     ///
-    /// Offsets do not change: the next append gets the one it would have got. Polls that ask for
-    /// less than the new start begin there. Takes its place behind a trim that is under way.
-    /// Dropping the future does not stop it.
+    /// Offsets do not change. A poll from an offset below the new start begins at the new start. If
+    /// another trim is in progress, this one runs after it. Dropping the future does not cancel the
+    /// trim.
     ///
     /// # Errors
-    /// After [`TrimError::Manifest`] nothing was removed, and the partition goes on. After
-    /// [`TrimError::Remove`] the start has moved, and the next opening removes what is left.
+    /// After [`TrimError::Manifest`] nothing was removed, and the partition remains usable. After
+    /// [`TrimError::Remove`] the start has advanced, and the next recovery removes the remaining
+    /// files.
     pub fn trim(&self, up_to: u64) -> impl Future<Output = Result<Trimmed, TrimError>> + use<P, A> {
         // A replica's start is decided by its cluster, whatever the state of its own bucket.
         let reason = match self.inner.shared.has_replicas() {
@@ -87,7 +91,8 @@ async fn trim<P: Platform, A: Answer>(
     let spares = reason.spares_unread() && !canary::is(Canary::IgnoredBarrier);
     let read_to = |lowest: Option<u64>| lowest.map_or(u64::MAX, |lowest| lowest.saturating_add(1));
     if spares && first_kept(inner, up_to.min(read_to(inner.consumers.lowest_offset()))).is_some() {
-        // A crash must not undo the offsets that release the segments.
+        // The consumer offsets that allow this deletion must be durable first, or a crash could
+        // move them back.
         inner.flush_offset_changes().await;
     }
     let mut taken = inner.files.marks.lock_manifest().await;
@@ -105,13 +110,14 @@ async fn trim<P: Platform, A: Answer>(
             });
         }
     };
-    // A close waits for a trim that has got the marker.
+    // A close waits for a trim that holds the manifest lock.
     let marker = &mut taken.as_mut().ok_or(TrimError::Closed)?.manifest;
-    // A consumer may have stored a lower offset while this waited for the marker.
+    // A consumer may have stored a lower offset while this task waited for the manifest lock.
     let up_to =
         up_to.min(read_to(inner.consumers.lowest_current_or_durable_offset().filter(|_| spares)));
     let (durable, start) = (inner.appender.borrow().durable(), inner.appender.borrow().start());
-    // A segment that is not durable to its end is not sealed, whatever stands behind it.
+    // A segment that is not fully durable does not count as sealed, even if another segment follows
+    // it.
     let up_to = up_to.min(durable.segment).min(inner.view.visible.get());
     let Some((first, permit)) = first_kept(inner, up_to).zip(permit) else {
         return Ok(Trimmed { start, segments: 0 });
@@ -142,7 +148,8 @@ async fn trim<P: Platform, A: Answer>(
     Ok(Trimmed { start: first, segments })
 }
 
-/// The log's start without the segments wholly below `up_to`; `None` if there are none.
+/// Returns the log's start after deleting the segments entirely below `up_to`, or `None` if there
+/// are no such segments.
 pub(super) fn first_kept<P: Platform, A: Answer>(inner: &Inner<P, A>, up_to: u64) -> Option<u64> {
     let local = inner.view.segments.borrow();
     let Some(remote) = &inner.view.remote else {

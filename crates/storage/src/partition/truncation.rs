@@ -1,4 +1,5 @@
-//! Truncates, resets or widens a log: the partition closes, its files change, and a new one opens.
+//! Truncates or resets a log, or widens its offset range. The partition is closed, its files are
+//! changed, and it is opened again.
 //!
 //! Opening again discards every cache, hint and index that could describe the removed batches.
 
@@ -22,7 +23,7 @@ use crate::segment::audit::offsets_of;
 /// The highest offset that a bucket's manifest can hold.
 const OFFSET_MAX: u64 = u64::MAX / 2;
 
-/// A change to the end of a log.
+/// A truncation or a reset of a log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Cut {
     /// Removes the batches from this offset on.
@@ -31,17 +32,18 @@ pub enum Cut {
     Reset(u64),
 }
 
-/// A change that [`Partition::plan_cut`] or [`Partition::plan_holes`] has accepted.
+/// A validated change of a log, returned by [`Partition::plan_cut`] or [`Partition::plan_holes`].
 #[derive(Debug)]
 pub struct CutPlan {
     plan: ClosedLogChange,
-    /// No repair replaces a file while this exists.
+    /// Keeps repairs from replacing a file while the plan exists.
     _repair_guard: Arc<()>,
 }
 
 impl<P: Platform, A: Answer> Partition<P, A> {
-    /// Waits for earlier appends and trims and checks `cut`, changing nothing. Make no other call that changes
-    /// the partition between this and [`Partition::cut`].
+    /// Waits for earlier appends and trims to finish, then validates the truncation or reset `cut`
+    /// without changing anything. Make no other call that changes the partition between this and
+    /// [`Partition::cut`].
     ///
     /// # Errors
     /// See [`LogError`].
@@ -56,7 +58,8 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         let skips_ahead = self.inner.shared.has_replicas() && offset > end;
         let plan = match cut {
             _ if offset < visible => return Err(LogError::Visible { offset, visible }),
-            // Beyond the end it is like a trim, which the bucket's manifest can follow.
+            // A reset beyond the end is allowed on a replica, because it acts like a trim, which
+            // the bucket's manifest can follow.
             Cut::Reset(_) if self.inner.view.remote.is_some() && !skips_ahead => {
                 return Err(LogError::Tiered);
             }
@@ -71,9 +74,9 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         Ok(CutPlan { plan, _repair_guard })
     }
 
-    /// As [`Partition::plan_cut`], to lower a replica's start to `offsets.start` and raise its end to
-    /// `offsets.end`. The added offsets count as damaged until they are repaired. `None` if the log
-    /// reaches that far on both sides.
+    /// Like [`Partition::plan_cut`], but plans to lower a replica's start to `offsets.start` and
+    /// raise its end to `offsets.end`. The added offsets count as damaged until they are repaired.
+    /// Returns `None` if the log already covers `offsets`.
     ///
     /// # Errors
     /// See [`LogError`].
@@ -118,7 +121,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         let inner = &self.inner;
         inner.is_replaced.set(true);
         self.close_for_change().await?;
-        // Cached ranges of trimmed objects would overlap those of the new ones.
+        // Cached ranges of trimmed objects would overlap the ranges of new objects.
         if let (ClosedLogChange::Extend(..), Some(tier)) = (&plan.plan, inner.shared.tier()) {
             tier.cache.invalidate_partition(inner.view.location.incarnation);
         }
@@ -127,14 +130,15 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         self.open_successor(None).await
     }
 
-    /// True once [`Partition::cut`] has begun: a poll that fails with `Closed` belongs to the successor.
+    /// Whether [`Partition::cut`] has begun. If so, a poll that fails with `Closed` should be
+    /// retried on the partition that replaces this one.
     pub fn is_replaced(&self) -> bool {
         self.inner.is_replaced.get()
     }
 }
 
 impl<P: Platform> LogFiles<P> {
-    /// The change that ends the log at `offset`, which is above the start.
+    /// Plans the truncation of the log at `offset`, which must be above the log's start.
     async fn plan_truncation(&self, offset: u64) -> Result<ClosedLogChange, LogError> {
         let holding = |offset| self.segments.borrow().containing(offset);
         let (segment, begins_segment) = (holding(offset - 1), holding(offset) == Some(offset));
@@ -145,7 +149,7 @@ impl<P: Platform> LogFiles<P> {
             _ => self.index.borrow().at_offset(offset - 1),
         };
         Ok(match self.mark_at(offset, hint).await? {
-            // The previous segment stays sealed.
+            // `offset` begins a segment, so the previous segment stays sealed.
             mark if begins_segment => ClosedLogChange::Truncate(empty_segment_mark(
                 offset,
                 mark.map_or(0, |it| it.last_timestamp),
@@ -158,7 +162,8 @@ impl<P: Platform> LogFiles<P> {
         })
     }
 
-    /// The end of the last sound batch below `offset` in the file that should hold `offset - 1`.
+    /// The end of the last intact batch below `offset`, in the segment that should hold
+    /// `offset - 1`.
     async fn last_intact_mark_below(&self, offset: u64) -> Result<Option<Mark>, LogError> {
         let Some(segment) = self.segments.borrow().containing(offset - 1) else { return Ok(None) };
         let audit = self.audit_twice(IoClass::Repair, self.extent_of(segment)).await?;
@@ -171,7 +176,8 @@ impl<P: Platform> LogFiles<P> {
         Ok(Some(found.ok_or_else(|| self.unstable_read_error(segment))?))
     }
 
-    /// The end of the batch that ends at `offset`, if sound batches lead there.
+    /// The mark at the end of the batch that ends at `offset`, or `None` if damage keeps a scan
+    /// from reaching it.
     async fn mark_at(
         &self,
         offset: u64,

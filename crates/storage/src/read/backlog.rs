@@ -1,5 +1,5 @@
-//! Serving a poll from the backlog. The batches are copied: a record that a consumer keeps must not
-//! hold a chunk of the journal's memory.
+//! Serves a poll from the backlog. The batches are copied, so that a reply that a consumer keeps
+//! does not pin a chunk of the journal's memory.
 
 use corelog_io::Platform;
 
@@ -7,7 +7,8 @@ use super::LogView;
 use super::select::{BatchDecision, Selection};
 use crate::resources::BytesOf;
 
-/// Serves as much as the selection takes, where the backlog holds its next offset.
+/// Adds batches from the backlog until the selection is full. The backlog must hold the selection's
+/// next offset.
 pub(super) fn serve<P: Platform>(view: &LogView<P>, selection: &mut Selection<BytesOf<P>>) {
     let Some(backlog) = &view.backlog else { return };
     let (backlog, mut run) = (backlog.borrow(), Vec::new());

@@ -1,7 +1,7 @@
-//! Walks verified batches of one segment, window by window.
+//! Iterates over the verified batches of one segment, one read window at a time.
 //!
-//! A batch is checked once for each window that is read: the window remembers, and whoever follows
-//! checks its place in the log only.
+//! A batch is verified once per window. The window records that, and later readers only check the
+//! batch's offset.
 
 use std::ops::Range;
 use std::rc::Rc;
@@ -17,34 +17,37 @@ use crate::resources::window::Window;
 use crate::resources::windows::WindowStage;
 use crate::segment::scanner::{ReadFault, expect_at, truncation_error};
 
-/// Work between two turns of other tasks, in bytes to check: some 100 us. A message costs as much
-/// as this many bytes of payload, and a 1 MiB batch of 1,000 messages is a slice of its own.
+/// The amount of verification between two yields to other tasks, in bytes: about 100 us. Each
+/// message counts as `WORK_PER_MESSAGE` extra bytes, so a 1 MiB batch of 1,000 messages uses up the
+/// whole budget.
 const WORK_BETWEEN_YIELDS: u64 = 1 << 20;
 const WORK_PER_MESSAGE: u64 = 512;
-/// A batch that need not be checked again is little work, but not none: a poll may pass ten
-/// thousands of them, so it yields after each 512.
+/// The work charged for an already verified batch. A poll may pass tens of thousands of them, so it
+/// yields after every 512.
 const WORK_PER_VERIFIED_BATCH: u64 = WORK_BETWEEN_YIELDS / 512;
 
-/// A batch that verified and stands in its place.
+/// A batch that passed verification and has the expected offset.
 pub(super) struct CursorBatch<S> {
     pub(super) header: BatchHeader,
     pub(super) bytes: S,
     pub(super) range: Range<usize>,
 }
 
-/// A place in a segment, between two batches.
+/// A read position in a segment, at a batch boundary.
 pub(super) struct Cursor<P: Platform> {
     pub(super) source: SegmentSource<P>,
     /// Where the walk began, and how many index entries it has rejected.
     pub(super) scan_start: ReadPosition,
     pub(super) rejected_entries: u32,
-    /// The next batch, or where the walk stopped. Unless it is a hint, what others have verified there is trusted.
+    /// The position of the next batch, or where the scan stopped. Earlier verifications at this
+    /// position are trusted, unless it comes from the index.
     pub(super) at: ReadPosition,
     window: Option<Rc<Window<BytesOf<P>>>>,
     work_since_yield: u64,
-    /// The length of the batch that ended the walk because it exceeds `Want::batch_max`.
+    /// The length of the batch that ended the walk because it exceeds `ReadDemand::batch_max`.
     pub(super) oversized_batch_len: Option<u64>,
-    /// The poll holds batches, so it ends at damage instead of waiting for memory to confirm it.
+    /// Whether the poll already holds batches. If so, it ends at damage instead of waiting for a
+    /// buffer to confirm the damage.
     pub(super) has_served: bool,
 }
 
@@ -71,19 +74,19 @@ impl<P: Platform> Cursor<P> {
         self.scan_start.is_from_index && self.at.position == self.scan_start.position
     }
 
-    /// Rejects the index entry at which the walk began, and begins again before it.
+    /// Rejects the index entry at which the scan began, and restarts from an earlier entry.
     pub(super) fn step_back(&mut self) {
         self.rejected_entries += 1;
         self.scan_start = self.source.earlier_start(self.scan_start, self.rejected_entries);
         self.seek(self.scan_start);
     }
 
-    /// Memory that the window of the last batch costs.
+    /// Returns the memory used by the window that holds the last batch.
     pub(super) fn window_cost(&self) -> usize {
         self.window.as_ref().map_or(0, |window| window.cost())
     }
 
-    /// Length of the next batch, where it can be had without waiting; it is not verified.
+    /// Returns the unverified length of the next batch, if that batch is available without waiting.
     pub(super) fn peek_len(&self) -> Option<u64> {
         let header = BATCH_HEADER_LEN as u64;
         let window = match &self.window {
@@ -97,16 +100,19 @@ impl<P: Platform> Cursor<P> {
         (is_there || self.source.loaded_window(self.at.position, len).is_some()).then_some(len)
     }
 
-    /// Begins to read what a reader that ends here will ask for next.
+    /// Starts reading ahead for a reader whose poll ends at this position.
     pub(super) fn read_ahead(&self, want: &ReadDemand) {
         if let Some(window) = &self.window {
             self.source.read_ahead(window, self.at.position, want);
         }
     }
 
-    /// Releases the window if it is read to its end, as it is when the batch `is_last` of its segment.
-    /// It leaves the cache if no reader follows and the `run` exceeds the reader's share: the device
-    /// fills a few buffers again and again faster than many in turn, and what others read stays.
+    /// Releases the window if it has been read to its end, or if the batch `is_last` in its
+    /// segment.
+    ///
+    /// The window is also evicted from the cache if no other reader is close behind, and the `run`
+    /// of sequentially read bytes exceeds this reader's share of the cache. The device fills a few
+    /// reused buffers faster than many different ones, and other readers' data stays cached.
     pub(super) fn release_consumed_window(&self, run: u64, is_last: bool) {
         let SegmentSource { view, segment, .. } = &self.source;
         let cache = view.shared.limits().cache_bytes as u64;
@@ -125,7 +131,8 @@ impl<P: Platform> Cursor<P> {
         }
     }
 
-    /// The next batch; `None` at the end of what is written, or if it is refused. Cancel-safe.
+    /// Returns the next batch. Returns `None` at the end of the written data, or if the batch
+    /// exceeds the size limit. Cancel-safe.
     pub(super) async fn next(
         &mut self,
         want: &ReadDemand,
@@ -179,7 +186,7 @@ impl<P: Platform> Cursor<P> {
         }
     }
 
-    /// A window with `need` bytes from here on, or all that the file has.
+    /// Returns a window with `need` bytes from the current position, or as many as the file has.
     async fn window(
         &mut self,
         need: u64,
@@ -190,7 +197,8 @@ impl<P: Platform> Cursor<P> {
         {
             return Ok(Rc::clone(window));
         }
-        // Held while another is waited for, it would be one that nobody counts: see `Held`.
+        // Release the old window before waiting for the next one, because `Held` would not account
+        // for it.
         let is_urgent = self.window.is_some();
         if let Some(left) = self.window.take() {
             self.source.view.instance.touch(self.source.segment, &left, WindowStage::Consumed);
@@ -200,7 +208,9 @@ impl<P: Platform> Cursor<P> {
         Ok(window)
     }
 
-    /// Looks at `rest`, the window's bytes from here on, of `left` that the segment has.
+    /// Parses and verifies the batch at the start of `rest`, and advances past it. `rest` is the
+    /// window's bytes from the current position, and `left` is the number of bytes left in the
+    /// segment.
     fn parse_batch(
         &mut self,
         window: &Window<BytesOf<P>>,
@@ -233,7 +243,7 @@ impl<P: Platform> Cursor<P> {
         Ok(ParseResult::Batch(header))
     }
 
-    /// The one scan that all of the engine shares says whether this is a batch of this place.
+    /// Verifies the batch and its offset with the scanner that the whole engine uses.
     fn check(&self, rest: &[u8]) -> Result<(), FormatError> {
         let view = &self.source.view;
         let expect = expect_at(view.location.partition_id, self.at.offset);
@@ -249,9 +259,9 @@ impl<P: Platform> Cursor<P> {
     }
 }
 
-/// What stands at a place.
+/// The result of parsing a batch at the cursor's position.
 enum ParseResult {
     Batch(BatchHeader),
-    /// So many bytes are needed to say.
+    /// This many bytes are needed to continue.
     NeedBytes(u64),
 }

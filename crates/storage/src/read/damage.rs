@@ -1,4 +1,5 @@
-//! What a poll says about damage, and where reading may go on.
+//! Builds the errors that a poll returns for damage, and finds the offset at which reading can
+//! resume.
 
 use std::cell::OnceCell;
 
@@ -13,14 +14,16 @@ use crate::error::{HOLE_FIELD, PollError, SEGMENT_ENDED_EARLY, newer_format};
 use crate::segment::audit::{READ_BYTES, UNREADABLE_FILL};
 use crate::segment::scanner::{Damage, ReadFault};
 
-/// One batch is looked at, and nothing behind it.
+/// A read request for a single batch, without read-ahead.
 pub(super) const ONE_BATCH: ReadDemand =
     ReadDemand { bytes: 0, until: 0, skip_bytes: 0, run: 0, batch_max: u64::MAX };
 
-/// A search steps over this many unreadable blocks singly, and gives up after as many longer reads.
+/// A search skips up to this many unreadable blocks one at a time. It gives up after the same
+/// number of longer reads have failed too.
 const UNREADABLE_MAX: usize = 64;
 
-/// The poll's error for the fault that stopped `cursor`, with the place where reading may go on.
+/// Returns the poll's error for the fault that stopped `cursor`, including the offset at which
+/// reading can resume.
 pub(super) async fn error_with_resume_offset<P: Platform>(
     cursor: &Cursor<P>,
     fault: ReadFault,
@@ -29,7 +32,8 @@ pub(super) async fn error_with_resume_offset<P: Platform>(
     behind.map_or_else(PollError::Io, |behind| poll_error(cursor, fault, behind))
 }
 
-/// The same, if the next sound batch was already searched for.
+/// Like `error_with_resume_offset`, for a caller that has already searched for the next intact
+/// batch.
 pub(super) fn poll_error<P: Platform>(
     cursor: &Cursor<P>,
     fault: ReadFault,
@@ -64,7 +68,7 @@ pub(super) fn poll_error<P: Platform>(
     }
 }
 
-/// The first sound batch of the segment after the damage at which `cursor` stopped.
+/// Finds the segment's first intact batch after the damage at which `cursor` stopped.
 pub(super) async fn next_intact_batch<P: Platform>(
     cursor: &Cursor<P>,
 ) -> Result<Option<ReadPosition>, IoError> {
@@ -117,19 +121,20 @@ pub(super) async fn next_intact_batch<P: Platform>(
     Ok(first.into_inner().or(indexed.filter(|_| unreadable == 2 * UNREADABLE_MAX)))
 }
 
-/// No segment holds `offset`: files are missing in front of `first`.
+/// Returns the error for an `offset` that no segment holds, because files before the segment
+/// `first` are missing.
 pub(super) fn hole_error(offset: u64, first: u64) -> PollError {
     let kind = FormatErrorKind::Mismatch { expected: offset, found: first };
     let why = FormatError::new(0, HOLE_FIELD, kind);
     PollError::Corrupt { segment: first, position: 0, resume_offset: Some(first), why }
 }
 
-/// A segment whose batches end before the next segment begins.
+/// Returns the error for a segment whose batches end before the next segment begins.
 pub(super) fn ended_early_error(segment: u64, position: u64, after: Option<u64>) -> PollError {
     PollError::Corrupt { segment, position, resume_offset: after, why: segment_ended(position) }
 }
 
-/// A sealed file ends at `position`, where another batch should begin.
+/// Returns the error for a sealed file that ends at `position`, where another batch should begin.
 pub(super) fn segment_ended(position: u64) -> FormatError {
     FormatError::new(position, "batch_header", SEGMENT_ENDED_EARLY)
 }

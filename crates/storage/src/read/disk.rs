@@ -1,4 +1,4 @@
-//! Serving a poll from segment files: verified batches of one segment after the other.
+//! Serves a poll with verified batches from segment files, one segment at a time.
 
 use std::rc::Rc;
 
@@ -16,11 +16,12 @@ use crate::error::PollError;
 use crate::resources::windows::IDLE_TICKS;
 use crate::resources::{BytesOf, HeldBuffers};
 
-/// The fewest bytes that are worth verifying before they are polled, and the most that may delay other tasks.
+/// The minimum and maximum number of bytes to verify ahead of a poll. Fewer are not worthwhile, and
+/// more would delay other tasks.
 const VERIFY_AHEAD_MIN_MAX: [u64; 2] = [64 << 10, 2 << 20];
 
-/// Serves batches from `segment`, which holds the selection's next offset: at least one, or the
-/// reason why not.
+/// Serves at least one batch from `segment`, which holds the selection's next offset, or returns an
+/// error.
 pub(super) async fn serve<P: Platform>(
     view: &Rc<LogView<P>>,
     segment: u64,
@@ -65,8 +66,9 @@ pub(super) async fn serve<P: Platform>(
             false if next > batch.header.base_offset => Some((batch.header.base_offset, begin)),
             false => resume_at,
         };
-        // A sealed file has no length of its own to stop at: its last batch ends it. A stray file may
-        // begin inside a batch, and what is served must not depend on where the poll began.
+        // A sealed file ends with its last batch, not at a known length. The test is `>=` because a
+        // stray file may begin inside a batch, and the result must not depend on where the poll
+        // began.
         let is_last = after.is_some() && batch.header.end_offset() >= after;
         if is_finished {
             cursor.release_consumed_window(reader.run, is_last);
@@ -74,7 +76,8 @@ pub(super) async fn serve<P: Platform>(
         if is_last || selection.is_done() || should_end_poll(selection, &cursor, held) {
             break;
         }
-        // What was taken of it is counted; the rest may go.
+        // The selected part of the batch is accounted for in `held`, so this reference can be
+        // released.
         drop(batch);
         cursor.has_served = next > wanted;
         want = self::want(selection, 0, &reader);
@@ -87,7 +90,8 @@ pub(super) async fn serve<P: Platform>(
     if let Some((base_offset, position)) = resume_at {
         if reader.is_counted {
             cursor.read_ahead(&ReadDemand { bytes: 0, run: reader.recent_bytes, ..want });
-            // With more readers, the shard serves one while another consumes.
+            // Verifying ahead only helps a single reader. With several, the shard serves one while
+            // another consumes.
             let served = reader.run - run_before;
             if view.shared.sequential_readers() == 1
                 && view.config.verify_reads
@@ -105,7 +109,8 @@ pub(super) async fn serve<P: Platform>(
     Err(ended_early_error(segment, cursor.at.position, after))
 }
 
-/// The reader's state for this poll. It counts as sequential if it continues soon after its last one.
+/// Returns the reader's state for this poll. A reader counts as sequential if it continues soon
+/// after its previous poll.
 fn resume_reader<P: Platform>(view: &LogView<P>, hint: Option<Hint>) -> Hint {
     let tick = view.shared.advance_read_tick();
     let Some(hint) = hint else { return Hint { tick, ..Hint::default() } };
@@ -146,7 +151,8 @@ fn want<S: corelog_io::SharedBytes>(
     reader: &Hint,
 ) -> ReadDemand {
     let (bytes, until) = (selection.bytes_left() as u64, selection.until());
-    // A poll's byte limit says little about what it will take; a sequential reader's pace does.
+    // A poll's byte limit is a poor estimate of how much it will read. A sequential reader's recent
+    // rate is a better one.
     let (bytes, run) = if reader.is_counted {
         (bytes.min(reader.recent_bytes), reader.recent_bytes)
     } else {
@@ -155,7 +161,7 @@ fn want<S: corelog_io::SharedBytes>(
     ReadDemand { bytes, until, skip_bytes, run, batch_max: selection.batch_max }
 }
 
-/// The bytes that the poll took of the batch.
+/// Adds the selected part of `batch` to the reply, and returns its length in bytes.
 fn select_from_batch<P: Platform>(
     selection: &mut Selection<BytesOf<P>>,
     slices: &BatchSlicer,
@@ -185,7 +191,7 @@ fn select_from_batch<P: Platform>(
     range.len() as u64
 }
 
-/// True where the poll has enough, or ought not to wait for more.
+/// Whether the poll has enough data, or should not wait for more.
 fn should_end_poll<P: Platform>(
     selection: &mut Selection<BytesOf<P>>,
     cursor: &Cursor<P>,

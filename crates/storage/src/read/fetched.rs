@@ -23,7 +23,7 @@ pub(crate) async fn read_published<P: Platform>(
     Ok(selection.finish().pieces.iter().map(AsRef::as_ref).collect::<Vec<_>>().concat().into())
 }
 
-/// The poll from offset `from`, out of verified consecutive `batches`, in a log that ends at `end`.
+/// Serves a poll from offset `from` out of verified, consecutive `batches`. The log ends at `end`.
 pub(crate) fn poll_fetched<P: Platform>(
     view: &LogView<P>,
     batches: &[(BatchHeader, Bytes)],

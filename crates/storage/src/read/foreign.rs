@@ -1,8 +1,9 @@
-//! Times of batches that another server has stamped. They may go back, so no search by halves finds
-//! the first batch at or after a time among them: which one it is depends on every batch before it.
+//! Lookup by time among foreign batches, which are batches that another server has timestamped.
+//! Their timestamps may decrease, so a binary search cannot find the first batch at or after a
+//! given time.
 //!
-//! The first lookup that comes to a segment with such batches walks it once, and keeps how the
-//! highest time so far rises along it. From then on a lookup reads a step of the log.
+//! The first lookup that reaches a segment with such batches scans it once, and samples the running
+//! maximum of the timestamps. Later lookups read only about one index step of the log.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -19,23 +20,26 @@ use crate::resources::scheduler::IoClass;
 use crate::segment::scanner::{BatchWalker, ReadFault, expect_at};
 use crate::signal::Signal;
 
-/// Read at once.
+/// The size of each read.
 const READ_BYTES: usize = 256 << 10;
-/// Places kept of one segment, 24 bytes each; where there would be more, they stand further apart.
+/// The maximum number of samples per segment, at 24 bytes each. Beyond that, their spacing is
+/// doubled.
 const SAMPLES_MAX: usize = 1 << 10;
 
-/// What is known of a partition's batches that another server has stamped.
+/// The cached timestamp data of a partition's foreign batches, which another server has
+/// timestamped.
 #[derive(Default)]
 pub(crate) struct ForeignTimestamps {
-    /// They stand below this offset, ours at and above it.
+    /// Batches below this offset are foreign. This server has timestamped the rest.
     end: u64,
-    /// When the log was opened: they are older.
+    /// When the log was opened. All foreign batches are older.
     opened_us: u64,
-    /// By first offset of the segment.
+    /// The time index of each scanned segment, by its first offset.
     indexes: RefCell<BTreeMap<u64, Rc<TimeIndex>>>,
     /// The latest time of each segment that was walked, by its first offset.
     latest: RefCell<BTreeMap<u64, u64>>,
-    /// Someone walks a segment. One at a time: whoever needs the same one waits for it.
+    /// Whether a task is scanning a segment. Only one scan runs at a time, and other tasks wait for
+    /// it.
     is_scanning: Cell<bool>,
     scan_finished: Rc<Signal>,
 }
@@ -45,29 +49,31 @@ impl ForeignTimestamps {
         ForeignTimestamps { end, opened_us, ..ForeignTimestamps::default() }
     }
 
-    /// The first offset that is ours.
+    /// Returns the first offset that is not foreign.
     pub(crate) fn end(&self) -> u64 {
         self.end
     }
 
-    /// What is known of a segment's batches below the end.
+    /// Returns the cached time index of a segment's foreign batches.
     pub(super) fn times(&self, segment: u64) -> Option<Rc<TimeIndex>> {
         self.indexes.borrow().get(&segment).cloned()
     }
 
-    /// No foreign batch of `segment` is younger than this; `None` before [`latest_foreign`] was asked.
+    /// Returns an upper bound on the timestamps of the foreign batches in `segment`, or `None` if
+    /// [`latest_foreign`] has not computed it yet.
     pub(crate) fn latest(&self, segment: u64) -> Option<u64> {
         self.latest.borrow().get(&segment).copied()
     }
 
-    /// Forgets the segments below `first`: they are trimmed away.
+    /// Forgets the segments below `first`, which were trimmed.
     pub(crate) fn trim(&self, first: u64) {
         self.indexes.borrow_mut().retain(|segment, _| *segment >= first);
         self.latest.borrow_mut().retain(|segment, _| *segment >= first);
     }
 }
 
-/// The one who walks. A dropped poll leaves the walk to the next.
+/// Marks a scan as finished when dropped, so that another poll takes over if the scanning poll is
+/// cancelled.
 struct ScanGuard<'a>(&'a ForeignTimestamps);
 
 impl Drop for ScanGuard<'_> {
@@ -77,23 +83,24 @@ impl Drop for ScanGuard<'_> {
     }
 }
 
-/// How the highest time so far rises along a segment's foreign batches, as far as they can be read.
+/// Samples of the running maximum timestamp over a segment's readable foreign batches.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct TimeIndex {
-    /// Of all of them; `None` without one.
+    /// The highest timestamp of all batches, or `None` if there is no batch.
     highest: Option<u64>,
     samples: Vec<TimeSample>,
-    /// Bytes between two of them, about.
+    /// The approximate number of bytes between two samples.
     step: u64,
     /// Some of the batches cannot be read.
     has_damage: bool,
     /// Damage follows the last readable batch.
     pub(super) ends_in_damage: bool,
-    /// The device did not give back some bytes: another walk may read them.
+    /// Whether the device failed to read some bytes. Another scan may succeed.
     has_read_errors: bool,
 }
 
-/// Where a batch begins, and the highest time of all before it: `None` where it is the first.
+/// The start of a batch, and the highest timestamp of all earlier batches (`None` for the first
+/// batch).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct TimeSample {
     highest_before: Option<u64>,
@@ -109,7 +116,8 @@ impl TimeIndex {
         match self.samples.last_mut() {
             // Damage may hide a match, so a lookup of the next batch starts where the damage does.
             _ if self.ends_in_damage => {}
-            // Of the positions with the same highest time before them, the last saves most reading.
+            // Among positions with the same running maximum, keep the last, which saves the most
+            // reading.
             Some(last) if last.highest_before == sample.highest_before => *last = sample,
             Some(last) if last.position / step == position / step => {}
             _ => self.samples.push(sample),
@@ -120,19 +128,19 @@ impl TimeIndex {
         }
     }
 
-    /// The next batch has this time.
+    /// Records the timestamp of the next batch.
     fn record_timestamp(&mut self, time: u64) {
         self.highest = self.highest.max(Some(time));
         self.ends_in_damage = false;
     }
 
-    /// True where one of the batches is at or after `time`.
+    /// Whether any batch has a timestamp at or after `time`.
     pub(super) fn reaches(&self, time: u64) -> bool {
         self.highest >= Some(time)
     }
 
-    /// A place that no batch at or after `time` stands before; the first one stands less than a step
-    /// behind it, if there is one.
+    /// Returns the position from which to scan for `time`. No earlier batch is at or after `time`,
+    /// and the first match, if there is one, is within about one step.
     pub(super) fn scan_start(&self, time: u64) -> Option<ReadPosition> {
         let older = self.samples.partition_point(|sample| sample.highest_before < Some(time));
         let TimeSample { position, offset, .. } = *self.samples.get(older.checked_sub(1)?)?;
@@ -140,7 +148,8 @@ impl TimeIndex {
     }
 }
 
-/// How time goes in the foreign part of `segment`. Cancel-safe.
+/// Returns the time index of the foreign part of `segment`, and scans the segment if the index is
+/// not cached. Cancel-safe.
 pub(super) async fn times<P: Platform>(
     view: &Rc<LogView<P>>,
     segment: u64,
@@ -164,8 +173,9 @@ pub(super) async fn times<P: Platform>(
     }
 }
 
-/// No foreign batch of `segment` is younger than this: one that cannot be read is taken for as young
-/// as the opening of the log. Walks the segment once. Cancel-safe.
+/// Returns an upper bound on the timestamps of the foreign batches in `segment`. An unreadable
+/// batch may have any timestamp up to the time when the log was opened. Scans the segment once.
+/// Cancel-safe.
 pub(crate) async fn latest_foreign<P: Platform>(
     view: &Rc<LogView<P>>,
     segment: u64,
@@ -229,7 +239,7 @@ mod tests {
 
     use super::*;
 
-    /// Where a walk from the start finds the first one.
+    /// Returns the position of the first batch at or after `time`, by linear search.
     fn oracle(batches: &[(u64, u64)], time: u64) -> Option<u64> {
         batches.iter().find(|(_, have)| *have >= time).map(|(position, _)| *position)
     }

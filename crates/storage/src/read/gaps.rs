@@ -31,7 +31,7 @@ impl Gaps {
         self.accepted.borrow().iter().any(|gap| gap.start < offsets.end && offsets.start < gap.end)
     }
 
-    /// The first run of `offsets` that lies in no gap.
+    /// Returns the first range within `offsets` whose loss has not been accepted.
     pub(crate) fn first_uncovered(
         &self,
         Range { mut start, end }: Range<u64>,
@@ -62,8 +62,8 @@ impl Gaps {
         self.accepted.borrow_mut().extract_if(.., is_filled).collect()
     }
 
-    /// The offset at which a poll continues after damage, if it may. `wanted` is `None` for a lookup by time, and
-    /// `resume` if the damage reaches the log's `end`.
+    /// Returns the offset at which a poll continues after damage, if `rule` allows that. `wanted`
+    /// is `None` for a lookup by time. `resume` is `None` if the damage extends to the log's `end`.
     pub(crate) fn resume_offset(
         &self,
         rule: OnGap,
@@ -83,8 +83,8 @@ impl Gaps {
         (next > first).then_some(next)
     }
 
-    /// False for a repeat of the last skip: a reader waiting at a gap at the end of the log skips
-    /// it with every poll.
+    /// Records a skip to `resume`, and returns whether it differs from the previous skip. A reader
+    /// that waits at a gap at the end of the log repeats the same skip with every poll.
     pub(crate) fn record_skip(&self, resume: u64) -> bool {
         self.last_skipped.replace(Some(resume)) != Some(resume)
     }

@@ -1,5 +1,5 @@
-//! Where recent polls ended, so that a sequential reader continues without a look into the index,
-//! and is known for one.
+//! Remembers where recent polls ended, so that a sequential reader is recognised and continues
+//! without an index lookup.
 
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -7,49 +7,53 @@ use std::rc::Rc;
 use crate::resources::windows::IDLE_TICKS;
 use crate::segment::index::SparseIndex;
 
-/// Most places remembered for one partition: as many readers keep their place.
+/// The maximum number of hints per partition, and so of sequential readers that are tracked.
 const HINTS_MAX: usize = 512;
-/// Beyond this many, the places of idle readers are forgotten.
+/// Beyond this many hints, the hints of idle readers are dropped.
 const IDLE_HINTS_MAX: usize = 32;
-/// The most recent places, which may hold an index excerpt of 6 KiB each.
+/// The number of most recent hints that may keep an index excerpt, of 6 KiB each.
 const EXCERPTS_MAX: usize = 4;
 
-/// Where a poll ended: a batch that verified, or the end of one, stands at `position`.
+/// The position at which a poll ended. `position` is the start or the end of a verified batch.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Hint {
-    /// The offset from which the reader will go on.
+    /// The offset from which the reader will continue.
     pub(crate) next: u64,
     /// First offset of the segment.
     pub(crate) segment: u64,
-    /// Where the batch that holds `next` begins.
+    /// The file position of the batch that holds `next`.
     pub(crate) position: u64,
     /// Offset of the first message of that batch.
     pub(crate) base_offset: u64,
     /// Bytes that the reader has read in sequence.
     pub(crate) run: u64,
-    /// The same, halved at every tick: about what it reads in one to two seconds.
+    /// Like `run`, but halved at every tick: roughly the bytes that the reader reads in one to two
+    /// seconds.
     pub(crate) recent_bytes: u64,
     /// Length of the last batch that it read.
     pub(crate) batch_bytes: u64,
-    /// The shard's tick at its last poll.
+    /// The shard's read tick at the reader's last poll.
     pub(crate) tick: u64,
-    /// It is among the readers counted in that tick.
+    /// Whether the reader is included in the shard's count of readers for that tick.
     pub(crate) is_counted: bool,
     /// The next entries of the segment's index, if the shard cannot keep every reader's index.
     pub(crate) index: Option<Rc<SparseIndex>>,
 }
 
-/// The most recently used ends of polls. A hint is right or absent: a log never moves a batch.
+/// The positions at which recent polls ended. A hint never becomes wrong, because a log never moves
+/// a batch.
 #[derive(Default)]
 pub(crate) struct Hints {
     recent: VecDeque<Hint>,
-    /// Held by each poll that reads files: it has taken its hint, so nobody knows where it is.
+    /// Cloned by each poll that is reading files. Such a poll has removed its hint, so its position
+    /// is unknown.
     reading: Rc<()>,
 }
 
 impl Hints {
-    /// Where the batch that holds `next` begins in `segment`. Takes the hint: the reader that uses
-    /// it leaves a new one. Of several readers at the same place each takes its own.
+    /// Removes and returns the hint for a reader that continues at offset `next` in `segment`. The
+    /// reader stores a new hint afterwards. Several readers at the same position each have their
+    /// own hint.
     pub(crate) fn take(&mut self, next: u64, segment: u64) -> Option<Hint> {
         let continues = |h: &Hint| h.next == next && (h.segment == segment || next == segment);
         let hint = self.recent.remove(self.recent.iter().position(continues)?)?;
@@ -76,20 +80,20 @@ impl Hints {
         self.recent.is_empty()
     }
 
-    /// Counts a poll that reads files, until the answer is dropped.
+    /// Counts a poll as reading files until the returned guard is dropped.
     pub(crate) fn begin_reading(&self) -> Rc<()> {
         Rc::clone(&self.reading)
     }
 
-    /// True where the one poll that reads may have another reader within `distance` bytes behind it,
-    /// being at `position` of `segment`.
+    /// Whether another reader may be within `distance` bytes behind the calling poll, which is at
+    /// `position` in `segment`.
     pub(crate) fn is_followed(&self, segment: u64, position: u64, distance: u64) -> bool {
         let near = position.saturating_sub(distance)..=position;
         Rc::strong_count(&self.reading) > 2
             || self.recent.iter().any(|h| h.segment == segment && near.contains(&h.position))
     }
 
-    /// Forgets the places in segments below `first`: they are trimmed away.
+    /// Drops the hints for segments below `first`, which were trimmed.
     pub(crate) fn trim(&mut self, first: u64) {
         self.recent.retain(|hint| hint.segment >= first);
     }

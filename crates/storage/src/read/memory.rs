@@ -1,4 +1,5 @@
-//! Serving a poll from memory: dispatched buffers by view, the tail's unsent bytes by copy.
+//! Serves a poll from the tail buffer. Buffers that were submitted for writing are shared, and
+//! bytes that were not are copied.
 
 use std::ops::Range;
 
@@ -9,18 +10,18 @@ use super::LogView;
 use super::select::{BatchDecision, Selection};
 use crate::resources::BytesOf;
 
-/// Bytes of a batch up to which a part of it is made in a few microseconds.
+/// A batch of up to this many bytes can be sliced in a few microseconds.
 const FAST_SLICE_BYTES_MAX: u64 = 64 << 10;
 
-/// True where `offset` lies inside of a long batch: all of that may have to be walked.
+/// Whether `offset` is inside a long batch, so that slicing there may have to scan the whole batch.
 pub(super) fn is_slow_to_slice<P: Platform>(view: &LogView<P>, offset: u64) -> bool {
     let memory = view.tail_cache.borrow();
     let batch = memory.find_offset(offset).map(|index| memory.batches()[index]);
     batch.is_some_and(|batch| batch.base_offset < offset && batch.len > FAST_SLICE_BYTES_MAX)
 }
 
-/// Serves as much as the selection takes, where its next offset is in memory. Memory reaches up to
-/// the end of the log, so the poll is complete then.
+/// Adds batches from memory until the selection is full, if its next offset is in memory. Memory
+/// extends to the end of the log, so this completes the poll.
 pub(super) fn serve<P: Platform>(view: &LogView<P>, selection: &mut Selection<BytesOf<P>>) {
     let memory = view.tail_cache.borrow();
     let Some(first) = memory.find_offset(selection.next()) else { return };
@@ -46,7 +47,7 @@ pub(super) fn serve<P: Platform>(view: &LogView<P>, selection: &mut Selection<By
     add(view, selection, run);
 }
 
-/// Adds the bytes at these positions.
+/// Adds the bytes at the file positions `run` to the selection.
 fn add<P: Platform>(view: &LogView<P>, selection: &mut Selection<BytesOf<P>>, run: Range<u64>) {
     let memory = view.tail_cache.borrow();
     let rest =
@@ -68,16 +69,16 @@ fn copy<P: Platform>(view: &LogView<P>, from: u64, into: &mut [u8]) {
     }
 }
 
-/// Offset of the first batch in memory at or after `time`, where no batch outside of memory can
-/// be the first.
+/// Returns the offset of the first batch at or after `time`, if it is in memory and no earlier
+/// batch outside memory can match.
 pub(super) fn offset_at_time<P: Platform>(view: &LogView<P>, time: u64, start: u64) -> Option<u64> {
     let memory = view.tail_cache.borrow();
     let found = memory.find_time(time).map(|index| memory.batches()[index].base_offset);
     found.or_else(|| offset_at_time_from(view, time, start))
 }
 
-/// Offset of the first batch in memory at or after `time`, where memory reaches back to offset
-/// `from` and nothing before that qualifies.
+/// Returns the offset of the first batch in memory at or after `time`, if memory reaches back to
+/// offset `from`. The caller knows that no batch before `from` matches.
 pub(super) fn offset_at_time_from<P: Platform>(
     view: &LogView<P>,
     time: u64,

@@ -1,4 +1,5 @@
-//! Polls: where to start, what to select, memory before disk, and the reply's pieces.
+//! The read path: finds a poll's start, selects batches from memory, the disk or the bucket, and
+//! assembles the reply.
 
 mod backlog;
 mod cursor;
@@ -88,36 +89,37 @@ impl PollQuery {
     }
 }
 
-/// What one poll got: whole batches in offset order, in pieces.
+/// The result of a poll: batches in offset order, split into pieces.
 #[derive(Debug, Clone)]
 pub struct Polled<B> {
-    /// In order; put together they are batches back to back. A batch may straddle pieces.
+    /// The reply's bytes, in order. Concatenated, they form consecutive batches. A batch may span
+    /// several pieces.
     pub pieces: Vec<Piece<B>>,
-    /// Messages in them.
+    /// The number of messages in the reply.
     pub messages: u32,
-    /// Offset of the first message, where there is one.
+    /// The offset of the first message, or `None` if the reply is empty.
     pub first_offset: Option<u64>,
-    /// Where the next poll continues without a gap.
+    /// The offset from which the next poll should continue.
     pub next_offset: u64,
-    /// Where polls ended when this one was answered.
+    /// The readable end of the log when this poll was served.
     pub end_offset: u64,
-    /// What it had to do for it.
+    /// How the poll was served.
     pub served: Served,
 }
 
-/// What a poll had to do for its answer.
+/// How a poll was served.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Served {
-    /// Nothing but look into the memory of the log's end.
+    /// Entirely from the newest batches in memory.
     FromMemory,
-    /// Some of it was read from files, by this poll or ahead of it.
+    /// At least partly from files, read by this poll or by read-ahead.
     FromFiles,
-    /// It waited for messages.
+    /// After waiting for new messages.
     Waited,
 }
 
 impl<B: SharedBytes> Polled<B> {
-    /// Bytes of all pieces.
+    /// Returns the total length of the pieces in bytes.
     pub(crate) fn len(&self) -> usize {
         self.pieces.iter().map(|piece| piece.as_ref().len()).sum()
     }
@@ -128,14 +130,16 @@ impl<B: SharedBytes> Polled<B> {
 pub enum Piece<B> {
     /// The recomputed header of a batch that was selected in part; its frames follow.
     Header(Box<[u8; BATCH_HEADER_LEN]>),
-    /// Shared memory of the shard: what the device filled, or a dispatched tail buffer.
+    /// A view of one of the shard's shared buffers: a read buffer, or a tail buffer that was
+    /// submitted for writing.
     View {
         /// The buffer.
         bytes: B,
         /// The part of it that belongs to the reply.
         range: Range<usize>,
     },
-    /// Bytes on the heap: a copy of the tail that is not dispatched yet, or a journaled batch.
+    /// Bytes on the heap, such as a copy of tail data that is not yet submitted for writing, or of
+    /// a journaled batch.
     Copied(Bytes),
 }
 
@@ -149,8 +153,8 @@ impl<B: SharedBytes> AsRef<[u8]> for Piece<B> {
     }
 }
 
-/// The poll, if it begins at a message in memory and cuts no long batch. `query.from` is not
-/// [`From::Next`].
+/// Serves a poll without I/O, if it starts at a message in memory and slices no long batch.
+/// `query.from` must not be [`From::Next`].
 pub(crate) fn poll_memory<P: Platform>(
     view: &LogView<P>,
     query: PollQuery,
@@ -186,7 +190,8 @@ fn serve_memory<P: Platform>(
     into.next() > before
 }
 
-/// The poll, in the log from `start` to `end`. `query.from` is not [`From::Next`].
+/// Serves a poll from a log that is readable from `start` to `end`. `query.from` must not be
+/// [`From::Next`].
 pub(crate) async fn poll<P: Platform>(
     view: &Rc<LogView<P>>,
     query: PollQuery,
@@ -196,8 +201,8 @@ pub(crate) async fn poll<P: Platform>(
 ) -> Result<Polled<BytesOf<P>>, PollError> {
     let from = match plan::resolve_start(query.from, start, end) {
         PollStart::At(offset) => offset,
-        // What waits for the disk is boxed, here and below: a poll of the tail's memory is a small
-        // future, which is moved a few times on its way into a task.
+        // Futures that wait for the disk are boxed, here and below. That keeps the future of an
+        // in-memory poll small, which matters because it is moved several times before it runs.
         PollStart::Time(time) => Box::pin(offset_at_time(view, time, start, end))
             .await?
             .clamp(start, view.visibility_limit(reader, start)),
@@ -208,10 +213,11 @@ pub(crate) async fn poll<P: Platform>(
     let (mut held, mut served) = (view.shared.track_held_buffers(), Served::FromMemory);
     while !selection.is_done() {
         let step = match current_source(view, selection.next(), end) {
-            // Batches after the backlog may have left the tail.
+            // Batches after the backlog may no longer be in the tail buffer.
             Source::Memory | Source::Backlog if serve_memory(view, &mut selection, end) => Ok(()),
             Source::EndOfLog | Source::Memory | Source::Backlog => break,
-            // The next segment is waited for: see `Held::is_too_much`.
+            // Reading the next segment would wait while polls hold too many buffers: see
+            // `Held::is_over_limit`.
             Source::Segment(_) if selection.has_any() && held.is_over_limit() => break,
             Source::Segment(segment) => {
                 served = Served::FromFiles;
@@ -226,7 +232,7 @@ pub(crate) async fn poll<P: Platform>(
         };
         match step {
             Ok(()) => {}
-            // The good prefix is served; the next poll begins at the damage and says so.
+            // Return the intact prefix. The next poll starts at the damage and reports it.
             Err(_) if selection.has_any() => break,
             Err(error) => return Err(error),
         }
@@ -234,7 +240,7 @@ pub(crate) async fn poll<P: Platform>(
     selection.into_reply(served)
 }
 
-/// Who serves `offset` now.
+/// Returns the source that currently serves `offset`.
 fn current_source<P: Platform>(view: &LogView<P>, offset: u64, end: u64) -> Source {
     if offset < end && view.query_backlog(|backlog| backlog.contains_offset(offset)) {
         return Source::Backlog;
@@ -247,7 +253,7 @@ fn current_source<P: Platform>(view: &LogView<P>, offset: u64, end: u64) -> Sour
     }
 }
 
-/// Offset of the first batch at or after `time`; `end` where there is none.
+/// Returns the offset of the first batch at or after `time`, or `end` if there is none.
 async fn offset_at_time<P: Platform>(
     view: &Rc<LogView<P>>,
     time: u64,
@@ -273,20 +279,21 @@ async fn offset_at_time<P: Platform>(
         } else if view.segments.borrow().first() == first
             && remote.evicted(first).last() == last.as_ref()
         {
-            // Otherwise segments were evicted, or became known, during the search.
+            // The result is valid, because no segments were evicted or became known during the
+            // search.
             return Ok(found);
         }
     }
 }
 
-/// The same in local files and memory.
+/// Like `offset_at_time`, but searches only local files and memory.
 async fn local_offset_at_time<P: Platform>(
     view: &Rc<LogView<P>>,
     time: u64,
     start: u64,
     end: u64,
 ) -> Result<u64, PollError> {
-    // Missing files before the first one may hide the batch that is asked for.
+    // Files that are missing before the first one may have held the requested batch.
     let first = view.segments.borrow().first();
     let unhidden = |found: u64| match start < first.min(view.adopted.end()) && found <= first {
         true => Err(damage::hole_error(start, first)),
@@ -305,7 +312,8 @@ async fn local_offset_at_time<P: Platform>(
     )
 }
 
-/// Offset of the first of our batches at or after `time`; `end` where there is none.
+/// Returns the offset of the first batch at or after `time` among the batches that this server has
+/// timestamped, or `end` if there is none.
 async fn own_offset_at_time<P: Platform>(
     view: &Rc<LogView<P>>,
     time: u64,
@@ -330,7 +338,8 @@ async fn own_offset_at_time<P: Platform>(
         if let Some(offset) = time::find_in_own_batches(view, time, start).await? {
             return Ok(offset);
         }
-        // It stands behind what was written then: in memory, unless it was written meanwhile.
+        // The batch is after the data that was written when the search began. So it is in memory,
+        // unless it was written meanwhile.
         let (mut from, mut found) = (written, None);
         if view.query_backlog(|backlog| backlog.contains_offset(written)) {
             (from, found) =

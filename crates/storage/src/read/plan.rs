@@ -1,13 +1,17 @@
-//! What a poll reads from where: pure decisions, no I/O. What it takes of a batch is `select`'s.
+//! Decides which byte ranges a poll reads, and from which source. It does no I/O. `select` decides
+//! which messages of a batch are returned.
 //!
-//! A batch must stand in one buffer to be verified and lent out, and batches are not aligned. The
-//! index knows where a batch begins about every 64 KiB, so windows are cut there and rounded out
-//! to blocks: each holds whole batches, and neighbours share a block at most. With entries at
-//! 0, 70,000 and 140,000 and windows of 128 KiB a reader at 0 gets `0..70,000`, as 140,000 lies
-//! beyond 131,072; its buffer is the blocks `0..73,728`, and the next one begins at 69,632.
+//! A batch must be in a single buffer to be verified and shared, and batches are not block-aligned.
+//! The index records the start of a batch about every 64 KiB, so read windows end at index entries
+//! and are rounded out to blocks. Each window then holds whole batches, and adjacent windows share
+//! at most one block.
 //!
-//! Nothing here is believed of the index. Where an entry lies, the batch that it cuts in two is
-//! read again as a whole, and the readers go on behind it.
+//! For example, take entries at 0, 70,000 and 140,000, and windows of 128 KiB. A reader at 0 gets
+//! `0..70,000`, because 140,000 is beyond 131,072. Its buffer covers the blocks `0..73,728`, and
+//! the next buffer begins at 69,632.
+//!
+//! The index is not trusted. If an entry is wrong, the batch that it splits is read again as a
+//! whole, and readers continue after that batch.
 
 use corelog_io::{BLOCK, align_down, align_up};
 
@@ -16,7 +20,7 @@ use crate::config::SharedLimits;
 use crate::resources::window::WindowBounds;
 use crate::segment::index::SparseIndex;
 
-/// Windows are not cut smaller than this where there is more to read.
+/// The minimum size of a read window, unless less data remains.
 const WINDOW_MIN: u64 = 64 << 10;
 
 /// Where a poll begins.
@@ -24,7 +28,7 @@ const WINDOW_MIN: u64 = 64 << 10;
 pub(crate) enum PollStart {
     /// At this offset.
     At(u64),
-    /// At the first batch at or after this time: to be looked for.
+    /// At the first batch at or after this time, which has yet to be looked up.
     Time(u64),
 }
 
@@ -39,26 +43,26 @@ pub(crate) fn resolve_start(from: From, start: u64, end: u64) -> PollStart {
     }
 }
 
-/// Who serves an offset.
+/// The source that serves an offset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Source {
-    /// Nobody: the poll is at its end.
+    /// No source: the offset is at or beyond the readable end.
     EndOfLog,
-    /// The memory of the tail, and all behind it.
+    /// The tail buffer, which also holds all later offsets.
     Memory,
-    /// The backlog of journaled batches.
+    /// The backlog of batches that are in the journal and not yet in a segment.
     Backlog,
     /// The file of the segment that begins at this offset.
     Segment(u64),
-    /// No file holds it, the first that is there begins at this offset: files are missing.
+    /// The offset's file is missing. The first existing file begins at this offset.
     Hole(u64),
     /// The bucket. The first local file begins at this offset.
     Remote(u64),
 }
 
-/// Who serves `offset` in a log that is readable up to `end`. Memory holds whole batches from
-/// `memory` on, where it holds any; `segment` is the last one that begins at or below the offset,
-/// `first` the first of all.
+/// Returns the source for `offset` in a log that is readable up to `end`. `memory` is the first
+/// offset in the tail buffer, if any. `segment` is the last segment that begins at or below
+/// `offset`, and `first` is the log's first segment.
 pub(crate) fn source(
     offset: u64,
     end: u64,
@@ -75,47 +79,52 @@ pub(crate) fn source(
     segment.map_or(Source::Hole(first), Source::Segment)
 }
 
-/// What a reader at a batch's first byte wants.
+/// How much a reader that is at the start of a batch needs to read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct ReadDemand {
-    /// Bytes that the poll may still take.
+    /// The number of bytes that the poll may still return.
     pub(crate) bytes: u64,
-    /// First offset that it does not take.
+    /// The first offset that the poll does not return.
     pub(crate) until: u64,
-    /// Bytes on the way from an index entry to the first batch that it takes: these at most.
+    /// The maximum number of bytes between an index entry and the first batch that the poll
+    /// returns.
     pub(crate) skip_bytes: u64,
-    /// Bytes that the reader has read in sequence recently; 0 where it is not known to be sequential.
+    /// The bytes that the reader has recently read in sequence, or 0 if it is not known to be
+    /// sequential.
     pub(crate) run: u64,
-    /// The walk ends before a longer batch, unless that has been read already.
+    /// The scan stops before a batch of more than this many bytes, unless that batch has been read
+    /// already.
     pub(crate) batch_max: u64,
 }
 
-/// How to read for a reader: see [`Want::reach`].
+/// The window size and read-ahead distance for a reader: see [`ReadDemand::window_limits`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct WindowLimits {
-    /// Blocks of a window, bytes.
+    /// The normal size of a window in bytes, in whole blocks.
     size: u64,
-    /// A window holds one step of the index, a long batch perhaps, up to this length, bytes.
+    /// The size in bytes up to which a window may grow to hold one index step, such as one long
+    /// batch.
     extended_size: u64,
-    /// How far to read, counted from the reader's place, bytes.
+    /// How many bytes to read ahead of the reader's position.
     ahead: u64,
-    /// Offset from which on nothing is wanted.
+    /// The first offset that need not be read.
     until: u64,
-    /// Windows have this length instead of ending at index entries, which lie too far apart.
+    /// If set, windows have this length instead of ending at index entries, which are too far
+    /// apart.
     stride: Option<u64>,
     /// The reader's batches are known to fit into `size`.
     batches_fit: bool,
 }
 
 impl WindowLimits {
-    /// This reach with windows of at most `size` bytes, rounded up to a power of two.
+    /// Limits the window size to `size` bytes, rounded up to a power of two.
     pub(crate) fn at_most(self, size: u64) -> WindowLimits {
         WindowLimits { size: self.size.min(size.next_power_of_two().max(BLOCK as u64)), ..self }
     }
 
-    /// This reach for a reader that may keep `share` bytes in the cache and whose last batch had
-    /// `batch` bytes (0 if unknown). Buffers come in powers of two, so a window may cost twice its
-    /// length.
+    /// Adjusts the limits for a reader that may keep `share` bytes in the cache, and whose last
+    /// batch had `batch` bytes (0 if unknown). Buffer sizes are powers of two, so a window may cost
+    /// twice its length.
     pub(crate) fn for_cache_share(self, share: u64, batch: u64) -> WindowLimits {
         let whole = 1 << share.max(WINDOW_MIN / 2).ilog2();
         if whole <= WINDOW_MIN && batch > 0 {
@@ -135,9 +144,9 @@ impl WindowLimits {
 }
 
 impl ReadDemand {
-    /// How to read for this reader: what its poll may take, and what a sequential one will ask for
-    /// next. As much is read ahead as was read in sequence, so one that stops early cost little.
-    /// `step` is the log's index step.
+    /// Returns window limits that cover this poll and, for a sequential reader, its next polls.
+    /// Read-ahead is limited to what was already read in sequence, so a reader that stops early
+    /// wastes little. `step` is the log's index step.
     pub(crate) fn window_limits(&self, limits: &SharedLimits, step: u64) -> WindowLimits {
         let (window_max, ahead_max) = (limits.read_bytes as u64, limits.read_ahead_bytes as u64);
         let size = self.bytes.saturating_add(self.skip_bytes).max(self.run);
@@ -145,16 +154,17 @@ impl ReadDemand {
         let until = if self.run > 0 { u64::MAX } else { self.until };
         let ahead = self.bytes.saturating_add(self.skip_bytes).max(self.run).min(ahead_max);
         let size = size.min(window_max.next_power_of_two()).max(BLOCK as u64);
-        // A longer step is one long batch, which is read whole in any case; or steps are that long,
-        // and then only who reads all of it wants it.
+        // Entries further apart than a window usually mean one long batch, which must be read whole
+        // anyway. But if the configured step is that long, only a reader that consumes a whole step
+        // should read one at once.
         let extended_size =
             if step <= size.max(self.run) { (2 * ahead_max).max(size) } else { size };
         WindowLimits { size, extended_size, ahead, until, stride: None, batches_fit: false }
     }
 }
 
-/// The window for a reader at `position`, where a batch begins that is `at_least` bytes long as far
-/// as is known. `end` is the end of what may be read.
+/// Returns the window to read for the batch at `position`, which is known to be `at_least` bytes
+/// long. `end` is the end of the readable bytes.
 pub(crate) fn window(
     index: &SparseIndex,
     end: u64,
@@ -180,7 +190,7 @@ pub(crate) fn window(
     } else if let Some(first) = first.filter(|first| fits(*first, window_limits.extended_size)) {
         WindowBounds { from: position, to: first, ends_at_batch: true }
     } else {
-        // A batch as long as the window begins and ends inside of blocks: one more on either side.
+        // A batch as long as the window is not block-aligned, so allow one more block on each side.
         let slack = if window_limits.batches_fit { 0 } else { 2 * BLOCK as u64 };
         let to = (base + window_limits.size + slack).min(end);
         WindowBounds { from: position, to, ends_at_batch: false }
@@ -204,8 +214,9 @@ pub(crate) fn fully_consumed_window(
     (to > position).then_some(WindowBounds { from: position, to, ends_at_batch: true })
 }
 
-/// The next window to read ahead for a reader at `position`, behind those that are there:
-/// `there(position)` is the end of one that holds a batch at `position`, and whether it is whole.
+/// Returns the next window to read ahead for a reader at `position`, after the windows that are
+/// already cached. `cached_at(position)` returns the end of the cached window with a batch at
+/// `position`, and whether it ends at a batch boundary.
 pub(crate) fn next_read_ahead(
     index: &SparseIndex,
     end: u64,

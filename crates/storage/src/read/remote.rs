@@ -24,13 +24,15 @@ use crate::tier::cache::FetchedBatches;
 use crate::tier::fetch::{CacheMiss, SegmentObject};
 use crate::tier::remote::{DamageState, RemoteLog};
 
-/// Polls of a shard that may wait for the store, so that the others keep their places.
+/// The maximum number of a shard's polls that may wait for the store, so that they do not crowd out
+/// other requests.
 const WAITING_POLLS_MAX: u64 = 512;
-/// A poll that has this much does not wait for more.
+/// A poll that has collected this many bytes does not wait for more.
 const ENOUGH_BYTES: usize = 256 << 10;
-/// A reader that has read this much in sequence will also take the rest of a range.
+/// A reader that has read this many bytes in sequence is expected to read the rest of a fetched
+/// range too.
 const SEQUENTIAL_READER_BYTES: u64 = 32 << 20;
-/// How long to wait after [`Miss::Later`].
+/// How long to wait after [`CacheMiss::RetryLater`].
 const PAUSE: Duration = Duration::from_millis(10);
 
 /// Serves one range from the selection's next offset, which is below the local segment `first`.
@@ -84,7 +86,8 @@ pub(super) async fn serve<P: Platform>(
     Ok(())
 }
 
-/// Takes consecutive batches. True if that reaches the second half of them.
+/// Adds consecutive batches to the selection. Returns whether it reached the second half of
+/// `batches`.
 fn select_batches<P: Platform>(
     view: &LogView<P>,
     tier: &Tier<P>,
@@ -98,7 +101,8 @@ fn select_batches<P: Platform>(
     }
     let add = |selection: &mut Selection<BytesOf<P>>, range: std::ops::Range<usize>| {
         tier.update_stats(|stats| stats.served_bytes += range.len() as u64);
-        // A short reply must not keep a long range alive beyond the cache's budget.
+        // A small part is copied, so that a short reply does not keep a large buffer alive beyond
+        // the cache's budget.
         selection.push_copied(match range.len() >= bytes.len() / if is_steady { 8 } else { 2 } {
             true => bytes.slice(range),
             false => Bytes::copy_from_slice(&bytes[range]),
@@ -161,7 +165,7 @@ pub(crate) async fn published_offset_at_time<P: Platform>(
                 let FetchedBatches { locations, lost, .. } = tier.batches(&entry)?;
                 let found = locations.iter().find(|batch| batch.timestamp >= time);
                 let found = found.map(|batch| batch.base_offset);
-                // Damage just before it may hide the batch that is asked for.
+                // Damage just before the match may hide the requested batch.
                 let hides = |lost: &&Lost| lost.offsets.end == found.unwrap_or(entry.end);
                 entry.mark_consumed();
                 Ok(lost.iter().find(hides).cloned().map_or(Ok((found, entry.end)), Err))
@@ -177,7 +181,8 @@ pub(crate) async fn published_offset_at_time<P: Platform>(
     }
 }
 
-/// Waits until the bucket's manifest has been read, where the local copy lacks evicted segments.
+/// Waits until the bucket's manifest has been read. This is needed if the local copy of the
+/// manifest lacks evicted segments.
 pub(super) async fn await_evicted_segments<P: Platform>(
     view: &LogView<P>,
     remote: &RemoteLog,
@@ -209,7 +214,7 @@ struct SegmentReader<'a, P: Platform> {
     object: SegmentObject,
 }
 
-/// Counts a poll that waits.
+/// Counts a poll in `waiting_polls` until it is dropped.
 struct WaitingPollGuard<'a, P: Platform>(&'a Tier<P>);
 
 impl<P: Platform> Drop for WaitingPollGuard<'_, P> {
@@ -235,7 +240,7 @@ impl<'a, P: Platform> SegmentReader<'a, P> {
         })
     }
 
-    /// As [`Reader::patiently`], for an `attempt` that may find damage.
+    /// Like [`SegmentReader::retry_until_timeout`], for an `attempt` that may find damage.
     async fn read<T>(
         &self,
         may_wait: bool,
@@ -252,7 +257,7 @@ impl<'a, P: Platform> SegmentReader<'a, P> {
             .map_err(|lost| self.report_corruption(&lost))
     }
 
-    /// Repeats `attempt` whenever what it missed may have arrived, up to the read timeout.
+    /// Repeats `attempt` whenever the data that it needs may have arrived, until the read timeout.
     async fn retry_until_timeout<T>(
         &self,
         may_wait: bool,
@@ -265,7 +270,7 @@ impl<'a, P: Platform> SegmentReader<'a, P> {
             let segment = self.object.segment;
             let listed = self.remote.manifest.borrow().holding(segment.base).copied();
             if segment.end > 0 && listed.is_some_and(|now| now != segment) {
-                // It was uploaded again, so the partition repeats the poll.
+                // The segment was uploaded again, so the partition repeats the poll.
                 return Err(PollError::Fetching);
             }
             let arrival = match attempt() {

@@ -1,4 +1,4 @@
-//! What a poll takes of each batch that it meets: nothing, all, or a range of its messages.
+//! Decides how much of each batch a poll returns: nothing, all of it, or a range of its messages.
 
 use std::ops::Range;
 
@@ -9,15 +9,16 @@ use corelog_io::SharedBytes;
 use super::{Piece, Polled, Served};
 use crate::error::PollError;
 
-/// With less room than this left, a poll that has something ends rather than read on.
+/// If fewer bytes than this remain in its limit, a poll that already has messages ends instead of
+/// reading more.
 const MIN_BYTES_FOR_ANOTHER_READ: usize = 64 << 10;
 
 /// What to do with a batch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum BatchDecision {
-    /// It lies before the place where the poll starts.
+    /// The batch is before the poll's start offset.
     Skip,
-    /// All of it.
+    /// Return the whole batch.
     Whole,
     /// These messages, by index.
     Part(Range<u32>),
@@ -35,9 +36,9 @@ pub(crate) struct Selection<S> {
     messages: u32,
     stopped: bool,
     pieces: Vec<Piece<S>>,
-    /// Takes all of every batch that it takes a message of.
+    /// Whether a batch is returned whole if any of its messages is selected.
     pub(crate) keeps_batches_whole: bool,
-    /// The poll ends before a longer batch, without reading it.
+    /// The poll ends before a batch of more than this many bytes, without reading it.
     pub(crate) batch_max: u64,
     oversized_batch_len: Option<u64>,
 }
@@ -73,18 +74,19 @@ impl<S: SharedBytes> Selection<S> {
         self.end.min(self.next.saturating_add(u64::from(self.messages_left)))
     }
 
-    /// Pieces that were served.
+    /// Returns the number of pieces in the reply so far.
     pub(crate) fn pieces(&self) -> usize {
         self.pieces.len()
     }
 
-    /// Serves nothing more, if anything is served.
+    /// Ends the selection, unless it is still empty.
     pub(crate) fn stop(&mut self) {
         self.stopped |= self.has_any();
     }
 
-    /// True where a next batch of this length (`None`: not known without another read) is not
-    /// worth reading: something is served, and it would not fit or little room is left.
+    /// Ends a non-empty selection if the next batch, of `len` bytes, would not fit. If `len` is
+    /// unknown without another read, ends it if little of the byte limit remains. Returns whether
+    /// the selection has ended.
     pub(crate) fn stop_before(&mut self, len: Option<u64>) -> bool {
         let fits = match len {
             Some(len) => usize::try_from(len).is_ok_and(|len| len <= self.bytes_left),
@@ -115,8 +117,8 @@ impl<S: SharedBytes> Selection<S> {
         self.stopped || self.messages_left == 0 || self.next >= self.end
     }
 
-    /// Decides about the batch of `count` messages from `base` on, `len` bytes long, and counts
-    /// what is taken. Batches come in order.
+    /// Decides how much to return of the batch with `count` messages from offset `base` and `len`
+    /// bytes, and charges that to the limits. Batches must be passed in order.
     pub(crate) fn take(&mut self, base: u64, count: u32, len: u64) -> BatchDecision {
         let batch_end = base + u64::from(count);
         if batch_end <= self.next {
@@ -135,7 +137,7 @@ impl<S: SharedBytes> Selection<S> {
             return BatchDecision::Stop;
         }
         let (low, high) = if self.keeps_batches_whole { (base, batch_end) } else { (low, high) };
-        // Within one batch: both differences fit.
+        // Both differences are within one batch, so they fit in a `u32`.
         let (from, to) = ((low - base) as u32, (high - base) as u32);
         self.first.get_or_insert(low);
         self.messages += to - from;
@@ -145,7 +147,8 @@ impl<S: SharedBytes> Selection<S> {
         if to - from == count { BatchDecision::Whole } else { BatchDecision::Part(from..to) }
     }
 
-    /// Adds bytes of a shared buffer; what continues the last piece extends it.
+    /// Adds a range of a shared buffer. A range that is adjacent to the last piece extends that
+    /// piece.
     pub(crate) fn push_view(&mut self, bytes: &S, range: Range<usize>) {
         if let Some(Piece::View { bytes: last, range: before }) = self.pieces.last_mut()
             && before.end == range.start
@@ -188,7 +191,7 @@ mod tests {
 
     type TestSelection = Selection<Rc<[u8]>>;
 
-    /// Takes batches of 10 messages and 100 bytes from offset 0 on, in order.
+    /// Offers the selection consecutive batches of 10 messages and 100 bytes, starting at offset 0.
     fn select_all(mut selection: TestSelection) -> (Vec<BatchDecision>, Polled<Rc<[u8]>>) {
         let mut takes = Vec::new();
         for base in (0..100).step_by(10) {
@@ -203,7 +206,7 @@ mod tests {
     #[test]
     fn a_selection_respects_its_start_end_message_and_byte_limits() {
         use BatchDecision::{Part, Skip, Stop, Whole};
-        // from, end, max_messages, max_bytes -> what is taken, next offset
+        // Columns: from, end, max_messages, max_bytes, expected decisions, expected next offset.
         let cases: Vec<(u64, u64, u32, usize, Vec<BatchDecision>, u64)> = vec![
             (0, 100, 10, 1000, vec![Whole], 10),
             (5, 100, 10, 1000, vec![Part(5..10), Part(0..5)], 15),

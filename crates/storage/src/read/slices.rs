@@ -7,7 +7,7 @@ use std::ops::Range;
 
 use corelog_format::{BATCH_HEADER_LEN, BatchHeader, Slice};
 
-/// Ends of slices that one partition remembers.
+/// The maximum number of slice ends that one partition remembers.
 const ENDS_MAX: usize = 64;
 
 /// Where recent slices ended: an offset, and the position of its frame in its batch.

@@ -1,4 +1,4 @@
-//! A segment file as polls read it: its index, and windows out of the shard's cache or the disk.
+//! A segment file opened for polls: its index, and read windows from the shard's cache or the disk.
 
 use std::rc::Rc;
 
@@ -21,12 +21,14 @@ use crate::segment::set::index_path;
 /// Index entries that a reader carries from poll to poll: 16 MiB of log by default.
 const EXCERPT_ENTRIES: usize = 256;
 
-/// A place to start reading a segment: a batch begins at `position`, with `offset`.
+/// A position from which to read a segment: a batch with the first offset `offset` begins at
+/// `position`.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct ReadPosition {
     pub(super) position: u64,
     pub(super) offset: u64,
-    /// From the index: believed only after its batch has verified.
+    /// Whether the position comes from the index, and so is trusted only after its batch has been
+    /// verified.
     pub(super) is_from_index: bool,
 }
 
@@ -41,12 +43,13 @@ pub(super) struct SegmentSource<P: Platform> {
     pub(super) view: Rc<LogView<P>>,
     /// Its first offset.
     pub(super) segment: u64,
-    /// Where its readable bytes end: in the active one, where the device has them; a sealed one
-    /// ends with its file.
+    /// The end of the readable bytes: the written position in the active segment, or `u64::MAX` in
+    /// a sealed segment, which is read to the end of its file.
     pub(super) end: u64,
-    /// Never the handle that writes and holds the lock: a poll may outlive the close.
+    /// A read handle. It is never the locked write handle, because a poll may outlive the
+    /// partition's close.
     file: Rc<FileOf<P>>,
-    /// Of a sealed segment.
+    /// The index of a sealed segment. It is empty for the active segment.
     index: Rc<SparseIndex>,
     /// Length of the last batch that the reader has read; 0 if unknown.
     batch_bytes: u64,
@@ -65,14 +68,14 @@ impl<P: Platform> SegmentSource<P> {
             return None;
         }
         match entries.len() {
-            // An excerpt that is nearly used up.
+            // The excerpt is nearly used up, so the next poll loads the index again.
             EXCERPT_ENTRIES if entries[EXCERPT_ENTRIES * 7 / 8].position < position => None,
             ..=EXCERPT_ENTRIES => Some(Rc::clone(&self.index)),
             _ => Some(Rc::new(self.index.excerpt(position, EXCERPT_ENTRIES))),
         }
     }
 
-    /// The segment for a reader that continues at `hint`.
+    /// Opens the segment for a reader that continues at `hint`.
     pub(super) async fn resume(
         view: &Rc<LogView<P>>,
         segment: u64,
@@ -99,7 +102,8 @@ impl<P: Platform> SegmentSource<P> {
         })
     }
 
-    /// What cannot be loaded is empty, which is always correct.
+    /// Loads the segment's index. Returns an empty index if that fails, which is slower but always
+    /// correct.
     async fn load_index(view: &Rc<LogView<P>>, segment: u64) -> Rc<SparseIndex> {
         let path = index_path(&view.location.dir, segment);
         let opened = view.shared.open(&path, Open::default()).await;
@@ -111,8 +115,9 @@ impl<P: Platform> SegmentSource<P> {
         index
     }
 
-    /// Looks into the index. The active one's is looked into where it is: it grows, and may hold
-    /// ten thousands of entries. (When the segment was sealed meanwhile, the one that was kept.)
+    /// Calls `inspect` with the segment's index. The active segment's index is borrowed instead of
+    /// copied, because it grows and may have tens of thousands of entries. If the segment was
+    /// sealed meanwhile, its cached index is used.
     pub(super) fn with_index<T>(&self, inspect: impl FnOnce(&SparseIndex) -> T) -> T {
         if self.segment == self.view.segments.borrow().active() {
             return inspect(&self.view.index.borrow());
@@ -140,8 +145,8 @@ impl<P: Platform> SegmentSource<P> {
             .map_or(self.segment_start(), ReadPosition::from_entry)
     }
 
-    /// A start before one that did not hold what the index said, `lies` times in a row: twice as
-    /// far back each time, so that an index of which nothing is true costs few reads.
+    /// Returns an earlier start after `wrong_entries` consecutive index entries have proved wrong.
+    /// It goes back twice as far each time, so that even a completely wrong index costs few reads.
     pub(super) fn earlier_start(&self, start: ReadPosition, wrong_entries: u32) -> ReadPosition {
         self.start(|index| {
             let entries = index.entries();
@@ -151,12 +156,12 @@ impl<P: Platform> SegmentSource<P> {
         })
     }
 
-    /// The window with a batch at `position`, of which `at_least` bytes are needed, ready; and
-    /// begins to read what is wanted behind it. A poll that already holds buffers `is_urgent`.
+    /// Returns a loaded window that holds `at_least` bytes of the batch at `position`, and starts
+    /// the read-ahead after it. `is_urgent` is set if the poll already holds buffers. Cancel-safe:
+    /// the reads continue.
     ///
     /// # Errors
-    /// The error of a read that was made for this call: one that was read ahead and failed is read
-    /// again. Cancel-safe; the reads go on.
+    /// Fails only if a read that this call started fails. A failed read-ahead is repeated.
     pub(super) async fn window(
         &self,
         position: u64,
@@ -183,7 +188,8 @@ impl<P: Platform> SegmentSource<P> {
                 return Ok(window);
             }
             self.view.instance.remove_window(self.segment, &window);
-            // Whoever shares the read leaves the error to the one who asked for it.
+            // Only the poll that started the read returns its error. A poll that shared the read
+            // retries it.
             if is_ours {
                 let path = self.view.log_path(self.segment);
                 let cancelled = || IoError::other(IoOp::Read, path, "the read was cancelled");
@@ -196,7 +202,8 @@ impl<P: Platform> SegmentSource<P> {
         }
     }
 
-    /// The window with a batch at `position`, where it is ready and holds `at_least` bytes of it.
+    /// Returns the window with a batch at `position`, if it is already loaded and holds `at_least`
+    /// bytes of that batch.
     pub(super) fn loaded_window(
         &self,
         position: u64,
@@ -206,7 +213,7 @@ impl<P: Platform> SegmentSource<P> {
         (window.covers(position, at_least) && window.bytes().is_some()).then_some(window)
     }
 
-    /// Up to `len` bytes of the file from `position` on, for nobody else.
+    /// Reads up to `len` bytes of the file from `position`, bypassing the cache.
     pub(super) async fn read_uncached(&self, position: u64, len: u64) -> Result<Vec<u8>, IoError> {
         let file = self.view.shared.scheduled(IoClass::Poll, Rc::clone(&self.file));
         read_range(&file, position..position + len).await
@@ -224,8 +231,8 @@ impl<P: Platform> SegmentSource<P> {
         shared.limits().read_bytes.min(shared.max_read_bytes()) as u64
     }
 
-    /// Begins to read a window with a batch at `position`; one with nothing but `at_least` bytes of
-    /// it where `least` is set.
+    /// Starts reading a window with a batch at `position`. If `is_minimal` is set, the window
+    /// covers only `at_least` bytes.
     fn start_read(
         &self,
         position: u64,
@@ -241,7 +248,8 @@ impl<P: Platform> SegmentSource<P> {
                 plan::window(index, self.end, position, at_least, window_limits)
             }),
         };
-        // What this poll reads to its end needs no share of the cache.
+        // A window that this poll reads to its end need not stay cached, so it may exceed the
+        // reader's share of the cache.
         let taken = self.with_index(|index| {
             plan::fully_consumed_window(index, self.end, position, want, self.window_max())
         });
@@ -254,13 +262,14 @@ impl<P: Platform> SegmentSource<P> {
         window
     }
 
-    /// Begins to read what a reader at `position`, which is in `window`, will want behind it.
+    /// Starts reading the windows after `window` for a reader at `position`, which is inside
+    /// `window`.
     pub(super) fn read_ahead(&self, window: &Window<BytesOf<P>>, position: u64, want: &ReadDemand) {
         let window_limits = self.window_limits(want);
         if !window.bounds.ends_at_batch {
             return;
         }
-        // What is read now may not be kept, so it is not looked for.
+        // The current window may not be in the cache, so it is not looked up there.
         let cached_at = |at| match at < window.bounds.to {
             true => Some((window.bounds.to, true)),
             false => {
@@ -309,7 +318,8 @@ impl<P: Platform> SegmentSource<P> {
     }
 }
 
-/// Only a sequential reader is expected back in its window.
+/// Returns the cache stage for a window in use. Only a sequential reader is expected to read its
+/// window again.
 fn stage(want: &ReadDemand) -> WindowStage {
     if want.run > 0 { WindowStage::Current } else { WindowStage::Consumed }
 }

@@ -1,9 +1,11 @@
-//! The first batch at or after a time, exact to the batch.
+//! Finds the first batch at or after a given time.
 //!
-//! Batches that another server has stamped come first: see `foreign`. Ours ascend in time: their
-//! segments are searched by the time of their first batch, then the index narrows one of them, and
-//! the rest is walked, verified. Damage that lies elsewhere is passed by; damage on the walk may
-//! hide the batch that is asked for, so it is the poll's error, with the offset behind it.
+//! Foreign batches, which another server has timestamped, come first: see `foreign`. This server's
+//! timestamps ascend, so a binary search over each segment's first batch finds the segment. The
+//! index narrows the range, and the rest is scanned and verified.
+//!
+//! Damage outside the scanned range is ignored. Damage inside it may hide the requested batch, so
+//! the poll fails with an error that has the offset after the damage.
 
 use std::rc::Rc;
 
@@ -17,15 +19,16 @@ use super::plan::ReadDemand;
 use super::source::{ReadPosition, SegmentSource};
 use crate::error::PollError;
 
-/// What is known of the foreign batches.
+/// The result of a lookup by time among the foreign batches.
 pub(super) enum ForeignLookup {
-    /// The first one at or after the time has this offset.
+    /// The offset of the first foreign batch at or after the time.
     Found(u64),
-    /// No readable one is. These segments have damage after the last readable one.
+    /// No readable foreign batch matches. The listed segments have damage after the last readable
+    /// batch.
     None(Vec<(u64, Rc<TimeIndex>)>),
 }
 
-/// The first batch at or after `time` among those that another server has stamped.
+/// Finds the first batch at or after `time` among the batches that another server has timestamped.
 pub(super) async fn find_in_foreign_batches<P: Platform>(
     view: &Rc<LogView<P>>,
     time: u64,
@@ -68,19 +71,20 @@ pub(super) async fn find_in_segments<P: Platform>(
     Ok(None)
 }
 
-/// Offset of the first batch at or after `time` among ours in the segment files, as far as they are
-/// written. No foreign one is: that was asked before.
+/// Returns the offset of the first batch at or after `time` among the written batches that this
+/// server has timestamped. The caller has already established that no foreign batch matches.
 pub(super) async fn find_in_own_batches<P: Platform>(
     view: &Rc<LogView<P>>,
     time: u64,
     start: u64,
 ) -> Result<Option<u64>, PollError> {
     let mut segments: Vec<u64> = view.segments.borrow().first_offsets().collect();
-    // The last foreign batches may share a segment with the first of ours; it begins before `time`.
+    // The last foreign batches may share a segment with this server's first batches. That segment
+    // begins before `time`.
     let foreign = segments.partition_point(|segment| *segment < view.adopted.end());
     segments.drain(..foreign.saturating_sub(1));
-    // The last segment that is known to begin before `time` holds the batch, or one behind it
-    // begins with it.
+    // The batch is in the last segment that is known to begin before `time`, or is the first batch
+    // of a later segment.
     let (mut low, mut high) = (foreign.min(1), segments.len());
     while low < high {
         let middle = low + (high - low) / 2;
@@ -97,20 +101,22 @@ pub(super) async fn find_in_own_batches<P: Platform>(
         }
     }
     if low == 0 {
-        // The files hold no batch, so any that are missing before them may hold this one.
+        // The existing files hold no batch, so missing files before them may have held the
+        // requested one.
         clamp_to_start(view, view.segments.borrow().first(), start)?;
     }
     Ok(None)
 }
 
-/// The offset from which a poll serves the batch with `offset`.
+/// Clamps the `offset` that a lookup found to the log's `start`. Fails if missing files may hide an
+/// earlier match.
 fn clamp_to_start<P: Platform>(
     view: &LogView<P>,
     offset: u64,
     start: u64,
 ) -> Result<u64, PollError> {
     let first = view.segments.borrow().first();
-    // The files that are missing in front may hold an earlier one.
+    // Files that are missing before the first segment may have held an earlier match.
     if offset == first && start < first {
         Err(hole_error(start, first))
     } else {
@@ -118,7 +124,8 @@ fn clamp_to_start<P: Platform>(
     }
 }
 
-/// A place in the segment that none of our batches at or after `time` stands before.
+/// Returns a position in the segment before which no batch timestamped by this server is at or
+/// after `time`.
 fn own_scan_start<P: Platform>(source: &SegmentSource<P>, time: u64) -> ReadPosition {
     let foreign = &source.view.adopted;
     let older = source
@@ -128,15 +135,15 @@ fn own_scan_start<P: Platform>(source: &SegmentSource<P>, time: u64) -> ReadPosi
     older.or_else(after_foreign).unwrap_or(source.segment_start())
 }
 
-/// The first of `segments` whose first batch can be read, and that batch's time; `None` where none
-/// can, or there is none.
+/// Returns the index in `segments` of the first segment whose first batch is readable, and that
+/// batch's timestamp. Returns `None` if there is no such segment.
 async fn first_readable_timestamp<P: Platform>(
     view: &Rc<LogView<P>>,
     segments: &[u64],
 ) -> Result<Option<(usize, u64)>, PollError> {
     for (at, segment) in segments.iter().enumerate() {
         let source = match SegmentSource::open(view, *segment).await {
-            // The caller meets a missing file again if that may hold the batch.
+            // Skip a missing file. The caller gets the error later if that file may hold the batch.
             Err(PollError::Io(error)) if error.is_not_found() => continue,
             opened => opened?,
         };
@@ -151,7 +158,7 @@ async fn first_readable_timestamp<P: Platform>(
     Ok(None)
 }
 
-/// Offset of the first batch at or after `time` from `start` on.
+/// Scans from `start`, and returns the offset of the first batch at or after `time`.
 async fn scan_for_time<P: Platform>(
     source: SegmentSource<P>,
     start: ReadPosition,
@@ -166,7 +173,8 @@ async fn scan_for_time<P: Platform>(
             // The index entry is wrong, or its batch is damaged.
             Err(fault) if fault.is_localised() && is_at_hint => cursor.step_back(),
             Err(fault) => return Err(error_with_resume_offset(&cursor, fault).await),
-            // The entry claimed to be older than `time`, so an earlier batch may match.
+            // The index entry wrongly claimed to be older than `time`, so an earlier batch may
+            // match.
             Ok(Some(batch)) if batch.base_timestamp >= time && is_at_hint => cursor.step_back(),
             Ok(Some(batch)) if batch.base_timestamp >= time => return Ok(Some(batch.base_offset)),
             // A sealed file ends with its last batch, whatever its length.

@@ -23,30 +23,31 @@ use crate::tier::remote::RemoteLog;
 
 /// Read-only access to the write side of a log.
 pub(crate) trait LogEnd {
-    /// The bounds of the log now.
+    /// Returns the current bounds of the log.
     fn extent(&self) -> LogExtent;
 
-    /// The ends of what the segments hold, and of what they hold durably.
+    /// The end of the batches appended to the segments. `durable` is the end of the synced ones.
     fn appended(&self) -> Mark;
     fn durable(&self) -> Mark;
 
-    /// Bytes of the active segment that no write covers yet. Do not hold them across an await.
+    /// Borrows bytes of the active segment that have not been submitted in a write yet. Do not hold
+    /// the borrow across an await.
     fn unsent(&self, positions: Range<u64>) -> Ref<'_, [u8]>;
 }
 
-/// Who reads a log.
+/// The kind of client that reads a log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ReaderKind {
-    /// Gets the selected messages, below the visible end.
+    /// Receives only the messages that it selects, and only below the visible end.
     Consumer,
-    /// A consumer that has no memory for a batch of more bytes than this.
+    /// A consumer that cannot accept a batch larger than this many bytes.
     Limited(u32),
-    /// Gets whole batches, also above the visible end, and never skips a gap.
+    /// Receives whole batches, even above the visible end, and never skips a gap.
     Replicator,
 }
 
 impl ReaderKind {
-    /// A consumer with a limit, in bytes per batch.
+    /// Returns a consumer that accepts batches of up to `batch_max` bytes.
     pub(crate) fn with_batch_limit(batch_max: usize) -> ReaderKind {
         u32::try_from(batch_max).map_or(ReaderKind::Consumer, ReaderKind::Limited)
     }
@@ -64,15 +65,15 @@ impl ReaderKind {
 pub(crate) struct LogExtent {
     /// First retained offset.
     pub(crate) start: u64,
-    /// The offset below which the topic's durability allows polls.
+    /// The offset below which messages meet the topic's durability requirement and may be polled.
     pub(crate) visible: u64,
-    /// End of what the device has.
+    /// The end of the data that has been written to the device.
     pub(crate) written: Mark,
     /// Timestamp of the last appended batch.
     pub(crate) last_timestamp: u64,
 }
 
-/// A log as its readers see it. Nothing reachable from here can append.
+/// The read-only view of a log that polls use. It gives no way to append.
 pub(crate) struct LogView<P: Platform> {
     pub(crate) shared: Shared<P>,
     pub(crate) location: Rc<Place>,
@@ -84,24 +85,27 @@ pub(crate) struct LogView<P: Platform> {
     /// Index of the active segment.
     pub(crate) index: RefCell<SparseIndex>,
     pub(crate) tail_cache: Rc<RefCell<TailCache<BytesOf<P>>>>,
-    /// Journaled batches. They begin at or below the end of what is written to the segment.
+    /// Batches that are still in the journal. They begin at or below the end of the data written to
+    /// the segment.
     pub(crate) backlog: Option<Rc<RefCell<Backlog>>>,
-    /// With an object store, or with segments in one.
+    /// The log's uploaded segments. Set if an object store is configured or already holds segments
+    /// of this log.
     pub(crate) remote: Option<Rc<RemoteLog>>,
     pub(crate) hints: RefCell<Hints>,
     pub(crate) slices: BatchSlicer,
     pub(crate) adopted: ForeignTimestamps,
-    /// A segment whose index failed a lookup. The partition takes it and rebuilds the index.
+    /// A segment whose index proved wrong or too sparse in a lookup. The partition takes this value
+    /// and rebuilds the index.
     pub(crate) index_to_rebuild: Cell<Option<u64>>,
     /// Polls see nothing from this offset on. `u64::MAX` unless the partition is a replica.
     pub(crate) visible: Cell<u64>,
-    /// Polls see nothing below this offset, although its segment may remain.
+    /// Polls see nothing below this offset, even if the segment that holds it still exists.
     pub(crate) visible_start: Cell<u64>,
     pub(crate) instance: PartitionInstance<P>,
 }
 
 impl<P: Platform> LogView<P> {
-    /// First retained offset and the end of what may be read.
+    /// Returns the first offset that `reader` may read, and the offset after the last.
     pub(crate) fn readable_range(&self, reader: ReaderKind) -> Result<(u64, u64), PollError> {
         let extent = self.end.extent();
         if !self.status.allows(Operation::Poll) {
@@ -122,12 +126,12 @@ impl<P: Platform> LogView<P> {
         self.readable_end(extent).min(self.visibility_limit(ReaderKind::Consumer, extent.start))
     }
 
-    /// The object store and this log's part of it, if one is configured.
+    /// The object store and this log's remote state, if a store is configured.
     pub(crate) fn bucket(&self) -> Option<(&Rc<Tier<P>>, &RemoteLog)> {
         self.shared.tier().zip(self.remote.as_deref())
     }
 
-    /// Fails with a poll's error if the condition refuses `operation`.
+    /// Returns a `PollError` if the partition's current condition does not allow `operation`.
     pub(crate) fn check(&self, operation: Operation) -> Result<(), PollError> {
         self.status.check(operation).map_err(|condition| match condition {
             Condition::Stopping | Condition::Closed => PollError::Closed,
@@ -136,8 +140,9 @@ impl<P: Platform> LogView<P> {
         })
     }
 
-    /// Fails while the bucket's manifest may still reveal a copy of damaged messages. The error is
-    /// `Fetching` if the partition is going to read that manifest.
+    /// Checks that damaged messages may be reported as lost. Fails while the bucket's manifest
+    /// could still list a copy of them. The error is `Fetching` if the partition is going to read
+    /// that manifest.
     pub(crate) fn confirm_loss(&self) -> Result<(), PollError> {
         match self.status.verdict(Operation::ConfirmLoss) {
             Verdict::Wait(_) => self.check(Operation::Maintain).and(Err(PollError::Fetching)),
@@ -145,7 +150,7 @@ impl<P: Platform> LogView<P> {
         }
     }
 
-    /// The offset from which a log that begins at `start` is hidden from `reader`.
+    /// The first offset that is hidden from `reader`, in a log that begins at `start`.
     pub(crate) fn visibility_limit(&self, reader: ReaderKind, start: u64) -> u64 {
         match reader {
             ReaderKind::Consumer | ReaderKind::Limited(_) => self.visible.get().max(start),
@@ -153,8 +158,9 @@ impl<P: Platform> LogView<P> {
         }
     }
 
-    /// Where stored batches can be read. A batch that is longer than the pool may be partly on the disk and partly in
-    /// the tail: it, and what follows, becomes readable when it is written.
+    /// The offset up to which batches can be read. A batch larger than the buffer pool may be
+    /// partly on disk and partly in the tail buffer. That batch and all later ones become readable
+    /// only once it is written.
     pub(crate) fn readable_end(&self, extent: LogExtent) -> u64 {
         let written = extent.written.next_offset.max(self.query_backlog(Backlog::end_offset));
         if extent.visible > written && !self.tail_cache.borrow().holds_all_from(written) {
@@ -163,20 +169,21 @@ impl<P: Platform> LogView<P> {
         extent.visible
     }
 
-    /// What `look` finds in the backlog; the default if the partition has no journal.
+    /// Applies `query` to the backlog. Returns the default value if the partition has no journal.
     pub(crate) fn query_backlog<T: Default>(&self, query: impl FnOnce(&Backlog) -> T) -> T {
         self.backlog.as_ref().map(|backlog| query(&backlog.borrow())).unwrap_or_default()
     }
 
-    /// Notes that a batch of `segment` was found `distance` bytes after its index entry; `lied` if
-    /// other entries pointed at no batch.
+    /// Records that a batch of `segment` was found `distance` bytes after its index entry. Marks
+    /// the index for a rebuild if that is too far, or if some entries did not point at a batch
+    /// (`had_bad_entries`).
     pub(super) fn record_index_lookup(&self, segment: u64, distance: u64, had_bad_entries: bool) {
         if had_bad_entries || distance >= 2 * self.config.index_step {
             self.index_to_rebuild.set(Some(segment));
         }
     }
 
-    /// Drops what is cached of the sealed segments, one of whose files was replaced.
+    /// Drops the cached state of all sealed segments. Called when one of their files was replaced.
     pub(crate) fn invalidate_sealed_caches(&self) {
         let active = self.segments.borrow().active();
         self.hints.borrow_mut().trim(active);

@@ -1,7 +1,8 @@
-//! Keeps the batches that bypassed the journal when damage above the mark precedes them.
+//! Preserves batches that bypassed the journal, when they follow damage above the durable mark.
 //!
-//! A batch is journaled only if each predecessor is in the journal or durable in a segment. A gap between
-//! records therefore proves a sync that the mark may not show yet.
+//! A batch is journaled only if every earlier batch is in the journal or durable in a segment. A
+//! gap between journal records therefore proves that the segment was synced, even if the mark does
+//! not show that yet.
 
 use std::ops::Range;
 
@@ -9,7 +10,8 @@ use super::survey::resync::LaterFile;
 use super::survey::walk::TailWalk;
 use crate::journal::backlog::BacklogEntry;
 
-/// The first offsets from `next` on that bypassed the journal and are proven synced.
+/// The first range of offsets, from `next` on, that bypassed the journal and is therefore known to
+/// be synced.
 fn first_synced_gap(journaled: &[BacklogEntry], mut next: u64) -> Option<Range<u64>> {
     for entry in journaled.iter().take_while(|entry| !entry.may_be_torn && !entry.may_follow_loss) {
         if entry.base_offset > next {
@@ -20,15 +22,16 @@ fn first_synced_gap(journaled: &[BacklogEntry], mut next: u64) -> Option<Range<u
     None
 }
 
-/// True if sound batches end the log, and begin in the same gap as the damage. Leaving the
-/// damage in place then neither hides a journaled batch nor keeps a torn write.
+/// Whether the log ends in valid batches that begin in the same journal gap as the damage. If so,
+/// leaving the damage in place neither hides a journaled batch nor keeps a torn write.
 pub(super) fn proves_sync(journaled: &[BacklogEntry], walked: &TailWalk) -> bool {
     let (stop, tail) = (walked.end.next_offset, walked.valid_tail());
     let gap = first_synced_gap(journaled, stop).filter(|gap| gap.start == stop);
     gap.zip(tail.first()).is_some_and(|(gap, first)| gap.contains(&first.first_offset))
 }
 
-/// The journal's copies of the damaged batches, if they precede a gap: a truncation would remove that too.
+/// The journal's copies of the damaged batches, if a journal gap follows them. Truncating at the
+/// damage would lose the batches in that gap, which the journal does not hold.
 pub(super) fn journal_copies(journaled: &[BacklogEntry], walked: &TailWalk) -> Option<Vec<u8>> {
     let stop = walked.end.next_offset;
     let gap = first_synced_gap(journaled, stop)
@@ -45,8 +48,8 @@ pub(super) fn journal_copies(journaled: &[BacklogEntry], walked: &TailWalk) -> O
     (next > stop).then_some(bytes)
 }
 
-/// True if the journal holds every offset and every byte that may be in use after the end of the walk. Then
-/// a truncation loses nothing, whether or not these bytes were synced.
+/// Whether the journal holds every offset and every byte that may be in use after the point where
+/// the walk stopped. If so, truncating there loses nothing, whether or not those bytes were synced.
 pub(super) fn is_replayable(journaled: &[BacklogEntry], walked: &TailWalk) -> bool {
     let (mut next, mut last_us) = (walked.end.next_offset, walked.end.last_timestamp);
     let mut position = walked.end.position;

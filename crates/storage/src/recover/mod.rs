@@ -1,14 +1,14 @@
-//! Recovers a partition at startup, and changes the end of a closed one.
+//! Recovers a partition at startup, and moves the end of a closed partition's log.
 //!
-//! | part | job |
+//! | module | role |
 //! | --- | --- |
-//! | `survey` | reads the directory, the manifests and the log's end; changes nothing |
-//! | `plan` | turns those facts into steps, by the `table`; performs no I/O |
-//! | `execute` | runs the steps; decides nothing |
+//! | `survey` | reads the directory, the manifests and the log's tail; changes nothing |
+//! | `plan` | turns the findings into steps, using the decision `table`; performs no I/O |
+//! | `execute` | runs the steps; makes no decisions |
 //!
-//! A round first makes the directory's state durable and completes what was interrupted. It then walks the log's
-//! end, stores the evidence of any damage, changes the files, and moves the mark last. A crash after any step leaves
-//! a state from which the next start reaches the same log.
+//! Each round first makes the directory's state durable and completes interrupted operations. It
+//! then walks the log's tail, saves evidence of any damage, changes the files, and finally moves
+//! the durable mark. After a crash at any step, the next recovery arrives at the same log.
 
 mod bypassed;
 mod execute;
@@ -44,21 +44,21 @@ use crate::resources::scheduler::close_if_last;
 use crate::resources::{FileOf, Shared};
 use crate::segment::index::SparseIndex;
 
-/// What recovery hands over to a running partition.
+/// The state that recovery hands over to a running partition.
 pub(crate) struct OpenedLog<P: Platform> {
-    /// First offsets, ascending. The last is the active segment.
+    /// The first offset of each segment, ascending. The last segment is the active one.
     pub(crate) segments: Vec<u64>,
     pub(crate) end: Mark,
-    /// The active segment's index and locked file. The file is `None` only with a fault.
+    /// The active segment's index and locked file. The file can be `None` only if `fault` is set.
     pub(crate) index: SparseIndex,
     pub(crate) file: Option<Rc<FileOf<P>>>,
-    /// The bytes of that file from the last block boundary to its end.
+    /// The bytes of the active segment from its last block boundary to its end.
     pub(crate) last_block: Vec<u8>,
     pub(crate) marker: ManifestState,
     pub(crate) records: DirRecords,
-    /// Why the partition refuses appends.
+    /// The error that makes the partition refuse appends.
     pub(crate) fault: Option<IoError>,
-    /// Where the durable part ends, if that is before `end`. Only with a fault.
+    /// The end of the durable data, if that is before `end`. Set only if `fault` is.
     pub(crate) unsynced_from: Option<Mark>,
 }
 
@@ -74,8 +74,8 @@ impl<P: Platform> OpenedLog<P> {
     }
 }
 
-/// Recovers or creates the log. `journaled` is what the journal holds of it, and `synced` how far the
-/// segments were durable when the partition was closed after a fault.
+/// Recovers or creates the log. `journaled` lists the partition's batches in the journal. If the
+/// partition was closed after a fault, `synced` is the point up to which its segments were durable.
 pub(crate) async fn open<P: Platform>(
     shared: &Shared<P>,
     location: &Place,
@@ -191,7 +191,7 @@ async fn run_round<P: Platform>(
     if !is_read_only {
         executor.run(steps).await?;
     } else if outcome.bounds.mark.next_offset < published_end {
-        // Polls would take the end of the local files for the end of the log.
+        // Polls would mistake the end of the local files for the end of the log.
         return Err(needs_write().into());
     }
     executor.report.cut_bytes += outcome.truncated_bytes;
@@ -228,7 +228,7 @@ pub(crate) async fn apply_change<P: Platform>(
     Executor::new(dir, config, marker, &mut OpenReport::default()).run(steps).await
 }
 
-/// Stores journaled batches that are not replayed in quarantine.
+/// Saves journaled batches that will not be replayed to the quarantine directory.
 pub(crate) async fn quarantine_batches<P: Platform>(
     dir: &PartitionDir<P>,
     config: &LogConfig,

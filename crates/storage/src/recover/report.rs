@@ -1,4 +1,4 @@
-//! What opening a partition found and did: everything an operator has to know.
+//! The report of what recovery found and did when it opened a partition.
 
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -15,7 +15,7 @@ pub enum OpenDamage {
         segment: u64,
         /// First damaged byte in its file.
         position: u64,
-        /// What is wrong.
+        /// The format violation that was found.
         why: FormatError,
     },
     /// The device failed to read part of a batch. It is never truncated, because it may have been
@@ -31,7 +31,8 @@ pub enum OpenDamage {
         /// The first offset that has no segment.
         offset: u64,
     },
-    /// Neither slot of the manifest can be used, or a tiered partition has none; the log was read without its mark.
+    /// Neither slot of the manifest is usable, or a tiered partition has no manifest. The log was
+    /// recovered without its durable mark.
     Manifest,
     /// Both copies of the stored consumer offsets are damaged. Consumers restart from the beginning.
     ConsumerOffsets,
@@ -47,8 +48,8 @@ pub enum OpenDamage {
     Journal,
     /// The local copy of the remote manifest cannot be read. It is fetched from the bucket again.
     RemoteManifestCopy,
-    /// The partition's files are missing. It serves what the bucket holds, and is read-only until they are
-    /// back or the operator accepts the loss of the rest.
+    /// The partition's files are missing. It serves what the bucket holds, and is read-only until
+    /// the files are restored or the operator accepts the loss of the rest.
     Directory,
 }
 
@@ -64,34 +65,37 @@ pub struct OpenReport {
     pub created: bool,
     /// A log without a manifest, such as an Iggy server's, was adopted.
     pub adopted: bool,
-    /// Recovery could not finish, for example on a full or read-only disk. Nothing was truncated and all
-    /// valid batches are served, but appends fail. Fix the cause and reopen the partition.
+    /// Recovery could not be completed, for example on a full or read-only disk. Nothing was
+    /// truncated and all valid batches are served, but appends fail. Fix the cause and reopen the
+    /// partition.
     pub read_only: bool,
-    /// The batches above the durable mark, or those of the journal, are served but could not be made
-    /// durable.
+    /// Batches above the durable mark or in the journal are served, but could not be made durable.
     pub unsynced: bool,
-    /// The system's error code, if it kept journaled batches from being written to the segment, or
-    /// if the file system is read-only.
+    /// The OS error code, if an error prevented journaled batches from being written to the
+    /// segment, or if the file system is read-only.
     pub replay_errno: Option<i32>,
-    /// Batches found above the durable mark.
+    /// The number of batches found above the durable mark.
     pub recovered_batches: u64,
-    /// Batches that were taken from the journal.
+    /// The number of batches replayed from the journal.
     pub replayed_batches: u64,
-    /// Bytes above the durable mark that were written again, since a sync may have failed on them.
+    /// The number of bytes above the durable mark that were rewritten, because an earlier sync of
+    /// them may have failed.
     pub rewritten_bytes: u64,
-    /// Bytes of an interrupted write that were truncated.
+    /// The number of bytes that were truncated as the remains of an interrupted write.
     pub cut_bytes: u64,
-    /// Copies of truncated or removed data that contained whole batches.
+    /// The paths of quarantined copies of truncated or removed data that contained whole batches.
     pub quarantined: Vec<PathBuf>,
-    /// The copy of a truncated tail that no crash explains. It may have held acknowledged batches. Without
-    /// one, the copy of damaged batches that were restored from the journal.
+    /// The quarantined copy of a truncated tail whose damage cannot have been caused by a crash. It
+    /// may have held acknowledged batches. If there was no such tail, the copy of damaged batches
+    /// that were restored from the journal.
     pub altered: Option<PathBuf>,
     /// Damage that was left in place.
     pub damage: Vec<OpenDamage>,
-    /// An offset of each segment in which an earlier run found damage, unless that was since repaired or accepted.
+    /// One offset from each segment in which an earlier run found damage that has not been repaired
+    /// or accepted since.
     pub earlier_damage: Vec<u64>,
-    /// Files of trimmed segments that could not be removed. They are not served; the next opening
-    /// tries again.
+    /// Leftover files of trimmed segments that could not be removed. They are not served, and the
+    /// next recovery tries to remove them again.
     pub left: Vec<PathBuf>,
     /// Unrecognised entries in the directory.
     pub ignored: Vec<OsString>,
@@ -99,12 +103,12 @@ pub struct OpenReport {
     pub blank_removed: u64,
     /// Ids of the consumer groups that have a stored offset.
     pub stored_groups: Vec<u32>,
-    /// Bytes of log that were read.
+    /// The number of bytes of the log that recovery read.
     pub bytes_read: u64,
 }
 
 impl OpenDamage {
-    /// An offset of the segment that is damaged, if one is.
+    /// An offset in the damaged segment, if the damage concerns a segment.
     pub(crate) fn offset(&self) -> Option<u64> {
         match *self {
             OpenDamage::Corrupt { segment: offset, .. }
@@ -117,7 +121,7 @@ impl OpenDamage {
 }
 
 impl OpenReport {
-    /// Adds what no earlier round has found.
+    /// Adds each item of `found`, unless an earlier recovery round has already reported it.
     pub(super) fn add_damage(&mut self, found: impl IntoIterator<Item = OpenDamage>) {
         for damage in found {
             if !self.damage.contains(&damage) {

@@ -1,4 +1,5 @@
-//! The changes that a plan is made of. Each can be repeated after a crash.
+//! The file operations that make up a recovery plan. Each step can safely be repeated after a
+//! crash.
 
 use std::ops::Range;
 
@@ -8,27 +9,31 @@ use corelog_format::tier::Fork;
 use super::survey::walk::UnsyncedBatches;
 use crate::dir::manifest::ManifestBounds;
 
-/// While one of these empty files exists, a change may look complete although a power cut would undo it. They
-/// need not be durable: after a power cut, whatever is visible is.
+/// An intent file is an empty file that marks a change which may look complete but is not durable
+/// yet. The intent file itself need not be durable, because everything that is visible after a
+/// power cut is durable.
 ///
-/// This one covers a truncation or reset: the manifest, the directory, and the last segment's name and length.
+/// This intent file covers a truncation or reset: the manifest, the directory, and the last
+/// segment's name and length.
 pub(super) const TRUNCATE_INTENT: &str = "cut.tmp";
-/// This one also covers the replacement of the last segment by a copy.
+/// Like `TRUNCATE_INTENT`, but also covers the replacement of the last segment by a copy.
 pub(super) const COPY_INTENT: &str = "unlink.tmp";
-/// That copy while it is written.
+/// The temporary name of a segment's replacement while it is being written.
 pub(super) const COPY_FILE: &str = "segment.tmp";
 
-/// The *active* segment is the one that was last walked or created. The executor holds its lock.
+/// One operation of a recovery plan. The *active* segment is the one that was last walked or
+/// created, and the executor holds its lock.
 #[derive(Debug)]
 pub(super) enum Step {
     /// Records durably that the segment with this offset is damaged.
     RecordDamage(u64),
-    /// Quarantines bytes of the active segment that no crash explains. The log ends at `offset` before them.
+    /// Quarantines bytes of the active segment whose damage cannot have been caused by a crash.
+    /// `offset` is the log's end offset before those bytes.
     QuarantineAltered {
         offset: u64,
         range: Range<u64>,
     },
-    /// Quarantines a part of a segment, as a numbered copy of `stem`.
+    /// Quarantines a byte range of a segment, in a file named `stem` plus a sequence number.
     QuarantineRange {
         segment: u64,
         stem: String,
@@ -52,13 +57,14 @@ pub(super) enum Step {
 
     /// Creates an empty segment durably, and makes it the active one.
     CreateSegment(u64),
-    /// The same in place of a file, whose name may have had a failed sync. The name shows which offsets are taken,
-    /// so it is replaced atomically.
+    /// Like `CreateSegment`, but replaces an existing file whose directory entry may not be durable
+    /// after a failed sync. The file's name shows which offsets are in use, so the replacement is
+    /// atomic.
     RecreateSegment(u64),
     /// Closes the active segment.
     CloseActive,
     SyncSegment(u64),
-    /// Writes batches again, gives their file this length, and syncs it.
+    /// Rewrites the batches in place, sets their file to the given length, and syncs it.
     Rewrite(UnsyncedBatches, u64),
     /// Writes journaled batches over damaged ones in the active segment, which keeps its length `len`.
     Restore {
@@ -66,7 +72,8 @@ pub(super) enum Step {
         bytes: Vec<u8>,
         len: u64,
     },
-    /// Replaces the active segment, which a backup shares by hard link, by a copy of this length.
+    /// Replaces the active segment, which is hard-linked into a backup, by a copy of the given
+    /// length.
     BreakHardLink(u64),
     /// Sets the length of the active segment, durably.
     SetLen(u64),
@@ -75,7 +82,8 @@ pub(super) enum Step {
         segment: u64,
         len: u64,
     },
-    /// Makes a segment and its index stop at `end`, durably. With `must_copy` the file is replaced by a copy.
+    /// Durably truncates a segment and its index at `end`. If `must_copy` is set, the file is
+    /// replaced by a shorter copy.
     TruncateSegment {
         end: Mark,
         must_copy: bool,
@@ -89,17 +97,19 @@ pub(super) enum Step {
     RemoveSegment(u64),
 
     CreateManifest,
-    /// Makes the manifest durable as it was read.
+    /// Rewrites the manifest with the content that was read, to make sure that it is durable.
     RewriteManifest,
-    /// Moves the mark over synced batches. After a failure it lags.
+    /// Advances the durable mark over synced batches. A failure is ignored, and only leaves the
+    /// mark lagging.
     AdvanceMark(Mark),
     CommitManifest(ManifestBounds),
-    /// Commits a mark that follows damage. A failure makes the log read-only, so that the damage is still reported.
+    /// Commits a durable mark that is after damage. A failure makes the log read-only instead of
+    /// failing recovery, so that the damage is still reported.
     CommitAfterDamage(ManifestBounds),
 }
 
 impl Step {
-    /// True if it stores something that a later step may destroy.
+    /// Whether this step saves data that a later step may destroy.
     pub(super) fn saves_evidence(&self) -> bool {
         matches!(
             self,

@@ -1,25 +1,27 @@
-//! The decision about a log's end: a table of facts and verdicts, and the function that looks a
-//! case up in it. Pure: the walk brings the facts, and the plan turns the verdict into steps.
+//! The decision table for recovering a log's tail, and the function that looks up a case in it.
+//! This module performs no I/O. The walk over the tail supplies the facts, and the plan turns the
+//! chosen action into steps.
 //!
-//! The crate's `INTERNALS.md` shows the same table, written from the rows; a test compares the two.
+//! The crate's `INTERNALS.md` contains the same table, generated from these rules. A test checks
+//! that the two match.
 
-/// How the walk over the log's end stopped.
+/// The reason why the walk over the log's tail stopped.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum WalkStopReason {
-    /// Behind the last batch of a file.
+    /// After the last batch of a file.
     #[default]
     End,
-    /// Inside a batch that the end of the file cuts short.
+    /// The file ends in the middle of a batch.
     Incomplete,
     /// At bytes that are not the log's next batch.
     Damage,
-    /// At bytes that the device does not give back.
+    /// At bytes that the device fails to read.
     Unreadable,
-    /// Before it began: there is no file to walk.
+    /// The segment file at which the walk should begin is missing.
     Missing,
 }
 
-/// Where the walk stopped, by what the manifest says.
+/// Where the walk stopped, relative to the manifest's durable mark.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum StopPosition {
     /// Below the durable mark: these bytes were synced.
@@ -27,34 +29,35 @@ pub(crate) enum StopPosition {
     /// At the mark or above it.
     #[default]
     AboveMark,
-    /// There is no manifest: the files are the reference server's.
+    /// There is no manifest, as in a directory written by the reference server (Iggy).
     NoManifest,
     /// Neither slot of the manifest can be used.
     ManifestLost,
 }
 
-/// What sources other than the mark prove about the bytes where the walk stopped.
+/// Evidence other than the durable mark about the bytes at which the walk stopped.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum Proof {
     #[default]
     None,
-    /// A gap in the journal or a closed segment shows that they were synced, and sound batches end the log.
+    /// A gap in the journal or a closed segment proves that the bytes were synced, and the log ends
+    /// in valid batches.
     Synced,
-    /// The journal holds them and all that follows.
+    /// The journal holds these bytes and all later ones.
     Journaled,
 }
 
-/// What stands behind the place where the walk stopped, in the same file or in files behind it.
+/// The data after the point where the walk stopped, in the same file or in later files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum FollowingData {
     Nothing,
-    /// Files without a byte that is not zero, made ahead of need or left by a roll.
+    /// Files that contain only zeros: preallocated, or left by a segment roll.
     BlankFiles,
-    /// A batch that verifies, a file with anything in it, or bytes that cannot be read.
+    /// A valid batch, a later file with non-zero bytes, or unreadable bytes.
     Bytes,
 }
 
-/// What is known about the end of a log.
+/// The findings about a log's tail that determine the recovery action.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct TailFacts {
     pub(crate) stop: WalkStopReason,
@@ -63,32 +66,33 @@ pub(crate) struct TailFacts {
     pub(crate) following: FollowingData,
 }
 
-/// What is done about it.
+/// The action that recovery takes on a log's tail.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RecoveryAction {
     /// Create the partition.
     Create,
-    /// Go on where the walk stopped.
+    /// Continue the log where the walk stopped.
     Keep,
-    /// Cut the file where the walk stopped and take the files behind it away; whole batches in
-    /// either go to quarantine first. Go on there.
+    /// Truncate the file where the walk stopped, remove the later files, and continue the log
+    /// there. Any whole batches in the removed data are quarantined first.
     Truncate,
-    /// Leave every byte. Go on in a new segment behind every offset that may be taken.
+    /// Leave all data in place, and continue in a new segment after every offset that may have been
+    /// issued.
     NewSegment,
 }
 
-/// One row: it applies where each fact is one of those listed.
+/// One row of the decision table. It applies if each fact has one of the listed values.
 pub(crate) struct RecoveryRule {
     pub(crate) name: &'static str,
     stop: &'static [WalkStopReason],
     position: &'static [PositionPattern],
     following: &'static [FollowingData],
     pub(crate) action: RecoveryAction,
-    /// Why it is done, for people.
+    /// The reason for the action, as shown to operators.
     pub(crate) why: &'static str,
 }
 
-/// A position with any of these proofs.
+/// Matches a stop position combined with any of the listed proofs.
 type PositionPattern = (StopPosition, &'static [Proof]);
 
 const ANY_PROOF: &[Proof] = &[Proof::None, Proof::Synced, Proof::Journaled];
@@ -106,7 +110,7 @@ const NO_MARK_OR_COPY: &[PositionPattern] =
 const ANY_FOLLOWING: &[FollowingData] =
     &[FollowingData::Nothing, FollowingData::BlankFiles, FollowingData::Bytes];
 
-/// Every combination of facts has exactly one row.
+/// The decision table. Every combination of facts matches exactly one rule.
 pub(crate) const RULES: &[RecoveryRule] = &[
     RecoveryRule {
         name: "new",
@@ -245,9 +249,9 @@ impl RecoveryRule {
     }
 }
 
-/// The row that applies.
+/// Returns the rule that applies to `facts`.
 pub(crate) fn find_rule(facts: TailFacts) -> &'static RecoveryRule {
-    // Total by test, over every combination there is.
+    // A test checks that every combination of facts has a rule.
     RULES.iter().find(|row| row.applies_to(facts)).expect("a row for every combination of facts")
 }
 
@@ -317,7 +321,7 @@ mod tests {
         of.iter().map(|one| word(*one)).collect::<Vec<_>>().join(", ")
     }
 
-    /// The table as the document shows it.
+    /// Renders the decision table as it appears in `INTERNALS.md`.
     fn table_as_markdown() -> String {
         let mut lines = vec![
             "| row | the walk stops | position | data after it | action | reason |".to_owned(),

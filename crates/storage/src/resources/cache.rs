@@ -1,9 +1,10 @@
-//! One budget for the two kinds of buffers that are kept for readers: dispatched buffers of the
-//! tails, and windows read from files.
+//! One memory budget for the two kinds of buffers cached for readers: chunks (the written buffers
+//! of each log's tail) and windows (ranges read from files).
 //!
-//! Either kind may use what the other does not need, and is left its half where both want more: a
-//! consumer that reads old data does not push the tails out, nor appends what was read ahead.
-//! While nobody reads the tails, windows that are still needed may leave them only an eighth.
+//! Either kind may use the memory that the other does not need, and each keeps half when both want
+//! more. So a consumer of old data does not evict the tails, and appends do not evict read-ahead
+//! data. While no poll reads from the tails, windows that are still needed may take up to seven
+//! eighths.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -18,7 +19,8 @@ use super::windows::{IDLE_TICKS, WindowCache, WindowStage};
 
 pub(super) struct BufferCache<S> {
     limit: usize,
-    /// Written buffers of all tails, the oldest first. Some may already be gone, for example after a roll.
+    /// The written chunks of all tails, oldest first. Some may already have been dropped, for
+    /// example after a segment roll.
     chunks: VecDeque<CachedChunk<S>>,
     charged: Rc<ChunkUsage>,
     pub(super) windows: WindowCache<S>,
@@ -38,14 +40,14 @@ impl<S: SharedBytes> CachedChunk<S> {
     }
 }
 
-/// What the cache gave up. To be dropped where the cache is not borrowed.
+/// A buffer that was evicted from the cache. Drop it only while the cache is not borrowed.
 pub(super) enum EvictedBuffer<S> {
     Chunk { memory: Weak<RefCell<TailCache<S>>>, number: u64 },
     Window(Rc<Window<S>>),
 }
 
 impl<S: SharedBytes> EvictedBuffer<S> {
-    /// Lets go of the bytes. Readers that hold them keep them.
+    /// Releases the cache's reference to the bytes. Readers that hold the bytes can still use them.
     pub(super) fn drop_bytes(self) {
         match self {
             EvictedBuffer::Chunk { memory, number } => {
@@ -75,7 +77,8 @@ impl<S: SharedBytes> BufferCache<S> {
     }
 
     pub(super) fn push_chunk(&mut self, memory: &Rc<RefCell<TailCache<S>>>, number: u64) {
-        // Eviction removes the entries of dropped chunks too, but only runs while the cache is full.
+        // Prune the entries of dropped chunks. Eviction also removes them, but runs only while the
+        // cache is full.
         if self.chunks.len() > 2 * self.charged.chunks.get() {
             self.chunks.retain(CachedChunk::is_in_memory);
         }
@@ -83,14 +86,14 @@ impl<S: SharedBytes> BufferCache<S> {
         self.chunks.push_back(CachedChunk { tail_cache: Rc::downgrade(memory), number });
     }
 
-    /// The memory that windows may take while they are needed.
+    /// The number of bytes that windows may use while readers still need them.
     pub(super) fn window_budget(&self) -> usize {
         let has_tail_readers = self.readers.tick() <= self.last_tail_read_tick + IDLE_TICKS;
         self.limit - self.charged.bytes.get().min(self.limit / if has_tail_readers { 2 } else { 8 })
     }
 
-    /// Each sequential reader's share. Short scans inflate the count of readers, so there is a floor
-    /// while most of the budget is unused.
+    /// Each sequential reader's share of the window budget, in bytes. Short scans inflate the
+    /// reader count, so a minimum share applies while most of the budget is unused.
     pub(super) fn read_share(&self) -> usize {
         let budget = self.window_budget();
         let needed = self.windows.bytes() - self.windows.bytes_in(WindowStage::Consumed);
@@ -120,7 +123,7 @@ impl<S: SharedBytes> BufferCache<S> {
         self.evict_chunk()
     }
 
-    /// Gives up the oldest written buffer.
+    /// Evicts the oldest written chunk.
     pub(super) fn evict_chunk(&mut self) -> Option<EvictedBuffer<S>> {
         let CachedChunk { tail_cache, number } = self.chunks.pop_front()?;
         Some(EvictedBuffer::Chunk { memory: tail_cache, number })
@@ -155,7 +158,8 @@ mod tests {
         cache.push_chunk(memory, number);
     }
 
-    /// What goes, one letter each: `c` a chunk, `w` a window.
+    /// Evicts until the cache fits. Returns one letter per eviction: `c` for a chunk, `w` for a
+    /// window.
     fn evict_all_excess(cache: &mut TestCache) -> String {
         let mut evictions = String::new();
         while let Some(evicted) = cache.evict_excess() {
@@ -167,7 +171,8 @@ mod tests {
 
     #[test]
     fn chunks_and_windows_each_keep_half_of_a_contended_budget() {
-        // chunks and windows of a block each, in a budget of eight -> what goes
+        // (chunks, windows, expected evictions). Each buffer is one block, and the budget is eight
+        // blocks.
         for (chunks, windows, evictions) in [
             (8, 0, ""),
             (0, 8, ""),

@@ -1,13 +1,13 @@
-//! What is kept for the segments of living partitions, up to a limit: the least recently used goes.
+//! A bounded LRU cache of per-segment values, for the segments of open partitions.
 
 use std::collections::HashMap;
 use std::rc::Rc;
 
-/// The life of a partition, and the first offset of one of its segments. Not a path: a path can
-/// come to name another file when a partition of the same id begins anew.
+/// The id of an open partition instance, and the first offset of one of its segments. A path would
+/// not do, because it can refer to a different file once a partition is recreated with the same id.
 pub(super) type SegmentKey = (u64, u64);
 
-/// Values by [`Key`], at most `limit` of them.
+/// An LRU cache of at most `limit` values, indexed by [`SegmentKey`].
 pub(super) struct SegmentLru<T> {
     entries: HashMap<SegmentKey, (Rc<T>, u64)>,
     clock: u64,
@@ -40,7 +40,7 @@ impl<T> SegmentLru<T> {
         self.entries.insert(key, (Rc::clone(value), self.clock));
     }
 
-    /// Gives up the least recently used of those that nobody else holds.
+    /// Removes and returns the least recently used value that has no other references.
     pub(super) fn take_idle(&mut self) -> Option<T> {
         let idle = self.entries.iter().filter(|(_, (value, _))| Rc::strong_count(value) == 1);
         let key = *idle.min_by_key(|(_, (_, used))| *used)?.0;

@@ -1,5 +1,5 @@
-//! What the partitions of one shard share: the platform, the cache of buffers, the open handles and
-//! the loaded indexes of segments. All of it bounded by limits that are fixed at open.
+//! The resources that the partitions of one shard share: the platform, the buffer cache, open file
+//! handles and loaded segment indexes. All are bounded by limits that are fixed at startup.
 
 mod cache;
 mod lru;
@@ -34,23 +34,24 @@ use crate::tier::{Ownership, Tier};
 use cache::BufferCache;
 use lru::SegmentLru;
 
-/// How often, and how far apart, a buffer is asked for that something waits for: one second.
+/// The number of attempts to allocate a buffer, and the delay between them: one second in total.
 const ALLOC_ATTEMPTS: u32 = 1000;
 const ALLOC_RETRY_DELAY: Duration = Duration::from_millis(1);
 
-/// Handles that are closed where descriptors have run out: a file needs two while it is opened.
+/// The number of idle handles to close when file descriptors run out. Opening a file briefly needs
+/// two.
 const HANDLES_TO_RECLAIM: usize = 4;
 
 pub(crate) type BytesOf<P> = <<P as Platform>::Disk as Disk>::Bytes;
 pub(crate) type FileOf<P> = <<P as Platform>::Disk as Disk>::File;
 type TailCacheOf<P> = RefCell<TailCache<BytesOf<P>>>;
 
-/// One a shard; cheap to clone.
+/// The resources shared by the partitions of a shard. There is one per shard, and clones are cheap.
 pub struct Shared<P: Platform> {
     inner: Rc<SharedInner<P>>,
-    /// For the device of the partition that this handle is for.
+    /// The I/O scheduler for the device of the partition that uses this handle.
     scheduler: Rc<Scheduler<P>>,
-    /// Of the partition that this handle is for.
+    /// The observer of the partition that uses this handle.
     pub(crate) observer: Option<Rc<dyn Observer>>,
 }
 
@@ -68,34 +69,36 @@ struct SharedInner<P: Platform> {
     read_handles: RefCell<SegmentLru<FileOf<P>>>,
     active_files: Rc<ActiveFiles>,
     indexes: RefCell<SegmentLru<SparseIndex>>,
-    /// Bytes that polls in progress hold.
+    /// The bytes of buffers held by polls in progress.
     held_bytes: Cell<usize>,
-    /// Lives that have begun and not ended, and the first segment of each that is not trimmed.
+    /// Maps the id of each open partition instance to its first segment that is not trimmed.
     open_instances: RefCell<HashMap<u64, u64>>,
     last_instance_id: Cell<u64>,
-    /// Held by whoever makes an index again: one at a time.
+    /// The task that rebuilds an index holds a clone, so that only one rebuild runs at a time.
     reindex_token: Rc<()>,
     repairs: repairs::RepairLimits,
     devices: Devices,
     schedulers: RefCell<BTreeMap<u64, Rc<Scheduler<P>>>>,
-    /// A block kept for whoever cannot do without one: readers may hold all the others.
+    /// One block reserved for writes that must make progress, because readers may hold all other
+    /// buffers.
     spare_block: RefCell<Option<<P::Disk as Disk>::Buf>>,
     /// Incarnation and last timestamp of each partition that had a fault or was closed.
     last_timestamps: RefCell<HashMap<PathBuf, (u64, u64)>>,
-    /// What all partitions have counted since the shard began.
+    /// The counters of all partitions, summed since the shard started.
     counters: Rc<Counters>,
-    /// Partitions that have a fault now.
+    /// The number of partitions that currently have a fault.
     poisoned_count: Cell<usize>,
     has_replicas: Cell<bool>,
     sync_interval: Cell<Option<Duration>>,
     coordinator: RefCell<CoordinatorSlot>,
     tier: OnceCell<Rc<Tier<P>>>,
     ownership: RefCell<std::sync::Arc<Ownership>>,
-    /// Of the partitions that were opened last.
+    /// The configurations of the most recently opened partitions.
     recent_configs: RefCell<VecDeque<Rc<LogConfig>>>,
 }
 
-/// One opening of one partition. Its handles, indexes and windows go with it.
+/// One open instance of a partition. Dropping it releases its cached handles, indexes and read
+/// windows.
 pub(crate) struct PartitionInstance<P: Platform> {
     shared: Shared<P>,
     id: u64,
@@ -104,7 +107,7 @@ pub(crate) struct PartitionInstance<P: Platform> {
 }
 
 impl<P: Platform> Shared<P> {
-    /// What partitions on `platform` share within `limits`.
+    /// Creates the shared resources for partitions on `platform`, bounded by `limits`.
     pub fn new(platform: P, limits: SharedLimits) -> Self {
         Self::with_devices(platform, limits, Devices::default())
     }
@@ -140,13 +143,15 @@ impl<P: Platform> Shared<P> {
         Shared { inner: Rc::new(inner), scheduler, observer: None }
     }
 
-    /// Makes the partitions replicas: they accept only stamped batches, and polls see nothing until
-    /// [`Partition::set_visible`](crate::Partition::set_visible) is called. Call it before opening any.
+    /// Makes the partitions replicas: they accept only batches that already have their offsets and
+    /// timestamps, and polls see nothing until
+    /// [`Partition::set_visible`](crate::Partition::set_visible) is called. Call it before opening
+    /// any.
     pub fn open_as_replicas(&self) {
         self.inner.has_replicas.set(true);
     }
 
-    /// The partitions follow the coordinator in `slot`, whenever it holds one.
+    /// Makes the partitions use the coordinator in `slot` whenever the slot holds one.
     pub fn use_coordinator(&self, slot: CoordinatorSlot) {
         self.inner.coordinator.replace(slot);
     }
@@ -159,7 +164,8 @@ impl<P: Platform> Shared<P> {
         self.inner.has_replicas.get()
     }
 
-    /// Partitions with the same configuration share one copy of it, if it is among the recent ones.
+    /// Returns a shared copy of `config`. An equal, recently used configuration is reused to save
+    /// memory.
     pub(crate) fn intern_config(&self, config: LogConfig) -> Rc<LogConfig> {
         const RECENT: usize = 32;
         let mut recent = self.inner.recent_configs.borrow_mut();
@@ -175,53 +181,53 @@ impl<P: Platform> Shared<P> {
         &self.inner.active_files
     }
 
-    /// The platform.
+    /// The platform that provides the disk, the clock and the task executor.
     pub fn platform(&self) -> &P {
         &self.inner.platform
     }
 
-    /// The limits.
+    /// The limits on the shared resources.
     pub fn limits(&self) -> &SharedLimits {
         &self.inner.limits
     }
 
-    /// Bytes of buffers that are kept for readers: written ones, and what was read and read ahead.
+    /// The bytes cached for readers: written buffers, and data that was read or read ahead.
     pub fn cached_bytes(&self) -> usize {
         self.inner.cache.borrow().bytes()
     }
 
-    /// Open handles of segments, for reading.
+    /// The number of segment handles that are open for reading.
     pub fn open_handles(&self) -> usize {
         self.inner.read_handles.borrow().len()
     }
 
-    /// Open handles of active segments, for writing.
+    /// The number of active segments' handles that are open for writing.
     pub fn active_handles(&self) -> usize {
         self.inner.active_files.len()
     }
 
-    /// Loaded indexes of sealed segments.
+    /// The number of sealed segments' indexes that are in memory.
     pub fn loaded_indexes(&self) -> usize {
         self.inner.indexes.borrow().len()
     }
 
-    /// Partitions that are open, those with a fault included.
+    /// The number of open partitions, including poisoned ones.
     pub fn open_partitions(&self) -> usize {
         self.inner.open_instances.borrow().len()
     }
 
-    /// Partitions that take no appends since a fault.
+    /// The number of partitions that refuse appends after a fault.
     pub fn poisoned_partitions(&self) -> usize {
         self.inner.poisoned_count.get()
     }
 
-    /// What all partitions have counted since the shard began, those that are closed included.
+    /// The counters of all partitions, including closed ones, summed since the shard started.
     pub fn counts(&self) -> Counts {
         self.inner.counters.read()
     }
 
-    /// A buffer of `len` bytes; the cache makes room where the pool is empty. `None` where all of
-    /// it is in use: try again when a write has come back.
+    /// Allocates a buffer of `len` bytes, evicting cached chunks if the pool is empty. Returns
+    /// `None` if all memory is in use. In that case, try again after a write has completed.
     pub(crate) fn alloc(&self, len: usize) -> Option<<P::Disk as Disk>::Buf> {
         loop {
             if let Some(buf) = self.inner.platform.disk().alloc(len) {
@@ -232,15 +238,15 @@ impl<P: Platform> Shared<P> {
         }
     }
 
-    /// Puts a written chunk of `memory` under the cache's budget. Chunks of one memory come in
-    /// order.
+    /// Charges written chunk `number` of `memory` to the cache's budget. The chunks of one
+    /// partition must be added in order.
     pub(crate) fn cache_chunk(&self, memory: &Rc<TailCacheOf<P>>, number: u64) {
         self.inner.cache.borrow_mut().push_chunk(memory, number);
         self.trim_cache();
     }
 
-    /// A buffer of `len` bytes to write to `path`, waited for where writes in flight have them all;
-    /// one block of them is kept for this.
+    /// Allocates a buffer of `len` bytes for a write to `path`, retrying for up to a second if all
+    /// buffers are in use. A request for a single block may take the reserved spare block.
     pub(crate) async fn alloc_with_retry(
         &self,
         len: usize,
@@ -260,7 +266,7 @@ impl<P: Platform> Shared<P> {
         Err(IoError::new(IoOp::Write, path, std::io::ErrorKind::WouldBlock.into()))
     }
 
-    /// Keeps a block apart while there is one.
+    /// Reserves a spare block, if none is reserved and one is free.
     fn refill_spare_block(&self) {
         let mut spare = self.inner.spare_block.borrow_mut();
         if spare.is_none() {
@@ -268,8 +274,9 @@ impl<P: Platform> Shared<P> {
         }
     }
 
-    /// A buffer of at most `len` bytes: as much of it as there is now, waited for only where there is
-    /// not even a block. So a small pool, or one that many openings share, keeps nobody from opening.
+    /// Allocates a buffer of up to `len` bytes, halving the size until an allocation succeeds. It
+    /// waits only if not even one block is free, so partitions can open even when the pool is small
+    /// or heavily shared.
     pub(crate) async fn alloc_up_to(
         &self,
         len: usize,
@@ -285,7 +292,8 @@ impl<P: Platform> Shared<P> {
         self.alloc_with_retry(BLOCK, path).await
     }
 
-    /// Opens a file. Where no descriptor is left, handles that are only kept are closed for it.
+    /// Opens a file. If file descriptors have run out, it closes idle cached handles and retries
+    /// once.
     pub(crate) async fn open(&self, path: &Path, options: Open) -> Result<FileOf<P>, IoError> {
         let disk = self.inner.platform.disk();
         match disk.open(path, options).await {
@@ -294,8 +302,8 @@ impl<P: Platform> Shared<P> {
         }
     }
 
-    /// Closes handles that nobody uses now where `error` says that no descriptor is left. True
-    /// where there are some again: what failed is worth another try.
+    /// Closes idle handles if `error` means that file descriptors have run out. Returns true if any
+    /// were freed, so that the failed operation is worth retrying.
     pub(crate) async fn reclaim_descriptors(&self, error: &IoError) -> bool {
         if !error.is_out_of_files() {
             return false;
@@ -304,21 +312,22 @@ impl<P: Platform> Shared<P> {
         for _ in 0..HANDLES_TO_RECLAIM {
             let idle = self.inner.read_handles.borrow_mut().take_idle();
             let Some(idle) = idle else { break };
-            // Of a file that was only read: its close has nothing to say, and frees the number
-            // whatever it answers.
+            // The file was only read, so a close error does not matter. The descriptor is freed
+            // either way.
             let _ = idle.close().await;
             closed = true;
         }
         closed || self.inner.active_files.park_one().await
     }
 
-    /// The turn to make an index again, until it is dropped; `None` where another has it.
+    /// Acquires the shard's exclusive token for rebuilding an index. Returns `None` if another task
+    /// holds it.
     pub(crate) fn begin_reindex(&self) -> Option<Rc<()>> {
         (Rc::strong_count(&self.inner.reindex_token) == 1)
             .then(|| Rc::clone(&self.inner.reindex_token))
     }
 
-    /// Advances the cache's time for a poll of files, and returns the tick.
+    /// Advances the cache's clock for a poll that reads from files, and returns the current tick.
     pub(crate) fn advance_read_tick(&self) -> u64 {
         let mut cache = self.inner.cache.borrow_mut();
         let tick = cache.readers.advance(self.platform().clock().now_us());
@@ -331,24 +340,24 @@ impl<P: Platform> Shared<P> {
         self.inner.cache.borrow_mut().readers.add();
     }
 
-    /// Sequential readers that polled recently; at least one.
+    /// The number of sequential readers that polled recently, but at least one.
     pub(crate) fn sequential_readers(&self) -> usize {
         self.inner.cache.borrow().readers.count()
     }
 
-    /// Each sequential reader's share of the cache, bytes.
+    /// Each sequential reader's share of the cache, in bytes.
     pub(crate) fn read_share(&self) -> u64 {
         self.inner.cache.borrow().read_share() as u64
     }
 
-    /// Notes that a poll was served from a tail.
+    /// Records that a poll was served from a partition's cached tail.
     pub(crate) fn record_tail_read(&self) {
         let mut cache = self.inner.cache.borrow_mut();
         cache.last_tail_read_tick = cache.readers.tick();
     }
 
-    /// Gives up what is over the budget. Bytes are dropped outside of the borrow: giving memory
-    /// back may run code that comes here.
+    /// Evicts buffers until the cache is within its budget. They are dropped after the borrow has
+    /// ended, because freeing memory may re-enter the cache.
     fn trim_cache(&self) {
         loop {
             let Some(evicted) = self.inner.cache.borrow_mut().evict_excess() else { return };
@@ -356,7 +365,7 @@ impl<P: Platform> Shared<P> {
         }
     }
 
-    /// Gives up all windows; those that are being read end first.
+    /// Evicts all read windows. A window with a read in flight is freed when that read completes.
     fn drop_windows(&self) {
         loop {
             let evicted = self.inner.cache.borrow_mut().windows.evict();
@@ -366,14 +375,15 @@ impl<P: Platform> Shared<P> {
         }
     }
 
-    /// A partition has a fault, or is closed, and had stamped up to `time_us`: what it loses of that is
-    /// in no log, and in this process no new clock begins above it.
+    /// Records the last timestamp that a partition assigned before a fault or a close. Its last
+    /// batches may be lost, and the clock may not have advanced, so a reopen in this process must
+    /// start above this value.
     pub(crate) fn record_last_timestamp(&self, location: &Place, time_us: u64) {
         let last = (location.incarnation, self.last_timestamp_us(location).max(time_us));
         self.inner.last_timestamps.borrow_mut().insert(location.dir.clone(), last);
     }
 
-    /// The partition at `place` stamps above this when it is opened again.
+    /// The timestamp that new batches must exceed when the partition at `location` is reopened.
     pub(crate) fn last_timestamp_us(&self, location: &Place) -> u64 {
         match self.inner.last_timestamps.borrow().get(&location.dir) {
             Some(&(incarnation, time_us)) if incarnation == location.incarnation => time_us,
@@ -381,7 +391,7 @@ impl<P: Platform> Shared<P> {
         }
     }
 
-    /// A partition is opened.
+    /// Registers a newly opened partition.
     pub(crate) fn open_instance(&self) -> PartitionInstance<P> {
         let counters = PartitionCounters::with_shard_totals(&self.inner.counters);
         let id = self.inner.last_instance_id.get() + 1;
@@ -391,12 +401,12 @@ impl<P: Platform> Shared<P> {
         PartitionInstance { shared: self.clone(), id, counters, poisoned: Cell::new(false) }
     }
 
-    /// Nothing is held by a poll that begins.
+    /// Returns a tracker for the buffers that a new poll holds. It starts at zero bytes.
     pub(crate) fn track_held_buffers(&self) -> HeldBuffers<P> {
         HeldBuffers { shared: self.clone(), bytes: 0 }
     }
 
-    /// This handle, for a partition that tells `observer` what happens to it.
+    /// Returns a clone of this handle for a partition that reports its events to `observer`.
     #[must_use]
     pub fn observed_by(&self, observer: Rc<dyn Observer>) -> Self {
         let mut shared = self.clone();
@@ -411,7 +421,7 @@ impl<P: Platform> Shared<P> {
     }
 }
 
-/// Buffers that a poll in progress holds while it may wait for others.
+/// Counts the buffers that a poll holds while it may wait for more.
 pub(crate) struct HeldBuffers<P: Platform> {
     shared: Shared<P>,
     bytes: usize,
@@ -424,8 +434,9 @@ impl<P: Platform> HeldBuffers<P> {
         held.set(held.get() + bytes);
     }
 
-    /// True where so much is held by polls that wait that one with something to serve ends rather
-    /// than wait: buffers are finite, and all of them may be waiting for each other's.
+    /// Whether the shard's polls together hold more than the limit. A poll that has data should
+    /// then return instead of waiting, because polls could otherwise deadlock waiting for each
+    /// other's buffers.
     pub(crate) fn is_over_limit(&self) -> bool {
         self.shared.inner.held_bytes.get() > self.shared.limits().held_bytes
     }
@@ -439,7 +450,7 @@ impl<P: Platform> Drop for HeldBuffers<P> {
 }
 
 impl<P: Platform> PartitionInstance<P> {
-    /// The partition has a fault, until its end.
+    /// Counts the partition as poisoned until this instance ends.
     pub(crate) fn poisoned(&self) {
         if !self.poisoned.replace(true) {
             self.counters.add(|c| &c.faults, 1);
@@ -447,8 +458,8 @@ impl<P: Platform> PartitionInstance<P> {
         }
     }
 
-    /// A handle for reading the segment at `path`: an open one, or a new one in place of the least
-    /// recently used.
+    /// Returns a read handle for the segment at `path`. If none is cached, it opens one, which may
+    /// evict the least recently used handle.
     pub(crate) async fn open_for_reading(
         &self,
         segment: u64,
@@ -466,32 +477,33 @@ impl<P: Platform> PartitionInstance<P> {
         Ok(file)
     }
 
-    /// The index of a sealed segment, where it is loaded.
+    /// The index of a sealed segment, if it is cached.
     pub(crate) fn index(&self, segment: u64) -> Option<Rc<SparseIndex>> {
         self.shared.inner.indexes.borrow_mut().get((self.id, segment))
     }
 
-    /// Keeps the index of a sealed segment, in place of the least recently used one.
+    /// Caches the index of a sealed segment, evicting the least recently used index if necessary.
     pub(crate) fn cache_index(&self, segment: u64, index: &Rc<SparseIndex>) {
         if self.may_cache(segment) {
             self.shared.inner.indexes.borrow_mut().put((self.id, segment), index);
         }
     }
 
-    /// The window that holds `position`, being read or ready.  
+    /// The cached window that contains `position`. Its read may still be in flight.
     pub(crate) fn window(&self, segment: u64, position: u64) -> Option<Rc<Window<BytesOf<P>>>> {
         self.shared.inner.cache.borrow().windows.find(self.id, segment, position).cloned()
     }
 
-    /// Records how much `window` is still needed.
+    /// Moves `window` to `stage`, which determines how soon it is evicted.
     pub(crate) fn touch(&self, segment: u64, window: &Rc<Window<BytesOf<P>>>, stage: WindowStage) {
         self.shared.inner.cache.borrow_mut().windows.touch(self.id, segment, window, stage);
     }
 
-    /// Begins to read `window` from `file`, for everyone who will want it. False where it is read
-    /// ahead and there is no room for it among those that wait for their readers.
+    /// Starts reading `window` from `file`, and caches it for all readers. Returns false if it is a
+    /// read-ahead that is refused, for example because the cache has no space for it.
     ///
-    /// The read is a task of its own: who asked for it may be gone before it ends.
+    /// The read runs in a separate task, because the poll that requested it may be dropped before
+    /// it completes.
     pub(crate) fn start_read(
         &self,
         segment: u64,
@@ -507,12 +519,12 @@ impl<P: Platform> PartitionInstance<P> {
             return false;
         }
         if window.cost() > self.shared.limits().cache_bytes {
-            // A long batch may need all the memory that reads have: the cache gives way.
+            // A large batch may need all the memory available for reads, so empty the window cache.
             self.shared.drop_windows();
         } else if self.may_cache(segment) {
             let mut cache = self.shared.inner.cache.borrow_mut();
             let before = cache.windows.insert(self.id, segment, window, stage);
-            // Giving memory back may run code that comes here: see `trim_cache`.
+            // Freeing memory may re-enter the cache, so end the borrow first. See `trim_cache`.
             drop(cache);
             drop(before);
         }
@@ -531,13 +543,15 @@ impl<P: Platform> PartitionInstance<P> {
         true
     }
 
-    /// Removes a window from the cache. The caller still holds it, so no memory is freed under the borrow.
+    /// Removes a window from the cache. The caller still holds it, so no memory is freed while the
+    /// cache is borrowed.
     pub(crate) fn remove_window(&self, segment: u64, window: &Rc<Window<BytesOf<P>>>) {
         self.shared.inner.cache.borrow_mut().windows.remove(self.id, segment, window);
     }
 
-    /// Forgets handles, indexes and windows of segments below `first`, whose files are about to be
-    /// removed: each file closes when its last read is done, and only then its space is free.
+    /// Releases the handles, indexes and windows of the segments below `first`, which are about to
+    /// be deleted. A file's disk space is freed only after its last read has completed and the file
+    /// is closed.
     pub(crate) fn trim(&self, first: u64) {
         if let Some(kept) = self.shared.inner.open_instances.borrow_mut().get_mut(&self.id) {
             *kept = first;
@@ -545,7 +559,8 @@ impl<P: Platform> PartitionInstance<P> {
         self.release_segments_below(first);
     }
 
-    /// Forgets everything; files close when their last read is done, and nothing new is kept.
+    /// Releases all cached resources of this instance, and stops caching new ones. Each file closes
+    /// after its last read.
     pub(crate) fn release_all(&self) {
         if self.shared.inner.open_instances.borrow_mut().remove(&self.id).is_some() {
             if self.poisoned.get() {

@@ -1,13 +1,14 @@
-//! The handles that active segments are written through: on a shard at most so many.
+//! Limits the number of write handles of active segments that a shard keeps open.
 //!
-//! A partition that has nothing on its way can do without its handle. Where others want one, it is
-//! parked: its file is closed, with its lock, and its next append opens it again BEFORE it is
-//! stamped, so that nothing stamped is ever left without a file. What was written stays written: a
-//! close takes nothing back, and whoever is parked has no write on its way that could land later.
+//! A partition with no I/O in flight does not need its handle. If another partition needs one, the
+//! idle partition is *parked*: its file is closed and its lock is released. Its next append reopens
+//! the file before it is assigned offsets and a timestamp, so an accepted batch always has a file.
+//! Parking loses no data, because a close does not undo writes and a parked partition has no write
+//! in flight.
 //!
-//! Those who want a handle wait in a queue; a permit that comes back goes to the first of them.
-//! Whose turn it is to be parked: the handles stand in a circle, one that was used since it was
-//! looked at last is passed over once, one that is busy always.
+//! Partitions that need a handle wait in a FIFO queue for a permit. The partition to park is chosen
+//! by the clock (second-chance) algorithm: a handle that was used since the last check is skipped
+//! once, and a busy handle is always skipped.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -15,46 +16,46 @@ use std::rc::{Rc, Weak};
 
 use crate::signal::Promise;
 
-/// The permits of a shard. One that is opened gets its own at once, even above the limit: others are
-/// parked for it.
+/// A shard's permits for write handles. A partition that is being opened gets a permit at once,
+/// even above the limit, and other partitions are then parked to compensate.
 pub(crate) struct ActiveFiles {
     limit: usize,
-    /// Permits that are out.
+    /// The number of permits in use.
     issued: Cell<usize>,
-    /// Of them, those of partitions that are being parked.
+    /// How many of the issued permits belong to partitions that are being parked.
     parking: Cell<usize>,
     holders: RefCell<VecDeque<Weak<dyn HandleHolder>>>,
     permit_waiters: RefCell<VecDeque<Promise<HandlePermit>>>,
-    /// Who waits for the end of a parking, whatever becomes of the permit.
+    /// Tasks that wait for any partition to finish parking, and do not need its permit.
     park_waiters: RefCell<VecDeque<Promise<()>>>,
-    /// A task is about to look for someone to park.
+    /// Whether a task is already scheduled to look for partitions to park.
     is_scan_scheduled: Cell<bool>,
 }
 
-/// A partition with a handle.
+/// A partition that holds a write handle.
 pub(crate) trait HandleHolder {
-    /// Begins to park it, if it can be parked now.
+    /// Starts parking the partition, if that is possible now.
     fn park(self: Rc<Self>) -> ParkResult;
 }
 
-/// What the attempt to park came to.
+/// The result of an attempt to park a partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ParkResult {
-    /// It has begun; its permit comes back at the end of it.
+    /// Parking has started. The permit is returned when it completes.
     Started,
-    /// Used since the last attempt, or busy: it is asked again.
+    /// The handle is busy or was used since the last attempt. It will be tried again.
     Busy,
-    /// It has no handle any more.
+    /// The partition no longer has a handle.
     NoHandle,
 }
 
-/// The right to have a handle. Dropped, it goes to whoever waits for one.
+/// The right to keep one write handle open. When dropped, it passes to the first waiter.
 pub(crate) struct HandlePermit {
     active_files: Rc<ActiveFiles>,
     parking: bool,
 }
 
-/// The handle of an active segment.
+/// The write handle of an active segment, with its permit.
 pub(crate) struct ActiveFile<F> {
     pub(crate) file: Rc<F>,
     pub(crate) permit: HandlePermit,
@@ -73,18 +74,19 @@ impl ActiveFiles {
         })
     }
 
-    /// Handles that are open, those that are being closed included.
+    /// The number of open handles, including those that are being closed.
     pub(crate) fn len(&self) -> usize {
         self.issued.get()
     }
 
-    /// A permit at once, for a file that is open already. [`Actives::park_surplus`] follows.
+    /// Issues a permit regardless of the limit, for a file that is already open. Call
+    /// [`ActiveFiles::park_surplus`] afterwards.
     pub(crate) fn force_permit(self: &Rc<Self>) -> HandlePermit {
         self.issued.set(self.issued.get() + 1);
         HandlePermit { active_files: Rc::clone(self), parking: false }
     }
 
-    /// A permit, waited for where all are out. Cancel-safe.
+    /// Acquires a permit, waiting if all are in use. Cancel-safe.
     pub(crate) async fn acquire_permit(self: &Rc<Self>) -> HandlePermit {
         loop {
             if self.issued.get() < self.limit && self.permit_waiters.borrow().is_empty() {
@@ -99,24 +101,25 @@ impl ActiveFiles {
         }
     }
 
-    /// `holder` has got a handle.
+    /// Registers `holder`, which has just opened a handle, as a candidate for parking.
     pub(crate) fn register_holder(&self, holder: Weak<dyn HandleHolder>) {
         self.holders.borrow_mut().push_back(holder);
     }
 
-    /// True where somebody is to be parked who is not yet. Looked at after every step of every
-    /// partition, so that one that comes to rest is found.
+    /// Whether more partitions need to be parked than are being parked. Every partition checks this
+    /// after each step, so that a partition is found as soon as it becomes idle.
     pub(crate) fn needs_parking(&self) -> bool {
         let over = self.issued.get().saturating_sub(self.limit);
         self.permit_waiters.borrow().len() + over > self.parking.get()
     }
 
-    /// Parks as many as are wanted, as far as there are idle ones.
+    /// Parks idle partitions until enough are being parked or none is idle.
     pub(crate) fn park_surplus(&self) {
         while self.needs_parking() && self.park_next() {}
     }
 
-    /// Parks one that is idle, whatever the limit, and waits for its end. False where none is.
+    /// Parks one idle partition regardless of the limit, and waits until its handle is closed.
+    /// Returns false if none is idle.
     pub(crate) async fn park_one(self: &Rc<Self>) -> bool {
         let (promise, given) = Promise::new();
         self.park_waiters.borrow_mut().push_back(promise);
@@ -125,27 +128,30 @@ impl ActiveFiles {
             drop(mine);
             return false;
         }
-        // Not for its permit: above the limit nobody gets that.
+        // Wait for the parking rather than for the permit, which is not passed on while the count
+        // is above the limit.
         given.await;
         true
     }
 
-    /// Makes the caller the one who looks for somebody to park, unless another one is about to.
+    /// Returns true if the caller must schedule a scan for partitions to park, and false if one is
+    /// already scheduled.
     pub(crate) fn try_schedule_scan(&self) -> bool {
         !self.is_scan_scheduled.replace(true)
     }
 
-    /// The look that was begun.
+    /// Runs the scan that `try_schedule_scan` has announced.
     pub(crate) fn run_scan(&self) {
         self.is_scan_scheduled.set(false);
         self.park_surplus();
     }
 
-    /// Goes round the circle, twice at most: what was used is passed over the first time.
+    /// Starts parking the next idle holder. It makes up to two passes, because the first skips
+    /// recently used handles.
     fn park_next(&self) -> bool {
         let holders = self.holders.borrow().len();
         for _ in 0..2 * holders {
-            // Nothing is borrowed while a partition is asked: parking may run code that comes here.
+            // No borrow is held during `park`, because parking may re-enter this type.
             let next = self.holders.borrow_mut().pop_front();
             let Some(next) = next else { return false };
             let Some(holder) = next.upgrade() else { continue };
@@ -160,7 +166,7 @@ impl ActiveFiles {
 }
 
 impl HandlePermit {
-    /// Its partition is being parked.
+    /// Marks the permit's partition as being parked.
     pub(crate) fn parking(mut self) -> HandlePermit {
         self.parking = true;
         self.active_files.parking.set(self.active_files.parking.get() + 1);
@@ -184,7 +190,8 @@ impl Drop for HandlePermit {
         }
         let first = active_files.permit_waiters.borrow_mut().pop_front();
         if let Some(first) = first {
-            // One that nobody waits for any more drops it, and the next one gets it.
+            // If that waiter was cancelled, the permit is dropped again and passes to the next
+            // waiter.
             first.resolve(active_files.force_permit());
         }
     }
@@ -197,7 +204,7 @@ mod tests {
 
     use super::*;
 
-    /// A partition that does nothing but hold.
+    /// A stand-in for a partition that only holds a permit.
     struct FakeHolder {
         permit: RefCell<Option<HandlePermit>>,
         busy: Cell<bool>,

@@ -1,7 +1,7 @@
 //! Counts the sequential readers of a shard, among which the cache is divided.
 
-/// Readers counted in this tick and the one before. A tick is a second of the wall clock, which
-/// may jump either way.
+/// The number of readers seen in the current tick and in the previous one. A tick is one second of
+/// the wall clock, which may jump in either direction.
 #[derive(Default)]
 pub(super) struct ReaderCount {
     second: u64,
@@ -11,7 +11,7 @@ pub(super) struct ReaderCount {
 }
 
 impl ReaderCount {
-    /// The tick at `now_us`.
+    /// Advances to the time `now_us`, and returns the current tick.
     pub(super) fn advance(&mut self, now_us: u64) -> u64 {
         let second = now_us / 1_000_000;
         let passed = std::mem::replace(&mut self.second, second).abs_diff(second).min(60);

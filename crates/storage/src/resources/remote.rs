@@ -1,4 +1,4 @@
-//! The shard's object store.
+//! Connects a shard's shared resources to the object store.
 
 use std::cell::Ref;
 use std::rc::Rc;
@@ -12,7 +12,7 @@ use crate::tier::{Ownership, Tier, TierConfig, TierStats};
 
 impl<P: Platform> Shared<P> {
     /// Lets the partitions upload to `store` while `ownership` allows it, and read from it. Call it
-    /// once, before opening any, and not for replicas.
+    /// once, before opening any partition, and not for replicas.
     pub fn use_tier(
         &self,
         store: Arc<dyn ObjectStore>,
@@ -34,7 +34,7 @@ impl<P: Platform> Shared<P> {
         self.inner.ownership.borrow()
     }
 
-    /// `None` without an object store.
+    /// The shard's tiering statistics, or `None` without an object store.
     pub fn tier_stats(&self) -> Option<TierStats> {
         self.tier().map(|tier| tier.stats())
     }

@@ -1,4 +1,4 @@
-//! What the repairs of a shard share.
+//! The concurrency limits and counters that all repairs on a shard share.
 
 use std::rc::Rc;
 
@@ -7,13 +7,14 @@ use corelog_io::Platform;
 use super::Shared;
 use crate::semaphore::{Semaphore, SemaphorePermit};
 
-/// Polls that read from a repair source at a time. Each holds a few MiB.
+/// The maximum number of polls that read from a repair source at the same time. Each holds a few
+/// MiB.
 const REPAIR_SOURCE_POLLS_MAX: usize = 16;
 
 pub(super) struct RepairLimits {
     source_poll_permits: Rc<Semaphore>,
     repair_lock: Rc<Semaphore>,
-    /// Each damaged segment holds a clone.
+    /// Each damaged segment holds a clone, so the reference count gives their number.
     damaged_tokens: Rc<()>,
 }
 
@@ -28,7 +29,7 @@ impl Default for RepairLimits {
 }
 
 impl<P: Platform> Shared<P> {
-    /// Local segments in which damage was found, and neither repaired nor accepted.
+    /// The number of local segments with damage that has been neither repaired nor accepted.
     pub fn damaged_segments(&self) -> usize {
         Rc::strong_count(&self.inner.repairs.damaged_tokens) - 1
     }
@@ -42,7 +43,7 @@ impl<P: Platform> Shared<P> {
         self.inner.repairs.source_poll_permits.acquire(polls).await
     }
 
-    /// One repair runs at a time.
+    /// Waits until no other repair is running on this shard.
     pub(crate) async fn acquire_repair_lock(&self) -> SemaphorePermit {
         self.inner.repairs.repair_lock.acquire(1).await
     }

@@ -1,5 +1,6 @@
-//! The newest part of a log in memory: dispatched buffers that readers may still use, and where
-//! each batch in them begins. Positions are bytes in the active segment's file.
+//! The in-memory cache of a log's newest data: the buffers submitted for writing, which readers may
+//! still use, and the position of each batch in them. Positions are byte positions in the active
+//! segment's file.
 
 use std::cell::Cell;
 use std::collections::VecDeque;
@@ -7,7 +8,7 @@ use std::rc::Rc;
 
 use corelog_io::SharedBytes;
 
-/// Where one appended batch stands.
+/// The offsets, timestamp and file position of one appended batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct BatchLocation {
     pub(crate) base_offset: u64,
@@ -27,26 +28,27 @@ impl BatchLocation {
     }
 }
 
-/// A dispatched buffer: `bytes` begin at file position `start`; `from..end` is what it added.
+/// A buffer that was submitted for writing. `bytes` begins at file position `buffer_start`, and
+/// `from..end` is the range that it added to the file.
 pub(crate) struct Chunk<S> {
     pub(crate) bytes: S,
     pub(crate) buffer_start: u64,
     pub(crate) from: u64,
     pub(crate) end: u64,
-    /// Memory that keeping the chunk costs, bytes.
+    /// The memory that the chunk occupies, in bytes.
     pub(crate) memory_bytes: usize,
     /// Set once the chunk is written and counts against the cache's budget.
     pub(crate) charge: Option<Charge>,
 }
 
-/// The chunks that count against a cache's budget.
+/// The number and total size of the chunks that count against a cache's budget.
 #[derive(Default)]
 pub(super) struct ChunkUsage {
     pub(super) chunks: Cell<usize>,
     pub(super) bytes: Cell<usize>,
 }
 
-/// A chunk's part of [`Charged`]. It is released with the chunk, whatever drops that.
+/// One chunk's share of [`ChunkUsage`]. It is subtracted automatically when the chunk is dropped.
 pub(crate) struct Charge {
     total: Rc<ChunkUsage>,
     bytes: usize,
@@ -59,18 +61,20 @@ impl Drop for Charge {
     }
 }
 
-/// Chunks without a gap up to the tail's first unsent byte, and the batches that begin in them or
-/// behind them.
+/// Contiguous chunks up to the tail buffer's first unsubmitted byte, and the batches that begin in
+/// or after those chunks.
 pub(crate) struct TailCache<S> {
     chunks: VecDeque<Chunk<S>>,
-    /// Number of the first chunk; numbers count up for ever.
+    /// The sequence number of the first chunk. Numbers are never reset.
     first_chunk_number: u64,
     batches: VecDeque<BatchLocation>,
-    /// First position that is in memory: the first chunk's `from`, or the tail's unsent bytes.
+    /// The first file position that is in memory: the first chunk's `from` or, without chunks, the
+    /// start of the unsubmitted bytes.
     first_position: u64,
 }
 
-/// Gives back what a list that was long is far from needing; a steady one is left alone.
+/// Shrinks a list whose capacity is far above its length. A list of steady length is not
+/// reallocated.
 fn shrink<T>(list: &mut VecDeque<T>) {
     const SHORT: usize = 16;
     if list.capacity() > SHORT.max(8 * list.len()) {
@@ -79,7 +83,7 @@ fn shrink<T>(list: &mut VecDeque<T>) {
 }
 
 impl<S: SharedBytes> TailCache<S> {
-    /// An empty memory for a segment whose logical end is `end`.
+    /// Creates an empty cache for a segment whose data ends at position `end`.
     pub(crate) fn new(end: u64) -> Self {
         TailCache {
             chunks: VecDeque::new(),
@@ -89,7 +93,7 @@ impl<S: SharedBytes> TailCache<S> {
         }
     }
 
-    /// Forgets everything: a new segment begins, empty.
+    /// Empties the cache for a new, empty segment.
     pub(crate) fn start_segment(&mut self) {
         self.first_chunk_number += self.chunks.len() as u64;
         self.chunks.clear();
@@ -105,12 +109,12 @@ impl<S: SharedBytes> TailCache<S> {
         }
     }
 
-    /// Makes room in the list for `count` more batches.
+    /// Reserves capacity for `count` more batches.
     pub(crate) fn reserve_batches(&mut self, count: usize) {
         self.batches.reserve(count);
     }
 
-    /// Keeps a dispatched buffer and gives its number.
+    /// Adds a submitted buffer and returns its sequence number.
     pub(crate) fn push_chunk(&mut self, chunk: Chunk<S>) -> u64 {
         if let Some(last) = self.chunks.back() {
             assert_eq!(last.end, chunk.from, "chunks must be contiguous");
@@ -119,7 +123,7 @@ impl<S: SharedBytes> TailCache<S> {
         self.first_chunk_number + self.chunks.len() as u64 - 1
     }
 
-    /// Chunk `number`; `None` where it was evicted or is not there yet.
+    /// Returns chunk `number`, or `None` if it was evicted or does not exist yet.
     pub(crate) fn chunk(&self, number: u64) -> Option<&Chunk<S>> {
         let index = usize::try_from(number.checked_sub(self.first_chunk_number)?).ok()?;
         self.chunks.get(index)
@@ -133,12 +137,12 @@ impl<S: SharedBytes> TailCache<S> {
         chunk.charge = Some(Charge { total: Rc::clone(total), bytes: chunk.memory_bytes });
     }
 
-    /// Number of the oldest chunk that is kept, or of the next one.
+    /// The number of the oldest cached chunk or, if there is none, of the next chunk.
     pub(crate) fn first_chunk(&self) -> u64 {
         self.first_chunk_number
     }
 
-    /// True where every batch from `offset` on is whole in memory.
+    /// Whether every batch from `offset` on is completely in memory.
     pub(crate) fn holds_all_from(&self, offset: u64) -> bool {
         self.batches.front().is_some_and(|batch| batch.base_offset <= offset)
     }
@@ -154,20 +158,20 @@ impl<S: SharedBytes> TailCache<S> {
         while self.batches.front().is_some_and(|batch| batch.position < self.first_position) {
             self.batches.pop_front();
         }
-        // The cache's budget bounds what is listed, and so must bound the lists.
+        // The cache's budget bounds the chunks, so the capacity of the lists must shrink with them.
         shrink(&mut self.chunks);
         shrink(&mut self.batches);
     }
 
-    /// Drops everything of a partition at rest, with the memory of the lists.
+    /// Drops all data of an idle partition, and frees the lists' memory.
     pub(crate) fn clear(&mut self) {
         self.evict(u64::MAX);
         self.chunks.shrink_to_fit();
         self.batches.shrink_to_fit();
     }
 
-    /// Drops the batches that begin at or above `position`, the end of one, and the chunks that
-    /// hold nothing else.
+    /// Drops the batches that begin at or after `position`, which is a batch boundary, and the
+    /// chunks that hold only such batches.
     pub(crate) fn truncate(&mut self, position: u64) {
         while self.batches.back().is_some_and(|batch| batch.position >= position) {
             self.batches.pop_back();
@@ -177,12 +181,12 @@ impl<S: SharedBytes> TailCache<S> {
         }
     }
 
-    /// The batches that are whole in memory, oldest first.
+    /// The batches that are completely in memory, oldest first.
     pub(crate) fn batches(&self) -> &VecDeque<BatchLocation> {
         &self.batches
     }
 
-    /// Index of the batch that holds `offset`, where it is in memory.
+    /// Returns the index of the batch that contains `offset`, if that batch is in memory.
     pub(crate) fn find_offset(&self, offset: u64) -> Option<usize> {
         let first = self.batches.front()?;
         if offset < first.base_offset {
@@ -192,8 +196,8 @@ impl<S: SharedBytes> TailCache<S> {
         (index < self.batches.len()).then_some(index)
     }
 
-    /// Index of the first batch at or after `timestamp`, where it is certain that no batch outside
-    /// of memory qualifies.
+    /// Returns the index of the first batch at or after `timestamp`, unless an earlier batch that
+    /// is not in memory could match too.
     pub(crate) fn find_time(&self, timestamp: u64) -> Option<usize> {
         let first = self.batches.front()?;
         if first.base_timestamp >= timestamp {
@@ -203,8 +207,9 @@ impl<S: SharedBytes> TailCache<S> {
         (index < self.batches.len()).then_some(index)
     }
 
-    /// Calls `piece` with the parts of `from..to` that are in chunks, in order, as (bytes, range in
-    /// them), and gives the position from which on the tail's unsent bytes must serve.
+    /// Calls `visit` with a buffer and a range in it for each part of `from..to` that is in a
+    /// chunk, in order. Returns the position from which the rest must be read from the tail
+    /// buffer's unsubmitted bytes.
     pub(crate) fn visit_range(
         &self,
         from: u64,

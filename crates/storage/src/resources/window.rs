@@ -1,4 +1,5 @@
-//! A part of a segment file that was read, or is being read, for everyone who needs it.
+//! A read window: a range of a segment file that has been or is being read, shared by all readers
+//! that need it.
 
 use std::cell::{Cell, OnceCell};
 use std::ops::Range;
@@ -8,34 +9,35 @@ use corelog_io::{File, IoError, SharedBytes, align_down, align_up};
 
 use crate::signal::Signal;
 
-/// One window to read: exact positions in the file.
+/// The exact file positions of a window, before they are rounded to blocks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct WindowBounds {
     /// A batch begins here.
     pub(crate) from: u64,
     /// Where the next window begins.
     pub(crate) to: u64,
-    /// A batch begins at `to`, as far as the index says. Otherwise only the reader will know where
-    /// the next one begins, and nothing is read ahead behind.
+    /// Whether a batch begins at `to`, according to the index. If not, only the reader can find the
+    /// next batch boundary, so nothing is read ahead after this window.
     pub(crate) ends_at_batch: bool,
 }
 
-/// Bytes of a segment from a batch's first byte on, rounded out to blocks.
+/// A range of a segment that starts at a batch, rounded outwards to whole blocks.
 ///
-/// | | position |
+/// | name | position |
 /// | --- | --- |
-/// | `start` | the block that holds `from`: where the buffer begins |
-/// | `from` | where a batch was said to begin |
+/// | `start` | the start of the buffer, which is the block that contains `from` |
+/// | `from` | where a batch is expected to begin |
 /// | `to` | where the next window begins |
-/// | `limit` | first byte that was not in the file yet when the read was planned: never served |
+/// | `limit` | the written end of the file when the read was planned; later bytes are never served |
 pub(crate) struct Window<S> {
     pub(crate) bounds: WindowBounds,
     limit: u64,
-    /// Set when the read ends; to `None` if it failed or was dropped.
+    /// Set when the read ends. It holds `None` if the read failed or was dropped.
     bytes: OnceCell<Option<S>>,
     error: Cell<Option<IoError>>,
     ended: Rc<Signal>,
-    /// Batches back to back that have verified, so that no other reader checks them again.
+    /// The file range of consecutive batches that have been verified, so that other readers need
+    /// not verify them again.
     verified_range: Cell<(u64, u64)>,
 }
 
@@ -58,12 +60,12 @@ impl<S: SharedBytes> Window<S> {
         align_down(self.bounds.from)
     }
 
-    /// Bytes that are read: whole blocks.
+    /// The length of the read in bytes, which is a whole number of blocks.
     pub(crate) fn len(&self) -> usize {
         (align_up(self.bounds.to) - self.start()) as usize
     }
 
-    /// Memory that the window costs: buffers come in powers of two.
+    /// The memory that the window occupies. Buffer sizes are powers of two.
     pub(crate) fn cost(&self) -> usize {
         self.len().next_power_of_two()
     }
@@ -72,20 +74,21 @@ impl<S: SharedBytes> Window<S> {
         matches!(self.bytes.get(), Some(None))
     }
 
-    /// The bytes, once they are there.
+    /// The window's bytes, once the read has succeeded.
     pub(crate) fn bytes(&self) -> Option<S> {
         self.bytes.get()?.clone()
     }
 
-    /// The part of `bytes`, the window's, from `position` on that may be served.
+    /// Returns the range of the window's buffer `bytes` that may be served, starting at file
+    /// position `position`.
     pub(crate) fn range(&self, bytes: &S, position: u64) -> Range<usize> {
         let end = (self.start() + bytes.as_ref().len() as u64).min(self.limit);
         let from = position.clamp(self.start(), end);
         (from - self.start()) as usize..(end - self.start()) as usize
     }
 
-    /// True where `len` bytes from `position` on can be had from the window when it is ready, or
-    /// the file ends before.
+    /// Whether the window will provide `len` bytes from `position`, or all the bytes up to an
+    /// earlier end of the file.
     pub(crate) fn covers(&self, position: u64, len: u64) -> bool {
         let (read_end, need) =
             (align_up(self.bounds.to).min(self.limit), position.saturating_add(len));
@@ -93,13 +96,14 @@ impl<S: SharedBytes> Window<S> {
         (self.bounds.from..read_end).contains(&position) && (need <= read_end || is_short)
     }
 
-    /// True where the batch at `range` has verified, for whoever knows that one begins there.
+    /// Whether the batch at `range` has been verified. The caller must know that a batch begins
+    /// there.
     pub(crate) fn is_verified(&self, range: &Range<u64>) -> bool {
         let (from, to) = self.verified_range.get();
         from <= range.start && range.end <= to
     }
 
-    /// Remembers that the batch at `range` has verified.
+    /// Records that the batch at `range` has been verified.
     pub(crate) fn mark_verified(&self, range: Range<u64>) {
         let (from, to) = self.verified_range.get();
         if range.start == to {
@@ -109,7 +113,8 @@ impl<S: SharedBytes> Window<S> {
         }
     }
 
-    /// Reads the window, calls `ended`, and then wakes whoever waits, even if the task is dropped.
+    /// Reads the window, calls `on_completion`, and then wakes the waiting readers. They are woken
+    /// even if the task is dropped.
     pub(crate) async fn read<F: File<Bytes = S>>(
         self: Rc<Self>,
         file: Rc<F>,
@@ -123,20 +128,20 @@ impl<S: SharedBytes> Window<S> {
         len
     }
 
-    /// Ends when the read has, well or not. Cancel-safe.
+    /// Waits until the read has succeeded or failed. Cancel-safe.
     pub(crate) async fn ended(&self) {
         if self.bytes.get().is_none() {
             self.ended.wait().await;
         }
     }
 
-    /// The error of the read, for one of those who asked.
+    /// Takes the read's error. Only the first caller gets it.
     pub(crate) fn take_error(&self) -> Option<IoError> {
         self.error.take()
     }
 }
 
-/// Ends the wait of all when it is dropped.
+/// Wakes all waiting readers when it is dropped.
 struct ReadGuard<'a, S>(&'a Window<S>);
 
 impl<S> Drop for ReadGuard<'_, S> {
@@ -162,7 +167,7 @@ mod tests {
         assert_eq!((whole.start(), whole.len(), whole.cost()), (4_096, 16 << 10, 16 << 10));
         let bytes = whole.bytes().unwrap();
         assert_eq!(whole.range(&bytes, 5_000), 904..16 << 10);
-        // position, length -> covered
+        // (position, length, whether the window covers that range)
         for (position, len, is) in [
             (4_999, 1, false),
             (5_000, 15_480, true),
@@ -176,7 +181,8 @@ mod tests {
         let active = window(5_000, 20_000, 20_000, 16 << 10);
         assert_eq!(active.range(&active.bytes().unwrap(), 19_000), 14_904..15_904);
         assert!(active.covers(19_000, 1_000) && !active.covers(19_000, 1_001));
-        // The file was shorter than asked for: whoever needs more is told by the bytes.
+        // The file was shorter than the read. The window still covers longer ranges, and the reader
+        // notices the short buffer.
         let short = window(5_000, 20_000, u64::MAX, 5_000);
         assert!(short.covers(6_000, 1_000_000));
         assert_eq!(short.range(&short.bytes().unwrap(), 6_000), 1_904..5_000);

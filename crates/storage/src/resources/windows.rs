@@ -1,7 +1,7 @@
-//! The windows that a shard keeps, and which of them goes first.
+//! A shard's cache of read windows, and their eviction order.
 //!
-//! Windows that a reader still needs outlast those that were read to their end. A reader that stops
-//! loses that claim after [`IDLE_TICKS`].
+//! Windows that a reader still needs are evicted after those that were read to their end. A window
+//! loses that priority once its reader has been idle for [`IDLE_TICKS`].
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -12,32 +12,33 @@ use super::window::Window;
 
 /// A reader that has not polled for this many ticks (seconds) is idle.
 pub(crate) const IDLE_TICKS: u64 = 5;
-/// Windows looked at in search of one that holds a position: those that begin last before it.
-/// Windows of one segment overlap only where polls began at odd places.
+/// The number of windows that `find` checks, going backwards from the wanted position. Windows of
+/// one segment overlap only if polls began at unusual positions.
 const FIND_CANDIDATES_MAX: usize = 8;
 
-/// Where a window begins: life of the partition, first offset of the segment, position.
+/// Identifies a window by the partition instance, the segment's first offset, and the window's
+/// start position.
 type WindowKey = (u64, u64, u64);
 
 /// The windows of all partitions of a shard.
 pub(crate) struct WindowCache<S> {
     entries: BTreeMap<WindowKey, CachedWindow<S>>,
-    /// Per stage: by number, the least recently used first.
+    /// For each stage, its windows by sequence number, least recently used first.
     lru_order: [BTreeMap<u64, WindowKey>; 3],
-    /// Per stage: memory of its windows.
+    /// For each stage, the memory that its windows occupy.
     bytes: [usize; 3],
     next_sequence: u64,
     tick: u64,
 }
 
-/// How much a window is still needed, in the order of eviction.
+/// How much a window is still needed. The variants are in eviction order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum WindowStage {
     /// No sequential reader is known to need it.
     Consumed,
     /// It was read ahead, and its reader has not reached it.
     ReadAhead,
-    /// A sequential reader is in it.
+    /// A sequential reader is currently reading it.
     Current,
 }
 
@@ -59,17 +60,17 @@ impl<S: SharedBytes> WindowCache<S> {
         }
     }
 
-    /// Memory of the windows, bytes.
+    /// The memory that all windows occupy, in bytes.
     pub(crate) fn bytes(&self) -> usize {
         self.bytes.iter().sum()
     }
 
-    /// Memory of those in `stage`, bytes.
+    /// The memory that the windows in `stage` occupy, in bytes.
     pub(crate) fn bytes_in(&self, stage: WindowStage) -> usize {
         self.bytes[stage as usize]
     }
 
-    /// Advances the time: the windows of idle readers become spent.
+    /// Advances the clock to `tick`, and marks the windows of idle readers as consumed.
     pub(crate) fn advance(&mut self, tick: u64) {
         self.tick = tick;
         for stage in [WindowStage::ReadAhead, WindowStage::Current] {
@@ -82,7 +83,7 @@ impl<S: SharedBytes> WindowCache<S> {
         }
     }
 
-    /// The window in which a batch at `position` is looked for.
+    /// Returns the window that should contain the batch at `position`.
     pub(crate) fn find(
         &self,
         instance: u64,
@@ -94,7 +95,7 @@ impl<S: SharedBytes> WindowCache<S> {
         windows.find(|window| position < window.bounds.to)
     }
 
-    /// Moves `window`, if it is kept, to `stage`.
+    /// Moves `window` to `stage`, if it is cached.
     pub(crate) fn touch(
         &mut self,
         instance: u64,
@@ -110,7 +111,7 @@ impl<S: SharedBytes> WindowCache<S> {
         }
     }
 
-    /// Keeps a window, in place of one that began there; that one is given back.
+    /// Caches a window. Returns the window that it replaces, if one began at the same position.
     pub(crate) fn insert(
         &mut self,
         instance: u64,
@@ -131,7 +132,7 @@ impl<S: SharedBytes> WindowCache<S> {
         before
     }
 
-    /// Gives up `window`, where it is still kept.
+    /// Removes `window`, if it is still cached.
     pub(crate) fn remove(
         &mut self,
         instance: u64,
@@ -143,16 +144,16 @@ impl<S: SharedBytes> WindowCache<S> {
         if Rc::ptr_eq(&entry.window, window) { self.take(key) } else { None }
     }
 
-    /// Gives up the window that is worth least.
+    /// Removes and returns the least useful window.
     pub(crate) fn evict(&mut self) -> Option<Rc<Window<S>>> {
-        // Of needed windows the newest goes. Readers take turns, so dropping the oldest would make
-        // every one of them miss as soon as they do not all fit.
+        // Among windows that are still needed, evict the newest. Readers poll in rotation, so
+        // evicting the oldest would make every reader miss as soon as their windows do not all fit.
         let [spent, ahead, current] = &self.lru_order;
         let least = spent.first_key_value().or(ahead.last_key_value()).or(current.last_key_value());
         self.take(*least?.1)
     }
 
-    /// Gives up the windows of a life in segments below `first`.
+    /// Removes and returns the windows of `instance` in segments below `first`.
     pub(crate) fn trim(&mut self, instance: u64, first: u64) -> Vec<Rc<Window<S>>> {
         let below = self.entries.range((instance, 0, 0)..(instance, first, 0));
         let keys: Vec<WindowKey> = below.map(|(key, _)| *key).collect();
@@ -194,7 +195,7 @@ mod tests {
         add(&mut windows, 1, 0, 100_000, true);
         add(&mut windows, 1, 10_000, 20_000, true);
         add(&mut windows, 2, 0, 5_000, true);
-        // life, position -> where the window begins
+        // (partition instance, position, expected start of the window)
         for (life, position, from) in [
             (1, 0, Some(0)),
             (1, 10_000, Some(10_000)),

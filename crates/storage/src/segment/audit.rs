@@ -1,4 +1,4 @@
-//! Finds which batches of a segment verify, in a file or in any other stream of its bytes.
+//! Finds the valid batches of a segment, in a file or in any other stream of its bytes.
 
 use std::ops::Range;
 
@@ -8,12 +8,13 @@ use corelog_io::{BLOCK, File, IoError, align_up};
 
 /// Bytes that are read and verified at once.
 pub(crate) const READ_BYTES: u64 = 256 << 10;
-/// Stands in for unreadable bytes. It is not zero, which a batch may really hold there.
+/// The filler for unreadable bytes. It is not zero, because a batch might really contain zeros
+/// there and pass verification.
 pub(crate) const UNREADABLE_FILL: u8 = 0xa5;
-/// Batches after this many damaged ranges count as damaged too.
+/// The maximum number of valid runs that are recorded. Later batches count as damaged.
 const RUNS_MAX: usize = 4096;
 
-/// Consecutive batches that verify.
+/// A sequence of consecutive valid batches.
 #[derive(Debug, Clone)]
 pub(crate) struct ValidRun {
     pub(crate) offsets: Range<u64>,
@@ -21,27 +22,27 @@ pub(crate) struct ValidRun {
     pub(crate) last_header: BatchHeader,
 }
 
-/// The sound batches of one copy of a segment.
+/// The result of verifying one copy of a segment.
 #[derive(Debug, Default)]
 pub(crate) struct Audit {
-    /// Ascending.
+    /// The runs of valid batches, in ascending order.
     pub(crate) runs: Vec<ValidRun>,
-    /// The timestamp of the first sound batch.
+    /// The timestamp of the first valid batch.
     pub(crate) first_timestamp: Option<u64>,
     /// The length of the copy.
     pub(crate) bytes: u64,
-    /// Some of what seems lost has a newer format.
+    /// Set if some of the data that seems damaged is in a newer format.
     pub(crate) newer_format: Option<FormatError>,
 }
 
 impl Audit {
-    /// True if the file is missing, empty or one run of sound batches.
+    /// Whether the file is missing, is empty, or consists of one run of valid batches.
     pub(crate) fn has_no_bad_bytes(&self) -> bool {
         self.bytes == 0 || matches!(&self.runs[..], [run] if run.positions == (0..self.bytes))
     }
 
-    /// Reads the first `bytes` of `file`, which should hold `offsets`. `pace` is awaited with the length
-    /// of each read, and ends the audit by failing.
+    /// Audits the first `bytes` of `file`, which should hold `offsets`. `pace` is awaited with the
+    /// length of each read, and an error from it aborts the audit.
     pub(crate) async fn of_file<F: File>(
         file: &F,
         partition_id: u32,
@@ -74,8 +75,8 @@ impl Audit {
         Ok(audit)
     }
 
-    /// The result of `audit`. A loss counts only if a second read has it too, because one bad read must not
-    /// cost a sound copy. `None` if the second has a loss of its own.
+    /// Runs `audit`, and runs it again if it finds a loss, so that one bad read does not condemn a
+    /// good copy. Returns `None` if the second run loses batches that the first one found.
     pub(crate) async fn run_confirmed<E>(
         offsets: Range<u64>,
         audit: impl AsyncFn() -> Result<Audit, E>,
@@ -88,7 +89,7 @@ impl Audit {
         Ok(second.covers(&first, offsets).then_some(second))
     }
 
-    /// Adds what a walk has found next.
+    /// Records the next batch or lost range that a walk has found.
     pub(crate) fn record(&mut self, found: &Found) {
         let (last_header, position) = match found {
             Found::Batch(header, position) => (*header, *position),
@@ -111,7 +112,7 @@ impl Audit {
         }
     }
 
-    /// The parts of `offsets` without a sound batch.
+    /// The ranges of `offsets` that have no valid batch.
     pub(crate) fn lost_offsets(&self, offsets: Range<u64>) -> impl Iterator<Item = Range<u64>> {
         let starts = [0].into_iter().chain(self.runs.iter().map(|run| run.offsets.end));
         let ends = self.runs.iter().map(|run| run.offsets.start).chain([u64::MAX]);
@@ -119,7 +120,7 @@ impl Audit {
         starts.zip(ends).map(clip).filter(|lost| !lost.is_empty())
     }
 
-    /// True if every sound batch of `other` within `offsets` is sound here too.
+    /// Whether every batch within `offsets` that is valid in `other` is also valid in this copy.
     pub(crate) fn covers(&self, other: &Audit, offsets: Range<u64>) -> bool {
         self.lost_offsets(offsets).all(|lost| other.lost_offsets(lost.clone()).next() == Some(lost))
     }

@@ -1,4 +1,5 @@
-//! Segment files: their order, their creation, their sparse indexes, and a verifying scan.
+//! Segment files: the list of a partition's segments, their sparse indexes, and scans that verify
+//! their batches.
 
 pub(crate) mod audit;
 pub(crate) mod index;

@@ -1,4 +1,5 @@
-//! Walks verified batches of one segment file, read for nobody else: what recovery does.
+//! Reads and verifies the batches of one segment file in order, without using the shared cache, as
+//! recovery does.
 
 use std::ops::Range;
 use std::rc::Rc;
@@ -8,10 +9,10 @@ use corelog_format::{
 };
 use corelog_io::{File, IoError, align_down, align_up};
 
-/// Bytes read at once on the way from an index entry to a batch.
+/// The number of bytes read at once while walking from an index entry to a batch.
 const READ_BYTES: usize = 64 << 10;
 
-/// A batch that verified and continues the log, and the buffer it stands in.
+/// A valid batch that continues the log, and the buffer that contains it.
 pub(crate) struct ScannedBatch<S> {
     pub(crate) position: u64,
     pub(crate) header: BatchHeader,
@@ -25,7 +26,7 @@ pub(crate) struct ScannedBatch<S> {
 pub(crate) struct Damage {
     pub(crate) at: u64,
     pub(crate) why: FormatError,
-    /// True where everything there was known to be durable.
+    /// Whether the damage is below the durable mark, in bytes that were known to be durable.
     pub(crate) below_mark: bool,
 }
 
@@ -37,12 +38,13 @@ pub(crate) enum ReadFault {
 }
 
 impl ReadFault {
-    /// Damage in bytes that were durable.
+    /// Returns the fault for damage in bytes that were durable.
     pub(crate) fn corrupt(at: u64, why: FormatError) -> Self {
         ReadFault::Damage(Damage { at, why, below_mark: true })
     }
 
-    /// True where it is about the bytes that were asked for: others may be read all the same.
+    /// Whether the fault affects only the requested bytes, so that other parts of the file may
+    /// still be readable.
     pub(crate) fn is_localised(&self) -> bool {
         match self {
             ReadFault::Io(error) => error.is_unreadable(),
@@ -66,17 +68,17 @@ pub(crate) fn expect_at(partition_id: u32, offset: u64) -> Expect {
 pub(crate) struct BatchWalker<F: File> {
     file: Rc<F>,
     scan: Scan,
-    /// The file's bytes from the position on, as far as they were read.
+    /// The most recently read buffer, and the file position at which it starts.
     window: Option<(u64, F::Bytes)>,
-    /// End of what may be read; `u64::MAX` where only the file knows.
+    /// The position at which reading stops, or `u64::MAX` to read to the end of the file.
     end: u64,
     read_bytes: usize,
     pub(crate) bytes_read: u64,
 }
 
 impl<F: File> BatchWalker<F> {
-    /// Walks `file` from `start` to `end`; `durable_to` and `expect` as in [`Scan::new`]. Reads
-    /// `read_bytes` at a time, more where a batch is longer.
+    /// Creates a walk over `file` from `start` to `end`. See [`Scan::new`] for `durable_to` and
+    /// `expect`. It reads `read_bytes` at a time, or more if a batch is longer.
     pub(crate) fn new(
         file: Rc<F>,
         start: u64,
@@ -89,7 +91,8 @@ impl<F: File> BatchWalker<F> {
         BatchWalker { file, scan, window: None, end, read_bytes, bytes_read: 0 }
     }
 
-    /// Does not compare checksums, only the layout and the place in the log.
+    /// Skips checksum verification, and checks only each batch's layout and that it continues the
+    /// log.
     pub(crate) fn layout_only(mut self) -> Self {
         self.scan = self.scan.layout_only();
         self
@@ -100,7 +103,8 @@ impl<F: File> BatchWalker<F> {
         self.scan.position()
     }
 
-    /// The next batch; `None` at the end of the log in this file. A second read must confirm damage.
+    /// Returns the next batch, or `None` at the end of the log in this file. Damage is reported
+    /// only if a second read confirms it.
     pub(crate) async fn next(&mut self) -> Result<Option<ScannedBatch<F::Bytes>>, ReadFault> {
         let mut retry = Some(self.scan.clone());
         loop {
@@ -140,7 +144,8 @@ impl<F: File> BatchWalker<F> {
         let wanted = usize::try_from(wanted).unwrap_or(usize::MAX);
         self.window = None;
         let bytes = match self.file.read_at(start, wanted).await {
-            // A sector ahead may be the one that cannot be read: only the batch itself counts.
+            // The unreadable sector may be in the read-ahead range, so retry with only the bytes
+            // that are needed.
             Err(error) if error.is_unreadable() && needed < wanted as u64 => {
                 self.read_bytes = 0;
                 self.file.read_at(start, needed as usize).await
@@ -158,17 +163,19 @@ impl<F: File> BatchWalker<F> {
     }
 }
 
-/// The batch at which a walk has reached its offset.
+/// The batch that contains the target offset of `walk_to`.
 pub(crate) struct WalkTarget {
     pub(crate) batch: BatchHeader,
-    /// The position after it.
+    /// The file position after the batch.
     pub(crate) end_position: u64,
-    /// The latest timestamp on the way. Another server's timestamps may go back.
+    /// The highest timestamp among the walked batches. It can exceed the last one, because another
+    /// server's timestamps may go back.
     pub(crate) max_timestamp_us: u64,
 }
 
-/// Follows sound batches to the end of `offsets`, in the file that begins with them. It starts at
-/// `hint`, and again at the beginning if that is wrong.
+/// Walks valid batches up to the one that contains the last of `offsets`, in the segment that
+/// begins at `offsets.start`. It starts at `hint`, and retries from the start of the file if that
+/// fails.
 pub(crate) async fn walk_to<F: File>(
     file: &Rc<F>,
     len: u64,

@@ -1,10 +1,10 @@
-//! The segments of one partition in order, by first offset; the last one is the active one.
+//! The segments of one partition, ordered by first offset. The last segment is the active one.
 
 use std::path::{Path, PathBuf};
 
 use corelog_format::{Mark, index_file_name, segment_file_name};
 
-/// What a sealed segment is beside its name. It never changes.
+/// The size and last timestamp of a sealed segment. They never change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct SealedInfo {
     pub(crate) bytes: u64,
@@ -12,18 +12,19 @@ pub(crate) struct SealedInfo {
 }
 
 impl SealedInfo {
-    /// Of a segment that ends at `mark`.
+    /// Returns the metadata of a segment that ends at `mark`.
     pub(crate) fn sealed_at(mark: Mark) -> Self {
         SealedInfo { bytes: mark.position, last_timestamp: mark.last_timestamp }
     }
 }
 
-/// One segment. Its name is its first offset.
+/// One segment, identified by its first offset.
 pub(crate) struct Segment {
     pub(crate) first_offset: u64,
-    /// Of a sealed one, where they are known.
+    /// The metadata of a sealed segment, once it is known.
     sealed_info: Option<SealedInfo>,
-    /// The length of a sealed segment's file, once known. A damaged or missing file has no facts.
+    /// The length of a sealed segment's file, once known. It is separate because a damaged or
+    /// missing file has no `sealed_info`.
     file_bytes: Option<u64>,
 }
 
@@ -43,8 +44,8 @@ pub(crate) fn index_path(dir: &Path, first_offset: u64) -> PathBuf {
     dir.join(index_file_name(first_offset))
 }
 
-/// Never empty; ascending. Segments are named by first offset, never by place in the list: the
-/// list may change while a reader waits for the disk.
+/// A non-empty list of segments in ascending order. Callers identify a segment by its first offset
+/// and never by its index, because the list may change while a reader waits for the disk.
 pub(crate) struct Segments {
     list: Vec<Segment>,
 }
@@ -75,26 +76,28 @@ impl Segments {
         self.list.push(Segment::new(first_offset));
     }
 
-    /// A repair has created or replaced this sealed segment, whose batches end at offset `end`.
+    /// Records that a repair has created or replaced a sealed segment, whose batches end at offset
+    /// `end`.
     pub(crate) fn replace(&mut self, first_offset: u64, end: u64, sealed_info: SealedInfo) {
         assert!(first_offset < self.active());
         let index = self.list.partition_point(|segment| segment.first_offset < first_offset);
         if self.list[index].first_offset != first_offset {
             self.list.insert(index, Segment::new(first_offset));
         }
-        // Facts would claim that the file also holds the missing offsets after it.
+        // If offsets are missing after this segment, setting `sealed_info` would imply that the
+        // file holds them.
         self.list[index].sealed_info =
             (self.list[index + 1].first_offset == end).then_some(sealed_info);
         self.list[index].file_bytes = Some(sealed_info.bytes);
     }
 
-    /// First offset of the oldest segment that stays when all that lie wholly below `up_to` are
-    /// dropped. The active one always stays.
+    /// Returns the first offset of the oldest segment that remains if all segments entirely below
+    /// `up_to` are dropped. The active segment always remains.
     pub(crate) fn first_kept(&self, up_to: u64) -> u64 {
         self.containing(up_to).unwrap_or_else(|| self.first()).min(self.active())
     }
 
-    /// Drops the segments below `first`, and names them.
+    /// Drops the segments below `first`, and returns their first offsets.
     pub(crate) fn trim(&mut self, first: u64) -> Vec<u64> {
         let index = self.index_of(first).expect("the first segment that is kept is there");
         self.list.drain(..index).map(|segment| segment.first_offset).collect()
@@ -110,13 +113,13 @@ impl Segments {
         next_index.checked_sub(1).map(|index| self.list[index].first_offset)
     }
 
-    /// First offset of the segment behind `first_offset`.
+    /// Returns the first offset of the segment after the one at `first_offset`.
     pub(crate) fn after(&self, first_offset: u64) -> Option<u64> {
         let next_index = self.list.partition_point(|segment| segment.first_offset <= first_offset);
         self.list.get(next_index).map(|segment| segment.first_offset)
     }
 
-    /// The segment in the middle between two first offsets, for a search by time.
+    /// The first offset of each segment, in ascending order.
     pub(crate) fn first_offsets(&self) -> impl DoubleEndedIterator<Item = u64> + '_ {
         self.list.iter().map(|segment| segment.first_offset)
     }
@@ -125,7 +128,7 @@ impl Segments {
         self.list[self.index_of(first_offset)?].sealed_info
     }
 
-    /// Keeps what a sealed segment is.
+    /// Stores the metadata of a sealed segment.
     pub(crate) fn set_sealed_info(&mut self, first_offset: u64, sealed_info: SealedInfo) {
         if let Some(index) = self.index_of(first_offset) {
             self.list[index].sealed_info = Some(sealed_info);
@@ -133,7 +136,8 @@ impl Segments {
         }
     }
 
-    /// Records the length of a sealed segment's file, unless a repair has provided its facts meanwhile.
+    /// Records the length of a sealed segment's file, unless a repair has set its `sealed_info` in
+    /// the meantime.
     pub(crate) fn set_file_bytes(&mut self, first_offset: u64, bytes: u64) {
         if let Some(index) =
             self.index_of(first_offset).filter(|it| self.list[*it].sealed_info.is_none())

@@ -1,7 +1,8 @@
-//! A shard's memory for remote reads: verified ranges and indexes, shared by all readers.
+//! A shard's cache for remote reads. It holds verified ranges and indexes, shared by all readers.
 //!
-//! An entry counts against the budget from the moment it is requested. Entries that were read to their
-//! end go first, then the least recently used. Read-ahead never displaces one that is being read.
+//! An entry counts against the budget from the moment it is requested. Entries that were read to
+//! their end are evicted first, then the least recently used. Read-ahead never evicts an entry that
+//! is being read.
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::BTreeMap;
@@ -16,18 +17,19 @@ use corelog_io::store::StoreError;
 use super::has_elapsed;
 use crate::signal::{Signal, SignalWait};
 
-/// An entry that nobody has used for this long has no reader.
+/// An entry that has not been used for this long is assumed to have no reader.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a fetched entry is kept for the poll that asked for it, and a failure for all polls.
+/// How long a fetched entry is pinned for the poll that requested it, and how long a failed fetch
+/// is cached.
 const FRESH_PERIOD: Duration = Duration::from_secs(1);
-/// The least that an entry counts for, which bounds their number.
+/// The minimum cost of an entry in bytes, which bounds the number of entries.
 const COST_MIN: u64 = 16 << 10;
 const RANGE_MIN: u64 = 64 << 10;
 
-/// Incarnation, whether it is an index, and first offset.
+/// The partition's incarnation, whether the entry is an index, and the entry's first offset.
 pub(crate) type CacheKey = (u64, bool, u64);
 
-/// What a fetch brought.
+/// The result of a fetch from the object store.
 pub(crate) enum FetchedContent {
     Index(Vec<IndexEntry>),
     FetchedBatches(FetchedBatches),
@@ -36,16 +38,16 @@ pub(crate) enum FetchedContent {
     Failed(StoreError),
 }
 
-/// A range of a segment.
+/// A fetched and verified range of a segment.
 pub(crate) struct FetchedBatches {
     pub(crate) bytes: Bytes,
     /// The verified batches, ascending.
     pub(crate) locations: Vec<FetchedBatch>,
-    /// All other offsets.
+    /// The offset ranges that have no valid batch.
     pub(crate) lost: Vec<Lost>,
 }
 
-/// A batch in [`Batches::bytes`].
+/// The offsets, timestamp and position of a batch in [`FetchedBatches::bytes`].
 #[derive(Clone, Copy)]
 pub(crate) struct FetchedBatch {
     pub(crate) base_offset: u64,
@@ -57,12 +59,12 @@ pub(crate) struct FetchedBatch {
 
 #[derive(Default)]
 pub(crate) struct CacheEntry {
-    /// The offset after its last.
+    /// The offset after the entry's last message.
     pub(crate) end: u64,
     pub(crate) len: u64,
-    /// Bytes that were read in sequence before it.
+    /// The number of bytes that were read sequentially before this entry.
     pub(crate) sequential_bytes: u64,
-    /// Read-ahead was begun from it.
+    /// Whether read-ahead has already been started from this entry.
     pub(crate) has_started_read_ahead: Cell<bool>,
     content: OnceCell<FetchedContent>,
     arrived: Rc<Signal>,
@@ -74,16 +76,17 @@ pub(crate) struct CacheEntry {
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 enum EntryStage {
-    /// A poll has asked for it and not yet seen it.
+    /// A poll has requested the entry and has not read it yet.
     #[default]
     Requested,
     InUse,
-    /// A reader has reached its end.
+    /// A reader has read the entry to its end.
     Consumed,
 }
 
 impl CacheEntry {
-    /// Its content, or something that ends when that arrives.
+    /// Returns the entry's content or, if it is still being fetched, a future that completes when
+    /// it arrives.
     pub(crate) fn content(&self, now_us: u64) -> Result<&FetchedContent, SignalWait> {
         self.used_us.set(now_us);
         let content = self.content.get();
@@ -91,7 +94,7 @@ impl CacheEntry {
         content.ok_or_else(|| self.arrived.wait())
     }
 
-    /// Stores the result of its fetch.
+    /// Stores the result of the entry's fetch, and wakes the waiting polls.
     pub(super) fn fill(&self, content: FetchedContent, now_us: u64) {
         let cost = match &content {
             FetchedContent::Index(index) => size_of_val(&index[..]),
@@ -123,7 +126,8 @@ impl CacheEntry {
                 && !has_elapsed(FRESH_PERIOD, self.arrived_us.get(), now_us))
     }
 
-    /// A failure or damage is not believed for long: the store may have recovered.
+    /// Whether a cached failure or damaged range has expired. These expire soon, because the store
+    /// may have recovered.
     fn has_expired(&self, now_us: u64) -> bool {
         let lasts = match self.content.get() {
             Some(FetchedContent::Failed(_) | FetchedContent::Missing) => FRESH_PERIOD,
@@ -150,7 +154,8 @@ impl RemoteCache {
         self.entries.borrow().values().map(|entry| entry.cost.get()).sum()
     }
 
-    /// The entry of `key`'s kind that holds its offset.
+    /// Returns the entry that contains the offset in `key`, for the same partition and kind (index
+    /// or batches).
     pub(crate) fn find(&self, key: CacheKey, now_us: u64) -> Option<Rc<CacheEntry>> {
         let mut entries = self.entries.borrow_mut();
         let (found, entry) = entries.range((key.0, key.1, 0)..=key).next_back()?;
@@ -162,24 +167,25 @@ impl RemoteCache {
         (key.2 < entry.end).then_some(entry)
     }
 
-    /// Drops the entries of a partition, one of whose objects was replaced.
+    /// Drops all entries of a partition. Called when one of its objects was replaced.
     pub(crate) fn invalidate_partition(&self, incarnation: u64) {
         self.entries.borrow_mut().retain(|key, _| key.0 != incarnation);
     }
 
-    /// The first offset of the next entry of `key`'s kind.
+    /// Returns the first offset of the next entry after `key`, for the same partition and kind.
     pub(super) fn next_cached_offset(&self, key: CacheKey) -> Option<u64> {
         let range = (key.0, key.1, key.2 + 1)..=(key.0, key.1, u64::MAX);
         self.entries.borrow().range(range).next().map(|(key, _)| key.2)
     }
 
-    /// The longest range that lets every reader keep one.
+    /// The largest range size at which the cache can hold one range for every reader.
     pub(super) fn reader_share(&self, now_us: u64) -> u64 {
         let live = self.entries.borrow().values().filter(|entry| entry.is_live(now_us)).count();
         (self.limit * 3 / 4 / (live as u64 + 1)).max(RANGE_MIN)
     }
 
-    /// Makes room for an entry that is about to be fetched. `None` if there is none now.
+    /// Inserts an entry that is about to be fetched, evicting others as needed. Returns `None` if
+    /// there is currently no space.
     pub(super) fn reserve(
         &self,
         key: CacheKey,
@@ -196,7 +202,7 @@ impl RemoteCache {
         let staying: u64 = entries.values().filter(|e| stays(e)).map(|e| e.cost.get()).sum();
         let fits = match is_ahead {
             true => staying + cost <= self.limit / 2,
-            // A batch that exceeds the cache is read alone.
+            // A batch larger than the cache is admitted when no other entry is pinned.
             false => staying + cost <= self.limit || staying == 0,
         };
         if !fits {

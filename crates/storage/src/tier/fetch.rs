@@ -1,6 +1,6 @@
-//! Chooses ranges of remote segments by their index, fetches them and verifies them.
+//! Chooses ranges of remote segments using their index, fetches them and verifies them.
 //!
-//! Nothing here waits: a caller gets an entry of the cache, or something to wait for.
+//! Callers never block here. They get a cache entry, or a future to wait on.
 
 use std::ops::Range;
 use std::rc::Rc;
@@ -17,16 +17,17 @@ use super::Tier;
 use super::cache::{CacheEntry, FetchedBatch, FetchedBatches, FetchedContent};
 use crate::signal::SignalWait;
 
-/// The range of a sequential reader, and of any other.
+/// The size of a fetch for a sequential reader. Other readers fetch `FIRST_RANGE_BYTES`.
 pub(super) const RANGE_BYTES: u64 = 4 << 20;
 const FIRST_RANGE_BYTES: u64 = 1 << 20;
 /// On a slow link, ranges shrink until they arrive in this time, well within a poll's timeout.
 const RANGE_TARGET_US: u64 = 2_000_000;
 const SLOW_RANGE_BYTES: u64 = 128 << 10;
-/// Read-ahead grows with an eighth of what was read in sequence, up to this many of the longest ranges.
+/// The read-ahead distance is an eighth of the bytes read sequentially, up to this many ranges of
+/// the maximum size.
 const AHEAD_FULL_RANGES: u64 = 4;
 const AHEAD_RANGES_MAX: usize = 16;
-/// Bytes that are verified before other tasks get a turn.
+/// The number of bytes verified before yielding to other tasks.
 const VERIFY_SLICE_BYTES: usize = 1 << 20;
 
 /// A segment in the bucket.
@@ -37,11 +38,12 @@ pub(crate) struct SegmentObject {
     pub(crate) segment: RemoteSegment,
 }
 
-/// Why something is not in the cache.
+/// The reason why the cache cannot supply a range or an index.
 pub(crate) enum CacheMiss {
     /// It is being fetched.
     Fetching(SignalWait),
-    /// It cannot be fetched yet, as when the cache is full of what other polls are waiting for.
+    /// It cannot be fetched yet, for example because the cache is full of entries that other polls
+    /// are waiting for.
     RetryLater,
     /// The object does not exist.
     Missing,
@@ -81,7 +83,7 @@ impl<P: Platform> Tier<P> {
             .next_cached_offset((key.0, false, segment.base))
             .is_none_or(|at| at >= segment.end);
         let (offsets, positions, hints) = match segment.bytes <= share && is_uncached {
-            // A short segment needs no index.
+            // A small segment is fetched whole, without its index.
             true => (segment.base..segment.end, 0..segment.bytes, None),
             false => self.with_index(object, is_ahead, |index| {
                 choose_range(index, &segment, offset, wanted.min(share), cached)
@@ -96,7 +98,7 @@ impl<P: Platform> Tier<P> {
         Ok(entry)
     }
 
-    /// The batches of an entry from [`Tier::range`].
+    /// The batches of an entry from [`Tier::range_entry`].
     pub(crate) fn batches<'a>(
         &self,
         entry: &'a CacheEntry,
@@ -107,7 +109,7 @@ impl<P: Platform> Tier<P> {
         }
     }
 
-    /// What `look` finds in the index of `object`. Begins to fetch that if necessary.
+    /// Applies `query` to the index of `object`. Starts fetching the index if it is not cached.
     pub(crate) fn with_index<T>(
         self: &Rc<Self>,
         object: SegmentObject,
@@ -136,7 +138,8 @@ impl<P: Platform> Tier<P> {
         }
     }
 
-    /// Begins to fetch what a sequential reader of `entry` will want next, once per entry.
+    /// Starts fetching the ranges that a sequential reader of `entry` will need next. This happens
+    /// once per entry.
     pub(crate) fn read_ahead(
         self: &Rc<Self>,
         entry: &CacheEntry,
@@ -161,7 +164,8 @@ impl<P: Platform> Tier<P> {
         }
     }
 
-    /// Fills `entry` in a task of its own: the poll that asked may be gone before it ends.
+    /// Fills `entry` in a separate task, because the poll that requested it may be dropped before
+    /// the fetch completes.
     fn spawn_fetch(
         self: &Rc<Self>,
         entry: &Rc<CacheEntry>,
@@ -229,7 +233,8 @@ impl<P: Platform> Tier<P> {
         }
     }
 
-    /// The index, unless its object is missing or damaged in two reads.
+    /// Downloads the index. Returns `None` if its object is missing or damaged in two consecutive
+    /// reads.
     pub(crate) async fn stored_index(
         &self,
         object: SegmentObject,
@@ -237,7 +242,8 @@ impl<P: Platform> Tier<P> {
         let RemoteSegment { bytes: len, index_checksum, .. } = object.segment;
         let key = object.segment.key(object.incarnation, FileKind::Index);
         for _ in 0..2 {
-            // An entry per smallest batch, and a byte more, so that the range is never empty.
+            // Request enough for one entry per batch of the smallest size, plus one byte so that
+            // the range is never empty.
             let bytes = self.get_range(&key, 0..len / 8 + 1).await?;
             if let Some(bytes) = bytes.filter(|bytes| checksum::xxh3(bytes) == index_checksum) {
                 let entries = bytes.as_chunks::<INDEX_ENTRY_LEN>().0.iter();
@@ -247,13 +253,14 @@ impl<P: Platform> Tier<P> {
         Ok(None)
     }
 
-    /// The index. If its object is missing or damaged, it is rebuilt from the log.
+    /// Downloads the index, or rebuilds it from the log if its object is missing or damaged.
     async fn fetch_index(
         &self,
         object: SegmentObject,
     ) -> Result<Option<Vec<IndexEntry>>, StoreError> {
         let (len, stored) = (object.segment.bytes, self.stored_index(object).await?);
-        // Earlier releases could end an index at damage, too far from the end for one range.
+        // Earlier releases could end an index at damage. Rebuild it if the rest of the segment is
+        // too long for one range.
         let last = stored.as_ref().map(|index| index.last().map_or(0, |entry| entry.position));
         if last.is_some_and(|last| !object.segment.is_damaged || len <= last + BATCH_BYTES_MAX) {
             return Ok(stored);
@@ -268,8 +275,9 @@ impl<P: Platform> Tier<P> {
         Ok(Some(summary.index))
     }
 
-    /// Bytes of the log. `None` only if it is missing from a bucket that should have it. Fails with
-    /// `Conflict` if the bucket lists another object in its place.
+    /// Downloads a range of a segment's log. Returns `None` only if the object is missing from a
+    /// bucket that should have it. Fails with `Conflict` if the bucket's manifest lists a different
+    /// object for the segment.
     async fn get_log(
         &self,
         object: SegmentObject,
@@ -285,7 +293,8 @@ impl<P: Platform> Tier<P> {
                 return Ok(Some(bytes));
             }
         }
-        // A wrong or absent bucket answers in the same way, and must not make a reader skip.
+        // A wrong or absent bucket also reports the object as missing, and that must not make a
+        // reader skip messages.
         let manifest = match self.store.get(&manifest_key(incarnation)).await {
             // In a bucket that is present, a lost manifest is rebuilt like a damaged one.
             Err(error) if error.kind == StoreErrorKind::NotFound => {
@@ -311,7 +320,7 @@ impl<P: Platform> Tier<P> {
         let bytes = found(self.store.get_range(key, range).await)?;
         let len = bytes.as_ref().map_or(0, Bytes::len) as u64;
         self.update_stats(|stats| stats.fetched_bytes += len);
-        // A shorter read shows the latency, not the speed.
+        // The duration of a smaller read reflects latency, not bandwidth.
         if len >= SLOW_RANGE_BYTES {
             let in_time = len * RANGE_TARGET_US / self.now_us().saturating_sub(began_us).max(1);
             self.max_range_bytes.set(in_time.clamp(SLOW_RANGE_BYTES, RANGE_BYTES));
@@ -334,7 +343,7 @@ fn choose_range(
     let inside = after.partition_point(|e| e.position < from + len && e.base_offset < cached);
     let (end, to) =
         after.get(inside).map_or((segment.end, segment.bytes), |e| (e.base_offset, e.position));
-    // Only damage leaves more than a batch between two entries.
+    // Limit the length, because two entries can be far apart if the segment is damaged.
     let to = to.min(from + len + FIRST_RANGE_BYTES + BATCH_BYTES_MAX);
     (first..end, from..to, Some(after[..inside].to_vec()))
 }

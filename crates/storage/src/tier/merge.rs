@@ -1,4 +1,4 @@
-//! Decides which segments count as published after the bucket's manifest was read. Pure.
+//! Decides which segments count as published after the bucket's manifest was read. Performs no I/O.
 
 use corelog_format::tier::{Fork, RemoteManifest, RemoteSegment};
 
@@ -10,7 +10,8 @@ pub(crate) struct LocalSegment {
     pub(crate) base: u64,
     pub(crate) end: u64,
     pub(crate) bytes: Option<u64>,
-    /// Of its last batch, if that is readable and was stamped here.
+    /// The timestamp of the last batch, if that batch is readable and was not adopted from another
+    /// server.
     pub(crate) last_timestamp: Option<u64>,
     /// The batch that ends at `end` is damaged or missing.
     pub(crate) has_damaged_end: bool,
@@ -30,7 +31,7 @@ impl LocalLog {
         file.filter(|file| file.base <= offset)
     }
 
-    /// True if a file continues after the last batch of `segment`.
+    /// Whether a local file continues after the last batch of the remote `segment`.
     pub(crate) fn extends_beyond(&self, segment: &RemoteSegment) -> bool {
         self.containing(segment.end - 1).is_some_and(|file| {
             let is_longer = file.base == segment.base && file.bytes > Some(segment.bytes);
@@ -48,8 +49,8 @@ impl LocalLog {
     }
 }
 
-/// The segments of `stored` that the log retains, and those that only `known` has. Of two uploads of the
-/// same offsets the later counts.
+/// Returns the retained segments of the bucket's manifest (`stored`) and of its local copy
+/// (`known`). If both list an upload of the same offsets, the later upload wins.
 pub(crate) fn union(stored: &RemoteManifest, known: &RemoteManifest) -> Vec<RemoteSegment> {
     let is_replaced = |segment: &RemoteSegment, other: &RemoteManifest| {
         let mut overlapping = other.from(segment.base).iter().take_while(|s| s.base < segment.end);
@@ -64,10 +65,11 @@ pub(crate) fn union(stored: &RemoteManifest, known: &RemoteManifest) -> Vec<Remo
     all
 }
 
-/// The segments of the [`union`] that belong to the local log. The local segments after them are uploaded.
+/// Returns the segments of the [`union`] that belong to the local log. The local segments after
+/// them still have to be uploaded.
 ///
 /// # Errors
-/// The offset at which `stored` describes another log.
+/// The offset at which `stored` diverges from the local log.
 pub(crate) fn merge(
     stored: &RemoteManifest,
     known: &RemoteManifest,
@@ -86,7 +88,8 @@ pub(crate) fn merge(
         let was_replaced = merged
             .binary_search_by_key(&segment.base, |s| s.base)
             .is_ok_and(|at| merged[at] != *segment);
-        // Repair and eviction compare the batches that such a file still has.
+        // A local file with a damaged end is no conflict here. Repair and eviction compare its
+        // remaining batches later.
         let is_lost_here =
             local.containing(segment.end - 1).is_some_and(|file| file.has_damaged_end);
         if local.forks.iter().any(is_excluded)
@@ -95,7 +98,8 @@ pub(crate) fn merge(
             return Err(segment.base);
         }
     }
-    // Recovery continues a sealed segment if the manifest has lost a slot. It is uploaded again.
+    // Recovery may reopen a sealed segment for appends if the local manifest has lost a slot. Such
+    // a segment must be uploaded again.
     while merged.pop_if(|last| last.end > local.active || local.extends_beyond(last)).is_some() {}
     Ok(merged)
 }

@@ -1,18 +1,19 @@
-//! Tiered storage: what the partitions of a shard share, and the protocol with the bucket.
+//! Tiered storage: the state that the partitions of a shard share, and the protocol for using the
+//! bucket.
 //!
-//! | file | job |
+//! | file | role |
 //! | --- | --- |
-//! | `owner`, `takeover` | who may write: the bucket's catalog, and a restore's claims |
-//! | `permit` | who may delete |
-//! | `schedule` | which partition works next |
-//! | `space` | what a lack of disk space seals and evicts |
-//! | `upload` | one segment, verified while it is read |
-//! | `merge` | whether the bucket's manifest continues the local log |
-//! | `read_back`, `salvage` | whole objects: to verify them, and to rebuild a manifest |
+//! | `owner`, `takeover` | write ownership: the bucket's catalog, and the claims made by a restore |
+//! | `permit` | permission to delete |
+//! | `schedule` | scheduling of the partitions' background work |
+//! | `space` | sealing and eviction when disk space is low |
+//! | `upload` | the upload of one segment, which is verified while it is read |
+//! | `merge` | checking that the bucket's manifest matches the local log |
+//! | `read_back`, `salvage` | downloads of whole objects, to verify them or to rebuild a manifest |
 //! | `remote` | a partition's list of uploaded segments; `dir::copy` reads its local copy |
 //! | `cache`, `fetch` | verified ranges for polls |
 //!
-//! The order of a partition's steps is in `partition/publish`.
+//! The order of a partition's steps is described in `partition/publish`.
 
 pub(crate) mod cache;
 pub(crate) mod fetch;
@@ -47,16 +48,17 @@ use self::cache::RemoteCache;
 use self::schedule::JobScheduler;
 use crate::semaphore::{self, Semaphore};
 
-/// Segments that a shard uploads at a time. Each takes a descriptor.
+/// The maximum number of concurrent segment uploads per shard. Each uses a file descriptor.
 const UPLOADS_MAX: usize = 8;
 
 /// How a shard uses the object store.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct TierConfig {
-    /// Uploaded segments leave the disk while a partition's sealed ones exceed this. Default 1 GiB.
+    /// Uploaded segments are evicted from the disk while a partition's sealed segments exceed this
+    /// many bytes. Default 1 GiB.
     pub local_bytes: u64,
-    /// They also leave it when their last batch is this old. Default: never.
+    /// Uploaded segments are also evicted when their last batch is this old. Default: never.
     pub local_age: Option<Duration>,
     /// The active segment is sealed when its first batch is this old. Default one hour.
     pub seal_after: Option<Duration>,
@@ -64,13 +66,14 @@ pub struct TierConfig {
     pub cache_bytes: usize,
     /// How long a poll waits for the store. Default 10 s.
     pub read_timeout: Duration,
-    /// How long an object outlives its entry in the manifest. Default 60 s.
+    /// How long an object is kept after its removal from the manifest. Default 60 s.
     pub delete_after: Duration,
     /// Changed consumer offsets are published at most this often. Default 60 s.
     pub offsets_every: Duration,
     /// The part size of uploads, a multiple of 4 KiB. S3 needs 5 MiB. Default 8 MiB.
     pub part_bytes: usize,
-    /// Parts that are filled or sent at a time; at least 2. Each also allows 4 MiB for verifying objects. Default 4.
+    /// The number of parts that are being filled or sent at a time, at least 2. Each part also
+    /// allows 4 MiB of memory for verifying objects. Default 4.
     pub parts: usize,
 }
 
@@ -105,29 +108,31 @@ impl Default for TierConfig {
     }
 }
 
-/// A shard's use of the object store. Lag and `remote_bytes` are up to a second old.
+/// Statistics on a shard's use of the object store. The lag fields and `remote_bytes` may be up to
+/// a second old.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct TierStats {
     /// Sealed segments that are not published.
     pub lag_segments: u64,
-    /// Their bytes.
+    /// The total size of the unpublished sealed segments, in bytes.
     pub lag_bytes: u64,
-    /// The age of the last batch of the oldest of them, in microseconds.
+    /// The age of the last batch in the oldest unpublished sealed segment, in microseconds.
     pub lag_us: u64,
     /// Bytes of the published segments.
     pub remote_bytes: u64,
     /// Partitions whose last attempt to upload, publish, evict or delete failed.
     pub failing_partitions: u64,
-    /// Such failures.
+    /// The number of failed attempts to upload, publish, evict or delete.
     pub errors: u64,
-    /// Failing partitions of which the bucket holds later or other messages.
+    /// Failing partitions for which the bucket holds later or different messages than the local
+    /// log.
     pub diverged_partitions: u64,
     /// Segments that were uploaded.
     pub uploaded_segments: u64,
-    /// Their bytes.
+    /// The total size of the uploaded segments, in bytes.
     pub uploaded_bytes: u64,
-    /// Those of them that were damaged.
+    /// Uploaded segments that were already damaged on the local disk.
     pub damaged_uploads: u64,
     /// Published segments whose objects are known to be missing or damaged.
     pub damaged_objects: u64,
@@ -141,21 +146,21 @@ pub struct TierStats {
     pub deleted_objects: u64,
     /// Ranges and indexes that were requested for polls.
     pub fetches: u64,
-    /// The bytes that arrived.
+    /// The bytes received from those requests.
     pub fetched_bytes: u64,
-    /// Those requests that failed.
+    /// Fetches for polls that failed.
     pub fetch_errors: u64,
-    /// Bytes that polls took from remote segments.
+    /// Bytes that were served to polls from remote segments.
     pub served_bytes: u64,
     /// Bytes in the cache, including ranges that are being fetched.
     pub cache_bytes: u64,
-    /// The limit on them.
+    /// The maximum size of the cache, in bytes.
     pub cache_limit_bytes: u64,
     /// Polls that wait for the store.
     pub waiting_polls: u64,
 }
 
-/// The object store of one shard.
+/// One shard's access to the object store.
 pub(crate) struct Tier<P: Platform> {
     pub(crate) platform: P,
     pub(crate) store: Arc<dyn ObjectStore>,
@@ -163,13 +168,13 @@ pub(crate) struct Tier<P: Platform> {
     pub(crate) config: TierConfig,
     pub(crate) cache: RemoteCache,
     pub(crate) schedule: JobScheduler,
-    /// The longest range to fetch for a poll, by the speed of the last one.
+    /// The largest range to fetch for a poll, derived from the speed of the last fetch.
     max_range_bytes: Cell<u64>,
     stats: RefCell<TierStats>,
     upload_permits: Rc<Semaphore>,
     part_memory: Rc<Semaphore>,
     verification_permits: Rc<Semaphore>,
-    /// When the store last failed a partition that needed it to open.
+    /// The time at which a partition's recovery last timed out waiting for the store.
     pub(crate) last_recovery_timeout_us: Cell<u64>,
     /// When a probe last failed, and how long that took.
     pub(crate) last_failed_probe: Cell<(u64, Duration)>,
@@ -208,7 +213,7 @@ impl<P: Platform> Tier<P> {
         self.platform.clock().now_us()
     }
 
-    /// Makes every shard seal its larger segments and evict what it has published.
+    /// Makes every shard seal its larger active segments and evict its published segments.
     pub(crate) fn report_disk_full(&self) {
         self.ownership.pressure.seal_and_evict(self.now_us());
     }

@@ -1,7 +1,8 @@
-//! The owner's side of the bucket's catalog.
+//! Maintains the bucket's catalog on behalf of the data directory that owns the bucket.
 //!
-//! Every start raises the generation, so of two copies of a data directory at most one keeps writing.
-//! The local [`Owner`] record is stored before each write, so an older copy finds a higher sequence.
+//! Every start raises the generation, so if a data directory is copied, at most one copy keeps
+//! writing. The local [`Owner`] record is stored before each catalog write, so an older copy finds
+//! a higher sequence number in the bucket than its own.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -20,33 +21,34 @@ use super::TierError;
 use super::permit::{DeletionReason, PartitionEvidence, Permit, Restrictions};
 use super::space::DiskPressure;
 
-/// Objects of one partition that are deleted at a time.
+/// The number of a partition's objects that are deleted concurrently.
 pub(crate) const CONCURRENT_DELETES: usize = 16;
-/// Manifests that are read at a time.
+/// The number of manifests that are read concurrently.
 const CONCURRENT_READS: usize = 16;
 
-/// The bucket's catalog, unless it is lost, and the version of the object in its place.
+/// The bucket's catalog, or `None` if it is lost, and the version of the object at the catalog's
+/// key.
 type StoredCatalog = (Option<RemoteCatalog>, Option<Version>);
 
 /// Which partitions may write to the bucket. Shared by all shards.
 #[derive(Debug, Default)]
 pub struct Ownership {
     generation: AtomicU64,
-    /// The bucket's catalog lists the live incarnations below this.
+    /// Every live incarnation below this number is listed in the bucket's catalog.
     listed_below: AtomicU64,
     is_fenced: AtomicBool,
     is_provisional: AtomicBool,
     is_read_only: AtomicBool,
-    /// The bucket was found to be ahead of a partition.
+    /// Whether the bucket was found to hold later messages than a local partition.
     lags_bucket: AtomicBool,
     /// The number of shards that use the store.
     pub(super) shards: AtomicUsize,
     pub(crate) pressure: DiskPressure,
-    /// What limits deletions. Set it before any partition opens.
+    /// The restrictions on deletions. Set them before any partition opens.
     pub restrictions: Restrictions,
 }
 
-/// What a partition may do in the bucket.
+/// A partition's access rights to the bucket.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum BucketRole {
     Undecided,
@@ -70,7 +72,8 @@ impl Ownership {
         self.is_read_only.store(true, Ordering::Release);
     }
 
-    /// The generation with which `incarnation` writes, if it may.
+    /// The generation under which `incarnation` writes to the bucket, or `None` if it may not
+    /// write.
     pub(crate) fn generation(&self, incarnation: u64) -> Option<u64> {
         let is_named = incarnation < self.listed_below.load(Ordering::Acquire);
         (is_named && !self.is_fenced()).then(|| self.generation.load(Ordering::Acquire))
@@ -81,8 +84,8 @@ impl Ownership {
         self.is_fenced.load(Ordering::Acquire)
     }
 
-    /// True while the data directory may be a copy that the operator has not confirmed. It uploads, but
-    /// deletes nothing that it inherited.
+    /// Whether the data directory may be a copy that the operator has not confirmed yet. Such a
+    /// directory uploads, but does not delete objects that existed before the copy.
     pub fn is_provisional(&self) -> bool {
         self.is_provisional.load(Ordering::Acquire)
     }
@@ -97,13 +100,14 @@ impl Ownership {
         self.pressure.evict(now_us);
     }
 
-    /// Evicts published segments if space is low, and seals active ones if they take more than is free.
+    /// Reports the free disk space. Published segments are evicted if it is low, and active
+    /// segments are also sealed if they occupy more than is free.
     pub fn report_space(&self, free_bytes: u64, disk_bytes: u64, now_us: u64) {
         self.pressure.report(free_bytes, disk_bytes, now_us);
     }
 
-    /// True if something shows that the directory is outdated, so no partition may skip its comparison
-    /// with the bucket. A backup has a condition of its own.
+    /// Whether there is evidence that the directory is outdated, in which case every partition must
+    /// be compared with the bucket. False for a restored backup, which has its own `Condition`.
     pub(crate) fn is_stale(&self) -> bool {
         let is_replaced = self.is_fenced() || self.restrictions.is_superseded();
         (is_replaced || self.lags_bucket.load(Ordering::Acquire)) && !self.restrictions.is_backup()
@@ -119,28 +123,29 @@ impl Ownership {
     }
 }
 
-/// A bucket, as one run of its owner sees it.
+/// The handle through which one run of the owning engine manages its bucket.
 #[derive(Debug)]
 pub struct Bucket {
     store: Arc<dyn ObjectStore>,
     ownership: Arc<Ownership>,
     owner: Owner,
-    /// 0 until this run has stored a catalog.
+    /// This run's generation, or 0 until it has stored a catalog.
     generation: u64,
     /// The lowest generation to claim.
     min_generation: u64,
-    /// The highest generation that is known to be this directory's.
+    /// The highest generation that this directory is known to have held.
     last_held_generation: u64,
-    /// Of the last catalog that this run stored.
+    /// The sequence number of the last catalog that this run stored.
     sequence: u64,
     is_probed: bool,
     ended: Vec<u64>,
-    /// Ended incarnations without objects, which the next catalog omits.
+    /// Ended incarnations whose objects have been deleted. The next catalog omits them.
     deleted: HashSet<u64>,
 }
 
 impl Bucket {
-    /// `now_us` keeps generations ascending even if the catalog is lost.
+    /// Creates the handle without contacting the store. `now_us` keeps generations ascending even
+    /// if the catalog is lost.
     pub fn new(
         store: Arc<dyn ObjectStore>,
         ownership: Arc<Ownership>,
@@ -184,9 +189,10 @@ impl Bucket {
         catalog.owner == self.owner.id && catalog.sequence <= self.owner.sequence && !is_overtaken
     }
 
-    /// As [`Bucket::check`], but accepts a lost, damaged or older catalog if the manifests of `partitions`
-    /// show that this directory was the last owner. `generation` is the last one that it held, or 0.
-    /// `is_forced` accepts a lost or damaged catalog without that proof.
+    /// As [`Bucket::check`], but accepts a lost, damaged or older catalog if the manifests of
+    /// `partitions` show that this directory was the last owner. `generation` is the last
+    /// generation that this directory held, or 0. `is_forced` accepts a lost or damaged catalog
+    /// without that proof.
     ///
     /// # Errors
     /// See [`TierError`]. `Fenced` is final.
@@ -212,7 +218,8 @@ impl Bucket {
                 return Ok((Some(catalog), version));
             }
             Some(Ok(catalog)) if catalog.generation < held => {
-                // It is a previous owner's only if this directory has written a manifest since.
+                // The catalog is an outdated one from a previous owner only if this directory has
+                // written a manifest since.
                 let newest = self.newest_generation(partitions).await?;
                 if newest <= Some(catalog.generation) || newest > Some(held) {
                     return Err(self.ownership.fence());
@@ -221,7 +228,8 @@ impl Bucket {
                 return Ok((None, version));
             }
             Some(Ok(_)) => return Err(self.ownership.fence()),
-            // A new directory that claimed it would hide those segments from a restore.
+            // If a new directory claimed this bucket, a restore would no longer find the other
+            // partitions' segments.
             Some(Err(ObjectError::Damaged(_)))
                 if !self.owner.is_claimed
                     && !is_forced
@@ -258,7 +266,7 @@ impl Bucket {
         Ok(objects.iter().filter_map(|(key, _)| incarnation(key)).any(|of| !ours.contains(&of)))
     }
 
-    /// The highest generation in the sound manifests of `partitions`.
+    /// The highest generation in the valid manifests of `partitions`.
     async fn newest_generation(
         &self,
         partitions: &[RemotePartition],
@@ -274,7 +282,8 @@ impl Bucket {
         Ok(newest)
     }
 
-    /// The generation of a manifest if it is sound, and its version if it exists.
+    /// Returns the generation of a partition's manifest if it is valid, and the object's version if
+    /// it exists.
     async fn manifest_generation(
         &self,
         incarnation: u64,
@@ -294,11 +303,12 @@ impl Bucket {
         self.owner
     }
 
-    /// Stores the partitions, rows and files of `catalog`, and lets those partitions write. Partitions
-    /// that it no longer lists have ended, unless `is_kept`. `remember` stores the owner record durably.
+    /// Stores the partitions, rows and files of `catalog`, and lets those partitions write. A
+    /// partition that is no longer listed is recorded as ended, unless `is_kept` returns true for
+    /// it. `remember` must store the owner record durably.
     ///
     /// # Errors
-    /// See [`TierError`]. Call it again.
+    /// See [`TierError`]. The call can be retried.
     pub async fn publish(
         &mut self,
         mut catalog: RemoteCatalog,
@@ -313,8 +323,9 @@ impl Bucket {
         self.replace(stored, catalog, remember).await.map(drop)
     }
 
-    /// Replaces what [`Bucket::examine`] returned, as [`Bucket::publish`] does. Only the incarnations in
-    /// the `ended` of either catalog have ended. Returns the catalog as it was stored.
+    /// Like [`Bucket::publish`], but replaces the catalog that [`Bucket::examine`] returned. Only
+    /// incarnations in the `ended` list of the old or the new catalog count as ended. Returns the
+    /// catalog as it was stored.
     ///
     /// # Errors
     /// See [`TierError`].
@@ -355,12 +366,12 @@ impl Bucket {
         Ok(catalog)
     }
 
-    /// The ended incarnations that may still have objects.
+    /// The incarnations of deleted or purged partitions that may still have objects in the bucket.
     pub fn ended(&self) -> impl Iterator<Item = u64> {
         self.ended.iter().copied().filter(|ended| !self.deleted.contains(ended))
     }
 
-    /// False while [`Bucket::bury`] may delete nothing.
+    /// Whether [`Bucket::bury`] is currently allowed to delete objects.
     pub fn may_bury(&self) -> bool {
         self.deletion_permit().is_some()
     }
@@ -369,10 +380,11 @@ impl Bucket {
         Permit::issue(DeletionReason::Garbage, &self.ownership, &PartitionEvidence::default()).ok()
     }
 
-    /// Deletes the objects of incarnations whose end is recorded, concurrently.
+    /// Concurrently deletes all objects of `incarnations`, which the catalog must record as ended.
     ///
     /// # Errors
-    /// The first failure. The others have been deleted. `Fenced` unless [`Bucket::may_bury`].
+    /// The first failure. Incarnations that did not fail have still been deleted. `Fenced` if
+    /// [`Bucket::may_bury`] is false.
     pub async fn bury(&mut self, incarnations: &[u64]) -> Result<(), TierError> {
         self.check().await?;
         let permit = self.deletion_permit().ok_or(TierError::Fenced)?;
@@ -390,7 +402,8 @@ impl Bucket {
         if objects.is_empty() {
             return Ok(());
         }
-        // A full store accepts the tombstone only after the deletions.
+        // A full store may reject the tombstone, in which case it is written again after the
+        // deletions.
         let is_marked = match self.mark_ended(incarnation).await? {
             Err(error) if error.kind == StoreErrorKind::Conflict => return Err(error.into()),
             written => written.is_ok(),
@@ -429,7 +442,8 @@ pub(super) async fn read_catalog(
     Ok(Some((RemoteCatalog::decode(&bytes).map_err(failed)?, version)))
 }
 
-/// Checks that `owner` can write to the store, and that the store honours the conditions that keep a former owner out.
+/// Checks that `owner` can write to the store, and that the store honours the conditional writes
+/// that fence off a former owner.
 ///
 /// # Errors
 /// `Store` or `Unconditional`.

@@ -1,7 +1,8 @@
-//! The permission to delete. Trims, eviction and garbage collection require a [`Permit`].
+//! The permission to delete data. Trims, eviction and garbage collection require a [`Permit`].
 //!
-//! A directory that owned its bucket at its last stop may trim while the store is away, so that it can free its
-//! disk. Only an owner publishes the new start, and a take-over of an outdated directory withdraws it.
+//! A directory that owned its bucket at its last shutdown may trim while the store is unreachable,
+//! so that it can free disk space. Only an owner publishes the new start offset, and that offset is
+//! withdrawn if an outdated directory takes over the bucket.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -9,7 +10,8 @@ use super::Ownership;
 use crate::canary::{self, Canary};
 use crate::condition::{Condition, ConditionSet, Operation, Verdict};
 
-/// What limits the deletions of a data directory, with or without an object store. By default nothing does.
+/// Restrictions on what a data directory may delete, with or without an object store. By default
+/// there are none.
 #[derive(Debug, Default)]
 pub struct Restrictions {
     is_one_off: AtomicBool,
@@ -29,7 +31,7 @@ impl Restrictions {
         self.is_backup.store(true, Ordering::Release);
     }
 
-    /// Declares that the directory did not own its bucket at its last stop.
+    /// Declares that the directory did not own its bucket at its last shutdown.
     pub fn set_superseded(&self) {
         self.is_superseded.store(true, Ordering::Release);
     }
@@ -54,14 +56,14 @@ impl Restrictions {
     }
 }
 
-/// Why something is to be deleted.
+/// The reason for a deletion.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum DeletionReason {
     /// The cluster or the bucket has recorded the log's new start.
     Recorded,
     /// A caller has requested a trim.
     Requested { spares_unread: bool },
-    /// The retention policy releases segments.
+    /// The retention policy has expired the segments.
     Retention { spares_unread: bool },
     /// The bucket has a verified copy of local files.
     Eviction,
@@ -70,7 +72,7 @@ pub(crate) enum DeletionReason {
 }
 
 impl DeletionReason {
-    /// True if the messages above the lowest consumer offset stay.
+    /// Whether messages above the lowest consumer offset must be kept.
     pub(crate) fn spares_unread(self) -> bool {
         matches!(
             self,
@@ -79,22 +81,23 @@ impl DeletionReason {
     }
 }
 
-/// What a partition knows about itself. The default describes one that was deleted.
+/// The state of a partition that determines whether it may delete. The default describes a deleted
+/// partition.
 #[derive(Default)]
 pub(crate) struct PartitionEvidence {
     pub(crate) conditions: ConditionSet,
-    /// Its consumer offsets are lost, and have yet to be restored from the bucket.
+    /// The partition's consumer offsets are lost, and have yet to be restored from the bucket.
     pub(crate) awaits_offsets: bool,
     pub(crate) is_disk_full: bool,
 }
 
-/// Why there is no [`Permit`].
+/// The reason why a [`Permit`] was refused.
 pub(crate) enum DeletionDenial {
     /// The partition cannot change its files.
     Unusable(Condition),
     /// The directory or the partition may have been superseded.
     NotCurrent,
-    /// Nothing is deleted for now, which is no error.
+    /// The deletion is postponed. This is not an error.
     Postponed,
 }
 
@@ -102,14 +105,15 @@ pub(crate) enum DeletionDenial {
 pub(crate) struct Permit(());
 
 impl Permit {
-    /// The only source of permits.
+    /// Checks whether a deletion is allowed. This is the only way to obtain a permit.
     pub(crate) fn issue(
         reason: DeletionReason,
         ownership: &Ownership,
         evidence: &PartitionEvidence,
     ) -> Result<Permit, DeletionDenial> {
         use Condition::{BehindBucket, Closed, Diverged, OffsetsUnread, RestoredBackup, Starting};
-        // A close waits for a deletion that holds the marker, and later ones do not get the marker.
+        // `Closed` can be ignored. A close waits for a deletion that holds the manifest's `Marker`,
+        // and later deletions cannot acquire it.
         let conditions = evidence.conditions.with(Closed, false);
         let of_bucket = [Starting, RestoredBackup, Diverged, BehindBucket];
         let local = of_bucket.into_iter().fold(conditions, |all, it| all.with(it, false));
@@ -135,13 +139,14 @@ impl Permit {
             DeletionReason::Retention { .. } => {
                 let may_retain = match conditions.verdict(Operation::Retain) {
                     Verdict::Proceed => true,
-                    // A silent store must not keep the disk full.
+                    // An unresponsive store must not keep the disk full.
                     Verdict::Wait(_) => evidence.is_disk_full,
                     Verdict::Fail(_) => false,
                 };
                 is_service && may_retain && !is_set(&restrictions.is_policy_unverified)
             }
-            // A hand-over needs space to seal the active segments.
+            // A one-off command may evict if the disk is full, because handing over the bucket
+            // needs space to seal the active segments.
             DeletionReason::Eviction => is_service || evidence.is_disk_full,
             DeletionReason::Garbage => is_service && !ownership.is_provisional(),
         };

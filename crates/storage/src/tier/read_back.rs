@@ -16,9 +16,10 @@ use super::{Tier, TierError, has_elapsed, upload};
 use crate::segment::audit::Audit;
 
 pub(super) const PIECE_BYTES: u64 = 1 << 20;
-/// Pieces of one object that are in flight.
+/// The maximum number of pieces of one object that are downloaded concurrently.
 pub(super) const PIECES_IN_FLIGHT_MAX: usize = 8;
-/// The window grows while pieces take less than this, so a slow link stays usable for polls.
+/// Concurrency grows only while pieces arrive within this time, so that a slow link stays usable
+/// for polls.
 const FAST_PIECE_TIME: Duration = Duration::from_millis(500);
 
 impl<P: Platform> Tier<P> {
@@ -57,7 +58,7 @@ impl<P: Platform> Tier<P> {
         Ok(!last.is_empty())
     }
 
-    /// True if the index exists and is sound.
+    /// Whether the index object exists and is valid.
     pub(crate) async fn has_index(&self, object: SegmentObject) -> Result<bool, TierError> {
         if self.stored_index(object).await?.is_some() {
             return Ok(true);
@@ -66,8 +67,9 @@ impl<P: Platform> Tier<P> {
         Ok(self.stored_index(object).await?.is_some())
     }
 
-    /// True if the log has the checksum of its upload, in one of two reads. `pace` is awaited with the
-    /// length of each piece, and ends the read by failing.
+    /// Whether the log object matches the checksum recorded at its upload, in at least one of two
+    /// reads. `pace` is awaited with the length of each piece, and an error from it aborts the
+    /// read.
     pub(crate) async fn is_intact(
         &self,
         object: SegmentObject,
@@ -83,7 +85,7 @@ impl<P: Platform> Tier<P> {
         Ok(false)
     }
 
-    /// The sound batches of the log; none if it is missing.
+    /// Downloads the log object and finds its valid batches. A missing object has none.
     pub(crate) async fn audit(
         &self,
         object: SegmentObject,
@@ -97,7 +99,8 @@ impl<P: Platform> Tier<P> {
         Ok(audit)
     }
 
-    /// Rebuilds the index from the log if its object is missing or damaged. True if it was.
+    /// Rebuilds the index from the log if the index object is missing or damaged. Returns true if
+    /// it uploaded a rebuilt index.
     pub(crate) async fn repair_index(
         &self,
         object: SegmentObject,

@@ -1,4 +1,4 @@
-//! What a partition knows of its segments in the bucket.
+//! A partition's local knowledge of its segments in the bucket.
 
 use std::cell::{Cell, Ref, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -8,42 +8,43 @@ use corelog_format::tier::{RemoteManifest, RemoteSegment};
 
 /// The remote part of one log.
 pub(crate) struct RemoteLog {
-    /// The published segments that retention has kept. `start` is the log's.
+    /// The published segments that retention has kept. Its `start` is the log's start offset.
     pub(crate) manifest: RefCell<RemoteManifest>,
     /// The offsets below this have no local files.
     pub(crate) local_start: Cell<u64>,
     manifest_trust: Cell<ManifestTrust>,
-    /// Evicted segments that have a file, until it was compared with the object.
+    /// Evicted segments that have a local file again. Each is listed until the file has been
+    /// compared with its object.
     pub(crate) evicted_with_file: RefCell<BTreeSet<u64>>,
-    /// By first offset, the published segments whose objects need attention.
+    /// The published segments whose objects must be verified or repaired, by first offset.
     pub(crate) suspects: RefCell<BTreeMap<u64, DamageState>>,
-    /// A time, and an offset below which no batch is as late. A poll that may not wait resumes its
-    /// search through unordered timestamps there.
+    /// A timestamp, and an offset below which all batches are older. A non-blocking poll resumes
+    /// its search through unordered timestamps from there.
     pub(crate) time_search_progress: Cell<(u64, u64)>,
 }
 
-/// How far `known` can be trusted.
+/// How far [`RemoteLog::manifest`] can be trusted to match the bucket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum ManifestTrust {
-    /// It is the local copy, which may be outdated.
+    /// It was loaded from the local copy, which may be outdated.
     LocalCopy,
-    /// A poll waits for its comparison with the bucket.
+    /// A poll is waiting for it to be compared with the bucket.
     Reconciling,
     /// It was compared, but another owner or another history may change the bucket.
     Compared,
-    /// It has all that the bucket holds.
+    /// It lists everything that the bucket holds.
     Current,
 }
 
-/// What is known of a segment whose objects may be missing or damaged.
+/// The state of a published segment whose objects may be missing or damaged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum DamageState {
     Unchecked,
     /// A poll has found damage in the log.
     FoundByPoll,
-    /// The log is damaged, and is about to be replaced from the disk.
+    /// The log object is damaged, and is about to be replaced from the local file.
     Damaged,
-    /// The log is damaged, and the disk has nothing better.
+    /// The log object is damaged, and there is no better local copy.
     Lost,
 }
 
@@ -70,7 +71,8 @@ impl RemoteLog {
         self.manifest_trust.get() == ManifestTrust::Current
     }
 
-    /// `known` was compared with the bucket. With `is_owner`, only this partition changes that.
+    /// Records that `manifest` was compared with the bucket. If `is_owner` is set, only this
+    /// partition can change the bucket's copy.
     pub(crate) fn mark_reconciled(&self, is_owner: bool) {
         self.manifest_trust.set(if is_owner {
             ManifestTrust::Current
@@ -79,8 +81,9 @@ impl RemoteLog {
         });
     }
 
-    /// Every poll passes this gate before it reports that the bucket lacks offsets of `segment`. If it returns false,
-    /// another copy may exist, and the poll waits. `is_contradicted` means that the bucket lists another object.
+    /// Whether a poll may report offsets of `segment` as lost from the bucket. If not, another copy
+    /// may exist, and the poll must wait. `is_contradicted` means that the bucket lists a different
+    /// object for the segment.
     pub(crate) fn confirms_loss(&self, segment: u64, is_contradicted: bool) -> bool {
         match self.manifest_trust.get() {
             ManifestTrust::Current => self.evicted_files_at(segment).is_empty(),
@@ -92,7 +95,8 @@ impl RemoteLog {
         }
     }
 
-    /// Evicted offsets whose segments only the bucket's manifest lists: the local copy is outdated.
+    /// The evicted offsets that only the bucket's manifest lists, because the local copy is
+    /// outdated.
     pub(crate) fn unlisted_offsets(&self) -> Range<u64> {
         let end = self.manifest.borrow().end();
         end..if self.is_manifest_current() { end } else { self.local_start.get() }
@@ -104,12 +108,14 @@ impl RemoteLog {
             || !self.unlisted_offsets().is_empty()
     }
 
-    /// True if polls of `segment` wait for that, or for the upload of its returned file.
+    /// Whether polls of `segment` must wait for the bucket's manifest to be read, or for a local
+    /// file of that evicted segment to be uploaded.
     pub(crate) fn must_polls_wait(&self, segment: u64) -> bool {
         self.is_manifest_awaited() || !self.evicted_files_at(segment).is_empty()
     }
 
-    /// The offsets of the published segment that holds `offset`, or of the evicted range without one.
+    /// The offsets of the published segment that contains `offset` or, if there is none, of the
+    /// surrounding gap in the evicted range.
     pub(crate) fn range_at(&self, offset: u64) -> Range<u64> {
         let (manifest, local_start) = (self.manifest.borrow(), self.local_start.get());
         let start = self.evicted(offset).last().map_or(manifest.start, |before| before.end);
@@ -119,7 +125,8 @@ impl RemoteLog {
         }
     }
 
-    /// The returned files that begin in that range. A file that was missing at its upload has no object.
+    /// The local files of evicted segments that begin in `range_at(offset)`. A file that was
+    /// missing when its upload was due has no object.
     pub(crate) fn evicted_files_at(&self, offset: u64) -> Vec<u64> {
         let offsets = self.range_at(offset);
         self.evicted_with_file
@@ -130,7 +137,8 @@ impl RemoteLog {
             .collect()
     }
 
-    /// Has the objects of the segment at `base` verified, unless they are known to be damaged.
+    /// Requests verification of the objects of the segment at `base`, unless they are already known
+    /// to be damaged.
     pub(crate) fn request_verification(&self, base: u64) {
         self.raise_damage_state(base, DamageState::Unchecked);
     }
@@ -139,7 +147,8 @@ impl RemoteLog {
         self.suspects.borrow_mut().entry(base).and_modify(|it| *it = to.max(*it)).or_insert(to);
     }
 
-    /// The local copy of `offset` has improved, and may now replace a damaged object.
+    /// Records that the local copy of `offset` has been repaired, so that it may now replace a
+    /// damaged object.
     pub(crate) fn check_again(&self, offset: u64) {
         let (manifest, mut suspects) = (self.manifest.borrow(), self.suspects.borrow_mut());
         if let Some(segment) =
@@ -160,7 +169,7 @@ impl RemoteLog {
     pub(crate) fn first_kept(&self, up_to: u64) -> u64 {
         let manifest = self.manifest.borrow();
         let dropped = self.evicted(up_to).last().map_or(manifest.start, |last| last.end);
-        // The segments before this one may be listed no longer.
+        // The segments before this one may no longer be listed.
         manifest.holding(up_to).map_or(dropped, |kept| kept.base.max(dropped))
     }
 }

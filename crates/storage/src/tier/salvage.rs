@@ -16,12 +16,12 @@ use super::{TierError, upload};
 use crate::segment::index;
 
 const PIECE_BYTES: u64 = 1 << 20;
-/// No offset in a manifest is higher.
+/// An upper bound on the offsets in a manifest.
 const OFFSET_MAX: u64 = u64::MAX / 2;
 
-/// A partition's manifest as it was read.
+/// The result of fetching a partition's manifest from the bucket.
 pub(crate) struct FetchedManifest {
-    /// Empty if it is lost.
+    /// The manifest, which is empty if `is_lost` is set.
     pub(crate) manifest: RemoteManifest,
     /// `None` if there is no object.
     pub(crate) version: Option<Version>,
@@ -34,7 +34,7 @@ pub(crate) async fn fetch_manifest(
     incarnation: u64,
 ) -> Result<FetchedManifest, TierError> {
     let (key, mut version) = (manifest_key(incarnation), None);
-    // A bad transfer must not pass for a damaged object.
+    // Read twice, so that a corrupted transfer is not mistaken for a damaged object.
     for _ in 0..2 {
         let bytes;
         (bytes, version) = found(store.get(&key).await)?.unzip();
@@ -49,7 +49,7 @@ pub(crate) async fn fetch_manifest(
     Ok(FetchedManifest { manifest, version, is_lost: true })
 }
 
-/// The offsets of a partition whose loss a repair has accepted.
+/// Returns the offset ranges of a partition that a repair has accepted as lost.
 ///
 /// # Errors
 /// The store cannot be read.
@@ -64,9 +64,10 @@ pub async fn recorded_gaps(
 pub(crate) struct ObjectListing {
     incarnation: u64,
     objects: BTreeMap<String, u64>,
-    /// The segments of other histories.
+    /// The segments listed in preserved manifests, which belong to former histories of the log.
     preserved_segments: Vec<RemoteSegment>,
-    /// A kept manifest is damaged, so anything up to its generation may belong to it.
+    /// The highest generation of a preserved manifest that is damaged. Any object up to that
+    /// generation may belong to it.
     preserved_up_to_generation: Option<u64>,
     /// The offset and generation of each restore.
     restores: Vec<(u64, u64)>,
@@ -100,7 +101,7 @@ impl ObjectListing {
         })
     }
 
-    /// True for an upload of a former owner that a restore has given up.
+    /// Whether `upload` was made by a former owner and abandoned by a later restore.
     pub(crate) fn is_abandoned(&self, upload: &RemoteSegment) -> bool {
         self.restores
             .iter()
@@ -126,7 +127,7 @@ impl ObjectListing {
             .filter_map(|key| Some((&**key, parse_gap_file_name(key.split_once('/')?.1)?)))
     }
 
-    /// The logs and indexes that no kept manifest lists, by first offset.
+    /// The log and index objects that no preserved manifest lists, ordered by first offset.
     pub(crate) fn segments(&self) -> impl Iterator<Item = (&str, RemoteSegment, FileKind)> {
         self.objects.iter().filter_map(|(key, &bytes)| {
             let (segment, kind) = RemoteSegment::of_key(key)?;
@@ -152,8 +153,9 @@ impl ObjectListing {
         logs
     }
 
-    /// Adds to `manifest` the logs that continue it, and downloads each to describe it. Below the offset
-    /// `published` gaps and damage are accepted; above it they are the remains of failed uploads.
+    /// Appends to `manifest` the log objects that continue it, downloading each to compute its
+    /// entry. Gaps and damage are accepted below the offset `published`. Above it they are the
+    /// remains of failed uploads, and are skipped.
     pub(crate) async fn extend_manifest(
         &self,
         store: &dyn ObjectStore,
@@ -169,7 +171,7 @@ impl ObjectListing {
             let next = logs.get(logs.partition_point(|log| log.base <= base)).map(|log| log.base);
             let mut best = None;
             for log in attempts.iter().filter(|log| base < published || self.has_index(log)) {
-                // Twice, because of bad transfers.
+                // Try twice, in case a transfer was corrupted.
                 for _ in 0..2 {
                     if best.is_none_or(|best: RemoteSegment| best.is_damaged) {
                         let found = self.describe(store, *log, next).await?;
@@ -185,8 +187,9 @@ impl ObjectListing {
         Ok(())
     }
 
-    /// Replaces the missing or damaged logs of `manifest` by other uploads of the same bytes, which an
-    /// outdated manifest does not list. Those are later ones, unless a rebuild has kept an earlier one.
+    /// Replaces the missing or damaged log objects in `manifest` by other uploads of the same
+    /// bytes, which an outdated manifest does not list. These are usually later uploads, but a
+    /// rebuild may have kept an earlier one.
     pub(crate) async fn replace_damaged_logs(
         &self,
         store: &dyn ObjectStore,
@@ -209,7 +212,7 @@ impl ObjectListing {
         Ok(())
     }
 
-    /// True if the log of `segment` has its checksum, in one of two reads.
+    /// Whether the log object of `segment` matches its checksum, in at least one of two reads.
     async fn is_intact(
         &self,
         store: &dyn ObjectStore,
@@ -222,7 +225,8 @@ impl ObjectListing {
         Ok(self.has_log(&segment) && (read().await? || read().await?))
     }
 
-    /// The entry of `log`, which another follows at offset `next`. `None` if its end is unknown.
+    /// Downloads `log` and computes its manifest entry. `next` is the first offset of the following
+    /// log object. Returns `None` if the end offset cannot be determined.
     async fn describe(
         &self,
         store: &dyn ObjectStore,
@@ -248,11 +252,12 @@ impl ObjectListing {
             summary.feed(&store.get_range(&key, at..log.bytes.min(at + PIECE_BYTES)).await?);
         }
         let (mut log, _) = upload::finish_summary(log, &mut summary);
-        // The walk expects endless batches, so a sound log has one loss, which begins at its end.
+        // The walk expects batches up to `OFFSET_MAX`, so even an intact log reports one loss,
+        // which begins at its end.
         let is_damaged =
             log.bytes == 0 || summary.lost.as_ref().is_some_and(|lost| lost.position < log.bytes);
         let end = summary.sound_end().max(next.filter(|_| is_damaged).unwrap_or(0));
-        // Without the stored index, a reader could not pass the damage.
+        // Keep the stored index if it is consistent, because a reader needs it to skip past damage.
         if summary.confirms(&hints) {
             log.index_checksum = xxh3(&index::encode(&hints));
         }
@@ -278,7 +283,8 @@ impl FetchedManifest {
     }
 }
 
-/// What the keys of a segment are made of. A later upload of it compares higher.
+/// The generation, attempt and first offset that make up a segment's object keys. A later upload of
+/// the same segment compares higher.
 pub(crate) fn upload_id(segment: &RemoteSegment) -> (u64, u64, u64) {
     (segment.generation, segment.attempt, segment.base)
 }

@@ -1,4 +1,4 @@
-//! Runs the partitions' background work with a few tasks, in turn.
+//! Runs the partitions' background tiering jobs on a small pool of tasks, in FIFO order.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -12,21 +12,22 @@ use corelog_io::{Clock, Platform, Spawn};
 
 use super::{Tier, TierStats};
 
-/// Tasks per kind of job.
+/// The maximum number of worker tasks per kind of job.
 const WORKERS_PER_JOB: usize = 16;
-/// Partitions that are looked at before other tasks get a turn.
+/// The number of partitions that are checked before yielding to other tasks.
 const PARTITIONS_PER_YIELD: usize = 256;
 
-/// A kind of work. Each has its own tasks, so a hanging store does not hold up the other.
+/// A kind of background work. Each kind has its own tasks, so a hung store does not block local
+/// work.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum TierJob {
-    /// Upload, publish, delete objects.
+    /// Uploads segments, publishes the manifest and deletes objects.
     Remote,
-    /// Seal early, evict.
+    /// Seals the active segment early and evicts published segments.
     Local,
-    /// Read where the bucket's log ends, before the first append.
+    /// Reads where the log ends in the bucket, before the first append.
     Probe,
-    /// The same, for a partition at which a request is already waiting.
+    /// Like `Probe`, for a partition with a request already waiting.
     UrgentProbe,
 }
 
@@ -35,9 +36,10 @@ impl TierJob {
         [TierJob::Remote, TierJob::Local, TierJob::Probe, TierJob::UrgentProbe];
 }
 
-/// An open partition.
+/// An open partition that has background tiering work.
 pub(crate) trait TieredPartition {
-    /// Queues the jobs that are due, and adds to the gauges in `stats`. False once it is closed.
+    /// Queues the jobs that are due, and adds to the gauges in `stats`. Returns false once the
+    /// partition is closed.
     fn check_due_jobs(self: Rc<Self>, stats: &mut TierStats) -> bool;
 
     /// Does one bounded round of `job`.
@@ -62,7 +64,7 @@ impl JobScheduler {
     }
 }
 
-/// Counts a task until it ends, also by a panic.
+/// Decrements a job's worker count when the task ends, even if it panics.
 struct WorkerGuard<P: Platform>(Rc<Tier<P>>, TierJob);
 
 impl<P: Platform> Drop for WorkerGuard<P> {
@@ -72,11 +74,12 @@ impl<P: Platform> Drop for WorkerGuard<P> {
 }
 
 impl<P: Platform> Tier<P> {
-    /// Queues a job. The member keeps itself from being queued twice.
+    /// Queues a job. The partition is responsible for not queueing the same job twice.
     pub(crate) fn queue(self: &Rc<Self>, job: TierJob, partition: Weak<dyn TieredPartition>) {
         let queue = &self.schedule.queues[job as usize];
         queue.waiting.borrow_mut().push_back(partition);
-        // All shards share the store's connections. Urgent probes and the claim must find a free one.
+        // All shards share the store's connections. Limit ordinary probes, so that urgent probes
+        // and the claim of the bucket find a free one.
         let sharing =
             if job == TierJob::Probe { self.ownership.shards.load(Ordering::Relaxed) } else { 1 };
         if queue.workers.get() >= (WORKERS_PER_JOB / sharing).max(1) {
@@ -96,7 +99,8 @@ impl<P: Platform> Tier<P> {
         self.platform.spawn().spawn(then(work, move |()| drop(worker)));
     }
 
-    /// Looks at every partition four times a second, or once if there are many. Ends with the shard.
+    /// Spawns a task that checks every partition four times a second, or once a second if there are
+    /// many. The task ends with the shard.
     pub(super) fn spawn_periodic_check(self: &Rc<Self>) {
         let (tier, clock) = (Rc::downgrade(self), self.platform.clock().clone());
         self.platform.spawn().spawn(async move {

@@ -1,7 +1,8 @@
-//! Decides when a lack of disk space evicts published segments and seals active ones.
+//! Decides when low disk space should cause published segments to be evicted and active segments to
+//! be sealed.
 //!
-//! Only the larger active segments are sealed, and only if that matters. Otherwise a disk that other files
-//! keep nearly full would flood the bucket with tiny objects.
+//! Only the larger active segments are sealed, and only if they occupy more than the free space.
+//! Otherwise a disk that other files keep nearly full would flood the bucket with tiny objects.
 
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
@@ -9,17 +10,18 @@ use std::time::Duration;
 
 use super::has_elapsed;
 
-/// Space is low below both this and a sixth of the disk, before a cluster refuses sends at an eighth. Below
-/// this or a tenth, active segments must not exceed it.
+/// Eviction starts when free space is below both this and a sixth of the disk, which is before a
+/// cluster refuses sends at an eighth. When free space is below this or a tenth of the disk, active
+/// segments are sealed if they occupy more than is free.
 const LOW_SPACE_BYTES: u64 = 1 << 30;
 const EVICT_DURATION: Duration = Duration::from_secs(10);
-/// Every partition is checked within this time.
+/// How long a request to seal stays in effect. Every partition is checked within this time.
 const SEAL_DURATION: Duration = Duration::from_secs(2);
 
 /// The demand for disk space, shared by all shards.
 #[derive(Debug, Default)]
 pub(crate) struct DiskPressure {
-    /// The active segments that are not empty, and their bytes.
+    /// The number of non-empty active segments. `active_bytes` is their total size.
     active_segments: AtomicU64,
     active_bytes: AtomicU64,
     evict_at_us: AtomicU64,

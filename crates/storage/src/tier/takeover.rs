@@ -1,4 +1,4 @@
-//! The bucket's side of a restore: the catalog and every manifest get a new generation.
+//! Takes over a bucket during a restore, by giving the catalog and every manifest a new generation.
 
 use bytes::Bytes;
 use corelog_format::tier::{CATALOG_KEY, RemoteCatalog, RemoteManifest, manifest_key, restore_key};
@@ -9,14 +9,15 @@ pub use super::owner::probe_store;
 use super::owner::read_catalog;
 use super::salvage::{FetchedManifest, fetch_manifest};
 
-/// Attempts at a conditional write that a running owner keeps winning.
+/// The maximum number of attempts at a conditional write that conflicts with a running owner's
+/// writes.
 const ATTEMPTS_MAX: usize = 20;
 
-/// Makes `owner` the owner of the bucket, if `accept` takes its catalog. Returns the stored catalog and
-/// what `accept` made of it.
+/// Makes `owner` the owner of the bucket, if `accept` succeeds for its catalog. Returns the stored
+/// catalog and the result of `accept`.
 ///
 /// # Errors
-/// Those of `accept`, and see [`TierError`].
+/// The errors of `accept`, or a [`TierError`].
 pub async fn take_over<T, E: From<TierError>>(
     store: &dyn ObjectStore,
     owner: u64,

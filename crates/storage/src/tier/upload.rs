@@ -24,21 +24,22 @@ const READ_BYTES: usize = 1 << 20;
 pub(crate) struct UploadSource<'a, F> {
     pub(crate) file: F,
     pub(crate) path: &'a Path,
-    /// Its offsets, its length and the owner's generation.
+    /// The segment's offsets and length, and the owner's generation.
     pub(crate) object: SegmentObject,
-    /// The local index, which leads past damage.
+    /// The entries of the local index, which let verification skip past damage.
     pub(crate) hints: Vec<IndexEntry>,
     /// False once the upload is no longer wanted.
     pub(crate) is_wanted: &'a dyn Fn() -> bool,
 }
 
 impl<P: Platform> Tier<P> {
-    /// Permission to open a segment and upload it.
+    /// Waits for a permit to open a segment and upload it.
     pub(crate) async fn acquire_upload_permit(&self) -> impl Sized + use<P> {
         self.upload_permits.acquire(1).await
     }
 
-    /// Uploads under keys that no other attempt uses. Nothing refers to them yet.
+    /// Uploads the segment and its index under keys that no other attempt uses. No manifest refers
+    /// to them yet.
     pub(crate) async fn upload<F: File>(
         &self,
         local: &UploadSource<'_, F>,
@@ -65,7 +66,8 @@ impl<P: Platform> Tier<P> {
             sent.push(self.spawn_request(request, permit, Rc::clone(&failure)));
         }
         let (mut described, index) = finish_summary(segment, &mut summary);
-        // The bucket could not serve such a batch, so its file must stay.
+        // A batch of a newer format could not be served from the bucket, so the upload fails and
+        // the local file stays.
         if let Some(lost) = summary.lost.as_ref().filter(|lost| lost.why.is_newer_format()) {
             return Err(crate::error::newer_format(local.path.to_owned(), lost.why).into());
         }
@@ -81,14 +83,14 @@ impl<P: Platform> Tier<P> {
         if let Some(upload) = upload {
             upload.finish().await?;
         }
-        // Batches that cannot be read may be as late as the partition says.
+        // Damaged batches may have any timestamp up to the bound that the partition supplied.
         if described.is_damaged {
             described.last_timestamp = described.last_timestamp.max(segment.last_timestamp);
         }
         Ok(described)
     }
 
-    /// Permission to hold about `bytes` for [`Tier::upload_bytes`].
+    /// Waits for a permit to hold about `bytes` of memory for [`Tier::upload_bytes`].
     pub(crate) async fn acquire_buffer_permit(&self, bytes: usize) -> impl Sized + use<P> {
         self.part_memory.acquire(bytes.min(self.config.part_bytes)).await
     }
@@ -114,7 +116,8 @@ impl<P: Platform> Tier<P> {
         Ok(segment)
     }
 
-    /// Holds `turn` until `request` ends, whatever becomes of the upload.
+    /// Runs `request` in a separate task, and holds `permit` until it ends, even if the upload is
+    /// cancelled.
     fn spawn_request(
         &self,
         request: Request<()>,
@@ -133,7 +136,8 @@ impl<P: Platform> Tier<P> {
     }
 }
 
-/// Ends `summary`. Returns `segment` with the facts from it, and the index object.
+/// Finishes `summary`. Returns `segment` updated with the summary's results, and the content of the
+/// index object.
 pub(super) fn finish_summary(
     mut segment: RemoteSegment,
     summary: &mut Summary,
@@ -152,7 +156,7 @@ impl<F: File> UploadSource<'_, F> {
         Summary::new(self.object.walk(self.hints.clone()))
     }
 
-    /// Reads the next `len` bytes into `summary` and `take`.
+    /// Reads the next `len` bytes, and passes them to `summary` and `take`.
     async fn read(
         &self,
         summary: &mut Summary,
@@ -175,7 +179,8 @@ impl<F: File> UploadSource<'_, F> {
         Ok(())
     }
 
-    /// Reads the file again. A bad read of a good file must not replace that file.
+    /// Reads the file again and checks that it has the same `checksum`, so that a bad read of a
+    /// good file is never published in its place.
     async fn confirm_checksum(&self, checksum: u64) -> Result<(), TierError> {
         let mut again = self.summary();
         self.read(&mut again, self.object.segment.bytes, |_| {}).await?;

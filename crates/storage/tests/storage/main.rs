@@ -1,4 +1,5 @@
-//! The tests of this crate, as one program: its code is generic, and each program compiles all of it.
+//! The integration tests of this crate. They form one binary, because the crate's code is generic
+//! and every test binary would compile all of it again.
 
 mod append;
 mod common;

@@ -1,11 +1,11 @@
-//! A FUSE file system of one file, which passes every request to a [`Medium`].
+//! A FUSE file system with a single file, which passes every request to a [`Medium`].
 //!
-//! What the kernel makes of it (Linux 6.18, a loop device with direct I/O on the file): each O_DIRECT
-//! write and each write of the file system above arrives as one FUSE write, or as several where it
-//! is long, each cache flush as one FUSE fsync. The loop device offers no FUA, so the block layer
-//! turns a FUA write into a write and then a flush. A write that comes while a flush is being
-//! answered waits in the kernel. Discards and the zeroing of ranges would come as fallocate, are
-//! refused, and come as plain writes then or not at all.
+//! Observed on Linux 6.18, with a loop device that uses direct I/O on the file: each O_DIRECT
+//! write, and each write by the mounted file system, arrives as one FUSE write, or as several if it
+//! is long. Each cache flush arrives as one FUSE fsync. The loop device offers no FUA, so the block
+//! layer turns a FUA write into a write and then a flush. A write that is submitted during a flush
+//! waits in the kernel. Discards and range zeroing arrive as fallocate, which is rejected, so the
+//! kernel falls back to plain writes or skips them.
 
 use std::ffi::OsStr;
 use std::io;
@@ -17,7 +17,6 @@ use fuser::{
     ReplyWrite, Request, WriteFlags,
 };
 
-/// Name of the file.
 pub(super) const FILE_NAME: &str = "device";
 const FILE_INO: INodeNo = INodeNo(2);
 const TTL: Duration = Duration::from_secs(3600);
@@ -118,7 +117,7 @@ impl<M: Medium> Filesystem for SingleFileFs<M> {
     }
 
     fn open(&self, _: &Request, _: INodeNo, _: OpenFlags, reply: ReplyOpen) {
-        // Past the page cache, and without one writer at a time: a queue as a disk has it.
+        // Bypass the page cache and allow parallel writes, like a real disk's queue.
         let flags = FopenFlags::FOPEN_DIRECT_IO | FopenFlags::FOPEN_PARALLEL_DIRECT_WRITES;
         reply.opened(FileHandle(0), flags);
     }
@@ -166,7 +165,7 @@ impl<M: Medium> Filesystem for SingleFileFs<M> {
     }
 
     fn flush(&self, _: &Request, _: INodeNo, _: FileHandle, _: LockOwner, reply: ReplyEmpty) {
-        // A descriptor was closed: nothing of a disk's.
+        // A FUSE flush only means that a descriptor was closed. It is not a cache flush.
         reply.ok();
     }
 

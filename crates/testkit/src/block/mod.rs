@@ -22,7 +22,8 @@ use crate::wait;
 #[derive(Debug)]
 pub struct BlockDevice {
     node: PathBuf,
-    /// The loop device goes by itself when its last user does.
+    /// Whether the loop device needs no further detach request: the kernel removes it when its last
+    /// user closes it.
     detach_requested: bool,
     mount_point: Option<PathBuf>,
     fuse_dir: PathBuf,
@@ -58,7 +59,8 @@ impl BlockDevice {
         &self.node
     }
 
-    /// A loop device that went through the page cache, or swallowed flushes, would prove nothing.
+    /// Checks that the loop device bypasses the page cache and forwards flushes. Otherwise tests on
+    /// it would prove nothing.
     fn check_settings(&self) -> Result<(), Trouble> {
         let name = self.node.file_name().unwrap_or_default();
         let sys = Path::new("/sys/block").join(name);
@@ -84,7 +86,7 @@ impl BlockDevice {
         self.request_detach()
     }
 
-    /// Lets the loop device go as soon as nobody uses it, and not before.
+    /// Requests a lazy detach: the kernel removes the loop device once it is no longer in use.
     fn request_detach(&mut self) -> Result<(), Trouble> {
         if !self.detach_requested {
             self.detach_requested = true;
@@ -106,7 +108,8 @@ impl BlockDevice {
         let Some(session) = self.session.take() else { return Ok(()) };
         unmount_when_idle(&self.fuse_dir)?;
         match session.join() {
-            // It is unmounted, and how the last wait for a request ends depends on the moment.
+            // The unmount succeeded. Depending on timing, it aborts the session's last wait for a
+            // request.
             Err(error) if error.raw_os_error() == Some(Errno::CONNABORTED.raw_os_error()) => Ok(()),
             ended => {
                 ended.map_err(|error| Trouble::new("end the session of", &self.fuse_dir, &error))

@@ -6,7 +6,7 @@ use std::net::{SocketAddr, TcpStream};
 use super::Metrics;
 use crate::wait::{LIMIT, until};
 
-/// The address of `--metrics`. A request that fails is a panic, and is never repeated.
+/// An HTTP client for the `--metrics` address. A failed request panics and is never retried.
 #[derive(Debug, Clone, Copy)]
 pub struct Http(pub SocketAddr);
 
@@ -24,7 +24,7 @@ impl Http {
         Ok(response)
     }
 
-    /// The status and the body.
+    /// Sends a GET request for `path`, and returns the status and the body.
     #[track_caller]
     pub fn get(self, path: &str) -> (u16, String) {
         let response = self.exchange(&format!("GET {path} HTTP/1.1\r\nHost: x\r\n\r\n"));

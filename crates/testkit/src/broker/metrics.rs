@@ -7,17 +7,18 @@ use std::collections::{BTreeMap, HashSet};
 pub struct Metrics(pub BTreeMap<String, f64>);
 
 impl Metrics {
-    /// Reads an exposition.
+    /// Parses the Prometheus text format.
     ///
     /// # Panics
-    /// Unless names, labels and escapes are valid, each family is in one piece after one HELP and one
-    /// TYPE line, and no series occurs twice.
+    /// Unless names, labels and escapes are valid, each family is contiguous and follows one HELP
+    /// and one TYPE line, and no series occurs twice.
     pub fn parse(text: &str) -> Metrics {
         Metrics(parse_samples(text))
     }
 
-    /// The sum of the series that `selector` matches, if there are any. It is a name, or has the form
-    /// `name{a="b",c="d"}` and then matches the series that have at least these labels.
+    /// The sum of the series that `selector` matches, if there are any. The selector is a name, or
+    /// has the form `name{a="b",c="d"}` and then matches the series that have at least these
+    /// labels.
     pub fn find(&self, selector: &str) -> Option<f64> {
         let (name, labels) =
             selector.trim_end_matches('}').split_once('{').unwrap_or((selector, ""));
@@ -79,7 +80,7 @@ fn is_valid_name(name: &str) -> bool {
     name.starts_with(first) && name.chars().all(|char| first(char) || char.is_ascii_digit())
 }
 
-/// `{a="b",c="d"}`
+/// Asserts that `labels` has the form `{a="b",c="d"}`, with unique names and valid escapes.
 fn check_labels(labels: &str) {
     let mut rest = labels.strip_prefix('{').unwrap().strip_suffix('}').unwrap();
     let mut names = HashSet::new();

@@ -1,4 +1,4 @@
-//! The one way in which a test runs the broker program and watches it.
+//! Launching and observing the broker executable. All tests use this module to do so.
 
 mod http;
 mod metrics;
@@ -16,15 +16,16 @@ use process::Capture;
 pub use process::{Exit, Process};
 pub use rustix::process::Signal;
 
-/// How to run the program. It inherits no `CORELOG_*` variable, and its output never blocks.
+/// A builder for running the program. The program inherits no `CORELOG_*` variable, and its output
+/// never blocks.
 ///
-/// The methods that run it panic if it cannot be executed.
+/// The methods that run the program panic if it cannot be executed.
 #[derive(Debug, Clone)]
 #[must_use]
 pub struct Launcher {
     /// The wrapper, if any, then the program and its arguments.
     argv: Vec<OsString>,
-    /// In order; `None` removes the variable.
+    /// Changes to the environment, applied in order. `None` removes the variable.
     env: Vec<(OsString, Option<OsString>)>,
     dir: Option<PathBuf>,
     user: Option<u32>,
@@ -51,7 +52,7 @@ impl Launcher {
         self
     }
 
-    /// Adds the arguments that white space separates in `flags`.
+    /// Splits `flags` at white space and adds the pieces as arguments.
     pub fn flags(self, flags: &str) -> Launcher {
         self.args(flags.split_whitespace())
     }
@@ -150,7 +151,7 @@ impl Launcher {
         if process.await_listening() { Ok(process) } else { Err(process.wait()) }
     }
 
-    /// Runs a command to its end.
+    /// Runs the program and waits for it to exit.
     #[track_caller]
     pub fn run(&self) -> Exit {
         self.spawn().wait()

@@ -1,4 +1,4 @@
-//! A running program, its output and its end.
+//! A running program, its output and its exit status.
 
 use std::fmt;
 use std::fs::File;
@@ -15,7 +15,7 @@ use crate::wait::until;
 /// How much of the log a failed test shows.
 const TAIL_LINES: usize = 200;
 
-/// The part of a file that one process writes.
+/// One process's captured output: the contents of a file from `start` on.
 #[derive(Debug)]
 pub(super) struct Capture {
     file: File,
@@ -98,8 +98,8 @@ impl Process {
         self.stdout.text()
     }
 
-    /// Standard error so far. A line may follow the reply that it describes, so assert its presence
-    /// with [`Process::await_log`], and its absence on the log of an [`Exit`].
+    /// Standard error so far. A log line may be written after the reply that it describes, so
+    /// assert its presence with [`Process::await_log`], and its absence on the log of an [`Exit`].
     pub fn log(&self) -> String {
         self.log.text()
     }
@@ -127,7 +127,7 @@ impl Process {
         waitid(WaitId::Pid(self.pid()), options).expect("the child is not reaped").is_some()
     }
 
-    /// Waits for the end of the program.
+    /// Waits for the program to exit.
     #[track_caller]
     pub fn wait(mut self) -> Exit {
         until("the program exits", || self.has_exited(), |exited| *exited);
@@ -142,7 +142,7 @@ impl Process {
         self.wait().success().log
     }
 
-    /// Sends SIGKILL and waits for the end.
+    /// Sends SIGKILL and waits for the program to exit.
     #[track_caller]
     pub fn kill(self) -> Exit {
         self.signal(Signal::KILL);

@@ -1,6 +1,6 @@
-//! A directory behind FUSE: every operation reaches the files of a plain directory, except where a
-//! rule says otherwise. O_DIRECT is accepted and the page cache is out of the way, so what the
-//! engine submits is what arrives here, and what is answered here is what the engine sees.
+//! A passthrough FUSE file system. Every operation is forwarded to a backing directory, unless a
+//! rule injects a fault. O_DIRECT is accepted and the page cache is bypassed, so the engine's
+//! requests arrive here unchanged, and the engine sees the replies unchanged.
 
 use std::ffi::OsStr;
 use std::fs::{self, OpenOptions};
@@ -24,18 +24,20 @@ use rustix::mount::UnmountFlags;
 use super::nodes::InodeTable;
 use super::rules::{Action, Delay, Op, Rule, Rules, Target};
 
-/// How long the kernel may remember names and attributes: what changes, changes through it.
+/// How long the kernel may cache names and attributes. Caching is safe because all changes go
+/// through the kernel.
 const TTL: Duration = Duration::from_secs(1);
 const BLOCK: usize = 4096;
-/// Past the page cache; and closing asks nothing, so that a process whose threads are ended one by
-/// one does not wait for an answer of its own server.
+/// Bypass the page cache, and send no flush request on close. An exiting process would otherwise
+/// wait for a reply from its own FUSE threads, which may already be gone.
 const DIRECT_OPEN_FLAGS: FopenFlags = FopenFlags::FOPEN_DIRECT_IO.union(FopenFlags::FOPEN_NOFLUSH);
-/// Threads that answer the kernel. What waits does so on a thread of its own.
+/// The number of threads that serve kernel requests. A delayed operation waits on a separate
+/// thread.
 const SERVER_THREADS: usize = 2;
 
-/// A mounted disk that misbehaves on demand. Dropped, it ends the trouble and unmounts.
+/// A mounted disk that injects faults on demand. Dropping it clears the faults and unmounts it.
 ///
-/// The server's threads touch nothing of the engine's and never wait for it, so both may live in one
+/// The FUSE threads share no state with the engine and never wait for it, so both can run in one
 /// process.
 pub struct Disk {
     rules: Arc<Rules>,
@@ -44,15 +46,16 @@ pub struct Disk {
 }
 
 impl Disk {
-    /// Mounts the files of `backing` on `point`, both existing directories. Root only.
+    /// Mounts the files of `backing` on `point`, both existing directories. Requires root.
     ///
-    /// Direct I/O is asynchronous, as with a real disk: whoever submits goes on at once. (Without
-    /// FUSE_ASYNC_DIO io_uring carries it out on the thread that submits, so that one that is held
-    /// holds a whole shard; and it goes on after a short transfer at the wrong place, as FUSE does
-    /// not move the file's position.) The kernel answers EIO to such a write that is cut short.
+    /// Direct I/O is asynchronous, as with a real disk, so submission does not block. Without
+    /// FUSE_ASYNC_DIO, io_uring would do the I/O on the submitting thread, and one stalled
+    /// operation would block a whole shard. It would also resume a short transfer at the wrong
+    /// position, because FUSE does not advance the file position. The kernel turns a short
+    /// asynchronous write into EIO.
     ///
     /// # Errors
-    /// Says so where the caller may not mount, or has no /dev/fuse.
+    /// If the caller may not mount, or /dev/fuse is missing.
     pub fn mount(backing: &Path, point: &Path) -> io::Result<Disk> {
         Disk::mount_with(backing, point, true)
     }
@@ -82,24 +85,24 @@ impl Disk {
         Ok(Disk { rules, mount_point: point.to_owned(), _session: session })
     }
 
-    /// From now on these rules are in force, after those that are already.
+    /// Activates `rules`, with lower priority than the rules that are already active.
     pub fn begin(&self, rules: &[Rule]) {
         self.rules.activate(rules);
     }
 
-    /// No rule is in force any more. What was held goes on.
+    /// Deactivates all rules and resumes stalled operations.
     pub fn end(&self) {
         self.rules.deactivate_all();
     }
 
-    /// How often each rule was applied so far, the rules of earlier troubles included.
+    /// How often each rule has been applied, including rules that are no longer active.
     #[must_use]
     pub fn hits(&self) -> Vec<(Rule, u64)> {
         self.rules.hits()
     }
 
-    /// Ends this process with an error unless the answer is dropped within `limit`: a test that
-    /// hangs says so, in the words of `what`, and leaves no mount behind.
+    /// Starts a watchdog that exits the process with an error unless the returned guard is dropped
+    /// within `limit`. A test that hangs is thus reported as `what`, and leaves no mount behind.
     pub fn watch(&self, limit: Duration, what: impl Into<String>) -> Watch {
         let (alive, gone) = mpsc::channel();
         let (rules, point, what) = (Arc::clone(&self.rules), self.mount_point.clone(), what.into());
@@ -114,7 +117,7 @@ impl Disk {
         Watch { _alive: alive }
     }
 
-    /// Operations that are held now.
+    /// The number of operations that are currently stalled.
     #[must_use]
     pub fn held(&self) -> usize {
         self.rules.stalled_count()
@@ -130,7 +133,8 @@ pub struct Watch {
 impl Drop for Disk {
     fn drop(&mut self) {
         self.rules.deactivate_all();
-        // Lazily: the kernel closes files a moment after their last user has let go of them.
+        // Unmount lazily, because the kernel closes files shortly after their last user has
+        // released them.
         let _ = rustix::mount::unmount(&self.mount_point, UnmountFlags::DETACH);
     }
 }
@@ -204,7 +208,7 @@ impl Inner {
     }
 }
 
-/// How much of `len` bytes is transferred.
+/// How many of `len` bytes to transfer.
 fn transfer_len(len: usize, action: Action) -> usize {
     let half = len / 2 / BLOCK * BLOCK;
     match action {
@@ -215,8 +219,8 @@ fn transfer_len(len: usize, action: Action) -> usize {
 }
 
 impl PassthroughFs {
-    /// Asks the rules about `op`, and runs `act` with what they say: at once on this thread, or
-    /// after a wait on another one, so that nothing else is held up.
+    /// Evaluates the rules for `op` and calls `act` with the resulting action. A delayed operation
+    /// runs on a new thread, so that it blocks no other request.
     fn serve(
         &self,
         op: Op,
@@ -242,7 +246,7 @@ impl PassthroughFs {
         self.0.nodes().target(ino)
     }
 
-    /// [`Passing::serve`] for what only succeeds or not.
+    /// Like [`PassthroughFs::serve`], for operations whose reply carries no data.
     fn serve_without_data(
         &self,
         op: Op,
@@ -257,7 +261,7 @@ impl PassthroughFs {
     }
 }
 
-/// The whole path of a name, or an answer to the request.
+/// Resolves a name in a directory to its path, or replies with the error and returns.
 macro_rules! path {
     ($self:ident, $parent:expr, $name:expr, $reply:ident) => {{
         let path = $self.0.nodes().path($parent, $name);
@@ -270,7 +274,7 @@ macro_rules! path {
 
 impl Filesystem for PassthroughFs {
     fn init(&mut self, _: &Request, config: &mut KernelConfig) -> io::Result<()> {
-        // One that is held must not keep others in the kernel's queue.
+        // Stalled requests must not keep other requests waiting in the kernel's queue.
         let _ = config.set_max_background(1024);
         let asynchronous = config.add_capabilities(InitFlags::FUSE_ASYNC_DIO);
         asynchronous.map_err(|_| io::Error::other("a kernel with FUSE_ASYNC_DIO is needed"))
@@ -476,7 +480,7 @@ impl Filesystem for PassthroughFs {
         reply.ok();
     }
 
-    // No rig here cuts the power, so a sync that is answered need not reach the device below.
+    // Tests on this disk never cut the power, so a sync need not reach the backing device.
     fn fsync(&self, _: &Request, ino: INodeNo, _: FileHandle, data: bool, reply: ReplyEmpty) {
         let op = if data { Op::Fdatasync } else { Op::Fsync };
         self.serve_without_data(op, self.target(ino), reply, |_| Ok(()));
@@ -499,7 +503,7 @@ impl Filesystem for PassthroughFs {
                 Ok(entries) => {
                     let rest = entries.iter().enumerate().skip(offset as usize);
                     for (number, (name, kind)) in rest {
-                        // The number only has to be one that is not 0.
+                        // Any non-zero inode number will do.
                         if reply.add(INodeNo(u64::MAX), number as u64 + 1, *kind, name) {
                             break;
                         }
@@ -558,7 +562,7 @@ impl Filesystem for PassthroughFs {
     }
 }
 
-/// Names and kinds of what is in a directory, in one order.
+/// The names and types of a directory's entries, sorted by name.
 fn entries(inner: &Inner, ino: INodeNo) -> Result<Vec<(std::ffi::OsString, FileType)>, Errno> {
     let dir = inner.nodes().dir(ino)?;
     let mut entries = Vec::new();

@@ -1,5 +1,5 @@
-//! Inodes over the files of a plain directory. A file's inode keeps it open, so that it can be used
-//! as long as anybody has it open, whatever became of its name.
+//! The inode table for the backing directory. A file's inode keeps the backing file open, so that
+//! it stays usable after a rename or unlink.
 
 use std::collections::HashMap;
 use std::ffi::OsStr;
@@ -12,7 +12,7 @@ use fuser::{Errno, FileAttr, FileType, INodeNo};
 
 use super::rules::Target;
 
-/// All inodes that the kernel has heard of.
+/// All inodes that the kernel has looked up.
 pub(super) struct InodeTable {
     root: PathBuf,
     next_number: u64,
@@ -21,9 +21,9 @@ pub(super) struct InodeTable {
 }
 
 struct Inode {
-    /// Below the root; the last one, where the file has no name any more.
+    /// The path relative to the root. An unlinked file keeps its last path.
     path: PathBuf,
-    /// `None`: a directory.
+    /// `None` for a directory.
     file: Option<Arc<File>>,
 }
 
@@ -42,7 +42,7 @@ impl InodeTable {
         self.by_number.get(&number.0).ok_or(Errno::ESTALE)
     }
 
-    /// What an operation on this inode is done to.
+    /// Classifies this inode for matching against rules.
     pub(super) fn target(&self, number: INodeNo) -> Target {
         match self.by_number.get(&number.0) {
             Some(Inode { path, file: Some(_) }) => Target::file(path),
@@ -51,7 +51,7 @@ impl InodeTable {
         }
     }
 
-    /// The path of `name` in the directory `parent`, below the root.
+    /// The path of `name` in the directory `parent`, relative to the root.
     pub(super) fn path(&self, parent: INodeNo, name: &OsStr) -> Result<PathBuf, Errno> {
         Ok(self.node(parent)?.path.join(name))
     }
@@ -77,7 +77,8 @@ impl InodeTable {
         Ok(attr(number, &metadata))
     }
 
-    /// The inode of what is at `path`, as it is or as `create` makes it.
+    /// Returns the attributes of `path`, and assigns it an inode if it has none. With `create`,
+    /// first opens the file with those options.
     pub(super) fn find(
         &mut self,
         path: PathBuf,
@@ -105,19 +106,19 @@ impl InodeTable {
         Ok(attr(INodeNo(number), &metadata))
     }
 
-    /// The name at `path` is gone.
+    /// Records that `path` was removed.
     pub(super) fn on_removed(&mut self, path: &Path) {
         self.by_path.remove(path);
     }
 
-    /// What was at `from`, and all that was below, is at `to`.
+    /// Records that `from`, and everything below it, was renamed to `to`.
     pub(super) fn on_renamed(&mut self, from: &Path, to: &Path) {
         self.by_path.remove(to);
         let below: Vec<_> =
             self.by_path.keys().filter(|path| path.starts_with(from)).cloned().collect();
         for old in below {
             let rest = old.strip_prefix(from).expect("it starts with it");
-            // `join` of nothing would end in a slash.
+            // Joining an empty path would add a trailing slash.
             let new = if rest.as_os_str().is_empty() { to.to_owned() } else { to.join(rest) };
             if let Some(number) = self.by_path.remove(&old) {
                 if let Some(node) = self.by_number.get_mut(&number) {
@@ -128,10 +129,10 @@ impl InodeTable {
         }
     }
 
-    /// The kernel has no use for the inode any more.
+    /// Handles the kernel's notice that it no longer uses the inode.
     pub(super) fn forget(&mut self, number: INodeNo) {
         let Some(node) = self.by_number.get(&number.0) else { return };
-        // What has a name keeps its inode: the next lookup takes it again.
+        // A file that still has a name keeps its inode, so that the next lookup reuses it.
         if self.by_path.get(&node.path) != Some(&number.0) {
             self.by_number.remove(&number.0);
         }

@@ -1,5 +1,5 @@
-//! Rules of trouble: an operation on a kind of file, when, and what it is answered. Data, so that a
-//! test is a table of them.
+//! Fault injection rules: which operation on which kind of file is affected, when, and how. Rules
+//! are plain data, so that a test can be a table of them.
 
 use std::fmt;
 use std::path::Path;
@@ -9,15 +9,15 @@ use std::time::{Duration, Instant};
 /// An operation as the file system sees it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Op {
-    /// A name is looked up. The kernel remembers answers for a while.
+    /// A name is looked up. The kernel caches the result for a while.
     Lookup,
-    /// A file or directory is opened that exists.
+    /// An existing file or directory is opened.
     Open,
     /// A file is created.
     Create,
     /// Bytes are read.
     Read,
-    /// Bytes are written, through whatever handle.
+    /// Bytes are written, through any handle.
     Write,
     /// `fsync` of a file.
     Fsync,
@@ -31,19 +31,19 @@ pub enum Op {
     Truncate,
     /// A file or directory is renamed.
     Rename,
-    /// A file is removed.
+    /// A file or directory is removed.
     Unlink,
     /// A directory is made.
     MakeDir,
     /// A directory is listed.
     List,
-    /// Free space is asked for.
+    /// Free space is queried.
     StatFs,
     /// `lseek` to data or to a hole.
     Seek,
 }
 
-/// What a file is to the engine, by its name.
+/// The role of a file in the engine, derived from its name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     /// A segment.
@@ -62,75 +62,76 @@ pub enum Kind {
     Lock,
     /// A directory.
     Dir,
-    /// The probe of O_DIRECT, a copy in quarantine, what is none of ours.
+    /// Any other file, such as the O_DIRECT probe, a quarantined copy or a foreign file.
     Other,
 }
 
-/// Which of the operations that a rule is about.
+/// Which of the matching operations a rule applies to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum When {
     /// All of them.
     Always,
-    /// One of them, counted from 0.
+    /// Only the operation with this index, counted from 0.
     Nth(u64),
-    /// All from this one on.
+    /// The operation with this index and all later ones.
     From(u64),
 }
 
-/// What becomes of an operation.
+/// The fault that a rule injects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Answer {
-    /// Nothing is done, and this error is answered.
+    /// The operation fails with this error number and has no effect.
     Errno(i32),
-    /// A read or write of more than a block does its first half, in whole blocks. Others pass.
-    /// Through io_uring reads only: the kernel turns a short write into EIO there.
+    /// A read or write of more than a block transfers only its first half, in whole blocks. Other
+    /// operations are unaffected. With io_uring this works only for reads, because the kernel turns
+    /// a short write into EIO.
     Short,
-    /// As `Short`, but cut in the middle of a block.
+    /// Like `Short`, but the transfer ends in the middle of a block.
     Ragged,
-    /// It is done after this long.
+    /// The operation is delayed by this long.
     Slow(Duration),
-    /// It is done, or answered with an error, when the trouble ends.
+    /// The operation stalls until the rules are deactivated, and then runs or fails.
     Held {
-        /// The error.
+        /// The error number to fail with, or `None` to run the operation.
         then: Option<i32>,
     },
 }
 
-/// What is answered how.
+/// A fault injection rule: the operations that it matches, and the fault to inject.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Rule {
     /// The operation.
     pub op: Op,
-    /// Of files of this kind; of all where `None`.
+    /// The kind of file to match, or `None` for all kinds.
     pub kind: Option<Kind>,
-    /// Below the directory of this partition, of any topic; anywhere where `None`.
+    /// The partition whose directory to match, in any topic, or `None` for any path.
     pub partition: Option<u32>,
-    /// Which of them.
+    /// Which of the matching operations are affected.
     pub when: When,
-    /// How.
+    /// The fault to inject.
     pub answer: Answer,
 }
 
 impl Rule {
-    /// Every `op` on a file of `kind` is answered so.
+    /// A rule that injects `answer` into every `op` on a file of `kind`.
     #[must_use]
     pub const fn new(op: Op, kind: Kind, answer: Answer) -> Rule {
         Rule { op, kind: Some(kind), partition: None, when: When::Always, answer }
     }
 
-    /// Every `op`, on whatever file.
+    /// A rule that injects `answer` into every `op` on any file.
     #[must_use]
     pub const fn any(op: Op, answer: Answer) -> Rule {
         Rule { op, kind: None, partition: None, when: When::Always, answer }
     }
 
-    /// In this partition's directory only.
+    /// Restricts the rule to this partition's directory.
     #[must_use]
     pub const fn of(self, partition: u32) -> Rule {
         Rule { partition: Some(partition), ..self }
     }
 
-    /// Not always.
+    /// Restricts the rule to the operations that `when` selects.
     #[must_use]
     pub const fn when(self, when: When) -> Rule {
         Rule { when, ..self }
@@ -143,7 +144,7 @@ impl Rule {
     }
 }
 
-/// What an operation is done to.
+/// The file or directory that an operation acts on, as rules classify it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Target {
     pub(super) kind: Kind,
@@ -179,7 +180,7 @@ fn partition_of(path: &Path) -> Option<u32> {
     parts.next()?.to_str()?.parse().ok()
 }
 
-/// What the file system is to do with an operation, after a wait.
+/// What the file system does with an operation, after any delay.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Action {
     Forward,
@@ -188,17 +189,17 @@ pub(super) enum Action {
     Errno(i32),
 }
 
-/// How long an operation waits before that.
+/// How long an operation is delayed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Delay {
     Immediate,
-    /// So long, but not beyond the trouble of this number.
+    /// For this duration, or until the given epoch ends if that is sooner.
     For(Duration, u64),
-    /// Until that trouble ends.
+    /// Until the given epoch ends.
     UntilEpochEnds(u64),
 }
 
-/// The rules that are in force.
+/// The active rules.
 #[derive(Default)]
 pub(super) struct Rules {
     state: Mutex<State>,
@@ -207,10 +208,10 @@ pub(super) struct Rules {
 
 #[derive(Default)]
 struct State {
-    /// Counts the troubles: one that has ended has another number.
+    /// Incremented each time the rules are deactivated, which releases delayed operations.
     epoch: u64,
     rules: Vec<CountedRule>,
-    /// Operations that wait for the end of the trouble.
+    /// The number of operations that are stalled until the rules are deactivated.
     stalled: usize,
     past_rules: Vec<CountedRule>,
 }
@@ -239,7 +240,7 @@ impl Rules {
         self.changed.notify_all();
     }
 
-    /// How often each rule was applied, those that ended first.
+    /// How often each rule has been applied. Deactivated rules come first.
     pub(super) fn hits(&self) -> Vec<(Rule, u64)> {
         let state = self.state();
         state.past_rules.iter().chain(&state.rules).map(|one| (one.rule, one.hits)).collect()
@@ -249,7 +250,8 @@ impl Rules {
         self.state().stalled
     }
 
-    /// The first rule about the operation that applies now decides.
+    /// Returns the delay and action for an operation. The first rule that matches and is due
+    /// decides.
     pub(super) fn evaluate(&self, op: Op, target: &Target) -> (Delay, Action) {
         let mut state = self.state();
         let epoch = state.epoch;
@@ -281,7 +283,7 @@ impl Rules {
         (Delay::Immediate, Action::Forward)
     }
 
-    /// Waits as `wait` says; what is slow goes on at once when the trouble ends.
+    /// Blocks for the given delay, but returns as soon as the rules are deactivated.
     pub(super) fn wait(&self, wait: Delay) {
         let mut state = self.state();
         let (epoch, until) = match wait {

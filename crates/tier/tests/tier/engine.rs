@@ -30,7 +30,7 @@ fn a_log_ten_times_its_local_limit_reads_back_by_offset_and_time_across_a_restar
         )
     };
     let (engine, client) = open();
-    // Segments of two parts.
+    // Each segment is uploaded in two parts.
     create_orders(&client, 1, 9 << 20);
     append(&client, P, 0..400, 1);
     until_evicted(&client, 10);

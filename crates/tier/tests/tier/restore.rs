@@ -1,4 +1,4 @@
-//! A node is rebuilt from its bucket.
+//! Rebuilding a node from its bucket.
 
 use std::ops::Range;
 use std::os::unix::fs::PermissionsExt;
@@ -39,7 +39,7 @@ fn a_restored_node_continues_each_log_and_the_former_owner_is_fenced() {
     let manifest = || block_on(fixture.store.get(&format!("{incarnation}/manifest"))).unwrap().0;
     let offsets = || RemoteManifest::decode(&manifest(), incarnation).unwrap().offsets;
     until("published", offsets, |offsets| offsets.len() == 2);
-    // One publication may have the file and an earlier state of the catalog.
+    // A published catalog may contain the file but not yet the group, so wait for both.
     let is_whole = |catalog: &Bytes| {
         catalog.ends_with(b"alice") && catalog.windows(7).any(|name| name == b"billing")
     };
@@ -74,7 +74,7 @@ fn a_restored_node_continues_each_log_and_the_former_owner_is_fenced() {
     fixture.until_objects(incarnation, 10);
 }
 
-/// Fails every request after the first few, and every read of a segment.
+/// A store that fails every request after the given number, and panics on any read of a segment.
 #[derive(Debug)]
 struct FailingStore(Store, AtomicI64);
 
@@ -122,7 +122,7 @@ impl ObjectStore for FailingStore {
     }
 }
 
-/// A bucket with two segments of `P`, whose owner is gone.
+/// Returns a bucket with two segments of `P`, whose owning engine has stopped.
 fn bucket_of_stopped_node() -> Fixture {
     let fixture = Fixture::new();
     let (engine, client) = fixture.open("old");

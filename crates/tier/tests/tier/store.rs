@@ -16,7 +16,7 @@ use futures_lite::future::block_on;
 
 use crate::support::{Fixture, endpoint};
 
-/// A store that has had its first conditional write.
+/// Returns a fixture whose store has had its first conditional write.
 fn claimed_store() -> Fixture {
     let fixture = Fixture::new();
     block_on(fixture.store.put_if("first", "x".into(), None)).unwrap();
@@ -109,7 +109,7 @@ fn opening_an_s3_store_without_keys_fails() {
 fn an_s3_error_shows_its_status_and_no_secret() {
     let server = TcpListener::bind("127.0.0.1:0").unwrap();
     let own = format!("http://{}", server.local_addr().unwrap());
-    // As S3 does, it repeats the signed headers in its reply.
+    // Like S3, this server repeats the signed headers in its reply.
     std::thread::spawn(move || {
         let (mut socket, mut request) = (server.accept().unwrap().0, [0; 4096]);
         let len = socket.read(&mut request).unwrap();

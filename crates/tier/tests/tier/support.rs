@@ -1,4 +1,4 @@
-//! A store and directories of a test's own, and messages that can be told apart.
+//! A separate store and directories for each test, and distinguishable messages.
 
 use std::ops::Range;
 use std::path::PathBuf;
@@ -42,7 +42,7 @@ impl Fixture {
         self.dir.path().join(name)
     }
 
-    /// Evicts, deletes and publishes offsets as soon as it can.
+    /// Returns a tier that evicts, deletes and publishes offsets as soon as it can.
     pub(crate) fn tier(&self) -> Tier {
         let tier = Tier::new(self.store.clone()).local_bytes(0);
         tier.delete_after(Duration::ZERO).offsets_every(Duration::ZERO)
@@ -61,7 +61,8 @@ impl Fixture {
         open_with_client(self.builder(name).tier(self.tier()))
     }
 
-    /// A closed directory `data` whose partition `P` has 9 messages, 8 of them evicted.
+    /// Returns a fixture with a closed directory `data`, whose partition `P` has 9 messages, 8 of
+    /// them evicted.
     pub(crate) fn with_evicted_segments() -> Fixture {
         let fixture = Fixture::new();
         let (engine, client) = fixture.open("data");
@@ -125,7 +126,7 @@ pub(crate) fn create_orders(client: &Client, partitions: u32, segment_bytes: u64
     client.catalog().create_topic("shop", "orders", config).wait().unwrap();
 }
 
-/// With its headers, a quarter of the smallest segment.
+/// Returns a payload that, with its headers, fills a quarter of the smallest segment.
 pub(crate) fn payload(offset: u64, writer: u64) -> Vec<u8> {
     (offset << 8 | writer).to_le_bytes().repeat(32 << 10)
 }
@@ -137,7 +138,7 @@ pub(crate) fn append(client: &Client, id: PartitionId, offsets: Range<u64>, writ
     }
 }
 
-/// Returns the timestamps.
+/// Asserts that `offsets` hold the payloads of `writer`, and returns their timestamps.
 pub(crate) fn assert_messages(
     client: &Client,
     id: PartitionId,

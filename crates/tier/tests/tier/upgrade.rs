@@ -1,5 +1,5 @@
-//! A tiered directory and its bucket of every released format open whole. `tests/fixtures/README.md` of
-//! the engine lists their contents.
+//! Tiered directories and buckets of every released format open with all their data. The engine's
+//! `tests/fixtures/README.md` lists their contents.
 
 use std::fs;
 use std::path::Path;
@@ -27,7 +27,8 @@ fn extract(archive: &str, bucket: &str) -> (Fixture, Tier) {
     (fixture, tier)
 }
 
-/// Checks the contents of the directory `name`. Returns true if it counts as a copy.
+/// Checks the contents of the directory `name`. Returns whether the engine treats it as an
+/// unconfirmed copy.
 fn check_contents(fixture: &Fixture, name: &str, tier: Tier, messages: u64) -> bool {
     let (_engine, client) = open_with_client(fixture.builder(name).tier(tier));
     until_published(&client);

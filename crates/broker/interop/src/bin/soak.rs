@@ -22,38 +22,40 @@ use iggy::prelude::*;
 
 const PARTITIONS: u32 = 8;
 
-/// Part of the time that passes before memory and descriptors are held against each other.
+/// The fraction of the run that passes before memory and descriptor samples are compared.
 const WARM_UP: f64 = 0.2;
 
-/// What memory may grow by behind the warm-up, bytes, and descriptors.
+/// The allowed growth after the warm-up: of memory in bytes, and of open descriptors.
 const MEMORY_GROWTH_MAX: u64 = 16 << 20;
 const FILES_GROWTH_MAX: usize = 16;
 
-/// Each pool has ample room beside its cache, and a journal's backlog stays small.
+/// The broker's options. Each buffer pool is much larger than its cache, and a journal's backlog
+/// stays small.
 const OPTIONS: &str = "--shards 2 --prefault --engine-registered-bytes 128MiB \
                        --engine-cache-bytes 32MiB --journal-bytes 2MiB";
 
 /// Bytes of buffers that an idle broker may use: both caches, and a write buffer per partition.
 const IDLE_BUFFERS_MAX: f64 = ((2 * 32 + PARTITIONS) << 20) as f64 + EMPTY_BUFFERS_MAX;
-/// The same for a broker without messages.
+/// Bytes of buffers that a broker without messages may use.
 const EMPTY_BUFFERS_MAX: f64 = 1e6;
 
-/// A consumer that is further behind makes its producer wait: the disk is not without end.
+/// A producer waits while its consumer lags by more messages than this, which bounds disk usage.
 const LAG_MAX: u64 = 200_000;
 
-/// Segments, and what a topic may keep: retention goes on all the time.
+/// The segment size and the topic's size limit. They are small, so that retention runs
+/// continuously.
 const SEGMENT_BYTES: u64 = 8 << 20;
 const TOPIC_BYTES: u64 = 256 << 20;
 
-/// A request that takes longer hangs.
+/// A request that takes longer than this counts as hung.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// How far a partition's clients are, in messages.
+/// The progress of a partition's producer and consumer, in messages.
 #[derive(Default)]
 struct Progress {
     sent: AtomicU64,
     consumed: AtomicU64,
-    /// Its producer sends nothing more.
+    /// Whether the producer has finished.
     is_producer_done: AtomicBool,
 }
 
@@ -100,8 +102,8 @@ async fn main() {
     fs::remove_dir_all(directory).unwrap();
 }
 
-/// Sends batches of `fixed` messages, or of 1 to 200, of up to 2 KB, each of which says which one it
-/// is.
+/// Sends batches of `fixed` messages, or else of 1 to 200. Each payload has up to 2 KB and is
+/// derived from the message's number.
 async fn produce(
     client: IggyClient,
     partition: u32,
@@ -135,11 +137,11 @@ async fn produce(
     progress.is_producer_done.store(true, Ordering::Release);
 }
 
-/// Polls what its producer has sent, to the last of it.
+/// Polls and checks every message that the partition's producer sends.
 async fn consume(client: IggyClient, partition: u32, progress: Arc<Progress>) {
     let me = Consumer::new(id("me"));
     let mut next = 0;
-    // A send that was under way at the end counts, too.
+    // Also wait for a send that was in flight at the deadline.
     while !progress.is_producer_done.load(Ordering::Acquire)
         || next < progress.sent.load(Ordering::Relaxed)
     {
@@ -167,14 +169,15 @@ fn payload(partition: u32, number: u64) -> Vec<u8> {
     word.iter().copied().cycle().take(len).collect()
 }
 
-/// What the broker has at one time.
+/// The broker's resource usage at one point in time.
 struct Sample {
     at: Duration,
     memory: u64,
     files: usize,
 }
 
-/// Checks for the leaks that samples do not show: inside a pool, and of a file's only descriptor.
+/// Checks for leaks that the samples cannot show: buffers inside a pool, and a file's only
+/// descriptor.
 async fn await_resources_released(broker: &Node, client: &IggyClient) {
     let buffers = async || buffer_bytes(broker);
     let at_most = |max: f64| move |bytes: &Option<f64>| bytes.is_some_and(|it| it <= max);
@@ -197,7 +200,7 @@ fn buffer_bytes(broker: &Node) -> Option<f64> {
     Some(sum("corelog_read_pool_bytes{")? + sum("corelog_write_pool_bytes{")?)
 }
 
-/// The target of each descriptor.
+/// Returns the path of each open descriptor.
 fn open_paths(pid: u32) -> impl Iterator<Item = PathBuf> {
     let links = fs::read_dir(format!("/proc/{pid}/fd")).unwrap();
     links.filter_map(|link| fs::read_link(link.ok()?.path()).ok())

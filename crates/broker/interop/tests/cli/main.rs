@@ -1,4 +1,4 @@
-//! The command-line client, driven through the commands of the README and through most others.
+//! Runs the command-line client with the README's commands and with most of its other commands.
 
 mod recipes;
 
@@ -23,18 +23,18 @@ fn run(broker: &Broker, args: &str) -> Result<String, String> {
     if output.status.success() { Ok(text) } else { Err(text) }
 }
 
-/// As [`run`], logged in as root.
+/// Like [`run`], logged in as root.
 fn run_as_root(broker: &Broker, args: &str) -> Result<String, String> {
     run(broker, &format!("-u {USER} -p {PASSWORD} {args}"))
 }
 
-/// A command that fails and prints `expected`; `args` include the credentials.
+/// Asserts that a command fails and prints `expected`. `args` include the credentials.
 fn assert_fails(broker: &Broker, args: &str, expected: &str) {
     let text = run(broker, args).expect_err(args);
     assert!(text.contains(expected), "{args}: no {expected:?} in {text}");
 }
 
-/// A command of root that works and prints `expected`, in this order.
+/// Asserts that a command succeeds as root and prints the `expected` strings in order.
 fn assert_ok(broker: &Broker, args: &str, expected: &[&str]) {
     assert_ok_as(broker, &format!("-u {USER} -p {PASSWORD}"), args, expected);
 }
@@ -150,11 +150,12 @@ fn a_token_created_by_the_cli_works_until_it_is_deleted() {
     assert_fails(&broker, &format!("-t {token} pat list"), "Invalid personal access token");
 }
 
-/// `login` keeps its token in a desktop keyring, and has no other store. Its requests come first.
+/// `login` can store its token only in a desktop keyring. It sends its requests to the broker
+/// before it tries that.
 #[test]
 fn login_without_a_keyring_fails_only_after_its_requests() {
     let broker = Broker::start();
-    // The second one replaces the token of the first.
+    // The second login replaces the token of the first.
     for _ in 0..2 {
         assert_fails(
             &broker,
@@ -165,7 +166,7 @@ fn login_without_a_keyring_fails_only_after_its_requests() {
     }
 }
 
-/// The client trusts only its built-in public roots, so no test can take it past the handshake.
+/// The client trusts only its built-in public roots, so no test can complete the handshake.
 #[test]
 fn the_tls_handshake_fails_on_the_unknown_issuer() {
     let broker = Broker::start_over(Transport::Tls);

@@ -1,4 +1,5 @@
-//! The grants of `docs/security.md` and the runbook's command for an idle group, with each released client.
+//! Tests the grants in `docs/security.md` and the runbook's command for an idle group, with each
+//! released client.
 
 use std::time::Duration;
 

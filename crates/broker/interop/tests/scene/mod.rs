@@ -1,4 +1,5 @@
-//! Clients of the released SDK at work on a cluster whose leader can be made to fail.
+//! A failover fixture: clients of the released SDK that use a cluster whose leader can be made to
+//! fail.
 #![allow(dead_code, reason = "each test binary uses its part")]
 
 use std::io::{self, Read, Write};
@@ -21,7 +22,7 @@ use tokio::time::{sleep, timeout};
 #[derive(Debug, Clone, Copy)]
 enum RequestKind {
     Send,
-    /// The first send comes after the lease has ended.
+    /// The first send comes after the leader's lease has expired.
     LateSend,
     Poll,
     AutoCommit,
@@ -51,14 +52,14 @@ impl RequestKind {
         }
     }
 
-    /// The longest time without success from now on, in seconds.
+    /// Repeats the request, and returns the longest time without a success, in seconds.
     async fn longest_outage(self, client: &IggyClient) -> f64 {
         let began = Instant::now();
         if let RequestKind::LateSend = self {
             sleep(Duration::from_secs(2)).await;
         }
         let (mut succeeded, mut longest) = (began, Duration::ZERO);
-        // The old leader answers reads until its lease ends.
+        // Continue for at least 3 s, because the old leader serves reads until its lease expires.
         while succeeded < began + Duration::from_secs(3) {
             if self.send_once(client).await.is_ok() {
                 (longest, succeeded) = (longest.max(succeeded.elapsed()), Instant::now());
@@ -69,7 +70,7 @@ impl RequestKind {
     }
 }
 
-/// The number and id of the node whose peer traffic is held up.
+/// The index and id of the node whose peer traffic is blocked.
 type IsolatedNode = Arc<Mutex<Option<(usize, u64)>>>;
 
 /// Relays to the peer port of `node`, and returns the address to dial.
@@ -108,7 +109,7 @@ fn relay(node: usize, port: String, isolated: IsolatedNode) -> String {
     address
 }
 
-/// How clients reach the cluster. Only the last changes a default of the SDK.
+/// How clients reach the cluster. Only `ProxyWithoutPacing` changes a default of the SDK.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Route {
     Direct,
@@ -116,7 +117,7 @@ pub enum Route {
     ProxyWithoutPacing,
 }
 
-/// A cluster with one client for each kind of work.
+/// A cluster with one client for each kind of request.
 pub struct FailoverFixture {
     pub cluster: Cluster,
     pub leader: usize,
@@ -222,7 +223,8 @@ impl FailoverFixture {
         );
     }
 
-    /// Prints and returns each client's pause, which is infinite beyond `seconds`.
+    /// Prints and returns each client's longest outage in seconds. An outage longer than `seconds`
+    /// is returned as infinity.
     pub async fn measure_outages(&self, seconds: u64, what: &str) -> Vec<f64> {
         let pauses = RequestKind::ALL.iter().zip(&self.clients).map(async |(work, client)| {
             let pause = timeout(Duration::from_secs(seconds), work.longest_outage(client)).await;
@@ -233,7 +235,7 @@ impl FailoverFixture {
         pauses.into_iter().map(|(_, pause)| pause).collect()
     }
 
-    /// True if a new client, which knows only the first address, can send in time.
+    /// Whether a new client that knows only the seed address can send within `seconds`.
     pub async fn serves_new_client_within(&self, seconds: u64, what: &str) -> bool {
         let began = Instant::now();
         let send = async {

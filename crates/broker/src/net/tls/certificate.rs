@@ -21,7 +21,7 @@ use crate::log::Events;
 /// The hashes of the two files; `None` for one that cannot be read.
 pub(super) type Fingerprint = [Option<u64>; 2];
 
-/// Far more than any chain needs.
+/// The maximum size of a PEM file, far more than any chain needs.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// The certificate or its key cannot be used. The message contains nothing of the key.
@@ -37,7 +37,7 @@ enum TlsErrorKind {
     File { option: &'static str, path: PathBuf, why: String },
 }
 
-/// What new connections are served with.
+/// The reloadable certificate and key that new connections use.
 pub(crate) struct Certificate {
     chain: PathBuf,
     key: PathBuf,
@@ -46,8 +46,8 @@ pub(crate) struct Certificate {
 
 struct LoadedCertificate {
     config: Arc<ServerConfig>,
-    /// A CA certificate, which `openssl req -x509` makes by default. Iggy's clients reject it as a server's,
-    /// but others accept it.
+    /// Whether it is a CA certificate, which `openssl req -x509` creates by default. Iggy's clients
+    /// reject such a server certificate, but other clients accept it.
     is_authority: bool,
     validity: Validity,
     fingerprint: Fingerprint,
@@ -68,7 +68,8 @@ impl Certificate {
     /// Reads the files again. After an error the previous certificate stays in use.
     pub(crate) fn reload(&self, events: &Events) -> Result<(), TlsError> {
         let loaded = load(&self.chain, &self.key)?;
-        // Any chain may replace one that has expired, as it could at startup.
+        // Reject an expired chain only while the current one is still valid. Startup would accept
+        // it too.
         if !self.validity().is_expired() {
             self.check_expiry(loaded.validity)?;
         }
@@ -89,7 +90,7 @@ impl Certificate {
         self.current.load().validity
     }
 
-    /// Why the broker is not ready.
+    /// Returns the reason why the broker is not ready, if the certificate has expired.
     pub(crate) fn unready_reason(&self) -> Option<String> {
         self.check_expiry(self.validity()).err().map(|error| error.to_string())
     }
@@ -102,7 +103,7 @@ impl Certificate {
         Err(TlsError(TlsErrorKind::File { option: "tls_cert", path: self.chain.clone(), why }))
     }
 
-    /// The files' fingerprint, if they differ from what is served.
+    /// Returns the files' fingerprint, if they differ from the loaded certificate and key.
     pub(super) fn changed_fingerprint(&self) -> Option<Fingerprint> {
         let found = fingerprint([&read(&self.chain), &read(&self.key)]);
         (found != self.current.load().fingerprint).then_some(found)
@@ -127,7 +128,7 @@ fn load(chain_path: &Path, key_path: &Path) -> Result<LoadedCertificate, TlsErro
         move |why| TlsError(TlsErrorKind::File { option, path, why })
     };
     let mut provider = rustls::crypto::aws_lc_rs::default_provider();
-    // The fastest suite with AES instructions; clients list AES-256 first.
+    // Prefer AES-128, the fastest suite on CPUs with AES instructions. Clients list AES-256 first.
     provider.cipher_suites.sort_by_key(|it| it.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);
     let (chain, key) = (read(chain_path), read(key_path));
     let fingerprint = fingerprint([&chain, &key]);
@@ -156,7 +157,7 @@ fn load(chain_path: &Path, key_path: &Path) -> Result<LoadedCertificate, TlsErro
     Ok(LoadedCertificate { config: Arc::new(config), is_authority, validity, fingerprint })
 }
 
-/// At least one certificate.
+/// Parses a PEM chain, which must have at least one certificate.
 fn parse_chain(text: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
     let chain = CertificateDer::pem_slice_iter(text).collect::<Result<Vec<_>, _>>();
     let chain = chain.map_err(|error| describe_pem_error(&error))?;
@@ -185,7 +186,7 @@ fn parse_key(text: &[u8]) -> Result<PrivateKeyDer<'static>, String> {
     })
 }
 
-/// The parser's own message may quote the file.
+/// Describes a PEM error without the parser's own message, which may quote the key file.
 fn describe_pem_error(error: &pem::Error) -> String {
     match error {
         pem::Error::MissingSectionEnd { .. } => "a PEM section has no END line; is it truncated?",
@@ -194,7 +195,7 @@ fn describe_pem_error(error: &pem::Error) -> String {
     .to_owned()
 }
 
-/// The file without a byte order mark.
+/// Reads a PEM file, and strips any byte order mark.
 fn read(path: &Path) -> Result<Vec<u8>, String> {
     let read = || {
         let about = fs::metadata(path)?;

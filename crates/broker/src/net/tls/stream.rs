@@ -13,7 +13,7 @@ const CHUNK_BYTES: usize = 64 << 10;
 
 pub(in crate::net) struct TlsStream {
     connection: ServerConnection,
-    /// Received; decrypted up to `consumed`.
+    /// Received ciphertext, which has been processed up to `consumed`.
     ciphertext: Vec<u8>,
     consumed: usize,
 }
@@ -29,7 +29,8 @@ impl TlsStream {
         self.connection.is_handshaking()
     }
 
-    /// An empty buffer to receive about `plaintext` bytes into. The last one must be used up.
+    /// Returns an empty buffer for the ciphertext of about `plaintext` bytes. The previous buffer
+    /// must be fully consumed.
     pub(in crate::net) fn buffer(&mut self, plaintext: usize) -> &mut Vec<u8> {
         debug_assert_eq!(self.consumed, self.ciphertext.len());
         // Records add about 0.2 %. An idle connection must not keep a large buffer.
@@ -50,7 +51,7 @@ impl TlsStream {
             return Ok(false);
         }
         match self.connection.read_tls(&mut rest)? {
-            // The client has said that it sends no more.
+            // The client has sent `close_notify`, so discard the rest.
             0 => self.consumed = self.ciphertext.len(),
             read => self.consumed += read,
         }
@@ -58,7 +59,8 @@ impl TlsStream {
         Ok(true)
     }
 
-    /// Decrypts up to `room` bytes. `None` if more must be received first; 0 if the client has closed.
+    /// Decrypts up to `limit` bytes. Returns `None` if more must be received first, and 0 if the
+    /// client has closed.
     pub(in crate::net) fn decrypt(
         &mut self,
         into: &mut impl BufMut,

@@ -12,7 +12,7 @@ use rustls::{CertificateError, Error, RootCertStore};
 /// renewal usually leaves a third.
 const WARNING_PERIOD_MAX: Duration = Duration::from_secs(14 * 24 * 3600);
 
-/// Until when clients accept a chain.
+/// The expiry of a certificate chain, and how long before it warnings begin.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Validity {
     pub(crate) expiry: SystemTime,
@@ -20,8 +20,9 @@ pub(crate) struct Validity {
 }
 
 impl Validity {
-    /// That of the first certificate, or of its issuer if that is in the chain and expires earlier.
-    /// Clients may not need the others, such as a cross-signed root.
+    /// Returns the validity of the leaf certificate, or of its issuer if that is in the chain and
+    /// expires earlier. The other certificates are ignored, because clients may not need them, as
+    /// with a cross-signed root.
     pub(super) fn from_chain(
         chain: &[CertificateDer<'_>],
         provider: &CryptoProvider,
@@ -75,7 +76,8 @@ fn not_after(certificate: &ParsedCertificate<'_>) -> Option<UnixTime> {
     validity_bound(certificate, Duration::MAX)
 }
 
-/// The end of the validity period that `time` is beyond. rustls exposes the dates only in its errors.
+/// Returns the start or the end of the validity period, whichever `time` is outside of. rustls
+/// exposes these dates only in its errors.
 fn validity_bound(certificate: &ParsedCertificate<'_>, time: Duration) -> Option<UnixTime> {
     match verify(certificate, &RootCertStore::empty(), &[], UnixTime::since_unix_epoch(time), &[]) {
         Err(Error::InvalidCertificate(

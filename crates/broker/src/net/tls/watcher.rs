@@ -15,7 +15,7 @@ use crate::log::Events;
 const INTERVAL: Duration = Duration::from_secs(1);
 const REMIND_AFTER: Duration = Duration::from_secs(3600);
 
-/// Runs until it is dropped.
+/// The handle of the watcher thread, which runs until this is dropped.
 pub(crate) struct CertificateWatcher {
     _stop: mpsc::Sender<()>,
 }
@@ -23,11 +23,12 @@ pub(crate) struct CertificateWatcher {
 #[derive(Default)]
 struct WatcherState {
     events: Events,
-    /// The files at the previous check.
+    /// The fingerprint of the changed files at the previous check.
     last_fingerprint: Option<Fingerprint>,
-    /// The failure to load them has been logged.
+    /// Whether the failure to load those files has been logged.
     has_failed: bool,
-    /// The subject of the last warning, whether it had expired, and when that was.
+    /// The validity that the last warning was about, whether it had expired, and the time of that
+    /// warning.
     last_warning: Option<((Validity, bool), Instant)>,
 }
 

@@ -31,7 +31,8 @@ pub(crate) struct UpdateTopic<'a> {
     pub(crate) options: OptionsBlock<'a>,
 }
 
-/// A topic by itself: GET, DELETE and PURGE_TOPIC, GET_CONSUMER_GROUPS.
+/// Identifies a topic. It is the whole body of GET_TOPIC, DELETE_TOPIC, PURGE_TOPIC and
+/// GET_CONSUMER_GROUPS.
 #[derive(Clone, Copy)]
 pub(crate) struct TopicPath<'a> {
     pub(crate) stream: Identifier<'a>,
@@ -57,7 +58,8 @@ pub(crate) struct CreateGroup<'a> {
     pub(crate) name: &'a str,
 }
 
-/// A consumer group by itself: GET, DELETE, JOIN, LEAVE and SYNC_CONSUMER_GROUP.
+/// Identifies a consumer group. It is the whole body of the commands that get, delete, join, leave
+/// and sync a group.
 pub(crate) struct GroupPath<'a> {
     pub(crate) topic: TopicPath<'a>,
     pub(crate) group: Identifier<'a>,

@@ -1,18 +1,18 @@
-//! A login: by name and password, or with a token.
+//! Decodes a login, which has either a username and password or a token.
 
 use super::{Reader, Undecodable};
 
-/// What a client says of itself when it begins.
+/// The body of a login request.
 pub(crate) struct Login<'a> {
-    /// major, minor and patch: `major << 20 | minor << 10 | patch`.
+    /// The client's protocol version: `major << 20 | minor << 10 | patch`.
     pub(crate) version: u32,
     pub(crate) sdk: &'a str,
     pub(crate) sdk_version: &'a str,
-    /// `None` where it has the shape of neither.
+    /// `None` if the credentials decode as neither a password nor a token.
     pub(crate) secret: Option<Secret<'a>>,
 }
 
-/// By what it proves who it is.
+/// The credentials of a login.
 pub(crate) enum Secret<'a> {
     Password { user: &'a str, decode_password: &'a [u8] },
     Token(&'a [u8]),
@@ -29,7 +29,8 @@ impl<'a> Login<'a> {
     }
 }
 
-/// Both shapes end with a context, which is not looked at.
+/// Decodes a username and password. Like a token, they are followed by a context field, which is
+/// ignored.
 fn decode_password(bytes: &[u8]) -> Result<Secret<'_>, Undecodable> {
     let mut reader = Reader::new(bytes);
     let user = reader.name()?;

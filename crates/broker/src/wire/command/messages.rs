@@ -5,15 +5,15 @@ use std::ops::Range;
 use super::{Reader, TopicPath, Undecodable};
 use corelog::format::{Consumer, Partitioning, PollingStrategy};
 
-/// SEND_MESSAGES, but for the batch.
+/// The metadata of SEND_MESSAGES, and the position of its batch.
 pub(crate) struct SendMessages<'a> {
     pub(crate) topic: TopicPath<'a>,
     pub(crate) partitioning: Partitioning<'a>,
-    /// How many messages the batch has, as the client says.
+    /// The number of messages in the batch, as declared by the client.
     pub(crate) messages: u32,
-    /// True where the routing has the length that it says.
+    /// Whether the metadata has exactly its declared length.
     pub(crate) is_metadata_len_exact: bool,
-    /// Where the batch stands in the body.
+    /// The batch's position in the body.
     pub(crate) batch: Range<usize>,
 }
 
@@ -27,7 +27,7 @@ pub(crate) struct PollMessages<'a> {
     pub(crate) auto_commit: bool,
 }
 
-/// GET_CONSUMER_OFFSET, and what DELETE_CONSUMER_OFFSET begins with.
+/// The body of GET_CONSUMER_OFFSET, and the start of the other offset commands.
 pub(crate) struct OffsetPath<'a> {
     pub(crate) consumer: Consumer<'a>,
     pub(crate) topic: TopicPath<'a>,
@@ -84,7 +84,8 @@ impl<'a> OffsetPath<'a> {
         OffsetPath::read(&mut Reader::new(body))
     }
 
-    /// DELETE_CONSUMER_OFFSET: behind the path stands an ack that must be 0 or 1.
+    /// Decodes DELETE_CONSUMER_OFFSET, in which the path is followed by an ack flag that must be 0
+    /// or 1.
     pub(crate) fn decode_delete(body: &'a [u8]) -> Result<Self, Undecodable> {
         let mut reader = Reader::new(body);
         let path = OffsetPath::read(&mut reader)?;

@@ -1,7 +1,7 @@
-//! Bodies of requests, taken apart. Pure: bytes in, values out; what cannot be read is
-//! [`Undecodable`], whatever is wrong with it, as the wire has one code for it.
+//! Decodes request bodies. No I/O. Any malformed body is [`Undecodable`], because the protocol has
+//! only one error code for that.
 //!
-//! Lengths are believed only as far as there are bytes. Trailing bytes are ignored, except in
+//! Every length is checked against the remaining bytes. Trailing bytes are ignored, except in
 //! commands whose options extend to the end of the body.
 
 use corelog::format::{Consumer, Identifier, Name, OptionalPartition, OptionsBlock};
@@ -19,11 +19,11 @@ pub(crate) use login::{Login, Secret};
 pub(crate) use messages::{Flush, OffsetPath, PollMessages, SendMessages, StoreOffset};
 pub(crate) use users::{ChangePassword, CreateToken, CreateUser, UpdatePermissions, UpdateUser};
 
-/// Not the body of the command.
+/// The error for a malformed request body.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Undecodable;
 
-/// What is read of a body, from the front.
+/// A cursor that reads a body from the front.
 pub(crate) struct Reader<'a> {
     rest: &'a [u8],
     total_len: usize,
@@ -61,7 +61,7 @@ impl<'a> Reader<'a> {
         self.array().map(u64::from_le_bytes)
     }
 
-    /// Exactly 0 or 1.
+    /// Reads a boolean, which must be exactly 0 or 1.
     pub(crate) fn flag(&mut self) -> Result<bool, Undecodable> {
         match self.u8()? {
             0 => Ok(false),
@@ -70,7 +70,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Something that knows its own length.
+    /// Reads a value with `decode`, which also returns the number of bytes that it consumed.
     pub(crate) fn decode_with<T, E>(
         &mut self,
         decode: impl FnOnce(&'a [u8]) -> Result<(T, usize), E>,
@@ -84,7 +84,7 @@ impl<'a> Reader<'a> {
         self.decode_with(Name::decode_prefix).map(|name| name.as_str())
     }
 
-    /// Up to 255 bytes of any kind, after their length.
+    /// Reads up to 255 arbitrary bytes, preceded by their length.
     pub(crate) fn short_bytes(&mut self) -> Result<&'a [u8], Undecodable> {
         let len = self.u8()?;
         self.bytes(usize::from(len))
@@ -102,13 +102,13 @@ impl<'a> Reader<'a> {
         self.decode_with(OptionalPartition::decode_prefix).map(|partition| partition.0)
     }
 
-    /// All that is left, as options.
+    /// Reads the rest of the body as options.
     pub(crate) fn options(&mut self) -> Result<OptionsBlock<'a>, Undecodable> {
         OptionsBlock::decode(std::mem::take(&mut self.rest)).map_err(|_| Undecodable)
     }
 }
 
-/// A stream by itself: GET, DELETE and PURGE_STREAM, GET_TOPICS.
+/// Decodes a body that only names a stream: GET_STREAM, DELETE_STREAM, PURGE_STREAM and GET_TOPICS.
 pub(crate) fn decode_stream_id(body: &[u8]) -> Result<Identifier<'_>, Undecodable> {
     Reader::new(body).identifier()
 }

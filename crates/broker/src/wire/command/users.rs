@@ -7,7 +7,7 @@ use corelog::format::{Identifier, OptionsBlock};
 use super::{Reader, Undecodable};
 use crate::users::{Grant, Grants, PermissionFlags, Permissions};
 
-/// Streams and topics in one user's permissions.
+/// The limit on stream and topic grants in one user's permissions.
 const GRANTS_MAX: usize = 16_384;
 
 /// CREATE_USER.
@@ -107,7 +107,7 @@ fn read_optional<'a, T>(
     reader.flag()?.then(|| read(reader)).transpose()
 }
 
-/// True for an active user.
+/// Reads a user's status, and returns whether it is active.
 fn read_is_active(reader: &mut Reader<'_>) -> Result<bool, Undecodable> {
     match reader.u8()? {
         1 => Ok(true),
@@ -126,7 +126,7 @@ fn read_permissions(reader: &mut Reader<'_>) -> Result<Permissions, Undecodable>
     })
 }
 
-/// A list in which a flag before each entry says that there is one.
+/// Reads a list of grants. Each entry is preceded by a 1, and a 0 ends the list.
 fn read_grants(
     reader: &mut Reader<'_>,
     bits: Range<u16>,

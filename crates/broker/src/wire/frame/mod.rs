@@ -1,9 +1,9 @@
-//! Frames: a header of 256 bytes, and a body behind it.
+//! Protocol frames: a header of 256 bytes, followed by a body.
 //!
-//! | file | what it is |
+//! | module | contents |
 //! | --- | --- |
-//! | `request` | a client's header, taken apart and checked |
-//! | `reply` | the headers of answers: replies and evictions |
+//! | `request` | decodes and validates a request header |
+//! | `reply` | encodes the headers of replies and evictions |
 
 mod reply;
 mod request;
@@ -11,24 +11,25 @@ mod request;
 pub(crate) use reply::{Eviction, encode_eviction, encode_reply_header};
 pub(crate) use request::{FrameError, Request, frame_len};
 
-/// Length of every header, bytes.
+/// The length of every header in bytes.
 pub(crate) const HEADER_LEN: usize = 256;
 
-/// Longest frame with its header, bytes.
+/// The maximum length of a frame in bytes, including its header.
 pub(crate) const FRAME_MAX: usize = 64 << 20;
 
-/// `command` of the three kinds of frames.
+/// The values of the header's `command` field for the three kinds of frames.
 mod command {
     pub(super) const REQUEST: u8 = 5;
     pub(super) const REPLY: u8 = 8;
     pub(super) const EVICTION: u8 = 13;
 }
 
-/// Places in a header, bytes from its start. Those up to `CLIENT` are the same in all three.
+/// The byte positions of the header fields. The fields before `CLIENT` are common to all three
+/// kinds of frames.
 mod position {
     pub(super) const SIZE: usize = 48;
     pub(super) const COMMAND: usize = 60;
-    /// End of what a reply gives back as the request had it.
+    /// The end of the prefix that a reply echoes from its request.
     pub(super) const ECHO_END: usize = 62;
 
     pub(super) const CLIENT: usize = 128;
@@ -37,7 +38,7 @@ mod position {
     pub(super) const REQUEST: usize = 168;
     pub(super) const OPERATION: usize = 176;
     pub(super) const SESSION: usize = 184;
-    /// Only in requests that are not replicated.
+    /// The query code, which only non-replicated requests have.
     pub(super) const CODE: usize = 196;
 
     pub(super) const REPLY_CLIENT: usize = 160;

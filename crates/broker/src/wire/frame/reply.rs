@@ -1,25 +1,25 @@
-//! The headers of answers.
+//! Encodes the headers of replies and evictions.
 
 use super::{HEADER_LEN, Request, command, position};
 
-/// Why a client is put out, as the wire has it.
+/// The protocol's reasons for evicting a client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Eviction {
-    /// It has not logged in.
+    /// The client has not logged in.
     NoSession,
-    /// Another connection has logged in with its client id since.
+    /// Another connection has since logged in with the same client id.
     Fenced,
-    /// Not this user's password, or no such user.
+    /// The password is wrong, or the user does not exist.
     InvalidCredentials,
-    /// Not a token.
+    /// The token is invalid or has expired.
     InvalidToken,
     /// The token's user is inactive.
     InactiveUser,
-    /// It was silent for too long while partitions were its own.
+    /// The client was a group member, and was silent for too long.
     Stale,
-    /// It speaks another protocol; the window of those that are spoken here.
+    /// The client's protocol version is outside this supported range.
     UnsupportedVersion { max: u32, min: u32 },
-    /// A login that cannot be read.
+    /// The login request is malformed.
     Malformed,
 }
 
@@ -38,8 +38,8 @@ impl Eviction {
     }
 }
 
-/// The header of a reply with a body of `body_len` bytes. `operation` is the byte of the operation
-/// as it was carried out, `op` the number of the session.
+/// Encodes the header of a reply with a body of `body_len` bytes. `operation` is the reply's
+/// operation code, and `op` is the session number.
 pub(crate) fn encode_reply_header(
     request: &Request,
     operation: u8,
@@ -49,7 +49,7 @@ pub(crate) fn encode_reply_header(
 ) -> [u8; HEADER_LEN] {
     let mut header = [0; HEADER_LEN];
     header[..position::ECHO_END].copy_from_slice(&request.header[..position::ECHO_END]);
-    // Nobody has computed checksums of this frame.
+    // Clear the echoed checksum fields, because replies have no checksums.
     header[..32].fill(0);
     let len = u32::try_from(HEADER_LEN + body_len).expect("bodies are bounded far below 4 GiB");
     put(&mut header, position::SIZE, &len.to_le_bytes());
@@ -65,7 +65,7 @@ pub(crate) fn encode_reply_header(
     header
 }
 
-/// The frame that puts `client` out; it has no body.
+/// Encodes the frame that evicts `client`. It has no body.
 pub(crate) fn encode_eviction(client: u128, why: Eviction) -> [u8; HEADER_LEN] {
     let mut header = [0; HEADER_LEN];
     put(&mut header, position::SIZE, &(HEADER_LEN as u32).to_le_bytes());

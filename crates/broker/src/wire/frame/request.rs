@@ -1,54 +1,56 @@
-//! A client's header, taken apart and checked.
+//! Decodes and validates a request header.
 
 use super::{FRAME_MAX, HEADER_LEN, command, position};
 use crate::wire::operation::{Operation, Query};
 
-/// What a client asks, but for the body.
+/// A decoded request header.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Request {
-    /// As it came, for what a reply gives back.
+    /// The raw header, parts of which the reply echoes.
     pub(super) header: [u8; HEADER_LEN],
     pub(crate) operation: Operation,
-    /// Which question, where the operation is [`Operation::NonReplicated`].
+    /// The query code, if the operation is [`Operation::NonReplicated`].
     pub(crate) code: u32,
-    /// Drawn by the client, not 0.
+    /// The id that the client chose for itself. It is never 0.
     pub(crate) client: u128,
     pub(crate) session: u64,
-    /// The client's number of this request.
+    /// The request number that the client assigned.
     pub(crate) request: u64,
-    /// XXH3-64 of the body; 0 where the client did not compute it.
+    /// The XXH3-64 of the body, or 0 if the client did not compute it.
     pub(crate) checksum: u128,
 }
 
-/// A header that is none. The reference server drops the frame.
+/// Why a header is invalid. The reference server drops such a frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum FrameError {
-    /// `size` is below a header's length or above the limit: what follows cannot be told apart.
+    /// `size` is below the header's length or above the limit, so the following frames cannot be
+    /// delimited.
     #[error("invalid frame size {size}: expected {HEADER_LEN} to {max} bytes")]
     Size {
-        /// What it says.
+        /// The declared size.
         size: u32,
-        /// What it may say.
+        /// The maximum size.
         max: usize,
     },
-    /// Not a request.
+    /// The frame is not a request.
     #[error("unexpected command {0}: expected {request} (request)", request = command::REQUEST)]
     Command(u8),
-    /// Not an operation.
+    /// The operation code is unknown.
     #[error("unknown operation {0}")]
     Operation(u8),
-    /// No client id.
+    /// The client id is 0.
     #[error("invalid client id 0")]
     NoClient,
-    /// A login with a session or a number, or anything else without.
+    /// A login has a session or request number, or an operation other than a login or a query lacks
+    /// one.
     #[error("invalid session or request number for this operation")]
     Session,
 }
 
-/// Length of the whole frame that begins with `header`, bytes: `max` at most.
+/// Returns the length in bytes of the whole frame that begins with `header`.
 ///
 /// # Errors
-/// A length that no frame can have.
+/// The length is below the header's or above `max`.
 pub(crate) fn frame_len(header: &[u8; HEADER_LEN], max: usize) -> Result<usize, FrameError> {
     let size = u32_at(header, position::SIZE);
     let len = size as usize;
@@ -56,10 +58,10 @@ pub(crate) fn frame_len(header: &[u8; HEADER_LEN], max: usize) -> Result<usize, 
 }
 
 impl Request {
-    /// Takes `header` apart.
+    /// Decodes and validates `header`.
     ///
     /// # Errors
-    /// What the reference server refuses: see [`FrameError`].
+    /// The header is one that the reference server rejects: see [`FrameError`].
     pub(crate) fn decode(header: &[u8; HEADER_LEN]) -> Result<Request, FrameError> {
         frame_len(header, FRAME_MAX)?;
         if header[position::COMMAND] != command::REQUEST {
@@ -87,7 +89,7 @@ impl Request {
         if is_valid { Ok(request) } else { Err(FrameError::Session) }
     }
 
-    /// True for what may be answered with messages.
+    /// Whether this is a poll, whose response may contain messages.
     pub(crate) fn is_poll(&self) -> bool {
         let polls = [Query::PollMessages as u32, Query::PollMessagesOnPrimary as u32];
         self.operation == Operation::NonReplicated && polls.contains(&self.code)

@@ -1,4 +1,4 @@
-//! Streams, topics, partitions and consumer groups, as clients read them.
+//! Encodes streams, topics, partitions and consumer groups.
 
 use super::{put_length_prefixed, put_name, put_u32, put_u64};
 use corelog::PartitionId;
@@ -6,7 +6,7 @@ use corelog::consumers::{Assignment, MemberInfo};
 use corelog::stats::Figures;
 use corelog::streams::{GroupInfo, OptionKeys, StreamInfo, TopicInfo};
 
-/// What is in something: bytes and messages.
+/// The total bytes and messages of a stream or topic.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct UsageTotals {
     pub(crate) bytes: u64,
@@ -14,14 +14,14 @@ pub(crate) struct UsageTotals {
 }
 
 impl UsageTotals {
-    /// Counts a partition in.
+    /// Adds a partition's statistics to the totals.
     pub(crate) fn add(&mut self, stats: &Figures) {
         self.bytes += stats.bytes;
         self.messages += stats.messages;
     }
 }
 
-/// A stream with so many topics, which stand behind it where it is asked for by itself.
+/// Encodes a stream and its topic count. A reply for a single stream lists the topics next.
 pub(crate) fn encode_stream(
     out: &mut Vec<u8>,
     info: &StreamInfo,
@@ -38,7 +38,7 @@ pub(crate) fn encode_stream(
     put_u32(out, 0);
 }
 
-/// A topic, without its partitions.
+/// Encodes a topic, without its partitions.
 pub(crate) fn encode_topic_header(
     out: &mut Vec<u8>,
     keys: OptionKeys,
@@ -61,7 +61,7 @@ pub(crate) fn encode_topic_header(
     put_length_prefixed(out, &derived);
 }
 
-/// A partition; `figures` is `None` for one that was made just now, or is not served.
+/// Encodes a partition. `stats` is `None` if it was just created, or is not served.
 pub(crate) fn encode_partition(
     out: &mut Vec<u8>,
     id: u32,
@@ -76,7 +76,7 @@ pub(crate) fn encode_partition(
     put_u64(out, stats.map_or(0, |f| f.messages));
 }
 
-/// What a producer is told of a batch that was stored: where, and its first offset.
+/// Encodes the confirmation of a stored batch: its partition and its first offset.
 pub(crate) fn encode_confirmation(partition: PartitionId, base_offset: u64) -> Vec<u8> {
     let mut out = Vec::with_capacity(24);
     for number in [1, partition.stream, partition.topic, partition.partition] {
@@ -86,7 +86,7 @@ pub(crate) fn encode_confirmation(partition: PartitionId, base_offset: u64) -> V
     out
 }
 
-/// A consumer group, without its members.
+/// Encodes a consumer group, without its members.
 pub(crate) fn encode_group(out: &mut Vec<u8>, info: &GroupInfo, partitions: u32, members: usize) {
     put_u32(out, info.id);
     put_u32(out, partitions);
@@ -94,7 +94,7 @@ pub(crate) fn encode_group(out: &mut Vec<u8>, info: &GroupInfo, partitions: u32,
     put_name(out, &info.name);
 }
 
-/// The members of a group, behind [`group`].
+/// Encodes the members of a group, which follow the output of [`group`].
 pub(crate) fn encode_group_members(out: &mut Vec<u8>, members: &[MemberInfo]) {
     for member in members {
         put_u32(out, member.id);
@@ -102,7 +102,7 @@ pub(crate) fn encode_group_members(out: &mut Vec<u8>, members: &[MemberInfo]) {
     }
 }
 
-/// What a member may poll.
+/// Encodes the partitions that are assigned to a member.
 pub(crate) fn encode_assignment(out: &mut Vec<u8>, assignment: &Assignment) {
     put_u64(out, assignment.generation);
     put_partitions(out, &assignment.partitions);

@@ -1,4 +1,4 @@
-//! What a request is answered with, and the bodies of it. Pure: values in, bytes out.
+//! Responses, and the encoding of their bodies. No I/O.
 
 mod catalog;
 mod system;
@@ -19,42 +19,42 @@ pub(crate) use system::{
 };
 pub(crate) use users::{encode_permissions, encode_secret, encode_token, encode_user};
 
-/// What goes back to a client.
+/// The response to a request.
 pub(crate) enum Response {
     /// A reply with this status.
     Reply { status: u32, body: ResponseBody },
-    /// A frame that puts the client out.
+    /// An eviction frame, which ends the client's session.
     Evict(Eviction),
 }
 
-/// A reply's body: bytes of ours, and behind them views of the engine's.
+/// A reply's body: bytes that the broker encoded, followed by views of the engine's buffers.
 #[derive(Default)]
 pub(crate) struct ResponseBody {
     pub(crate) head: Vec<u8>,
     pub(crate) views: Vec<Bytes>,
-    /// The code in the result section, where that says that something failed.
+    /// The error code in the result section, if that section reports a failure.
     pub(crate) failure: Option<u32>,
 }
 
 impl ResponseBody {
-    /// Length, bytes.
+    /// The length in bytes.
     pub(crate) fn len(&self) -> usize {
         self.head.len() + self.views.iter().map(Bytes::len).sum::<usize>()
     }
 }
 
 impl Response {
-    /// Success, with `head` behind nothing.
+    /// A successful reply whose whole body is `head`.
     pub(crate) fn success(head: Vec<u8>) -> Response {
         Response::Reply { status: 0, body: ResponseBody { head, ..ResponseBody::default() } }
     }
 
-    /// Success, with nothing to say.
+    /// A successful reply with an empty body.
     pub(crate) fn empty() -> Response {
         Response::success(Vec::new())
     }
 
-    /// Success of a change, with `payload` behind the result section.
+    /// The reply to a successful change: an empty result section, followed by `payload`.
     pub(crate) fn change_succeeded(payload: &[u8]) -> Response {
         let mut head = Vec::with_capacity(4 + payload.len());
         put_u32(&mut head, 0);
@@ -62,12 +62,12 @@ impl Response {
         Response::success(head)
     }
 
-    /// The status in the header.
+    /// An error reply with `status` in the header.
     pub(crate) fn refused(status: Status) -> Response {
         Response::Reply { status: status.0, body: ResponseBody::default() }
     }
 
-    /// One failure in the result section.
+    /// An error reply with `status` in the result section.
     pub(crate) fn failed(status: Status) -> Response {
         let mut head = Vec::with_capacity(12);
         for number in [1, 0, status.0] {
@@ -77,12 +77,12 @@ impl Response {
         Response::Reply { status: 0, body }
     }
 
-    /// True if it reports `status`, in the header or in the result section.
+    /// Whether the response reports `wanted`, in the header or in the result section.
     pub(crate) fn has_status(&self, wanted: Status) -> bool {
         matches!(self, Response::Reply { status, body } if *status == wanted.0 || body.failure == Some(wanted.0))
     }
 
-    /// Bytes of the engine's that it holds.
+    /// The bytes of the engine's buffers that the response references.
     pub(crate) fn views_len(&self) -> usize {
         match self {
             Response::Reply { body, .. } => body.views.iter().map(Bytes::len).sum(),

@@ -1,4 +1,4 @@
-//! The broker itself and its clients, as clients read them.
+//! Encodes information about the broker, its cluster and its clients.
 
 use std::net::SocketAddr;
 
@@ -7,12 +7,12 @@ use crate::wire::protocol::{SERVER_VERSION, SERVER_VERSION_NUMBER, VERSION};
 use corelog::consumers::GroupId;
 use corelog::streams::OptionDescription;
 
-/// TCP, among the ways in.
+/// The protocol's code for the TCP transport.
 const TRANSPORT_TCP: u8 = 1;
-/// Where a client has not logged in.
+/// The user id of a client that has not logged in.
 const NO_USER: u32 = u32::MAX;
 
-/// A client that is connected.
+/// The description of a connected client.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ClientInfo {
     pub(crate) id: u32,
@@ -20,10 +20,10 @@ pub(crate) struct ClientInfo {
     pub(crate) peer: SocketAddr,
 }
 
-/// Behind a login.
+/// Encodes the reply to a successful login.
 pub(crate) fn encode_login(user: u32, session: u64) -> Vec<u8> {
     let mut out = Vec::with_capacity(64);
-    // The result section, which says that nothing failed.
+    // An empty result section, which means success.
     put_u32(&mut out, 0);
     put_u32(&mut out, user);
     put_u64(&mut out, session);
@@ -32,7 +32,7 @@ pub(crate) fn encode_login(user: u32, session: u64) -> Vec<u8> {
     out
 }
 
-/// The one node of the cluster.
+/// Encodes the cluster metadata of a broker that runs as a single node.
 pub(crate) fn encode_single_node_cluster(host: String, port: u16) -> Vec<u8> {
     let name = "iggy-node".to_owned();
     encode_cluster(
@@ -41,7 +41,7 @@ pub(crate) fn encode_single_node_cluster(host: String, port: u16) -> Vec<u8> {
     )
 }
 
-/// A node as clients know it.
+/// A cluster node, as the protocol describes it.
 pub(crate) struct NodeInfo {
     pub(crate) name: String,
     pub(crate) host: String,
@@ -50,7 +50,7 @@ pub(crate) struct NodeInfo {
     pub(crate) is_healthy: bool,
 }
 
-/// The metadata of the cluster `name`.
+/// Encodes the metadata of the cluster `name`.
 pub(crate) fn encode_cluster(name: &str, nodes: &[NodeInfo]) -> Vec<u8> {
     let mut out = Vec::with_capacity(64);
     put_length_prefixed(&mut out, name.as_bytes());
@@ -72,17 +72,17 @@ pub(crate) fn encode_node(out: &mut Vec<u8>, node: &NodeInfo) {
     ]);
 }
 
-/// One option of a scope.
+/// Encodes one option for DESCRIBE_OPTIONS.
 pub(crate) fn encode_option(out: &mut Vec<u8>, option: &OptionDescription) {
     put_name(out, option.key);
     let mut default = Vec::new();
     option.default.encode(&mut default).expect("defaults are of sizes that encode");
-    // `[kind: 1][length: 4][data]`, just as it stands here.
+    // The value is already encoded as the protocol needs it: `[kind: 1][length: 4][data]`.
     out.extend_from_slice(&default);
     put_length_prefixed(out, option.description.as_bytes());
 }
 
-/// A client; its groups stand behind it only where one is asked for by itself.
+/// Encodes a client and its group count. A reply for a single client lists the groups next.
 pub(crate) fn encode_client(out: &mut Vec<u8>, client: &ClientInfo, groups: usize) {
     put_u32(out, client.id);
     put_u32(out, client.user.unwrap_or(NO_USER));
@@ -91,7 +91,7 @@ pub(crate) fn encode_client(out: &mut Vec<u8>, client: &ClientInfo, groups: usiz
     put_u32(out, u32::try_from(groups).unwrap_or(u32::MAX));
 }
 
-/// The groups in which a client is a member, behind [`client`].
+/// Encodes the groups of a client, which follow the output of [`client`].
 pub(crate) fn encode_client_groups(out: &mut Vec<u8>, groups: &[GroupId]) {
     for group in groups {
         put_u32(out, group.stream);
@@ -100,11 +100,11 @@ pub(crate) fn encode_client_groups(out: &mut Vec<u8>, groups: &[GroupId]) {
     }
 }
 
-/// What GET_STATS tells.
+/// The statistics that GET_STATS returns.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct ServerStats {
     pub(crate) pid: u32,
-    /// Of one CPU, percent, since the broker began.
+    /// The CPU usage since the broker started, as a percentage of one CPU.
     pub(crate) cpu: f32,
     pub(crate) total_cpu: f32,
     pub(crate) memory: u64,
@@ -157,7 +157,7 @@ pub(crate) fn encode_stats(stats: &ServerStats) -> Vec<u8> {
     texts.into_iter().for_each(|text| put_length_prefixed(&mut out, text.as_bytes()));
     put_length_prefixed(&mut out, SERVER_VERSION.as_bytes());
     put_u32(&mut out, SERVER_VERSION_NUMBER);
-    // The reference server's cache, of which it tells nothing either.
+    // The number of cache metrics. The reference server also reports none.
     put_u32(&mut out, 0);
     put_u32(&mut out, stats.threads);
     put_u64(&mut out, stats.free_disk);

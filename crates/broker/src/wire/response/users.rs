@@ -1,11 +1,11 @@
-//! Users, permissions and tokens, as clients read them.
+//! Encodes users, permissions and tokens.
 
 use std::ops::Range;
 
 use super::{put_length_prefixed, put_name, put_u32, put_u64};
 use crate::users::{Grants, PermissionFlags, Permissions, Token, User};
 
-/// A user in a list.
+/// Encodes a user, without its permissions.
 pub(crate) fn encode_user(out: &mut Vec<u8>, user: &User) {
     put_u32(out, user.id);
     put_u64(out, user.created_us);
@@ -15,7 +15,7 @@ pub(crate) fn encode_user(out: &mut Vec<u8>, user: &User) {
     put_u32(out, 0);
 }
 
-/// What follows [`user`] if it is asked for by itself.
+/// Encodes the permissions, which follow the output of [`user`] in a reply for a single user.
 pub(crate) fn encode_permissions(out: &mut Vec<u8>, permissions: Option<&Permissions>) {
     let Some(permissions) = permissions else { return put_u32(out, 0) };
     let mut bytes = Vec::new();
@@ -41,13 +41,13 @@ fn encode_flags(out: &mut Vec<u8>, flags: PermissionFlags, bits: Range<u16>) {
     out.extend(bits.map(|bit| u8::from(flags.0 >> bit & 1 == 1)));
 }
 
-/// A token in a list.
+/// Encodes a token's name and expiry.
 pub(crate) fn encode_token(out: &mut Vec<u8>, token: &Token) {
     put_name(out, &token.name);
     put_u64(out, token.expires_us.unwrap_or(0));
 }
 
-/// The secret of a new token.
+/// Encodes the secret of a new token.
 pub(crate) fn encode_secret(secret: &str) -> Vec<u8> {
     let mut out = Vec::new();
     put_name(&mut out, secret);

@@ -1,4 +1,4 @@
-//! Who may act for a consumer group, on a single node and on a sole voter.
+//! Which clients may act for a consumer group, on a standalone broker and in a single-node cluster.
 
 use crate::accounts::{SECRET, create_user, grant, set_permissions};
 use crate::client::{Client, PASSWORD, join, name, named_id};

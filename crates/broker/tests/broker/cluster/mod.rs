@@ -1,4 +1,5 @@
-//! A smoke test of three nodes, and clusters of one. The system tier has all other tests of several nodes.
+//! A smoke test of three nodes, and tests of single-node clusters. All other multi-node tests are
+//! system tests.
 
 mod groups;
 mod sole;

@@ -1,4 +1,4 @@
-//! One broker: the cluster options, released formats and losses.
+//! Single-node clusters: their options, released storage formats and losses.
 
 use std::fs;
 

@@ -1,5 +1,6 @@
-//! Every command in every lasting condition of a partition: it succeeds, or it fails at once and
-//! succeeds after the remedy that it names. Storage's `tier/conditions.rs` forces the others.
+//! Runs every command in every lasting condition of a partition. A command must either succeed, or
+//! fail at once and succeed after the remedy that it names. The storage crate's
+//! `tier/conditions.rs` tests the transient conditions.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -29,7 +30,8 @@ use Command::*;
 
 const COMMANDS: [Command; 7] = [Ready, PollEvicted, Backup, Scrub, Losses, Send, HandOver];
 
-/// The commands that fail, and the remedy in their messages. `None` if a broker ends the condition by itself.
+/// Returns the commands that fail in `condition`, and the remedy that their messages name. Returns
+/// `None` if the condition is transient.
 fn expected_failures(condition: Condition) -> Option<(&'static [Command], &'static str)> {
     use Condition::*;
     Some(match condition {
@@ -40,13 +42,13 @@ fn expected_failures(condition: Condition) -> Option<(&'static [Command], &'stat
         RestoredBackup | BehindBucket => (&[Ready, Send, HandOver], "tier take-over"),
         JournalLost => (&[Ready, Backup, Losses, Send, HandOver], "corelog-broker losses"),
         DirectoryLost => (&[Ready, Backup, Scrub, Losses, Send, HandOver], "corelog-broker losses"),
-        // It does not outlast a restart; `losses.rs` follows its remedy.
+        // This condition does not survive a restart. `losses.rs` tests its remedy.
         FilesRemoved => return None,
         Reconciling | Starting | Refilling | Stopping | Closed | Poisoned => return None,
     })
 }
 
-/// Leaves a stopped directory that opens in `condition`.
+/// Prepares a data directory whose partition opens in `condition`. No broker is left running.
 fn induce_condition(fixture: &TierFixture, condition: Condition) {
     let (mut broker, partition) = (fixture.start_filled(5), fixture.path(PARTITION));
     if let Condition::RestoredBackup | Condition::Diverged | Condition::BehindBucket = condition {
@@ -94,7 +96,8 @@ fn apply_remedy(fixture: &TierFixture, condition: Condition, remedy: &str) {
     }
 }
 
-/// Runs all commands. The protocol has no text, and a scrub only counts, so they name no remedy.
+/// Runs all commands and returns the unexpected results. Polls, sends and scrubs need not name the
+/// remedy, because protocol replies have no text and a scrub only prints counts.
 fn check_commands(
     fixture: &TierFixture,
     tier: &str,

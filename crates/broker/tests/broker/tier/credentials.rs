@@ -1,4 +1,5 @@
-//! The credential files, the catalog and its deletions, after losses and kills.
+//! Tests the credential files, the catalog and pending deletions of a tiered broker after lost
+//! files and kills.
 
 use std::fs;
 

@@ -1,4 +1,4 @@
-//! `--losses` and the decisions about a bucket, with the program.
+//! Tests `--losses`, `--tier-claim` and `--tier-discard` on the broker executable.
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
@@ -15,7 +15,7 @@ use crate::messages::{
 
 const PARTITION: &str = "data/streams/0/topics/0/partitions/0";
 
-/// A place whose bucket is a directory, also in a run on S3.
+/// Returns a fixture whose bucket is a directory, even when the other tests use S3.
 fn fixture() -> TierFixture {
     let fixture = TierFixture::new();
     TierFixture { url: fixture.path("cold").display().to_string(), ..fixture }
@@ -47,7 +47,7 @@ fn damage(path: &Path, nth: u64) {
         .unwrap();
 }
 
-/// The offsets that a consumer gets, and the status that ends them.
+/// Polls until an error or an empty reply. Returns the offsets received and the last status.
 fn consume(broker: &mut RunningBroker) -> (Vec<u64>, u32) {
     let mut offsets = Vec::new();
     loop {
@@ -210,7 +210,7 @@ fn rename(fixture: &TierFixture, from: &str, to: &str) {
     fs::rename(fixture.path(from), fixture.path(to)).unwrap();
 }
 
-/// A stopped directory without a bucket.
+/// Returns a fixture without a bucket that holds `messages` messages. Its broker is stopped.
 fn with_messages(segment_size: &str, messages: u64) -> TierFixture {
     let fixture = untiered();
     let mut broker = fixture.start("data", "");

@@ -1,4 +1,4 @@
-//! `--take-over`, `--hand-over` and `--restore --read-only` with the program.
+//! Tests `--take-over`, `--hand-over` and `--restore --read-only` on the broker executable.
 
 use std::fs;
 

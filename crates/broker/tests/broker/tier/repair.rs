@@ -1,4 +1,4 @@
-//! `--scrub`, and a lost partition directory, with the program.
+//! Tests `--scrub`, and a lost partition directory, on the broker executable.
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;

@@ -17,7 +17,7 @@ use crate::launch::{broker, directory, unique_address};
 const TLS: &str = "--tls-cert live/cert.pem --tls-key live/key.pem";
 const EXPIRY: &str = "corelog_broker_tls_certificate_expiry_timestamp_seconds";
 
-/// A broker whose certificate is mounted as Kubernetes does it, behind a link to a directory.
+/// A broker whose certificate is mounted as in Kubernetes: through a symbolic link to a directory.
 struct MountedCertBroker {
     program: Process,
     dir: TempDir,
@@ -56,7 +56,7 @@ fn expire_at(params: &mut CertificateParams, seconds: u64) {
     params.not_after = date_time_ymd(1970, 1, 1) + Duration::from_secs(seconds);
 }
 
-/// A lasting certificate, followed by its issuer.
+/// Returns a long-lived certificate, followed by its issuer, which expires at `expiry`.
 fn with_issuer_until(expiry: u64) -> Identity {
     let [key, issuer_key] = [(); 2].map(|()| KeyPair::generate().unwrap());
     let mut params = CertificateParams::default();
@@ -93,13 +93,14 @@ fn certificate_expiry_is_announced_and_fails_readiness_until_renewal() {
     let now = || UNIX_EPOCH.elapsed().unwrap().as_secs();
     let tomorrow = now() + 86_400;
     let mut first = with_issuer_until(tomorrow);
-    // No client needs this one.
+    // Append an expired certificate that is not part of the chain.
     first.cert += &Identity::new(|params| expire_at(params, 1_000_000_000)).cert;
     let broker = MountedCertBroker::start(&first);
     broker.await_logged("tls_expiring", 1);
     broker.http.await_value(EXPIRY, tomorrow as f64);
     broker.http.await_get("/ready", 200, "");
-    // A certificate is loaded only while it is valid, so one that expires too early is replaced.
+    // The broker loads a certificate only while it is valid, so retry if this one expires before it
+    // is loaded.
     let load = || {
         let soon = now() + 2;
         swap_certificate(&broker.dir, &Identity::new(|params| expire_at(params, soon)));

@@ -1,7 +1,7 @@
 //! A client that follows the leader as `docs/cluster.md` describes.
 //!
 //! It repeats a request only after status 58, which means that nothing was done, or after a closed
-//! connection, which leaves the outcome unknown. Every other reply goes to the test.
+//! connection, which leaves the outcome unknown. Every other reply is returned to the test.
 
 use std::io;
 use std::ops::Range;
@@ -33,7 +33,8 @@ pub(crate) fn classify_reply(reply: io::Result<Reply>) -> Result<Reply, Refusal>
     }
 }
 
-/// Like [`Client::ask`], for an operation whose reply has a result section.
+/// Like [`Client::execute`], but returns refusals as errors. The operation's reply must have a
+/// result section.
 pub(crate) fn try_change(
     client: &mut Client,
     operation: u8,
@@ -50,7 +51,7 @@ pub(crate) fn try_send(client: &mut Client, partition: u32, payload: &str) -> Re
     Ok(())
 }
 
-/// The start of the payload at `offset`.
+/// Returns the prefix of the payload at `offset`.
 pub(crate) fn label(offset: u64) -> String {
     format!("<message {offset}>")
 }
@@ -63,7 +64,7 @@ pub(crate) fn store_body(consumer: &[u8], offset: u64) -> Vec<u8> {
     join([&offset_path(consumer), &offset.to_le_bytes(), &[1]])
 }
 
-/// The offset in a reply to question 120.
+/// Parses the offset in a reply to query 120 (get consumer offset).
 pub(crate) fn stored_offset(reply: &Reply) -> Option<u64> {
     assert_eq!(reply.status(), 0);
     reply.body.last_chunk().map(|offset| u64::from_le_bytes(*offset))
@@ -81,7 +82,7 @@ impl Nodes {
         Ok(client)
     }
 
-    /// A client that stays with `node`.
+    /// Returns a client that is logged in on `node` and does not follow the leader.
     pub(crate) fn log_in(&self, node: usize) -> Client {
         self.try_log_in(node).unwrap()
     }
@@ -111,7 +112,8 @@ impl Nodes {
         self.with_client(|client| classify_reply(client.try_query(code, body)))
     }
 
-    /// Makes a change. It must succeed, unless it repeats one that may have taken effect.
+    /// Applies a change through the leader. It must succeed, unless it retries an attempt whose
+    /// outcome is unknown.
     pub(crate) fn change(&self, operation: u8, body: &[u8]) {
         let mut is_unknown = false;
         let reply = self.with_client(|client| {
@@ -143,7 +145,7 @@ impl Nodes {
         };
         while !self.with_client(send) {
             self.session.take();
-            // A later entry decides the outcome of the send.
+            // Once a later entry is committed, the outcome of the send is final.
             self.commit_entry();
             let poll = poll_body(&CONSUMER, Some(0), PollFrom::Offset(offset), 1, false);
             if !parse_poll(&self.query(100, &poll)).messages.is_empty() {
@@ -157,7 +159,8 @@ impl Nodes {
         offsets.for_each(|offset| self.send(offset, &(label(offset) + &"x".repeat(len))));
     }
 
-    /// The offsets that a consumer gets from `next` on, and the status that ends them.
+    /// Polls from `next` until an error or an empty reply. Returns the offsets received and the
+    /// last status.
     pub(crate) fn consume(&self, mut next: u64) -> (Vec<u64>, u32) {
         let mut offsets = Vec::new();
         loop {

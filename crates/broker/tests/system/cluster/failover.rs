@@ -1,4 +1,4 @@
-//! What clients see of a cluster whose nodes come and go.
+//! Tests what clients observe while cluster nodes stop, fail and restart.
 
 use std::io::ErrorKind;
 
@@ -54,12 +54,12 @@ fn a_standalone_broker_becomes_a_cluster_and_all_state_survives_a_failover() {
     let unhealthy = (nodes.address(lost).port(), 1, 3);
     until("an unhealthy node", || roster(&nodes.question(12, &[])), |all| all[lost] == unhealthy);
 
-    // Its environment still has the old password.
+    // The node's environment variable still has the old password.
     nodes.start(lost);
     nodes.settle();
     nodes.try_log_in_with(lost, &["iggy", "changed"]).unwrap();
     nodes.await_log(lost, "password_ignored");
-    // The old leader knows of no election unless it was told.
+    // The stopping leader becomes a follower only if it was notified of the election.
     let log = nodes.stop(nodes.leader());
     let handover = log.split_once("it is stopping");
     assert!(handover.is_some_and(|(_, after)| after.contains("role=follower")), "{log}");
@@ -100,7 +100,8 @@ fn a_follower_names_the_leader_and_refuses_all_but_pings() {
     nodes.http(2).await_metric("corelog_broker_cluster_snapshots_total", |count| count == 1.0);
 }
 
-/// Sends a request that cannot be committed, and waits until the followers lack `lag` entries in all.
+/// Sends a request that cannot be committed, and waits until the followers lag by `lag` entries in
+/// total.
 fn propose(
     nodes: &Nodes,
     leader: usize,
@@ -181,7 +182,7 @@ fn the_auto_commits_of_a_second_connection_reach_the_next_leader() {
         let route = served(member.try_question(103, &poll))?.body;
         assert_eq!(served(second.try_question(14, &route[..32]))?.status(), 0);
         assert_eq!(polled(&served(second.try_question(104, &poll))?).messages.len(), 2);
-        // An acknowledged offset takes the earlier auto-commits with it.
+        // An acknowledged offset store also replicates the earlier auto-commits.
         try_change(&mut second, 161, &store_body(&ME, 0))?.done();
         Ok(leader)
     });

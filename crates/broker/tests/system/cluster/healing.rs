@@ -1,4 +1,4 @@
-//! Damaged files of one node, or of several.
+//! Recovery from damaged files on one or several nodes.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -120,7 +120,8 @@ fn a_node_that_returns_with_the_last_copy_repairs_the_others_after_later_sends()
     nodes.assert_serves(0..25);
 }
 
-/// Message 5 is lost everywhere, and messages 1 and 2 on one node each.
+/// Replaces the only undamaged node. Message 5 is then lost everywhere, and messages 1 and 2 on one
+/// node each.
 fn replace_the_only_intact_node(checkpoint: &'static str) {
     let mut nodes = formed(&["--cluster-checkpoint", checkpoint]);
     nodes.send_all(0..10, LARGE);
@@ -163,7 +164,8 @@ fn a_follower_with_a_rolled_back_directory_catches_up() {
     nodes.assert_serves(0..5);
 }
 
-/// Batch 3 is sound only in the quarantine of node 1, which has lost the entries that name it.
+/// The only intact copy of batch 3 is in the quarantine of node 1, which has lost the entries that
+/// refer to it.
 fn heal_from_a_peers_quarantine(is_checkpointed: bool) {
     let mut nodes = Nodes::new();
     nodes.options = vec!["--cluster-checkpoint", "1h"];

@@ -1,4 +1,4 @@
-//! Proxies in front of the nodes' cluster ports, which delay, throttle or cut what passes.
+//! Proxies for the nodes' cluster ports, which can delay, throttle or cut the traffic.
 
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
@@ -10,16 +10,17 @@ use corelog_testkit::wait::until;
 
 use crate::nodes::Nodes;
 
-/// No heartbeat or report is longer.
+/// The maximum length of a heartbeat or report. Anything longer is treated as a batch.
 const CONTROL_BYTES: usize = 4096;
 
 #[derive(Clone, Default)]
 pub(super) struct Conditions {
-    /// In each direction.
+    /// The added latency in each direction.
     pub(super) delay: Duration,
     /// Each connection to this node carries about 2 MB/s.
     pub(super) throttled: Option<usize>,
-    /// If set, batches to the throttled node also use up this many bytes, and then wait for more.
+    /// If set, the remaining byte budget for batches to the throttled node. Batches wait when it is
+    /// used up.
     pub(super) credit: Option<usize>,
     /// Pairs of nodes that cannot reach each other.
     pub(super) cut: Vec<(usize, usize)>,

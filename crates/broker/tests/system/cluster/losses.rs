@@ -1,4 +1,4 @@
-//! `losses` in a cluster.
+//! Tests the `losses` command in a cluster.
 
 use std::fs;
 

@@ -16,7 +16,8 @@ mod unequal_disks;
 use crate::messages::block;
 use crate::nodes::Nodes;
 
-/// Three nodes with a topic whose segments have 1 MiB. A leader that stops does not wait for a successor.
+/// Forms a cluster of three nodes with a topic whose segments have 1 MiB. A stopping leader does
+/// not wait for a successor.
 fn form_cluster(options: &[&'static str]) -> Nodes {
     let mut nodes = Nodes::new();
     nodes.options = [options, &["--stop-timeout", "0s"]].concat();

@@ -5,7 +5,8 @@ use corelog_testkit::wait::until;
 use super::formed;
 use crate::nodes::Nodes;
 
-/// The ids that `status` lists with the present addresses of the first `count` nodes.
+/// Returns the member ids that `status` lists with the current addresses of the first `count`
+/// nodes.
 fn listed_ids(nodes: &Nodes, count: usize) -> Vec<String> {
     let id = |node| {
         let status = nodes.command(node, &["status"]).unwrap();

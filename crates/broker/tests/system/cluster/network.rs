@@ -1,4 +1,4 @@
-//! Links that are distant, slow, partly cut or quiet.
+//! Clusters whose links have high latency or low bandwidth, are partly cut, or are idle.
 
 use std::time::Duration;
 
@@ -88,7 +88,7 @@ fn an_idle_cluster_renews_its_connections_without_failed_requests() {
     nodes.create(1, &[]);
     nodes.settle();
     let (before, starts) = (links.connections(), [0, 1, 2].map(|node| nodes.log(node).len()));
-    // Two rounds take longer than a follower keeps an idle connection.
+    // Two rounds of reconnections take longer than a follower's timeout for idle connections.
     until("two new connections per follower", || links.connections() - before, |new| *new >= 4);
     nodes.send_all(0..1, 10);
     nodes.settle();

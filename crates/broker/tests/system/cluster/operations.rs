@@ -1,4 +1,4 @@
-//! The root password, the secret and the level of a running cluster.
+//! Changing the root password, the secret and the feature level of a running cluster.
 
 use std::fs;
 

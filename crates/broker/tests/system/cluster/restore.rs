@@ -1,4 +1,5 @@
-//! The replicated files that a node needs to start: credentials, the catalog and partition directories.
+//! Recovery of the replicated files that a node needs to start: credentials, the catalog and
+//! partition directories.
 
 use std::fs;
 
@@ -141,7 +142,8 @@ fn a_returning_volume_does_not_bring_back_an_unacknowledged_send() {
     let payload = label(ABANDONED) + &"x".repeat(LARGE);
     let node = nodes.on_leader(|leader| {
         let mut client = nodes.try_log_in(leader)?;
-        // The leader's lease outlasts its links, and it then closes the connection.
+        // The leader's lease is still valid when its links are cut, so it accepts the send and
+        // later closes the connection.
         links.change(|it| it.cut = nodes.others(leader).iter().map(|to| (leader, *to)).collect());
         match try_send(&mut client, 0, &payload).unwrap_err() {
             Refusal::Closed => Ok(leader),
@@ -158,7 +160,8 @@ fn a_returning_volume_does_not_bring_back_an_unacknowledged_send() {
     links.change(|it| (it.cut, it.drops_batches) = (Vec::new(), false));
     nodes.send_all(2..3, 100);
     nodes.start(node);
-    // The volume ends at the committed end, and then before it. An earlier release recorded no forks.
+    // The old volume first ends at the committed end offset, and then before it. The last case has
+    // no fork records, as in an earlier release.
     for (later_sends, has_forks) in [(3..3, true), (3..5, true), (5..5, false)] {
         nodes.send_all(later_sends, 100);
         nodes.settle();

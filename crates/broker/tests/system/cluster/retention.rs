@@ -1,4 +1,4 @@
-//! Only the leader's committed decisions delete.
+//! Retention in a cluster: segments are deleted only by a committed decision of the leader.
 
 use corelog_testkit::wait::until;
 
@@ -62,11 +62,12 @@ fn a_node_that_was_down_neither_expires_by_old_options_nor_revives_deleted_segme
         until("a deleted segment", || bases(&nodes.data(node)), |bases| bases[0] == 4);
     }
 
-    // No peer knows this port. By the node's own options, all of its messages may go.
+    // Start the node on a port that no peer knows. By its own options, all of its messages have
+    // expired.
     let peer = nodes.peer(4);
     let alone = ["--cluster-listen", &peer, "--cluster-secret-file", "secret"];
     nodes.start_with(1, &[&alone[..], &["--retention-ignores-consumers", "true"]].concat());
-    // The entries that it lacks are purged.
+    // Make the leader purge the entries that the node lacks.
     for offset in 10..14 {
         nodes.await_checkpoint(nodes.leader(), || nodes.send_all(offset..offset + 1, 10));
     }

@@ -1,4 +1,4 @@
-//! Mistakes in setting a cluster up, and ways out of one.
+//! Mistakes in setting up a cluster, and ways of leaving a cluster.
 
 use std::fs;
 use std::net::TcpStream;
@@ -49,7 +49,7 @@ fn a_wiped_node_must_be_replaced_and_a_survivor_can_start_a_new_cluster() {
     nodes.settle();
     assert!(nodes.command(1, &["force-init"]).unwrap_err().contains("has a leader"));
     await_stored(&nodes.data(1), 0);
-    // Only nodes 0 and 1 can have this, and node 1 need not have applied it.
+    // Only nodes 0 and 1 get the next message, and node 1 may not have applied it.
     nodes.kill(2);
     nodes.send_all(1..2, 10);
     (0..2).for_each(|node| nodes.kill(node));

@@ -1,7 +1,7 @@
 //! Clusters whose followers have smaller disks than their leader.
 //!
-//! A leader admits sends against measurements that are up to half a second old, so it refuses some with
-//! status 58 although there is space.
+//! A leader admits sends based on free-space measurements that are up to half a second old, so it
+//! refuses some with status 58 although there is space.
 
 use std::fs::{self, File};
 use std::os::unix::fs::symlink;
@@ -22,7 +22,7 @@ use crate::nodes::leader::{Refusal, store_body, try_send};
 use crate::nodes::segments::bases;
 
 const DISK_MIB: usize = 64;
-/// Batches that are stored in the entry log too, and batches that are not.
+/// A `SMALL` batch is also stored in the entry log. A `LARGE` one is stored only in its partition.
 const SMALL: usize = 60_000;
 const LARGE: usize = 500_000;
 
@@ -33,7 +33,7 @@ fn disk() -> Disk {
     (small_disk::ext4(dir.path(), DISK_MIB as u64), dir)
 }
 
-/// Leaves this many thousandths of `disk` free. The reserve is 125.
+/// Fills `disk` until only `thousandths` of it are free. The broker's reserve is 125 thousandths.
 fn leave_free(disk: &Path, thousandths: u64) {
     let (space, filler) = (statvfs(disk).unwrap(), File::create(disk.join("taken")).unwrap());
     let bytes = (space.f_bavail - space.f_blocks * thousandths / 1000) * space.f_frsize;
@@ -47,7 +47,7 @@ fn link(nodes: &Nodes, name: &str, disk: &Path) {
     symlink(disk, link).unwrap();
 }
 
-/// Nodes 1, 2 and 0 get the `disks`, in that order.
+/// Forms a cluster in which nodes 1, 2 and 0 get the `disks`, in that order.
 fn form_on_disks(disks: &[Disk], checkpoint: &'static str) -> Nodes {
     let mut nodes = Nodes::new();
     nodes.options = vec!["--cluster-checkpoint", checkpoint];
@@ -86,7 +86,8 @@ fn a_majority_whose_disks_another_program_has_filled_commits_a_deletion() {
     nodes.settle();
     for (node, ((disk, _), _)) in (1..).zip(&disks) {
         let (filler, process) = (File::create(disk.join("taken")).unwrap(), nodes.process(node));
-        // ext4 retries a failed allocation, and would take the ballast that a running node frees.
+        // Stop the node meanwhile. ext4 retries a failed allocation, and would take the ballast
+        // that a running node frees.
         process.signal(Signal::STOP);
         waitpid(Some(process.pid()), WaitOptions::UNTRACED).unwrap();
         fallocate(filler, FallocateFlags::empty(), 0, 1 << 30).expect_err("it fills the disk");
@@ -100,7 +101,8 @@ fn a_majority_whose_disks_another_program_has_filled_commits_a_deletion() {
     nodes.settle();
 }
 
-/// Fills the disk of node 1 with batches of `len` bytes, which it stores `copies` times, and deletes them.
+/// Fills the disk of node 1 with batches of `len` bytes, each of which it stores `copies` times.
+/// Then deletes them with the given request, and waits for the node to catch up.
 fn assert_resumes_after((operation, body): (u8, &[u8]), len: usize, copies: usize) {
     let disks = [disk()];
     let nodes = formed(&disks, "1h");
@@ -172,7 +174,7 @@ fn cluster_with_full_follower(disk: &Path, len: usize) -> Nodes {
 fn losing_a_disk_while_another_is_full_loses_no_small_send() {
     let ((disk, _mounted), _dir) = &disk();
     let mut nodes = behind_a_full_follower(disk, 100);
-    // They fit into the reserve, so node 1 completes the majority.
+    // The small batches fit into the reserve, so node 1 completes the majority.
     assert_eq!(nodes.consume(0), ((0..21).collect(), 0));
     nodes.await_checkpoint(1, || nodes.change(161, &store_body(&ME, 20)));
     nodes.kill(2);
@@ -213,18 +215,19 @@ fn set_checkpoint_interval(nodes: &mut Nodes, interval: &'static str) {
     nodes.start(0);
 }
 
-/// Waits until node 0 has replaced its present entries with a checkpoint.
+/// Waits until node 0 has replaced its current entries with a checkpoint.
 fn await_purge(nodes: &Nodes) {
     nodes.settle();
-    // The first one may have begun earlier, and each purges up to the one before it.
+    // The first checkpoint may have begun earlier, and each one purges only up to its predecessor.
     (0..3).for_each(|_| nodes.await_checkpoint(0, || nodes.commit_entry()));
 }
 
-/// Node 1 is down. It has a large batch but no checkpoint of it, and lacks a later entry.
+/// Returns a cluster whose node 1 is down. That node has a large batch but no checkpoint of it, and
+/// lacks a later entry.
 fn cluster_with_lagging_follower(disks: &[Disk]) -> Nodes {
     let mut nodes = formed(disks, "1h");
     nodes.create(1, &block(&[("segment_size", "1MiB")]));
-    // The batch goes straight into the partition only if that exists.
+    // The batch is written directly to the partition only if the partition already exists.
     nodes.settle();
     nodes.send_all(0..1, 8 * LARGE);
     nodes.settle();
@@ -281,7 +284,7 @@ fn a_send_that_fits_on_no_majority_does_not_block_a_deletion() {
     nodes.await_unready(1, "full");
     let leader = until("a leader with space", || nodes.leader(), |leader| *leader != 1);
     let (client, follower) = (nodes.try_log_in(leader), nodes.process(2 - leader));
-    // The leader admits the send against the space that this follower has last reported.
+    // The leader admits the send based on the free space that this follower last reported.
     follower.signal(Signal::STOP);
     waitpid(Some(follower.pid()), WaitOptions::UNTRACED).unwrap();
     client.and_then(|mut client| try_send(&mut client, 0, &"x".repeat(8 * LARGE))).unwrap_err();

@@ -1,4 +1,5 @@
-//! Selects cases and runs them concurrently, each once for every remedy that is offered first.
+//! Selects cases and runs them concurrently. A case runs once for each remedy that its first
+//! problem offers.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -95,7 +96,8 @@ fn select(selection: &str, seed: u64) -> Vec<Case> {
 impl Campaign {
     fn work(&self, root: PathBuf) {
         let node = Node::new(root);
-        // A copied directory deletes nothing, so every case gets this directory's inode and origin.
+        // A broker in a copied directory deletes no objects. So every case reuses this directory's
+        // inode and origin file.
         let broker = node.start(&[]).unwrap();
         broker.await_ready();
         broker.stop().unwrap();

@@ -1,4 +1,5 @@
-//! The cases of the matrix: what is damaged, how, and with which options the broker then runs.
+//! The cases of the damage matrix: the damaged file, the kind of damage, and the options with which
+//! the broker then runs.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -28,13 +29,13 @@ pub(crate) enum Mode {
 
 #[derive(Clone, Copy)]
 enum Location {
-    /// Relative to the node.
+    /// A path relative to the node's root directory.
     Node(&'static str),
-    /// In the subject's directory.
+    /// A file in the directory of the `SUBJECT` partition.
     Partition(&'static str),
-    /// In the subject's directory in the bucket.
+    /// A file in the `SUBJECT` partition's directory in the bucket.
     Prefix(&'static str),
-    /// The subject's object with this first offset and extension.
+    /// The `SUBJECT` partition's object with this first offset and extension.
     Object(u64, &'static str),
 }
 
@@ -43,7 +44,8 @@ const MUTABLE: &[Damage] = &[Lost, Truncated, Flipped, Older];
 const WRITTEN_ONCE: &[Damage] = &[Lost, Truncated, Flipped];
 const DIRECTORY: &[Damage] = &[Lost, Older];
 
-/// A directory precedes its contents, so a pair may damage a file in an older directory.
+/// The files and directories to damage. A directory precedes its contents, so that a pair of faults
+/// can damage a file in a rolled-back directory.
 const TARGETS: &[(&str, Location, &[Damage])] = &[
     ("data", Node("data"), DIRECTORY),
     ("catalog", Node("data/catalog.redb"), MUTABLE),
@@ -115,7 +117,8 @@ impl Fault {
         }
     }
 
-    /// Returns false if that changes nothing, as for a file in a lost directory.
+    /// Applies the fault to `files`. Returns false if that changes nothing, as for a file in a lost
+    /// directory.
     pub(crate) fn apply(&self, files: &mut Snapshot, specimen: &Specimen, seed: u64) -> bool {
         let path = self.path(specimen);
         let before = files.part(&path);

@@ -43,7 +43,7 @@ impl Ledger {
         Ok(offset)
     }
 
-    /// Expects the messages of `from` in `to`, here and in `required`.
+    /// Reassigns the messages of log `from` to log `to`, in the ledger and in `required`.
     pub(crate) fn rename(&mut self, from: Log, to: Log, required: &mut Messages) {
         let renamed = |(log, offset)| (if log == from { to } else { log }, offset);
         self.0 = self.0.iter().map(|(message, batch)| (renamed(*message), batch.clone())).collect();

@@ -96,7 +96,8 @@ impl Node {
         launcher.log_to(self.transcript())
     }
 
-    /// Completes the transcript, and returns the output of a program that has failed.
+    /// Adds the exit status to the transcript and asserts that the program did not crash. Returns
+    /// its output if it failed.
     fn check_exit(&self, exit: &Exit) -> Result<(), String> {
         self.note(&format!("{}\n{}", exit.status, exit.stdout));
         assert!(matches!(exit.status.code(), Some(0..=3)), "a program crashed: {}", exit.status);

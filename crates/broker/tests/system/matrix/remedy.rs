@@ -1,5 +1,5 @@
-//! What an operator does on reading an error, the log or `/ready`. Advice to discard data, such as
-//! purging a topic, does not count as a remedy.
+//! The actions that an operator takes after reading an error, the log or `/ready`. Advice to
+//! discard data, such as purging a topic, does not count as a remedy.
 
 use std::fs;
 use std::path::Path;
@@ -58,7 +58,7 @@ impl Remedy {
             Remedy::Claim => node.run("--tier-claim")?,
             Remedy::TakeOver => node.run("--take-over")?,
             Remedy::KeepLocal => node.run("--take-over --keep-local")?,
-            // After a refusal it says to start the broker and to try again.
+            // The command may refuse, with the advice to start the broker and to try again.
             Remedy::AcceptLoss => node.run("--losses --accept all --yes").or_else(|output| {
                 if output.contains("Run this again once") { Ok(()) } else { Err(output) }
             })?,
@@ -75,7 +75,7 @@ impl Remedy {
                 clear(&node.root.join(path));
                 files.write(&node.root);
             }
-            // It exits with 1 if a gap remains. The next polls show whether it has worked.
+            // The repair exits with 1 if a gap remains. The next polls show whether it has worked.
             Remedy::Repair => drop(node.dump("repair --apply", &node.data)),
         }
         Ok(())

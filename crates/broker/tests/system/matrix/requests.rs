@@ -4,7 +4,7 @@ use corelog_format::{BatchBuilder, HeaderValue, Message, OptionsBuilder, Unverif
 
 use crate::client::{Client, join, name};
 
-/// A topic, numbered across streams, and a partition.
+/// Identifies a partition by its topic, numbered across all streams, and its partition number.
 pub(crate) type Log = (u32, u32);
 
 pub(crate) const TOPICS_PER_STREAM: u32 = 4096;
@@ -54,7 +54,7 @@ impl Client {
         String::from_utf8(reply.done()[1..].to_vec()).unwrap()
     }
 
-    /// Logs in with a name and a password, or with a token.
+    /// Logs in with a name and a password, or with a token. Returns whether the login succeeded.
     pub(crate) fn logs_in_successfully(&mut self, secret: &[&str]) -> bool {
         let reply = self.log_in_with("1.0", secret);
         reply.command() == 8 && reply.status() == 0 && reply.result() == 0

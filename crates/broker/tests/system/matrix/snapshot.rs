@@ -5,7 +5,7 @@ use std::fs::{self, File};
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
-/// A file, without the preallocated blocks of zeros at its end.
+/// A file's content, without the preallocated blocks of zeros at its end.
 #[derive(Clone, PartialEq)]
 pub(crate) struct Content {
     pub(crate) bytes: Vec<u8>,
@@ -29,7 +29,7 @@ impl Snapshot {
         Snapshot(files(root).into_iter().filter_map(read).collect())
     }
 
-    /// The file `path`, or the files below it.
+    /// Returns a snapshot of only the file `path`, or of the files below it.
     pub(crate) fn subtree(&self, path: impl AsRef<Path>) -> Snapshot {
         let files = self.0.iter().filter(|(file, _)| file.starts_with(&path));
         Snapshot(files.map(|(file, content)| (file.clone(), content.clone())).collect())

@@ -1,7 +1,9 @@
-//! A small healthy node, and earlier states of it.
+//! Builds the specimen that each case damages: a small healthy node, and snapshots of its earlier
+//! states.
 //!
 //! The subject partition has five segments of three messages: two evicted, two published and still
-//! local, and the active one. With the journal, the broker is killed while its last message is only there.
+//! local, and the active one. With the journal, the broker is killed while its last message is only
+//! in the journal.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -20,9 +22,9 @@ use crate::client::Client;
 
 /// The partition whose files are damaged.
 pub(crate) const SUBJECT: Log = (0, 0);
-/// Its topic is deleted to show that the grace period has passed.
+/// A partition whose topic is deleted to show that the grace period has passed.
 pub(crate) const SPARE: Log = (1, 0);
-/// Its topic is newer than the first snapshot.
+/// A partition whose topic is newer than the first snapshot.
 const LATE: Log = (2, 0);
 /// Enough partitions for a shard to use its journal.
 const JOURNAL_PARTITIONS: u32 = 10;
@@ -34,12 +36,12 @@ pub(crate) const OFFSET: u64 = 4;
 #[derive(Default)]
 pub(crate) struct Specimen {
     pub(crate) files: Snapshot,
-    /// Oldest first.
+    /// Snapshots of earlier states, oldest first.
     pub(crate) history: Vec<Snapshot>,
     pub(crate) ledger: Ledger,
-    /// Logs in without the cost of a password hash.
+    /// Root's token, which logs in without the cost of a password hash.
     pub(crate) root_token: String,
-    /// Belongs to a user who is newer than the first snapshot.
+    /// The token of a user who was created after the first snapshot.
     pub(crate) user_token: String,
 }
 
@@ -80,7 +82,7 @@ impl Specimen {
             broker.process.http().await_value("corelog_journal_active", 1.0);
         }
         let late: Vec<Log> = (0..late_partitions).map(|partition| (LATE.0, partition)).collect();
-        // A poll creates the directory, which would slow the sends down.
+        // Poll first to create the directories, which would otherwise slow the sends down.
         late.iter().for_each(|log| assert!(client.poll(*log, 0).is_ok()));
         // The journal counts active partitions per second of the wall clock, and is then used until
         // the end of the next second.

@@ -17,12 +17,14 @@ use super::specimen::{OFFSET, OLD_OFFSET, SPARE, SUBJECT, Specimen, published_en
 use crate::client::Client;
 
 const GRACE: &str = "--tier-delete-after 100ms";
-/// How long a broker runs before its advice is followed: many grace periods.
+/// How long a broker runs before the remedy that it names is applied. This spans many grace
+/// periods.
 const REMEDY_DELAY: Duration = Duration::from_secs(2);
 const TIMEOUT: Duration = Duration::from_secs(25);
 const REMEDIES_MAX: usize = 8;
 
-/// Damage to these may need a decision even if it is the only damage and no message is lost.
+/// Damage to these targets may need an operator's decision even if it is the only damage and no
+/// message is lost.
 const NEEDS_OPERATOR: &[&str] =
     &["catalog", "owner", "origin", "password", "journal", "bucket-lock", "bucket-catalog"];
 const MOUNTABLE_TARGETS: &[&str] = &["streams", "partition", "journal", "bucket"];
@@ -32,7 +34,7 @@ pub(crate) struct Trial<'a> {
     case: &'a Case,
     specimen: &'a Specimen,
     ledger: Ledger,
-    /// The messages that have a sound copy.
+    /// The messages that have an intact copy, and so must be served.
     required: Messages,
     lost: Messages,
     /// Messages that the operator chose not to serve. Their copies must remain.
@@ -98,7 +100,7 @@ impl<'a> Trial<'a> {
 
     pub(crate) fn run(&mut self) {
         let (broker, mut client) = self.recover();
-        // It fails if it finds damage. What it leaves behind is checked below.
+        // The scrub fails if it finds damage. The resulting state is checked below.
         let scrubbed = self.node.run("--scrub");
         assert!(scrubbed.is_ok() || !self.case.faults.is_empty(), "a healthy node fails a scrub");
         self.check_reports();
@@ -203,7 +205,7 @@ impl<'a> Trial<'a> {
         Ok(())
     }
 
-    /// The remedies on offer, those not yet followed first.
+    /// Returns the applicable remedies, beginning with those that have not been applied yet.
     fn remedies(&self, problem: &Problem) -> Vec<Remedy> {
         let mut remedies = Remedy::named_in(&problem.advice());
         remedies.retain(|remedy| !problem.documented.contains(remedy));
@@ -223,7 +225,7 @@ impl<'a> Trial<'a> {
     fn apply_remedy(&mut self, problem: &Problem) -> Result<(), String> {
         let mut offered = self.remedies(problem);
         let alternative = self.alternative.take().filter(|remedy| offered.contains(remedy));
-        // What is lost may be gone for good, so remounting must not be the only remedy.
+        // A lost volume may never return, so remounting must not be the only remedy.
         let preferred = offered.iter().copied().find(|remedy| *remedy != Remedy::Remount);
         let remedy = alternative.or(preferred).filter(|_| self.followed.len() < REMEDIES_MAX);
         let remedy = remedy.unwrap_or_else(|| panic!("no remedy: {}", problem.symptom));
@@ -240,12 +242,14 @@ impl<'a> Trial<'a> {
             && matches!(self.case.faults[..], [local, object]
                 if local.damage == Damage::Older && object.target == "bucket-evicted-log");
         match alternative.or(must_choose.then_some(remedy)) {
-            // An operator who prefers a restore gives up what was not uploaded.
+            // An operator who chooses a restore accepts the loss of messages that were not
+            // uploaded.
             Some(Remedy::Restore) => {
                 let uploaded = self.ledger.copies(&Snapshot::take(&self.node.bucket()));
                 self.give_up(&self.required - &uploaded);
             }
-            // One who prefers the local logs gives up what the bucket has beyond their ends.
+            // An operator who keeps the local logs abandons the bucket's messages beyond their
+            // ends.
             Some(Remedy::KeepLocal) => {
                 let local = self.ledger.copies(&Snapshot::take(&self.node.data));
                 let beyond = self.required.iter().copied().filter(|&(log, offset)| {
@@ -320,7 +324,7 @@ impl<'a> Trial<'a> {
         });
     }
 
-    /// A loss is reported, and a healthy node reports nothing.
+    /// Checks that a loss is reported, and that a healthy node reports nothing.
     fn check_reports(&self) {
         let is_reported = || {
             let transcript = fs::read_to_string(self.node.transcript()).unwrap();
@@ -334,8 +338,8 @@ impl<'a> Trial<'a> {
         });
     }
 
-    /// The messages of whose existence a record survives. Without one, the node cannot be told from
-    /// one that never received them.
+    /// Returns the messages whose existence is still recorded somewhere. Without such a record, the
+    /// node is indistinguishable from one that never received them.
     fn traceable_messages(&self) -> Messages {
         let held_by = |path| self.specimen.ledger.copies(&self.specimen.files.part(path));
         let mut messages = Messages::new();
@@ -355,7 +359,7 @@ impl<'a> Trial<'a> {
         let in_bucket = self.damage("bucket-catalog").is_none();
         let must_exist = match self.damage("users") {
             None => in_bucket || !self.followed.contains(&Remedy::Restore),
-            // An operator may have put it back on purpose.
+            // An operator may have restored the older file on purpose.
             Some(Damage::Older) => false,
             Some(_) => in_bucket,
         };
@@ -369,7 +373,8 @@ impl<'a> Trial<'a> {
             _ if !self.required.contains(&(SUBJECT, OFFSET)) => None,
             None if in_bucket || !self.followed.contains(&Remedy::Restore) => Some(OFFSET),
             Some(Damage::Lost) if in_bucket => Some(OFFSET),
-            // An older table, or its other slot, looks like a consumer that went back.
+            // An older offset table, or its other slot, is indistinguishable from a consumer that
+            // has rewound.
             Some(_) if in_bucket => Some(OLD_OFFSET),
             _ => None,
         };
@@ -379,7 +384,8 @@ impl<'a> Trial<'a> {
         });
     }
 
-    /// Deletes a topic and waits for its objects to go, which also shows that this node deletes.
+    /// Deletes a topic and waits until its objects are removed, which also shows that this node may
+    /// delete objects.
     fn pass_grace_period(&mut self, client: &mut Client) {
         if !self.required.remove(&(SPARE, 0)) {
             return expose(Instant::now());
@@ -420,7 +426,7 @@ impl<'a> Trial<'a> {
         self.check_copies();
     }
 
-    /// The bucket alone now holds everything.
+    /// Restores a new node from the bucket alone, and checks that it has all data.
     fn check_restore(&self) {
         let node = Node { data: self.node.root.join("restored"), ..self.node.clone() };
         node.run("--restore").expect("the final restore fails");
@@ -432,14 +438,15 @@ impl<'a> Trial<'a> {
     }
 }
 
-/// A short message, because the campaign prints one line for each failed case.
+/// Waits until `check` succeeds. Panics with a short message, because the campaign prints one line
+/// per failed case.
 fn eventually(violation: &str, check: impl FnMut() -> Result<(), String>) {
     if let Err(Err(detail)) = within(TIMEOUT, check, Result::is_ok) {
         panic!("{violation}: {detail}");
     }
 }
 
-/// Gives a damaged node the time to do harm.
+/// Waits until `REMEDY_DELAY` has passed since `since`, which gives a damaged node time to do harm.
 fn wait_for_side_effects(since: Instant) {
     std::thread::sleep(REACTION.saturating_sub(since.elapsed()));
 }

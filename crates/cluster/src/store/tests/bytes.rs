@@ -1,4 +1,5 @@
-//! The stored and sent bytes of every variant. `bytes.txt` only grows: released nodes depend on each line.
+//! Golden tests of the disk and wire encoding of every variant. Lines may only be added to
+//! `bytes.txt`, because released versions depend on each line.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;

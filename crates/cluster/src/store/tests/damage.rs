@@ -1,4 +1,4 @@
-//! Files that have lost what was durable.
+//! Tests of recovery from files that have lost durable data.
 
 use std::fs;
 
@@ -19,7 +19,8 @@ async fn expect_unrepairable(opened: impl Future<Output = std::io::Result<TestNo
     text
 }
 
-/// A leader and a follower that has voted for it, with the tags 1 to 4 in four syncs.
+/// Returns a leader and a follower that has voted for it. The follower has stored the batches
+/// tagged 1 to 4, each with its own sync.
 async fn leader_and_follower() -> (TestNode, TestNode) {
     let mut leader = TestNode::bootstrapped().await;
     let mut follower = leader.new_follower().await;
@@ -100,7 +101,7 @@ async fn damage_that_loses_no_entry_is_repaired_without_marking_the_node_suspect
     node.store.trim_wal().await.unwrap();
     let image = node.disk_image();
     let id = node.store.state().hard_state.id;
-    // Recovery moves the durable mark to the end.
+    // Open the image once first, so that recovery moves the durable mark to the end of the log.
     let image = image.open().await.disk_image().flip_bit(WAL_DIR, 2);
     for name in ["cluster/checkpoint", "cluster/node", "cluster/log/catalog.redb"] {
         fs::write(image.path(name), "junk").unwrap();

@@ -6,7 +6,8 @@ use corelog::format::BatchHeader;
 use super::harness::{LARGE, SMALL, TestNode, log_id};
 use crate::entry::Batch;
 
-/// How many copies of the leader's only batch `node` would write for its entry, and for a snapshot.
+/// Returns how many copies of the leader's only batch `node` would write if it arrived with an
+/// entry, and if it arrived with a snapshot.
 async fn copies_to_write(node: &TestNode, leader: &TestNode) -> [u64; 2] {
     let bodies: Vec<Bytes> = leader.stored_batches().await.into_iter().map(Bytes::from).collect();
     let batch = Batch::new(leader.partition(), &BatchHeader::parse(&bodies[0]).unwrap());

@@ -1,4 +1,4 @@
-//! Snapshots that have a gap where the receiver holds batches.
+//! Tests of snapshots that have a gap at offsets for which the receiver holds batches.
 
 use std::ops::Range;
 
@@ -13,7 +13,7 @@ use crate::net::peers::Response;
 
 const PAYLOAD_LENGTHS: [[usize; 3]; 3] = [[SMALL; 3], [LARGE; 3], [SMALL, LARGE, SMALL]];
 
-/// A node that has the tags 1 to 3 from term 1 and knows of no commit, and a node without entries.
+/// Returns a node with uncommitted batches tagged 1 to 3 from term 1, and a node without entries.
 async fn holder_and_peer([first, second, third]: [usize; 3]) -> (TestNode, TestNode) {
     let mut holder = TestNode::bootstrapped().await;
     let peer = holder.new_follower().await;
@@ -28,7 +28,8 @@ async fn fetch_without_payload(node: &mut TestNode, source: &TestNode, indexes: 
     node.store.blocking_append(entries).await.unwrap();
 }
 
-/// Returns `holder` after a snapshot of `term` and a restart.
+/// Installs a snapshot that `leader` takes in `term` on `holder`, and returns `holder` after a
+/// restart.
 async fn after_snapshot(mut holder: TestNode, mut leader: TestNode, term: u64) -> TestNode {
     leader.propose(term, [Command::Dropped]).await;
     leader.apply().await;

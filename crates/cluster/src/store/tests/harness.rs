@@ -1,4 +1,5 @@
-//! One node's store, and the steps of replication by hand.
+//! The test harness: one node's store, with methods that perform each step of replication by hand.
+//! A test batch is identified by its *tag*, the byte that fills its payload.
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -23,7 +24,7 @@ use crate::timing::Timing;
 use crate::{Addresses, Credentials, DIRECTORY, Options, Record};
 
 pub(super) const PARTITION_ID: PartitionId = PartitionId::new(0, 0, 0);
-/// Payload lengths. Four large ones fill a segment.
+/// Payload lengths. Four `LARGE` payloads fill a segment.
 pub(super) const SMALL: usize = 100;
 pub(super) const LARGE: usize = 300_000;
 
@@ -77,7 +78,8 @@ impl DiskImage {
         self.0.path().join(name)
     }
 
-    /// Changes the first file under `dir` with a payload of `tag`. `change` gets the payload's position.
+    /// Applies `change` to the first file under `dir` that has a payload filled with `tag`.
+    /// `change` gets the payload's position.
     pub(super) fn damage(&self, dir: &str, tag: u8, change: impl FnOnce(&mut Vec<u8>, usize)) {
         let dir = self.path(dir).join("streams/0/topics/0/partitions/0");
         for path in fs::read_dir(dir)
@@ -99,7 +101,8 @@ impl DiskImage {
         self
     }
 
-    /// The node after a crash that has left its entry log as in this image, and the rest as in `engine`.
+    /// Opens a node as after a crash, with the cluster's directory from this image and all other
+    /// files from `engine`.
     pub(super) async fn open_with(&self, engine: &DiskImage) -> io::Result<TestNode> {
         let dir = temp_dir();
         copy_dir(engine.0.path(), dir.path());
@@ -112,7 +115,8 @@ impl DiskImage {
         self.open_with(self).await.unwrap()
     }
 
-    /// The files of a node that stops when its start has waited `steps` times; `None` if it needs fewer.
+    /// Starts a node, aborts the startup after polling it `steps` times, and returns the resulting
+    /// files. Returns `None` if the startup finishes earlier.
     pub(super) async fn interrupt_startup(&self, mut steps: usize) -> Option<DiskImage> {
         let mut dir = temp_dir();
         copy_dir(self.0.path(), dir.path());
@@ -136,7 +140,7 @@ impl TestNode {
         TestNode::open(temp_dir()).await.unwrap()
     }
 
-    /// A cluster of one with the topic `shop/orders`. Its first entry has the index 1.
+    /// Creates a single-node cluster with the topic `shop/orders`. Its first entry has the index 1.
     pub(super) async fn bootstrapped() -> TestNode {
         let node = TestNode::empty().await;
         let (catalog, config) = (
@@ -153,7 +157,7 @@ impl TestNode {
         node.disk_image().open().await
     }
 
-    /// Another node, which has installed this one's checkpoint.
+    /// Creates another node, which has installed this node's checkpoint.
     pub(super) async fn new_follower(&self) -> TestNode {
         let mut node = TestNode::empty().await;
         node.store.save_hard_state(|hard_state| hard_state.cluster = Some(1)).await.unwrap();
@@ -165,7 +169,8 @@ impl TestNode {
         let limits = Limits { registered_bytes: 64 << 10, ..Limits::default() };
         let builder =
             Engine::builder(dir.path()).shards(1).pin(false).huge_pages(false).limits(limits);
-        // What an image contains must not depend on how long the test has run.
+        // Disable periodic syncs, so that an image's contents do not depend on how long the test
+        // has run.
         let builder = builder.sync_interval(None);
         let engine = builder.state_machine(true).strict_directories(true).open().unwrap();
         let (options, cluster) = (options(dir.path()), dir.path().join(DIRECTORY));
@@ -178,7 +183,7 @@ impl TestNode {
         Ok(TestNode { store, record, _engines: [engine, wal], dir })
     }
 
-    /// Hands the store to openraft, which calls no election.
+    /// Starts openraft on the store, with elections disabled.
     pub(super) async fn start_raft(&self) -> RunningNode {
         let (store, proposals) = (self.store.clone(), tokio::sync::mpsc::channel(1).0);
         let shared =
@@ -204,7 +209,7 @@ impl TestNode {
         self.store.state().last().map_or(0, |last| last.index + 1)
     }
 
-    /// Appends as the leader of `term`, and waits until that is flushed.
+    /// Appends `commands` as the leader of `term`, and waits until they are flushed.
     pub(super) async fn propose(&mut self, term: u64, commands: impl IntoIterator<Item = Command>) {
         let entry = |(index, command)| Entry {
             log_id: log_id(term, index),
@@ -214,7 +219,8 @@ impl TestNode {
         self.store.blocking_append(entries).await.unwrap();
     }
 
-    /// Proposes a batch for each tag and length: one message, which repeats its tag.
+    /// Proposes one batch for each tag and length. Each batch has one message, whose payload is
+    /// filled with the tag byte.
     pub(super) async fn send(&mut self, term: u64, batches: &[(u8, usize)]) {
         let partition = self.partition();
         let send = |&(tag, len): &(u8, usize)| {
@@ -228,14 +234,14 @@ impl TestNode {
         self.propose(term, batches.iter().map(send)).await;
     }
 
-    /// Commits `start`, and waits until the segments below it are deleted.
+    /// Commits the start offset `start`, and waits until the segments below it are deleted.
     pub(super) async fn trim(&mut self, term: u64, start: u64) {
         self.propose(term, [Command::Trim(self.partition(), start)]).await;
         self.apply().await;
         self.store.client.trim_to(PARTITION_ID, start).await.unwrap();
     }
 
-    /// The tag at each visible offset, or 0 where it is damaged.
+    /// Returns the tag at each visible offset, or 0 where the message is damaged or missing.
     pub(super) async fn tags_by_offset(&self) -> Vec<u8> {
         let mut tags = Vec::new();
         for offset in 0..self.store.client.log(PARTITION_ID).bounds().await.unwrap().visible {
@@ -269,7 +275,8 @@ impl TestNode {
         self.apply().await;
     }
 
-    /// Appends the entries at `indexes` as `leader` sends them when they are not in its memory.
+    /// Replicates the entries at `indexes` from `leader`, which has to read their batches from
+    /// disk.
     pub(super) async fn replicate_from(&mut self, leader: &TestNode, mut indexes: Range<u64>) {
         leader.store.evict_cached_batches(u64::MAX);
         while !indexes.is_empty() {
@@ -303,7 +310,8 @@ impl TestNode {
         self.store.purge(snapshot.meta.last_log_id.unwrap()).await.unwrap();
     }
 
-    /// Stages up to `limit` batches of the checkpoint of `leader`. Returns it, and how many were sent.
+    /// Stages up to `limit` batches of the checkpoint of `leader`. Returns the checkpoint and the
+    /// number of batches sent.
     pub(super) async fn stage_snapshot_from(
         &self,
         leader: &TestNode,
@@ -333,7 +341,7 @@ impl TestNode {
         (snapshot, sent)
     }
 
-    /// Returns how many batches were sent.
+    /// Transfers and installs the checkpoint of `leader`. Returns the number of batches sent.
     pub(super) async fn install_snapshot_from(&mut self, leader: &TestNode) -> usize {
         let (snapshot, sent) = self.stage_snapshot_from(leader, usize::MAX).await;
         self.store.finish_staging(&snapshot).await.unwrap();
@@ -342,7 +350,7 @@ impl TestNode {
         sent
     }
 
-    /// The tags that consumers see.
+    /// Returns the tags of the messages that are visible to consumers.
     pub(super) async fn visible_tags(&self) -> Vec<u8> {
         let records = self
             .store
@@ -354,7 +362,7 @@ impl TestNode {
         records.iter().map(|record| record.unwrap().payload()[0]).collect()
     }
 
-    /// The partition's batches, hidden ones included.
+    /// Returns the partition's batches, including those that are not visible yet.
     pub(super) async fn stored_batches(&self) -> Vec<Vec<u8>> {
         let records = self
             .store

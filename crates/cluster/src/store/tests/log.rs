@@ -1,4 +1,4 @@
-//! Appends, truncations and entries whose batches are gone.
+//! Tests of appends, truncations, and entries whose batches were deleted.
 
 use corelog::TopicConfig;
 use corelog_testkit::wait::until;
@@ -74,7 +74,7 @@ async fn a_follower_continues_after_batches_that_retention_has_deleted() {
             }
             follower.apply().await;
             assert_eq!(follower.visible_tags().await, [5, 6]);
-            // Files below the start are removed in the background.
+            // Files below the start offset are removed in the background.
             let expected = leader.stored_batches().await;
             let count = || block_on(follower.stored_batches()).len();
             until(&format!("the leader's batches at {level:?}"), count, |it| *it == expected.len());
@@ -131,7 +131,7 @@ async fn a_deletion_that_waits_for_a_backup_does_not_block_appends_or_votes() {
 async fn no_record_is_stored_after_one_that_the_engine_refused() {
     let mut node = TestNode::bootstrapped().await;
     node.send(1, &[(1, SMALL)]).await;
-    // A refused record has used its offset in the writer only.
+    // Simulate a refused record, which advances the writer's offset but not the engine's.
     node.store.write_lock.lock().await.next_offset += 1;
     node.store.truncate_log(1).await.unwrap_err();
     let mut node = node.disk_image().open().await;

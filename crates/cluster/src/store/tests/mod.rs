@@ -1,4 +1,4 @@
-//! The store on real engines, driven as openraft drives it.
+//! Tests of the store on real engines, driven as openraft drives it.
 
 mod bytes;
 mod crashes;

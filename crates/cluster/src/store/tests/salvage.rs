@@ -1,4 +1,5 @@
-//! Damage above a partition's durable mark, where recovery truncates sound batches too.
+//! Tests of damage above a partition's durable mark, where recovery also truncates the intact
+//! batches after it.
 
 use std::fs;
 
@@ -10,7 +11,8 @@ use crate::store::verified_batches;
 
 const MANIFEST: &str = "streams/0/topics/0/partitions/0/manifest";
 
-/// Sends the tags, and returns an image whose durable mark is below them all.
+/// Sends a batch for each tag, checkpoints the first `checkpointed` of them, and returns an image
+/// whose durable mark is before all of them.
 async fn image_with_old_durable_mark(
     node: &mut TestNode,
     tags: [u8; 5],
@@ -125,7 +127,7 @@ fn first_tag(response: Response) -> Option<u8> {
 async fn a_node_without_entries_serves_a_quarantined_batch_that_matches_a_peers_entry() {
     let mut leader = TestNode::bootstrapped().await;
     let before = leader.disk_image();
-    // The copy lacks the last payload, which is all zeros.
+    // The last payload is all zeros, so the quarantined copy omits it.
     let same = image_with_old_durable_mark(&mut leader, [1, 2, 3, 4, 0], 0).await;
     let abandoned = image_with_old_durable_mark(&mut before.open().await, [1, 2, 3, 4, 0], 0).await;
     for (engine, is_same) in [(same, true), (abandoned, false)] {
@@ -146,7 +148,8 @@ async fn quarantined_batches_in_a_snapshot_gap_are_served_only_if_the_snapshot_c
     let mut other = before.open().await;
     image_with_old_durable_mark(&mut other, [1, 2, 4, 5, 6], 0).await;
     let sealed = leader.disk_image().open().await;
-    // The proofs are the next batch and the checkpoint. None reaches across damage, or to another history.
+    // The next batch or the checkpoint confirms a quarantined batch, but not across damage or for
+    // another history.
     for (history, also_damaged, (offset, lost), is_proven) in [
         (&leader, 6, (1, 2), true),
         (&leader, 5, (4, 6), true),

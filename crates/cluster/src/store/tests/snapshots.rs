@@ -1,4 +1,4 @@
-//! Snapshots that meet hidden batches, deletions and interruptions.
+//! Tests of snapshots with uncommitted batches on the receiver, deletions and interruptions.
 
 use corelog_testkit::wait::LIMIT;
 use openraft::RaftLogReader;
@@ -10,8 +10,8 @@ use crate::entry::{ClusterLevel, Vote};
 use crate::net::frame::Connection;
 use crate::replicate::snapshot;
 
-/// A leader of term 2 with the tags 1 to 6 in its checkpoint, and a follower that has the first one and
-/// four entries of term 1 that were never committed.
+/// Returns a leader of term 2 that has applied the batches tagged 1 to 6, and a follower that has
+/// the first batch and four entries of term 1 that were never committed.
 async fn leader_and_diverged_follower() -> (TestNode, TestNode) {
     let mut leader = TestNode::bootstrapped().await;
     let mut follower = leader.new_follower().await;

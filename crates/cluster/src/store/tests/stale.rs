@@ -1,4 +1,4 @@
-//! Partition directories that return in an earlier state. No peer is reachable.
+//! Tests of partition directories that are replaced with an outdated copy. No peer is reachable.
 
 use std::fs;
 
@@ -16,17 +16,18 @@ use crate::store::peer_evidence::WAITING_FOR_PEER;
 const PARTITION_DIR: &str = "streams/0/topics/0/partitions/0";
 /// A batch of this length is written to its partition before it is committed.
 const BY_REFERENCE_LEN: usize = 70_000;
-/// The tag of abandoned messages.
+/// The payload byte that identifies abandoned messages.
 const ABANDONED_TAG: u8 = 99;
 
-/// Two nodes that agree on the tags 1 and 2.
+/// Two nodes that agree on the batches tagged 1 and 2.
 struct NodePair {
     leader: TestNode,
     node: TestNode,
 }
 
 impl NodePair {
-    /// The node also holds an uncommitted batch for each of the message `counts`.
+    /// Creates the pair. For each of `counts`, the node also holds an uncommitted batch with that
+    /// many messages.
     async fn new(counts: &[usize]) -> NodePair {
         let mut leader = TestNode::bootstrapped().await;
         let mut node = leader.new_follower().await;
@@ -41,7 +42,7 @@ impl NodePair {
         NodePair { leader, node }
     }
 
-    /// Commits the tags 3 and 4 in place of the uncommitted batches.
+    /// Commits the batches tagged 3 and 4, which replace the uncommitted ones.
     async fn overwrite_uncommitted(&mut self) {
         self.leader.send(2, &[(3, BY_REFERENCE_LEN), (4, BY_REFERENCE_LEN)]).await;
         self.node.store.truncate_after(Some(log_id(1, 2))).await.unwrap();
@@ -50,7 +51,7 @@ impl NodePair {
     }
 }
 
-/// The node of `image` with the partition directory of `volume`.
+/// Returns `image` with its partition directory replaced by that of `volume`.
 fn replace_partition_dir(image: DiskImage, volume: &DiskImage) -> DiskImage {
     corelog_testkit::copy_at_one_moment(&volume.path(PARTITION_DIR), &image.path(PARTITION_DIR));
     image

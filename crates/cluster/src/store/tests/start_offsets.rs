@@ -1,4 +1,4 @@
-//! Replicated starts.
+//! Tests of replicated start offsets.
 
 use corelog::Poll;
 use corelog::replication::Deletion;
@@ -6,7 +6,7 @@ use corelog::replication::Deletion;
 use super::harness::{LARGE, PARTITION_ID, TestNode};
 use crate::entry::{ClusterLevel, Command, Consumer};
 
-/// Its first segment ends at offset 4.
+/// Returns a node with six applied batches. Its first segment ends at offset 4.
 async fn node_with_six_batches() -> TestNode {
     let mut node = TestNode::bootstrapped().await;
     node.send(1, &[1, 2, 3, 4, 5, 6].map(|tag| (tag, LARGE))).await;
@@ -79,7 +79,8 @@ async fn a_snapshot_can_skip_past_batches_that_became_visible_after_the_last_che
         let (mut away, first) = (leader.new_follower().await, leader.next_index());
         leader.send(1, &[1, 2, 3].map(|tag| (tag, LARGE))).await;
         away.replicate_from(&leader, first..first + 3).await;
-        // As with evicted batches after a restart, only the partition knows that they are committed.
+        // Make the batches visible without applying them. As with evicted batches after a restart,
+        // only the partition then records that they are committed.
         away.store.client.log(PARTITION_ID).set_visible(visible).await.unwrap();
         leader.send(2, &[4, 5, 6].map(|tag| (tag, LARGE))).await;
         leader.apply().await;

@@ -1,4 +1,4 @@
-//! Votes on a slow disk.
+//! Tests of storing a vote on a slow disk.
 
 use std::time::Instant;
 

@@ -1,4 +1,5 @@
-//! Worlds that lie, each in one way; beside each lie the truth, which is accepted.
+//! Checks that the stream model rejects snapshots that violate a guarantee, and accepts the valid
+//! ones.
 
 use super::*;
 
@@ -10,7 +11,7 @@ fn key(nth: u32) -> BatchKey {
     BatchKey::new(7, 0, nth)
 }
 
-/// An operator that is told the truth, and what an engine that keeps everything would show.
+/// A stream model that is fed the events of a correct engine.
 #[derive(Clone, Default)]
 struct Fixture {
     model: StreamModel,
@@ -18,7 +19,7 @@ struct Fixture {
 }
 
 impl Fixture {
-    /// With one topic of one partition.
+    /// Creates a model with one topic of one partition.
     fn new() -> Fixture {
         let mut fixture = Fixture::default();
         fixture.apply(CREATE_PLAIN_TOPIC, 0);
@@ -46,7 +47,7 @@ impl Fixture {
         self.model.record_event(&Event::Acked { partition: P, key, level, appended })
     }
 
-    /// Batches of two messages each.
+    /// Submits and acknowledges `count` batches of two messages each.
     fn append(&mut self, count: u32, level: Ack) {
         for _ in 0..count {
             let key = self.submit(level);
@@ -59,19 +60,19 @@ impl Fixture {
         self.apply(Change::Store { partition: P, who: 0, offset, level }, 0);
     }
 
-    /// What is shown of the first partition.
+    /// Returns the snapshot of the first partition.
     fn first_partition(&self) -> PartitionSnapshot {
         self.model.snapshot().topics[&0].partitions[0].clone()
     }
 
-    /// Whether this may be shown after a crash.
+    /// Whether the model accepts this snapshot after `crash`.
     fn allows(&self, crash: Crash, found: &StreamSnapshot) -> bool {
         let mut after = self.model.clone();
         after.record_crash(crash);
         after.check_snapshot(found).is_ok()
     }
 
-    /// What everything looks like when the first partition was changed so.
+    /// Returns the model's snapshot with `change` applied to its first partition.
     fn snapshot_with(&self, change: impl FnOnce(&mut PartitionSnapshot)) -> StreamSnapshot {
         let mut found = self.model.snapshot();
         change(&mut found.topics.get_mut(&0).expect("it is there").partitions[0]);
@@ -79,7 +80,7 @@ impl Fixture {
     }
 }
 
-/// The last `count` batches are not there.
+/// Returns a function that removes the last `count` batches from a partition's snapshot.
 fn drop_last_batches(count: usize) -> impl FnOnce(&mut PartitionSnapshot) {
     move |part| {
         part.batches.truncate(part.batches.len() - count);
@@ -112,7 +113,7 @@ fn acknowledged_changes_must_survive_and_unacknowledged_ones_must_be_atomic() {
             assert!(!fixture.allows(crash, &after), "{change}, which nobody asked for");
         }
     }
-    // Half of it.
+    // A partly applied change is rejected.
     fixture.request(Change::Create { topic: 2, name: 3, partitions: 3, enforce_fsync: false });
     let mut half = fixture.clone();
     half.model.unacknowledged.clear();
@@ -216,11 +217,11 @@ fn a_stored_offset_must_not_be_older_than_its_last_durable_value() {
         !fixture
             .allows(Crash::PowerCut, &fixture.snapshot_with(|part| _ = part.offsets.insert(1, 4)))
     );
-    // What is taken back is gone.
+    // A deleted offset must not reappear.
     fixture.model.unacknowledged.clear();
     fixture.store_offset(None, Ack::Durable);
     assert!(at(&fixture, None) && !at(&fixture, Some(4)));
-    // Put down to the end that a crash has left.
+    // The offset is clamped to the last message that survived the crash.
     let mut fixture = Fixture::new();
     fixture.append(1, Ack::Durable);
     fixture.append(1, Ack::Appended);

@@ -1,4 +1,4 @@
-//! What a cut may leave and what it may not, on journals of a few entries.
+//! Checks which images a power cut may leave, using traces of a few entries.
 
 use bytes::Bytes;
 
@@ -6,15 +6,15 @@ use super::*;
 use crate::power::trace::TraceEntry;
 
 const BLOCK: usize = 4096;
-/// Blocks of this are not torn in sectors.
+/// Blocks filled with this byte are not torn into sectors.
 const UNTEARABLE_BYTE: u8 = 0xee;
 
-/// A journal that is written down in a few words.
+/// Builds a short device trace.
 #[derive(Default)]
 struct TraceBuilder(DeviceTrace);
 
 impl TraceBuilder {
-    /// Asks for `blocks` blocks full of `with` at block `block`.
+    /// Submits a write of `blocks` blocks filled with the byte `with`, starting at block `block`.
     fn submit(&mut self, block: u64, blocks: usize, with: u8) -> usize {
         let bytes = Bytes::from(vec![with; blocks * BLOCK]);
         self.0.push(TraceEntry::Write { at: block * BLOCK as u64, bytes })
@@ -37,7 +37,8 @@ impl TraceBuilder {
         self.0.entries().len()
     }
 
-    /// The first bytes of all sectors of the first `blocks` blocks after a cut at `place`.
+    /// Returns the first byte of each sector in the first `blocks` blocks, after a cut at
+    /// `position`.
     fn sectors_after_cut(
         &self,
         position: usize,
@@ -55,7 +56,7 @@ impl TraceBuilder {
         bytes.chunks(512).map(|sector| sector[0]).collect()
     }
 
-    /// The same, of blocks that are not torn.
+    /// Returns the first byte of each block after the cut, and asserts that no block is torn.
     fn blocks_after_cut(
         &self,
         position: usize,
@@ -68,7 +69,7 @@ impl TraceBuilder {
         sectors.chunks(8).map(|block| block[0]).collect()
     }
 
-    /// Everything that cuts of `shape` at the end leave of the first `blocks` blocks.
+    /// Returns the distinct states of the first `blocks` blocks after many cuts at the trace's end.
     fn possible_outcomes(&self, pattern: LossPattern, blocks: usize) -> Vec<Vec<u8>> {
         let mut all: Vec<_> =
             (0..400).map(|seed| self.blocks_after_cut(self.end(), pattern, seed, blocks)).collect();
@@ -94,7 +95,7 @@ fn flushed_writes_survive_every_loss_pattern() {
             );
         }
     }
-    // A cut before the flush knows nothing of it.
+    // The flush does not protect against a cut before it.
     assert_eq!(trace.blocks_after_cut(4, LossPattern::None, 0, 2), [0, 0]);
 }
 
@@ -155,7 +156,7 @@ fn writes_are_torn_at_aligned_boundaries() {
         "the file system would not stand it"
     );
 
-    // A write that begins inside of a block ends its first piece with the block.
+    // An unaligned write's first piece ends at the block boundary.
     let mut trace = TraceBuilder::default();
     let bytes = Bytes::from(vec![1; BLOCK]);
     let write = trace.0.push(TraceEntry::Write { at: 512, bytes });

@@ -1,12 +1,12 @@
 //! Power cuts under a replica that is truncated, reset, trimmed and backed up.
 //!
-//! The recorded process runs a seeded script in lockstep with the harness, which therefore knows for
-//! every place in the journal which steps were acknowledged and which one was running.
+//! The recorded process runs a seeded script in lockstep with the harness. For every trace
+//! position, the harness therefore knows which steps were acknowledged and which step was running.
 //!
-//! | module | job |
+//! | module | purpose |
 //! | --- | --- |
-//! | `script` | the steps of a seed, and the log after each |
-//! | `process` | the recorded process, and the one that checks an image |
+//! | `script` | the steps generated from a seed, and the expected log after each |
+//! | `process` | the recorded process, and the process that checks an image |
 //! | `round` | records a script, cuts the power and has each image checked |
 
 mod process;

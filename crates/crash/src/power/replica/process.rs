@@ -21,7 +21,8 @@ fn open(dir: &Path) -> Result<Engine, OpenError> {
     small_engine(dir, 1).replica(true).open()
 }
 
-/// Runs the script of `seed` below `dir`. After each step it prints a line and waits for one.
+/// Runs the script of `seed` below `dir`. After each step it prints a line, and waits for a line on
+/// standard input.
 ///
 /// # Errors
 /// A step fails.

@@ -22,7 +22,7 @@ use crate::power::supervisor::{KillLimits, supervise};
 use crate::power::trace::DeviceTrace;
 use crate::runtime;
 
-/// The file that describes a saved image: the fields of [`Case`].
+/// The file that describes a saved image. It holds the fields of [`ReplicaCase`].
 const CASE_FILE: &str = "replica";
 
 /// Counts of the images that were checked.
@@ -48,7 +48,7 @@ impl fmt::Display for ReplicaStats {
     }
 }
 
-/// What is needed to check an image.
+/// The parameters needed to check an image.
 struct ReplicaCase {
     fs: FileSystem,
     seed: u64,
@@ -58,17 +58,18 @@ struct ReplicaCase {
     begun: usize,
 }
 
-/// Runs the round of `seed` and adds to `tally`.
+/// Runs the round of `seed` and adds its counts to `stats`.
 ///
 /// # Errors
-/// A violated guarantee, or trouble with the machine.
+/// A violated guarantee, or a failure of the harness.
 pub fn round(harness: &Harness, seed: u64, stats: &mut ReplicaStats) -> Result<(), RoundError> {
     let steps: Vec<Step> = Script::generate(seed).steps.iter().map(|(step, _)| *step).collect();
     let (trace, acknowledged) = record(harness, seed, steps.len())?;
     let is_append = |number: &usize| matches!(steps[*number], Step::Append(_));
     let (appends, others): (Vec<usize>, Vec<usize>) = (1..steps.len()).partition(is_append);
     let mut random = Rng::from_words(&[seed, 5]);
-    // Each lap cuts during and after every other step, and during and after one append.
+    // Each pass cuts during and after every step that is not an append, and during and after one
+    // random append.
     let per_pass = 2 * (others.len() + 1);
     for nth in 0..harness.cuts {
         let number =
@@ -108,7 +109,8 @@ pub fn round(harness: &Harness, seed: u64, stats: &mut ReplicaStats) -> Result<(
     Ok(())
 }
 
-/// Returns the journal, and its place at the acknowledgement of each step.
+/// Records the script. Returns the device's trace, and the trace position of each step's
+/// acknowledgement.
 fn record(
     harness: &Harness,
     seed: u64,
@@ -131,8 +133,8 @@ fn record(
     Ok((recording.trace(), positions))
 }
 
-/// Answers each line of `command` after noting the journal's place. Returns those places, and the
-/// process's complaint if it fails.
+/// Replies to each line that `command` prints, after noting the trace position. Returns those
+/// positions, and the process's error output if it fails.
 fn run_in_lockstep(
     mut command: Command,
     recording: &Recording,
@@ -213,7 +215,7 @@ impl ReplicaCase {
     }
 }
 
-/// True if `dir` holds an image that a failed [`round`] has saved.
+/// Whether `dir` holds an image that a failed [`round`] has saved.
 pub fn has_saved_image(dir: &Path) -> bool {
     dir.join(CASE_FILE).exists()
 }
@@ -221,7 +223,7 @@ pub fn has_saved_image(dir: &Path) -> bool {
 /// Checks the image saved in `dir` again.
 ///
 /// # Errors
-/// As [`round`].
+/// The errors of [`round`].
 pub fn replay(program: &Path, work: &Path, dir: &Path) -> Result<(), RoundError> {
     let unreadable = |error: &dyn fmt::Display| Trouble::new("read what was kept in", dir, error);
     let text = fs::read_to_string(dir.join(CASE_FILE)).map_err(|error| unreadable(&error))?;

@@ -1,4 +1,4 @@
-//! The steps of a replica's recording and the log after each, as a function of the seed.
+//! The steps of a replica's workload and the expected log after each, generated from the seed.
 
 use corelog::replication::stamp;
 use corelog::{Ack, BatchBuilder, Message, PartitionId};
@@ -39,7 +39,7 @@ impl LogState {
 
 pub(super) struct Script {
     pub(super) enforce_fsync: bool,
-    /// Each step with the log that it leaves.
+    /// Each step, with the expected log after it.
     pub(super) steps: Vec<(Step, LogState)>,
     log: LogState,
 }
@@ -52,7 +52,7 @@ impl Script {
         script.push(Step::Create);
         script.fill(2 * BATCHES_PER_SEGMENT + 1, random);
         script.push(Step::Backup);
-        // Into a segment that the backup has linked.
+        // Truncate within a segment that the backup has hard-linked.
         script
             .push(Step::Truncate(BATCHES_PER_SEGMENT + random.between(1, BATCHES_PER_SEGMENT - 1)));
         let mut kinds: Vec<u8> = (0..5).collect();
@@ -71,7 +71,7 @@ impl Script {
         script
     }
 
-    /// Appends at least one batch, until the log has `len` or a few more.
+    /// Appends at least one batch, until the log has `len` batches or slightly more.
     fn fill(&mut self, len: u64, random: &mut Rng) {
         let missing = len.saturating_sub(self.log.ids.len() as u64).max(1);
         for _ in 0..missing + random.below(2) {

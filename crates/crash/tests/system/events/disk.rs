@@ -1,4 +1,4 @@
-//! Events of disks that fail, fill up, are slow or hang.
+//! Events caused by disks that fail, fill up, are slow or hang.
 
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ fn append(client: &Client, len: usize, ack: Ack) -> Result<(), AppendError> {
     client.append_blocking(P, batch(len), ack).map(drop)
 }
 
-/// Nobody waits for the write that fails: it is told all the same, and at once.
+/// The failure is logged at once, although no caller waits for the write.
 #[test]
 fn a_failed_write_is_logged_even_if_no_caller_waits_for_it() {
     let mounted = mounted();
@@ -158,7 +158,7 @@ fn a_catalog_failure_and_the_rewrite_of_its_file_are_logged() {
         fails(Op::Create, Kind::Other, libc::EIO),
     ]);
     create("lost").expect_err("it cannot be written");
-    // The second one is of the file that was to take the first one's place.
+    // The second event is about the new file that should have replaced the catalog.
     for (name, renews) in [("catalog_failed", false), ("catalog_not_renewed", true)] {
         let told = await_told(&mounted.data, name);
         assert!(told.is("path", &path) && told.has("error", "os error 5"), "{told:?}");
@@ -174,7 +174,7 @@ fn a_catalog_failure_and_the_rewrite_of_its_file_are_logged() {
     }
 }
 
-/// The mark is stored behind each sealed segment, and at most a second behind a sync.
+/// The durable mark is stored after each segment is sealed, and at most a second after a sync.
 #[test]
 fn failures_to_store_the_durable_mark_or_delete_segments_are_logged() {
     let mounted = mounted();

@@ -1,4 +1,4 @@
-//! Events of what is found in files: at an opening, and by polls.
+//! Events about the state of files, as found at startup and by polls.
 
 use std::fs::{self, OpenOptions};
 use std::io::Write;
@@ -13,7 +13,8 @@ use super::subscriber::{Told, await_told, told};
 use super::support::{P, batch, builder, log, partition, with_topic};
 use crate::mounted::{mounted, temp_dir};
 
-/// Everything that the engine's report of its only partition says.
+/// Asserts that the `partition_recovered` event agrees with the engine's report on its only
+/// partition.
 fn assert_matches_open_report(recovered: &Told, engine: &Engine) {
     let [(P, Ok(report))] = &engine.opened().not_clean[..] else { panic!("{:?}", engine.opened()) };
     assert!(recovered.is("row", report.row), "{recovered:?}, {report:?}");
@@ -27,7 +28,7 @@ fn assert_matches_open_report(recovered: &Told, engine: &Engine) {
     }
 }
 
-/// What was appended to a log behind its mark is written again; the event says how much.
+/// Recovery rewrites the data after the durable mark, and the event reports how much.
 #[test]
 fn recovery_of_an_unclosed_log_is_logged_with_its_statistics() {
     let dir = temp_dir();
@@ -47,7 +48,7 @@ fn recovery_of_an_unclosed_log_is_logged_with_its_statistics() {
     engine.close_blocking().expect("nothing is wrong");
 }
 
-/// Damage in the last batch that was synced.
+/// The damage is in the last batch that was synced.
 #[test]
 fn damage_below_the_durable_mark_is_logged_with_its_position() {
     let dir = temp_dir();
@@ -77,7 +78,7 @@ fn damage_found_at_startup_and_by_a_poll_is_logged() {
         client.append_blocking(P, batch(300_000), Ack::Durable).expect("it fits");
     }
     engine.close_blocking().expect("nothing is wrong");
-    // In the second batch of the sealed segment; and both slots of the manifest.
+    // Damage the second batch of the sealed segment, and both slots of the manifest.
     let file = OpenOptions::new().write(true).open(log(&data, 0)).expect("it is there");
     file.write_all_at(&[1, 2, 3], 400_000).expect("it can be written");
     fs::write(partition(&data).join("manifest"), [0x55; 8192]).expect("it can be written");
@@ -101,8 +102,8 @@ fn damage_found_at_startup_and_by_a_poll_is_logged() {
     drop(engine);
 }
 
-/// A whole batch behind a torn one, of the offset that it would have: the later of two writes that were
-/// under way when the power failed.
+/// An intact batch with a plausible offset follows a torn one, as if two writes were in flight when
+/// the power failed and only the later one completed.
 #[test]
 fn intact_batches_after_a_torn_one_are_quarantined_and_logged() {
     let dir = temp_dir();
@@ -180,7 +181,7 @@ fn a_locked_segment_is_reported_only_if_it_stays_locked() {
     assert_eq!(told(data, "partition_not_opened").len(), 1);
 }
 
-/// What consumers stored cannot be read at the opening, and can be a while later.
+/// The consumers' stored offsets are unreadable at startup, and become readable later.
 #[test]
 fn unreadable_consumer_offsets_and_their_recovery_are_logged() {
     let mounted = mounted();

@@ -1,4 +1,5 @@
-//! Events of an engine that is well: opened, filled, trimmed, closed; and of code that panics on it.
+//! Events of a healthy engine as it opens, fills, trims and closes, and the event for a task that
+//! panics.
 
 use std::fs;
 
@@ -46,14 +47,14 @@ fn a_healthy_engine_logs_its_lifecycle_events() {
     let engine = builder(&data).open().expect("it was closed");
     let opened = await_told(&data, "partition_opened");
     assert!(opened.is("row", "whole"), "{opened:?}");
-    // The active segment, which holds one batch.
+    // Startup reads the active segment, which holds one batch.
     assert!((600_000..2_000_000).contains(&opened.number("bytes_read")), "{opened:?}");
     assert!(told(&data, "partition_recovered").is_empty());
     assert_eq!(told(&data, "engine_opened")[1].number("partitions"), 1);
     engine.close_blocking().expect("nothing is wrong");
 }
 
-/// Which number is which.
+/// The ids all differ, so swapped fields would be noticed.
 #[test]
 fn partition_events_carry_the_stream_topic_and_partition_ids() {
     let dir = temp_dir();

@@ -1,5 +1,5 @@
-//! What an engine tells operators, each event in a situation that causes it, on disks that misbehave
-//! where that takes one. Needs root and /dev/fuse.
+//! Checks the events that an engine logs for operators. Each test causes the situation for an
+//! event, on a faulty disk if necessary. Needs root and /dev/fuse.
 
 mod disk;
 mod files;

@@ -1,5 +1,5 @@
-//! A subscriber that keeps what the engines of this process tell, each event held against its row of
-//! the document.
+//! A `tracing` subscriber that records the events of this process's engines, and checks each
+//! against its row in docs/operations.md.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -11,7 +11,7 @@ use tracing::field::{Field, Visit};
 use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Metadata, Subscriber};
 
-/// An event as it was told. Fields that have no value are not in it.
+/// A recorded event. Fields without a value are omitted.
 #[derive(Debug, Clone)]
 pub(crate) struct LoggedEvent {
     pub(crate) name: &'static str,
@@ -19,14 +19,14 @@ pub(crate) struct LoggedEvent {
 }
 
 static EVENTS: Mutex<Vec<Told>> = Mutex::new(Vec::new());
-/// What does not agree with the document.
+/// Descriptions of the events that do not match docs/operations.md.
 static DOC_MISMATCHES: Mutex<Vec<String>> = Mutex::new(Vec::new());
 
 fn lock_events() -> MutexGuard<'static, Vec<Told>> {
     ALL.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Installs the subscriber, once a process.
+/// Installs the subscriber, once per process.
 pub(crate) fn install() {
     static INSTALLED: Once = Once::new();
     INSTALLED.call_once(|| {
@@ -39,12 +39,12 @@ impl Told {
         self.fields.get(field).is_some_and(|found| found == value)
     }
 
-    /// The field holds `part`.
+    /// Whether the field's value contains `part`.
     pub(crate) fn field_contains(&self, field: &str, part: &str) -> bool {
         self.fields.get(field).is_some_and(|found| found.contains(part))
     }
 
-    /// How long something took: a test's while.
+    /// Whether the `took_ms` field is short enough to have elapsed within a test.
     pub(crate) fn has_plausible_duration(&self) -> bool {
         self.number("took_ms") < LIMIT.as_millis() as u64 * 2
     }
@@ -55,7 +55,7 @@ impl Told {
     }
 }
 
-/// The events called `name` of the engine on `dir`.
+/// Returns the events called `name` from the engine on `dir`.
 pub(crate) fn events_named(dir: &Path, name: &str) -> Vec<Told> {
     of_engine(dir).into_iter().filter(|told| told.name == name).collect()
 }
@@ -67,13 +67,14 @@ fn engine_events(dir: &Path) -> Vec<Told> {
     all().iter().filter(|event| event.is("engine", &engine)).cloned().collect()
 }
 
-/// The first event called `name` of the engine on `dir`, waited for.
+/// Waits for the first event called `name` from the engine on `dir`.
 #[track_caller]
 pub(crate) fn await_event(dir: &Path, name: &str) -> Told {
     await_told_that(dir, name, |_| true)
 }
 
-/// The first such event for which `accept` holds, waited for.
+/// Waits for the first event called `name` from the engine on `dir` for which `accept` returns
+/// true.
 #[track_caller]
 pub(crate) fn await_event_matching(dir: &Path, name: &str, accept: impl Fn(&Told) -> bool) -> Told {
     let is_match = |event: &Told| event.name == name && accept(event);
@@ -120,7 +121,8 @@ impl Visit for Fields {
     }
 }
 
-/// The event has a row with its target and level, and the fields of that, and those that all have.
+/// Checks that docs/operations.md has a row with the event's name, target and level, and that the
+/// event has exactly that row's fields plus the common ones.
 fn check_documented(metadata: &Metadata<'_>) -> Result<(), String> {
     let name =
         format!("| `{}` | `{}` | {} |", metadata.name(), metadata.target(), metadata.level());

@@ -10,10 +10,11 @@ use corelog_crash::runtime;
 
 use super::subscriber;
 
-/// The partition of all tests.
+/// The partition that all tests use.
 pub(crate) const P: PartitionId = PartitionId::new(0, 0, 0);
 
-/// One shard. What takes a minute is slow: other tests use the machine.
+/// Returns a builder for one shard. I/O only counts as slow after a minute, because other tests
+/// load the machine.
 pub(crate) fn builder(data: &Path) -> EngineBuilder {
     subscriber::install();
     let builder = Engine::builder(data)
@@ -25,7 +26,7 @@ pub(crate) fn builder(data: &Path) -> EngineBuilder {
     builder.slow_io(Duration::from_secs(60))
 }
 
-/// An engine with one topic of the smallest segments.
+/// Opens the engine and creates one topic with the smallest segment size.
 pub(crate) fn open_with_topic(builder: EngineBuilder) -> (Engine, Client) {
     let engine = builder.open().expect("a healthy disk");
     let client = engine.client();
@@ -42,7 +43,7 @@ pub(crate) fn batch(len: usize) -> Bytes {
     builder.finish().expect("there is a message").into()
 }
 
-/// Where the log of [`P`] is.
+/// Returns the path of a segment's log file in [`P`].
 pub(crate) fn segment_path(data: &Path, segment: u64) -> PathBuf {
     partition(data).join(format!("{segment:020}.log"))
 }

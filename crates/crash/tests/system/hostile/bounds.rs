@@ -1,5 +1,5 @@
-//! What is asked for while nothing moves stays within limits; and a catalog that cannot be
-//! written.
+//! Checks that memory stays within its limits while writes hang, and that the engine survives an
+//! unwritable catalog.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,9 +12,9 @@ use corelog_crash::hostile::{Answer, Kind, Op, Rule, When};
 use super::support::{Running, builder, create_topics, small, unhurt};
 use crate::mounted::mounted;
 
-/// Appends without end to a partition whose writes hang: `Busy` at the limits, and no more memory.
-/// The neighbour on the same shard goes on till then, and with the trouble gone everything is
-/// answered.
+/// Endless appends to a partition whose writes hang must fail with `Busy` at the limits, instead of
+/// using more memory. Another partition on the same shard works until then. Once the fault ends,
+/// every append gets a response.
 #[test]
 fn a_hung_partition_uses_no_more_memory_than_the_limits_allow() {
     let mounted = mounted();
@@ -37,7 +37,7 @@ fn a_hung_partition_uses_no_more_memory_than_the_limits_allow() {
             let appended = engine.client().append_blocking(free, batch, Ack::Durable);
             match appended {
                 Ok(_) => {}
-                // Clones share their limits.
+                // Cloned clients share their limits, so this partition's appends are rejected too.
                 Err(AppendError::Busy) => refused += 1,
                 Err(error) => panic!("{error}"),
             }
@@ -61,9 +61,9 @@ fn a_hung_partition_uses_no_more_memory_than_the_limits_allow() {
     engine.close_blocking().expect("nothing is wrong");
 }
 
-/// Changes of a catalog that cannot be written are errors: nothing of them is seen, no partition is
-/// hurt, and as soon as the trouble ends changes work again, without an opening. Whatever the file
-/// was left with, the next opening finds what was acknowledged and nothing else.
+/// While the catalog is unwritable, changes fail without any visible effect, and the partitions
+/// keep working. Changes work again as soon as the fault ends, without a restart. The next startup
+/// finds exactly the acknowledged changes.
 #[test]
 fn catalog_changes_fail_during_write_errors_and_succeed_afterwards() {
     let mounted = mounted();
@@ -75,9 +75,9 @@ fn catalog_changes_fail_during_write_errors_and_succeed_afterwards() {
     let rule_sets = [
         vec![on(Op::Write, libc::EIO)],
         vec![on(Op::Write, libc::ENOSPC)],
-        // All of the change is in the file, and nobody knows for how long.
+        // The change is completely written to the file, but may not be durable.
         vec![on(Op::Fsync, libc::EIO), on(Op::Fdatasync, libc::EIO)],
-        // One error only, or a way out that is closed, too.
+        // A single error, alone or with a failure of the catalog's rewrite that follows it.
         vec![on(Op::Write, libc::EIO).when(When::Nth(0))],
         vec![on(Op::Write, libc::EIO).when(When::Nth(0)), on(Op::Rename, libc::EIO)],
         vec![on(Op::Write, libc::EIO).when(When::Nth(0)), on(Op::Create, libc::EMFILE)],

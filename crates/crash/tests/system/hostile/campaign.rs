@@ -1,4 +1,4 @@
-//! The campaign as a user runs it, briefly.
+//! Runs short `corelog-hostile` campaigns, as a user would.
 
 use std::process::Command;
 
@@ -47,7 +47,7 @@ fn run(options: &[&str]) -> String {
     let stdout = String::from_utf8_lossy(&output.stdout);
     let stderr = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{stdout}\n{stderr}");
-    // A rig that hits nothing proves nothing.
+    // The campaign only proves something if its faults had an effect.
     for never in [" 0 operations affected", " 0 poisoned", " 0 partitions reopened"] {
         assert!(!stdout.contains(never), "{stdout}");
     }

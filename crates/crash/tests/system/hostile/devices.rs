@@ -1,4 +1,5 @@
-//! File systems of their own on loop devices: full to the last block, and lost while in use.
+//! Tests on dedicated file systems on loop devices, which fill up completely or are shut down while
+//! in use.
 
 use std::fs::{self, File};
 use std::path::Path;
@@ -11,7 +12,7 @@ use corelog_testkit::small_disk::{on_sectors, run};
 use super::support::{Running, builder, unhurt};
 use crate::mounted::temp_dir;
 
-/// Takes all space there is, to the last block.
+/// Allocates all free space, down to the last block, to a file at `path`.
 fn fill_file_system(path: &Path) {
     let file = File::create(path).expect("the file system has an inode left");
     let (mut end, mut step) = (0, 1 << 30);
@@ -58,8 +59,8 @@ fn appends_fail_on_a_full_xfs_and_resume_when_space_is_freed() {
     fills_up_and_gets_space_back("xfs", 320);
 }
 
-/// The kernel gives up the file system under the engine, as it does when a device is gone: from then
-/// on nothing is read or written any more, and what was not synced is lost.
+/// Shuts the file system down under the engine, as the kernel does when a device disappears. From
+/// then on all reads and writes fail, and unsynced data is lost.
 fn check_file_system_shutdown(kind: &str, mib: u64) {
     let dir = temp_dir();
     let (point, mounted) = on_sectors(dir.path(), kind, &[], mib, 512);
@@ -68,7 +69,7 @@ fn check_file_system_shutdown(kind: &str, mib: u64) {
     running.traffic.may_reopen(false);
     let start = running.counts();
     let outcome = running.wait(&start, |_, new| unhurt(new, 6)).and_then(|()| {
-        // The kernel does not take the right to write away from files that are open.
+        // A read-only remount must fail while files are open for writing.
         let mut remount = Command::new("mount");
         remount.args(["-o", "remount,ro"]).arg(&point);
         assert!(!remount.output().expect("there is mount").status.success());
@@ -81,7 +82,7 @@ fn check_file_system_shutdown(kind: &str, mib: u64) {
     outcome.unwrap_or_else(|stalled| panic!("{kind}: {stalled}"));
     let Running { engine, traffic, seen: counters } = running;
     for (id, counters) in &counters {
-        // What fails first is a file of the partition, or the sync of its directory.
+        // The first failure is on one of the partition's files, or in the sync of its directory.
         let partition_path = |end| format!("topics/{}/partitions/{}{end}", id.topic, id.partition);
         let names_it = |text: &String| {
             text.contains(&partition_path('/')) || text.contains(&partition_path(':'))

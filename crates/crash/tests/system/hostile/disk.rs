@@ -1,4 +1,5 @@
-//! The disk itself: what no rule is about passes through, and what one is about is answered so.
+//! Tests of the fault-injecting disk itself: operations that match a rule get its fault, and all
+//! others pass through.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -13,7 +14,8 @@ use crate::mounted::mounted;
 
 const BLOCK: usize = 4096;
 
-/// Memory of whole blocks that O_DIRECT takes: the bytes, and where the blocks begin.
+/// Allocates `count` blocks for O_DIRECT. Returns the buffer and the index at which the aligned
+/// blocks begin.
 fn aligned_buffer(count: usize, byte: u8) -> (Vec<u8>, usize) {
     let memory = vec![byte; (count + 1) * BLOCK];
     let start = memory.as_ptr().align_offset(BLOCK);
@@ -58,7 +60,7 @@ fn operations_without_a_rule_pass_through_to_the_backing_directory() {
     assert_eq!(fs::read_dir(backing).expect("a directory").count(), 0);
 }
 
-/// One try of each operation, on files that `prepare` has made.
+/// Performs `op` once below the mount point. `0.log` and `1.log` must exist.
 fn attempt(op: Op, point: &Path) -> io::Result<()> {
     let log = point.join("0.log");
     let file = |path: &Path| OpenOptions::new().read(true).write(true).open(path);
@@ -66,7 +68,7 @@ fn attempt(op: Op, point: &Path) -> io::Result<()> {
         Op::Lookup => fs::metadata(point.join("1.log")).map(drop),
         Op::Open => file(&log).map(drop),
         Op::Create => File::create_new(point.join("new.log")).map(drop),
-        // One call each: the loops of `read_exact` and the like go on after EINTR.
+        // Use single calls, because `read_exact` and `write_all` retry after EINTR.
         Op::Read => file(&log)?.read_at(&mut [0; BLOCK], 0).map(drop),
         Op::Write => file(&log)?.write_at(&[1; BLOCK], 0).map(drop),
         Op::Fsync => rustix::fs::fsync(file(&log)?).map_err(Into::into),
@@ -115,7 +117,7 @@ fn each_operation_fails_with_the_injected_errno_and_then_works_again() {
         Op::StatFs,
         Op::Seek,
         Op::MakeDir,
-        // The last ones, as they take the file away.
+        // These come last, because they remove the file.
         Op::Rename,
         Op::Unlink,
     ];
@@ -128,7 +130,7 @@ fn each_operation_fails_with_the_injected_errno_and_then_works_again() {
             fs::rename(mounted.point.join("renamed.log"), mounted.point.join("0.log"))
                 .expect("it was renamed");
         }
-        // Whoever opens or names a file through the standard library goes on after EINTR for ever.
+        // The standard library retries opens and path lookups forever after EINTR.
         let repeats = matches!(op, Op::Lookup | Op::Open | Op::Create | Op::List);
         for errno in errors.into_iter().filter(|errno| *errno != libc::EINTR || !repeats) {
             mounted.disk.begin(&[Rule::any(op, Answer::Errno(errno))]);
@@ -175,7 +177,7 @@ fn held_and_slow_operations_block_no_others_and_finish_when_the_faults_end() {
     ]);
     std::thread::scope(|scope| {
         let mut waiting = Vec::new();
-        // One after the other, each on a handle of its own: who syncs an inode locks it.
+        // Start the syncs one at a time, each on its own file, because a sync locks the inode.
         for number in 0..3 {
             let path = mounted.point.join(format!("{number}.held.log"));
             waiting.push(scope.spawn(move || direct(&path).sync_data()));

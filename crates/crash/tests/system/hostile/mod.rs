@@ -1,4 +1,4 @@
-//! Disks that misbehave under an engine that runs. Root only: FUSE, loop devices, mounts.
+//! Tests of an engine on faulty disks. They need root for FUSE, loop devices and mounts.
 
 mod bounds;
 mod campaign;

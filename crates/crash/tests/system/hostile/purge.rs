@@ -1,4 +1,4 @@
-//! A purge that cannot be carried out: it says so, and what was to go does not come back.
+//! A purge that fails must return an error, and the purged data must not reappear.
 
 use std::time::Duration;
 
@@ -10,8 +10,8 @@ use corelog_crash::hostile::{Answer, Op, Rule};
 use super::support::{builder, create_topics, unmet};
 use crate::mounted::mounted;
 
-/// A purge whose directories the disk does not keep is an error, and from then on nobody sees what
-/// was stored before: neither messages nor offsets come back, now or after an opening.
+/// A purge fails if its directory operations fail. The old messages and stored offsets must stay
+/// invisible from then on, also after a restart.
 #[test]
 fn a_failed_purge_returns_an_error_and_old_data_does_not_reappear() {
     for op in [Op::SyncDir, Op::Rename, Op::MakeDir] {

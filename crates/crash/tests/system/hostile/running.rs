@@ -1,5 +1,5 @@
-//! Trouble under a running engine: a table of what the disk does and what producers and consumers
-//! see of it, while it lasts and when it has ended.
+//! Table-driven tests of disk faults under a running engine: what producers and consumers observe
+//! during each fault and after it.
 
 use std::sync::mpsc;
 use std::thread;
@@ -14,25 +14,26 @@ use corelog_testkit::wait::{LIMIT, until};
 use super::support::{FSYNC, PLAIN, Running, builder, create_topics, unhurt, unmet};
 use crate::mounted::mounted;
 
-/// What the trouble does to a partition.
+/// The effect of a fault on a partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Effect {
-    /// Nobody notices.
+    /// Producers and consumers are unaffected.
     Nothing,
-    /// Appends are refused; they go on by themselves afterwards.
+    /// Appends are rejected, and succeed again once the fault ends.
     Refused,
-    /// Appends end in `Poisoned` and go on after reopening; polls go on.
+    /// Appends fail with `Poisoned` until the partition is reopened. Polls continue.
     Poisoned,
-    /// Polls of what is not in memory are answered with the device's error; appends go on.
+    /// Polls that must read from disk fail with the I/O error. Appends continue.
     PollErrors,
-    /// What needs the device waits for it.
+    /// Requests that need the disk wait until the fault ends.
     Waits,
 }
 use Effect::{Nothing, Poisoned, PollErrors, Refused, Waits};
 
 struct Scenario {
     rules: Vec<Rule>,
-    /// Of the partitions that a rule is about: in the topic without `enforce_fsync`, and with it.
+    /// The effect on the targeted partitions in the topic without `enforce_fsync`. The next field
+    /// is for the topic with it.
     plain_effect: Effect,
     fsync_effect: Effect,
 }
@@ -49,7 +50,8 @@ const fn hang_rule(op: Op, kind: Kind) -> Rule {
     Rule::new(op, kind, Answer::Held { then: None }).of(0)
 }
 
-/// Runs a row: calm, trouble, calm again, and everything is judged.
+/// Runs a scenario: a healthy period, the fault, and another healthy period. Then verifies all
+/// data.
 fn run(scenario: &Row) {
     let names: Vec<_> = scenario.rules.iter().map(Rule::to_string).collect();
     let name = names.join(" + ");
@@ -60,7 +62,7 @@ fn run(scenario: &Row) {
     let start = running.counts();
     let healthy = running.wait(&start, |_, new| unhurt(new, 4));
     let outcome = healthy.and_then(|()| trouble(scenario, &running, &mounted.disk));
-    // Nothing may be held any more, whatever was seen.
+    // Release all hung operations, even if the scenario has failed.
     mounted.disk.end();
     running.traffic.may_reopen(true);
     let ended = running.counts();
@@ -84,7 +86,7 @@ fn run(scenario: &Row) {
     running.end(&mounted.point, true);
 }
 
-/// What a partition is to see.
+/// Returns the effect that the scenario must have on partition `id`.
 fn expected_effect(scenario: &Row, id: PartitionId) -> Effect {
     let about = |rule: &Rule| rule.partition.is_none_or(|number| number == id.partition);
     match scenario.rules.iter().any(about) {
@@ -94,7 +96,7 @@ fn expected_effect(scenario: &Row, id: PartitionId) -> Effect {
     }
 }
 
-/// Begins the trouble and waits until everyone has seen what they are to see of it.
+/// Injects the faults, and waits until every partition has shown its expected effect.
 fn inject_and_await_effects(
     scenario: &Row,
     running: &Running,
@@ -111,7 +113,8 @@ fn inject_and_await_effects(
         Waits => true,
     };
     running.wait(&start, |id, new| seen(id, new) && unmet(disk).is_empty())?;
-    // And with all that in force: the others, and polls of what was written before.
+    // While the faults are still active, unaffected partitions and operations must keep making
+    // progress.
     let then = running.counts();
     running.wait(&then, |id, new| match effect(scenario, id) {
         Nothing => unhurt(new, 3),
@@ -121,7 +124,7 @@ fn inject_and_await_effects(
     })
 }
 
-/// An error names the system's error, the operation's file, and what to do.
+/// Asserts that an error message names each injected OS error, the partition's path and a remedy.
 fn assert_errors_are_actionable(scenario: &Row, id: PartitionId, messages: &[String]) {
     let partition_path = format!("topics/{}/partitions/{}", id.topic, id.partition);
     let errors = scenario.rules.iter().filter_map(|rule| match rule.answer {
@@ -207,9 +210,10 @@ fn read_errors_fail_polls_but_do_not_affect_appends() {
     run_all(&[row([errno(Op::Read, Kind::Log, libc::EIO)], PollErrors, PollErrors)]);
 }
 
-/// Without `fdatasync` and `fallocate` of the log: FUSE holds the inode's lock meanwhile, and
-/// io_uring waits for it with the next write, on the thread that submits. Other file systems refuse
-/// to wait there. What they do is tried on the simulated disk (`crates/storage/tests/storage/fault/faults_slow.rs`).
+/// Hangs of the log's `fdatasync` and `fallocate` are omitted. FUSE holds the inode's lock during
+/// them, and io_uring's next write then blocks the submitting thread on that lock, unlike on other
+/// file systems. They are tested on the simulated disk instead
+/// (`crates/storage/tests/storage/fault/faults_slow.rs`).
 #[test]
 fn a_hung_operation_blocks_only_its_own_partition() {
     run_all(&[
@@ -221,9 +225,9 @@ fn a_hung_operation_blocks_only_its_own_partition() {
     ]);
 }
 
-/// The rows above see the fault in the end, at a roll perhaps; here it is the very sync that an append
-/// waits for: what is not durable is not acknowledged, and after the trouble it is as if never sent,
-/// or stored.
+/// The scenarios above may hit the fault in any sync, such as a segment roll's. Here it hits the
+/// very sync that an append waits for. That append must not be acknowledged, and afterwards it may
+/// or may not be stored.
 #[test]
 fn an_append_whose_sync_fails_is_not_acknowledged() {
     let mounted = mounted();
@@ -241,7 +245,7 @@ fn an_append_whose_sync_fails_is_not_acknowledged() {
     let error = append(2, Ack::Durable).expect_err("its sync fails");
     let poisoned = matches!(error, AppendError::Storage(storage::AppendError::Poisoned(_)));
     assert!(poisoned && error.to_string().contains("Input/output error"), "{error}");
-    // A sync that succeeds later says nothing about what the first was to keep.
+    // A later successful sync would not prove that the failed sync's data is durable.
     mounted.disk.end();
     append(3, Ack::Durable).expect_err("the partition waits to be reopened");
     let report = client.reopen_partition_blocking(id).expect("the disk is healthy again");
@@ -250,7 +254,8 @@ fn an_append_whose_sync_fails_is_not_acknowledged() {
     engine.close_blocking().expect("nothing is wrong");
 }
 
-/// Slow writes make the shard try its other ways to write. None may block it on the file's lock.
+/// Slow writes make the shard try its other write methods. None of them may block the shard on the
+/// file's lock.
 #[test]
 fn a_write_after_a_hung_one_never_blocks_the_shard() {
     let mounted = mounted();

@@ -1,5 +1,5 @@
-//! Opening an engine on a disk in trouble: a clear error, or the rest works; nothing is cut; and
-//! with the trouble gone everything is there.
+//! Opens an engine on a faulty disk. Startup must fail with a clear error, or serve the unaffected
+//! partitions. It must truncate nothing, so all data is present once the fault ends.
 
 use std::path::Path;
 use std::process::Command;
@@ -14,14 +14,14 @@ use corelog_crash::hostile::{Answer, Kind, Op, Rule, When};
 use super::support::{Running, builder, unhurt, unmet};
 use crate::mounted::{Mounted, mounted, temp_dir};
 
-/// What a killed engine has left, and what is known about it.
+/// The files that a killed engine has left, and their histories.
 struct CrashImage {
     mounted: Mounted,
     histories: Vec<(PartitionId, History)>,
 }
 
-/// Files whose recovery writes to a partition 0. On a busy machine, the durable mark may reach the end of
-/// the log before the copy is made, which leaves nothing to write.
+/// Returns a crash image whose recovery must write to a topic's partition 0. This may take several
+/// attempts: on a busy machine, the durable mark may reach the log's end before the copy is made.
 fn crash_image_needing_rewrite() -> Left {
     let needs_a_write = |left: &Left| {
         let trial = temp_dir();
@@ -34,8 +34,8 @@ fn crash_image_needing_rewrite() -> Left {
     (0..10).map(|_| killed()).find(needs_a_write).expect("a copy has batches after its mark")
 }
 
-/// Runs traffic for a while and copies the files under the engine's feet when all is answered: what
-/// a kill leaves.
+/// Runs traffic for a while, waits for all responses, and copies the files while the engine is
+/// still open. The copy is what a kill would leave.
 fn simulate_kill() -> Left {
     let (mounted, copy) = (mounted(), mounted());
     let running = Running::start(&mounted.point, 2);
@@ -53,8 +53,8 @@ fn copy_files(from: &Path, to: &Path) {
     assert!(copied.expect("there is cp").success());
 }
 
-/// Reads everything of partition `id`. Where an opening could not read everything, appends go on at
-/// a higher offset, and polls say so behind the last batch.
+/// Reads and checks all of partition `id`. If a startup could not read everything, the log
+/// continues at a higher offset, so a poll after the last batch may report a gap.
 fn verify_log(client: &Client, id: PartitionId, history: &mut History) -> Result<(), String> {
     history.crashed(Crash::Kill);
     let mut verifier = history.reading(id, 0).map_err(|violation| violation.to_string())?;
@@ -81,7 +81,8 @@ fn verify_log(client: &Client, id: PartitionId, history: &mut History) -> Result
     }
 }
 
-/// What opened serves all partitions that no rule is about, and says what it found in the others.
+/// Asserts that the engine serves all partitions that `rule` does not affect, and that an affected
+/// partition that failed to open names `error`.
 fn assert_other_partitions_are_served(engine: &Engine, rule: &Rule, image: &Left, error: &str) {
     for (id, opened) in &engine.opened().not_clean {
         if rule.partition == Some(id.partition) {
@@ -101,7 +102,8 @@ fn assert_other_partitions_are_served(engine: &Engine, rule: &Rule, image: &Left
     }
 }
 
-/// Opens a copy of what was left with `rule` in force, then without it. `opens`: the engine does.
+/// Opens a copy of the crash image with `rule` active, and then again without it. `opens` is
+/// whether the first startup must succeed.
 fn check_startup_with_fault(image: &Left, rule: Rule, opens: bool) {
     println!("{rule}");
     let mounted = mounted();
@@ -117,7 +119,7 @@ fn check_startup_with_fault(image: &Left, rule: Rule, opens: bool) {
             assert!(opens, "{rule}: it opens");
             serves_the_rest(&engine, &rule, image, &error);
             mounted.disk.end();
-            // Poisoned partitions say so.
+            // The close returns an error if partitions are poisoned.
             let _ = engine.close_blocking();
         }
         Err(why) => {

@@ -1,4 +1,4 @@
-//! An engine with traffic, and checks of what it kept.
+//! An engine with running traffic, and checks of the data that it kept.
 
 use std::sync::Arc;
 
@@ -9,17 +9,17 @@ use corelog_testkit::wait::{LIMIT, within};
 
 pub(crate) use corelog_crash::hostile::{FSYNC, PLAIN, builder};
 
-/// Limits of which many fit on a machine.
+/// Returns limits small enough for many engines to run on one machine.
 pub(crate) fn small_limits() -> Limits {
     corelog_crash::hostile::limits()
 }
 
-/// Histories of empty partitions.
+/// Returns an empty history for each partition.
 pub(crate) fn histories(seed: u64) -> Vec<(PartitionId, History)> {
     corelog_crash::hostile::histories(seed, "cargo test -p corelog-crash --test system hostile::")
 }
 
-/// Both topics, with the smallest segments.
+/// Creates both topics with the smallest segment size.
 pub(crate) fn create_topics(client: &Client) {
     corelog_crash::hostile::create_topics(client).expect("the topics are new");
 }
@@ -45,8 +45,8 @@ impl Running {
         self.seen.iter().map(|(_, counters)| counters.counts()).collect()
     }
 
-    /// Waits until `reached` says so of every pair, given its partition and what it has seen since
-    /// `since`. Otherwise an error that says who has not.
+    /// Waits until `reached` is true for every partition, given its id and the increase of its
+    /// counts since `since`. On a timeout, the error lists the partitions for which it is not.
     pub(crate) fn wait(
         &self,
         since: &[Counts],
@@ -67,8 +67,8 @@ impl Running {
         if stalled.is_empty() { Ok(()) } else { Err(stalled.join("\n")) }
     }
 
-    /// Ends the traffic, closes the engine, opens it again and reads everything. `clean`: the close
-    /// is to be in order.
+    /// Stops the traffic, closes the engine, reopens it and verifies all data. With `clean`, the
+    /// shutdown and the startup must be clean.
     pub(crate) fn stop_and_verify(self, dir: &std::path::Path, clean: bool) {
         let Running { engine, traffic, .. } = self;
         let histories = traffic.stop().unwrap_or_else(|violation| panic!("{violation}"));
@@ -83,7 +83,7 @@ impl Running {
     }
 }
 
-/// Reads everything and holds it against `histories`.
+/// Reads everything and checks it against `histories`.
 pub(crate) fn assert_serves_all(engine: &Engine, histories: Vec<(PartitionId, History)>) {
     for (id, mut history) in histories {
         history.crashed(Crash::Kill);
@@ -92,12 +92,12 @@ pub(crate) fn assert_serves_all(engine: &Engine, histories: Vec<(PartitionId, Hi
     }
 }
 
-/// Appends of all levels go on, and polls.
+/// Whether at least `times` polls, and `times` appends of each level, have succeeded.
 pub(crate) fn has_progressed(new: &Counts, times: u64) -> bool {
     new.is_unhurt(times)
 }
 
-/// The rules that were never applied.
+/// Returns the fault rules that never matched an operation.
 pub(crate) fn unused_rules(disk: &Disk) -> Vec<Rule> {
     disk.hits().into_iter().filter(|(_, hits)| *hits == 0).map(|(rule, _)| rule).collect()
 }

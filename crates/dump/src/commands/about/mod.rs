@@ -1,4 +1,5 @@
-//! What the program says about itself: schemas of its outputs, completions, manual pages.
+//! The commands that describe the program: JSON schemas of its outputs, shell completions and
+//! manual pages.
 
 pub(crate) mod args;
 
@@ -43,7 +44,7 @@ fn schema_of(output: Output) -> String {
         Output::Hex => include_str!("../../../schemas/hex.json"),
         Output::Diff => include_str!("../../../schemas/diff.json"),
         Output::ShowBatch | Output::FollowBatch => include_str!("../../../schemas/show-batch.json"),
-        // Who prints messages prints the same lines.
+        // All commands that print messages use the same line format.
         Output::ShowMessage | Output::FollowMessage | Output::Extract => {
             include_str!("../../../schemas/show-message.json")
         }
@@ -52,7 +53,7 @@ fn schema_of(output: Output) -> String {
     text.to_owned()
 }
 
-/// The schema `text` with the definitions `names` of the journal's schema added.
+/// Returns the schema `text`, extended with the definitions `names` from the journal's schema.
 fn with_journal_defs(text: &str, names: &[&str]) -> String {
     let parse = |text| serde_json::from_str::<Value>(text).expect("schemas are JSON");
     let (mut schema, journal) = (parse(text), parse(JOURNAL_SCHEMA));
@@ -62,7 +63,8 @@ fn with_journal_defs(text: &str, names: &[&str]) -> String {
     format!("{schema:#}\n")
 }
 
-/// The schema of a document that has one of `lists`, whose items are the lines of another output.
+/// Builds the schema of a document that contains one of `lists`. The items of each list follow the
+/// schema of the given line output.
 fn document_schema(command: &str, lists: &[(&str, Output)]) -> String {
     let forms = lists.iter().map(|&(name, line)| {
         let mut items: Value = serde_json::from_str(&schema_of(line)).expect("schemas are JSON");
@@ -87,7 +89,7 @@ pub(crate) fn schema(session: &mut Session, output: Output) -> Result<(), Failur
 
 /// Prints a completion script.
 pub(crate) fn completions(session: &mut Session, shell: Shell) -> Result<(), Failure> {
-    // It panics where it cannot write, so it writes to memory.
+    // `generate` panics on a write error, so write to memory first.
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut Args::command(), "corelog-dump", &mut script);
     Ok(session.out.write_all(&script)?)

@@ -1,4 +1,5 @@
-//! Checks one partition's manifest and objects. The owner may be changing them meanwhile.
+//! Checks one partition's manifest and objects. The broker that owns the bucket may change them
+//! during the check.
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
 
@@ -26,7 +27,8 @@ pub(super) async fn partition(
     let RemotePartition { stream, topic, partition, incarnation } = of;
     let mut report = Report { stream, topic, partition, incarnation, ..Report::default() };
     let key = manifest_key(incarnation);
-    // In this order, because an object is uploaded before it is listed.
+    // Read the manifest before listing the objects, because an object is uploaded before the
+    // manifest refers to it.
     let stored = fetch_manifest(store, incarnation).await?;
     let mut objects: HashMap<String, u64> =
         store.list(&incarnation.to_string()).await?.into_iter().collect();
@@ -53,7 +55,7 @@ pub(super) async fn partition(
         faults.extend(found.into_iter().map(|fault| (segment, fault)));
     }
     if !faults.is_empty() {
-        // Retention or a deletion may have removed the objects since.
+        // Retention or a deletion may have removed the objects since the manifest was read.
         if let Some(Ok(now)) = fetch_manifest(store, incarnation).await? {
             faults.retain(|(segment, _)| now.holding(segment.base) == Some(*segment));
         }
@@ -84,8 +86,8 @@ pub(super) async fn partition(
     })
 }
 
-/// Moves recorded gaps and kept manifests from `objects` to `report`. Returns the keys that those
-/// manifests list.
+/// Moves recorded gaps and set-aside manifests from `objects` to `report`. Returns the object keys
+/// that these manifests list.
 async fn take_gaps_and_kept_manifests(
     store: &Store,
     objects: &mut HashMap<String, u64>,
@@ -129,7 +131,7 @@ async fn fetch_manifest(
     }
 }
 
-/// The faults of a segment and its index. Takes their keys out of `objects`.
+/// Returns the faults of a segment and its index, and removes their keys from `objects`.
 async fn check_segment(
     store: &Store,
     of: RemotePartition,

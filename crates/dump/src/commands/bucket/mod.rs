@@ -18,7 +18,7 @@ use crate::failure::{EscapedPath, Failure};
 use crate::output::json::{self, List};
 use crate::session::Session;
 
-/// Partitions that are checked at a time.
+/// The number of partitions that are checked concurrently.
 const CONCURRENT_PARTITIONS: usize = 4;
 
 impl From<StoreError> for Failure {

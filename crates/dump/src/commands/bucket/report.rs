@@ -1,4 +1,4 @@
-//! What was found of one partition in a bucket, as JSON and as text.
+//! The report on one partition in a bucket, as JSON and as text.
 
 use std::fmt::{self, Display};
 
@@ -14,7 +14,8 @@ pub(super) struct Report {
     pub(super) topic: u32,
     pub(super) partition: u32,
     pub(super) incarnation: u64,
-    /// `clean` if it was downloaded, `listed` if not, or `corrupt`.
+    /// `corrupt` if there are faults; otherwise `clean` if the objects were downloaded and
+    /// verified, or `listed` if not.
     pub(super) verdict: &'static str,
     pub(super) first_offset: u64,
     pub(super) next_offset: u64,
@@ -33,7 +34,7 @@ pub(super) struct Report {
     pub(super) kept: Vec<KeptManifest>,
 }
 
-/// The manifest of another history, which a take-over has set aside.
+/// The manifest of a diverging history of the partition, which `tier take-over` has set aside.
 #[derive(Serialize)]
 pub(super) struct KeptManifest {
     pub(super) key: String,

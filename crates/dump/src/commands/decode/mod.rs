@@ -1,5 +1,5 @@
-//! `decode`: bytes of one wire type, as hex, to its value. One from the command line, or a line of
-//! standard input for each line of output.
+//! `decode`: decodes the hex bytes of a wire type and prints the value. The input is one value on
+//! the command line, or one value per line of standard input.
 
 pub(crate) mod args;
 mod unhex;
@@ -19,10 +19,11 @@ use crate::output::json::{self, Out, Seq};
 use crate::output::render::{self, BatchFields};
 use crate::session::Session;
 
-/// Longest line that is taken: the largest batch in hex, and a little white space.
+/// The maximum length of an input line: the largest batch in hex, plus a little white space.
 const LINE_BYTES_MAX: usize = 2 * BATCH_BYTES_MAX as usize + 64;
 
-/// Decodes one value from the command line. A refusal is printed and is exit code 1.
+/// Decodes one value from the command line. Invalid input prints an error object and gives exit
+/// code 1.
 pub(crate) fn decode_argument(
     session: &mut Session,
     wire_type: WireType,
@@ -34,7 +35,7 @@ pub(crate) fn decode_argument(
     Ok(())
 }
 
-/// Answers each line of standard input with one line, at once.
+/// Decodes each line of standard input, and prints and flushes one line for it.
 pub(crate) fn decode_stdin(session: &mut Session, wire_type: WireType) -> Result<(), Failure> {
     let mut input = io::stdin().lock();
     let mut line = Vec::new();
@@ -53,7 +54,8 @@ pub(crate) fn decode_stdin(session: &mut Session, wire_type: WireType) -> Result
     }
 }
 
-/// Prints the value of one line of hex, or why there is none. Says whether there was one.
+/// Decodes one line of hex, and prints its value or an error object. Returns whether the input was
+/// valid.
 fn decode_line(out: Out<'_>, wire_type: WireType, line: &[u8]) -> io::Result<bool> {
     let error = match unhex::unhex(line) {
         Err(position) => format!("invalid hex at character {position}"),
@@ -72,8 +74,8 @@ fn write_error(out: Out<'_>, why: String) -> io::Result<()> {
     json::line(out, &json!({"error": why}))
 }
 
-/// Writes the value of `bytes`: the outer result is the decoder's, the inner one the writer's.
-/// Nothing is written before it is known that there is a value.
+/// Decodes `bytes` and writes the value. The outer result is the decoder's, and the inner one the
+/// writer's. Nothing is written if decoding fails.
 fn write_value(
     out: Out<'_>,
     wire_type: WireType,
@@ -99,7 +101,7 @@ fn write_options(out: Out<'_>, block: OptionsBlock<'_>) -> io::Result<()> {
     json::write(out, &Seq(|| block.iter().map(|(key, value)| render::header(key, value))))
 }
 
-/// A batch that verifies and whose user headers all have keys that are strings.
+/// Verifies a batch, and checks that all keys of its user headers are strings.
 fn verify_batch(bytes: &[u8]) -> Result<Batch<'_>, FormatError> {
     let batch = UnverifiedBatch::new(bytes)?.verify()?;
     let mut end = BATCH_HEADER_LEN;
@@ -123,18 +125,18 @@ fn write_batch(out: Out<'_>, batch: Batch<'_>) -> io::Result<()> {
     json::write(out, &Decoded { header: header.into(), messages })
 }
 
-/// What reading a line came to.
+/// The result of reading a line.
 #[derive(Debug, PartialEq, Eq)]
 enum LineStatus {
-    /// A line, without its end.
+    /// A complete line was read, without its newline.
     Complete,
-    /// A line that was passed over because it is longer than allowed.
+    /// The line was skipped because it exceeds the maximum length.
     TooLong,
     /// The end of the input.
     End,
 }
 
-/// Reads the next line into `line`, of which it never keeps more than `max` bytes.
+/// Reads the next line into `line`, storing at most `max` bytes.
 fn next_line(input: &mut impl BufRead, line: &mut Vec<u8>, max: usize) -> io::Result<LineStatus> {
     line.clear();
     let (mut any, mut too_long) = (false, false);
@@ -169,7 +171,7 @@ mod tests {
 
     #[test]
     fn lines_are_read_whole_and_overlong_lines_are_skipped() {
-        // A buffer of three bytes, so that every line crosses it.
+        // With a three-byte buffer, lines span several reads.
         let mut input = io::BufReader::with_capacity(3, &b"abcd\n\n0123456789\nxyz"[..]);
         let mut line = Vec::new();
         let mut next = || {

@@ -1,4 +1,5 @@
-//! Hex text to bytes: plain, with separators or `0x` prefixes, and with runs as `hex` prints them.
+//! Converts hex text to bytes. Accepts separators, `0x` prefixes, and runs such as `00 x 204`,
+//! which the `hex` command prints.
 
 use corelog_format::BATCH_BYTES_MAX;
 
@@ -42,7 +43,7 @@ fn decode_digit_pairs(
 ) -> Result<(), usize> {
     for (pair, position) in digits.chunks(2).zip((first_position..).step_by(2)) {
         let high = digit(pair[0]).ok_or(position)?;
-        // A digit without its partner is invalid itself.
+        // With an odd number of digits, the last digit is reported as the invalid character.
         let low = digit(*pair.get(1).ok_or(position)?).ok_or(position + 1)?;
         bytes.push(high << 4 | low);
     }

@@ -17,13 +17,13 @@ use crate::session::Session;
 use crate::source::Source;
 use crate::source::discover::{Partition, Segment};
 
-/// The version of the document.
+/// The schema version of the JSON output.
 const SCHEMA: u64 = 1;
 
-/// Bytes compared at a time.
+/// The number of bytes that are compared at a time.
 const WINDOW_BYTES: u64 = 1 << 20;
 
-/// Bytes shown of each side from the first difference on.
+/// The number of bytes that are shown for each side, starting at the first difference.
 const SHOWN_BYTES: usize = 16;
 
 /// The number of identical bytes, and what follows them on each side if the logs differ.
@@ -89,15 +89,16 @@ fn first_difference(
     ))
 }
 
-/// What a partition's segments hold, one after the other, without zeros behind their last batches.
+/// Reads a partition's segments as one byte stream, omitting the zeros after each segment's last
+/// batch.
 struct LogReader<'a> {
     partition: &'a Partition,
     segments: std::slice::Iter<'a, Segment>,
     open: Option<(&'a Segment, Source)>,
     at: u64,
-    /// Where the batch ends that `at` is in, or stands at; far away behind a header that is none.
+    /// The end position of the batch that contains `at`, or `u64::MAX` after an invalid header.
     batch_end: u64,
-    /// Bytes that were the same.
+    /// The number of bytes that have matched so far.
     matched_bytes: u64,
 }
 
@@ -107,7 +108,7 @@ impl<'a> LogReader<'a> {
         LogReader { partition, segments, open: None, at: 0, batch_end: 0, matched_bytes: 0 }
     }
 
-    /// The next bytes, if any are left; never more than a batch.
+    /// Returns the next bytes, up to the end of the current batch, or `None` at the end of the log.
     fn next_bytes(&mut self, session: &Session) -> Result<Option<&[u8]>, Failure> {
         while !self.is_in_batch()? {
             let Some(segment) = self.segments.next() else { return Ok(None) };
@@ -121,7 +122,8 @@ impl<'a> LogReader<'a> {
         Ok(Some(&window[..window.len().min(len as usize)]))
     }
 
-    /// Whether a batch, or damage, stands here; else the segment is at its end.
+    /// Whether the current position is in a batch or in damaged bytes. False at the end of the
+    /// segment.
     fn is_in_batch(&mut self) -> Result<bool, Failure> {
         let Some((_, source)) = &mut self.open else { return Ok(false) };
         if self.at < self.batch_end {
@@ -141,7 +143,8 @@ impl<'a> LogReader<'a> {
         Ok(end.is_some())
     }
 
-    /// How much of nothing is here, behind damage.
+    /// Returns the length of the file hole at the current position. Holes are skipped only after
+    /// damage.
     fn hole_len(&self) -> u64 {
         match &self.open {
             Some((_, source)) if self.batch_end == u64::MAX => source.next_data(self.at) - self.at,
@@ -154,7 +157,7 @@ impl<'a> LogReader<'a> {
         self.matched_bytes += len as u64;
     }
 
-    /// What stands here.
+    /// Describes the byte at the current position.
     fn describe_position(&mut self, session: &Session) -> Result<Side, Failure> {
         let dir = self.partition.dir.clone();
         if self.next_bytes(session)?.is_none() {
@@ -177,7 +180,7 @@ impl<'a> LogReader<'a> {
     }
 }
 
-/// The byte at `at`, and what it is part of.
+/// Finds the message and the field that the byte at `at` belongs to.
 fn location(
     source: &mut Source,
     known: SegmentFacts,
@@ -206,7 +209,7 @@ fn location(
 /// One side of a difference.
 pub(super) struct Side {
     path: PathBuf,
-    /// Nothing where this side has ended.
+    /// `None` if this side's log has ended.
     location: Option<ByteLocation>,
 }
 
@@ -216,16 +219,16 @@ impl Side {
     }
 }
 
-/// A byte and what it is part of.
+/// The position of a byte, and the message and field that it belongs to.
 struct ByteLocation {
     position: u64,
-    /// Offset of the message, or of the first one of the batch in whose header it is.
+    /// The offset of the message. For a byte in a batch header, the batch's base offset.
     offset: Option<u64>,
-    /// The field, where the byte is in a batch that verifies.
+    /// The name of the field, if the byte is in a valid batch.
     field: Option<&'static str>,
-    /// What the field says.
+    /// The field's value, as text.
     value: String,
-    /// Bytes from here on.
+    /// The bytes that start at `position`.
     bytes: Vec<u8>,
 }
 
@@ -235,7 +238,8 @@ impl ByteLocation {
         ByteLocation { position, offset: None, field: None, value, bytes }
     }
 
-    /// The place is in this batch, which begins at `begins`.
+    /// Fills in the offset, field and value from `batch`, which contains the byte and starts at
+    /// file position `batch_start`.
     fn locate_in_batch(&mut self, batch: &Batch<'_>, batch_start: u64) {
         let at = (self.position - batch_start) as usize;
         let holds = |piece: &Piece| piece.at <= at && at < piece.at + piece.len;

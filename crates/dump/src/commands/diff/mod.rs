@@ -1,7 +1,7 @@
 //! `diff`: compares two logs, or all logs in two directories.
 //!
-//! Two single logs are compared by their `bytes` if those line up. All others are compared by
-//! `offsets`, and `tree` reports the result.
+//! Two single logs are compared byte by byte (module `bytes`) if their bytes line up. Otherwise
+//! logs are compared by offset (module `offsets`), and module `tree` reports the result.
 
 pub(crate) mod args;
 mod bytes;
@@ -58,8 +58,9 @@ pub(crate) fn run(session: &mut Session, args: &DiffArgs) -> Result<(), Failure>
     Ok(())
 }
 
-/// Whether the paths lead to one log each, which are compared although their ids differ. In two data
-/// directories, those are instead a deleted and a new partition.
+/// Whether each path holds exactly one log, and the two are to be compared even if their ids
+/// differ. With `--shared` and two data directories, different ids instead mean a deleted and a new
+/// partition.
 fn is_one_log_each(a: &[Partition], b: &[Partition], args: &DiffArgs) -> bool {
     let has_catalog = |path: &Path| path.join(CATALOG_FILE).exists();
     a.len() == 1 && b.len() == 1 && !(args.shared && has_catalog(&args.a) && has_catalog(&args.b))

@@ -18,7 +18,7 @@ use crate::scan::watch::Snapshot;
 use crate::session::Session;
 use crate::source::discover::Partition;
 
-/// Ranges that are listed per partition.
+/// The maximum number of differing ranges that are listed per partition.
 const LISTED_MAX: usize = 1_000;
 
 #[derive(Clone, Copy, PartialEq, Eq, Serialize)]
@@ -34,7 +34,8 @@ pub(super) enum DifferenceKind {
 pub(super) enum OutOfRange {
     BeforeStart,
     AfterEnd,
-    /// The search for partitions reports a directory that the catalog requires.
+    /// The other side has no such partition. If its catalog requires the directory, partition
+    /// discovery reports that separately.
     NoPartition,
 }
 
@@ -67,9 +68,9 @@ struct Side<'a> {
     head: Option<Entry>,
     /// The offset that the log must reach at least.
     min_end: u64,
-    /// The start of the log, if neither a manifest nor a file name can move it.
+    /// The first offset of the log, if it cannot be derived from a manifest or a file name.
     fixed_start: Option<u64>,
-    /// The result of [`starts`], if it was taken after `head` was read.
+    /// The cached result of [`start_offsets`]. It is cleared whenever `head` advances.
     starts: Option<Range<u64>>,
     /// The first offset that was skipped because this side had it only in its bucket.
     first_skipped: u64,
@@ -114,7 +115,8 @@ impl<'a> Side<'a> {
         Ok(())
     }
 
-    /// Shortens `offsets`, which this side lacks, to those that it lacks for the same reason.
+    /// Returns why this side lacks the first of `offsets`, and shortens the range to the offsets
+    /// that are absent for that same reason.
     fn explain_absence(&mut self, offsets: &mut Range<u64>) -> AbsenceReason {
         let starts = self.starts.get_or_insert_with(|| match self.fixed_start {
             Some(start) => start..start,

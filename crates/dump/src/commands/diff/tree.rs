@@ -23,7 +23,7 @@ use crate::scan::watch::{Outcome, PartitionWatcher};
 use crate::session::Session;
 use crate::source::discover::Partition;
 
-/// A partition of A and the one of B.
+/// A partition of A and the corresponding partition of B.
 type Pair<'a> = [Option<&'a Partition>; 2];
 
 /// The partitions of A and B by their relative path.
@@ -160,7 +160,7 @@ fn compare<'a>(
         Replacement::Purge => SkipReason::Purged,
         Replacement::Unspecified => SkipReason::DifferentIncarnations,
     });
-    // A side that is replaced meanwhile is dropped, and the other one is read alone.
+    // A side that is replaced during the read is dropped, and the other side is then read alone.
     let mut remaining = pair;
     let comparison = loop {
         let outcome =
@@ -180,8 +180,9 @@ fn compare<'a>(
     Ok(Report { path: path.to_string_lossy().into(), names, comparison, skipped, pair })
 }
 
-/// The first byte in which the segments of `pair` differ, if both exist long enough to be read. With
-/// `only_if_aligned`, they must also start at the same offset.
+/// Finds the first byte in which the segments of `pair` differ. Returns `None` if a side is absent
+/// or is deleted before it is read or, with `only_if_aligned`, if the sides start at different
+/// offsets.
 fn first_difference(
     session: &mut Session,
     watch: &mut PartitionWatcher<'_>,

@@ -39,9 +39,9 @@ impl fmt::Display for EvictedRange {
     }
 }
 
-/// The first retained and the first local offset of a log at this moment. The offsets between them are
-/// only in its bucket. An engine stores both before it deletes a segment, so after a read they explain
-/// every segment that retention or eviction took from it.
+/// Returns the current range from a log's first retained offset to its first local offset. These
+/// offsets are only in its bucket. An engine stores both ends before it deletes a segment, so a
+/// call after a read accounts for every segment that retention or eviction removed during the read.
 pub(super) fn start_offsets(partition: &Partition) -> Range<u64> {
     if let Some(manifest) = watch::manifest(partition) {
         return manifest.log_start..manifest.local.first_offset;
@@ -52,8 +52,8 @@ pub(super) fn start_offsets(partition: &Partition) -> Range<u64> {
     start..start
 }
 
-/// Counts the gaps that were found in `pair` as damage, unless both sides have the same or retention
-/// explains them.
+/// Counts the gaps that were found in `pair` as damage, unless both sides have the same gap or
+/// retention explains it.
 pub(super) fn compare_gaps(session: &mut Session, pair: [Option<&Partition>; 2]) {
     let all = session.gaps.take().unwrap_or_default();
     let gaps = pair.map(|side| all.get(&side?.dir));
@@ -65,7 +65,8 @@ pub(super) fn compare_gaps(session: &mut Session, pair: [Option<&Partition>; 2])
         );
         let accepted = AcceptedLosses::read(&partition.dir);
         let is_explained = |gap: &Range<u64>| {
-            // A gap without an end is what followed the mark in a segment that was deleted.
+            // An open-ended gap stands for the offsets after the durable mark in a segment that was
+            // deleted.
             let is_deleted = gap.end <= start || gap.end == u64::MAX;
             // The other side no longer has the offsets around this accepted loss.
             let was_shared = gap.end <= other_start && accepted.contains(gap);

@@ -1,4 +1,5 @@
-//! Payloads through a command: one process of the shell, fed until it or the selection ends.
+//! `extract --pipe`: writes payloads to one shell process, until the process exits or the selection
+//! ends.
 
 use std::io::{self, BufWriter, ErrorKind, Write};
 use std::os::unix::process::ExitStatusExt;
@@ -12,8 +13,8 @@ use crate::scan::walk::Flow;
 use crate::session::Session;
 use crate::source::discover::Partition;
 
-/// Feeds the payloads of what is selected to `command`, whose output is ours. What it has not read
-/// yet waits in the pipe and in 64 KiB of ours, so a slow command slows us down, no more.
+/// Writes the selected payloads to `command`, which inherits standard output. Only the pipe and a
+/// 64 KiB buffer hold unread data, so a slow command applies backpressure.
 pub(super) fn pipe_payloads(
     session: &mut Session,
     partitions: &[Partition],
@@ -40,7 +41,7 @@ pub(super) fn pipe_payloads(
             let Some(pipe) = &mut feeder else { return Ok(Flow::Stop) };
             match write_payload(pipe, frame.payload(), framing) {
                 Ok(()) => {}
-                // It has seen enough.
+                // The command has closed its input.
                 Err(error) if error.kind() == ErrorKind::BrokenPipe => {
                     close_broken_pipe(&mut feeder)
                 }
@@ -55,7 +56,8 @@ pub(super) fn pipe_payloads(
         }
         _ => Ok(()),
     };
-    // Its pipe is closed: it ends, whatever happened to us.
+    // The pipe is closed now, so the command will exit. Wait for it even if reading or writing
+    // failed.
     let status = child.wait().map_err(|error| failed("wait for the command", error))?;
     walked?;
     fed?;
@@ -80,14 +82,14 @@ fn write_payload(pipe: &mut impl Write, payload: &[u8], framing: Framing) -> io:
     }
 }
 
-/// Lets go of a pipe that nobody reads, with what is left in its buffer.
+/// Closes a broken pipe and discards the buffered bytes.
 fn close_broken_pipe(feeder: &mut Option<BufWriter<ChildStdin>>) {
     if let Some(pipe) = feeder.take() {
         drop(pipe.into_parts());
     }
 }
 
-/// What is wrong with how a command ended.
+/// Describes an unsuccessful exit status. Returns `None` on success.
 fn describe_failure(status: ExitStatus) -> Option<String> {
     match (status.code(), status.signal()) {
         (Some(0), _) => None,

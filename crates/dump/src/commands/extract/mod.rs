@@ -1,4 +1,4 @@
-//! `extract`: what is selected, copied as whole batches, as NDJSON, or payload by payload into a
+//! `extract`: copies the selection as whole batches or as NDJSON, or pipes its payloads to a
 //! command.
 
 pub(crate) mod args;
@@ -23,16 +23,16 @@ use crate::session::Session;
 use crate::source::discover::Partition;
 use crate::source::export;
 
-/// What to do with what is selected.
+/// The destination of the selected data.
 #[derive(Debug)]
 pub(crate) enum Target {
-    /// Copy it, to a file or a directory, or to standard output.
+    /// Copy the data to a file, a directory or standard output.
     Copy { format: Format, payload: Payload, output: Option<PathBuf> },
-    /// Feed its payloads to a command.
+    /// Write the payloads to a command's standard input.
     Pipe { command: String, framing: Framing },
 }
 
-/// Extracts. Memory does not grow with what is extracted.
+/// Extracts the selection. Memory use does not grow with its size.
 pub(crate) fn run(
     session: &mut Session,
     partitions: &[Partition],
@@ -57,7 +57,8 @@ pub(crate) fn run(
     }
 }
 
-/// Copies whole batches, and reports how the result differs from a segment of the selected messages.
+/// Copies whole batches. Warns if the output includes unselected messages or is not a valid
+/// segment.
 fn copy_batches(
     session: &mut Session,
     partitions: &[Partition],
@@ -96,7 +97,7 @@ fn copy_batches(
     output.finish(session)
 }
 
-/// A line for each message.
+/// Writes one line of JSON per selected message.
 fn copy_messages(
     session: &mut Session,
     partitions: &[Partition],
@@ -128,8 +129,8 @@ fn copy_messages(
     output.finish(session)
 }
 
-/// Where the copy goes. A file is created with the first byte, so that nothing selected leaves
-/// nothing behind.
+/// The destination of a copy. A file is created on the first write, so an empty selection creates
+/// no file.
 enum Output {
     Stdout,
     Unopened(PathBuf),
@@ -141,7 +142,8 @@ impl Output {
         path.map_or(Output::Stdout, Output::Unopened)
     }
 
-    /// Appends bytes. `base_offset`: of the first batch, which names a segment in a directory.
+    /// Appends `bytes`. If the destination is a directory, the first call's `base_offset`
+    /// determines the file name.
     fn write(
         &mut self,
         session: &mut Session,

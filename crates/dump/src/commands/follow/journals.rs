@@ -20,7 +20,8 @@ use crate::scan::journal::set::files_in;
 use crate::scan::records::data_dir;
 use crate::session::Session;
 
-/// Bytes that one poll reads of a journal, so that a busy one does not starve the others.
+/// The maximum number of bytes that one poll reads from a journal, so that a busy journal does not
+/// starve the others.
 const BYTES_PER_POLL: u64 = 8 << 20;
 
 /// The followed partitions, by incarnation.
@@ -35,11 +36,11 @@ pub(super) struct Journals {
 
 struct JournalReader {
     feed: JournalFeed,
-    /// By incarnation.
+    /// The deferred records, by the incarnation of their partition.
     deferred: HashMap<u64, DeferredRecords>,
 }
 
-/// The records of one partition that were passed over.
+/// The range of one partition's records that were skipped and must be read again.
 struct DeferredRecords {
     first_group: u64,
     last_group: u64,
@@ -104,7 +105,7 @@ impl Journals {
         Ok(has_more)
     }
 
-    /// Opens the journals that an engine has created, and closes those that it has removed.
+    /// Opens the journals that an engine has created, and closes the ones that it has removed.
     fn refresh_readers(&mut self, session: &Session) -> Result<(), Failure> {
         self.readers.retain(|_, reader| reader.feed.is_current());
         for dir in &self.dirs {
@@ -123,7 +124,8 @@ impl Journals {
 }
 
 impl JournalReader {
-    /// Goes back to the deferred records that can be printed now, and forgets those that were drained.
+    /// Rewinds to the deferred records that can be printed now, and forgets deferred records that
+    /// were drained to segments.
     fn resume_deferred(&mut self, tails: &mut Tails<'_>) {
         self.deferred.retain(|incarnation, deferred| match tails.get_mut(incarnation) {
             _ if deferred.last_group < self.feed.start() => false,

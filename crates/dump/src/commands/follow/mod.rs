@@ -1,4 +1,5 @@
-//! `follow`: prints what is appended to the selected partitions, from their segments and journals.
+//! `follow`: prints the batches that are appended to the selected partitions, from their segments
+//! and journals.
 
 pub(crate) mod args;
 mod journals;
@@ -33,24 +34,24 @@ use crate::source::discover::{AcceptedInputs, Partition};
 /// The shortest intervals between polls of idle partitions, and between searches for new ones.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const SEARCH_INTERVAL: Duration = Duration::from_millis(400);
-/// With many partitions, an interval is this multiple of the time that the work took.
+/// With many partitions, an interval grows to this multiple of the duration of the poll or search.
 const BACKOFF_FACTOR: u32 = 4;
 /// The longest interval between polls. A message may need two polls, and should appear within a second.
 const POLL_INTERVAL_MAX: Duration = Duration::from_millis(150);
 
-/// Where to begin.
+/// The position at which `follow` starts in each partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum StartFrom {
-    /// With the first message that is there.
+    /// At the first stored message.
     Start,
-    /// Behind the last one.
+    /// After the last stored message.
     End,
-    /// With this offset.
+    /// At this offset.
     Offset(u64),
 }
 
 impl StartFrom {
-    /// `start`, `end` or an offset.
+    /// Parses `start`, `end` or an offset.
     pub(crate) fn parse(text: &str) -> Result<StartFrom, String> {
         match text {
             "start" => Ok(StartFrom::Start),
@@ -62,7 +63,8 @@ impl StartFrom {
     }
 }
 
-/// Prints until a signal, a closed output, or the limit of `rows`.
+/// Prints new batches until a signal arrives, the output is closed, or the limit of `rows` is
+/// reached.
 pub(crate) fn run(
     session: &mut Session,
     dir: &Path,
@@ -86,11 +88,13 @@ pub(crate) fn run(
         return Err(Failure::unusable_path(dir, "no partition to follow"));
     }
     rows.format.show_partition = partitions.len() > 1;
-    // A search would only read a copy or an export again, to identify it.
+    // Do not search for new partitions if the input is a copied file or an export: each search
+    // would only read the file again to identify it.
     let is_copy =
         |it: &Partition| !it.is_whole_dir && it.segments.iter().all(|it| it.named_offset.is_none());
     let is_searching = !partitions.first().is_some_and(is_copy);
-    // Each partition needs an open file. If the limit stays too low, opening one reports that.
+    // Each partition needs an open file. If the limit cannot be raised, the failing open reports
+    // the error.
     let limit = getrlimit(Resource::Nofile);
     let _ = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit });
     let (mut tails, mut journals) = (BTreeMap::new(), Journals::default());
@@ -212,11 +216,11 @@ fn stop_on_signal() -> Arc<AtomicBool> {
     stop
 }
 
-/// Waits until it is time to look again. Ends at once, as a write would, where nobody reads the
-/// output any more: a partition to which nothing comes is not followed for ever.
+/// Waits for `interval`. Fails immediately with a broken pipe if the reader closes standard output,
+/// so that `follow` also exits while its partitions are idle.
 fn wait(interval: Duration) -> Result<(), Failure> {
     let out = std::io::stdout();
-    // Nothing is asked for: only what is told unasked ends the wait, an error or a hang-up.
+    // No events are requested, so only an error or a hang-up ends the wait early.
     let mut watched = [PollFd::new(&out, PollFlags::empty())];
     match poll(&mut watched, Some(&Timespec::try_from(interval).unwrap_or_default())) {
         Ok(0) | Err(Errno::INTR) => Ok(()),

@@ -14,17 +14,19 @@ use crate::session::Session;
 use crate::source::discover::{Partition, Segment};
 use crate::source::{AccessOptions, Source};
 
-/// A position in an open segment.
+/// An open segment and the read position in it.
 pub(super) struct SegmentReader {
     pub(super) segment: Segment,
     pub(super) source: Source,
     pub(super) position: BatchBoundary,
-    /// Why the bytes at `here` did not verify at the last attempt. It is empty if there were none.
+    /// Why the bytes at `position` failed verification in the last attempt. Empty if the attempt
+    /// found no invalid bytes.
     invalid_reason: String,
 }
 
 impl SegmentReader {
-    /// Opens `segment` at `from`, or for an offset at the closest indexed batch before `selection`.
+    /// Opens `segment` at `from`. For `StartFrom::Offset`, starts at the closest indexed batch
+    /// before `selection`.
     pub(super) fn open(
         session: &Session,
         partition: &Partition,
@@ -36,7 +38,7 @@ impl SegmentReader {
         let access =
             AccessOptions { ignore_locks: from != StartFrom::End, ..unmapped_access(session) };
         let mut source = Source::open(&segment.path, segment.links, access)?;
-        // Its engine may lock it only a moment later.
+        // Bypass the page cache even if the file is not locked: its engine may be about to lock it.
         source.bypass_page_cache();
         let known = durable::segment_facts(partition, segment, &DurableState::unknown());
         let mut position = BatchBoundary::segment_start(known);
@@ -145,8 +147,8 @@ impl SegmentReader {
         Ok(true)
     }
 
-    /// Like [`SegmentReader::step_over`] for a sealed segment, in which only zeros may follow the last
-    /// batch. Other bytes are reported even if no batch comes after them.
+    /// Like [`SegmentReader::skip_damage`], but for a sealed segment, in which only zeros may
+    /// follow the last batch. Other bytes are reported even if no batch comes after them.
     pub(super) fn skip_damage_in_sealed(&mut self, session: &mut Session) -> Result<bool, Failure> {
         if self.source.is_zero_to_end(self.position.at)? {
             return Ok(false);
@@ -168,7 +170,7 @@ impl SegmentReader {
     }
 }
 
-/// Files that grow are read, never mapped.
+/// Returns the access settings for growing files, which are read and never mapped.
 pub(super) fn unmapped_access(session: &Session) -> AccessOptions {
     AccessOptions { map: false, progress: false, ..session.access }
 }

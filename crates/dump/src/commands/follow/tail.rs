@@ -1,10 +1,11 @@
 //! Follows the end of one partition across segment rolls, retention and purges.
 //!
-//! A batch may arrive twice: from a journal, and later from the segment to which it was drained. The next
-//! offset to print decides, so that each message is printed once and in order.
+//! A batch may arrive twice: from a journal, and later from the segment to which it was drained.
+//! Messages below the next offset to print are skipped, so each message is printed once and in
+//! order.
 //!
-//! A batch may be only partly written, and a later write may complete before an earlier one. Bytes that
-//! do not verify are therefore damage only if they stay that way.
+//! A batch may be only partly written, and a later write may complete before an earlier one.
+//! Invalid bytes therefore count as damage only if they stay invalid.
 
 use std::time::{Duration, Instant};
 
@@ -23,10 +24,12 @@ use crate::session::Session;
 use crate::source::discover::{self, Partition, Segment};
 use crate::source::map::Pattern;
 
-/// Bytes that do not verify for this long are damage, because no write takes a second.
+/// Bytes that stay invalid for this long count as damage, because no write is expected to take that
+/// long.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Batches that one poll prints, so that a busy partition does not starve the others.
+/// The maximum number of batches that one poll prints, so that a busy partition does not starve the
+/// others.
 const BATCHES_PER_POLL: usize = 4096;
 /// Read-ahead begins after this many batches, so that an idle partition costs one small read.
 const READ_AHEAD_AFTER: usize = 8;
@@ -34,17 +37,18 @@ const READ_AHEAD_AFTER: usize = 8;
 /// A partition that is followed.
 pub(super) struct Tail {
     output: PrintProgress,
-    /// It is `None` until the partition has a segment.
+    /// `None` until the partition has a segment.
     reader: Option<SegmentReader>,
     idle_since: Option<Instant>,
-    /// The first offset of a journal record that waits for its predecessors.
+    /// The first offset of a journal record that is deferred until the batches before it are
+    /// printed.
     journal_offset: u64,
     was_deletion_reported: bool,
     /// The directory holds a new partition, whose topic has not been looked up yet.
     pub(super) is_replaced: bool,
 }
 
-/// How far a partition was printed.
+/// Tracks how far a partition has been printed.
 struct PrintProgress {
     partition: Partition,
     /// Every offset below this one was printed, reported as missing or not requested.
@@ -90,7 +94,7 @@ impl PrintProgress {
         selection: &Selection,
         offset: u64,
     ) -> Result<(), Failure> {
-        // A file that was named is not checked for gaps, but the rest of its partition is.
+        // An individually named file is not checked for gaps, but the rest of its partition is.
         if !self.partition.is_whole_dir {
             let whole = Partition { is_whole_dir: true, ..self.partition.clone() };
             *self = PrintProgress {
@@ -159,7 +163,7 @@ impl Tail {
         }
     }
 
-    /// Takes the names from a new listing of the partition.
+    /// Updates the stream and topic names from a new listing of the partition.
     pub(super) fn update_names(&mut self, listed: Partition) {
         (self.output.partition.names, self.is_replaced) = (listed.names, false);
     }
@@ -184,8 +188,8 @@ impl Tail {
         self.output.coverage.skip_before(offset);
     }
 
-    /// Notes that the partition was created or purged after `follow` began. All of its messages were
-    /// then requested, including those that were deleted before it was found.
+    /// Notes that the partition was created or purged after `follow` began. All of its messages are
+    /// then expected, including any that were deleted before the partition was found.
     pub(super) fn expect_all_offsets(&mut self) {
         // Files without a manifest may be an extract, which can begin at any offset.
         if self.incarnation().is_some() {
@@ -193,8 +197,8 @@ impl Tail {
         }
     }
 
-    /// Notes that a journal continues at `offset`. An engine journals a batch only after its predecessors
-    /// are stored, so those that the segments do not supply are missing.
+    /// Notes that a journal continues at `offset`. An engine journals a batch only after its
+    /// predecessors are stored, so earlier offsets that the segments do not supply are missing.
     pub(super) fn journal_resumes_at(&mut self, offset: u64) {
         self.journal_offset = offset;
     }
@@ -217,7 +221,8 @@ impl Tail {
         rows: &mut RowPrinter,
         is_done: &dyn Fn(&RowPrinter) -> bool,
     ) -> Result<bool, Failure> {
-        // The listing comes first: a segment that has a successor is complete when it is read.
+        // List the segments before reading: a segment that already has a successor is complete when
+        // it is read.
         let listed = self.relist();
         let polled = self.read(session, rows, is_done).and_then(|has_more| {
             Ok(has_more || self.try_advance(session, listed, &rows.selection)?)
@@ -233,7 +238,7 @@ impl Tail {
         }
     }
 
-    /// The partition with the segments that it has now; `None` if it was deleted.
+    /// Lists the partition's segments again. Returns `None` if the partition was deleted.
     pub(super) fn relist(&self) -> Option<Partition> {
         let Partition { dir, names, .. } = &self.output.partition;
         Some(Partition { names: names.clone(), ..discover::relist(dir)? })
@@ -273,8 +278,8 @@ impl Tail {
         Ok(count == BATCHES_PER_POLL || is_done(rows))
     }
 
-    /// No batch is readable here. Continues after lasting damage, in another segment or in the journal,
-    /// and returns whether it did.
+    /// Called when no batch is readable at the current position. Tries to continue after persistent
+    /// damage, in another segment or in the journal, and returns whether the position moved.
     fn try_advance(
         &mut self,
         session: &mut Session,
@@ -318,7 +323,8 @@ impl Tail {
         self.output.coverage.finish(session).map(|()| false)
     }
 
-    /// Looks for a segment when the partition had none, or retention or a purge has removed the open one.
+    /// Finds a segment to open if the partition had none, or if retention or a purge has removed
+    /// the open one.
     fn reopen(
         &mut self,
         session: &mut Session,

@@ -1,4 +1,4 @@
-//! `hex`: the bytes of one batch, sound or damaged, with the names of its fields.
+//! `hex`: prints the bytes of one batch, valid or damaged, with the names of its fields.
 
 pub(crate) mod args;
 mod print;
@@ -23,7 +23,7 @@ use crate::source::{AccessOptions, Source, SymlinkPolicy, input, kind};
 
 use print::{FrameSelection, Printer};
 
-/// What is looked for.
+/// The message or byte to look for.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Target {
     /// The message with this offset.
@@ -32,16 +32,16 @@ pub(crate) enum Target {
     Position(u64),
 }
 
-/// How it is shown.
+/// The output options of `hex`.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct HexOptions {
-    /// Every frame, and payloads to their end.
+    /// Whether to show every frame and complete payloads.
     pub(crate) all: bool,
-    /// As one JSON document.
+    /// Whether to print one JSON document instead of text.
     pub(crate) json: bool,
 }
 
-/// Shows what `target` names in the first of the partitions that has it.
+/// Prints the batch that contains `target`, from the first partition that has it.
 pub(crate) fn run(
     session: &mut Session,
     partitions: &[Partition],
@@ -126,21 +126,22 @@ pub(crate) fn show_record(
     printer.end()
 }
 
-/// A target, looked for in one segment.
+/// Searches one segment for the batch that contains a target.
 struct BatchFinder<'a> {
     access: AccessOptions,
     segment: &'a Segment,
     target: Target,
 }
 
-/// What the target names. Its bytes are a copy: a file may be cut while they are printed.
+/// The batch that contains the target. The bytes are copied, because the file may be truncated
+/// while they are printed.
 struct FoundBatch {
     at: u64,
     bytes: Vec<u8>,
     state: BatchState,
 }
 
-/// A batch, or what stands where one should be.
+/// Whether the found bytes are a valid batch or damage.
 enum BatchState {
     Batch {
         base_offset: u64,
@@ -152,17 +153,17 @@ enum BatchState {
     },
 }
 
-/// Bytes that are no batch where one should be.
+/// A range of bytes that should hold a batch but does not verify.
 struct DamagedRange {
     at: u64,
     offset: Option<u64>,
     why: FormatError,
-    /// Where the next batch is, if there is one.
+    /// The position of the next valid batch, or the end of the file if there is none.
     end: u64,
 }
 
 impl BatchFinder<'_> {
-    /// The target, if this segment has it.
+    /// Returns the batch that contains the target, if it is in this segment.
     fn find(
         &self,
         source: &mut Source,
@@ -206,7 +207,7 @@ impl BatchFinder<'_> {
         if let Some(damaged) = damaged.filter(|damaged| self.may_contain_target(damaged)) {
             found = Some(damaged.read_target_batch(source, self.target)?);
         }
-        // What was copied stood in the file, if the file is still as long.
+        // The copied bytes are valid only if the file has not shrunk meanwhile.
         source.check_not_truncated()?;
         Ok(found)
     }
@@ -246,8 +247,8 @@ impl BatchFinder<'_> {
 }
 
 impl DamagedRange {
-    /// What stands where a batch should be, as far as it can be read as one: of several the one that
-    /// the target is in, as long as each states its length.
+    /// Copies the damaged batch that contains the target. If the range holds several batches,
+    /// follows their length fields for as long as these are plausible.
     fn read_target_batch(self, source: &mut Source, target: Target) -> Result<FoundBatch, Failure> {
         let mut at = self.at;
         while let Some(next) = self.next_batch_start(source, at, target)? {
@@ -260,7 +261,7 @@ impl DamagedRange {
         Ok(FoundBatch { at, bytes, state: BatchState::Damage { from: self.at, why: self.why } })
     }
 
-    /// Where the next one begins, if the target is not in the one at `at`.
+    /// Returns the start of the next batch, if the target is after the batch at `at`.
     fn next_batch_start(
         &self,
         source: &mut Source,
@@ -278,8 +279,8 @@ impl DamagedRange {
         Ok(Some(at + length).filter(|next| is_target_after && *next < self.end))
     }
 
-    /// The length that the header at `at` states, where it can be true. Otherwise all up to the next
-    /// batch may belong to this one.
+    /// Returns the length field of the header at `at`, if it is plausible. Otherwise all bytes up
+    /// to the next valid batch may belong to this batch.
     fn stated_length(&self, source: &mut Source, at: u64) -> Result<Option<u64>, Failure> {
         let field = batch_header::BATCH_LENGTH;
         let header = source.window(at, batch_header::LEN as u64)?;

@@ -1,4 +1,4 @@
-//! Annotated bytes for people and as JSON, written as the pieces come.
+//! Prints annotated bytes as text or JSON, piece by piece.
 
 use std::fmt::Write as _;
 use std::io::{self, Write};
@@ -15,7 +15,7 @@ use crate::output::json::{self, Hex};
 use crate::output::style::Colour;
 use crate::session::Session;
 
-/// The version of the document.
+/// The schema version of the JSON output.
 const SCHEMA: u64 = 1;
 
 const ROW_BYTES: usize = 16;
@@ -23,28 +23,29 @@ const ROW_BYTES: usize = 16;
 /// The column at which values start, after the position, the bytes and the name of the field.
 const VALUE_COLUMN: usize = 81;
 
-/// Bytes of one piece that are printed without --all.
+/// The maximum number of bytes of one piece that are printed without --all.
 const PIECE_BYTES_MAX: usize = 256;
 
-/// Which frame was asked for.
+/// The frame that the user has selected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum FrameSelection {
-    /// The one with this `offset_delta`.
+    /// The frame with this `offset_delta`.
     Delta(u64),
-    /// The one that holds this byte, counted from the batch's first.
+    /// The frame that holds this byte, counted from the start of the batch.
     Byte(u64),
-    /// None of them.
+    /// No frame is selected.
     Nothing,
 }
 
-/// Prints pieces.
+/// Prints the annotated pieces of a batch or record.
 pub(crate) struct Printer<'s> {
     session: &'s mut Session,
     options: HexOptions,
     wanted: Option<FrameSelection>,
     /// File position of the first byte.
     base: u64,
-    /// What the place demands and the bytes alone do not show.
+    /// An error that the scan found and that the bytes alone may not show, such as a base offset
+    /// that does not continue the log.
     scan_error: Option<FormatError>,
     frame: Option<Frame>,
     hidden: Option<HiddenFrames>,
@@ -53,15 +54,15 @@ pub(crate) struct Printer<'s> {
     result: io::Result<()>,
 }
 
-/// The frame whose pieces are coming in.
+/// The frame whose pieces are currently being received.
 struct Frame {
     index: u32,
-    /// What came before it was known whether the frame is shown.
+    /// The pieces that were received before it was known whether the frame is shown.
     pending: Vec<Piece>,
     shown: Option<bool>,
 }
 
-/// Frames that were passed over.
+/// A range of consecutive frames that are not shown.
 struct HiddenFrames {
     first: u32,
     last: u32,
@@ -69,7 +70,8 @@ struct HiddenFrames {
 }
 
 impl<'s> Printer<'s> {
-    /// Begins with the bytes at `base` of the file at `path`. `wanted`: of a batch's frames.
+    /// Begins the output for the bytes at position `base` of the file at `path`. `wanted` selects a
+    /// frame of a batch, and is `None` for a record.
     pub(crate) fn new(
         session: &'s mut Session,
         path: &Path,
@@ -104,7 +106,7 @@ impl<'s> Printer<'s> {
         })
     }
 
-    /// The next piece of `bytes`.
+    /// Handles the next piece of `bytes`.
     pub(crate) fn add_piece(&mut self, bytes: &[u8], mut piece: Piece) {
         if self.result.is_err() {
             return;
@@ -165,8 +167,8 @@ impl<'s> Printer<'s> {
         Ok(())
     }
 
-    /// Whether the frame is shown, as soon as that is known: with the field that says its place.
-    /// Something wrong in a frame that is passed over shows that piece and what follows.
+    /// Decides whether the frame is shown, which is known once its `offset_delta` field arrives. An
+    /// invalid piece in a hidden frame causes that piece and the rest of the frame to be shown.
     fn is_shown(&self, bytes: &[u8], frame: &Frame, piece: &Piece) -> Option<bool> {
         if piece.error.is_some() {
             return Some(true);
@@ -186,7 +188,7 @@ impl<'s> Printer<'s> {
         })
     }
 
-    /// Says which frames were passed over.
+    /// Prints a summary line for the preceding hidden frames, if there are any.
     fn summarise_hidden(&mut self) -> io::Result<()> {
         let Some(HiddenFrames { first, last, bytes }) = self.hidden.take() else { return Ok(()) };
         if self.options.json {
@@ -244,7 +246,7 @@ impl<'s> Printer<'s> {
         Ok(())
     }
 
-    /// A line above the first piece of a part.
+    /// Prints a heading if `piece` is the first of its header, frame or unparsed range.
     fn print_heading(&mut self, bytes: &[u8], piece: &Piece) -> io::Result<()> {
         if self.current_part == Some(piece.part) {
             return Ok(());

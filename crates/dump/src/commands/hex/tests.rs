@@ -1,16 +1,18 @@
-//! A file that is cut while a batch is looked for in it: what is found stood in the file.
+//! Tests the search for a batch in a file that is truncated meanwhile: any bytes that it returns
+//! were really in the file.
 
 use std::fs::File;
 
 use super::*;
 use crate::testing::{TemporaryFile, batch};
 
-/// Batches of one message each, of partition 0 from offset 0 on.
+/// Builds a log of partition 0 that starts at offset 0 and has one message per batch.
 fn log(payloads: &[&[u8]]) -> Vec<u8> {
     payloads.iter().zip(0..).flat_map(|(payload, offset)| batch(offset, &[payload])).collect()
 }
 
-/// What `hex --offset` finds in a file of `bytes` that is `len` bytes long when it is looked at.
+/// Opens a file that holds `bytes`, truncates it to `len`, and then searches it as `hex --offset`
+/// does.
 fn find_after_truncation(
     bytes: &[u8],
     len: usize,
@@ -37,12 +39,13 @@ fn find_after_truncation(
 
 #[test]
 fn a_search_in_a_truncated_file_finds_only_the_remaining_bytes() {
-    // Mapped pages behind the cut are gone; the second batch ends in another page than it begins.
+    // Truncation invalidates the mapped pages after the new end. The second batch spans several
+    // pages.
     let bytes = log(&[b"first", &[7; 20_000], &[8; 20_000]]);
     let second = 256 + 48 + 5;
     let third = second + 256 + 48 + 20_000;
     for map in [true, false] {
-        // The cut is behind what was asked for: it is shown, from a second look.
+        // The file is truncated after the requested batch, which is still found.
         for len in [third, third + 9_000] {
             let found = find_after_truncation(&bytes, len, map, 1)
                 .expect("it is there")
@@ -50,7 +53,8 @@ fn a_search_in_a_truncated_file_finds_only_the_remaining_bytes() {
             assert!(matches!(found.state, BatchState::Batch { base_offset: 1 }), "{map} {len}");
             assert_eq!((found.at, &found.bytes[..]), (second as u64, &bytes[second..third]));
         }
-        // The cut is in it. Read, there is half a batch; mapped, zeros were given for the rest.
+        // The file is truncated inside the batch. Reading finds half a batch. A mapping supplies
+        // zeros for the rest, so the search fails.
         let half = find_after_truncation(&bytes, second + 9_000, map, 1);
         match (map, half) {
             (true, Err(Failure::Shrank { old_len, .. })) => assert_eq!(old_len, bytes.len() as u64),
@@ -62,7 +66,7 @@ fn a_search_in_a_truncated_file_finds_only_the_remaining_bytes() {
             }
             (_, half) => panic!("{map}: {:?}", half.map(|found| found.map(|found| found.at))),
         }
-        // It took all of it.
+        // The truncation removes the whole batch.
         let gone = find_after_truncation(&bytes, second, map, 1);
         let is_gone =
             matches!((map, &gone), (true, Err(Failure::Shrank { .. })) | (false, Ok(None)));

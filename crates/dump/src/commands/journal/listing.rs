@@ -48,9 +48,9 @@ impl PartitionsByIncarnation {
 
 /// The records of one partition.
 pub(super) struct PartitionRecords<'a> {
-    /// At least one.
+    /// Never empty.
     pub(super) records: &'a [JournalRecord],
-    /// Of each record.
+    /// The state of each record, in the same order.
     states: Vec<RecordState>,
     pub(super) partition: Option<&'a Partition>,
 }
@@ -58,7 +58,7 @@ pub(super) struct PartitionRecords<'a> {
 /// One journal and its partitions.
 pub(super) struct Listing<'a> {
     pub(super) journal: &'a Journal,
-    /// By incarnation.
+    /// The records of each partition, sorted by incarnation.
     pub(super) partitions: Vec<PartitionRecords<'a>>,
     with_records: bool,
 }

@@ -25,10 +25,10 @@ use crate::source::discover::{self, Segment};
 use crate::source::input::{self, Input};
 use crate::source::kind::{self, Kind};
 
-/// The journals behind one path, and the data directory whose partitions they belong to.
+/// The journals under one path, and the data directory that they belong to.
 type FoundJournals = (Vec<Rc<Journal>>, Option<PathBuf>);
 
-/// Reports on the journals behind each path.
+/// Reports on the journals under each path.
 pub(crate) fn run(session: &mut Session, args: &JournalArgs) -> Result<(), Failure> {
     let name = if args.prints_messages() { "messages" } else { "journals" };
     let mut list = args.json.then(|| List::begin(&mut session.out, name)).transpose()?;

@@ -15,7 +15,7 @@ use crate::scan::journal::file::{Head, Journal};
 use crate::scan::journal::set::Journals;
 use crate::session::Session;
 
-/// Faults that are listed per journal; the rest are counted.
+/// The maximum number of faults that are listed per journal. Further faults are only counted.
 pub(crate) const LISTED_MAX: usize = 1_000;
 
 /// A part of a journal that does not verify.
@@ -23,11 +23,11 @@ pub(crate) const LISTED_MAX: usize = 1_000;
 pub(crate) struct Fault {
     /// `head`, `unidentified` or `record`.
     what: &'static str,
-    /// It was not synced, so a crash explains it.
+    /// Whether the bytes were not yet synced, so that a crash explains the fault.
     torn: bool,
-    /// Its first byte in the file.
+    /// The file position of the fault.
     byte: u64,
-    /// The partition of a record.
+    /// For a record, the incarnation of its partition.
     incarnation: Option<u64>,
     detail: String,
 }
@@ -39,7 +39,8 @@ impl Display for Fault {
     }
 }
 
-/// The faults of a journal: its head, what cannot be identified, then records by partition.
+/// Returns the faults of a journal: first its head, then unidentifiable ranges, then records by
+/// partition.
 pub(crate) fn faults(journal: &Journal) -> impl Iterator<Item = Fault> {
     let head = match &journal.head {
         Head::Lost(why) => Some(Fault {
@@ -88,7 +89,7 @@ fn unlisted_faults(journal: &Journal) -> usize {
     faults(journal).skip(LISTED_MAX).count()
 }
 
-/// What is odd without being damage: a stable word and a sentence each.
+/// Returns the anomalies that are not damage, each as a stable identifier and a description.
 fn findings(journal: &Journal) -> impl Iterator<Item = (&'static str, String)> {
     let bytes = journal.bytes;
     let stated = journal.valid_head().map(|head| JOURNAL_RING_AT + head.size);
@@ -110,7 +111,8 @@ fn state(journal: &Journal) -> &'static str {
     }
 }
 
-/// Bytes of the ring from the oldest needed group to the end of the last.
+/// Returns the number of bytes in the ring from the oldest group that is still needed to the end of
+/// the last group.
 fn used_bytes(journal: &Journal) -> u64 {
     let end = journal.ring.end.max(journal.ring.synced);
     journal.valid_head().map_or(0, |head| head.size.min(end - head.start))
@@ -156,7 +158,7 @@ pub(crate) fn json(journal: &Journal) -> Value {
     })
 }
 
-/// The report as text: a line, and one for each fault.
+/// The report as text: a summary line, and one line per fault.
 impl Display for Journal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (verdict, path) = (self.verdict().as_str(), EscapedPath(&self.file.path));

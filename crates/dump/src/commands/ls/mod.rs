@@ -30,10 +30,10 @@ use crate::session::Session;
 use crate::source::Source;
 use crate::source::discover::{AcceptedInputs, Partition, Segment};
 
-/// The version of the document.
+/// The schema version of the JSON output.
 const SCHEMA: u64 = 1;
 
-/// What the headers of one segment add up to.
+/// The totals of one segment's batch headers.
 #[derive(Debug)]
 struct SegmentSummary {
     segment: Segment,
@@ -45,7 +45,7 @@ struct SegmentSummary {
     first: Option<BatchHeader>,
     last: Option<BatchHeader>,
     index: IndexState,
-    /// Where the headers end.
+    /// The file position after the last valid batch.
     end: u64,
     format_error: Option<FormatError>,
 }
@@ -96,7 +96,7 @@ pub(crate) fn run(session: &mut Session, args: &LsArgs, wide: bool) -> Result<()
     Ok(output.end(session, summary, wide)?)
 }
 
-/// Where the rows of segments go.
+/// The output format for the segment rows.
 enum Output {
     Table(Table),
     Json { is_empty: bool, backlogs: Vec<Value> },
@@ -264,8 +264,8 @@ fn summarise_headers(
     Ok((listed, unreadable))
 }
 
-/// Whether a later segment stands beside this one. Files named one by one are not all of their
-/// directory, so it is looked at.
+/// Whether the segment's directory has a later segment. If files were named individually, the
+/// directory is listed, because it may hold others.
 fn is_sealed(partition: &Partition, segment: &Segment) -> bool {
     let Some(own) = segment.named_offset else { return false };
     let later = |offset: Option<u64>| offset.is_some_and(|offset| offset > own);
@@ -275,7 +275,7 @@ fn is_sealed(partition: &Partition, segment: &Segment) -> bool {
     !partition.is_whole_dir && segment_base_offsets(&partition.dir).any(|name| later(Some(name)))
 }
 
-/// The first offsets that the names of segments in `dir` state.
+/// Returns the base offsets in the names of the segment files in `dir`.
 fn segment_base_offsets(dir: &Path) -> impl Iterator<Item = u64> {
     std::fs::read_dir(dir).into_iter().flatten().flatten().filter_map(|entry| {
         match entry.file_name().to_str().and_then(parse_file_name) {
@@ -286,7 +286,7 @@ fn segment_base_offsets(dir: &Path) -> impl Iterator<Item = u64> {
 }
 
 impl SegmentSummary {
-    /// An empty segment still says where it begins, by its name.
+    /// Returns the base offset. For an empty segment it comes from the file name.
     fn base_offset(&self) -> Option<u64> {
         self.first.map(|header| header.base_offset).or(self.segment.named_offset)
     }
@@ -295,7 +295,7 @@ impl SegmentSummary {
         self.last.and_then(|header| header.end_offset()).map(|end| end - 1)
     }
 
-    /// The zeros after the last batch.
+    /// Returns the number of zero bytes after the last batch.
     fn preallocated_bytes(&self) -> u64 {
         if self.format_error.is_some() { 0 } else { self.bytes - self.end }
     }

@@ -36,7 +36,7 @@ const TITLES: [&str; 8] = [
     "EVICTED",
 ];
 
-/// The sums over some partitions. `schemas/ls.json` describes the fields.
+/// The totals over a set of partitions. `schemas/ls.json` describes the fields.
 #[derive(Clone, Copy, Serialize)]
 struct Totals {
     partitions: u64,
@@ -102,7 +102,7 @@ impl Summary {
         Ok(())
     }
 
-    /// Sorts the topics, and measures the shared files of the data directories `homes`.
+    /// Sorts the topics, and measures the shared files of `data_dirs`.
     pub(super) fn finish(
         &mut self,
         session: &mut Session,
@@ -112,7 +112,7 @@ impl Summary {
         for path in
             data_dirs.iter().flat_map(|data_dir| SHARED_ENTRIES.map(|name| data_dir.join(name)))
         {
-            // An empty directory is not worth a line.
+            // Empty directories are not listed.
             if path.read_dir().map_or(path.exists(), |mut entries| entries.next().is_some()) {
                 self.shared
                     .push(SharedEntry { disk_bytes: usage::bytes_on_disk(session, &path)?, path });

@@ -30,16 +30,17 @@ const TITLES: [&str; 10] = [
     "PREALLOC",
     "STATE",
 ];
-/// A larger number does not fit the narrow table, and is rounded.
+/// The largest preallocated size that the narrow table prints exactly. Larger sizes are rounded to
+/// fit.
 const EXACT_PREALLOC_MAX: u64 = 99_999_999;
 const TOPIC_TITLE: &str = "STREAM/TOPIC";
-/// Longer names shift only their own rows.
+/// The maximum width of the topic column. A longer name shifts only its own row.
 const TOPIC_WIDTH_MAX: usize = 40;
 
 pub(super) struct Table {
     is_wide: bool,
     style: Style,
-    /// The width of the column of names, which is left out if no partition has any.
+    /// The width of the topic column. `None` if no partition has names, which omits the column.
     topic_width: Option<usize>,
     /// The path in the most recent heading.
     heading: Option<PathBuf>,
@@ -143,7 +144,8 @@ impl Table {
         }
     }
 
-    /// Lays out one row. `faults` says whether to highlight the index and the tail.
+    /// Lays out one row. `faults` selects whether the index and preallocation columns are
+    /// highlighted.
     fn format_row(
         &self,
         cells: [String; 10],

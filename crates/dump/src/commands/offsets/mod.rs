@@ -88,7 +88,8 @@ pub(crate) fn run(session: &mut Session, args: &OffsetsArgs) -> Result<(), Failu
             let why = format!("no group has the name or id {group:?}; {hint}");
             session.fail(Failure::unusable_path(&args.paths[0], why))
         }
-        // Consumers are not registered, so a misspelled one cannot be told from a new one.
+        // Consumers are not registered, so a misspelled name is indistinguishable from a new
+        // consumer.
         (_, Some(consumer)) if !kinds.contains(&ConsumerKind::Consumer) => session.report(
             format_args!("no consumer with the name or id {consumer:?} has stored an offset"),
         ),
@@ -127,8 +128,8 @@ fn group_name(names: Option<&Names>, (kind, id): ConsumerKey) -> Option<&str> {
     names?.groups.get(&id).filter(|_| kind == ConsumerKind::ConsumerGroup).map(String::as_str)
 }
 
-/// The entries of the offset table in `dir`, or without one those of Iggy's files. `None` if the
-/// table cannot be read, so that no lag is known.
+/// Reads the entries of the offset table in `dir` or, if there is no table, of Iggy's offset files.
+/// Returns `None` if the table cannot be read, so that the lag is unknown.
 fn stored(session: &mut Session, dir: &Path) -> Result<Option<Vec<OffsetEntry>>, Failure> {
     let table = records::read_offset_table(dir);
     let incarnation = local_manifest(dir).map(|it| it.local.incarnation);

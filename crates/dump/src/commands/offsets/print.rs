@@ -39,7 +39,7 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// Where a reader is in one partition.
+/// The position of a consumer or group in one partition.
 #[derive(Serialize)]
 struct Position {
     partition_id: Option<u64>,
@@ -77,7 +77,8 @@ struct Total<'a> {
     partitions: Vec<Position>,
 }
 
-/// The directory of a partition's topic. A short relative path or a link shows it only when resolved.
+/// Returns the directory of a partition's topic. A short relative path or a link must be resolved
+/// first.
 fn topic_dir(partition: &Path) -> Option<PathBuf> {
     let above = |dir: &Path| {
         let topic = dir.parent().filter(|it| it.ends_with("partitions"))?.parent()?;
@@ -88,7 +89,8 @@ fn topic_dir(partition: &Path) -> Option<PathBuf> {
         .or_else(|| above(&partition.canonicalize().ok()?))
 }
 
-/// The lag of each reader in each topic. A directory that is in no topic stands for itself.
+/// Returns the total lag of each consumer or group in each topic. A directory outside any topic is
+/// treated as a topic of its own.
 fn totals<'a>(
     args: &'a OffsetsArgs,
     logs: &'a [PartitionOffsets<'a>],

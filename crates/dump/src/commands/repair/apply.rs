@@ -1,6 +1,9 @@
-//! Carries a plan out, in an order that a crash may end anywhere: what is kept of a file is written
-//! aside and checked, the original is linked into quarantine, new names come first and the old name
-//! last, the index behind its log, the manifest last of all. Run again it goes on where it stopped.
+//! Applies a repair plan in an order that is safe to interrupt at any point.
+//!
+//! The salvaged parts of a file are written to temporary files and verified, and the original is
+//! linked into quarantine. Segments with new names are installed before the one that replaces the
+//! original, each index after its log, and the manifest last. Running the repair again completes an
+//! interrupted one.
 
 use std::path::{Path, PathBuf};
 
@@ -16,10 +19,11 @@ use crate::scan::walk::{Flow, SegmentFacts, Verdict, walk};
 use crate::source::discover::Partition;
 use crate::source::{AccessOptions, Source, SymlinkPolicy};
 
-/// Called behind each step that a crash could end; an error ends it there, as a crash would.
+/// A hook that is called after each step. Tests return an error from it to simulate a crash at that
+/// point.
 pub(crate) type StepHook<'a> = &'a mut dyn FnMut(&str) -> Result<(), Failure>;
 
-/// Changes the files. Gives the copies in quarantine.
+/// Applies the plan, and returns the paths of the quarantined files.
 pub(crate) fn apply(
     partition: &Partition,
     plan: &Plan,
@@ -72,8 +76,8 @@ fn replace_segment(
     }
     quarantined.extend(dir.save_in_quarantine(&original)?);
     step("the original is in quarantine")?;
-    // The old name last: until then all that is kept still stands behind it, and a second attempt
-    // finds what the first one has put beside it.
+    // Replace the original last. Until then it still holds all salvaged data, and a second attempt
+    // finds the segments that the first has installed.
     finished.sort_by_key(|(name, _)| *name == original);
     for (name, copy) in &finished {
         if *name != original {
@@ -83,7 +87,8 @@ fn replace_segment(
         step("a segment is in its place")?;
     }
     if finished.last().is_none_or(|(name, _)| *name != original) {
-        // First what would lie about a later file of this name: behind the log nobody would look.
+        // Remove the index first. Once the log is gone, a repair would overlook the index, which
+        // would be wrong for a later segment of the same name.
         let index = index_file_name(replaced.named_offset);
         quarantined.extend(dir.save_in_quarantine(&index)?);
         dir.remove(&index)?;
@@ -94,7 +99,7 @@ fn replace_segment(
     Ok(())
 }
 
-/// The copy is what the plan has seen: reading it again must give the same batches.
+/// Verifies that the copy is clean and has the number of batches that the plan expects.
 fn verify_copy(copy: &Path, partition: &Partition, run: &BatchRun) -> Result<(), Failure> {
     let mut source = Source::open_whole(copy, SymlinkPolicy::Refuse, AccessOptions::default())?;
     let known = known(partition, run.offsets.start);
@@ -120,7 +125,8 @@ fn known(partition: &Partition, first_offset: u64) -> SegmentFacts {
     }
 }
 
-/// Makes the index of the log that begins with this offset anew; the old one goes to quarantine.
+/// Rebuilds the index of the segment with base offset `log`. Returns the old index's path in
+/// quarantine, if there was one.
 pub(crate) fn rebuild_index(
     dir: &PartitionDir,
     partition: &Partition,
@@ -136,15 +142,16 @@ pub(crate) fn rebuild_index(
     Ok(quarantined)
 }
 
-/// Writes the manifest to both slots, the older first, so that a torn write leaves the other. From the old
-/// mark, recovery could take the segments after a gap for a torn tail.
+/// Writes the manifest to both slots, the older first, so that a torn write leaves the other
+/// intact. Both are updated because, with the old mark, recovery could mistake the segments after a
+/// gap for a torn tail.
 fn write_manifest(dir: &PartitionDir, manifest: &Manifest) -> Result<(), Failure> {
     let path = dir.path("manifest");
     let bytes = std::fs::read(&path).map_err(Failure::io(&path, "read"))?;
     let (a, b) = bytes.split_at(bytes.len().min(SLOT_LEN));
     let (manifest, slot) = match TieredManifest::pick(a, &b[..b.len().min(SLOT_LEN)]) {
         Ok(Some((stored, slot))) => (TieredManifest { local: *manifest, ..stored }, slot.other()),
-        // A guessed start would drop the evicted segments.
+        // Guessing the log start would drop the evicted segments, so fail instead.
         _ => {
             return Err(Failure::unusable_path(
                 &path,

@@ -1,6 +1,6 @@
-//! Changes of files that a crash may end anywhere: a new file is written aside, synced and renamed
-//! to its place, and what stood there is linked into quarantine before. Backups share files by hard link,
-//! so a file with more than one link is never modified in place.
+//! Crash-safe file changes. A new file is written under a temporary name, synced and renamed, after
+//! the file that it replaces has been linked into quarantine. Backups share files by hard link, so
+//! a file with more than one link is never modified in place.
 
 use std::fs::{self, File};
 use std::io::{self, Read, Seek, SeekFrom, Write};
@@ -10,13 +10,14 @@ use std::path::{Path, PathBuf};
 
 use crate::failure::Failure;
 
-/// Ends the name of a file that is not finished; whatever carries it may be removed.
+/// The suffix of temporary files. Any file with this suffix may be removed.
 const TEMP_SUFFIX: &str = ".repair.tmp";
 
-/// The same of an original that is copied; what takes its place may be waiting under the name above.
+/// The suffix for an original while it is copied into quarantine. It differs from `TEMP_SUFFIX`
+/// because the original's replacement may already exist under that name.
 const QUARANTINE_TEMP_SUFFIX: &str = ".kept.repair.tmp";
 
-/// A partition's directory, and its quarantine: the same that the engine uses.
+/// A partition's directory and its quarantine directory, which the engine also uses.
 #[derive(Debug)]
 pub(crate) struct PartitionDir {
     dir: PathBuf,
@@ -24,8 +25,8 @@ pub(crate) struct PartitionDir {
 }
 
 impl PartitionDir {
-    /// The directory `dir`, with a quarantine that is durably there and holds nothing unfinished of
-    /// ours.
+    /// Durably creates the quarantine directory in `dir` if necessary, and removes temporary files
+    /// that an earlier repair left in it.
     pub(crate) fn prepare(dir: &Path) -> Result<PartitionDir, Failure> {
         let quarantine = dir.join(corelog_format::QUARANTINE_DIR);
         match fs::create_dir(&quarantine) {
@@ -52,7 +53,7 @@ impl PartitionDir {
         Ok(PartitionDir { dir: dir.to_path_buf(), quarantine })
     }
 
-    /// The path of a file of this name in the partition.
+    /// Returns the path of the file `name` in the partition's directory.
     pub(crate) fn path(&self, name: &str) -> PathBuf {
         self.dir.join(name)
     }
@@ -65,7 +66,8 @@ impl PartitionDir {
         self.quarantine.join(format!("{name}{QUARANTINE_TEMP_SUFFIX}"))
     }
 
-    /// Writes `bytes` for a file that will have this name, durably; [`Place::install`] puts it there.
+    /// Writes `bytes` to a synced temporary file and returns its path. [`PartitionDir::install`]
+    /// renames it to `name`.
     pub(crate) fn write_temp(&self, name: &str, bytes: &[u8]) -> Result<PathBuf, Failure> {
         let path = self.temp_path(name);
         let written = File::create_new(&path).and_then(|mut file| {
@@ -77,8 +79,8 @@ impl PartitionDir {
         Ok(path)
     }
 
-    /// The file whose owner and mode a new file of this name gets: the one that it replaces, else
-    /// another of the partition.
+    /// Returns the metadata that supplies the owner and mode of a new file `name`: that of the file
+    /// it replaces, or else of another file of the partition.
     fn template_metadata(&self, name: &str) -> io::Result<fs::Metadata> {
         let others = fs::read_dir(&self.dir)?.flatten().map(|entry| entry.path());
         let logs = others.filter(|path| path.extension().is_some_and(|kind| kind == "log"));
@@ -87,7 +89,8 @@ impl PartitionDir {
         files.find(fs::Metadata::is_file).map_or_else(|| fs::metadata(&self.dir), Ok)
     }
 
-    /// The same with the bytes `range` of the file at `from`.
+    /// Copies the bytes `range` of the file at `from` to a synced temporary file for `name`, and
+    /// returns its path.
     pub(crate) fn copy_to_temp(
         &self,
         name: &str,
@@ -99,8 +102,8 @@ impl PartitionDir {
         Ok(path)
     }
 
-    /// Keeps the file of this name in quarantine, durably, as a second name of the same bytes. One
-    /// that is kept already is not kept again. `None` where there is no such file.
+    /// Durably hard-links the file `name` into quarantine, unless it is already there, and returns
+    /// its path in quarantine. Returns `None` if the file does not exist.
     pub(crate) fn save_in_quarantine(&self, name: &str) -> Result<Option<PathBuf>, Failure> {
         let path = self.path(name);
         let metadata = match fs::symlink_metadata(&path) {
@@ -127,8 +130,8 @@ impl PartitionDir {
         Ok(Some(kept))
     }
 
-    /// A link, or a copy where the file system has no links. A directory that has the place of a
-    /// file can have one name only: it moves.
+    /// Hard-links `path` to `to`, or copies it if the file system has no hard links. A directory
+    /// cannot be linked, so it is moved.
     fn link_or_copy(
         &self,
         name: &str,
@@ -158,7 +161,8 @@ impl PartitionDir {
         fs::rename(&copy, to).map_err(Failure::io(to, "rename to"))
     }
 
-    /// Puts a finished file in its place; what stands there was kept before, or is lost.
+    /// Durably renames a finished temporary file to `name`. An existing file is lost unless it was
+    /// quarantined first.
     pub(crate) fn install(&self, finished: &Path, name: &str) -> Result<(), Failure> {
         let to = self.path(name);
         fs::rename(finished, &to).map_err(Failure::io(&to, "rename to"))?;
@@ -177,7 +181,7 @@ impl PartitionDir {
         }
     }
 
-    /// Writes `bytes` over those from `at` on in the file of this name, durably.
+    /// Durably overwrites the file `name` with `bytes`, starting at position `at`.
     pub(crate) fn overwrite(&self, name: &str, at: u64, bytes: &[u8]) -> Result<(), Failure> {
         use std::os::unix::fs::FileExt;
         let path = self.path(name);
@@ -191,7 +195,8 @@ impl PartitionDir {
     }
 }
 
-/// Copies bytes to a new file, durably. Half a copy would take the space that is missing: it goes.
+/// Durably copies bytes to a new file. On failure the partial copy is removed, since the disk may
+/// be full.
 fn copy_range(from: &Path, range: &Range<u64>, to: &Path) -> Result<(), Failure> {
     try_copy_range(from, range, to).map_err(|error| {
         let _ = fs::remove_file(to);
@@ -214,7 +219,8 @@ fn try_copy_range(from: &Path, range: &Range<u64>, to: &Path) -> io::Result<()> 
 /// Gives `file` the owner and mode of `model`, so that a repair as root does not lock the broker out.
 fn inherit_owner_and_mode(file: &File, model: &fs::Metadata) -> io::Result<()> {
     let now = file.metadata()?;
-    // An owner need not be a member of the file's group, and keeps its access without it.
+    // A non-root owner may be unable to set the group, but keeps its access anyway. Only a wrong
+    // owner is an error.
     if let Err(error) = fchown(file, Some(model.uid()), Some(model.gid()))
         && now.uid() != model.uid()
     {
@@ -233,7 +239,8 @@ fn sync_dir(dir: &Path) -> Result<(), Failure> {
 mod tests {
     use super::*;
 
-    /// As on a file system without links, while what takes the original's place is waiting.
+    /// Simulates a file system without hard links, while the original's replacement exists as a
+    /// temporary file.
     #[test]
     fn copying_an_original_to_quarantine_preserves_its_pending_replacement() {
         let dir = std::env::temp_dir().join(format!("corelog-dump-files-{}", std::process::id()));

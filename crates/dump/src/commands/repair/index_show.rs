@@ -1,4 +1,5 @@
-//! `index show`: the entries of indexes as they stand, true or not. `index check` says which it is.
+//! `index show`: prints index entries as stored, without validating them. `index check` validates
+//! them.
 
 use std::io::{self, Write};
 use std::path::Path;
@@ -18,7 +19,7 @@ use crate::source::discover::Partition;
 
 const ENTRY_BYTES: u64 = INDEX_ENTRY_LEN as u64;
 
-/// The version of the lines.
+/// The schema version of the JSON lines.
 const SCHEMA: u64 = 1;
 
 /// Prints the entries of each log's index, one per line, in constant memory. An absent index gets a

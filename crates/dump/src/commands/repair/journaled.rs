@@ -1,4 +1,5 @@
-//! Refuses partitions that have records in a journal: a repair could move the end that they continue.
+//! Refuses to repair partitions that have records in a journal: a repair could move the end of the
+//! log, at which those records must continue.
 
 use crate::failure::{EscapedPath, Failure};
 use crate::scan::durable::DurableState;
@@ -6,7 +7,7 @@ use crate::scan::journal::set::Journals;
 use crate::session::Session;
 use crate::source::discover::Partition;
 
-/// Why `partition` must not be repaired yet, if that is so.
+/// Returns the reason why `partition` must not be repaired yet, if there is one.
 pub(super) fn refusal(
     session: &mut Session,
     partition: &Partition,

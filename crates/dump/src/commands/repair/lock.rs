@@ -1,4 +1,5 @@
-//! Nobody else at work: an engine's locks, looked at for a plan and held for a change.
+//! Ensures that no other process uses a partition. The engine's locks are only checked for a plan,
+//! and are taken for a change.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -25,25 +26,25 @@ impl Drop for Locks {
     }
 }
 
-/// Whether the way is free.
+/// The result of an attempt to take the locks.
 #[derive(Debug)]
 pub(crate) enum LockResult {
-    /// It is, for as long as this lives.
+    /// All locks were taken, and are held until the value is dropped.
     Acquired(Locks),
-    /// Another process holds this file.
+    /// Another process has locked this file.
     HeldByOther(PathBuf),
 }
 
-/// The files whose locks an engine holds while it is at work on the partition: the data directory's,
-/// and the logs themselves.
+/// Returns the files that an engine locks while it uses the partition: the data directory's `LOCK`
+/// file and the segments.
 fn lock_paths(partition: &Partition) -> Vec<PathBuf> {
     let data_dir_lock = records::data_dir(&partition.dir).map(|data| data.join("LOCK"));
     let logs = partition.segments.iter().map(|segment| segment.path.clone());
     data_dir_lock.into_iter().chain(logs).collect()
 }
 
-/// A file that an engine holds, if there is one. Takes no lock: for that moment an engine that
-/// opens would be refused its own file.
+/// Returns a file that another process has locked, if there is one. Takes no lock, because that
+/// could make an engine fail to start at the same moment.
 pub(crate) fn find_locked_file(partition: &Partition) -> Option<PathBuf> {
     lock_paths(partition)
         .into_iter()

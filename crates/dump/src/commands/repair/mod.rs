@@ -1,15 +1,15 @@
 //! `repair` and `index`: the only commands that change files, and only with `--apply`.
 //!
-//! | step | file |
+//! | Step | Module |
 //! | --- | --- |
-//! | files that were named one by one must be all of their log | `alone` |
-//! | no journal may hold records of the partition | `journaled` |
-//! | nobody else may be at work | `lock` |
-//! | every file is walked, and what is to be done is decided | `plan` |
-//! | it is done, safely | `apply`, `files` |
-//! | and told | here |
+//! | Check that individually named files form a complete log | `named_files` |
+//! | Check that no journal holds records of the partition | `journaled` |
+//! | Check that no other process uses the partition | `lock` |
+//! | Scan every file and decide on the changes | `plan` |
+//! | Apply the changes in a crash-safe order | `apply`, `files` |
+//! | Report the result | this module |
 //!
-//! `docs/dump.md` says what a repair means for offsets, the durable mark, the engine and the
+//! `docs/dump.md` describes what a repair means for offsets, the durable mark, the engine and the
 //! reference server.
 
 mod apply;
@@ -45,27 +45,27 @@ use files::PartitionDir;
 use lock::LockResult;
 use plan::{FileReplacement, Plan};
 
-/// How a command that may change files is run.
+/// The options of `repair` and `index`.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct RepairOptions {
-    /// Change files. Otherwise only say what would be done.
+    /// Whether to change files. Otherwise the plan is only printed.
     pub(crate) apply: bool,
-    /// One JSON document instead of text.
+    /// Whether to print one JSON document instead of text.
     pub(crate) json: bool,
-    /// Also give up offsets that the bucket may have.
+    /// Whether to accept offsets as lost even if the bucket may have them.
     pub(crate) ignore_bucket: bool,
 }
 
-/// What was planned for a partition and done about it.
+/// The repair plan for a partition, and the result of applying it.
 #[derive(Debug)]
 struct RepairResult {
     dir: PathBuf,
     plan: Plan,
-    /// Copies in quarantine; `None` where nothing was changed.
+    /// The paths of the quarantined files. `None` if nothing was changed.
     quarantined: Option<Vec<PathBuf>>,
 }
 
-/// Repairs partitions, or says what that would be.
+/// Repairs the partitions or, without `--apply`, prints the plans.
 pub(crate) fn run(
     session: &mut Session,
     partitions: &[Partition],
@@ -92,7 +92,7 @@ pub(crate) fn run(
                 }
                 documents.push(session, || done.json(), &*done)?;
             }
-            // The partitions of a data directory share its lock.
+            // The partitions of a data directory share its lock, so report it only once.
             Ok(Outcome::Locked(path)) if reported_lock.as_ref() == Some(&path) => {}
             Ok(Outcome::Locked(path)) => {
                 refuse_locked(session, reported_lock.insert(path).as_path())?
@@ -111,16 +111,16 @@ fn refuse_locked(session: &mut Session, path: &Path) -> Result<(), Failure> {
     ))
 }
 
-/// What became of a partition.
+/// The outcome of an attempt to repair a partition.
 enum Outcome {
     Finished(Box<RepairResult>),
-    /// Another process holds this file.
+    /// Another process has locked this file.
     Locked(PathBuf),
-    /// A journal has to be replayed first; why, in words.
+    /// A journal has to be replayed first. Holds the message for the user.
     Journaled(String),
 }
 
-/// [`one`], unless a journal holds records of the partition.
+/// Calls [`repair_partition`], unless a journal holds records of the partition.
 fn repair_unless_journaled(
     session: &mut Session,
     partition: &Partition,
@@ -134,7 +134,8 @@ fn repair_unless_journaled(
     }
 }
 
-/// Plans and, where asked to, applies. The locks are held from before the first look.
+/// Plans the repair and, if requested, applies it. For a change, the locks are taken before any
+/// file is read.
 fn repair_partition(
     partition: &Partition,
     RepairOptions { apply, ignore_bucket, .. }: RepairOptions,
@@ -161,7 +162,8 @@ fn repair_partition(
     Ok(Outcome::Finished(Box::new(RepairResult { dir: partition.dir.clone(), plan, quarantined })))
 }
 
-/// The locks for a change, nothing for a plan; else the file that another process holds.
+/// Takes the locks if `apply` is set, and otherwise only checks them. The inner error is the path
+/// of a file that another process has locked.
 fn take_or_check_locks(
     partition: &Partition,
     apply: bool,
@@ -265,24 +267,26 @@ impl std::fmt::Display for RepairResult {
     }
 }
 
-/// A repair as values, for whoever opens what it leaves.
+/// The result of a repair, or of planning one.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Repair {
-    /// There was something to do.
+    /// Whether the partition needed a repair.
     pub needed: bool,
-    /// Offsets that no batch holds afterwards: from, and up to where that is known.
+    /// The offset ranges that no batch holds after the repair: the start and, if it is known, the
+    /// exclusive end.
     pub lost: Vec<(u64, Option<u64>)>,
-    /// What is not as it should be and stays so, in words.
+    /// Descriptions of the problems that the repair leaves unresolved.
     pub left: Vec<String>,
-    /// Copies in quarantine.
+    /// The paths of the files that were saved in the quarantine directory.
     pub quarantined: Vec<PathBuf>,
 }
 
-/// Repairs the partition in `dir` as `corelog-dump repair` does; nothing is changed without `apply`.
+/// Repairs the partition in `dir` as `corelog-dump repair` does; nothing is changed without
+/// `apply`.
 ///
 /// # Errors
-/// In words: another process holds one of its files, one cannot be read or written, or the partition
-/// has records in a journal or belongs to an incomplete backup.
+/// Returns a message if another process has locked one of the partition's files, a file cannot be
+/// read or written, or the partition has records in a journal or belongs to an incomplete backup.
 pub fn repair(dir: &Path, apply: bool) -> Result<Repair, String> {
     let found = discover::discover_accepting(&[dir.to_path_buf()], AcceptedInputs::InPlace);
     let partition = match (&found.failures[..], &found.partitions[..]) {
@@ -316,7 +320,7 @@ pub fn repair(dir: &Path, apply: bool) -> Result<Repair, String> {
     }
 }
 
-/// The list of one document, or lines of text.
+/// Prints results, either as items of a list in one JSON document or as text.
 struct ResultPrinter {
     json: bool,
     separator: &'static str,
@@ -358,8 +362,8 @@ impl ResultPrinter {
     }
 }
 
-/// `index check` and `index rebuild`: reports the state of each index. A rebuild replaces the faulty
-/// ones, and also writes the pending ones.
+/// `index check` and `index rebuild`: reports the state of each index. A rebuild replaces faulty
+/// indexes, and also writes pending ones.
 pub(crate) fn check_indexes(
     session: &mut Session,
     partitions: &[Partition],

@@ -1,9 +1,10 @@
-//! Files that were named one by one: a repair takes them where they are all of their log.
+//! Checks individually named files: a repair accepts them only if they form a complete log.
 //!
-//! What is right for a file depends on its neighbours: whose offsets count where two hold the same,
-//! where the mark has to stand, what is lost between them. A copy in a directory of its own has
-//! none, and is repaired as a log of one file. Beside others it is refused: cut on its own it could
-//! lose what they and the manifest say was there.
+//! The correct repair of a file depends on the other segments: which file keeps offsets that two of
+//! them hold, where the durable mark must be, and which offsets are lost between them. A copy in a
+//! directory of its own is repaired as a log of one file. A file with other segments or a manifest
+//! in its directory is refused, because truncating it in isolation could lose offsets that they
+//! show to have existed.
 
 use std::borrow::Cow;
 use std::path::{Path, PathBuf};
@@ -17,14 +18,14 @@ use crate::source::{AccessOptions, Source};
 /// Why a file is not repaired on its own, and what to do instead.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum FileRefusal {
-    /// A manifest stands beside it.
+    /// The file's directory has a manifest.
     #[error(
         "{}: cannot be repaired on its own: its partition has a manifest; pass the partition \
          directory",
         EscapedPath(.0)
     )]
     HasManifest(PathBuf),
-    /// This segment stands beside it and was not named.
+    /// The file's directory has another segment (the second path) that was not named.
     #[error(
         "{}: cannot be repaired on its own: {} is in the same directory; pass the directory, \
          or copy the file to an empty one",
@@ -32,17 +33,18 @@ pub(super) enum FileRefusal {
         EscapedPath(.1)
     )]
     HasOtherSegment(PathBuf, PathBuf),
-    /// It is a symbolic link, or was moved meanwhile.
+    /// The file is a symbolic link, or was moved meanwhile.
     #[error(
         "{}: cannot be repaired on its own: it is a link or no longer exists; pass the \
          directory that contains the file",
         EscapedPath(.0)
     )]
     LinkOrMoved(PathBuf),
-    /// Its batches are not consecutive, so it is not a log.
+    /// The file is an export. Its batches are not consecutive, so it is not a log.
     #[error("{}: cannot be repaired: it is an export; use extract to copy its readable batches", EscapedPath(.0))]
     Export(PathBuf),
-    /// Its name does not say where it begins; the name that would, if its first batch says so.
+    /// The file name has no base offset. Also holds the correct name, if the first batch is
+    /// readable.
     #[error(
         "{}: cannot be repaired on its own: its name has no base offset{}",
         EscapedPath(.0),
@@ -61,13 +63,13 @@ fn rename_hint(name: Option<&str>) -> String {
     }
 }
 
-/// A file whose name does not say where it begins.
+/// Creates the refusal for a file whose name has no base offset.
 pub(super) fn no_base_offset(path: &Path, first_offset: Option<u64>) -> FileRefusal {
     FileRefusal::NoBaseOffset(path.to_path_buf(), first_offset.map(segment_file_name))
 }
 
-/// The partition as a repair takes it: all of a directory, or the named files where they are all
-/// that it holds of a log. Fails where one of them is no file that can be read.
+/// Returns the partition to repair: a whole directory, or the named files if they are all the
+/// segments in their directory. Fails if a named file cannot be read.
 pub(super) fn complete_partition(
     partition: &Partition,
 ) -> Result<Result<Cow<'_, Partition>, FileRefusal>, Failure> {
@@ -87,7 +89,8 @@ pub(super) fn complete_partition(
     Ok(check_directory(partition).map(Cow::Owned))
 }
 
-/// The same where the names of all files say where they begin.
+/// Lists the partition's directory, and checks that it holds exactly the named segments and no
+/// manifest. Every file name must have a base offset.
 fn check_directory(partition: &Partition) -> Result<Partition, FileRefusal> {
     let named = &partition.segments;
     let first = &named[0].path;

@@ -1,9 +1,9 @@
-//! What is to be done about a partition: a function of what stands in its files, which changes none.
+//! Computes the repair plan for a partition from the contents of its files, without changing them.
 //!
-//! Each file is one or more runs of batches whose offsets follow one another. A file that is one run
-//! from its start on, with nothing or zeros behind, stays. Of any other each run becomes a segment,
-//! named by its first offset: what a segment's name and its neighbours promise then holds again, and
-//! what is missing is missing between segments, where every reader looks for it.
+//! Each file consists of runs of batches with consecutive offsets. A file that is a single run from
+//! its start, followed by nothing but zeros, is left unchanged. In any other file, each run becomes
+//! a segment named after its first offset. Every segment then matches its name again, and offsets
+//! are missing only between segments, where readers expect gaps.
 
 use std::ops::Range;
 use std::path::PathBuf;
@@ -19,85 +19,85 @@ use crate::scan::walk::{Flow, SegmentFacts, Verdict, WalkEvent, walk};
 use crate::source::discover::{Partition, Segment};
 use crate::source::{AccessOptions, Source};
 
-/// A file of more pieces is left to a person.
+/// A file with more runs than this is left for manual recovery.
 const RUNS_MAX: usize = 10_000;
 
-/// Batches in one file whose offsets follow one another.
+/// Adjacent batches in one file with consecutive offsets.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct BatchRun {
-    /// Where they stand in the file.
+    /// The byte range in the file.
     pub(crate) range: Range<u64>,
-    /// Their offsets.
+    /// The offsets of the messages.
     pub(crate) offsets: Range<u64>,
     pub(crate) batches: u64,
     pub(crate) last_timestamp: u64,
 }
 
-/// What stands in one file.
+/// The result of scanning one segment file.
 #[derive(Debug)]
 struct SegmentScan {
     verdict: Verdict,
     runs: Vec<BatchRun>,
-    /// More runs than anybody wants.
+    /// Whether the file has more than `RUNS_MAX` runs.
     has_too_many_runs: bool,
     len: u64,
     index: IndexState,
-    /// End of the last batch whose time is not later than that of the one before.
+    /// The end offset of the last batch whose timestamp is not later than its predecessor's.
     time_regression_end: Option<u64>,
-    /// A batch ends where the manifest's mark stands, with the mark's offset.
+    /// Whether a batch ends exactly at the durable mark's position and offset.
     matches_mark: bool,
-    /// The first damage, for people.
+    /// A description of the first damage.
     first_damage: Option<String>,
     unreadable: bool,
-    /// It holds batches of this other partition.
+    /// The id of another partition whose batches the file holds.
     foreign_partition: Option<u64>,
 }
 
-/// What is done to one file.
+/// The planned replacement of one damaged file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct FileReplacement {
-    /// The file.
     pub(crate) path: PathBuf,
-    /// The first offset that its name states.
+    /// The base offset in the file's name.
     pub(crate) named_offset: u64,
-    /// Its length.
+    /// The length of the file.
     pub(crate) len: u64,
-    /// What is kept of it, each as a segment of its own.
+    /// The runs to salvage, each as a segment of its own.
     pub(crate) runs: Vec<BatchRun>,
-    /// The first damage, for people.
+    /// A description of the first damage.
     pub(crate) reason: String,
 }
 
 impl FileReplacement {
-    /// Whether only a tail is taken off.
+    /// Whether the replacement only truncates the file.
     pub(crate) fn is_truncation(&self) -> bool {
         matches!(&self.runs[..], [run] if run.range.start == 0 && run.offsets.start == self.named_offset)
     }
 }
 
-/// What is to be done about a partition.
+/// The changes that repair a partition.
 #[derive(Debug, Default)]
 pub(crate) struct Plan {
-    /// Files that are replaced, ascending by name.
+    /// The files to replace, sorted by name.
     pub(crate) replacements: Vec<FileReplacement>,
-    /// Logs that stay and get a new index, by first offset.
+    /// The base offsets of the unchanged segments that get a new index.
     pub(crate) reindex: Vec<u64>,
-    /// An empty segment to go on in, so that no offset is given a second time.
+    /// The base offset of an empty segment to create, so that no offset is assigned twice.
     pub(crate) empty_segment: Option<u64>,
-    /// The manifest with its mark where the log now ends.
+    /// The new manifest, with its durable mark at the new end of the log.
     pub(crate) manifest: Option<Manifest>,
-    /// Offsets that no batch holds afterwards although later ones do.
+    /// The offsets that no batch holds after the repair, although the log continues beyond them.
     pub(crate) lost: Vec<OffsetRange>,
     /// Lost offsets that are not yet recorded as a gap that consumers may skip.
     pub(crate) gaps: Vec<Range<u64>>,
-    /// What is not as it should be and stays so, for people.
+    /// Descriptions of the problems that the repair leaves unresolved.
     pub(crate) unresolved: Vec<String>,
     /// Nothing is changed, because the bucket can repair damage without loss.
     pub(crate) is_deferred: bool,
 }
 
 impl Plan {
-    /// This plan, unless it gives up offsets that the bucket may have.
+    /// Returns this plan or, if it would lose offsets that the bucket may have, a deferred plan
+    /// without changes.
     pub(crate) fn defer_if_in_bucket(self, tiered: &TieringState) -> Plan {
         let remedy = |lost: &OffsetRange| tiered.remedy(&(lost.from..lost.to?));
         let mut unresolved: Vec<_> = self.lost.iter().filter_map(remedy).collect();
@@ -112,7 +112,7 @@ impl Plan {
         Plan { unresolved, is_deferred: true, ..Plan::default() }
     }
 
-    /// True where there is nothing to do.
+    /// Whether the plan changes nothing.
     pub(crate) fn is_empty(&self) -> bool {
         let Plan { replacements, reindex, empty_segment, manifest, gaps, .. } = self;
         gaps.is_empty()
@@ -123,20 +123,22 @@ impl Plan {
     }
 }
 
-/// A segment as it will be.
+/// A segment as it will be after the repair.
 struct PlannedSegment {
     offsets: Range<u64>,
     len: u64,
     last_timestamp: u64,
 }
 
-/// Looks at every file of the partition and decides. Where the locks are held by us `access` says so.
+/// Scans every file of the partition and computes the plan. `access` states whether this process
+/// holds the locks.
 pub(crate) fn plan(
     partition: &Partition,
     durable: &DurableState,
     access: AccessOptions,
 ) -> Result<Plan, Failure> {
-    // The engine compares the file of an evicted segment with its object, and needs it whole.
+    // Skip evicted segments: the engine compares such a file with its object in the bucket, and
+    // needs it unchanged.
     let (mut files, evicted) = (Vec::new(), TieringState::read(&partition.dir).evicted);
     for segment in &partition.segments {
         let Some(named_offset) =
@@ -209,7 +211,8 @@ pub(crate) fn plan(
         let lost = plan.lost.iter().filter_map(|lost| Some(lost.from..lost.to?));
         plan.gaps = lost.filter(|gap| !partition.dir.join(gap_file_name(gap)).exists()).collect();
     }
-    // A pending index is no reason for a repair, but a repair may seal its segment.
+    // A pending index alone is no reason for a repair. But a repair may seal its segment, so write
+    // the index then.
     if !plan.is_empty() {
         plan.reindex.extend(pending);
     }
@@ -217,12 +220,13 @@ pub(crate) fn plan(
 }
 
 impl SegmentScan {
-    /// One run from the start on, with nothing but zeros behind it; or nothing at all.
+    /// Whether the file is empty, or a single run from its start that is followed only by zeros.
     fn is_clean(&self) -> bool {
         self.verdict == Verdict::Clean
     }
 
-    /// Whether it has to stay although it is not whole; says why.
+    /// Whether the file must be left unchanged even if it is damaged. If so, adds the reason to
+    /// `plan`.
     fn leave_if_unrepairable(&self, plan: &mut Plan, segment: &Segment) -> bool {
         let why = if self.unreadable {
             "parts of it are unreadable, and the error may be temporary".to_string()
@@ -238,7 +242,8 @@ impl SegmentScan {
         true
     }
 
-    /// One more batch; `taken` are offsets that stand elsewhere already.
+    /// Adds a batch to the runs, unless it overlaps `taken`, the offsets that other files already
+    /// hold.
     fn add_batch(
         &mut self,
         at: u64,
@@ -274,7 +279,7 @@ impl SegmentScan {
     }
 }
 
-/// Walks one file. The mark makes no difference to what stands in it.
+/// Scans one file. The durable mark does not affect which batches are found.
 fn scan(
     partition: &Partition,
     segment: &Segment,
@@ -328,8 +333,9 @@ fn scan(
 }
 
 impl Plan {
-    /// A file whose batches belong under the name of another damaged file stays: the other would be
-    /// written over before it was read, and an end between the two would leave one of them nowhere.
+    /// Removes from the plan each file with a run that needs the name of another damaged file. The
+    /// other file would be overwritten before it is read, and a crash between the two steps would
+    /// lose one of them.
     fn skip_name_conflicts(&mut self) {
         let names: Vec<u64> =
             self.replacements.iter().map(|replace| replace.named_offset).collect();
@@ -349,7 +355,8 @@ impl Plan {
         }));
     }
 
-    /// Offsets that are missing between segments, or held by two, afterwards.
+    /// Records the offsets that will be missing between segments, or stored in two segments, after
+    /// the repair.
     fn record_gaps_and_overlaps(&mut self, after: &[PlannedSegment]) {
         for pair in after.windows(2) {
             let (end, start) = (pair[0].offsets.end, pair[1].offsets.start);
@@ -362,9 +369,9 @@ impl Plan {
         }
     }
 
-    /// Where the mark has to stand afterwards. It may not call durable what is gone, it must not
-    /// leave a later segment that does not continue its own to the next opening (which would put it
-    /// aside), and no offset may be given a second time.
+    /// Decides where the durable mark must be after the repair. The mark must not cover data that
+    /// is gone, and no offset may be assigned twice. No segment after the mark may follow a gap,
+    /// because recovery would quarantine it.
     fn update_mark(
         &mut self,
         manifest: &Manifest,
@@ -384,12 +391,12 @@ impl Plan {
         });
         let mark_segment_exists = marked.is_some() || mark.position == 0;
         let in_time = time_regression_end.is_none_or(|end| end <= mark.next_offset);
-        // Where no batch is left, the log still begins where it did.
+        // If no batch remains, the log still starts at the same offset.
         let ends = after.iter().map(|after| after.offsets.end).max();
         let ends = ends.unwrap_or(manifest.first_offset);
         if mark_fits && mark_segment_exists && continues && in_time {
-            // A mark at the start of a segment that is not there, or not any more: it stays, and
-            // the engine begins the segment anew, behind what is missing.
+            // A mark at the start of a segment that does not exist stays unchanged. The engine
+            // creates that segment, after the missing offsets.
             if ends < mark.next_offset {
                 self.lost.push(OffsetRange { from: ends, to: Some(mark.next_offset) });
             }
@@ -419,7 +426,7 @@ impl Plan {
         }
     }
 
-    /// What is done, step by step, for people.
+    /// Describes the steps of the plan, one per line.
     pub(crate) fn describe_steps(&self) -> Vec<String> {
         let mut lines = Vec::new();
         for replace in &self.replacements {

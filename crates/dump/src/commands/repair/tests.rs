@@ -1,5 +1,5 @@
-//! Repairs that end behind each of their steps: the original is whole somewhere, and a second
-//! attempt comes to what an undisturbed one comes to.
+//! Interrupts repairs after each step. The original files must survive, and a second attempt must
+//! give the same result as an uninterrupted repair.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -16,7 +16,7 @@ use crate::source::AccessOptions;
 use crate::source::discover::{self, Partition};
 use crate::testing;
 
-/// A partition's directory, removed with its test.
+/// A temporary partition directory that is removed on drop.
 struct TempPartition(PathBuf);
 
 impl TempPartition {
@@ -44,7 +44,7 @@ impl TempPartition {
         DurableState::read(&self.0).expect("a manifest or none").0.mark()
     }
 
-    /// The files that count, by name.
+    /// Returns the contents of the directory's files, except the manifest, by name.
     fn files(&self) -> BTreeMap<String, Vec<u8>> {
         let entries = fs::read_dir(&self.0).expect("listed").flatten();
         let files = entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_file()));
@@ -55,7 +55,7 @@ impl TempPartition {
             .collect()
     }
 
-    /// Every content that stands in the directory or in its quarantine.
+    /// Returns the contents of every file in the directory and in its quarantine.
     fn contents(&self) -> Vec<Vec<u8>> {
         let in_dir = |dir: &Path| -> Vec<Vec<u8>> {
             let entries = fs::read_dir(dir).into_iter().flatten().flatten();
@@ -77,19 +77,19 @@ fn batch(base_offset: u64) -> Vec<u8> {
     testing::batch(base_offset, &[&payload, &payload])
 }
 
-/// Batches from this offset on.
+/// Builds a log of `batches` batches that starts at offset `first`.
 fn log(first: u64, batches: u64) -> Vec<u8> {
     (0..batches).flat_map(|number| batch(first + 2 * number)).collect()
 }
 
-/// What is wrong in a scenario.
+/// A damaged partition, and the expected result of its repair.
 struct Scenario {
     name: &'static str,
     /// First offset and content of each segment.
     logs: Vec<(u64, Vec<u8>)>,
     /// Segment, position and next offset of the mark.
     mark: Option<(u64, u64, u64)>,
-    /// Names and batches of the segments afterwards.
+    /// The base offset and the number of batches of each segment after the repair.
     expected_segments: Vec<(u64, u64)>,
 }
 
@@ -174,7 +174,7 @@ fn create_partition(scenario: &Scenario) -> TempPartition {
     scratch
 }
 
-/// Repairs it, but for an end behind so many steps. Says whether it came to its own end.
+/// Runs a repair that is interrupted once `steps` steps have passed. Returns whether it completed.
 fn run_repair(scratch: &TempPartition, steps: usize) -> bool {
     let mut left = steps;
     let done = apply::apply(&scratch.partition(), &scratch.plan(), &mut |_| match left {
@@ -264,7 +264,7 @@ fn quarantined_files_are_neither_duplicated_nor_overwritten() {
     fs::create_dir(&quarantine).expect("created");
     let taken = quarantine.join(format!("{}.0", segment_file_name(6)));
     fs::write(&taken, b"an older one").expect("written");
-    // Ends behind the copy, twice, then goes through.
+    // Interrupt the repair twice after the original is quarantined, then let it complete.
     for steps in [3, 3, usize::MAX] {
         run_repair(&scratch, steps);
     }

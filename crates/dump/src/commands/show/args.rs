@@ -62,7 +62,7 @@ pub(crate) struct RowArgs {
 }
 
 impl RowArgs {
-    /// The shape of a line.
+    /// Returns the row format that the flags select.
     pub(crate) fn row_format(&self) -> RowFormat<'static> {
         let RowArgs { messages, ndjson, payload } = *self;
         let (messages, payload) = (messages || payload.is_some(), payload.unwrap_or(Payload::None));

@@ -24,10 +24,11 @@ use crate::source::input::{temporary_copy_error, temporary_dir};
 /// The stack stays in memory up to this size.
 const MEMORY_BYTES: usize = 8 << 20;
 
-/// What follows each batch on the stack: its length, origin, file position and first wanted offset.
+/// The fields that follow each batch on the stack: its length, origin index, file position and
+/// first wanted offset.
 type Trailer = [[u8; 8]; 4];
 
-/// What is called with each batch and the offset from which its messages are wanted.
+/// A callback that receives each batch and the first offset in it that is wanted.
 pub(crate) type OnMessages<'f> =
     dyn FnMut(&mut Session, BatchLocation<'_>, Batch<'_>, u64) -> Result<Flow, Failure> + 'f;
 

@@ -1,4 +1,4 @@
-//! `show`: the batches or messages that are selected, one line each, as the walk finds them.
+//! `show`: prints the selected batches or messages, one per line, as they are read.
 
 pub(crate) mod args;
 pub(crate) mod last;
@@ -17,24 +17,21 @@ use crate::scan::walk::Flow;
 use crate::session::Session;
 use crate::source::discover::Partition;
 
-/// Which lines, and how many of them.
+/// Prints the selected batches or messages as lines, and applies `--skip` and `--limit`.
 #[derive(Debug)]
 pub(crate) struct RowPrinter {
-    /// What is selected.
     pub(crate) selection: Selection,
-    /// What a line looks like.
     pub(crate) format: RowFormat<'static>,
-    /// In which order.
     pub(crate) order: Order,
-    /// Lines that are still to be passed over.
+    /// The number of lines that remain to be skipped.
     pub(crate) skip: u64,
-    /// Lines that may still be printed.
+    /// The number of lines that may still be printed.
     pub(crate) limit: u64,
-    /// The open document, if the lines are its items.
+    /// The open JSON list, if the lines are printed as its items.
     pub(crate) list: Option<List>,
 }
 
-/// Prints the segments of all partitions. Memory does not grow with what is printed.
+/// Prints the selection from all partitions. Memory use does not grow with the output.
 pub(crate) fn run(
     session: &mut Session,
     partitions: &[Partition],
@@ -65,7 +62,7 @@ pub(crate) fn run(
 }
 
 impl RowPrinter {
-    /// Prints what is selected of a batch from the offset `from` on, as far as the limit allows.
+    /// Prints the selected part of a batch, starting at offset `from`, as far as the limit allows.
     pub(crate) fn print(
         &mut self,
         session: &mut Session,
@@ -126,7 +123,7 @@ impl RowPrinter {
         Ok(())
     }
 
-    /// Counts a selected line and begins it, unless it is to be skipped.
+    /// Counts a selected line and begins it. Returns false if the line is skipped.
     fn begin_line(&mut self, session: &mut Session) -> Result<bool, Failure> {
         if self.skip > 0 {
             self.skip -= 1;

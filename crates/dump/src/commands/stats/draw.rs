@@ -1,4 +1,4 @@
-//! Figures for people: bars of blocks.
+//! Prints the statistics as text, with bars of Unicode block characters.
 
 use std::io;
 
@@ -12,7 +12,7 @@ const BAR_CELLS: u64 = 50;
 const HORIZONTAL_BLOCKS: [char; 8] = ['▏', '▎', '▍', '▌', '▋', '▊', '▉', '█'];
 const VERTICAL_BLOCKS: [char; 8] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
 
-/// Writes everything.
+/// Writes the summary, the histograms and the throughput chart.
 pub(super) fn write(stats: &Stats, out: Out<'_>, style: Style) -> io::Result<()> {
     write_summary(stats, out, style)?;
     for (_, title, unit, histogram) in stats.histograms() {
@@ -98,7 +98,7 @@ fn write_throughput(stats: &Stats, out: Out<'_>, style: Style) -> io::Result<()>
     writeln!(out, "  {}", style.paint(Colour::Size, columns))
 }
 
-/// A bar of up to 50 cells, in eighths; something is visible of anything.
+/// Draws a bar of up to 50 cells, in steps of an eighth of a cell. Any non-zero count is visible.
 fn bar(count: u64, most: u64) -> String {
     let eighths = u128::from(count) * u128::from(BAR_CELLS * 8) / u128::from(most.max(1));
     let eighths = (eighths as usize).max(usize::from(count > 0));
@@ -110,7 +110,7 @@ fn bar(count: u64, most: u64) -> String {
 }
 
 impl Unit {
-    /// The word on an axis.
+    /// Returns the name of the unit in JSON output.
     pub(super) fn as_str(self) -> &'static str {
         match self {
             Unit::Bytes => "bytes",

@@ -1,6 +1,6 @@
-//! Counts of values by size: eight buckets for each power of two, whatever the values are.
+//! A log-linear histogram with eight buckets per power of two.
 
-/// Buckets for each power of two: a value is known to an eighth.
+/// The number of buckets per power of two, which gives a precision of one eighth of a value.
 const SUB_BUCKETS: u64 = 8;
 
 /// A histogram of u64 values in 4 KiB.
@@ -10,9 +10,9 @@ pub(crate) struct Histogram {
     sum: u128,
     /// Number of values.
     pub(crate) count: u64,
-    /// The smallest value; only where there is one.
+    /// The smallest value. Meaningful only if `count` is not zero.
     pub(crate) min: u64,
-    /// The largest.
+    /// The largest value.
     pub(crate) max: u64,
 }
 
@@ -52,12 +52,12 @@ impl Histogram {
         self.max = self.max.max(value);
     }
 
-    /// The mean; zero of nothing.
+    /// Returns the mean, or zero if the histogram is empty.
     pub(crate) fn mean(&self) -> u64 {
         self.sum.checked_div(u128::from(self.count)).unwrap_or(0) as u64
     }
 
-    /// The value that `percent` of all values do not exceed, to an eighth.
+    /// Returns the value that `percent` per cent of all values do not exceed, to within one eighth.
     pub(crate) fn percentile(&self, percent: u64) -> u64 {
         let rank = (u128::from(self.count) * u128::from(percent)).div_ceil(100) as u64;
         let mut seen = 0;
@@ -70,8 +70,8 @@ impl Histogram {
         0
     }
 
-    /// Counts by power of two, from the one with the smallest value to the one with the largest:
-    /// `(from, up to but not including, count)`; the last of all ends at `u64::MAX`.
+    /// Returns the counts per power of two as `(start, exclusive end, count)`, from the smallest
+    /// value to the largest. The highest possible row ends at `u64::MAX`.
     pub(crate) fn power_of_two_rows(&self) -> Vec<(u64, u64, u64)> {
         if self.count == 0 {
             return Vec::new();

@@ -1,4 +1,4 @@
-//! Figures as one JSON document.
+//! Prints the statistics as one JSON document.
 
 use std::io;
 
@@ -8,10 +8,9 @@ use super::Stats;
 use super::histogram::Histogram;
 use crate::output::json::{self, Float, Out};
 
-/// The version of the document.
+/// The schema version of the JSON output.
 const SCHEMA: u64 = 1;
 
-/// Writes everything.
 pub(super) fn write(stats: &Stats, out: Out<'_>) -> io::Result<()> {
     let histograms = stats.histograms().into_iter();
     let histograms =

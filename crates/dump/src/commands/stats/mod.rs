@@ -1,4 +1,4 @@
-//! `stats`: sizes, gaps, delays and rates of what is selected, drawn or as JSON.
+//! `stats`: the sizes, intervals, delays and rates of the selected data, as charts or JSON.
 
 pub(crate) mod args;
 mod draw;
@@ -22,21 +22,21 @@ use crate::source::discover::Partition;
 use histogram::Histogram;
 use series::Series;
 
-/// What to make of the figures.
+/// The output options of `stats`.
 #[derive(Debug)]
 pub(crate) struct Output {
-    /// One JSON document on standard output, not drawings.
+    /// Whether to print one JSON document instead of text charts.
     pub(crate) json: bool,
-    /// Drawings for this file as well.
+    /// The file to write SVG charts to.
     pub(crate) svg: Option<PathBuf>,
 }
 
-/// Figures of what is selected. Their memory does not grow with it.
+/// The statistics of the selected data. Their size does not grow with the data.
 #[derive(Debug, Default)]
 pub(crate) struct Stats {
     batches: u64,
     messages: u64,
-    /// Batches, headers included.
+    /// The total size of the batches, including headers.
     bytes: u64,
     payload_bytes: u64,
     user_header_bytes: u64,
@@ -47,15 +47,15 @@ pub(crate) struct Stats {
     payload_sizes: Histogram,
     gaps_us: Histogram,
     delays_us: Histogram,
-    /// Messages whose producer's clock was ahead of the server's.
+    /// The number of messages whose producer timestamp is later than their server timestamp.
     negative_delays: u64,
-    /// Batches that were stamped before the one in front of them.
+    /// The number of batches whose timestamp is earlier than the previous batch's.
     timestamp_regressions: u64,
     rate: Series,
     byte_counts: ByteCounts,
 }
 
-/// How often each byte stands in payloads.
+/// How often each byte value occurs in payloads.
 #[derive(Debug)]
 struct ByteCounts([u64; 256]);
 
@@ -65,7 +65,7 @@ impl Default for ByteCounts {
     }
 }
 
-/// What a histogram counts.
+/// The unit of a histogram's values.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Unit {
     Bytes,
@@ -73,7 +73,7 @@ enum Unit {
     Messages,
 }
 
-/// Gathers and prints.
+/// Collects the statistics and prints them.
 pub(crate) fn run(
     session: &mut Session,
     partitions: &[Partition],
@@ -87,7 +87,7 @@ pub(crate) fn run(
     }
     let mut stats = Stats::default();
     for partition in partitions {
-        // Gaps are those within a partition.
+        // The time between batches is measured only within a partition.
         let (mut last, has_export) = (None::<BatchHeader>, partition.has_export());
         let one = std::slice::from_ref(partition);
         each_batch(session, one, selection, Order::Forwards, &mut |_, _, batch| {
@@ -122,7 +122,8 @@ pub(crate) fn run(
 }
 
 impl Stats {
-    /// Counts a batch, if any of its messages is selected. `last`: the time of the one before.
+    /// Counts a batch if any of its messages is selected, and returns whether it did. `last` is the
+    /// previous batch's timestamp.
     fn add_batch(&mut self, batch: &Batch<'_>, selection: &Selection, last: Option<u64>) -> bool {
         let (header, before) = (batch.header(), self.messages);
         for frame in batch.frames() {
@@ -163,7 +164,8 @@ impl Stats {
         }
     }
 
-    /// Shannon's entropy of the payloads' bytes: 8 bits a byte cannot be compressed.
+    /// Returns the Shannon entropy of the payloads in bits per byte. A value of 8 means
+    /// incompressible.
     fn entropy_bits(&self) -> f64 {
         let total = self.payload_bytes as f64;
         let counts = self.byte_counts.0.iter().filter(|count| **count > 0);
@@ -171,11 +173,11 @@ impl Stats {
             .map(|count| *count as f64 / total)
             .map(|share| -share * share.log2())
             .sum::<f64>()
-            // Not -0, of one byte only.
+            // Avoids -0 if only one byte value occurs.
             .abs()
     }
 
-    /// The histograms with their names in JSON, titles, and what they count.
+    /// Returns each histogram with its JSON name, title and unit.
     fn histograms(&self) -> [(&'static str, &'static str, Unit, &Histogram); 5] {
         [
             ("batch_bytes", "batch size", Unit::Bytes, &self.batch_bytes),
@@ -193,7 +195,7 @@ fn extend_range(range: &mut Option<(u64, u64)>, value: u64) {
 }
 
 impl Unit {
-    /// A value for people.
+    /// Formats a value in this unit for display.
     fn format_value(self, value: u64) -> String {
         match self {
             Unit::Bytes => crate::output::units::Bytes(value).to_string(),

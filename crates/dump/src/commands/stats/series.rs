@@ -1,12 +1,13 @@
-//! Bytes over time, in a fixed number of stretches that grow with the time they cover.
+//! A time series of byte counts. The number of intervals is bounded, so their width grows with the
+//! time span.
 
-/// Stretches, at most.
+/// The maximum number of intervals.
 const INTERVALS_MAX: usize = 64;
 
-/// The shortest stretch, in microseconds.
+/// The initial width of an interval, in microseconds.
 const INITIAL_WIDTH_US: u64 = 1_000;
 
-/// What came when.
+/// The number of bytes in each time interval.
 #[derive(Debug, Clone)]
 pub(crate) struct Series {
     start: Option<u64>,
@@ -21,7 +22,8 @@ impl Default for Series {
 }
 
 impl Series {
-    /// `bytes` came at `time`, in microseconds. A time before the first is taken for the first.
+    /// Adds `bytes` at `time`, in microseconds. A time before the start of the series counts
+    /// towards the first interval.
     pub(crate) fn add(&mut self, time: u64, bytes: u64) {
         let since = time.saturating_sub(*self.start.get_or_insert(time));
         while since / self.width_us >= INTERVALS_MAX as u64 {
@@ -35,17 +37,17 @@ impl Series {
         self.bytes[at] += bytes;
     }
 
-    /// The first time.
+    /// Returns the first timestamp that was added.
     pub(crate) fn start(&self) -> Option<u64> {
         self.start
     }
 
-    /// Length of a stretch in microseconds.
+    /// Returns the width of an interval in microseconds.
     pub(crate) fn width_us(&self) -> u64 {
         self.width_us
     }
 
-    /// Bytes a second in each stretch.
+    /// Returns the bytes per second in each interval.
     pub(crate) fn rates(&self) -> Vec<u64> {
         let rate = |bytes: &u64| u128::from(*bytes) * 1_000_000 / u128::from(self.width_us);
         self.bytes.iter().map(|bytes| rate(bytes) as u64).collect()

@@ -1,4 +1,5 @@
-//! Figures as one SVG file: a panel for each histogram, and the rate over time.
+//! Draws the statistics as one SVG file: a panel for each histogram, and one for the throughput
+//! over time.
 
 use std::io::{self, BufWriter, Write};
 
@@ -145,7 +146,7 @@ impl Panel {
     }
 }
 
-/// The smallest of 1, 2, 5, 10, 20 and so on that reaches `most` in five steps.
+/// Returns the smallest of 1, 2, 5, 10, 20 and so on that reaches `most` in at most five steps.
 fn tick_step(most: u64) -> u64 {
     let mut steps = (0..19).flat_map(|power| [1, 2, 5].map(|digit| digit * 10_u64.pow(power)));
     steps.find(|step| most.div_ceil(*step) <= 5).unwrap_or(most)
@@ -156,12 +157,12 @@ fn line(out: &mut impl Write, from: (u64, u64), to: (u64, u64), colour: &str) ->
     writeln!(out, "<line x1=\"{x1}\" y1=\"{y1}\" x2=\"{x2}\" y2=\"{y2}\" stroke=\"{colour}\"/>")
 }
 
-/// A label of an axis. Like [`text`], it is not escaped.
+/// Writes an axis label. As with [`text`], the label is not escaped.
 fn label(out: &mut impl Write, x: u64, y: u64, anchor: &str, text: &str) -> io::Result<()> {
     writeln!(out, "<text x=\"{x}\" y=\"{y}\" text-anchor=\"{anchor}\">{text}</text>")
 }
 
-/// A line of text: ours, without anything that XML would have to escape.
+/// Writes a line of text. The text is not escaped, so it must not contain XML special characters.
 fn text(out: &mut impl Write, x: u64, y: u64, size: u64, text: &str) -> io::Result<()> {
     writeln!(out, "<text x=\"{x}\" y=\"{y}\" font-size=\"{size}\">{text}</text>")
 }

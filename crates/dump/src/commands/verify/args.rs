@@ -36,7 +36,7 @@ pub(crate) struct VerifyArgs {
     pub(crate) jobs: Option<std::num::NonZeroUsize>,
 }
 
-/// How many files to work on at once.
+/// Returns the number of files to verify in parallel. The default is the number of CPUs.
 pub(crate) fn jobs(requested: Option<std::num::NonZeroUsize>) -> usize {
     let cpus = || std::thread::available_parallelism().ok();
     requested.or_else(cpus).map_or(1, std::num::NonZeroUsize::get)

@@ -1,5 +1,5 @@
-//! The segments of a whole partition held against each other and against the manifest: what no
-//! single file can tell.
+//! Checks a partition's segments against each other and against the manifest, to find faults that
+//! no single file shows.
 
 use std::path::Path;
 
@@ -10,16 +10,15 @@ use crate::scan::durable::DurableState;
 use crate::scan::tiered::TieringState;
 use crate::scan::walk::Verdict;
 
-/// Judges the reports of one whole partition, in order of first offset, by what their neighbours
-/// say.
+/// Updates the reports of one whole partition, sorted by base offset, according to these rules:
 ///
-/// - A torn tail is at the tail of the partition: damage with a later segment's batches behind it
-///   is corruption.
-/// - Segments follow one another without gap or overlap, as far as batches reach.
-/// - The segment that the log begins with, as the manifest says, exists, and the one that the durable
-///   mark stands in.
-/// - Where the mark stands at the start of a segment the batches before it reach up to there.
-/// - What retention has dropped meanwhile is not missing.
+/// - A torn tail can only be at the end of the partition. Damage that is followed by a later
+///   segment's batches is corruption.
+/// - Up to the last batch, segments follow one another without gaps or overlaps.
+/// - The log's first segment according to the manifest exists, and so does the segment that
+///   contains the durable mark.
+/// - If the mark is at the start of a segment, the preceding batches reach up to it.
+/// - Segments that retention has deleted meanwhile do not count as missing.
 pub(crate) fn check_continuity(reports: &mut Vec<Report>, dir: &Path, durable: &DurableState) {
     let last_with_data = reports.iter().rposition(|report| report.batches > 0).unwrap_or(0);
     for at in 0..last_with_data {
@@ -51,7 +50,8 @@ pub(crate) fn check_continuity(reports: &mut Vec<Report>, dir: &Path, durable: &
             }
         }
     }
-    // The log's first segment, unless an earlier one is still there, and the mark's.
+    // Two segments must exist: the log's first, unless an earlier one is still present, and the one
+    // that contains the mark.
     let start_offset = reports.iter().filter_map(|report| report.named_offset).min();
     let first = durable.first_retained().filter(|first| start_offset.is_none_or(|at| at > *first));
     let marked = durable.marked_segment().filter(|marked| Some(*marked) != first);
@@ -64,7 +64,7 @@ pub(crate) fn check_continuity(reports: &mut Vec<Report>, dir: &Path, durable: &
     }
 }
 
-/// The next segment begins elsewhere than this one ends.
+/// Creates the fault for a segment whose successor does not start where the segment ends.
 fn discontinuity_fault(report: &Report, start_offset: Option<u64>) -> Fault {
     let (end_offset, to_value) =
         (report.next_offset(), |n: Option<u64>| n.map_or(FaultValue::Nothing, FaultValue::Number));
@@ -82,8 +82,8 @@ fn discontinuity_fault(report: &Report, start_offset: Option<u64>) -> Fault {
     Fault { position, offset, field, expected, found, detail, resumes_at }
 }
 
-/// The mark stands at the start of a segment, and the last batches, which the report with this number
-/// is on, end before that, though nothing of them is damaged.
+/// Adds a fault if the durable mark is at the start of a segment and the last batches end before
+/// it, although they are not corrupt. `number` is the index of the report with the last batches.
 fn check_log_reaches_mark(
     reports: &mut [Report],
     number: usize,
@@ -126,7 +126,7 @@ pub(super) fn has_rolled_at(reports: &[Report], dir: &Path, offset: u64) -> bool
         && is_file(&dir.join(segment_file_name(offset)))
 }
 
-/// Looked for on the disk, not in the list: it may have been created since the listing.
+/// Checks the disk instead of the listing, because the file may have been created since.
 fn is_file(path: &Path) -> bool {
     std::fs::symlink_metadata(path).is_ok_and(|metadata| metadata.is_file())
 }
@@ -141,7 +141,7 @@ pub(super) fn current_start(dir: &Path) -> u64 {
     DurableState::read(dir).ok().and_then(|(now, _)| now.first_retained()).unwrap_or(0)
 }
 
-/// The manifest says that a segment is part of the log, and it is not there.
+/// Creates the report for a segment that the manifest refers to but that does not exist.
 fn missing_segment_report(path: &Path, offset: u64) -> Report {
     let mut report = Report::new(path, Some(offset));
     report.verdict = Verdict::Corrupt;
@@ -163,8 +163,9 @@ mod tests {
 
     use super::*;
 
-    /// The damaged segments of a log that has segments of ten messages and is durable up to `marked`.
-    /// Those in `read` were verified, and meanwhile its start moved from 0 to `start`.
+    /// Returns the base offsets of the segments that are reported as damaged. Each segment has ten
+    /// messages, and the log is durable up to `marked`. The segments in `read` were verified, while
+    /// the start of the log moved from 0 to `start`.
     fn damaged_segments(read: &[u64], marked: (u64, u64), start: u64) -> Vec<u64> {
         let dir = tempfile::tempdir().unwrap();
         let store = |first_offset| {

@@ -1,5 +1,5 @@
-//! `verify`: every checksum and every rule of each file, and one verdict for it. Files are worked on
-//! side by side; what is said about them comes in their order.
+//! `verify`: checks every checksum and format rule of each file, and gives the file a verdict.
+//! Files are verified in parallel, and reported in order.
 
 pub(crate) mod args;
 pub(crate) mod chain;
@@ -36,46 +36,48 @@ use crate::source::AccessOptions;
 use crate::source::discover::{Partition, Segment};
 use crate::source::export;
 
-/// How to verify, and how to say it.
+/// The options of `verify`.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct VerifyOptions {
-    /// One JSON document instead of text.
+    /// Whether to print one JSON document instead of text.
     pub(crate) json: bool,
-    /// How closely to look.
+    /// Which checksums to verify.
     pub(crate) level: Level,
-    /// Files to work on at once.
+    /// The number of files to verify in parallel.
     pub(crate) jobs: usize,
-    /// Also find what only a journal has of each partition.
+    /// Whether to also report each partition's batches that are only in a journal.
     pub(crate) backlogs: bool,
 }
 
-/// What there is to know of one partition before its files are read.
+/// The state that the work items of one partition share.
 struct PartitionWork<'p> {
     partition: &'p Partition,
-    /// The manifest, read by whoever comes first. It is read before the segments: the mark only
-    /// moves forward, so a live partition's files are never shorter than a mark that was read first.
+    /// The manifest, read by the first thread that needs it. It is read before the segments: the
+    /// mark only moves forward, so a live partition's files are never shorter than a mark that was
+    /// read first.
     durable: OnceLock<ManifestResult>,
 }
 
 type ManifestResult = Result<(DurableState, Option<ManifestProblem>), Failure>;
 
-/// One part of the work.
+/// A unit of work for one thread.
 enum WorkItem<'w> {
-    /// What stands beside the segments.
+    /// The partition's metadata files, such as its manifest and consumer offsets.
     Metadata(&'w PartitionWork<'w>),
     Segment(&'w PartitionWork<'w>, &'w Segment),
 }
 
-/// What came of it.
+/// The result of a work item.
 enum WorkResult<'w> {
     Metadata(&'w PartitionWork<'w>, Box<PartitionReport>),
     Segment(&'w Segment, Result<Box<Report>, Failure>),
 }
 
-/// Verifies the segments of all partitions. Memory grows with the number of segments in a
-/// partition, not with their bytes, and with the number of partitions where JSON is written. A damaged
-/// catalog sets the exit status only for the data directories that were named, `named_homes`, and so does
-/// a damaged journal unless the partitions may have lost batches in it.
+/// Verifies the segments of all partitions. Memory use grows with the number of segments in a
+/// partition, not with their size, and for JSON output with the number of partitions.
+///
+/// A damaged catalog affects the exit code only in `named_data_dirs`, the data directories that the
+/// user named. The same holds for a damaged journal, unless partitions may have lost batches in it.
 pub(crate) fn run(
     session: &mut Session,
     partitions: &[Partition],
@@ -183,7 +185,7 @@ pub(crate) fn run(
                 writeln!(session.out, "corrupt   {}: {fault}", EscapedPath(&data_dir.path))?;
             }
         }
-        // The verdict on a single file is its own summary.
+        // A single file needs no summary after its verdict.
         let has_directory =
             !named_data_dirs.is_empty() || partitions.iter().any(|it| it.is_whole_dir);
         if has_directory || partitions.iter().flat_map(|it| &it.segments).count() > 1 {
@@ -203,7 +205,8 @@ pub(crate) fn partition_reports(
     found.ok_or_else(|| Failure::unusable_path(&partition.dir, "not checked"))
 }
 
-/// The same, or `None` if an engine has replaced the partition meanwhile.
+/// Returns the reports on a partition's files and on the partition, or `None` if an engine has
+/// replaced the partition meanwhile.
 pub(crate) fn reports_unless_replaced(
     session: &mut Session,
     watch: &mut PartitionWatcher<'_>,
@@ -219,7 +222,7 @@ pub(crate) fn reports_unless_replaced(
     Ok(found)
 }
 
-/// What is done with the reports on a partition.
+/// A callback that receives the reports on a partition.
 type OnReports<'a> =
     &'a mut dyn FnMut(&mut Session, Vec<Report>, PartitionReport) -> Result<(), Failure>;
 
@@ -275,7 +278,7 @@ fn each_partition(
     finish_partition(session, watch, open.take(), each)
 }
 
-/// The results for one partition. Nothing is reported until all of them are in.
+/// The results for one partition. Nothing is reported until all of them have arrived.
 struct PartitionResults<'w> {
     work: &'w PartitionWork<'w>,
     partition_report: PartitionReport,

@@ -1,4 +1,4 @@
-//! Work on many files at once, with results in the order of the files.
+//! Processes many files in parallel, and delivers the results in the order of the files.
 
 use std::collections::BTreeMap;
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
@@ -6,18 +6,18 @@ use std::thread;
 
 use crate::failure::Failure;
 
-/// Results that may wait for an earlier one, for each thread.
+/// The number of results per thread that may be buffered while an earlier item is unfinished.
 const BUFFERED_RESULTS_PER_JOB: usize = 8;
-/// A walk is no deep recursion.
+/// The stack size of a worker. Scanning a file needs no deep recursion.
 const STACK_BYTES: usize = 1 << 20;
 
 struct State<R> {
-    /// The first item that nobody works on.
+    /// The index of the first item that no thread has started.
     next: usize,
-    /// The first item whose result was not handed over.
+    /// The index of the first item whose result has not been delivered.
     delivered: usize,
     results: BTreeMap<usize, R>,
-    /// Nothing more is begun: it failed, or a thread panicked.
+    /// No further items are started, because delivery has ended or a thread has panicked.
     is_stopped: bool,
 }
 
@@ -36,22 +36,23 @@ impl<R> Queue<R> {
     }
 }
 
-/// Tells the others where a thread ends in a panic.
+/// A guard that stops the queue if its thread panics, and wakes the other threads.
 struct PanicGuard<'a, R>(&'a Queue<R>);
 
 impl<R> Drop for PanicGuard<'_, R> {
     fn drop(&mut self) {
         let mut state = self.0.lock();
-        // What it was at will never come.
+        // After a panic, the result of this thread's current item will never arrive.
         state.is_stopped |= thread::panicking();
         drop(state);
         self.0.changed.notify_all();
     }
 }
 
-/// Runs `work` on each item, on `jobs` threads at once, and hands the results to `each` on this
-/// thread, in the order of the items. Items are begun in order, and few results wait for one that
-/// takes longer. The first error of `each` ends it: what is being worked on is finished, no more.
+/// Runs `work` on each item on `jobs` threads, and passes the results to `each` on the calling
+/// thread, in the order of the items. Items are started in order, and only a bounded number of
+/// results is buffered. After the first error from `each`, the items in progress are finished and
+/// no others are started.
 pub(crate) fn run_in_order<T: Sync, R: Send>(
     jobs: usize,
     items: &[T],
@@ -71,7 +72,8 @@ pub(crate) fn run_in_order<T: Sync, R: Send>(
                 worker(&queue, items, jobs * BUFFERED_RESULTS_PER_JOB, &work);
             };
             let thread = thread::Builder::new().stack_size(STACK_BYTES).spawn_scoped(scope, part);
-            // The first has to be there; without the others it only takes longer.
+            // Without any worker, run on this thread. If only later workers fail to start, the work
+            // merely takes longer.
             if thread.is_err() && number == 0 {
                 return items.iter().try_for_each(|item| each(work(item)));
             }
@@ -111,7 +113,7 @@ fn deliver_results<R>(
             if let Some(result) = state.results.remove(&at) {
                 break result;
             }
-            // A thread that panicked owes its result for ever; the scope hands its panic on.
+            // A thread that panicked will never deliver its result. The scope propagates the panic.
             if state.is_stopped {
                 return Ok(());
             }

@@ -1,5 +1,4 @@
-//! What `verify` has to say about a partition beside the verdicts on its files, and about the data
-//! directory around it.
+//! The report of `verify` on a partition as a whole, and on the data directory that contains it.
 
 use std::fmt::{self, Display};
 use std::ops::Range;
@@ -19,10 +18,10 @@ use crate::scan::journal::backlog::{Backlog, Extent};
 use crate::scan::records::{self, DataDirFiles, ReferenceOffsets, SlotState, StoredRecord};
 use crate::scan::tiered::TieringState;
 
-/// Holes, overlaps, names and troubles that are listed; of more only that there are.
+/// The maximum number of holes, overlaps, ignored names and findings that are listed.
 const LISTED_MAX: usize = 1_000;
 
-/// Offsets `from..to`; `to` is `None` where nothing says how far they go.
+/// The offsets `from..to`. `to` is `None` if the end is unknown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 pub(crate) struct OffsetRange {
     pub(crate) from: u64,
@@ -38,7 +37,7 @@ pub(crate) struct PartitionReport {
     offset_table: StoredRecord<OffsetTable>,
     reference_offsets: ReferenceOffsets,
     ignored: Vec<String>,
-    /// Offsets that no readable batch holds although later ones do, or should.
+    /// Offsets that no readable batch holds, although later offsets exist or were durable.
     pub(crate) holes: Vec<OffsetRange>,
     /// The holes that were accepted as lost.
     pub(super) accepted_losses: Vec<OffsetRange>,
@@ -54,7 +53,8 @@ pub(crate) struct PartitionReport {
 }
 
 impl PartitionReport {
-    /// Looks at what stands beside the segments in the directory at `path`.
+    /// Creates the report by reading the manifest and the consumer offsets in the directory at
+    /// `path`.
     pub(crate) fn read(path: PathBuf, id: Option<u64>, ignored: Vec<String>) -> PartitionReport {
         PartitionReport {
             manifest: records::read_manifest(&path),
@@ -73,7 +73,8 @@ impl PartitionReport {
         }
     }
 
-    /// Adds what the journals have of the partition. Call it before [`PartitionReport::conclude`].
+    /// Adds the partition's batches that are in journals. Call it before
+    /// [`PartitionReport::finish`].
     pub(crate) fn add_backlog(&mut self, backlog: &Backlog) {
         self.backlog = backlog.extent().map(|(journal, extent)| (journal.to_path_buf(), extent));
         for lost in &backlog.lost {
@@ -95,12 +96,12 @@ impl PartitionReport {
             })
     }
 
-    /// The data directory that it stands in.
+    /// Returns the data directory that contains the partition.
     pub(crate) fn data_dir(&self) -> Option<PathBuf> {
         records::data_dir(&self.path)
     }
 
-    /// Draws the conclusions that take all files of the partition.
+    /// Runs the checks that need the reports on all files of the partition.
     pub(crate) fn finish(&mut self, reports: &[Report], durable: &DurableState) {
         self.find_holes_and_overlaps(reports, durable);
         if !self.holes.is_empty() {
@@ -122,7 +123,8 @@ impl PartitionReport {
         self.bucket_only = tiered.evicted;
         let mut problems = self.offset_table.problems();
         if let StoredRecord::Slots([SlotState::Empty, SlotState::Empty], _) = self.offset_table {
-            // The file gets its name only after its first table is durable.
+            // An empty file is damage, because the file is renamed into place only after its first
+            // table is durable.
             problems.push("is empty".to_owned());
         }
         let named = problems.iter().map(|why| format!("consumer_offsets {why}"));
@@ -158,11 +160,11 @@ impl PartitionReport {
     /// Finds holes and overlaps between the files. `durable` was read before them. A running engine
     /// may since have deleted old segments and created new ones, and neither leaves a hole.
     fn find_holes_and_overlaps(&mut self, reports: &[Report], durable: &DurableState) {
-        // The log begins where the manifest says.
+        // The log starts at the manifest's first offset.
         let mut next = self.manifest.value().map(|manifest| manifest.first_offset);
         let begins = reports.iter().filter_map(|report| report.first_offset).min();
         if begins.is_some_and(|first| next.is_some_and(|next| first < next)) {
-            // Leftovers below it, which are findings of their own.
+            // Leftover segments before that offset are reported as separate findings.
             next = None;
         }
         let start = current_start(&self.path);
@@ -291,7 +293,7 @@ pub(crate) fn data_dir_json(data_dir: &DataDirFiles) -> Value {
     object
 }
 
-/// For people: a line for the backlog and for each thing that is not as it should be.
+/// The report as text: one line for the journal backlog, and one per problem.
 impl Display for PartitionReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let path = EscapedPath(&self.path);
@@ -324,7 +326,7 @@ impl Display for PartitionReport {
     }
 }
 
-/// For people: nothing where all is well.
+/// The problems of a data directory as text. Prints nothing if there are none.
 impl Display for DataDirFiles {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let path = EscapedPath(&self.path);

@@ -1,4 +1,4 @@
-//! What `verify` has to say about one file, as JSON and as text.
+//! The report of `verify` on one file, as JSON and as text.
 
 use std::fmt::{self, Display};
 use std::path::{Path, PathBuf};
@@ -15,8 +15,8 @@ use crate::output::units::Count;
 use crate::scan::index_check::IndexState;
 use crate::scan::walk::{Level, Verdict};
 
-/// Faults, and findings, that are kept of one file; of the rest only the number. A hostile file
-/// may have one for every few hundred bytes.
+/// The maximum number of faults, and of findings, that are stored per file. Further ones are only
+/// counted, because a hostile file may have one every few hundred bytes.
 const KEPT_MAX: usize = 1_000;
 
 /// The finding for a file that another process has locked, as a running engine does.
@@ -25,42 +25,41 @@ pub(super) const LOCKED_FINDING: &str = "held";
 /// The report on one file.
 #[derive(Debug)]
 pub(crate) struct Report {
-    /// The file.
     pub(crate) path: PathBuf,
-    /// The first offset that its name states.
+    /// The base offset in the file's name.
     pub(crate) named_offset: Option<u64>,
-    /// The verdict.
     pub(crate) verdict: Verdict,
-    /// Batches that verify, wherever they stand.
+    /// The number of valid batches, including any after damage.
     pub(crate) batches: u64,
-    /// Messages in them.
+    /// The number of messages in the valid batches.
     pub(crate) messages: u64,
-    /// Offset of the first of them.
+    /// The offset of the first readable message.
     pub(crate) first_offset: Option<u64>,
-    /// Offset of the last of them.
+    /// The offset of the last readable message.
     pub(crate) last_offset: Option<u64>,
     /// Length of the file.
     pub(crate) bytes: u64,
-    /// Zeros behind the last batch, when nothing else is there.
+    /// The number of zero bytes after the last batch, if only zeros follow it.
     pub(crate) zero_tail: u64,
-    /// State of the index beside it.
+    /// The state of the segment's index.
     pub(crate) index: IndexState,
-    /// What is odd without being damage.
+    /// Anomalies that are not damage.
     pub(crate) findings: CappedList<Finding>,
-    /// Damage.
+    /// The damage that was found.
     pub(crate) faults: CappedList<Fault>,
-    /// Offsets that the damage took, as far as what stands around it tells; as many as faults.
+    /// The offsets lost to damage, as inferred from the surrounding batches. At most one range per
+    /// fault.
     pub(crate) lost: Vec<OffsetRange>,
-    /// How closely it was looked at.
+    /// Which checksums were verified.
     pub(crate) level: Level,
-    /// What was not looked at.
+    /// The checks that were skipped, and the bytes that were not checked.
     pub(crate) not_checked: Vec<SkippedCheck>,
-    /// Bytes that the device did not give back.
+    /// The number of bytes that the device failed to read.
     pub(crate) unreadable_bytes: u64,
 }
 
 impl Report {
-    /// A report on a file of which nothing was read yet.
+    /// Creates an empty report for a file that has not been read yet.
     pub(crate) fn new(path: &Path, named_offset: Option<u64>) -> Report {
         Report {
             path: path.to_path_buf(),
@@ -87,13 +86,13 @@ impl Report {
         self.findings.kept.iter().any(|it| it.kind == LOCKED_FINDING)
     }
 
-    /// The offset that the next segment should begin with, if this file says one.
+    /// Returns the offset at which the next segment should start, if it is known.
     pub(crate) fn next_offset(&self) -> Option<u64> {
         self.last_offset.map_or(self.named_offset, |last| last.checked_add(1))
     }
 }
 
-/// The first of many, and the number of the rest.
+/// A list that stores its first `KEPT_MAX` items and only counts the rest.
 #[derive(Debug)]
 pub(crate) struct CappedList<T> {
     kept: Vec<T>,
@@ -107,17 +106,17 @@ impl<T> Default for CappedList<T> {
 }
 
 impl<T> CappedList<T> {
-    /// Those that are kept.
+    /// Returns the stored items.
     pub(crate) fn kept(&self) -> &[T] {
         &self.kept
     }
 
-    /// Those that are kept, to add to them.
+    /// Returns the stored items for modification.
     pub(crate) fn kept_mut(&mut self) -> &mut [T] {
         &mut self.kept
     }
 
-    /// Keeps or counts one.
+    /// Stores the item, or only counts it if the list is full.
     pub(crate) fn push(&mut self, item: T) {
         if self.kept.len() < KEPT_MAX {
             self.kept.push(item);
@@ -127,64 +126,63 @@ impl<T> CappedList<T> {
     }
 }
 
-/// Something that the verdict says nothing about.
+/// A check or a byte range that the verdict does not cover.
 #[derive(Debug)]
 pub(crate) struct SkippedCheck {
-    /// A stable word for it.
+    /// A stable identifier for JSON output.
     pub(crate) kind: &'static str,
-    /// File positions, for a range of bytes.
+    /// The start and end positions in the file, if a byte range was not checked.
     pub(crate) range: Option<(u64, u64)>,
-    /// A sentence for people.
+    /// A human-readable description.
     pub(crate) detail: String,
 }
 
-/// Something odd that is no damage.
+/// An anomaly that is not damage.
 #[derive(Debug)]
 pub(crate) struct Finding {
-    /// A stable word for it.
+    /// A stable identifier for JSON output.
     pub(crate) kind: &'static str,
-    /// File position and offset, for what stands somewhere.
+    /// The file position and the offset, if the finding concerns one batch.
     pub(crate) location: Option<(u64, u64)>,
-    /// A sentence for people.
+    /// A human-readable description.
     pub(crate) detail: String,
 }
 
-/// Damage at one place.
+/// Damage at one position in a file.
 #[derive(Debug)]
 pub(crate) struct Fault {
     /// File position at which a readable batch should begin.
     pub(crate) position: u64,
-    /// The offset that should come there, if anything says so.
+    /// The offset that was expected at that position, if it is known.
     pub(crate) offset: Option<u64>,
     /// The field that breaks a rule.
     pub(crate) field: &'static str,
-    /// What it should be.
+    /// The expected value of the field.
     pub(crate) expected: FaultValue,
-    /// What it is.
+    /// The actual value of the field.
     pub(crate) found: FaultValue,
-    /// A sentence for people.
+    /// A human-readable description.
     pub(crate) detail: String,
-    /// File position and offset of the next batch behind it that verifies; for damage that is no
-    /// damaged bytes (a missing file, a hole between two) there is none.
+    /// The file position and offset of the next valid batch. `None` if no batch follows, or if the
+    /// fault is a missing file or a gap between segments.
     pub(crate) resumes_at: Option<(u64, u64)>,
 }
 
-/// One side of a contradiction.
+/// The expected or the actual value in a fault.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(untagged)]
 pub(crate) enum FaultValue {
-    /// Nothing to be said.
+    /// No value applies.
     Nothing,
-    /// A number.
     Number(u64),
-    /// A checksum: a decimal string, as everywhere.
+    /// A checksum, serialised as a decimal string as in all other output.
     Checksum(DisplayString<u64>),
-    /// Words.
+    /// A description in words.
     Words(String),
 }
 
 impl Fault {
-    /// The fault at file position `at` for a rule that the decoder found broken.
+    /// Creates the fault for a format error at file position `at`.
     pub(crate) fn from_format_error(at: u64, offset: Option<u64>, why: &FormatError) -> Fault {
         let (expected, found) = expected_and_found(why.kind);
         let detail = why.to_string();
@@ -193,7 +191,7 @@ impl Fault {
     }
 }
 
-/// Expected and found of a broken rule.
+/// Returns the expected and the actual value for a format error.
 fn expected_and_found(kind: FormatErrorKind) -> (FaultValue, FaultValue) {
     use FormatErrorKind as Kind;
     let words = |text: &str| FaultValue::Words(text.to_string());
@@ -218,13 +216,13 @@ fn expected_and_found(kind: FormatErrorKind) -> (FaultValue, FaultValue) {
         Kind::KeyNotString { found } => {
             (FaultValue::Number(2), FaultValue::Number(u64::from(found)))
         }
-        // A rule that is newer than this table: its sentence stands in `detail`.
+        // An error kind that is newer than this table. The fault's `detail` still describes it.
         _ => (FaultValue::Nothing, FaultValue::Nothing),
     }
 }
 
 impl Verdict {
-    /// The word in every output.
+    /// Returns the name of the verdict in text and JSON output.
     pub(crate) const fn as_str(self) -> &'static str {
         match self {
             Verdict::Clean => "clean",
@@ -291,7 +289,7 @@ fn unchecked_json(SkippedCheck { kind, range, detail }: &SkippedCheck) -> Value 
     }
 }
 
-/// The report for people: a line, and one for each fault and finding.
+/// The report as text: a summary line, and one line per fault and finding.
 impl Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (batches, messages) = (Count(self.batches, "batch"), Count(self.messages, "message"));
@@ -333,7 +331,8 @@ impl Display for Report {
         if self.findings.omitted > 0 {
             writeln!(f, "          and {} more findings", self.findings.omitted)?;
         }
-        // That an index is missing was said, and that a file stands alone is what was asked for.
+        // Omit the obvious: the summary line shows a missing index, and the user chose to verify a
+        // file outside its partition.
         let known = ["index", "partition_id", "first_offset"];
         let unchecked = self.not_checked.iter().filter(|one| !known.contains(&one.kind));
         for SkippedCheck { range, detail, .. } in unchecked {

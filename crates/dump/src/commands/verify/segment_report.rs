@@ -1,5 +1,5 @@
-//! What `verify` finds in one file: its batches and faults, what stands behind them, and what was
-//! not looked at.
+//! Verifies one segment file and builds its report: its batches, its faults, its trailing bytes,
+//! and the checks that were skipped.
 
 use corelog_format::{BatchHeader, Findings};
 
@@ -12,10 +12,10 @@ use crate::scan::walk::{Flow, Level, SegmentFacts, Verdict, WalkEvent, walk_at_l
 use crate::source::discover::{Partition, Segment};
 use crate::source::{AccessOptions, Source, export};
 
-/// Offsets that damage took and are listed of one file.
+/// The maximum number of lost offset ranges that are listed per file.
 const LOST_RANGES_MAX: usize = 1_000;
 
-/// Walks one file.
+/// Verifies one segment file.
 pub(crate) fn segment_report(
     access: AccessOptions,
     partition: &Partition,
@@ -23,7 +23,7 @@ pub(crate) fn segment_report(
     durable: &DurableState,
     level: Level,
 ) -> Result<Report, Failure> {
-    // Before the log: then it is not ahead of it merely because both grow.
+    // Open the index before the log, so that it does not appear to be ahead of a growing log.
     let mut index = Some(IndexCheck::open(segment, durable, access));
     let mut source = segment.open_whole(access)?;
     let known = segment_facts(partition, segment, durable);
@@ -81,7 +81,7 @@ fn build_report(
     Ok(report)
 }
 
-/// What the verdict says nothing about.
+/// Lists the checks and byte ranges that the verdict does not cover.
 fn skipped_checks(
     source: &Source,
     known: SegmentFacts,
@@ -144,7 +144,8 @@ impl Report {
         }
     }
 
-    /// A batch behind damage: the damage ends before it.
+    /// Records that the log resumes at `location` (file position and offset), if the last fault is
+    /// still open-ended.
     fn record_resumption(&mut self, location: (u64, u64)) {
         let mut lost = None;
         if let Some(fault) = self.faults.kept_mut().last_mut().filter(|f| f.resumes_at.is_none()) {
@@ -156,8 +157,8 @@ impl Report {
         }
     }
 
-    /// Damage that no batch follows takes what its mark, if it has one, says was there: how much,
-    /// nobody knows.
+    /// Records an open-ended range of lost offsets if the file is corrupt and no batch follows its
+    /// last fault.
     fn record_lost_tail(&mut self) {
         let last = self.faults.kept().last().filter(|fault| fault.resumes_at.is_none());
         if let (Some(from), Verdict::Corrupt) = (last.and_then(|f| f.offset), self.verdict) {
@@ -165,7 +166,8 @@ impl Report {
         }
     }
 
-    /// What the device did not give back may be whole batches: that is no torn tail.
+    /// Marks the file as corrupt if the device failed to read parts of it. These may hold whole
+    /// batches, so they are not a torn tail.
     fn record_unreadable_bytes(&mut self, source: &Source) {
         self.unreadable_bytes = source.unreadable().iter().map(|lost| lost.end - lost.start).sum();
         if self.unreadable_bytes > 0 {

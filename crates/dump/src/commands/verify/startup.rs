@@ -25,12 +25,13 @@ const ENTRY_LOG: &str = "cluster/log";
 const INCOMPLETE_TAKE_OVER_FILE: &str = "TAKE-OVER-INCOMPLETE";
 const START_NODE_REMEDY: &str = "start this node in its cluster, which repairs it";
 
-/// A file that keeps the broker from starting, or from using a partition or its bucket.
+/// A problem with a file that prevents the broker from starting, or from using a partition or its
+/// bucket.
 #[derive(Debug, Serialize)]
 pub(super) struct Fault {
     /// Relative to the data directory.
     file: String,
-    /// What is wrong, and the remedy.
+    /// A description of the problem, and its remedy.
     detail: String,
 }
 
@@ -40,7 +41,7 @@ impl Display for Fault {
     }
 }
 
-/// A file that may be absent, and is read whole.
+/// An optional file that is read whole and checked.
 struct StartupFile {
     file: &'static str,
     bytes_max: u64,

@@ -35,7 +35,8 @@ impl Summary {
         self.bucket_only_offsets = self.bucket_only_offsets.saturating_add(evicted);
     }
 
-    /// Avoids the words of the verdicts, which scripts search for.
+    /// Prints the summary line. It avoids the names of the verdicts, because scripts search the
+    /// output for them.
     pub(super) fn print(&self, session: &mut Session) -> io::Result<()> {
         let partitions = Count(self.partitions, "partition");
         let segments = Count(self.segments, "segment");

@@ -1,4 +1,5 @@
-//! The verdicts of `verify` as values, for whoever holds them against an engine.
+//! The verdicts of `verify` as values, for callers such as tests that compare them with an engine's
+//! behaviour.
 
 use std::path::{Path, PathBuf};
 
@@ -10,33 +11,34 @@ use crate::session::Session;
 use crate::source::AccessOptions;
 use crate::source::discover;
 
-/// What `corelog-dump verify` says of a directory.
+/// The result of `corelog-dump verify` for a directory.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Verdicts {
-    /// One for each segment file, and for one that should be there and is not.
+    /// One verdict for each segment file, including any that should exist but is missing.
     pub files: Vec<FileVerdict>,
-    /// Offsets that no readable batch holds: from, and up to where that is known.
+    /// The offset ranges that no readable batch holds: the start and, if it is known, the exclusive
+    /// end.
     pub lost: Vec<(u64, Option<u64>)>,
-    /// What could not be looked at, in words.
+    /// Messages about the files and directories that could not be verified.
     pub unread: Vec<String>,
-    /// Entries that were passed over as none of a log's files, in words.
+    /// Messages about the directory entries that were skipped because they do not belong to a log.
     pub ignored: Vec<String>,
 }
 
-/// What it says of one file.
+/// The result of `corelog-dump verify` for one file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FileVerdict {
-    /// The file.
+    /// The path of the file.
     pub path: PathBuf,
-    /// The verdict.
+    /// Whether the file is clean, torn or corrupt.
     pub verdict: Verdict,
-    /// The first offset that its name states.
+    /// The base offset in the file's name.
     pub first_offset: Option<u64>,
-    /// Batches in it that verify, wherever they stand.
+    /// The number of valid batches, including any after damage.
     pub batches: u64,
-    /// What is odd without being damage, in words.
+    /// Descriptions of anomalies that are not damage.
     pub findings: Vec<String>,
-    /// Damage: file positions, and what is wrong there in words.
+    /// The file position and a description of each fault.
     pub faults: Vec<(u64, String)>,
 }
 

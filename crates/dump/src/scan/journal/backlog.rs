@@ -21,15 +21,16 @@ use crate::session::Session;
 use crate::source::AccessOptions;
 use crate::source::discover::{self, Partition};
 
-/// Where the batch of a record is.
+/// Where the batch of a journal record is stored, or why it will not be replayed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RecordState {
     InSegment,
-    /// The next start replays it.
+    /// The batch is only in the journal. The next startup replays it.
     JournalOnly,
-    /// It was synced, is damaged, and no segment has it.
+    /// The batch was synced, is damaged, and is in no segment.
     Lost,
-    /// It is torn, follows a torn batch of its partition, or belongs to a former history.
+    /// The batch is torn, follows a torn batch of its partition, or belongs to a former history of
+    /// the log.
     NotReplayed,
     /// No manifest has its incarnation: the partition was deleted or purged, or its manifest is lost.
     NoPartition,
@@ -38,7 +39,7 @@ pub(crate) enum RecordState {
 }
 
 impl RecordState {
-    /// The word in every output.
+    /// The name used in text and JSON output.
     pub(crate) const fn as_str(self) -> &'static str {
         match self {
             RecordState::InSegment => "in_segment",
@@ -51,14 +52,14 @@ impl RecordState {
     }
 }
 
-/// Follows a partition's records as a replay would.
+/// Simulates the replay of one partition's journal records.
 #[derive(Debug)]
 pub(crate) struct Replay {
     segments_end: u64,
     next: u64,
-    /// Offsets that stay taken and are in neither place.
+    /// Offsets that remain assigned but are readable in neither the journal nor a segment.
     lost: Vec<Range<u64>>,
-    /// Where earlier replays have ended the log.
+    /// The tears at which earlier replays ended the log.
     tears: Vec<JournalTear>,
     /// Records that end above this offset belong to a former history.
     superseded_from: Option<u64>,
@@ -97,7 +98,7 @@ impl Replay {
         Ok(Replay { segments_end: end, next: end, lost: Vec::new(), tears, superseded_from })
     }
 
-    /// The state of the partition's next record.
+    /// Classifies the partition's next record and advances the replay.
     pub(crate) fn step(&mut self, journal: &Journal, record: &JournalRecord) -> RecordState {
         let (base, end) = (record.base_offset, end_offset(record));
         if self.superseded_from.is_some_and(|offset| end > offset) {
@@ -173,7 +174,7 @@ fn walk_from_mark(
     Ok(())
 }
 
-/// The sum of some records of one partition.
+/// The totals and the offset and timestamp ranges of some records of one partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 pub(crate) struct Extent {
     pub(crate) batches: u64,
@@ -186,7 +187,7 @@ pub(crate) struct Extent {
 }
 
 impl Extent {
-    /// `None` for no records.
+    /// Sums up `records`. Returns `None` if there are none.
     pub(crate) fn of<'a>(records: impl Iterator<Item = &'a JournalRecord>) -> Option<Extent> {
         let each = records.map(|record| Extent {
             batches: 1,
@@ -215,12 +216,12 @@ impl Display for Extent {
     }
 }
 
-/// What only the journal has of one partition.
+/// The batches of one partition that are only in the journal.
 #[derive(Debug, Default)]
 pub(crate) struct Backlog {
-    /// Intact, by offset.
+    /// The intact records, in order of offset.
     pub(crate) records: Vec<(Rc<Journal>, JournalRecord)>,
-    /// Offsets that were synced to the journal and are in neither place.
+    /// Offsets that were synced to the journal but are readable neither there nor in a segment.
     pub(crate) lost: Vec<Range<u64>>,
     /// An engine is using the journals.
     pub(crate) is_live: bool,
@@ -255,7 +256,8 @@ impl Backlog {
                 backlog.records.push((Rc::clone(journal), record.clone()));
             }
         }
-        // Retention or a purge may have removed what a running engine's records follow.
+        // While an engine runs, a gap before its records may be due to retention or a purge, and is
+        // not a loss.
         if !is_live {
             backlog.lost = replay.lost;
         }
@@ -283,13 +285,13 @@ impl Backlog {
         Ok(backlog)
     }
 
-    /// The journal file that holds it, and its sum; `None` if it is empty.
+    /// Returns the path of the backlog's journal and its totals, or `None` if the backlog is empty.
     pub(crate) fn extent(&self) -> Option<(&Path, Extent)> {
         let extent = Extent::of(self.records.iter().map(|(_, record)| record))?;
         Some((&self.records[0].0.file.path, extent))
     }
 
-    /// Says that `command`, which reads only segments, leaves it out.
+    /// Reports that `command` omits the backlog because it reads only segments.
     pub(crate) fn report_omitted(
         &self,
         session: &mut Session,

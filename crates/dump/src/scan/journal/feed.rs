@@ -21,19 +21,19 @@ const GROUP_BYTES_MAX: u64 = 64 << 20;
 /// Read-ahead begins after this many bytes, so that a quiet journal costs only small reads.
 const READ_AHEAD_AFTER: u64 = 32 << 10;
 
-/// A verified record.
+/// A verified journal record.
 pub(crate) struct Record<'a> {
-    /// The position of its group, for [`Feed::rewind`].
+    /// The position of the record's group, for [`JournalFeed::rewind`].
     pub(crate) group: u64,
     pub(crate) incarnation: u64,
     pub(crate) at: BatchLocation<'a>,
     pub(crate) batch: Batch<'a>,
 }
 
-/// What is called with each record.
+/// The callback for each record.
 pub(crate) type OnRecord<'f> = dyn FnMut(&mut Session, Record<'_>) -> Result<(), Failure> + 'f;
 
-/// A position in one journal file.
+/// A cursor that reads one journal file as it grows.
 pub(crate) struct JournalFeed {
     file: Segment,
     source: Source,
@@ -41,7 +41,8 @@ pub(crate) struct JournalFeed {
     position: u64,
     /// The position of the oldest group that the engine still keeps.
     start: u64,
-    /// A break below this position is damage. Any other is the end of the journal for now.
+    /// An invalid group below this position is damage. At or above it, it marks the current end of
+    /// the journal.
     synced: u64,
     has_lost_head: bool,
     was_loss_reported: bool,
@@ -52,7 +53,8 @@ impl JournalFeed {
     pub(crate) fn open(file: Segment, access: AccessOptions) -> Result<JournalFeed, Failure> {
         let source = file.open(access)?;
         source.bypass_page_cache();
-        // The head lags, and after a crash nothing updates it. The groups then state what was synced.
+        // The head's `synced` lags and is not updated after a crash, so take the value from a scan
+        // of the groups.
         let synced = if source.is_live() { 0 } else { Journal::read(&file, access)?.ring.synced };
         let (has_lost_head, was_loss_reported) = (false, false);
         Ok(JournalFeed {
@@ -81,7 +83,7 @@ impl JournalFeed {
         self.position.max(self.start)
     }
 
-    /// Goes back to the group at `position`, if that was passed.
+    /// Moves back to the group at `position`, if the feed is already past it.
     pub(crate) fn rewind(&mut self, position: u64) {
         self.position = self.position.min(position);
     }

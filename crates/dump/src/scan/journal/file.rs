@@ -1,7 +1,8 @@
-//! Reads one journal file. Its ring is in memory only during the scan; batches are read again on demand.
+//! Reads one journal file. Its ring is in memory only during the scan; batches are read again on
+//! demand.
 //!
-//! A running engine overwrites the ring below the head's `start` and extends it above `synced`. So only
-//! what lies between the `start` after the read and the `synced` before it can count as damage.
+//! A running engine overwrites the ring below the head's `start` and extends it above `synced`. So
+//! only the data between the `start` after the read and the `synced` before it can count as damage.
 
 use std::cell::RefCell;
 use std::ops::Range;
@@ -27,18 +28,18 @@ pub(crate) struct Journal {
     pub(crate) file: Segment,
     /// Length of the file.
     pub(crate) bytes: u64,
-    /// An engine holds the file, or it changed during the read.
+    /// Whether an engine holds the file's lock, or the file changed during the read.
     pub(crate) is_live: bool,
     pub(crate) head: Head,
     /// One slot of a valid head is damaged, which loses nothing.
     pub(crate) has_damaged_slot: bool,
     pub(crate) ring: Ring,
-    /// Bytes that the device did not return.
+    /// The number of bytes that the device failed to read.
     pub(crate) unreadable_bytes: u64,
     reader: RefCell<Option<Source>>,
 }
 
-/// The start of a journal file.
+/// The state of the head at the start of a journal file.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Head {
     Valid(JournalHead),
@@ -48,15 +49,15 @@ pub(crate) enum Head {
     Lost(String),
 }
 
-/// What the ring holds. Ranges are positions.
+/// The contents of the journal's ring. Ranges are journal positions.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Ring {
-    /// By incarnation, then by position.
+    /// Sorted by incarnation, then by position.
     pub(crate) records: Vec<JournalRecord>,
-    /// Synced, and without identifiable records.
+    /// Ranges that were synced but hold no identifiable records.
     pub(crate) lost: Vec<Range<u64>>,
     pub(crate) synced: u64,
-    /// The first break at or above `synced`, or the end.
+    /// The position of the first invalid data at or above `synced`, or else the end.
     pub(crate) torn_from: u64,
     pub(crate) end: u64,
 }
@@ -69,7 +70,8 @@ impl Journal {
             if first.is_live || first.verdict() == Verdict::Clean {
                 return Ok(first);
             }
-            // The lock of an engine in another container is not visible, but damage does not move.
+            // The lock of an engine in another container is not visible. Read again: real damage
+            // gives the same result.
             source.refresh()?;
             let second = Journal::read_once(file, source, false)?;
             if first.head == second.head && first.ring == second.ring {
@@ -80,7 +82,7 @@ impl Journal {
         })
     }
 
-    /// A journal that the catalog lists and that is not at `path`.
+    /// Returns a placeholder for a journal that the catalog lists but that is missing at `path`.
     pub(crate) fn missing(path: PathBuf) -> Journal {
         let why = "the catalog lists this journal, but the file is missing or empty";
         Journal::new(Segment::unnamed(path, SymlinkPolicy::Refuse), Head::Lost(why.to_owned()))
@@ -151,7 +153,7 @@ impl Journal {
         }
     }
 
-    /// The byte of the file that holds `position`.
+    /// Converts a journal position to a file position.
     pub(crate) fn byte_of(&self, position: u64) -> u64 {
         self.valid_head().map_or(0, |head| JOURNAL_RING_AT + position % head.size)
     }
@@ -163,8 +165,8 @@ impl Journal {
         &records[from..records.partition_point(|record| record.incarnation <= incarnation)]
     }
 
-    /// Calls `on` with the batch of `record`, verified again, and its byte in the file. Returns `None` if
-    /// an engine has reused its place since the scan.
+    /// Calls `on` with the batch of `record`, verified again, and its file position. Returns `None`
+    /// if an engine has overwritten the record since the scan.
     pub(crate) fn with_batch<T>(
         &self,
         record: &JournalRecord,
@@ -198,14 +200,15 @@ impl Ring {
             scan_journal(head, bytes, unreadable);
         let mut ring = Ring { records, lost, synced, torn_from, end };
         if is_live {
-            // A group that was read late may state a sync of blocks that were read before they landed.
+            // A group that was read late may record the sync of blocks that were read earlier,
+            // before they were written.
             ring.end_at_first_break(head.synced);
         }
         ring.records.sort_unstable_by_key(|record| (record.incarnation, record.position));
         ring
     }
 
-    /// Drops everything from the first break at or above `synced`.
+    /// Drops everything from the first damaged record or gap at or above `synced`.
     fn end_at_first_break(&mut self, synced: u64) {
         let broken = self.records.iter().find(|r| !r.is_intact && r.position >= synced);
         let gap = self.lost.iter().find(|lost| lost.end > synced).map(|lost| lost.start);
@@ -246,7 +249,8 @@ pub(super) fn read_head(file: &Segment, source: &mut Source) -> Result<Head, Fai
     }
 }
 
-/// The ring, as far as the file has it. Only blocks that may be needed and hold data take memory.
+/// Reads the ring, as far as the file contains it. Only non-zero blocks that may be needed take
+/// memory.
 fn read_ring(file: &Segment, source: &mut Source, head: &JournalHead) -> Result<MmapMut, Failure> {
     let len = head.size.min(source.len().saturating_sub(JOURNAL_RING_AT));
     let ring = MmapOptions::new().len(len as usize).no_reserve_swap().map_anon();

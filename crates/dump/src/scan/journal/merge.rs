@@ -18,7 +18,7 @@ use crate::source::discover::{self, Partition};
 /// The selected batches of a backlog that are still to be visited.
 pub(crate) struct BacklogMerge<'a> {
     partition: &'a Partition,
-    /// In the order of the visit.
+    /// The records that have not been visited yet, in visiting order.
     remaining: VecDeque<(Rc<Journal>, JournalRecord)>,
     selection: &'a Selection,
     order: Order,
@@ -41,8 +41,9 @@ impl<'a> BacklogMerge<'a> {
         BacklogMerge { partition, remaining: remaining.into(), selection, order, drained: None }
     }
 
-    /// Visits what comes before the segment's batch at `offset`, or with `None` all that is left. A batch
-    /// that has reached the segment since the journal was read is visited only there.
+    /// Visits the backlog's batches that come before the segment batch at `offset`, or all
+    /// remaining ones for `None`. A batch that has reached the segment since the journal was read
+    /// is visited only there.
     pub(crate) fn visit_before(
         &mut self,
         session: &mut Session,

@@ -20,17 +20,18 @@ use crate::source::{SymlinkPolicy, kind};
 #[derive(Debug, Default)]
 pub(crate) struct Journals {
     pub(crate) dir: PathBuf,
-    /// By shard.
+    /// Sorted by shard.
     pub(crate) all: Vec<Rc<Journal>>,
-    /// Entries that are not read, one line each.
+    /// One message for each directory entry that was skipped.
     pub(crate) ignored: Vec<String>,
-    /// A file could not be read; that was reported.
+    /// Whether reading a file failed. The error has already been reported.
     pub(crate) has_failed: bool,
     was_loss_reported: Cell<bool>,
 }
 
 impl Journals {
-    /// The journals of the data directory that `partition` is in. Files that were named have none.
+    /// Returns the journals of the data directory that contains `partition`. Individually named
+    /// files have none.
     pub(crate) fn for_partition(
         session: &mut Session,
         partition: &Partition,
@@ -96,7 +97,8 @@ impl Journals {
             .collect())
     }
 
-    /// All journals, with a lost one for each of the catalog's `count` that is missing or blank.
+    /// Returns all journals, with a placeholder for each of the `count` journals in the catalog
+    /// that is missing or blank.
     pub(crate) fn including_missing(&self, count: u16) -> Vec<Rc<Journal>> {
         let is_listed = |journal: &Journal| {
             kind::journal_shard(&journal.file.path).is_some_and(|shard| shard < count.into())
@@ -122,7 +124,8 @@ impl Journals {
         })
     }
 
-    /// The journal that a partition replays. Any other with records of it was put back from an earlier run.
+    /// Returns the journal that a partition replays. Any other journal with its records was
+    /// restored from an earlier run.
     pub(crate) fn newest_of(&self, incarnation: u64) -> Option<&Rc<Journal>> {
         self.all
             .iter()
@@ -144,7 +147,7 @@ impl Journals {
         Ok(())
     }
 
-    /// What to do about records that cannot be identified.
+    /// Returns the advice to print for records that cannot be identified.
     pub(crate) fn loss_remedy() -> String {
         "restore the file, or accept the loss with `corelog-broker losses`".to_owned()
     }
@@ -171,7 +174,8 @@ pub(crate) fn files_in(dir: &Path) -> Result<Vec<Segment>, Failure> {
 
 /// The data directory whose journal directory is `dir`.
 pub(crate) fn data_dir_of_journals(dir: &Path) -> Option<PathBuf> {
-    // A directory that is a link to another disk shows its place only in the path as given.
+    // If the directory is a link to another disk, only the unresolved path leads to the data
+    // directory.
     let mut spellings = [std::path::absolute(dir), dir.canonicalize()].into_iter().flatten();
     let dir = spellings.find(|dir| dir.file_name() == Some(OsStr::new(JOURNAL_DIR)))?;
     dir.parent().filter(|root| discover::is_data_dir(root)).map(Path::to_path_buf)

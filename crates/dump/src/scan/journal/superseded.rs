@@ -1,4 +1,5 @@
-//! Predicts which records a start sets aside because the log has issued their offsets again.
+//! Predicts which journal records recovery will set aside because the log has assigned their
+//! offsets again.
 
 use std::path::Path;
 

@@ -11,32 +11,37 @@ use crate::machine::Resources;
 const DEFAULT_JOURNAL_BYTES: usize = 256 << 20;
 
 impl EngineBuilder {
-    /// Partitions stay writable after a journal was lost, for a state machine that restores their batches.
+    /// Whether partitions stay writable after a journal was lost. This is for a state machine,
+    /// which restores the lost batches from its own log.
     pub fn accept_journal_loss(mut self, accept: bool) -> Self {
         self.open_rules.accept_journal_loss = accept;
         self
     }
 
-    /// Gives each shard a journal, which takes the small batches of all its partitions in one write and
-    /// one sync. They reach their segments later, many at a time, so they are written twice. Default false.
+    /// Gives each shard a journal, which takes the small batches of all its partitions in one write
+    /// and one sync. They reach their segments later, many at a time, so they are written twice.
+    /// Default false.
     ///
-    /// It takes batches below 64 KiB while that costs the device less, or as [`Self::journal_above`] describes.
-    /// Acknowledgements mean what they do without it. A new partition gets its directory on first use.
+    /// The journal takes batches below 64 KiB while that is cheaper for the device than writing
+    /// them to their segments, or as [`Self::journal_above`] describes. Acknowledgements give the
+    /// same guarantees as without it. A new partition gets its directory on first use.
     ///
-    /// It may be turned on or off at any start, because every start replays the journals that it finds.
-    /// Older releases refuse the directory until it has been opened without the journal. A replica
-    /// can use it only as a [state machine](Self::state_machine).
+    /// It may be turned on or off at any start, because every start replays the journals that it
+    /// finds. Older releases refuse the directory until it has been opened without the journal. A
+    /// replica can use it only as a [state machine](Self::state_machine).
     pub fn journal(mut self, journal: bool) -> Self {
         self.journal = journal;
         self
     }
 
-    /// Allocates the [journal](Self::journal) when small batches first cost the device less in it, and uses it
-    /// only while they do. No effect with `journal(true)` or on a [replica](Self::replica). Default false.
+    /// Allocates the [journal](Self::journal) only when journalling small batches first becomes
+    /// cheaper for the device than writing them to their segments, and uses it only while that
+    /// holds. No effect with `journal(true)` or on a [replica](Self::replica). Default false.
     ///
-    /// So that other programs can read the files, directories are created at once, and a partition's batches
-    /// reach its segment on a flush and when its traffic stops. The journals take at most a sixteenth of
-    /// the free space. On a [state machine](Self::state_machine), a flush with `Ack::Durable` does not drain.
+    /// So that other programs can read the files, directories are created immediately, and a
+    /// partition's batches are copied to its segment on a flush and when its traffic stops. The
+    /// journals take at most a sixteenth of the free space. On a [state
+    /// machine](Self::state_machine), a flush with `Ack::Durable` does not copy them.
     pub fn journal_on_demand(mut self, on_demand: bool) -> Self {
         self.journal_on_demand = on_demand;
         self
@@ -50,10 +55,10 @@ impl EngineBuilder {
         self
     }
 
-    /// A shard uses its journal while more than this many of its partitions receive small batches: durable
-    /// ones below 64 KiB, and others that average below 8 KiB, or 16 KiB at `Written`.
-    /// With 0 it takes every batch that fits.
-    /// By default this is 8, and the journal also takes batches whenever that costs the device less.
+    /// A shard uses its journal while more than this many of its partitions receive small batches:
+    /// durable ones below 64 KiB, and others that average below 8 KiB, or 16 KiB at `Written`. With
+    /// 0 it takes every batch that fits. By default this is 8, and the journal also takes batches
+    /// whenever that is cheaper for the device.
     pub fn journal_above(mut self, partitions: usize) -> Self {
         self.journal_above = Some(partitions);
         self

@@ -1,4 +1,5 @@
-//! A planned move: runs an engine without clients until its bucket has everything. Blocks.
+//! The planned move of a node: runs an engine without clients, and blocks until all its data is in
+//! its bucket.
 
 mod monitored_store;
 mod objects;
@@ -26,7 +27,7 @@ use crate::api::losses::{Loss, LossSurvey};
 use crate::lifecycle::tier::read_only::CONCURRENT_PARTITIONS_MAX;
 use crate::lifecycle::tier::settings::Tier;
 
-/// The pause after a check that found nothing new.
+/// The pause between checks while the hand-over makes no progress.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Opens the engine of `builder` with `tier`, seals and uploads every segment, publishes the consumer
@@ -52,7 +53,7 @@ pub fn hand_over(
     })
 }
 
-/// For tests: a [`hand_over`] that also times out when `waits` returns false. That function gets the
+/// For tests: a [`hand_over`] that also times out when `waits` returns false. `waits` receives the
 /// progress and the cause that a timeout would report.
 #[doc(hidden)]
 pub fn hand_over_while(
@@ -88,7 +89,8 @@ pub fn hand_over_while(
     Ok(run.progress())
 }
 
-/// Fails if recovery has truncated messages whose loss was not accepted: only this directory has their copy.
+/// Fails if recovery has truncated messages whose loss was not accepted, because their only copy is
+/// in this directory's quarantine.
 fn reject_truncated_tails(
     client: &Client,
     partitions: &VecDeque<(PartitionId, u64)>,
@@ -110,7 +112,7 @@ struct HandOverRun {
     store: MonitoredStore,
     object_verifier: ObjectVerifier,
     progress: Cell<HandOverProgress>,
-    /// What the last failed check has missed.
+    /// What the bucket lacked at the last failed check, for the timeout's error message.
     pending_reason: RefCell<String>,
 }
 
@@ -155,7 +157,7 @@ impl HandOverRun {
         self.await_catalog().await
     }
 
-    /// Fails if a partition's condition keeps its log from reaching the bucket.
+    /// Fails if a partition is in a condition that prevents the upload of its log.
     async fn check_conditions(&self) -> Result<(), HandOverError> {
         let stats = loop {
             match self.client.stats().await {
@@ -195,7 +197,8 @@ impl HandOverRun {
         Ok(None)
     }
 
-    /// Reports the progress, and fails when there has been none for `timeout` or `waits` returns false.
+    /// Reports the progress periodically. Fails when there has been no progress for `timeout`, or
+    /// when `waits` returns false.
     async fn supervise(
         &self,
         timeout: Duration,

@@ -1,4 +1,4 @@
-//! A store that records how far transfers have come, and the last failure.
+//! An object store wrapper that records the progress of transfers, and the last failure.
 
 use std::collections::HashMap;
 use std::ops::Range;
@@ -7,25 +7,28 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use bytes::Bytes;
 use corelog_io::store::{ObjectStore, Request, StoreError, StoreErrorKind, Upload, Version};
 
-/// Verifying and repairing a segment takes fewer reads of it. Further ones are no progress.
+/// Reads count as progress up to this many times a segment's length. Verifying and repairing a
+/// segment needs less.
 const READS_PER_SEGMENT_MAX: u64 = 16;
 
 #[derive(Debug, Default)]
 pub(super) struct StoreActivity {
     /// Bytes of segments that the store has accepted. Repeated attempts count once.
     pub(super) uploaded_bytes: u64,
-    /// A request has had another result than an outage.
+    /// Whether any request has had a result other than `Unavailable`.
     pub(super) has_responded: bool,
     pub(super) last_error: Option<StoreError>,
-    /// The most bytes of one attempt, by incarnation and first offset.
+    /// For each segment, by incarnation and first offset: the most bytes that one upload attempt
+    /// has written.
     uploads: HashMap<String, u64>,
     /// Bytes of segments that were read.
     pub(super) read_bytes: u64,
-    /// Those of each segment, and its known length.
+    /// For each segment: the number of bytes read, and its length as far as known.
     reads: HashMap<String, (u64, u64)>,
 }
 
-/// The incarnation and first offset in the key of a log.
+/// Returns the part of a log object's key that identifies its segment: the incarnation and first
+/// offset.
 fn segment_of(key: &str) -> Option<String> {
     Some(key.strip_suffix(".log")?.split('-').next()?.to_owned())
 }
@@ -59,7 +62,7 @@ impl MonitoredStore {
         })
     }
 
-    /// Watches a write of the object `key` up to byte `end`.
+    /// Wraps a write that extends the object `key` to byte `end`, and records its progress.
     fn monitor_write(&self, key: &str, end: u64, request: Request<()>) -> Request<()> {
         let (monitored, request) = (self.clone(), self.monitor(request));
         let Some(segment) = segment_of(key) else { return request };

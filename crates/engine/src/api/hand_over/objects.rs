@@ -1,4 +1,5 @@
-//! Downloads every object of a partition, and has the engine replace damaged ones from the disk.
+//! Verifies every object of a partition by downloading it, and makes the engine replace damaged
+//! objects from the disk.
 
 use std::cell::RefCell;
 use std::collections::HashMap;
@@ -20,7 +21,8 @@ use crate::lifecycle::tier::settings::Tier;
 pub(super) struct ObjectVerifier {
     tier: Tier,
     downloader: Downloader,
-    /// By key, the offsets that each downloaded log lacks. A repair uses a new key.
+    /// The offsets that are missing from each downloaded log object, by object key. A repaired
+    /// object has a new key.
     lost_offsets: RefCell<HashMap<String, Vec<Range<u64>>>>,
 }
 
@@ -33,7 +35,8 @@ impl ObjectVerifier {
         }
     }
 
-    /// Passes if the objects of `manifest` hold every message, except accepted losses that `log` lacks too.
+    /// Succeeds if the objects of `manifest` hold every message, except accepted losses that the
+    /// local `log` lacks too.
     pub(super) async fn verify(
         &self,
         client: &Client,
@@ -53,7 +56,8 @@ impl ObjectVerifier {
                 self.check_object((manifest.incarnation, id.partition), segment).await?;
             let is_repairable = log.has_any_offset(&lost).await.map_err(TierError::from)?;
             if is_suspect || is_repairable {
-                // The bucket shows the result.
+                // The result is ignored, because the next check of the bucket shows whether the
+                // repair worked.
                 let _ = client.shard_client.scrub(id, segment.base, u64::MAX).await;
                 repaired = Some(key);
             } else if !lost.is_empty()
@@ -72,7 +76,8 @@ impl ObjectVerifier {
         Err(VerifyError::Failed(HandOverError::Lost { partition: id, offsets, object }))
     }
 
-    /// The offsets that an object lacks, and whether this call has found a fault in it or its index.
+    /// Downloads an object, unless its result is cached. Returns the offsets that it lacks, and
+    /// whether this call found damage in the object or its index.
     async fn check_object(
         &self,
         of: (u64, u32),
@@ -85,8 +90,8 @@ impl ObjectVerifier {
         let read =
             || self.downloader.read::<TierError>(&*self.tier.store, of, segment, |_, _| Ok(()));
         let mut object = read().await?;
-        // A store that is misrouted for a moment reports sound objects as missing. A loss is therefore
-        // remembered only if it is found again after the store has shown the manifest.
+        // A store whose requests are briefly misrouted reports intact objects as missing. A loss is
+        // therefore cached only if it is found again after the store has returned the manifest.
         if !object.lost_offsets.is_empty() {
             self.tier.store.get_range(&manifest_key(of.0), 0..1).await?;
             object = read().await?;

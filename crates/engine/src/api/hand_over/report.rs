@@ -14,26 +14,28 @@ use crate::lifecycle::error::OpenError;
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct HandOverProgress {
-    /// The partitions of the directory.
+    /// The number of partitions in the directory.
     pub partitions: usize,
-    /// Those whose messages and consumer offsets were found in the bucket.
+    /// The number of partitions whose messages and consumer offsets were found in the bucket.
     pub verified: usize,
     /// Bytes of segments that this hand-over has uploaded.
     pub uploaded_bytes: u64,
-    /// Segments of the verified partitions that were damaged when they were uploaded.
+    /// The number of segments, in the verified partitions, that were already damaged when they were
+    /// uploaded.
     pub damaged_segments: usize,
     /// Bytes of segments that this hand-over has read back.
     pub downloaded_bytes: u64,
 }
 
-/// The bucket may lack something. Keep the directory; it can be opened or handed over again.
+/// Why a hand-over failed. The bucket may be incomplete, so keep the directory; it can be opened or
+/// handed over again.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum HandOverError {
     /// The engine did not open.
     #[error("{0}")]
     Open(#[from] OpenError),
-    /// The directory is a cluster member's.
+    /// The directory belongs to a cluster member.
     #[error(
         "a cluster member cannot be handed over; start a new node, and run \
          `corelog-broker cluster replace NODE HOST:PORT`"

@@ -1,4 +1,4 @@
-//! Checks in the bucket that it has what an idle engine has.
+//! Checks that the bucket holds all the data of an idle engine.
 
 use std::collections::HashSet;
 
@@ -18,7 +18,8 @@ use crate::lifecycle::tier::settings::Tier;
 
 /// Why a check did not pass.
 pub(super) enum VerifyError {
-    /// What the bucket lacks so far.
+    /// The bucket is not complete yet, so the check must be repeated. The text describes what is
+    /// missing.
     Pending(String),
     Failed(HandOverError),
 }
@@ -69,10 +70,12 @@ pub(super) async fn catalog(client: &Client, tier: &Tier) -> Result<(), VerifyEr
     Ok(())
 }
 
-/// The offset below which the partition has sealed its segments and counts them as published.
+/// Returns the offset below which the partition has sealed its segments and considers them
+/// published.
 ///
-/// The bucket's manifest may list more: after a take-over, a segment that is still active here. The partition
-/// withdraws that one and uploads it again, so the bucket would lack it if the engine were closed in between.
+/// The bucket's manifest may list more: after a take-over, it can list a segment that is still
+/// active locally. The partition withdraws that segment and uploads it again, so the bucket would
+/// lack it if the engine were closed in between.
 async fn published_end(client: &Client, id: PartitionId) -> Result<u64, VerifyError> {
     let snapshot = client
         .shard_client

@@ -20,7 +20,8 @@ impl Decision {
         self.evidence.as_ref().is_none_or(|named| named == evidence)
     }
 
-    /// The current form of the loss among `found`, if it can be accepted.
+    /// Returns the loss in `found` that this decision refers to, or the reason why it cannot be
+    /// accepted.
     fn find_acceptable_loss(&self, mut found: Vec<Loss>) -> Result<Loss, AcceptError> {
         found.retain(|loss| loss.id == self.id || loss.state == LossState::Unverified);
         let loss =
@@ -69,14 +70,16 @@ impl LossSurvey<'_> {
         Ok(Effective::AfterRestart)
     }
 
-    /// Accepts the loss of the end of a log: a truncated tail, or all that only its directory held.
+    /// Accepts the loss of the end of a log: either a truncated tail, or the messages that were
+    /// stored only in a lost directory.
     fn accept_tail_or_directory(
         &self,
         id: PartitionId,
         decision: &Decision,
         prepare: BeforeRecreateHook<'_>,
     ) -> AcceptResult {
-        // This verifies no segment.
+        // With an empty list, the query returns the partition's state without verifying any
+        // segment.
         let response =
             self.query(id, &LossQuery::AcceptEach(Vec::new())).ok_or(AcceptError::TimedOut)?;
         let (is_served, dir) = (response.is_ok(), self.dir.partition_dir(id));
@@ -95,7 +98,8 @@ impl LossSurvey<'_> {
         Ok(Effective::Now)
     }
 
-    /// The partition verifies and records all ranges in one search.
+    /// Accepts several lost ranges of one partition, which verifies and records them in a single
+    /// scan.
     fn accept_messages(&self, id: PartitionId, decisions: &[Decision]) -> Vec<AcceptResult> {
         self.try_accept_messages(id, decisions).unwrap_or_else(|error| {
             let rest = match error {
@@ -121,7 +125,8 @@ impl LossSurvey<'_> {
         };
         let files = self.segment_files(id);
         let chosen = || decisions.iter().filter_map(|it| Some((it, it.message_range()?.1)));
-        // The partition does not see a file that was put back while it was open. A listing does.
+        // An open partition does not notice a file that was restored meanwhile, but listing its
+        // losses does.
         let may_be_restored = chosen().any(|(_, offsets)| files.changed_file_may_hold(offsets));
         let listed = if may_be_restored { search(LossQuery::Known)? } else { Vec::new() };
         let check = |(decision, offsets): (&Decision, Range<u64>)| {

@@ -11,7 +11,7 @@ use corelog_shard::PartitionId;
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum LossId {
-    /// The last batches of all partitions that used a lost journal.
+    /// The most recent batches of all partitions that used a lost journal.
     Journal,
     /// A partition's directory.
     Directory(PartitionId),

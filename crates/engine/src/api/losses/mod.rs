@@ -1,14 +1,14 @@
-//! Lists the losses that wait for an operator's decision, and accepts them.
+//! Lists the losses that await an operator's decision, and accepts them.
 //!
-//! Every kind takes the same steps: collect evidence, check each known copy, record a decision that names
-//! the evidence, apply it, and remove it.
+//! Every kind of loss goes through the same steps: collect evidence, check each known copy, record
+//! a decision that names the evidence, apply the decision, and remove its record.
 //!
-//! | kind | evidence | decision | it ends when |
+//! | kind | evidence | recorded as | the loss ends when |
 //! | --- | --- | --- | --- |
-//! | messages | offsets that no copy can read | a `.gap` file | they are readable or deleted |
-//! | tail | its copy in quarantine | the copy's new name | it is recorded |
-//! | directory | the incarnation, and its end in the bucket | a marker | the partition opens |
-//! | journal | each file's length and damage | a marker | the journals are replaced |
+//! | messages | offsets that no copy can serve | a `.gap` file | the messages are readable or deleted |
+//! | tail | its copy in quarantine | a new name for the copy | the decision is recorded |
+//! | directory | the incarnation, and its end offset in the bucket | a marker file | the partition opens |
+//! | journal | each file's length and damage | a marker file | the journals are replaced |
 
 mod accept;
 mod id;
@@ -34,19 +34,21 @@ use crate::api::error::ReopenError;
 pub struct Loss {
     /// The id to pass to [`accept_loss`]. The partitions of a lost journal share one.
     pub id: LossId,
-    /// The partition, unless the catalog does not list it.
+    /// The affected partition. `None` if the catalog no longer lists it.
     pub partition: Option<PartitionId>,
-    /// The lost offsets. If their end is unknown, it is `u64::MAX`, and they are issued again after acceptance.
+    /// The lost offsets. If the end of the range is unknown, it is `u64::MAX`, and the offsets are
+    /// reused after the loss is accepted.
     pub offsets: Range<u64>,
     /// A human-readable description of the cause.
     pub cause: String,
     /// The other copies that were tried, each with its result.
     pub tried: Vec<String>,
-    /// A copy could not be read, so the loss cannot be accepted yet.
+    /// Whether some copy could not be read, in which case the loss cannot be accepted yet.
     pub is_uncertain: bool,
-    /// Whether it needs a decision.
+    /// Whether the loss needs a decision.
     pub state: LossState,
-    /// Identifies what was found, for [`Decision::evidence`]. Its format is not stable.
+    /// A fingerprint of the damage that was found, for [`Decision::evidence`]. Its format is not
+    /// stable.
     pub evidence: String,
 }
 
@@ -58,23 +60,24 @@ pub enum LossState {
     Lost,
     /// The data could not be checked, and may be sound.
     Unverified,
-    /// Files were put back. The engine reads them when it is opened again.
+    /// The missing files were restored. The engine reads them when it is opened again.
     Returned,
     /// The loss was accepted. That takes effect when the engine is opened again.
     Accepted,
 }
 
-/// The decision to give up a loss.
+/// An operator's decision to accept a loss.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Decision {
     /// The loss.
     pub id: LossId,
-    /// The [`Loss::evidence`] that the operator saw. `None` accepts whatever has this id now.
+    /// The [`Loss::evidence`] that the operator saw. `None` accepts the loss with this id
+    /// regardless of its evidence.
     pub evidence: Option<String>,
 }
 
 impl Loss {
-    /// A loss whose end is unknown.
+    /// Creates a loss that begins at offset `start` and whose end is unknown.
     fn from_offset(id: LossId, start: u64, cause: &str) -> Loss {
         let partition = match id {
             LossId::Journal => None,
@@ -85,7 +88,8 @@ impl Loss {
         Loss { id, partition, offsets, cause, tried, is_uncertain: false, state, evidence }
     }
 
-    /// Notes that `copy` could not be read, in place of any other result for it.
+    /// Marks the loss as uncertain because `copy` could not be read. This replaces any earlier
+    /// result for that copy.
     fn with_unreadable_copy(mut self, copy: &str, why: &dyn fmt::Display) -> Loss {
         self.tried.retain(|tried| !tried.starts_with(copy));
         self.tried.push(format!("{copy} (unavailable: {why})"));
@@ -96,7 +100,7 @@ impl Loss {
 /// When an accepted loss stops blocking consumers or producers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Effective {
-    /// At once.
+    /// Immediately.
     Now,
     /// When the engine is opened again.
     AfterRestart,
@@ -123,13 +127,14 @@ pub enum AcceptError {
     /// The decision is stored, but the partition did not open.
     #[error(transparent)]
     Reopen(#[from] ReopenError),
-    /// The loss is not the one that the decision names.
+    /// The loss no longer matches the evidence in the decision.
     #[error("it has changed since it was listed; list the losses again")]
     Changed,
     /// The timeout has passed. The decision may still be stored.
     #[error("the time ran out, and it may or may not be accepted; raise --timeout")]
     TimedOut,
-    /// The partition failed with the error of an earlier decision. This one may be stored.
+    /// An earlier decision for the same partition failed, which interrupted this decision. It may
+    /// still have been stored.
     #[error("an earlier error of this partition interrupted it")]
     Interrupted,
 }
@@ -146,8 +151,8 @@ pub fn find_losses(client: &Client, reads_all: bool) -> Result<Vec<Loss>, Contro
     Ok(losses)
 }
 
-/// As [`find_losses`], but includes what only waits for a restart. Partitions that have not responded within
-/// `timeout` are [`LossState::Unverified`].
+/// As [`find_losses`], but includes the losses that a restart will resolve. Partitions that have
+/// not responded within `timeout` are [`LossState::Unverified`].
 ///
 /// # Errors
 /// The engine is closed, or this is a shard's thread.

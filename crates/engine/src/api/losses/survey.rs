@@ -22,20 +22,20 @@ use crate::lifecycle::decision::DecisionMarker;
 use crate::lifecycle::tier::bucket_check::{BucketCheckError, block_on_until};
 use crate::limits::{BUSY_RETRY_DELAY, FOREVER};
 
-/// Partitions that are searched at a time.
+/// The number of partitions that are scanned concurrently.
 const CONCURRENT_PARTITIONS: usize = 8;
-/// A search ends with the partition in which it has found this many.
+/// A survey stops after the partition that brings the total number of losses to this value.
 const LOSSES_MAX: usize = 10_000;
 
 /// A partition's response. `None` if the deadline has passed.
 pub(super) type Response<T> = Option<Result<T, ControlError>>;
 
-/// The context of one listing or acceptance.
+/// The context of one call that lists or accepts losses.
 pub(crate) struct LossSurvey<'a> {
     pub(super) client: &'a Client,
     pub(super) dir: &'a DataDir,
     pub(super) deadline: Instant,
-    /// While the bucket cannot be read, no loss of any kind is certain.
+    /// Whether the bucket could be read. If it could not, every loss is uncertain.
     pub(super) bucket_status: Result<(), BucketCheckError>,
     shard_client: corelog_shard::Client,
 }
@@ -57,7 +57,7 @@ impl<'a> LossSurvey<'a> {
         Ok(LossSurvey { bucket_status, ..survey })
     }
 
-    /// A survey that has not checked the bucket, so it must not accept anything.
+    /// Creates a survey that has not checked the bucket. It must not be used to accept a loss.
     pub(crate) fn without_bucket_check(client: &'a Client, timeout: Option<Duration>) -> Self {
         let control = &*client.control;
         let deadline = Instant::now() + timeout.unwrap_or(FOREVER).min(FOREVER);
@@ -76,7 +76,8 @@ impl<'a> LossSurvey<'a> {
         let (mut losses, partitions) =
             (self.journal_losses(), self.client.control.used_partitions());
         if self.bucket_status == Err(BucketCheckError::TimedOut) {
-            // Each partition would wait for the store again.
+            // The store did not respond, and querying the partitions would wait for it again for
+            // each of them.
             losses.extend(
                 partitions
                     .into_iter()
@@ -101,7 +102,7 @@ impl<'a> LossSurvey<'a> {
         Ok(losses)
     }
 
-    /// Makes no request after the deadline.
+    /// Sends the request that `make` creates, unless the deadline has passed.
     fn send<T>(&self, make: impl Fn() -> T) -> Option<T> {
         (Instant::now() < self.deadline).then(make)
     }
@@ -134,7 +135,8 @@ impl<'a> LossSurvey<'a> {
         self.client.control.catalog.model().incarnation(id)
     }
 
-    /// Adds the copies that every kind of loss depends on: the bucket, and the volume that holds `dir`.
+    /// Marks `loss` as uncertain if the bucket or the volume that holds `dir` is unavailable. This
+    /// applies to every kind of loss.
     fn check_copies(&self, mut loss: Loss, dir: &Path) -> Loss {
         if let Err(why) = &self.bucket_status {
             loss = loss.with_unreadable_copy("bucket", why);
@@ -151,7 +153,7 @@ impl<'a> LossSurvey<'a> {
         loss
     }
 
-    /// One entry for each partition that a lost journal makes read-only.
+    /// Returns one loss for each partition that a lost journal has made read-only.
     pub(super) fn journal_losses(&self) -> Vec<Loss> {
         let (all, dir) =
             (&self.client.control.reconciler.journals().losses, self.dir.journal_dir());
@@ -215,7 +217,8 @@ impl<'a> LossSurvey<'a> {
         Ok(losses.into_iter().map(|loss| self.check_copies(loss, &dir)).collect())
     }
 
-    /// `served_end` is the end of the log, if the partition serves the bucket's messages.
+    /// Describes the loss of a partition's directory. `served_end` is the end of the log, if the
+    /// partition is serving messages from the bucket.
     fn directory_loss(&self, id: PartitionId, incarnation: u64, served_end: Option<u64>) -> Loss {
         let cause = "the directory is missing or empty";
         let mut loss = Loss::from_offset(LossId::Directory(id), served_end.unwrap_or(0), cause);
@@ -236,7 +239,8 @@ impl<'a> LossSurvey<'a> {
             Err(why) => return loss.with_unreadable_copy("bucket", &why),
         }
         loss.tried.extend(bucket.has_bucket().then(|| "bucket (not stored there)".to_owned()));
-        // An unserved partition stays listed, so that another acceptance retries opening it.
+        // A partition that is not served stays listed as lost, so that accepting the loss again
+        // retries opening it.
         if served_end.is_some()
             && DecisionMarker::for_loss(&self.dir.partition_dir(id)).covers(&loss.evidence)
         {
@@ -284,12 +288,13 @@ impl<'a> LossSurvey<'a> {
 /// The segment files of a partition that are not empty.
 pub(super) struct SegmentFiles {
     incarnation: u64,
-    /// The first offset of each, and whether the file has changed since the engine started.
+    /// The first offset of each file, and whether the file has changed since the engine started.
     files: Vec<(u64, bool)>,
 }
 
 impl SegmentFiles {
-    /// The evidence for lost messages. It changes if the partition is replaced, or a file is put back.
+    /// Returns the evidence for the loss of `offsets`. It changes if the partition is replaced or a
+    /// file is restored.
     pub(super) fn evidence(&self, offsets: &Range<u64>) -> String {
         let files = self.files.iter().filter(|(base, _)| offsets.contains(base)).count();
         format!("incarnation {} has {files} files there", self.incarnation)
@@ -303,7 +308,7 @@ impl SegmentFiles {
         )
     }
 
-    /// True if a file that startup has not seen begins within `offsets`.
+    /// Whether a file that has changed since the engine started begins within `offsets`.
     fn changed_file_begins_in(&self, offsets: Range<u64>) -> bool {
         self.files.iter().any(|(base, is_new)| *is_new && offsets.contains(base))
     }

@@ -1,7 +1,8 @@
 //! Tails that recovery has truncated although no crash explains their damage.
 //!
-//! The evidence is the copy `quarantine/{offset}.altered`, which recovery stores before it truncates. So the
-//! loss is listed whichever command ran that recovery. Acceptance renames the copy.
+//! The evidence is the copy `quarantine/{offset}.altered`, which recovery stores before it
+//! truncates. The loss is therefore listed regardless of which command ran the recovery. Acceptance
+//! renames the copy.
 
 use std::fs::{self, File};
 use std::io;
@@ -26,7 +27,8 @@ use crate::limits::BUSY_RETRY_DELAY;
 
 impl LossSurvey<'_> {
     pub(crate) fn tail_losses(&self, id: PartitionId, incarnation: u64) -> Vec<Loss> {
-        // A cluster refills its committed offsets, or lists them as lost messages.
+        // A cluster member refills its committed offsets from other replicas, or lists them as lost
+        // messages.
         if self.client.control.reconciler.opener().rules.state_machine {
             return Vec::new();
         }
@@ -56,7 +58,8 @@ impl LossSurvey<'_> {
         Ok(causes.iter().map(|cause| Loss { evidence: evidence.clone(), ..loss(cause) }).collect())
     }
 
-    /// `None` if the messages of the copy are back in the log, or would have been deleted by now.
+    /// Describes the loss of the tail that was copied to `path`. Returns `None` if its messages are
+    /// in the log again, or if retention would have deleted them by now.
     fn describe_tail_loss(
         &self,
         id: PartitionId,
@@ -78,7 +81,8 @@ impl LossSurvey<'_> {
         )))
     }
 
-    /// True if the log has this batch, for example from the journal. A later one has a later timestamp.
+    /// Whether the log contains this batch, for example after a journal replay. A different batch
+    /// at the same offset would have a later timestamp.
     fn log_contains_batch(&self, id: PartitionId, batch: &BatchHeader) -> bool {
         let first = block_on_until(self.deadline, async {
             loop {
@@ -95,7 +99,8 @@ impl LossSurvey<'_> {
         first.flatten() == Some((batch.base_offset, batch.base_timestamp))
     }
 
-    /// The numbered copies of earlier truncations at `offset`, then the copy of the last one.
+    /// Returns the paths of the numbered copies from earlier truncations at `offset`, followed by
+    /// the copy from the latest truncation.
     fn copies_of_tail(&self, id: PartitionId, offset: u64) -> Result<Vec<PathBuf>, IoError> {
         let dir = self.dir.partition_dir(id).join(QUARANTINE_DIR);
         let earlier = earlier_altered_stem(offset) + ".";
@@ -108,7 +113,8 @@ impl LossSurvey<'_> {
         Ok(copies)
     }
 
-    /// Keeps the copies under numbered names, so that another truncation at this offset is a new loss.
+    /// Accepts the loss by renaming the copies to numbered `.accepted` names, so that another
+    /// truncation at this offset counts as a new loss.
     pub(super) fn accept_tail(&self, id: PartitionId, offset: u64) -> Result<(), IoError> {
         self.copies_of_tail(id, offset)?.iter().try_for_each(|from| {
             let name =
@@ -124,13 +130,14 @@ fn last_header(path: &Path, id: PartitionId, offset: u64) -> io::Result<Option<B
     let (file, mut window) = (File::open(path)?, [0; 16 * BATCH_HEADER_LEN]);
     let (len, mut at, mut last) = (file.metadata()?.len(), 0, None::<BatchHeader>);
     while at < len {
-        // The copy lacks its trailing zeros.
+        // Trailing zeros were stripped from the copy, so pad the window with zeros.
         window.fill(0);
         let filled = (len - at).min(window.len() as u64) as usize;
         file.read_exact_at(&mut window[..filled], at)?;
         at += match next_any_header(&window) {
             None => (window.len() - BATCH_HEADER_LEN) as u64,
-            // A damaged length must not hide later batches, so the search continues inside each.
+            // A damaged length must not hide later batches, so the search continues at the next
+            // byte instead of skipping the batch.
             Some((found, header)) => {
                 let possible = last.map_or(offset, |it| it.base_offset)
                     ..=offset.saturating_add(at + found as u64);

@@ -1,4 +1,4 @@
-//! What each change is, and what is refused.
+//! Tests of the plan for each kind of change, and of the changes that are rejected.
 
 use corelog_format::{HeaderValue, MessagesKey, OptionsBuilder, Partitioning};
 
@@ -17,7 +17,7 @@ fn options(partitions: u32) -> TopicOptions {
     TopicConfig { partitions, ..TopicConfig::default() }.into()
 }
 
-/// Plans and takes the rows in.
+/// Plans a change and applies its rows to `model`.
 fn apply_change<T>(
     model: &mut CatalogModel,
     plan: impl FnOnce(&CatalogModel) -> PlanResult<T>,
@@ -29,7 +29,7 @@ fn apply_change<T>(
     (value, plan)
 }
 
-/// Stream "s" with topic "t" of three partitions.
+/// Returns a model with the stream "s" and its topic "t", which has three partitions.
 fn model_with_a_topic() -> CatalogModel {
     let mut model = CatalogModel::default();
     apply_change(&mut model, |m| m.create_stream("s", 5));
@@ -75,7 +75,7 @@ fn names_are_free_text_of_one_to_255_bytes_and_unique() {
     assert_rejected(model.rename_stream(id(1), "s"), &["stream 0"]);
     assert_rejected(model.create_topic(id(0), "t", &options(1), 1), &["topic 0", "\"t\""]);
     assert_rejected(model.create_group(id(0), id(0), &longer, 1), &["256"]);
-    // The same name in another stream is another topic's.
+    // A topic in another stream may have the same name.
     apply_change(&mut model, |m| m.create_topic(id(1), "t", &options(1), 1));
     apply_change(&mut model, |m| m.rename_stream(id(0), "s"));
     apply_change(&mut model, |m| m.rename_stream(id(0), "free"));
@@ -115,7 +115,8 @@ fn partitions_are_added_and_removed_at_the_end() {
     assert!(empty.created.is_empty());
 }
 
-/// A topic's size is shared by its partitions, but none keeps less than a segment and a batch.
+/// A topic's size limit is divided among its partitions, but each keeps at least one segment and
+/// one batch.
 #[test]
 fn a_topic_size_limit_is_divided_among_its_partitions() {
     let mut model = CatalogModel::default();
@@ -152,7 +153,7 @@ fn without_a_size_limit_only_new_partitions_are_notified_of_a_resize() {
     assert!(fewer.topic_updates.is_empty());
 }
 
-/// Keys and hashes of iggy-behaviour, section 5 and its vectors.
+/// The keys and their hashes are test vectors for Iggy's partitioning.
 #[test]
 fn batches_are_routed_by_partition_id_by_key_hash_or_round_robin() {
     let model = model_with_a_topic();
@@ -258,7 +259,7 @@ fn a_topic_update_changes_only_the_options_in_the_patch() {
     );
 }
 
-/// Each of these rows fits into no catalog.
+/// Each of these rows is inconsistent with the model.
 #[test]
 fn inconsistent_rows_are_rejected() {
     let stream = |name: &str| StreamRecord { created_us: 1, name: name.into() };
@@ -277,7 +278,7 @@ fn inconsistent_rows_are_rejected() {
         let error = model_with_a_topic().apply(row.clone()).unwrap_err();
         assert!(!error.is_empty(), "{row:?}");
     }
-    // A topic says how many partitions it has.
+    // Loading fails if a topic has fewer partition rows than its record states.
     let topic = model_with_a_topic().streams.get(0).unwrap().topics.get(0).unwrap().record.clone();
     let rows = [
         Row::Stream { id: 0, record: Some(stream("s")) },

@@ -1,4 +1,5 @@
-//! The protocol between catalog and directories, crashed behind every step.
+//! Tests the protocol between the catalog and the directories, with a simulated crash after every
+//! step.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +11,8 @@ use crate::catalog::plan::ChangePlan;
 use crate::catalog::row::Row;
 use crate::topic::{TopicConfig, TopicOptions};
 
-/// A machine: what is durable, and what is served. A directory is the life that its manifest names.
+/// A simulated machine: its durable state, and the partitions that it serves. A directory is
+/// represented by the incarnation in its manifest.
 #[derive(Default)]
 struct SimulatedMachine {
     rows: Vec<Row>,
@@ -25,7 +27,7 @@ impl SimulatedMachine {
         SimulatedMachine { rows, ..SimulatedMachine::default() }
     }
 
-    /// The catalog as the rows in their history make it, checked as an opening checks it.
+    /// Builds the model by applying all committed rows in order, and panics if one is inconsistent.
     fn model(&self) -> CatalogModel {
         let mut model = CatalogModel::default();
         for row in &self.rows {
@@ -54,7 +56,7 @@ impl SimulatedMachine {
         }
     }
 
-    /// The power fails, and it is opened again.
+    /// Simulates a power cut followed by a startup.
     fn crash_and_open(&mut self) {
         self.served.clear();
         let model = self.model();
@@ -63,8 +65,8 @@ impl SimulatedMachine {
         }
     }
 
-    /// What is served is what the catalog has, each in the life that the catalog says, and nothing
-    /// else has a directory.
+    /// Asserts that exactly the catalog's partitions are served and have a directory, each with the
+    /// incarnation that the catalog records.
     fn assert_consistent(&self, why: &str) {
         let model = self.model();
         let wanted: BTreeMap<_, _> =
@@ -92,7 +94,7 @@ fn plan_topic(
     model.create_topic(id(0), name, &options, 1).map(|(_, plan)| plan)
 }
 
-/// One change after the other, each of a kind of its own.
+/// A sequence of changes that covers the different kinds.
 const CHANGES: [(&str, Change); 14] = [
     ("create a stream", |m| m.create_stream("a", 1).map(|(_, plan)| plan)),
     ("create a topic", |m| plan_topic(m, "x", 3)),
@@ -110,8 +112,8 @@ const CHANGES: [(&str, Change); 14] = [
     ("create one in its place", |m| m.create_stream("c", 1).map(|(_, plan)| plan)),
 ];
 
-/// Runs all changes; the one numbered `crash_in` crashes when it has taken `taken` steps (0: before
-/// its rows were durable, 1: behind that). False where it has fewer.
+/// Runs all changes, and crashes during change number `crash_in` after `taken` steps (0: before its
+/// rows are durable, 1: just after that). Returns false if that change has fewer steps.
 fn run_with_crash(crash_in: usize, taken: usize) -> bool {
     let mut machine = SimulatedMachine::new();
     let mut crashed = false;
@@ -134,11 +136,11 @@ fn run_with_crash(crash_in: usize, taken: usize) -> bool {
         }
         machine.crash_and_open();
         machine.assert_consistent(what);
-        // An opening that crashed may be done again.
+        // Startup can be repeated after another crash.
         machine.crash_and_open();
         machine.assert_consistent(what);
         if taken == 0 {
-            // It was not made: it can be made now.
+            // The change was not committed, so it can be retried.
             let plan = change(&machine.model()).unwrap();
             let steps = steps_after_change(&plan);
             machine.rows.extend(plan.rows);

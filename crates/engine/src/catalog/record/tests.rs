@@ -1,4 +1,4 @@
-//! The records' bytes, and what is not a record.
+//! Tests of the records' encoding, and of the rejection of invalid records.
 
 use super::*;
 use corelog_format::{HeaderValue, OptionsBuilder};
@@ -25,7 +25,8 @@ fn topic_record() -> TopicRecord {
     TopicRecord { created_us: 9, name: "té".into(), options: Arc::new(options), next_group: 12 }
 }
 
-/// The rows of a table in docs/format.md: places from here, words from there.
+/// Asserts that the table for `record` in docs/format.md lists `fields` with the same positions,
+/// lengths and names.
 fn assert_documented(record: &str, fields: &[(Field, &str)]) {
     let document = include_str!("../../../../../docs/format.md");
     let marker = format!("<!-- catalog: {record} -->\n");
@@ -39,7 +40,7 @@ fn assert_documented(record: &str, fields: &[(Field, &str)]) {
         assert_eq!(at, end, "{record}: a gap before {name}");
         end = at + len;
     }
-    // What follows has no place of its own: its rows begin with "then".
+    // Variable-length parts have no fixed position: their rows begin with "then".
     let fixed = rows.iter().filter(|row| !row.starts_with("| then |")).count();
     assert_eq!(fixed, fields.len(), "{record}");
 }
@@ -89,7 +90,7 @@ fn the_format_document_matches_the_field_positions() {
     );
 }
 
-/// The bytes of version 2, written down by hand: what is on disks must stay readable.
+/// The expected bytes of version 2 are written by hand, so that existing catalogs stay readable.
 #[test]
 fn version_two_records_encode_to_the_expected_bytes() {
     let mut topic = vec![2, 0, 5, 0, 4, 3, 10, 0];
@@ -132,8 +133,9 @@ fn invalid_records_fail_to_decode() {
         assert!(TopicRecord::decode(&good[..len]).is_err(), "{len} bytes");
     }
     assert!(TopicRecord::decode(&[&good[..], &[0]].concat()).is_err(), "a byte too many");
-    // Version, flags, partitions, segment, messages, name's length, compression, reserved, flush
-    // time, the options' length, a byte of the name, an option's key.
+    // The corrupted fields are, in order: version, flags, partition count, segment size, message
+    // count, name length, compression, reserved bytes, flush time, options length, a byte of the
+    // name, and an option's key.
     for (at, value) in [
         (0, 0),
         (2, 32),

@@ -1,4 +1,4 @@
-//! A retry after a failed directory sync makes its change again.
+//! Tests that a retry after a failed directory sync repeats the change.
 
 use std::cell::Cell;
 use std::os::unix::fs::MetadataExt;

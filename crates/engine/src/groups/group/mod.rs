@@ -1,15 +1,16 @@
-//! One group's members and who of them has which partition: a machine without I/O and without a
-//! clock. Every partition has one owner as soon as there are members, and at most one member may
-//! poll it.
+//! The state machine of one consumer group: its members and their partition assignments. It does no
+//! I/O and reads no clock. While the group has members, every partition has exactly one owner, and
+//! at most one member may poll it.
 //!
-//! | what happens | what it does |
+//! | event | effect |
 //! | --- | --- |
-//! | a client joins | deals cooperatively (`deal`): only those without partitions get some, from those with too many |
-//! | a member leaves, partitions come or go | deals everything anew (`deal`), wherever messages are under way |
-//! | the owner of a leaving partition has stored what it polled, or never polled, or its time is up | the partition goes to whom it is meant for |
-//! | the topic is purged | nothing is under way in it any more; members and owners stay |
+//! | a client joins | cooperative rebalance (`rebalance`): members without partitions receive some from members with too many |
+//! | a member leaves, or partitions are added or removed | full rebalance (`rebalance`), even of partitions with uncommitted messages |
+//! | the owner of a partition with a pending handover has committed what it polled, has never polled, or times out | the partition moves to its new owner |
+//! | the topic is purged | poll progress is reset; members and owners are unchanged |
 //!
-//! The generation counts all of it, so that a client sees that what it knows is old.
+//! The generation increases with every change of members or owners, so a client can detect a stale
+//! assignment.
 
 mod rebalance;
 
@@ -18,23 +19,22 @@ use std::collections::HashMap;
 use super::progress::{PartitionProgress, StoredOffsetState};
 use super::{Assignment, ClientId, MemberInfo};
 
-/// No slot: the owner of a partition in a group without members.
+/// The owner of a partition that is not assigned to any member.
 const NO_OWNER: u32 = u32::MAX;
 
-/// A consumer group at work.
+/// The runtime state of a consumer group.
 #[derive(Debug)]
 pub(crate) struct Group {
-    /// By slot, which is the member's id.
+    /// The members, indexed by slot. A member's slot is also its id.
     members: Vec<Option<Member>>,
     slots_by_client: HashMap<ClientId, u32>,
-    /// How many partitions the topic has.
     partition_count: u32,
-    /// Those, as long as there are members.
+    /// The state of each partition. Empty while the group has no members.
     partition_states: Vec<PartitionState>,
     generation: u64,
-    /// Number of the last turn that began.
+    /// The most recently issued ownership epoch.
     last_epoch: u64,
-    /// When the first of the leaving partitions has to go; `u64::MAX` where none leaves.
+    /// The earliest deadline of a pending handover, or `u64::MAX` if there is none.
     next_deadline_us: u64,
     handover_timeout_us: u64,
 }
@@ -42,9 +42,10 @@ pub(crate) struct Group {
 #[derive(Debug)]
 struct Member {
     client: ClientId,
-    /// In the order in which they came, those that leave included.
+    /// The partitions that the member owns, in order of assignment, including any with a pending
+    /// handover.
     owned: Vec<u32>,
-    /// What will come, once it has left its owner.
+    /// The partitions that the member will receive when their pending handovers complete.
     incoming: Vec<u32>,
 }
 
@@ -53,31 +54,35 @@ struct PartitionState {
     owner: u32,
     handover: Option<PendingHandover>,
     progress: PartitionProgress,
-    /// Which owner's time this is: what began in an earlier turn has no say in this one.
+    /// The current ownership epoch. Polls and stores that began in an earlier epoch do not count as
+    /// progress.
     epoch: u64,
 }
 
-/// A partition that its owner may not poll any more, and keeps until it is done with it.
+/// A pending move of a partition to another member. The old owner may no longer poll the partition,
+/// but keeps it until it has committed its messages or times out.
 #[derive(Debug, Clone, Copy)]
 struct PendingHandover {
     to: u32,
     since_us: u64,
 }
 
-/// Why a member may not do something.
+/// The reason why a client may not poll a partition or store its offset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum FencingReason {
     NotMember,
     NotOwner,
-    /// Its own, but about to go to another member.
+    /// The member owns the partition, but it is being handed over to another member.
     PendingHandover,
 }
 
-/// An owner's time with a partition.
+/// Identifies a period in which one member owns a partition. A new owner or a purge starts a new
+/// epoch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct OwnershipEpoch(u64);
 
-/// The state of a partition that is not being reassigned. Its owner's polls and stores need no more.
+/// The state of a partition that is not being reassigned. It is all that the owner's polls and
+/// stores need.
 pub(super) struct StablePartition {
     pub(super) owner: ClientId,
     pub(super) epoch: OwnershipEpoch,
@@ -85,8 +90,8 @@ pub(super) struct StablePartition {
 }
 
 impl Group {
-    /// A group without members of a topic with `partitions` partitions. A leaving partition stays
-    /// at most `timeout_us`.
+    /// Creates an empty group for a topic with `partitions` partitions. A handover waits at most
+    /// `handover_timeout_us` for the old owner.
     pub(crate) fn new(partitions: u32, handover_timeout_us: u64) -> Group {
         Group {
             members: Vec::new(),
@@ -120,7 +125,7 @@ impl Group {
         self.slots_by_client.keys().copied()
     }
 
-    /// Makes `client` a member, in the lowest free slot. Nothing happens where it is one.
+    /// Adds `client` as a member, in the lowest free slot. Does nothing if it is already a member.
     pub(crate) fn join(&mut self, client: ClientId, now_us: u64) {
         if self.has_member(client) {
             return;
@@ -140,7 +145,7 @@ impl Group {
         self.rebalance_cooperatively(now_us);
     }
 
-    /// Ends a membership; false where there is none.
+    /// Removes a member. Returns false if `client` is not a member.
     pub(crate) fn leave(&mut self, client: ClientId) -> bool {
         let Some(slot) = self.slots_by_client.remove(&client) else { return false };
         self.members[slot as usize] = None;
@@ -151,14 +156,14 @@ impl Group {
         true
     }
 
-    /// Ends all memberships.
+    /// Removes all members.
     pub(crate) fn clear(&mut self) {
         self.members.clear();
         self.slots_by_client.clear();
         self.reassign_all();
     }
 
-    /// The topic has so many partitions now; those that came or went are the last ones.
+    /// Sets the topic's partition count. Partitions are added or removed at the end.
     pub(crate) fn set_partitions(&mut self, count: u32) {
         self.partition_count = count;
         if !self.is_empty() {
@@ -167,7 +172,7 @@ impl Group {
         self.reassign_all();
     }
 
-    /// A partition was emptied, and what was stored for it is gone.
+    /// Resets a partition's progress after a purge has deleted its messages and stored offsets.
     pub(crate) fn on_purge(&mut self, partition: u32) {
         self.last_epoch += 1;
         if let Some(entry) = self.partition_states.get_mut(partition as usize) {
@@ -177,7 +182,7 @@ impl Group {
         }
     }
 
-    /// Time has passed: what had to leave until now is gone when this returns.
+    /// Completes every pending handover whose timeout has expired at `now_us`.
     pub(crate) fn expire_handovers(&mut self, now_us: u64) {
         if now_us < self.next_deadline_us {
             return;
@@ -204,7 +209,7 @@ impl Group {
             since.map_or(u64::MAX, |since| since.saturating_add(self.handover_timeout_us));
     }
 
-    /// What `client` may poll, as of which generation.
+    /// Returns the partitions that `client` may poll, and the current generation.
     pub(crate) fn assignment(&self, client: ClientId) -> Result<Assignment, FencingReason> {
         let member = *self.slots_by_client.get(&client).ok_or(FencingReason::NotMember)?;
         let owned = self.member(member).owned.iter().copied();
@@ -213,7 +218,7 @@ impl Group {
         Ok(Assignment { member, generation: self.generation, partitions })
     }
 
-    /// All members, by id.
+    /// Describes all members, sorted by id.
     pub(crate) fn member_infos(&self) -> Vec<MemberInfo> {
         let members = self.members.iter().flatten();
         let info = |member: &Member| MemberInfo {
@@ -224,8 +229,8 @@ impl Group {
         members.map(info).collect()
     }
 
-    /// `client` polls `partition`, or may not. What is stored there is told by [`Group::learn`]
-    /// where the answer says that nobody here knows it.
+    /// Begins a poll of `partition`, if `client` may poll it. Returns the epoch, and whether the
+    /// caller must look up the stored offset and pass it to [`Group::record_offset_lookup`].
     pub(crate) fn begin_poll(
         &mut self,
         client: ClientId,
@@ -238,7 +243,7 @@ impl Group {
         Ok((OwnershipEpoch(entry.epoch), entry.progress.begin_poll()))
     }
 
-    /// What was stored for the group when a poll of this turn began.
+    /// Records the stored offset that a poll looked up, unless the poll's epoch has ended.
     pub(crate) fn record_offset_lookup(
         &mut self,
         partition: u32,
@@ -250,9 +255,9 @@ impl Group {
         }
     }
 
-    /// A poll is over. It has served messages up to `last`, and where it `has_stored` them they are
-    /// done with. False where its turn was over before: the partition is another member's, who gets
-    /// the same messages unless they are stored as done.
+    /// Ends a poll that delivered messages up to `last`, and also committed them if `has_stored`.
+    /// Returns false if the poll's epoch has ended. The new owner then receives the same messages,
+    /// unless they were committed.
     pub(crate) fn end_poll(
         &mut self,
         partition: u32,
@@ -268,7 +273,7 @@ impl Group {
         true
     }
 
-    /// `client` stores or deletes an offset of `partition`, or may not.
+    /// Begins storing or deleting the offset of `partition`, if `client` owns it.
     pub(crate) fn begin_store(
         &mut self,
         client: ClientId,
@@ -277,7 +282,7 @@ impl Group {
         self.owned_partition(client, partition).map(|entry| OwnershipEpoch(entry.epoch))
     }
 
-    /// What such a store has come to; `None` where nobody knows.
+    /// Records the offset that a store left in place. `stored` is `None` if the outcome is unknown.
     pub(crate) fn end_store(
         &mut self,
         partition: u32,
@@ -286,7 +291,7 @@ impl Group {
     ) {
         let stored = match self.partition_in_epoch(partition, epoch) {
             Some(_) => stored.map_or(StoredOffsetState::Unknown, StoredOffsetState::from),
-            // It may have crossed the next owner's.
+            // The store may have raced with a store by the next owner.
             None => StoredOffsetState::Unknown,
         };
         if let Some(entry) = self.partition_states.get_mut(partition as usize) {
@@ -295,8 +300,9 @@ impl Group {
         }
     }
 
-    /// A copy of the partition's state, if it is stable. [`Group::check_in`] must return it before a change
-    /// of members or partitions, and before any call that names this partition.
+    /// Returns a copy of the partition's state, unless it is being reassigned. [`Group::check_in`]
+    /// must return the copy before any change of members or partitions, and before any call for
+    /// this partition.
     pub(super) fn check_out(&self, partition: u32) -> Option<StablePartition> {
         let entry = self
             .partition_states
@@ -324,7 +330,7 @@ impl Group {
         self.members[slot as usize].as_mut().expect("the slot is taken")
     }
 
-    /// The partition, where `client` owns it.
+    /// Returns the partition's state if `client` owns the partition.
     fn owned_partition(
         &mut self,
         client: ClientId,
@@ -343,7 +349,8 @@ impl Group {
         self.partition_states.get_mut(partition as usize).filter(|entry| entry.epoch == epoch.0)
     }
 
-    /// Lets a leaving partition go where nothing is under way in it any more.
+    /// Completes the partition's pending handover if its owner has no running polls and no
+    /// uncommitted messages.
     fn complete_handover_if_idle(&mut self, partition: u32) {
         let entry = &self.partition_states[partition as usize];
         if entry.handover.is_none() || entry.progress.has_uncommitted_work() {
@@ -355,7 +362,8 @@ impl Group {
         remove_partition(&mut self.member_mut(to).incoming, partition);
     }
 
-    /// A leaving partition goes to whom this answers. The lists that it leaves have it still.
+    /// Completes a pending handover and returns the new owner. The caller must remove the partition
+    /// from the old owner's `owned` list and the new owner's `incoming` list.
     fn complete_handover(&mut self, partition: u32) -> u32 {
         let handover = self.partition_states[partition as usize].handover.take();
         let PendingHandover { to, .. } = handover.expect("only a leaving partition goes");
@@ -364,7 +372,7 @@ impl Group {
         to
     }
 
-    /// `to` owns it from now on, in a turn of its own.
+    /// Makes `to` the partition's owner, in a new epoch.
     fn assign(&mut self, partition: u32, to: u32) {
         self.begin_epoch(partition, to);
         self.member_mut(to).owned.push(partition);
@@ -378,7 +386,8 @@ impl Group {
         entry.progress.reset_for_new_owner();
     }
 
-    /// Takes out of all lists what is another member's by now, or is to become another's.
+    /// Removes from each member's lists the partitions that it no longer owns or will no longer
+    /// receive.
     fn prune_member_lists(&mut self) {
         let parts = &self.partition_states;
         for (slot, member) in (0..).zip(&mut self.members) {
@@ -389,7 +398,8 @@ impl Group {
     }
 }
 
-/// What goes next stands near the end.
+/// Removes `partition` from `list`. Searches from the end, because handovers take partitions from
+/// there.
 fn remove_partition(list: &mut Vec<u32>, partition: u32) {
     let index = list.iter().rposition(|other| *other == partition);
     list.remove(index.expect("what goes is in the lists of both"));

@@ -1,4 +1,4 @@
-//! Groups under random steps from a seed, held against what must be true after each of them.
+//! Applies seeded random operations to groups, and checks the invariants after each operation.
 
 use fastrand::Rng;
 
@@ -6,7 +6,7 @@ use super::*;
 
 const TIMEOUT_US: u64 = 100;
 
-/// A group, and polls and stores that have begun there.
+/// A group under test, with its polls and stores in flight.
 struct GroupHarness {
     rng: Rng,
     group: Group,
@@ -42,7 +42,7 @@ impl GroupHarness {
                 self.group.set_partitions(count);
             }
             4..=12 => {
-                // Mostly what it may poll.
+                // Poll one of the client's assigned partitions, if it has any.
                 let assigned = self.group.assignment(client).map(|assigned| assigned.partitions);
                 let partition = take_random(&mut self.rng, &mut assigned.unwrap_or_default());
                 let partition = partition.unwrap_or(11);
@@ -78,7 +78,7 @@ impl GroupHarness {
         self.group.expire_handovers(self.now_us);
     }
 
-    /// Everything that has to be true at any time.
+    /// Checks the invariants that must hold after every step.
     fn check_invariants(&mut self) {
         let Group {
             members, slots_by_client, partition_states, partition_count, generation, ..
@@ -91,7 +91,8 @@ impl GroupHarness {
         for (client, slot) in slots_by_client {
             assert_eq!(members[*slot as usize].as_ref().map(|member| member.client), Some(*client));
         }
-        // Each partition is in one list, its owner's; one that leaves is in its target's as well.
+        // Each partition is in exactly one `owned` list. With a pending handover, it is also in its
+        // target's `incoming` list.
         let lists = |of: fn(&Member) -> &Vec<u32>| {
             let mut all = Vec::new();
             for (slot, member) in (0u32..).zip(members) {
@@ -115,7 +116,8 @@ impl GroupHarness {
         }
     }
 
-    /// At most one member may poll a partition, and what members are told is what they may.
+    /// Checks that at most one member may poll each partition, and that each member may poll
+    /// exactly its assignment.
     fn check_polls(&mut self) {
         let clients: Vec<_> = self.group.clients().collect();
         let mut pollable = vec![0; 12];
@@ -133,7 +135,8 @@ impl GroupHarness {
         assert!(pollable.iter().all(|members| *members <= 1), "{pollable:?}");
     }
 
-    /// Once nothing leaves any more, members are level within one.
+    /// Lets all handovers time out, and checks that the members' partition counts differ by at most
+    /// one.
     fn check_balanced_after_timeout(&mut self) {
         self.now_us += TIMEOUT_US;
         self.group.expire_handovers(self.now_us);

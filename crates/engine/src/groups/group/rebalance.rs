@@ -1,18 +1,19 @@
-//! Who gets which partition. Two ways, as the reference server has them (iggy-behaviour.md, 11).
+//! Assigns partitions to members, with the reference server's two strategies (iggy-behaviour.md,
+//! section 11).
 
 use super::{Group, NO_OWNER, PendingHandover};
 
 impl Group {
-    /// After somebody came: partitions that are nobody's are dealt to those that have none; then
-    /// those with more than their share give what is too much, from the end of their lists.
+    /// Rebalances after a member has joined. Unowned partitions go to the members that have none.
+    /// Then members with more than their share give up the excess, from the end of their lists.
     ///
-    /// Shares are counted as though everything that leaves had gone already: a partition whose
-    /// owner is not done with it gets another target where two come one after the other. So the
-    /// members are level, within one, as soon as nothing leaves any more.
+    /// Shares are counted as if all pending handovers had completed. If two members join in a row,
+    /// a pending handover may therefore get a new target. Once all handovers have completed, the
+    /// members' partition counts differ by at most one.
     ///
-    /// Four partitions: A comes and gets `[0, 1, 2, 3]`. B comes: two is fair, A gives from its
-    /// end, A `[0, 1]`, B `[3, 2]`. C comes: one is fair and one is left over, so the first with
-    /// too many may keep two, A `[0, 1]`, B `[3]`, C `[2]`.
+    /// Example with four partitions: A joins and gets `[0, 1, 2, 3]`. When B joins, the fair share
+    /// is two, which gives A `[0, 1]` and B `[3, 2]`. When C joins, the fair share is one with a
+    /// remainder of one, so the first member with too many keeps two: A `[0, 1]`, B `[3]`, C `[2]`.
     pub(super) fn rebalance_cooperatively(&mut self, now_us: u64) {
         let recipients = self.members_without_partitions();
         let unowned = (0..self.partition_count)
@@ -32,8 +33,9 @@ impl Group {
         self.prune_member_lists();
     }
 
-    /// After somebody left, or partitions came or went: partition `i` is the `i mod n`-th member's.
-    /// What was under way stays so where the owner stays, and comes again at another one.
+    /// Reassigns all partitions after a member has left or the partition count has changed.
+    /// Partition `i` goes to member `i mod n`. A partition that keeps its owner keeps its progress;
+    /// otherwise its uncommitted messages are delivered again to the new owner.
     pub(super) fn reassign_all(&mut self) {
         self.generation += 1;
         self.next_deadline_us = u64::MAX;
@@ -60,14 +62,14 @@ impl Group {
         (0..).zip(&self.members).filter_map(|(slot, member)| member.as_ref().map(|_| slot))
     }
 
-    /// Members that have nothing and are to get nothing.
+    /// Returns the members that own no partition and have none incoming.
     fn members_without_partitions(&self) -> Vec<u32> {
         let has_none = |slot: &u32| self.member(*slot).owned.is_empty();
         let gets_none = |slot: &u32| self.member(*slot).incoming.is_empty();
         self.occupied_slots().filter(|slot| has_none(slot) && gets_none(slot)).collect()
     }
 
-    /// What is too much, from the end of each member's list.
+    /// Returns the partitions beyond each member's fair share, taken from the end of its list.
     fn excess_partitions(&self) -> Vec<u32> {
         let members = u32::try_from(self.slots_by_client.len()).expect("members are limited");
         let (fair, mut left_over) =
@@ -88,8 +90,8 @@ impl Group {
         excess
     }
 
-    /// Gives a partition that somebody has to `to`: at once where nothing is under way in it. The
-    /// lists that it leaves have it still, until [`Group::drop_given_away`].
+    /// Starts moving an owned partition to `to`. It moves at once if the owner has no uncommitted
+    /// work in it. Stale entries remain in the members' lists until [`Group::prune_member_lists`].
     fn start_handover(&mut self, partition: u32, to: u32, now_us: u64) {
         let entry = &mut self.partition_states[partition as usize];
         assert_ne!(entry.owner, to, "who gets something has nothing");

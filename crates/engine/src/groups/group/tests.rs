@@ -1,4 +1,4 @@
-//! Steps of a group by table: what each does to members, their partitions and the generation.
+//! Table-driven tests of how each operation changes a group's members, assignments and generation.
 
 use super::*;
 
@@ -9,24 +9,24 @@ const B: ClientId = ClientId(0xB);
 const C: ClientId = ClientId(0xC);
 const D: ClientId = ClientId(0xD);
 
-/// One step.
+/// An operation on the group under test.
 #[derive(Debug, Clone, Copy)]
 enum Step {
     Join(ClientId),
     Leave(ClientId),
     Partitions(u32),
-    /// The member polls the partition and is served messages up to the offset.
+    /// The member polls the partition and receives messages up to the offset.
     Poll(ClientId, u32, u64),
-    /// It stores the offset.
+    /// The member stores the offset for the partition.
     Store(ClientId, u32, u64),
     Purge(u32),
-    /// The time is so many microseconds.
+    /// The clock advances to this time, in microseconds.
     Time(u64),
 }
 
 use Step::{Join, Leave, Partitions, Poll, Purge, Store, Time};
 
-/// A step, the generation after it, and what the members may poll then.
+/// A step, the expected generation after it, and the partitions that each member may then poll.
 type Row<'a> = (Step, u64, &'a [(ClientId, &'a [u32])]);
 
 fn apply_step(group: &mut Group, step: Step, now_us: &mut u64) {
@@ -104,7 +104,7 @@ fn members_get_no_partitions_if_the_topic_has_too_few() {
     check_steps("few partitions", 0, rows);
 }
 
-/// The lowest free slot is taken, and slots give the order.
+/// A new member takes the lowest free slot, and a full rebalance assigns partitions in slot order.
 #[test]
 fn a_new_member_reuses_the_lowest_free_slot() {
     let mut group = Group::new(3, TIMEOUT_US);
@@ -127,7 +127,8 @@ fn a_handover_waits_until_polled_messages_are_committed() {
         (Poll(A, 2, 9), 1, &[(A, &[0, 1, 2, 3])]),
         (Poll(A, 3, 5), 1, &[(A, &[0, 1, 2, 3])]),
         (Store(A, 3, 5), 1, &[(A, &[0, 1, 2, 3])]),
-        // 3 is done with and goes at once, 2 stays and is polled by nobody.
+        // Partition 3 is committed and moves at once. Partition 2 stays with A, and no member may
+        // poll it.
         (Join(B), 2, &[(A, &[0, 1]), (B, &[3])]),
         (Store(A, 2, 8), 2, &[(A, &[0, 1]), (B, &[3])]),
         (Store(A, 2, 9), 3, &[(A, &[0, 1]), (B, &[3, 2])]),
@@ -144,13 +145,14 @@ fn a_handover_completes_on_timeout_without_a_commit() {
         (Time(100), 1, &[(A, &[0, 1, 2, 3])]),
         (Join(B), 2, &[(A, &[0, 1]), (B, &[])]),
         (Time(129), 2, &[(A, &[0, 1]), (B, &[])]),
-        // Each that goes counts.
+        // Each completed handover increments the generation.
         (Time(130), 4, &[(A, &[0, 1]), (B, &[2, 3])]),
     ];
     check_steps("timeout", 4, rows);
 }
 
-/// One who comes while partitions leave gets a part of those, and their time runs on.
+/// A member that joins during pending handovers takes some of them over. Their timeouts are not
+/// restarted.
 #[test]
 fn a_join_can_retarget_a_pending_handover() {
     let rows: &[Row<'_>] = &[
@@ -173,7 +175,7 @@ fn a_leaving_member_cancels_all_pending_handovers() {
         (Poll(A, 1, 9), 1, &[(A, &[0, 1])]),
         (Join(B), 2, &[(A, &[0]), (B, &[])]),
         (Leave(B), 3, &[(A, &[0, 1])]),
-        // It is A's still, who has not stored it.
+        // A still has uncommitted messages in partition 1, so the handover waits again.
         (Join(C), 4, &[(A, &[0]), (C, &[])]),
         (Leave(A), 5, &[(C, &[0, 1])]),
         (Time(1_000), 5, &[(C, &[0, 1])]),
@@ -193,7 +195,7 @@ fn a_purge_completes_the_partitions_pending_handover() {
     check_steps("purge", 2, rows);
 }
 
-/// Members A and B; 0 is A's, 1 is A's and leaves for B.
+/// Returns a group in which A owns partitions 0 and 1, and partition 1 is being handed over to B.
 fn group_with_pending_handover() -> Group {
     let mut group = Group::new(2, TIMEOUT_US);
     let mut now_us = 0;
@@ -233,7 +235,7 @@ fn polls_and_stores_are_fenced_by_membership_and_ownership() {
     assert!(!group.leave(C));
 }
 
-/// A poll that runs may be served messages: its partition stays until it is over.
+/// A running poll may still deliver messages, so the handover waits until the poll ends.
 #[test]
 fn a_running_poll_delays_the_handover_of_its_partition() {
     let mut group = Group::new(2, TIMEOUT_US);
@@ -243,7 +245,7 @@ fn a_running_poll_delays_the_handover_of_its_partition() {
     group.join(B, 0);
     assert!(group.end_poll(1, first, None, false));
     assert_eq!(group.assignment(B).map(|a| a.partitions), Ok(vec![]));
-    // Served, and stored as done with it.
+    // This poll delivers messages and commits them.
     assert!(group.end_poll(1, second, Some(3), true));
     assert_eq!(group.assignment(B).map(|a| a.partitions), Ok(vec![1]));
     assert_eq!(group.generation(), 3);
@@ -262,14 +264,14 @@ fn polls_and_stores_from_before_a_handover_are_ignored() {
     group.record_offset_lookup(1, poll, Some(100));
     assert!(!group.end_poll(1, poll, Some(9), false), "the messages come again");
     assert!(group.end_poll(1, later, Some(3), false));
-    // Would it count, 1 could go to C at once.
+    // If this stale store counted as a commit, partition 1 would move to C at once.
     group.end_store(1, store, Some(Some(9)));
     group.leave(A);
     group.join(C, TIMEOUT_US);
     assert_eq!(group.assignment(C).map(|a| a.partitions), Ok(vec![]));
 }
 
-/// A poll from an explicit offset may serve what is stored as done long since.
+/// A poll from an explicit offset may deliver messages that were committed long ago.
 #[test]
 fn an_earlier_commit_allows_a_handover_once_it_is_looked_up() {
     for (stored, is_handed_over) in [(Some(9), true), (Some(8), false), (None, false)] {

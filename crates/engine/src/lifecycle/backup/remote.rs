@@ -1,4 +1,5 @@
-//! Counts or downloads the part of a snapshot that is only in the bucket. Blocks, and never writes there.
+//! Counts or downloads the part of a snapshot that is only in the bucket. All functions block, and
+//! none writes to the bucket.
 
 use std::fs::{self, File};
 use std::io;
@@ -26,12 +27,13 @@ use crate::lifecycle::tier::download::{
     DownloadedSegment, Downloader, first_uncovered, segment_verifier,
 };
 
-/// A long sync would stall appends on the same file system.
+/// A download is synced after this many bytes, because a long sync would stall appends on the same
+/// file system.
 const SYNC_BYTES: u64 = 16 << 20;
-/// How often a wait for the store checks whether the engine was closed.
+/// How often to check whether the engine was closed, while waiting for the object store.
 const CLOSE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The messages and the known bytes of `snapshot` that are only in the bucket.
+/// Returns the number of messages, and their known bytes, that `snapshot` has only in the bucket.
 pub(super) fn count_omitted(snapshot: &Snapshot) -> (u64, u64) {
     let unlisted = unlisted_offsets(snapshot);
     let missing = published_segments(snapshot, snapshot.remote())
@@ -44,15 +46,15 @@ pub(super) fn count_omitted(snapshot: &Snapshot) -> (u64, u64) {
     )
 }
 
-/// The end of the first part of `segment`, if no local file holds that part. A replica's files need not
-/// begin and end with its objects.
+/// Returns the end offset of the prefix of `segment` that no local file holds, if there is such a
+/// prefix. A replica's segment boundaries need not match those of its objects.
 fn missing_prefix_end(snapshot: &Snapshot, segment: &RemoteSegment) -> Option<u64> {
     let end = local_segments_within(snapshot, segment).first().copied().unwrap_or(segment.end);
     (segment.base < end && snapshot.lacks_all(&(segment.base..end))).then_some(end)
 }
 
-/// Truncates the downloaded log at `path` before the batch at offset `end`. If damage hides that
-/// position, the rest counts as lost.
+/// Truncates the downloaded log at `path` before the batch at offset `end`. If damage prevents
+/// finding that batch, the remaining offsets count as lost.
 fn truncate_log(
     path: &Path,
     object: &mut DownloadedSegment,
@@ -80,7 +82,7 @@ fn truncate_log(
     file.sync_all()
 }
 
-/// The segments of `known` that are sealed in `snapshot`.
+/// Returns the segments of the manifest `known` that are sealed in `snapshot`.
 fn published_segments<'a>(
     snapshot: &'a Snapshot,
     known: Option<&'a RemoteManifest>,
@@ -89,13 +91,14 @@ fn published_segments<'a>(
     known.iter().filter(|segment| segment.end <= snapshot.end().segment)
 }
 
-/// Evicted offsets that only the bucket's manifest lists. The local copy lags on a full disk.
+/// Returns the evicted offsets that the local copy of the bucket's manifest does not list. That
+/// copy can lag on a full disk.
 fn unlisted_offsets(snapshot: &Snapshot) -> Range<u64> {
     let evicted = snapshot.evicted();
     snapshot.remote().map_or(0, RemoteManifest::end).max(evicted.start)..evicted.end
 }
 
-/// The local segments that begin within `segment`.
+/// Returns the base offsets of the local segments that begin within `segment`.
 fn local_segments_within<'a>(snapshot: &'a Snapshot, segment: &RemoteSegment) -> &'a [u64] {
     let below = |offset| snapshot.sealed().partition_point(|base| *base < offset);
     &snapshot.sealed()[below(segment.base)..below(segment.end)]
@@ -111,8 +114,8 @@ pub(super) struct PartitionDownload<'a> {
 }
 
 impl PartitionDownload<'_> {
-    /// Downloads the published segments whose files in `from` are missing or damaged, and returns their
-    /// bytes. Afterwards `snapshot` does not refer to the bucket.
+    /// Downloads the published segments whose files in `from` are missing or damaged, and returns
+    /// the bytes downloaded. Afterwards `snapshot` no longer refers to the bucket.
     pub(super) fn run(
         &self,
         snapshot: &mut Snapshot,
@@ -122,7 +125,8 @@ impl PartitionDownload<'_> {
         create_dirs(self.to)?;
         let unlisted = self.fetch_segment_list(unlisted_offsets(snapshot))?;
         let (mut bytes, mut unordered_end) = (0, 0);
-        // Without a tier, a partition that has evicted nothing does not keep this in memory.
+        // If no tier is configured and nothing was evicted, the partition does not keep this
+        // manifest in memory, so read the file.
         let known = snapshot.remote().cloned().or_else(|| {
             let bytes =
                 read_small(&from.join(MANIFEST_COPY_FILE), WHOLE_OBJECT_BYTES_MAX as usize).ok()?;
@@ -157,7 +161,7 @@ impl PartitionDownload<'_> {
             let beyond = |lost: &[Range<u64>], other: &[Range<u64>]| {
                 first_uncovered(lost, other.iter().cloned().chain(snapshot.given_up()))
             };
-            // Of two damaged copies, the backup needs one that has all that the other has.
+            // If both copies are damaged, one of them must hold every message that the other holds.
             let mut lost_here = Vec::new();
             if is_replaced
                 && !object.lost_offsets.is_empty()
@@ -185,7 +189,7 @@ impl PartitionDownload<'_> {
         Ok(bytes)
     }
 
-    /// The segments of `offsets` in the bucket's manifest.
+    /// Reads the bucket's manifest and returns the segments that cover `offsets`.
     fn fetch_segment_list(&self, offsets: Range<u64>) -> Result<Vec<RemoteSegment>, BackupError> {
         if offsets.is_empty() {
             return Ok(Vec::new());
@@ -199,7 +203,7 @@ impl PartitionDownload<'_> {
         Ok(stored.from(offsets.start).iter().filter(|s| s.base < offsets.end).copied().collect())
     }
 
-    /// Downloads the log to `path`, with any damage.
+    /// Downloads the segment's log to `path`, even if it is damaged.
     fn download_log(
         &self,
         segment: &RemoteSegment,
@@ -220,7 +224,8 @@ impl PartitionDownload<'_> {
         Ok(object)
     }
 
-    /// The offsets that the segment's file in `from` lacks; `None` if it cannot be read.
+    /// Returns the offsets that the segment's file in `from` lacks, or `None` if the file cannot be
+    /// read.
     fn offsets_lost_locally(
         &self,
         segment: &RemoteSegment,
@@ -241,7 +246,7 @@ impl PartitionDownload<'_> {
         Some(summary.lost_offsets)
     }
 
-    /// Runs `work` unless the engine is closed first.
+    /// Blocks on `work`, and fails with `Closed` if the engine is closed first.
     fn wait_unless_closed<T>(
         &self,
         work: impl Future<Output = Result<T, BackupError>>,

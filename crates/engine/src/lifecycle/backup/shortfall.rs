@@ -6,26 +6,27 @@ use std::ops::Range;
 
 use corelog_shard::PartitionId;
 
-/// A message names at most this many ranges.
+/// The maximum number of ranges that the error message lists.
 const LISTED_RANGES_MAX: usize = 20;
 
-/// What a replication layer knows about a data directory, and the partitions' files do not show.
+/// The data that a replication layer expects a data directory to hold. The partitions' files alone
+/// do not show this.
 #[derive(Debug, Clone, Default)]
 #[non_exhaustive]
 pub struct Expected {
     /// The committed start and end of each partition, by incarnation.
     pub committed: HashMap<u64, Range<u64>>,
-    /// Why the directory may lack further data.
+    /// A reason why the directory may lack further data.
     pub warning: Option<String>,
 }
 
-/// What an incomplete backup lacks.
+/// The data that an incomplete backup lacks.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Shortfall {
     /// The offsets that are missing or damaged. A range ends at `u64::MAX` if its end is unknown.
     pub missing: Vec<(PartitionId, Range<u64>)>,
-    /// Why it may lack further data.
+    /// A reason why the backup may lack further data.
     pub warning: Option<String>,
 }
 

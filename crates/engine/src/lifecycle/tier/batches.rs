@@ -15,17 +15,17 @@ use corelog_storage::TierError;
 use crate::data_dir::read_small;
 use crate::lifecycle::copy::to_io_error;
 
-/// The first read of a search. Later ones double.
+/// The size of a search's first read. Each later read is twice as large.
 const READ_BYTES_MIN: u64 = 128 << 10;
 const READ_BYTES_MAX: u64 = 2 << 20;
 const INDEX_BYTES_MAX: usize = 16 << 20;
 
-/// The offset after a verified batch.
+/// Returns the offset that follows a verified batch.
 pub(super) fn batch_end(batch: &BatchHeader) -> u64 {
     batch.end_offset().unwrap_or(u64::MAX)
 }
 
-/// The last sound batch that begins before `below` in the local segment `base`.
+/// Returns the last intact batch that begins before `below` in the local segment `base`.
 pub(super) async fn last_batch_in_file(
     dir: &Path,
     partition: u32,
@@ -40,14 +40,14 @@ pub(super) async fn last_batch_in_file(
         let mut buffer = vec![0; (range.end - range.start) as usize];
         match file.read_exact_at(&mut buffer, range.start).map_err(to_io_error(IoOp::Read, &path)) {
             Err(error) if !error.is_unreadable() => Err(error),
-            // Unreadable bytes fail verification.
+            // Pass unreadable bytes on, so that they fail verification like any other damage.
             _ => Ok(buffer.into()),
         }
     };
     find_last_batch(partition, base..below, bytes, &index, read).await
 }
 
-/// The last sound batch that begins before `below` in an uploaded segment.
+/// Returns the last intact batch that begins before `below` in an uploaded segment.
 pub(super) async fn last_batch_in_object(
     store: &dyn ObjectStore,
     (incarnation, partition): (u64, u32),

@@ -16,12 +16,12 @@ use super::owner_file;
 use super::settings::Tier;
 use crate::data_dir::DataDir;
 
-/// A store that takes longer for one small object counts as silent.
+/// The timeout for reading one small object from the store.
 pub(crate) const STORE_TIMEOUT: Duration = Duration::from_secs(10);
-/// The manifests that are tried if the bucket has no sound catalog.
+/// The maximum number of manifests to try if the bucket's catalog does not identify the directory.
 const MANIFESTS_MAX: usize = 16;
 
-/// Why the contents of the bucket are unknown.
+/// The reason why the bucket's contents could not be checked.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum BucketCheckError {
     #[error("this directory is tiered, but no bucket is configured; restart with --tier")]
@@ -38,7 +38,7 @@ pub(crate) enum BucketCheckError {
     Failed(String),
 }
 
-/// Blocks until `work` completes. `None` if the deadline passes first.
+/// Blocks until `work` completes. Returns `None` if the deadline passes first.
 pub(crate) fn block_on_until<T>(deadline: Instant, work: impl Future<Output = T>) -> Option<T> {
     block_on(or(async { Some(work.await) }, async {
         Delay::new(deadline.checked_duration_since(Instant::now())?).await;
@@ -64,7 +64,8 @@ impl BucketCheck {
         has(SAVED_CATALOG_FILE) || owner.map_or_else(|| has(OWNER_FILE), |it| it.is_claimed)
     }
 
-    /// Succeeds if the directory has no bucket, or the store knows the directory or one of its `incarnations`.
+    /// Succeeds if the directory has no bucket, or if the store holds a record of this directory or
+    /// of one of its `incarnations`.
     pub(crate) fn verify(
         &self,
         incarnations: &[u64],
@@ -91,7 +92,8 @@ impl BucketCheck {
         Err(BucketCheckError::WrongBucket(store.location().to_owned()))
     }
 
-    /// The offset at which the bucket's copy of a lost directory ends, and the evidence of that loss.
+    /// Returns the offset at which the bucket's copy of a lost partition directory ends, and the
+    /// evidence line for that loss.
     pub(crate) fn describe_lost_directory(
         &self,
         incarnation: u64,

@@ -1,7 +1,8 @@
-//! Decides by content whether a local log and the bucket's have one history.
+//! Checks by content whether a local log and the bucket's log have diverged.
 //!
-//! A batch's checksum covers its offset and the time of its append. Logs that have diverged never agree
-//! again, so the last batch that both hold decides. Without one, timestamps and recorded forks do.
+//! A batch's checksum covers its offset and the time of its append. Logs that have diverged never
+//! agree again, so it is enough to compare the last batch that both hold. If there is no such
+//! batch, timestamps and recorded forks are used instead.
 
 use corelog_format::BatchHeader;
 use corelog_format::tier::{Fork, RemoteManifest, RemoteSegment};
@@ -13,11 +14,11 @@ use super::local_log::LocalLog;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum LogComparison {
-    /// Both have the batch that ends at `end` and was stamped at `timestamp`.
+    /// Both logs hold the batch that ends at offset `end` and has this `timestamp`.
     Same { end: u64, timestamp: u64 },
-    /// They have no sound batch at a common offset, and nothing shows that they differ.
+    /// The logs have no intact batch at a common offset, and nothing shows that they differ.
     Inconclusive,
-    /// The local history leaves the bucket's here.
+    /// The local log diverges from the bucket's log at this point.
     Diverged(Fork),
 }
 
@@ -63,12 +64,13 @@ struct LogPair<'a> {
 }
 
 impl LogPair<'_> {
-    /// Compares the last batch before `below` of which both sides have a sound copy.
+    /// Compares the last batch before `below` of which both logs have an intact copy.
     async fn compare_last_common_batch(&self, mut below: u64) -> Result<LogComparison, TierError> {
         loop {
             let ours = match self.local.last_batch_before(below).await? {
                 Some(ours) => ours,
-                // The directory's evicted messages are the objects that it knows.
+                // For evicted messages, compare the objects that the local copy of the manifest
+                // lists.
                 None => {
                     let known = &self.local.manifest_copy.segments;
                     let Some(known) = known.iter().rfind(|known| known.base < below) else { break };
@@ -108,7 +110,7 @@ impl LogPair<'_> {
         Ok(LogComparison::Inconclusive)
     }
 
-    /// Bisects the offsets before a known difference.
+    /// Finds the first differing batch by bisecting the offsets before a known difference.
     async fn first_difference(&self, mut fork: Fork) -> Result<Fork, TierError> {
         let mut low = self.local.start;
         while low < fork.offset {

@@ -10,14 +10,15 @@ use corelog_format::{FileKind, IndexEntry};
 use corelog_io::store::{ObjectStore, StoreError, found};
 
 const RANGE_BYTES: u64 = 1 << 20;
-/// Concurrent downloads share these, but each gets at least one.
+/// The number of range requests in flight, shared among concurrent downloads. Each download gets at
+/// least one.
 const RANGES_IN_FLIGHT: usize = 16;
 
-/// What a download has found.
+/// The result of downloading and verifying one segment.
 pub(crate) struct DownloadedSegment {
-    /// The log and its index have the checksums of their upload.
+    /// Whether the log and its index match the checksums that were recorded at upload.
     pub(crate) is_intact: bool,
-    /// The offsets without a sound batch.
+    /// The offsets that no intact batch covers.
     pub(crate) lost_offsets: Vec<Range<u64>>,
     pub(crate) index: Vec<IndexEntry>,
     pub(crate) bytes: u64,
@@ -25,13 +26,14 @@ pub(crate) struct DownloadedSegment {
 
 #[derive(Default)]
 pub(crate) struct Downloader {
-    /// Each running download holds a clone.
+    /// Counts the running downloads, each of which holds a clone.
     running: Rc<()>,
 }
 
 impl Downloader {
-    /// Passes each piece of a log to `write`, with its position. A log with a wrong checksum is read twice, because
-    /// of bad transfers. A missing one is empty.
+    /// Downloads a segment's log, and passes each piece to `write` with its position. A log with a
+    /// wrong checksum is read a second time, in case the transfer was faulty. A missing log is
+    /// treated as empty.
     pub(crate) async fn read<E: From<StoreError>>(
         &self,
         store: &dyn ObjectStore,
@@ -78,13 +80,14 @@ impl Downloader {
     }
 }
 
-/// Begins to verify a copy of `segment`. Its `index` locates the batches after damage.
+/// Returns a verifier for a copy of `segment`. It uses `index` to find the batches that follow
+/// damage.
 pub(crate) fn segment_verifier(partition: u32, segment: &RemoteSegment, index: &[u8]) -> Summary {
     let hints = index.as_chunks().0.iter().map(IndexEntry::decode).collect();
     Summary::new(Walk::new(partition, segment.base..segment.end, 0..segment.bytes, hints))
 }
 
-/// The first part of `lost` that is in none of `covered`.
+/// Returns the first part of `lost` that no range in `covered` contains.
 pub(crate) fn first_uncovered(
     lost: &[Range<u64>],
     covered: impl IntoIterator<Item = Range<u64>>,

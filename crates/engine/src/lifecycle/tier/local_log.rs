@@ -1,4 +1,4 @@
-//! What a stopped directory holds of a partition, read without recovery and without a write.
+//! Reads a partition's log in a stopped data directory, without recovery and without writing.
 
 use std::collections::HashMap;
 use std::ops::Range;
@@ -21,14 +21,14 @@ use crate::lifecycle::journals;
 pub(crate) struct LocalLog {
     pub(super) path: PathBuf,
     pub(super) partition: u32,
-    /// The first retained offset of either tier.
+    /// The first retained offset, whether it is stored locally or in the bucket.
     pub(super) start: u64,
-    /// The first offset with local files.
+    /// The first offset that is stored in local files.
     pub(super) local_start: u64,
     pub(super) end: u64,
-    /// First offsets of the segment files, ascending.
+    /// The base offsets of the segment files, in ascending order.
     pub(super) segments: Vec<u64>,
-    /// The directory's copy of the bucket's manifest; empty if there is none.
+    /// The local copy of the bucket's manifest. Empty if there is none.
     pub(super) manifest_copy: RemoteManifest,
     pub(super) forks: Vec<Fork>,
     /// Offsets whose loss a repair has accepted.
@@ -82,7 +82,7 @@ impl LocalLog {
         Ok(LocalLog { end: last.as_ref().map_or(0, batch_end).max(end), ..log })
     }
 
-    /// The first segment file with messages that `manifest` does not cover.
+    /// Returns the base offset of the first non-empty segment file that `manifest` does not cover.
     pub(crate) fn first_unlisted_segment(&self, manifest: &RemoteManifest) -> Option<u64> {
         let has_bytes = |base| {
             self.path.join(segment_file_name(base)).metadata().is_ok_and(|file| file.len() > 0)
@@ -95,7 +95,7 @@ impl LocalLog {
         retained.find(|base| manifest.holding(*base).is_none() && has_bytes(*base))
     }
 
-    /// True if a sound local batch has any offset of `ranges`.
+    /// Whether an intact local batch holds any offset in `ranges`.
     pub(crate) async fn has_any_offset(&self, ranges: &[Range<u64>]) -> Result<bool, IoError> {
         for range in ranges.iter().filter(|range| !range.is_empty()) {
             if self
@@ -109,7 +109,7 @@ impl LocalLog {
         Ok(false)
     }
 
-    /// The last sound batch in the segments or the journal that begins before `offset`.
+    /// Returns the last intact batch, in the segments or the journal, that begins before `offset`.
     pub(super) async fn last_batch_before(
         &self,
         offset: u64,
@@ -123,12 +123,14 @@ impl LocalLog {
         }
         let journaled =
             self.journaled_batches.iter().copied().filter(|batch| batch.base_offset < offset);
-        // Of two with one offset the later counts: a replay skips what the segment has.
+        // On equal offsets `max_by_key` picks the segment's batch, which is correct because a
+        // replay skips batches that the segment already has.
         Ok(journaled.chain(written).max_by_key(|batch| batch.base_offset))
     }
 }
 
-/// The sound batches in the journals of `dir`, by incarnation. Opening the engine reports any damage.
+/// Returns the headers of the intact batches in the journals of `dir`, by incarnation. Damage is
+/// ignored here, because opening the engine reports it.
 pub(super) fn journaled_batches(dir: &DataDir) -> Result<HashMap<u64, Vec<BatchHeader>>, IoError> {
     let mut batches = HashMap::<_, Vec<_>>::new();
     for number in journals::journal_numbers(dir)? {

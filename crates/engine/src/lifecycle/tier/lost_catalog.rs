@@ -1,4 +1,4 @@
-//! Finds the partitions in a bucket that no catalog lists.
+//! Finds the partitions that have objects in a bucket but are not listed in any catalog.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +14,8 @@ use super::settings::Tier;
 use crate::groups::GroupId;
 use crate::topic::{PARTITIONS_MAX, TOPICS_MAX};
 
-/// The incarnations that have segments in the bucket, each with the highest generation among them.
+/// Returns the incarnations that have segments in the bucket, each with the highest generation of
+/// its segments.
 pub(super) async fn list_incarnations(tier: &Tier) -> Result<BTreeMap<u64, u64>, TierError> {
     let mut all = BTreeMap::new();
     for (key, _) in tier.store.list("").await? {
@@ -27,7 +28,7 @@ pub(super) async fn list_incarnations(tier: &Tier) -> Result<BTreeMap<u64, u64>,
     Ok(all)
 }
 
-/// Copies the bucket's catalog, sound or not, to a key that nothing deletes.
+/// Copies the bucket's catalog, even if it is damaged, to a key that is never deleted.
 pub(super) async fn back_up_catalog(tier: &Tier, generation: u64) -> Result<(), TierError> {
     if let Some((bytes, _)) = found(tier.store.get(CATALOG_KEY).await)? {
         tier.store.put(&format!("{CATALOG_KEY}-kept-{generation}"), bytes).await?;
@@ -35,10 +36,11 @@ pub(super) async fn back_up_catalog(tier: &Tier, generation: u64) -> Result<(), 
     Ok(())
 }
 
-/// New ids for what a bucket holds. It omits incarnations without a readable batch or a free id.
+/// The new ids assigned to the incarnations in a bucket. Incarnations are omitted if they have no
+/// readable batch or no id is free.
 #[derive(Default)]
 pub(super) struct InferredLayout {
-    /// Sorted by id.
+    /// Each partition's id and incarnation, sorted by id.
     pub(super) partitions: Vec<(PartitionId, u64)>,
     pub(super) groups: BTreeSet<GroupId>,
 }
@@ -79,7 +81,8 @@ pub(super) fn infer_layout(
     Ok(layout)
 }
 
-/// The partition number in the first segment whose first header names that of a verified batch.
+/// Returns the partition number from a segment's first batch header. Uses the first segment in
+/// which a verified batch confirms that number.
 async fn read_partition_number(
     tier: &Tier,
     manifest: &RemoteManifest,

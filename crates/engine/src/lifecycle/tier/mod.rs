@@ -2,14 +2,14 @@
 //!
 //! | file | contents |
 //! | --- | --- |
-//! | `settings`, `keeper`, `owner_file` | a running engine's rules, its bucket's catalog, and its claim |
+//! | `settings`, `worker`, `owner_file` | the tiering settings, the thread that publishes the catalog, and the ownership record |
 //! | `restore`, `take_over` | make a new or an existing directory the owner of a bucket |
-//! | `restrictions` | what a directory may delete before it has read its bucket |
-//! | `bucket_check` | whether the configured store is this directory's bucket |
-//! | `new_dir` | a started directory that a restore still accepts |
+//! | `restrictions` | decides what a directory may delete before it has read its bucket |
+//! | `bucket_check` | checks that the configured store is this directory's bucket |
+//! | `new_dir` | recognises a directory that was started but can still be restored into |
 //! | `download` | reads whole objects, and finds the messages that they lack |
 //! | `read_only`, `lost_catalog` | read a bucket, with or without its catalog |
-//! | `local_log`, `batches`, `compare` | whether a stopped log and the bucket's have one history |
+//! | `local_log`, `batches`, `compare` | check whether a local log and the bucket's log have diverged |
 
 mod batches;
 pub(crate) mod bucket_check;

@@ -1,6 +1,7 @@
-//! Recognises a directory that was first started with a bucket, has not claimed it, and has no messages.
+//! Recognises a directory that was first started with a bucket, has not claimed it, and has no
+//! messages.
 //!
-//! It may be the replacement of a lost volume, so a restore accepts it as if it were empty.
+//! Such a directory may be replacing a lost volume, so a restore accepts it as if it were empty.
 
 use std::path::Path;
 
@@ -16,7 +17,7 @@ use crate::data_dir::{DataDir, durable, list};
 
 const NEW_DIR_MARKER: &str = "tier-owner.new";
 
-/// Marks the directory if it is new, and returns whether it is.
+/// Creates the marker if the directory is new, and returns whether it is new.
 pub(super) fn mark_if_new(dir: &DataDir, model: &CatalogModel) -> bool {
     if model.claim().is_some() || dir.root().join(OWNER_FILE).exists() {
         return false;
@@ -53,7 +54,8 @@ pub(super) fn prepare_for_restore(dir: &DataDir, tier: &Tier) -> Result<(), IoEr
     remove_marker(dir)
 }
 
-/// True if a link, a quarantine or a segment with bytes is at or below `path`. A restore creates none.
+/// Whether `path` is or contains a symbolic link, a quarantine directory or a non-empty segment. A
+/// restore creates none of these.
 pub(super) fn has_messages(path: &Path) -> Result<bool, IoError> {
     let is_segment = path.extension().is_some_and(|extension| extension == "log");
     if path.is_symlink()

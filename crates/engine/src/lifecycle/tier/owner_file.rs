@@ -15,13 +15,15 @@ use rustix::rand::{GetRandomFlags, getrandom};
 use crate::data_dir::{DataDir, durable, read_small, sync_dir};
 use crate::lifecycle::copy::to_io_error;
 
-/// Listed among the files of a bucket's catalog that an unconfirmed copy wrote. No restore creates it.
+/// A pseudo-file that an unconfirmed copy of a directory lists in the bucket's catalog. A restore
+/// never creates it.
 pub(super) const UNCONFIRMED_FILE: &str = "tier-owner.unconfirmed";
 
-/// A copy of the owner record. Releases that store no claim in the catalog do not update it either.
+/// A copy of the owner record. Older releases, which store no claim in the catalog, do not update
+/// this copy either.
 const OWNER_COPY_FILE: &str = "tier-owner.last";
 
-/// The stored record; `None` if it is missing or damaged.
+/// Reads the owner record. Returns `None` if it is missing or damaged.
 pub(super) fn read(dir: &DataDir) -> Result<Option<Owner>, IoError> {
     let path = dir.root().join(OWNER_FILE);
     match Owner::decode(&read_small(&path, 4096)?) {
@@ -31,7 +33,7 @@ pub(super) fn read(dir: &DataDir) -> Result<Option<Owner>, IoError> {
     }
 }
 
-/// True for the record of a backup or a read-only restore.
+/// Whether `owner` is the record of a backup or a read-only restore, which owns no bucket.
 pub(super) fn is_disowned(owner: &Owner) -> bool {
     owner.is_claimed && owner.sequence == 0
 }
@@ -44,14 +46,15 @@ pub(super) fn new_id(dir: &DataDir) -> Result<u64, IoError> {
 }
 
 pub(super) fn store(dir: &DataDir, owner: &Owner) -> Result<(), IoError> {
-    // The copy is optional, but a stale one would look like the trace of an older release.
+    // The copy is optional, but a stale copy would wrongly suggest that an older release has
+    // updated the record.
     if is_disowned(owner) || write_record(dir, OWNER_COPY_FILE, &owner.encode()).is_err() {
         remove(dir, OWNER_COPY_FILE)?;
     }
     write_record(dir, OWNER_FILE, &owner.encode())
 }
 
-/// True if only an older release has advanced the record from `sequence` to `owner`.
+/// Whether the record advanced from `sequence` to `owner` only through writes by an older release.
 pub(super) fn is_advanced_by_older_release(dir: &DataDir, owner: &Owner, sequence: u64) -> bool {
     let last = read_small(&dir.root().join(OWNER_COPY_FILE), 4096).unwrap_or_default();
     sequence < owner.sequence
@@ -66,7 +69,8 @@ pub(super) fn claim(dir: &DataDir, owner: &Owner) -> Result<(), IoError> {
     confirm(dir)
 }
 
-/// Keeps the directory from writing to any bucket. Releases that do not know the marker are fenced.
+/// Prevents the directory from writing to any bucket. Releases that do not know the marker file are
+/// fenced instead.
 pub(super) fn make_read_only(dir: &DataDir) -> Result<(), IoError> {
     store(dir, &Owner { id: new_id(dir)?, sequence: 0, is_claimed: true })?;
     write_record(dir, READ_ONLY_FILE, b"This directory only reads its bucket.\n")
@@ -77,11 +81,13 @@ pub(super) fn confirm(dir: &DataDir) -> Result<(), IoError> {
     write_record(dir, ORIGIN_FILE, &current_origin(dir)?.encode())
 }
 
-/// True unless the directory is the one that was last confirmed, or none ever was.
+/// Whether the directory may be a copy: its identity differs from the confirmed one. False if no
+/// directory was ever confirmed.
 pub(super) fn may_be_copy(dir: &DataDir) -> bool {
     let path = dir.root().join(ORIGIN_FILE);
     if !path.exists() {
-        // The origin is recorded before the first catalog is saved.
+        // The origin is recorded before the first catalog is saved, so a saved catalog means that
+        // the origin file was lost.
         return dir.root().join(SAVED_CATALOG_FILE).exists();
     }
     let recorded = read_small(&path, 4096).ok().and_then(|bytes| Origin::decode(&bytes).ok());
@@ -103,14 +109,15 @@ pub(super) fn remove(dir: &DataDir, name: &str) -> Result<(), IoError> {
     durable::remove(&dir.root().join(name)).map(drop)
 }
 
-/// Stores a record atomically and durably. Replacing one works on a full disk.
+/// Stores a record atomically and durably. Replacing an existing record works even on a full disk.
 fn write_record(dir: &DataDir, name: &str, bytes: &[u8]) -> Result<(), IoError> {
     durable::overwrite(&dir.root().join(name), bytes, durable::FILE_MODE)?;
     // An earlier run may have been killed before it synced the new file's entry.
     sync_dir(dir.root())
 }
 
-/// Gives the backup `to` of a tiered directory a record that no bucket has, so that it only reads.
+/// If `from` is tiered, gives its backup `to` an owner record that matches no bucket, so that the
+/// backup can only read from the bucket.
 pub(crate) fn disown(from: &DataDir, to: &DataDir) -> Result<(), IoError> {
     if !from.root().join(OWNER_FILE).exists() {
         return Ok(());

@@ -12,7 +12,7 @@ use futures_lite::future::block_on;
 
 use super::settings::Tier;
 
-/// Partitions that a procedure works on at a time.
+/// The number of partitions that an operation such as a restore processes concurrently.
 pub(crate) const CONCURRENT_PARTITIONS_MAX: usize = 32;
 
 /// Runs `work` for all items, a bounded number at a time, and stops at the first error.
@@ -24,12 +24,12 @@ pub(crate) fn try_map_concurrently<T, R, E>(
     items.chunks(CONCURRENT_PARTITIONS_MAX).flat_map(run).collect()
 }
 
-/// An object as it was read.
+/// The decoded contents and the version of an object in the bucket.
 #[derive(Clone)]
 pub(crate) struct StoredObject<T> {
-    /// `None` if it is missing or damaged.
+    /// The decoded object, or `None` if it is missing or damaged.
     pub(crate) value: Option<T>,
-    /// `None` if it is missing.
+    /// The object's version, or `None` if it is missing.
     pub(crate) version: Option<Version>,
 }
 
@@ -37,7 +37,7 @@ pub(crate) async fn read_catalog(tier: &Tier) -> Result<StoredObject<RemoteCatal
     read_object(tier, CATALOG_KEY.to_owned(), RemoteCatalog::decode).await
 }
 
-/// True if the catalog's writer is a copy that the operator has not confirmed.
+/// Whether the catalog was written by a copied directory that the operator has not confirmed.
 pub(crate) fn is_unconfirmed(catalog: &RemoteCatalog) -> bool {
     catalog.files.iter().any(|(name, _)| name == super::owner_file::UNCONFIRMED_FILE)
 }
@@ -56,7 +56,7 @@ async fn read_object<T>(
     decode: impl Fn(&[u8]) -> Result<T, ObjectError>,
 ) -> Result<StoredObject<T>, TierError> {
     let (mut bytes, mut version) = found(tier.store.get(&key).await)?.unzip();
-    // A bad transfer must not pass for a damaged object.
+    // Read it again, so that a faulty transfer is not mistaken for a damaged object.
     if bytes.as_ref().is_some_and(|bytes| decode(bytes).is_err()) {
         (bytes, version) = found(tier.store.get(&key).await)?.unzip();
     }
@@ -66,7 +66,7 @@ async fn read_object<T>(
     }
 }
 
-/// The manifest that claiming the partition would store, without a generation.
+/// Returns the manifest that claiming the partition would store, with generation 0. Writes nothing.
 pub(super) async fn preview_claim(
     tier: &Tier,
     incarnation: u64,
@@ -76,7 +76,8 @@ pub(super) async fn preview_claim(
     Ok(RemoteManifest { generation: 0, ..manifest })
 }
 
-/// True for the error of a claim that concerns only its own partition.
+/// Whether `error` means that one partition's manifest is unusable, so that other partitions can
+/// still be claimed.
 pub(super) fn is_manifest_unusable(error: &TierError) -> bool {
     matches!(error, TierError::Object { .. } | TierError::ManifestLost { .. })
 }

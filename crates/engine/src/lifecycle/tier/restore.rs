@@ -1,8 +1,8 @@
-//! Rebuilds a data directory from a bucket, without downloading segments. Blocks.
+//! Rebuilds a data directory from a bucket, without downloading segments. All functions block.
 //!
-//! The marker of an incomplete restore is the first thing to become durable and the last to go. Another
-//! attempt replaces what an interrupted one left, unless messages have appeared there, and takes the bucket
-//! over again.
+//! The marker of an incomplete restore is made durable first and removed last. A new attempt
+//! replaces the files of an interrupted one, unless messages have since been added, and takes the
+//! bucket over again.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -38,10 +38,10 @@ const MARKER_TEXT: &str = "This restore is running or was interrupted. Run it ag
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Restored {
-    /// Every partition of the bucket's catalog, by id. One whose manifest cannot be used gets no
-    /// directory, and its objects stay.
+    /// The result for every partition in the bucket's catalog, by id. A partition whose manifest is
+    /// unusable gets no directory, and its objects are kept.
     pub partitions: Vec<(PartitionId, Result<RestoredLog, TierError>)>,
-    /// The embedder's files that were put back.
+    /// The embedder's files that were restored.
     pub files: Vec<String>,
     /// The bucket's catalog was lost or damaged. The partitions were found by their objects, and have new
     /// topics with placeholder names and no retention. The embedder's files are lost.
@@ -59,14 +59,14 @@ pub struct Restored {
 pub struct RestoredLog {
     /// The first retained offset.
     pub start: u64,
-    /// The offset of the next append. The former owner may have given it, and higher ones, to messages
-    /// that it did not upload.
+    /// The offset of the next append. The former owner may have assigned this and higher offsets to
+    /// messages that it did not upload.
     pub end: u64,
-    /// Segments in the bucket.
+    /// The number of segments in the bucket.
     pub segments: usize,
-    /// Their bytes.
+    /// The total size of those segments, in bytes.
     pub bytes: u64,
-    /// Those of them that were damaged when they were uploaded.
+    /// The number of segments that were already damaged when they were uploaded.
     pub damaged_segments: usize,
     /// The manifest was lost or damaged, and was rebuilt from the objects. The consumer offsets are lost.
     pub is_manifest_rebuilt: bool,
@@ -76,7 +76,8 @@ pub struct RestoredLog {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum RestoreError {
-    /// The directory has entries and is not an interrupted restore, or has messages. Nothing was changed.
+    /// The directory holds messages, or is neither empty nor an interrupted restore. Nothing was
+    /// changed.
     #[error("{} is not empty; restore into a new or empty directory", path.display())]
     NotEmpty {
         /// The directory.
@@ -109,12 +110,13 @@ pub(crate) fn refuse_incomplete(dir: &DataDir) -> Result<(), OpenError> {
     }
 }
 
-/// Makes `path`, a new or empty directory, the owner of `tier`'s bucket, and fills it with the catalog,
-/// the embedder's files and a partition that continues each uploaded log. Open it with the same store.
-/// A directory that an engine [reports as new](crate::tier::TierStatus::is_new) is accepted until it has a message.
+/// Makes `path`, a new or empty directory, the owner of `tier`'s bucket, and fills it with the
+/// catalog, the embedder's files and a partition that continues each uploaded log. Open it with the
+/// same store. A directory that an engine [reports as new](crate::tier::TierStatus::is_new) is
+/// accepted until it has a message.
 ///
-/// A former owner that still runs can no longer change the bucket. What it had not uploaded is lost, and
-/// **those offsets are given out again**.
+/// A former owner that still runs can no longer change the bucket. Messages that it had not
+/// uploaded are lost, and **their offsets are assigned again**.
 ///
 /// # Errors
 /// See [`RestoreError`]. Damage to one partition's manifest is reported in [`Restored`] instead.
@@ -122,12 +124,13 @@ pub fn restore(path: impl AsRef<Path>, tier: &Tier) -> Result<Restored, RestoreE
     restore_into(path.as_ref(), tier, BucketAccess::Owner)
 }
 
-/// As [`restore`], for a drill: neither this nor an engine on `path` writes to the bucket, and its owner
-/// is not disturbed. The directory serves what the bucket has now, until the owner's retention deletes it.
-/// [`take_over`](crate::tier::take_over) can make it the owner later.
+/// As [`restore`], but for a recovery drill. Neither this function nor an engine on `path` writes
+/// to the bucket, so its owner is not disturbed. The directory serves the messages that the bucket
+/// has now, until the owner's retention deletes them. [`take_over`](crate::tier::take_over) can
+/// make it the owner later.
 ///
 /// # Errors
-/// Those of [`restore`].
+/// The errors of [`restore`].
 pub fn restore_read_only(path: impl AsRef<Path>, tier: &Tier) -> Result<Restored, RestoreError> {
     restore_into(path.as_ref(), tier, BucketAccess::ReadOnly)
 }
@@ -151,7 +154,7 @@ fn restore_into(path: &Path, tier: &Tier, access: BucketAccess) -> Result<Restor
     new_dir::prepare_for_restore(&dir, tier)?;
     let streams = dir.root().join("streams");
     if streams.exists() {
-        // It may be a mount point.
+        // Empty the directory instead of removing it, because it may be a mount point.
         durable::remove_matching(&streams, |_| true)?;
     }
     restored.partitions = try_map_concurrently(&catalog.partitions, async |entry| {
@@ -172,7 +175,7 @@ fn restore_into(path: &Path, tier: &Tier, access: BucketAccess) -> Result<Restor
     })?;
     for (name, bytes) in remote.files.into_iter().filter(|(name, _)| is_embedder_file_name(name)) {
         owner_file::remove(&dir, &name)?;
-        // They may hold credentials.
+        // These files may hold credentials.
         create_unsynced_file(&dir.root().join(&name), &bytes, 0o600)?;
         restored.files.push(name);
     }
@@ -194,7 +197,8 @@ fn begin_restore(
     tier: &Tier,
     access: BucketAccess,
 ) -> Result<(RemoteCatalog, Restored), RestoreError> {
-    // First, so that a partition which a running owner adds meanwhile does not look unlisted.
+    // List the objects before reading the catalog, so that a partition that a running owner adds
+    // meanwhile does not appear unlisted.
     let mut found = block_on(lost_catalog::list_incarnations(tier))?;
     let stored = block_on(read_catalog(tier))?;
     let is_catalog_rebuilt = stored.value.is_none();
@@ -207,7 +211,8 @@ fn begin_restore(
     let accept =
         |remote: &RemoteCatalog| Ok::<_, RestoreError>(CatalogCopy::from_remote(&remote.rows)?);
     accept(&remote)?;
-    // The former owner is only displaced by a directory that can be written.
+    // Write the marker first, so that the former owner is fenced only if this directory is
+    // writable.
     durable::create_marker(&dir.root().join(INCOMPLETE_MARKER), MARKER_TEXT)?;
     if access == BucketAccess::Owner {
         let store = &*tier.store;
@@ -237,7 +242,8 @@ fn remove_listed(found: &mut BTreeMap<u64, u64>, catalog: &RemoteCatalog) {
     }
 }
 
-/// Adds the incarnations that are newer than `remote`. Also returns the ids of their new streams.
+/// Adds the incarnations that are newer than the catalog `remote` to it. Also returns the ids of
+/// their new streams.
 fn add_newer_incarnations(
     tier: &Tier,
     remote: RemoteCatalog,
@@ -261,20 +267,20 @@ fn add_newer_incarnations(
     let merged = model.merge(&added, MergeSide::Local, &mut |_| MergeSide::Local)?.model;
     let RemoteCatalog { partitions, rows, .. } = CatalogCopy::from_model(&merged).to_remote();
     let streams = added.stream_infos().iter().map(|stream| stream.id).collect();
-    // Without an owner, as a rebuilt one: the former owner has not written these rows.
+    // Clear the owner, as for a rebuilt catalog, because the former owner did not write these rows.
     Ok((
         RemoteCatalog { owner: 0, generation: generation + 1, partitions, rows, ..remote },
         streams,
     ))
 }
 
-/// A catalog for the incarnations in `found` that have a readable batch.
+/// Builds a catalog for the incarnations in `found` that have a readable batch.
 fn rebuild_catalog(tier: &Tier, found: &BTreeMap<u64, u64>) -> Result<RemoteCatalog, RestoreError> {
     let incarnations: Vec<u64> = found.keys().copied().collect();
     let free = Vec::from_iter((0..STREAMS_MAX).take(incarnations.len()));
     let layout = lost_catalog::infer_layout(tier, &incarnations, &free)?;
     if layout.partitions.is_empty() {
-        // A damaged catalog is reported as such.
+        // Distinguish a damaged catalog from a missing one in the error.
         let key = CATALOG_KEY.to_owned();
         let why = block_on(tier.store.get(&key))
             .ok()
@@ -290,7 +296,8 @@ fn rebuild_catalog(tier: &Tier, found: &BTreeMap<u64, u64>) -> Result<RemoteCata
     Ok(RemoteCatalog { generation, ..CatalogCopy::from_model(&model).to_remote() })
 }
 
-/// Accepts an empty or a new directory, and an interrupted restore to which no messages were added.
+/// Fails unless the directory is empty, new, or an interrupted restore to which no messages were
+/// added.
 fn refuse_if_not_empty(dir: &DataDir) -> Result<(), RestoreError> {
     let is_used = match dir.root().join(INCOMPLETE_MARKER).exists() {
         true => dir.journal_dir().exists() || has_messages(&dir.root().join("streams"))?,
@@ -315,7 +322,7 @@ fn create_partition(
         segments: manifest.segments.len(),
         bytes: manifest.segments.iter().map(|segment| segment.bytes).sum(),
         damaged_segments: manifest.segments.iter().filter(|segment| segment.is_damaged).count(),
-        // An owner's first manifest lists no segments.
+        // An owner's first manifest normally lists no segments, so one that does was rebuilt.
         is_manifest_rebuilt: manifest.sequence == 1 && !manifest.segments.is_empty(),
     };
     let path = dir.partition_dir(entry.id);
@@ -326,7 +333,7 @@ fn create_partition(
     Ok(log)
 }
 
-/// Names and contents of the files of a partition that continues `manifest`.
+/// Returns the names and contents of the files of a partition that continues the log in `manifest`.
 pub(super) fn partition_files(
     entry: &PartitionEntry,
     manifest: RemoteManifest,

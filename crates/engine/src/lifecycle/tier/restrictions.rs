@@ -9,7 +9,8 @@ use super::worker::saved;
 use crate::catalog::CatalogHandle;
 use crate::data_dir::DataDir;
 
-/// Call it before any partition opens, whether or not a store is configured.
+/// Sets `restrictions` from the directory's records. Call it before any partition opens, whether or
+/// not a store is configured.
 pub(crate) fn load(
     dir: &DataDir,
     catalog: &CatalogHandle,
@@ -27,7 +28,8 @@ pub(crate) fn load(
     if is_backup || is_read_only || claim.is_some_and(|claim| claim.is_fenced) {
         restrictions.set_superseded();
     }
-    // The copy of the bucket's catalog shows which topics are affected, so the others keep their retention.
+    // The saved copy of the bucket's catalog shows which topics are affected, so retention can
+    // continue for the other topics.
     if knows_tier && saved::load(dir).is_some_and(|saved| catalog.protect_if_behind(&saved.catalog))
     {
         return;

@@ -1,4 +1,4 @@
-//! Where an engine's second tier is, and how it is used.
+//! The settings of an engine's object storage tier.
 
 mod retrying;
 
@@ -21,12 +21,12 @@ const PART_BYTES_MIN: usize = 5 << 20;
 
 type FileCheck = fn(&[u8]) -> bool;
 
-/// An object store and the rules for it, for [`EngineBuilder::tier`](crate::EngineBuilder::tier). The
-/// rules may change at any start.
+/// An object store and its tiering settings, for
+/// [`EngineBuilder::tier`](crate::EngineBuilder::tier). The settings may change at any restart.
 ///
 /// # Limits
-/// - A poll of evicted messages may return fewer than it asked for, and its records keep up to eight times
-///   their size in memory.
+/// - A poll of evicted messages may return fewer messages than requested, and its records keep up
+///   to eight times their size in memory.
 /// - Each shard lets 512 polls wait for the store. Further ones fail with `Busy`.
 /// - Besides its cache, each shard uses up to 48 MiB for transfers, or 18 MiB if memory is scarce.
 /// - A replica can be tiered only as a [state machine](crate::EngineBuilder::state_machine).
@@ -36,19 +36,20 @@ type FileCheck = fn(&[u8]) -> bool;
 pub struct Tier {
     pub(crate) store: Arc<dyn ObjectStore + Send + Sync>,
     pub(crate) files: Vec<String>,
-    /// Those of `files` that can be checked.
+    /// The validation functions for those `files` that have one.
     pub(crate) file_checks: BTreeMap<String, FileCheck>,
     /// Seals every segment that has a batch, whatever its age.
     pub(crate) seals_immediately: bool,
     config: TierConfig,
     cache_bytes: Option<usize>,
     retry_for: Duration,
-    /// A store that has never responded may have a wrong URL or wrong keys, so procedures report that sooner.
+    /// The timeout for the store's first response. It is shorter, because a store that has never
+    /// responded may have a wrong URL or wrong credentials.
     pub(crate) first_response_timeout: Duration,
 }
 
 impl Tier {
-    /// The default rules for `store`, such as a `corelog_tier::Store`.
+    /// Creates the default settings for `store`, such as a `corelog_tier::Store`.
     pub fn new(store: impl ObjectStore + Send + Sync) -> Tier {
         Tier {
             store: Arc::new(store),
@@ -75,8 +76,8 @@ impl Tier {
         self
     }
 
-    /// Seals a segment when its first batch is this old, so that it is uploaded. This bounds what a slow
-    /// partition loses with the machine. Default one hour.
+    /// Seals a segment when its first batch is this old, so that it is uploaded. This limits how
+    /// much data a low-traffic partition loses if the machine is lost. Default one hour.
     pub fn seal_after(mut self, age: Option<Duration>) -> Self {
         self.config.seal_after = age;
         self
@@ -96,22 +97,22 @@ impl Tier {
         self
     }
 
-    /// How long a restore, a take-over or a self-contained backup repeats a request that fails. Until the
-    /// store's first response it is at most 20 s. Default two minutes.
+    /// How long a restore, a take-over or a self-contained backup retries a failing request. Until
+    /// the store has responded once, the limit is 20 s. Default two minutes.
     pub fn retry_for(mut self, timeout: Duration) -> Self {
         self.retry_for = timeout;
         self
     }
 
-    /// For tests: replaces the 20 s that a procedure waits for the store's first response.
+    /// For tests: overrides the 20 s timeout for the store's first response.
     #[doc(hidden)]
     pub fn first_response_timeout(mut self, timeout: Duration) -> Self {
         self.first_response_timeout = timeout;
         self
     }
 
-    /// How long objects at least outlive retention, a purge or a deletion, for readers of them. The period
-    /// continues across restarts. Default 60 s.
+    /// The minimum time for which objects are kept after retention, a purge or a deletion, so that
+    /// their readers can finish. The period continues across restarts. Default 60 s.
     pub fn delete_after(mut self, grace: Duration) -> Self {
         self.config.delete_after = grace.min(FOREVER);
         self
@@ -124,29 +125,32 @@ impl Tier {
         self
     }
 
-    /// Keeps the file `name`, at the top of the data directory, in the bucket too; a restore puts it
-    /// back. Replace the file atomically, and keep it below 64 MiB. The bucket keeps its copy of a
-    /// missing file; an empty file removes it.
+    /// Also stores the file `name`, from the top of the data directory, in the bucket, so that a
+    /// restore recovers it. Replace the file atomically, and keep it below 64 MiB. If the local
+    /// file is missing, the bucket keeps its copy. An empty local file removes that copy.
     pub fn file(mut self, name: impl Into<String>) -> Self {
         self.files.push(name.into());
         self
     }
 
-    /// As [`Tier::file`], for a file whose contents `is_sound` can check. A damaged one is never uploaded,
-    /// and opening the engine replaces a missing or damaged one with the bucket's. If the directory has no
-    /// copy of the bucket's catalog, that waits up to 3 s for the store.
+    /// As [`Tier::file`], for a file whose contents `is_sound` can validate. A damaged file is
+    /// never uploaded, and opening the engine replaces a missing or damaged file with the bucket's
+    /// copy. If the directory has no saved copy of the bucket's catalog, this waits up to 3 s for
+    /// the store.
     pub fn checked_file(mut self, name: impl Into<String>, is_sound: fn(&[u8]) -> bool) -> Self {
         let name = name.into();
         self.file_checks.insert(name.clone(), is_sound);
         self.file(name)
     }
 
-    /// The store, for the probe and the catalog. It tolerates a limit of one write per key per second.
+    /// Returns the store for probing and for writing the catalog. It retries a write once, to
+    /// tolerate a limit of one write per key per second.
     pub(crate) fn retrying_store(&self) -> Arc<dyn ObjectStore> {
         Arc::new(RetryingStore::new(self, RetryPolicy::WritesOnce))
     }
 
-    /// The tier for one run of a procedure: see [`Tier::retry_for`].
+    /// Returns a copy of this tier that retries requests, for one restore, take-over or backup. See
+    /// [`Tier::retry_for`].
     pub(crate) fn with_retries(&self) -> Tier {
         let store = RetryingStore::new(self, RetryPolicy::AllFor(self.retry_for));
         Tier { store: Arc::new(store), ..self.clone() }
@@ -163,7 +167,7 @@ impl Tier {
         config.cache_bytes.saturating_add(config.transfer_bytes())
     }
 
-    /// The settings, with the default buffers scaled down to the memory.
+    /// Returns the settings with the default buffer sizes scaled down to fit the memory.
     fn scaled_config(&self, memory_bytes: usize, shards: usize) -> TierConfig {
         let (mut config, memory) = (self.config.clone(), memory_bytes / shards.max(1));
         let cache = (memory / 16).clamp(CACHE_BYTES_MIN, config.cache_bytes);
@@ -175,7 +179,7 @@ impl Tier {
         config
     }
 
-    /// The settings of each of `shards` shards.
+    /// Validates the settings, and returns the configuration for each of `shards` shards.
     pub(crate) fn config(
         &self,
         memory_bytes: usize,
@@ -191,7 +195,7 @@ impl Tier {
             let allowed = "a plain file name that the engine does not use".to_owned();
             return Err(InvalidLimit { option: "tier file number", value, allowed });
         }
-        // A segment that is sealed at once would hold one batch.
+        // With an age of zero, every segment would be sealed after one batch.
         config.seal_after = config.seal_after.map(|age| age.max(Duration::from_millis(1)));
         if self.seals_immediately {
             config.seal_after = Some(Duration::ZERO);
@@ -200,7 +204,8 @@ impl Tier {
     }
 }
 
-/// True for the name of a file at the top of the data directory that is not the engine's.
+/// Whether `name` is a plain file name that the engine does not use at the top of the data
+/// directory.
 pub(super) fn is_embedder_file_name(name: &str) -> bool {
     let own = ["", ".", "..", "LOCK", "clock", "streams", "trash", "journal"];
     let is_own = own.contains(&name)

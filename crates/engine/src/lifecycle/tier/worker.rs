@@ -1,4 +1,5 @@
-//! A thread that keeps the bucket's catalog current, and deletes the objects of ended partitions.
+//! The thread that keeps the bucket's catalog up to date, and deletes the objects of deleted or
+//! purged partitions.
 
 mod claim;
 pub(crate) mod discard;
@@ -32,7 +33,8 @@ use publisher::CatalogPublisher;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const BACKOFF_MAX: Duration = Duration::from_secs(10);
-/// The operator's marker that a copied or moved directory replaces its original.
+/// The marker file with which an operator confirms that a copied or moved directory replaces its
+/// original.
 const CONFIRM_MARKER: &str = "tier-confirm";
 
 /// An engine's tiering status: whether it owns its bucket, and whether the bucket is up to date.
@@ -45,26 +47,30 @@ pub struct TierStatus {
     pub is_fenced: bool,
     /// The directory was restored read-only, and never writes to the bucket.
     pub is_read_only: bool,
-    /// The directory may be a copy. It deletes nothing that it inherited until the entry `tier-confirm` is
-    /// created in it, as `corelog-broker tier confirm` does.
+    /// The directory may be a copy. It deletes no inherited object until the entry `tier-confirm`
+    /// is created in it, as `corelog-broker tier confirm` does.
     pub is_provisional: bool,
     /// The bucket's catalog has changes that the local one lacks. Nothing is written to the bucket.
     pub is_outdated: bool,
-    /// [Checked files](Tier::checked_file) of which only the bucket has a sound copy.
+    /// The number of [checked files](Tier::checked_file) of which only the bucket has an intact
+    /// copy.
     pub lost_files: u64,
-    /// Failed attempts to store the catalog or to delete the objects of ended partitions.
+    /// The number of failed attempts to store the catalog or to delete the objects of deleted or
+    /// purged partitions.
     pub errors: u64,
     /// Deleted or purged partitions whose objects may remain.
     pub ended_partitions: u64,
-    /// The directory was opened without messages, and its bucket is unread or another directory's. An append
-    /// would prevent a [`restore`](crate::tier::restore) into it, so the broker refuses sends.
+    /// The directory was opened without messages, and its bucket has not been read yet or belongs
+    /// to another directory. An append would prevent a [`restore`](crate::tier::restore) into it,
+    /// so the broker refuses sends.
     pub is_new: bool,
-    /// The directory is new, and the bucket has another one's data.
+    /// The directory is new, and the bucket holds another directory's data.
     pub needs_restore: bool,
 }
 
 impl TierStatus {
-    /// Why the directory does not own its bucket, with the remedy, if it is fenced or new.
+    /// Returns an error that explains why the directory does not own its bucket and how to fix
+    /// that. Returns `None` unless the directory is fenced or new.
     pub fn ownership_error(&self) -> Option<TierError> {
         match self {
             TierStatus { needs_restore: true, .. } => Some(TierError::NotRestored),
@@ -74,7 +80,7 @@ impl TierStatus {
     }
 }
 
-/// The handle of the thread. Dropping it stops the thread.
+/// The handle of the tiering thread. Dropping it stops the thread.
 pub(crate) struct TierWorker {
     state: Arc<WorkerState>,
     thread: Mutex<Option<(oneshot::Sender<()>, JoinHandle<()>)>>,
@@ -87,9 +93,9 @@ struct WorkerState {
     jobs: CatalogJobQueue,
     catalog_change_count: Arc<AtomicU64>,
     events: Events,
-    /// The count of catalog changes that the bucket has, plus one; 0 if it needs an update anyway.
+    /// The number of catalog changes that have been published, plus one. 0 forces an update.
     published_change_count: AtomicU64,
-    /// See [`TierStatus::is_new`]. Every send of a broker reads it.
+    /// See [`TierStatus::is_new`]. It is atomic because the broker reads it for every send.
     is_new: AtomicBool,
     status: Mutex<TierStatus>,
 }
@@ -150,7 +156,7 @@ impl TierWorker {
         Ok(Some(TierWorker { state, thread: Mutex::new(Some((stop, thread))) }))
     }
 
-    /// Ends the thread without waiting for the store.
+    /// Stops the thread without waiting for the object store.
     pub(crate) fn stop(&self) {
         let thread = self.thread.lock().unwrap_or_else(PoisonError::into_inner).take();
         if let Some((stop, thread)) = thread {
@@ -277,7 +283,8 @@ impl WorkerState {
         }
     }
 
-    /// The checks that must not wait for the store. Never returns.
+    /// Monitors free space and the confirmation marker, independently of the object store. Never
+    /// returns.
     async fn monitor_local_state(&self) {
         let mut volumes = Volumes::new(vec![self.dir.root().to_owned()], Vec::new());
         loop {

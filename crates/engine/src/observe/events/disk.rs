@@ -8,7 +8,8 @@ use corelog_io::IoOp;
 use super::{Events, emit};
 
 impl Events {
-    /// An operation has ended that was slow; it may have been told to hang before.
+    /// Logs a completed operation that was slow. `hung` is whether it was reported as hanging
+    /// before.
     pub(crate) fn io_slow(
         &self,
         shard: usize,

@@ -1,4 +1,4 @@
-//! Events of the engine as a whole: its life, its clock, its catalog, panics.
+//! Events of the engine as a whole: startup and shutdown, the clock, the catalog and panics.
 
 use std::fmt::Display;
 use std::path::Path;
@@ -58,7 +58,7 @@ impl Events {
         }
     }
 
-    /// Code on a shard, the embedder's or the engine's own.
+    /// Logs a panic in a task on a shard, whether it is the embedder's task or the engine's.
     pub(crate) fn task_panicked(&self, shard: usize, message: &str) {
         emit!(self, "task_panicked", "corelog::panic", ERROR,
             { shard, panic = message, }, "task panicked; the shard is still running");
@@ -69,7 +69,8 @@ impl Events {
             "the wall clock jumped; retention ignores a forward jump for 30 s");
     }
 
-    /// A lead of a few seconds is what a crash leaves, and is not reported.
+    /// Warns if the clock record is more than a minute ahead. A lead of a few seconds is normal
+    /// after a crash.
     pub(crate) fn clock_record_ahead(&self, path: &Path, by_us: u64) {
         if by_us > 60_000_000 {
             emit!(self, "clock_record_ahead", "corelog::clock", WARN,

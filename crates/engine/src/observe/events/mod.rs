@@ -1,10 +1,12 @@
-//! Events for `tracing`: what an operator must know, by names, targets and fields that stay.
+//! The `tracing` events for operators. Their names, targets and fields are stable.
 //!
-//! Told where it happens: on a shard's thread, mostly, which serves nobody until the embedder's
-//! subscriber has returned. Nothing is formatted or allocated where no subscriber wants the event.
-//! A subscriber that panics ends its event and nothing else. Of one kind at most [`TOLD_MAX`] events
-//! go out in [`WINDOW`], so that a bad disk under ten thousand partitions floods nobody; the next one
-//! says how many were kept back, as its field `suppressed`.
+//! An event is emitted on the thread where it occurs. That is usually a shard's thread, which
+//! serves no requests until the embedder's subscriber returns. Nothing is formatted or allocated
+//! unless a subscriber enables the event. A panic in a subscriber only loses that event.
+//!
+//! At most [`EVENTS_PER_WINDOW_MAX`] events of one name are emitted per [`RATE_LIMIT_WINDOW`], so
+//! that a bad disk with ten thousand partitions does not flood the log. The next emitted event
+//! reports the number of dropped ones in its field `suppressed`.
 
 mod directories;
 mod disk;
@@ -21,11 +23,11 @@ use std::time::{Duration, Instant};
 
 pub(crate) use engine::ScaledDefaults;
 
-/// Events of one kind in a window.
+/// The maximum number of events with the same name in one window.
 const EVENTS_PER_WINDOW_MAX: u32 = 20;
 const RATE_LIMIT_WINDOW: Duration = Duration::from_secs(10);
 
-/// Tells one event, if somebody wants it and not too many of its kind were told.
+/// Emits one event, if a subscriber enables it and its rate limit allows it.
 macro_rules! emit {
     ($events:expr, $name:literal, $target:literal, $level:ident,
      { $($fields:tt)* }, $text:literal) => {
@@ -47,7 +49,7 @@ macro_rules! emit {
 }
 pub(crate) use emit;
 
-/// As [`tell!`], with the fields that say which partition.
+/// As [`emit!`], with additional fields that identify the shard and the partition.
 macro_rules! emit_for_partition {
     ($events:expr, $shard:expr, $id:expr, $name:literal, $target:literal, $level:ident,
      { $($fields:tt)* }, $text:literal) => {
@@ -58,7 +60,7 @@ macro_rules! emit_for_partition {
 }
 use emit_for_partition;
 
-/// The way to `tracing` for one engine. Cheap to clone.
+/// Emits one engine's events to `tracing`. Cheap to clone.
 #[derive(Debug, Clone)]
 pub(crate) struct Events {
     inner: Arc<Inner>,
@@ -68,7 +70,7 @@ pub(crate) struct Events {
 struct Inner {
     engine: String,
     slow_io: Duration,
-    /// A few, by name.
+    /// The rate limit state for each event name. There are few names, so a linear search is enough.
     emitted_events: Mutex<Vec<(&'static str, RateLimitState)>>,
 }
 
@@ -80,13 +82,14 @@ struct RateLimitState {
 }
 
 impl Events {
-    /// Of the engine on the directory `data`; file operations are slow from `slow_io` on.
+    /// Creates the emitter for the engine in the directory `data`. File operations that take at
+    /// least `slow_io` count as slow.
     pub(crate) fn new(data: &Path, slow_io: Duration) -> Events {
         let engine = data.display().to_string();
         Events { inner: Arc::new(Inner { engine, slow_io, emitted_events: Mutex::default() }) }
     }
 
-    /// Where nobody listens.
+    /// Creates an emitter for tests.
     #[cfg(test)]
     pub(crate) fn for_test() -> Events {
         Events::new(Path::new("test"), Duration::from_secs(3600))
@@ -100,7 +103,8 @@ impl Events {
         &self.inner.engine
     }
 
-    /// How many of that name were kept back since the last one, where another may be told now.
+    /// Applies the rate limit. If the event may be emitted now, returns how many events of this
+    /// name were suppressed since the last one.
     fn check_rate_limit(&self, name: &'static str) -> Option<u64> {
         self.check_rate_limit_at(name, Instant::now())
     }
@@ -122,7 +126,8 @@ impl Events {
         Some(std::mem::take(&mut state.suppressed))
     }
 
-    /// The embedder's subscriber may panic; nothing of ours is held meanwhile.
+    /// Runs `emit` and catches any panic of the embedder's subscriber. No engine lock is held
+    /// meanwhile.
     fn catch_panic(&self, emit: impl FnOnce()) {
         let _ = catch_unwind(AssertUnwindSafe(emit));
     }
@@ -149,7 +154,7 @@ mod tests {
         assert_eq!(events.check_rate_limit_at("a", begin + RATE_LIMIT_WINDOW), Some(0));
     }
 
-    /// Name, target, level and own fields of every event in `source`.
+    /// Parses the name, target, level and specific fields of every event in `source`.
     fn emitted_events(source: &str) -> Vec<[String; 4]> {
         let source = source.split_whitespace().collect::<Vec<_>>().join(" ").replace("( ", "(");
         let calls = source.split("emit").filter_map(|call| {

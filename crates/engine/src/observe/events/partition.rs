@@ -12,7 +12,8 @@ use corelog_storage::{
 use super::{Events, emit, emit_for_partition};
 
 impl Events {
-    /// A partition was opened; what is not as a clean close leaves it is told by itself.
+    /// Logs that a partition was opened. Quarantined files, an altered tail and damage each get a
+    /// separate event.
     pub(crate) fn partition_opened(
         &self,
         shard: usize,

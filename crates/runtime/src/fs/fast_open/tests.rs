@@ -1,4 +1,4 @@
-//! On the file system of the target directory.
+//! Tests of the fast path, on the file system of the target directory.
 
 use std::fs::{self, File};
 use std::os::fd::AsFd;
@@ -12,11 +12,11 @@ use super::*;
 fn temp_dir() -> TempDir {
     let base = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../target/tmp");
     fs::create_dir_all(&base).expect("it is writable");
-    // The name without `..`, which the engine's paths do not have either.
+    // Canonicalised, because the engine's paths contain no `..` either.
     tempfile::tempdir_in(base.canonicalize().expect("it is there")).expect("a directory")
 }
 
-/// A directory with a file of five bytes in it.
+/// Creates a directory that contains one file of five bytes.
 fn dir_with_file() -> (TempDir, FastOpenDir, PathBuf) {
     let dir = temp_dir();
     let file = dir.path().join("a");

@@ -1,4 +1,5 @@
-//! Jobs that hang, jobs that wait behind them, and the threads that come and go for it.
+//! Tests of hung jobs, the jobs queued after them, and the extra threads that are started for
+//! those.
 
 use std::sync::mpsc;
 
@@ -6,7 +7,8 @@ use corelog_testkit::wait::{LIMIT, until};
 
 use super::*;
 
-/// A job that tells when it has begun, and hangs until the other end of `end` is dropped.
+/// Submits a job that signals `begun` when it starts, and then hangs until the sender of `end` is
+/// dropped.
 fn submit_hanging_job(
     ops: &FileOps,
     begun: &mpsc::Sender<()>,
@@ -15,13 +17,13 @@ fn submit_hanging_job(
     let (begun, end) = (begun.clone(), Arc::clone(end));
     let job = move || {
         begun.send(()).expect("the test waits for it");
-        // All hang in the lock but one, which hangs in the receiver.
+        // One job blocks on the receiver, and all others block on the lock.
         let _ = end.lock().unwrap_or_else(PoisonError::into_inner).recv();
     };
     ops.push(Box::new(job)).expect("the threads run");
 }
 
-/// Asks for a job that does nothing; the answer comes when it is done.
+/// Submits an empty job, and returns a receiver that is signalled when the job has run.
 fn submit_empty_job(ops: &FileOps) -> mpsc::Receiver<()> {
     let (done, receiver) = mpsc::channel();
     let job = move || {
@@ -60,7 +62,7 @@ fn hung_jobs_do_not_block_others_and_extra_threads_exit_afterwards() {
     assert!(ops.push(Box::new(|| ())).is_err(), "nobody would do it");
 }
 
-/// At the limit: what may be refused is, and names why; the rest waits and is done in the end.
+/// At the thread limit, an open is refused with a clear error. Other jobs wait, and eventually run.
 #[test]
 fn when_all_threads_hang_opens_are_refused_and_queued_jobs_survive() {
     let (pool, ops) = FileThreads::start(THREADS_MAX - 1).expect("threads can be started");
@@ -76,7 +78,7 @@ fn when_all_threads_hang_opens_are_refused_and_queued_jobs_survive() {
         let path = Path::new("/0.log");
         ops.run_or_refuse(IoOp::Open, path, |_| Ok(()))
     };
-    // Nothing waits yet: this one is taken, and waits.
+    // The queue is still empty, so this open is accepted and waits.
     let first = std::pin::pin!(open());
     let mut context = std::task::Context::from_waker(std::task::Waker::noop());
     assert!(first.poll(&mut context).is_pending());
@@ -95,7 +97,7 @@ fn when_all_threads_hang_opens_are_refused_and_queued_jobs_survive() {
     pool.join();
 }
 
-/// Jobs wait for longer than [`PATIENCE`], but the queue keeps moving.
+/// Jobs wait for longer than [`STALL_TIMEOUT`], but the queue keeps moving.
 #[test]
 fn many_short_jobs_start_no_extra_threads() {
     let (pool, ops) = FileThreads::start(1).expect("threads can be started");

@@ -1,5 +1,5 @@
-//! The lease table over plain memory: no glommio, so that Miri can run it (with
-//! `-Zmiri-ignore-leaks`, as one test is about a leak).
+//! Tests of the lease table on plain memory. They avoid glommio so that Miri can run them (with
+//! `-Zmiri-ignore-leaks`, because one test leaks on purpose).
 
 use std::rc::Rc;
 use std::sync::atomic::AtomicBool;
@@ -9,7 +9,7 @@ use std::thread;
 use super::*;
 use corelog_testkit::campaign_size;
 
-/// Counts the buffers that are alive, on the thread that may drop them.
+/// A test buffer that counts its live instances. It is not `Send`, like a runtime's buffer.
 #[derive(Clone)]
 struct Buffer {
     bytes: Rc<CountedBytes>,
@@ -32,7 +32,8 @@ impl AsRef<[u8]> for Buffer {
     }
 }
 
-// SAFETY: the vector is never touched again, and `Rc` keeps it in its place.
+// SAFETY: the vector is never modified after creation, and the `Rc` keeps it alive at a stable
+// address.
 unsafe impl Lendable for Buffer {}
 
 fn buffer(alive: &Rc<Cell<usize>>, bytes: Vec<u8>) -> Buffer {
@@ -122,8 +123,8 @@ fn leases_outstanding_at_shutdown_are_leaked_and_stay_readable() {
     drop(late);
 }
 
-/// Leases come back from four threads at once while the shard lends: none is lost, none comes back
-/// twice, and no byte is seen to change while it is lent.
+/// Four threads return leases concurrently while the shard lends more. No lease is lost or returned
+/// twice, and no byte changes while it is lent.
 #[test]
 fn leases_returned_concurrently_by_many_threads_are_all_reclaimed() {
     let rounds: u32 = if cfg!(miri) { 200 } else { campaign_size(100_000, 1_000_000) };

@@ -1,4 +1,4 @@
-//! A ring that is full: what waits for room, and who must not wait for those that do.
+//! Tests of a full ring: operations wait in the backlog without blocking wake-ups or each other.
 
 use std::cell::Cell;
 use std::fs;
@@ -17,14 +17,14 @@ fn pipe() -> (OwnedFd, fs::File) {
     (reader, writer.into())
 }
 
-/// Whether no descriptor of the pipe's other end is left.
+/// Whether all descriptors of the pipe's read end are closed.
 fn is_reader_closed(mut writer: &fs::File) -> bool {
     writer.write(&[1]).is_err_and(|error| error.kind() == std::io::ErrorKind::BrokenPipe)
 }
 
 #[test]
 fn a_remote_wakeup_arrives_when_the_first_iteration_fills_the_ring() {
-    // 2 entries, and no other way to be woken than the event.
+    // The ring has only 2 entries, and only the eventfd can wake the loop.
     let options = Options { entries: 2, ..Options::default() };
     let executor = Executor::new(options).expect("a ring");
     executor.run(with_timeout(async {
@@ -41,7 +41,7 @@ fn the_backlog_is_submitted_before_the_loop_sleeps() {
         let (silent, _writer) = pipe();
         let (ready, mut writer) = pipe();
         writer.write_all(&[1]).expect("it takes a byte");
-        // Far more than the queue takes at once; none of the first ever ends.
+        // Far more waits than the submission queue holds. None of these ever completes.
         let waits: Vec<_> = (0..20).map(|_| readable(silent.as_fd()).expect("it waits")).collect();
         with_timeout(readable(ready.as_fd()).expect("it waits")).await;
         drop(waits);
@@ -50,7 +50,7 @@ fn the_backlog_is_submitted_before_the_loop_sleeps() {
 
 #[test]
 fn pending_readiness_waits_do_not_block_io_and_can_be_cancelled() {
-    // The kernel gets 56 operations at a time.
+    // At most 56 operations are in flight.
     let executor = tiny_executor(0);
     executor.run(with_timeout(async {
         let (silent, writer) = pipe();
@@ -64,7 +64,7 @@ fn pending_readiness_waits_do_not_block_io_and_can_be_cancelled() {
             let (count, _) = zeros.read_at(Buffer::alloc(4096), 0, 4096).await;
             assert_eq!(count.expect("it reads"), 4096);
         }
-        // Their numbers go round, and no wait ends another.
+        // Keys are reused here, and cancelling one wait must not complete another.
         let (ready, mut ready_writer) = pipe();
         for _ in 0..10 {
             waits.truncate(70);

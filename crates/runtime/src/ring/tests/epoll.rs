@@ -1,4 +1,4 @@
-//! The executor without io_uring.
+//! Tests of the executor without io_uring.
 
 use std::cell::Cell;
 use std::fs;
@@ -36,7 +36,8 @@ fn file_operations_return_the_kernels_results_and_errors() {
 
 #[test]
 fn io_threads_are_bounded_and_exit_when_idle_or_at_shutdown() {
-    // Threads inherit the filters, whose number tells this test's threads from those of other tests.
+    // Threads inherit seccomp filters, so the number of filters distinguishes this test's threads
+    // from those of other tests.
     let threads = || {
         let filters = |task: std::path::PathBuf| {
             let status = fs::read_to_string(task.join("status")).unwrap_or_default();

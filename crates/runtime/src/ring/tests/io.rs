@@ -1,4 +1,4 @@
-//! Reads and writes: whole, refused, dropped, more than there is room for, and never answered.
+//! Tests of reads and writes that succeed, fail, are dropped, overflow the ring, or never complete.
 
 use std::cell::Cell;
 use std::fs;
@@ -36,7 +36,7 @@ pub(super) fn filled_buffer(len: usize, with: u8) -> Rc<Buffer> {
     Rc::new(buffer)
 }
 
-/// Writes a block of `path` again and again.
+/// Overwrites one block of `path` in an endless loop.
 pub(super) async fn write_forever(path: PathBuf) {
     let file = File::adopt(open(&path)).expect("adopted");
     let block = filled_buffer(BLOCK, 1);
@@ -59,7 +59,7 @@ pub(super) async fn assert_round_trip(file: &File) {
     for block in 0..8 {
         assert_eq!(read(file, u64::from(block) * 4096, BLOCK).await, [block; BLOCK]);
     }
-    // A part of a buffer, and the end of the file.
+    // Write part of a buffer, then read across and at the end of the file.
     let two = filled_buffer(2 * BLOCK, 9);
     assert_eq!(file.write_at(&two, BLOCK, 0).await.expect("it writes"), BLOCK);
     let all = read(file, 0, 16 * BLOCK).await;
@@ -108,7 +108,8 @@ fn a_write_to_a_full_disk_returns_enospc() {
 
 #[test]
 fn operations_beyond_the_ring_capacity_all_complete() {
-    // 2 entries, 64 completions; the kernel gets 56 at a time.
+    // The ring has 2 submission entries and 64 completion entries, so at most 56 operations are in
+    // flight.
     for pool in [0, 1 << 20] {
         let (dir, executor) = (temp_dir(), tiny_executor(pool));
         executor.run(async {
@@ -131,7 +132,7 @@ fn operations_beyond_the_ring_capacity_all_complete() {
     }
 }
 
-/// Pipes whose reads wait until something is written.
+/// A pipe, whose reads stay pending until something is written.
 struct Pipe {
     reader: File,
     writer: fs::File,
@@ -161,11 +162,11 @@ fn a_dropped_read_keeps_its_buffer_until_the_kernel_is_done() {
         for read in &mut reads {
             assert!(!poll_once(read).await);
         }
-        // Those that are with the kernel, and those in the backlog if there were any.
+        // Submit the reads, including any in the backlog.
         turn_to_io().await;
         drop(reads);
         drop(reader);
-        // The pool is used up by buffers that nobody sees any more: these are not of it.
+        // The dropped reads still hold all of the pool, so these buffers must come from the heap.
         let mut others: Vec<_> = (0..16).map(|_| Buffer::alloc(BLOCK)).collect();
         assert!(others.iter().all(|buffer| buffer.memory().registered_index().is_none()));
         others.iter_mut().for_each(|buffer| buffer.as_bytes_mut().fill(7));
@@ -188,7 +189,7 @@ fn a_pending_read_is_cancelled_when_the_executor_is_dropped() {
     let writer = executor.run(async {
         let Pipe { reader, writer } = pipe();
         let reader = Rc::new(reader);
-        // Some of them wait for room in the ring.
+        // Some of these reads have to wait in the backlog.
         for _ in 0..100 {
             let reader = Rc::clone(&reader);
             spawn(async move {
@@ -284,7 +285,7 @@ fn files_and_buffers_outlive_their_executor() {
     drop(executor);
     assert_eq!(bytes.as_bytes(), [3; BLOCK]);
     run(async {
-        // The executor of before is gone, and this one is another.
+        // The file belongs to the dropped executor, not to this new one.
         let error = file.write_at(&bytes, 0, 0).await.expect_err("its executor is gone");
         assert!(error.to_string().contains("ended"), "{error}");
     });

@@ -1,4 +1,4 @@
-//! Tests of the ring's executor.
+//! Tests of the ring executor.
 
 mod capacity;
 mod epoll;
@@ -23,7 +23,7 @@ fn executor() -> Executor {
     Executor::new(Options::default()).expect("the tests need io_uring")
 }
 
-/// An executor with a ring of the smallest size and a pool of `pool` bytes.
+/// Creates an executor with a minimal ring and a pool of `pool` bytes.
 fn tiny_executor(pool_bytes: usize) -> Executor {
     let options = Options { entries: 2, pool_bytes, ..Options::default() };
     Executor::new(options).expect("the tests need io_uring")
@@ -41,7 +41,7 @@ fn executor_with_registered_pool(options: Options) -> Executor {
     last.expect("the pool is registered")
 }
 
-/// Runs `main`, which is to end within a minute.
+/// Runs `main` on a new executor, and panics if it takes more than a minute.
 fn run<T>(main: impl Future<Output = T>) -> T {
     executor().run(with_timeout(main))
 }
@@ -56,14 +56,14 @@ async fn with_timeout<T>(main: impl Future<Output = T>) -> T {
     .await
 }
 
-/// Ends when `count` has reached `wanted`; counts are looked at in each turn.
+/// Yields until `count` has reached `wanted`, which keeps the event loop busy.
 async fn yield_until_count(count: &Rc<Cell<usize>>, wanted: usize) {
     while count.get() < wanted {
         super::yield_now().await;
     }
 }
 
-/// Polls `future` once, and answers whether it has ended.
+/// Polls `future` once, and returns whether it has completed.
 async fn poll_once<F: Future + Unpin>(future: &mut F) -> bool {
     poll_fn(|cx| Poll::Ready(std::pin::Pin::new(&mut *future).poll(cx).is_ready())).await
 }
@@ -78,7 +78,8 @@ fn spawn_joinable(task: impl Future<Output = ()> + 'static) -> oneshot::Receiver
     ended
 }
 
-/// Pends until another thread has seen this one blocked in the kernel, and has woken it.
+/// Stays pending until another thread has seen this thread blocked in the kernel, and has woken the
+/// task.
 async fn park_until_woken() {
     let stat = fs::File::open("/proc/thread-self/stat").expect("there is /proc");
     let (give, waker) = mpsc::channel::<Waker>();
@@ -105,7 +106,8 @@ async fn park_until_woken() {
     thread.join().expect("no panic").expect("the loop parks");
 }
 
-/// Waits, because a process that another test starts briefly holds a copy of every descriptor.
+/// Waits until the pipe's read end is closed. That may take a moment, because a process spawned by
+/// another test briefly holds a copy of every descriptor.
 #[track_caller]
 fn until_reader_is_closed(mut writer: &fs::File) {
     let write = || writer.write(&[1]).err().map(|error| error.kind());

@@ -1,4 +1,4 @@
-//! The order of tasks, their end, and their panics.
+//! Tests of task ordering, shutdown and panics.
 
 use std::cell::{Cell, RefCell};
 use std::future::{pending, poll_fn};
@@ -124,7 +124,7 @@ fn panics_in_tasks_and_destructors_do_not_affect_other_tasks() {
             yield_now().await;
         });
         let guard = PanicsOnDrop;
-        // Dropped with the executor.
+        // This task is dropped with the executor.
         spawn(async move {
             let _guard = guard;
             pending::<()>().await;
@@ -134,7 +134,7 @@ fn panics_in_tasks_and_destructors_do_not_affect_other_tasks() {
         yield_until_count(&ended, 1).await;
     });
     drop(executor);
-    // The thread can have the next one.
+    // The thread can still create a new executor.
     run(async {});
 }
 
@@ -158,7 +158,7 @@ fn dropping_the_executor_also_drops_tasks_spawned_by_destructors() {
         fn drop(&mut self) {
             self.0.set(self.0.get() + 1);
             let count = Rc::clone(&self.0);
-            // Nested a few times: each is dropped where it is spawned.
+            // Each nested task is dropped inside `spawn`, which runs this destructor again.
             if count.get() < 10 {
                 let next = SpawnsOnDrop(count);
                 spawn(async move { drop(next) });

@@ -1,4 +1,4 @@
-//! Sleeps: their order, their end, and what becomes of those that nobody waits for.
+//! Tests of sleeps that complete, are dropped, or outlive their executor.
 
 use std::cell::Cell;
 use std::pin::pin;
@@ -11,7 +11,7 @@ use super::{executor, park_until_woken, poll_once, run, spawn_joinable, yield_un
 use crate::Polling;
 use crate::ring::{Executor, Options, local, sleep, spawn, yield_now};
 
-/// `runtime::tests::timers` checks the order of longer ones, on every runtime.
+/// `runtime::tests::timers` checks the order of longer sleeps, on every runtime.
 #[test]
 fn a_zero_length_sleep_completes_at_once() {
     run(async { assert!(poll_once(&mut Box::pin(sleep(Duration::ZERO))).await) });
@@ -38,7 +38,7 @@ fn a_dropped_sleep_removes_its_timer() {
         assert_eq!(local::expect_current().timers.len(), 1);
         drop(far);
         assert_eq!(local::expect_current().timers.len(), 0);
-        // One beyond the clock's range never ends, and does no harm.
+        // A deadline beyond the clock's range never expires, and registers no timer.
         let mut never = Box::pin(sleep(Duration::MAX));
         assert!(!poll_once(&mut never).await);
         assert_eq!(local::expect_current().timers.len(), 0);
@@ -76,7 +76,7 @@ fn sleeps_complete_beside_busy_tasks_and_while_the_loop_spins() {
                 sleep(Duration::from_millis(5)).await;
                 theirs.set(1);
             });
-            // One that never lets the queue run empty.
+            // This keeps yielding, so the run queue is never empty.
             yield_until_count(&ended, 1).await;
             sleep(Duration::from_millis(5)).await;
         });

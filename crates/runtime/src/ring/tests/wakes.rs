@@ -1,4 +1,4 @@
-//! Wakes from other threads: none is lost, whatever the loop is at.
+//! Tests that wake-ups from other threads are never lost, whatever the event loop is doing.
 
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
@@ -18,7 +18,7 @@ use crate::Polling;
 use crate::ring::{Executor, Options, spawn, yield_now};
 use crate::tests::lock_two_cores;
 
-/// A number that one side raises and the other waits for.
+/// A counter that one thread increments and another waits on.
 #[derive(Default)]
 struct Signal {
     count: AtomicU64,
@@ -45,10 +45,10 @@ impl Signal {
     }
 }
 
-/// Raises one and waits for the other, `rounds` times, in a thread of its own with an executor of
-/// its own; every `pause` rounds it dawdles for a random time before it answers. It plays in a
-/// task, or in the main future, and beside it may write all the
-/// time, so that the loop sleeps until something is about to end, and looks out for it.
+/// Spawns a thread with its own executor that plays ping-pong for `rounds` rounds: it waits for
+/// `theirs`, then raises `mine`. Every `pause` rounds it spins for a random time before replying.
+/// `mode` selects whether it runs in a task or in the main future, and whether a background task
+/// writes continuously, which makes the loop poll for completions.
 fn spawn_ping_pong_thread(
     rounds: u64,
     pause: u64,
@@ -79,7 +79,7 @@ fn spawn_ping_pong_thread(
             match in_task {
                 false => play.await,
                 true => {
-                    // Nothing else ends the loop's sleep than a wake.
+                    // Only a wake-up can end the loop's sleep here.
                     let ended = Arc::new(Signal::default());
                     let theirs = Arc::clone(&ended);
                     spawn(async move {
@@ -97,7 +97,7 @@ fn spawn_ping_pong_thread(
 fn no_wakeup_is_lost_between_two_executors() {
     let _cores = lock_two_cores();
     let spin = Some(Duration::from_micros(20));
-    // Tasks and main futures, beside writes or not, looking out or not.
+    // The cases cover tasks and main futures, with and without background writes and spinning.
     let cases = [
         (5_000, None, (true, false)),
         (5_000, None, (false, false)),
@@ -169,7 +169,7 @@ fn remotely_woken_tasks_run_in_wakeup_order() {
         while signals.iter().any(|signal| signal.waker.lock().expect("no panic").is_none()) {
             yield_now().await;
         }
-        // The loop stands still meanwhile, so that it finds all of them at once.
+        // The event loop is blocked meanwhile, so it finds all wake-ups at once.
         let raise = || signals.iter().rev().for_each(|signal| signal.raise());
         thread::scope(|scope| scope.spawn(raise).join()).expect("it raises");
         while seen.borrow().len() < signals.len() {
@@ -222,13 +222,14 @@ fn a_busy_event_loop_receives_remote_wakeups() {
             }
             theirs.set(1);
         });
-        // The queue never runs empty.
+        // This keeps yielding, so the run queue is never empty.
         yield_until_count(&ended, 1).await;
     });
     sender.join().expect("it sends");
 }
 
-/// Keeps wakers of tasks on a thread of its own, which wakes and drops them when it is told to.
+/// Spawns a thread that holds task wakers. On a signal it wakes and drops them, and returns their
+/// number.
 fn spawn_waker_holder() -> (Sender<Waker>, Sender<()>, thread::JoinHandle<usize>) {
     let (give, wakers): (_, Receiver<Waker>) = mpsc::channel();
     let (release, released) = mpsc::channel();
@@ -257,7 +258,7 @@ fn wakers_may_outlive_their_tasks_and_their_executor() {
     drop(executor);
     drop(give);
     release.send(()).expect("the keeper lives");
-    // The pending ones were polled once or, being woken at the end, dropped unpolled.
+    // Each task has been polled once by now, and has sent its waker.
     assert!(thread.join().expect("no panic") >= 100);
 }
 

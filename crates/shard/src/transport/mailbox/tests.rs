@@ -1,4 +1,5 @@
-//! The mailbox under real threads: nothing lost, nothing reordered, no sleep without a wake.
+//! Tests of the mailbox with real threads: no message is lost or reordered, and no wake-up is
+//! missed.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -28,7 +29,7 @@ fn block_on<F: Future>(future: F) -> F::Output {
     }
 }
 
-/// Messages a test sends; a soak run asks for more.
+/// The number of messages that a test sends. A soak run raises it through the environment.
 fn message_count() -> u64 {
     std::env::var("CORELOG_MAILBOX_MESSAGES").ok().and_then(|n| n.parse().ok()).unwrap_or(1_000_000)
 }
@@ -54,8 +55,8 @@ fn sending_fails_with_closed_after_the_receiver_is_dropped() {
     assert!(matches!(sender.try_send(2), Err(SendError::Closed(2))));
 }
 
-/// One message at a time, there and back: every message meets a receiver that is about to park,
-/// which is where a wake gets lost. A lost one hangs this test.
+/// Two threads exchange one message at a time. Each message reaches a receiver that is about to
+/// park, which is when a wake-up could be lost. A lost wake-up hangs this test.
 #[test]
 fn ping_pong_between_two_threads_loses_no_wake_up() {
     let rounds = message_count() / 4;

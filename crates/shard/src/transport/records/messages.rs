@@ -116,8 +116,9 @@ impl Messages {
     fn begin_batch(&mut self) -> Result<(), FormatError> {
         let header = BatchHeader::parse(self.contiguous(BATCH_HEADER_LEN)?)?;
         self.take(BATCH_HEADER_LEN);
-        // Offsets are counted, as polls count them. A sliced batch keeps its stored `base_offset`,
-        // and the `offset_delta`s of an adopted batch may be anything.
+        // Assign offsets by counting messages, as polls do. The stored values are unreliable: a
+        // sliced batch keeps its original `base_offset`, and the `offset_delta`s of an adopted
+        // batch may be arbitrary.
         self.next_offset = self.next_offset.max(header.base_offset);
         self.batch = CurrentBatch {
             messages_left: header.message_count,

@@ -1,5 +1,5 @@
-//! Records over slices cut anywhere: the same batches come out, and copies are made only where a
-//! batch straddles.
+//! Tests of `Records` with slices split at arbitrary points: the same batches are returned, and
+//! only data that spans slices is copied.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -33,7 +33,7 @@ fn records(slices: Vec<Bytes>) -> Records {
     Records::lend(polled, &CopyOut)
 }
 
-/// Memory of a shard; gone when its count says so.
+/// A stand-in for a shard's buffer. Its reference count shows whether it is still held.
 struct Buffer(Arc<Vec<u8>>);
 
 impl AsRef<[u8]> for Buffer {
@@ -42,7 +42,7 @@ impl AsRef<[u8]> for Buffer {
     }
 }
 
-/// Counts what it lends.
+/// A lender that counts its calls.
 struct CountingLender(Rc<Cell<usize>>);
 
 impl Lend<Vec<u8>> for CountingLender {
@@ -194,7 +194,7 @@ fn a_damaged_layout_ends_message_iteration_with_one_error() {
         last.is_err() && before.iter().all(Result::is_ok)
     };
     assert!((1..sound.len()).all(|len| ends_in_one_error(sound[..len].to_vec())));
-    // The two lengths and the reserved bytes of each frame.
+    // Damage each byte of the two length fields and the reserved field, in both frames.
     for at in [256, 314].into_iter().flat_map(|frame| frame + 32..frame + 48) {
         let mut damaged = sound.clone();
         damaged[at] ^= 0x82;

@@ -1,4 +1,4 @@
-//! Each way a slot can go, and that its share of the limits always comes back.
+//! Tests of every state transition of a reply slot, and that its permit is always released.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Wake, Waker};
@@ -27,7 +27,7 @@ fn poll(call: &mut Call<u32, PollError>, waker: &Waker) -> Poll<Result<u32, Poll
     Pin::new(call).poll(&mut Context::from_waker(waker))
 }
 
-/// The next slot taken; tells whether the one before came back.
+/// Returns the slot that would be allocated next, which shows whether the previous slot was freed.
 fn next_slot(table: &Arc<Table>) -> u32 {
     let slot = table.slab.take().unwrap();
     table.slab.release(slot);
@@ -64,7 +64,8 @@ fn a_dropped_call_keeps_its_slot_until_the_shard_is_done() {
     assert_eq!(next_slot(&table), 0);
 }
 
-/// Dropped before the answer, behind it, or with the request: thousands take the same few slots.
+/// Calls are dropped before the response, after it, or together with the request. Thousands of them
+/// reuse the same few slots.
 #[test]
 fn dropped_calls_use_the_same_slots_again() {
     let table = Table::new(4, 100);
@@ -129,7 +130,7 @@ fn fail_all_fails_pending_calls_and_refuses_new_ones() {
     drop(read);
     late.send(Ok(1));
     assert!(matches!(unread.wait(), Err(PollError::Closed)));
-    // What a leaked executor holds is never dropped; the answer has been given all the same.
+    // A leaked executor never drops its replies. The call has completed regardless.
     mem::forget(never);
 }
 
@@ -162,7 +163,8 @@ fn waiting_on_a_shards_thread_is_an_error_not_a_deadlock() {
     assert_eq!(table.budget().in_flight(), (0, 0));
 }
 
-/// Threads answer, wait and drop at once: every answer arrives, every slot comes back.
+/// Threads respond, wait and drop calls concurrently. Every response arrives and every slot is
+/// freed.
 #[test]
 fn concurrent_calls_get_their_own_responses_and_free_their_slots() {
     let table = Table::new(64, 1 << 20);

@@ -1,4 +1,4 @@
-//! What the tests of the shard share: batches, places, and shards on the simulated platform.
+//! Shared test helpers: batches, partition locations, and shards on the simulated platform.
 #![allow(dead_code, reason = "each test binary uses a part of it")]
 
 use std::path::PathBuf;
@@ -21,7 +21,7 @@ pub(crate) fn batch(numbers: impl IntoIterator<Item = u64>) -> Bytes {
     builder.finish().unwrap().into()
 }
 
-/// The numbers of [`batch`], out of verified records.
+/// Verifies `records` and decodes the numbers that [`batch`] stored in them.
 pub(crate) fn message_numbers(records: &Records) -> Vec<u64> {
     let mut numbers = Vec::new();
     for batch in records.batches() {
@@ -33,17 +33,17 @@ pub(crate) fn message_numbers(records: &Records) -> Vec<u64> {
     numbers
 }
 
-/// Everything from `offset` on, as far as one poll goes.
+/// A query for as many messages from `offset` onwards as one poll can return.
 pub(crate) fn query_from(offset: u64) -> PollQuery {
     PollQuery::new(From::Offset(offset), u32::MAX, usize::MAX)
 }
 
-/// Partition `partition` of the one topic of most tests.
+/// The id of partition `partition` in the topic that most tests use.
 pub(crate) fn id(partition: u32) -> PartitionId {
     PartitionId::new(1, 2, partition)
 }
 
-/// Where it lives.
+/// The partition's location on the simulated disk.
 pub(crate) fn location_of(partition: PartitionId) -> Place {
     Place {
         root: PathBuf::from("/"),
@@ -62,7 +62,7 @@ pub(crate) fn shard(seat: Seat, sim: &Sim) -> Shard<SimPlatform, CopyOut> {
     Shard::new(seat, sim.platform().clone(), CopyOut, SharedLimits::default())
 }
 
-/// `count` running shards.
+/// Starts `count` shards.
 pub(crate) fn start_shards(sim: &Sim, count: usize, limits: &ShardLimits) -> Shards {
     let (shards, seats) = Shards::new(count, limits);
     for seat in seats {
@@ -71,7 +71,7 @@ pub(crate) fn start_shards(sim: &Sim, count: usize, limits: &ShardLimits) -> Sha
     shards
 }
 
-/// Shards with the partitions `0..partitions` open.
+/// Starts `count` shards and opens the partitions `0..partitions`.
 pub(crate) async fn start_with_partitions(sim: &Sim, count: usize, partitions: u32) -> Shards {
     let shards = start_shards(sim, count, &ShardLimits::default());
     for partition in 0..partitions {

@@ -29,7 +29,7 @@ impl<D: Disk, A> AppenderCell<D, A> {
 }
 
 impl<P: Platform, A: Answer> Inner<P, A> {
-    /// Changes the appender, then does everything that the change allows.
+    /// Applies `change` to the appender, and then runs the driver.
     pub(in crate::partition) fn drive(
         self: &Rc<Self>,
         change: impl FnOnce(&mut Appender<P::Disk, A>),
@@ -38,7 +38,8 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         self.run_driver();
     }
 
-    /// A change that allows no new step, or that is part of a step whose end runs the driver.
+    /// Applies `change` to the appender without running the driver. Use it if the change enables no
+    /// new action, or if the caller runs the driver afterwards.
     pub(in crate::partition) fn update_appender<T>(
         &self,
         change: impl FnOnce(&mut Appender<P::Disk, A>) -> T,
@@ -61,7 +62,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         self.appender.borrow_mut().free_empty_queues();
     }
 
-    /// Only in tests and in the simulator.
+    /// Checks the appender's invariants. Does nothing except in debug builds and the simulator.
     pub(super) fn check_invariants(&self) {
         if cfg!(any(debug_assertions, feature = "canary")) {
             self.appender.borrow().check_invariants();

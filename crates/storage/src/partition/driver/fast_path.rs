@@ -1,5 +1,6 @@
-//! The path of a batch and its answer through a partition that only passes batches to the journal. It
-//! skips the appender's queue and touches little memory, because a shard may have thousands of partitions.
+//! The fast path for appends and acknowledgements in a partition that only passes batches to the
+//! journal. It skips the appender's queue and touches little memory, because a shard may have
+//! thousands of partitions.
 
 use std::rc::Rc;
 
@@ -12,8 +13,8 @@ use crate::journal::OfferResult;
 use crate::partition::drain::JournalLink;
 
 impl<P: Platform, A: Answer> Inner<P, A> {
-    /// Notes an arriving batch. If it is to go straight to the journal, returns the time for
-    /// [`Inner::append_journaled`].
+    /// Records the arrival of a batch. If the batch should go straight to the journal, returns the
+    /// current time to pass to [`Inner::append_journaled`].
     pub(in crate::partition) fn check_fast_path(
         &self,
         link: &JournalLink<P>,
@@ -26,7 +27,8 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         if let Some(arrival) = appender.describe_arrival(batch.len(), ack, now_us) {
             link.record_arrival(arrival);
         }
-        // Answers that are due go first, and a replica refuses a batch that is not stamped.
+        // Pending acknowledgements must be sent first, and a replica must refuse an unstamped
+        // batch, so both take the slow path.
         let may_skip = appender.ready_responses.is_empty() && !self.shared.has_replicas();
         let offer = |now_us, gains, period: &mut u64| match may_skip {
             true => link.offer(now_us, gains, period),
@@ -56,7 +58,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         self.wake_waiting_polls(readable);
     }
 
-    /// Gives the answers that the journal has made due.
+    /// Sends the acknowledgements that the journal's progress has made ready.
     pub(in crate::partition) fn send_journaled_acks(self: &Rc<Self>) {
         // A request in the queue, such as a close, may have waited for the journal.
         if !self.appender.borrow().is_on_fast_path() || self.is_response_task_scheduled.get() {

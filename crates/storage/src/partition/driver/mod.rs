@@ -1,7 +1,7 @@
-//! What the appender asks for is done here, and its answers are given.
+//! The I/O driver: performs the actions that the appender requests, and sends its acknowledgements.
 //!
-//! The appender decides, this file awaits; each I/O is a task of its own that is never cancelled,
-//! and its end comes back into [`Inner::pump`].
+//! The appender makes the decisions and does no I/O. Each I/O operation runs as a separate task
+//! that is never cancelled, and calls [`Inner::run_driver`] when it completes.
 
 mod access;
 mod fast_path;
@@ -30,9 +30,10 @@ use crate::read::LogEnd;
 use crate::resources::scheduler::{IoClass, IoRequest, ScheduledWriter, Transfer, WriterState};
 use crate::resources::{BytesOf, FileOf};
 
-/// How long to wait for a buffer or for the clock's ceiling before looking again.
+/// How long to wait before retrying when no buffer is free, or the clock's upper bound on
+/// timestamps is reached.
 const RETRY_AFTER: Duration = Duration::from_millis(1);
-/// Stamps that lead the wall clock by more than this are reported.
+/// Timestamps that are ahead of the wall clock by more than this are reported.
 const CLOCK_LEAD_WARNING_US: u64 = 10_000_000;
 
 /// Zeros are written ahead of the tail in pieces of at most this size.
@@ -75,10 +76,12 @@ impl<P: Platform, A: Answer> WriteScheduling for Rc<Inner<P, A>> {
 }
 
 impl<P: Platform, A: Answer> Inner<P, A> {
-    /// Does everything that can be done now.
+    /// Runs the appender's actions until it has none left, and sends the acknowledgements that are
+    /// ready.
     pub(super) fn run_driver(self: &Rc<Self>) {
-        // Nothing is borrowed while an action or an answer runs: a runtime may run a task
-        // inside of the spawn. The action goes first, so that a panic of an answer loses none.
+        // Nothing is borrowed while an action or a callback runs, because a runtime may run a task
+        // inside `spawn`. The action runs first, so that it is not lost if an acknowledgement
+        // callback panics.
         while let Some(action) = self.next_action() {
             self.run(action);
             if !self.should_defer_acks() {
@@ -88,9 +91,12 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         self.finish_driver_pass();
     }
 
-    /// What was just sent is not with the device yet, and an answer may wake a thread that wants this very
-    /// CPU: the answers follow when the device has its work. The journal answers in groups, which a task
-    /// for each partition would take apart.
+    /// Whether acknowledgements should wait until the I/O that was just queued has been submitted.
+    /// An acknowledgement may wake a thread that competes for this CPU, which would delay the
+    /// submission.
+    ///
+    /// Journaled batches are exempt: the journal acknowledges them in groups, which one task per
+    /// partition would split up.
     fn should_defer_acks(&self) -> bool {
         self.is_response_task_scheduled.get()
             || (!self.appender.borrow().ends_in_journal() && self.shared.has_unsubmitted_write())
@@ -109,15 +115,15 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         self.wake_waiting_polls(self.view.readable_end(self.appender.0.extent()));
     }
 
-    /// Wakes the polls that wait, if they would end elsewhere than before.
+    /// Wakes the waiting polls if the `readable` end of the log has changed.
     pub(super) fn wake_waiting_polls(&self, readable: u64) {
         if self.announced_end.replace(readable) != readable {
             self.changed.raise();
         }
     }
 
-    /// Gives the answers that are due, each taken when its turn has come: one that panics takes none
-    /// with it.
+    /// Sends the acknowledgements that are ready. They are dequeued one at a time, so that a
+    /// callback that panics does not lose the others.
     pub(super) fn send_ready_acks(self: &Rc<Self>) {
         let _guard = AckPanicGuard(self);
         loop {
@@ -130,8 +136,8 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         }
     }
 
-    /// Goes on in a task of its own: nothing is done, and nobody is called, from inside of a panic,
-    /// which may be that of a thread that takes its whole executor down.
+    /// Runs the driver in a new task. No work or callback may run during a panic, because that
+    /// panic may be shutting down the thread's whole executor.
     pub(super) fn spawn_driver(self: &Rc<Self>) {
         let inner = Rc::clone(self);
         self.spawn(async move {
@@ -140,8 +146,8 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         });
     }
 
-    /// Gives the answers that are due after the thread has turned to its I/O. One task at a time
-    /// does it, so that they stay in order.
+    /// Sends the ready acknowledgements after the thread has submitted its I/O. Only one such task
+    /// runs at a time, so that they stay in order.
     fn send_acks_after_io(self: &Rc<Self>) {
         if self.appender.borrow().ready_responses.is_empty()
             || self.is_response_task_scheduled.replace(true)
@@ -194,14 +200,15 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         }
     }
 
-    /// Runs a step of this partition. A step that panics, which is our bug, poisons the partition:
-    /// what waits for it is answered, and nothing is appended behind a state that nobody knows.
+    /// Spawns a task of this partition. If the task panics, which is a bug in the engine, the
+    /// partition is poisoned: waiting requests fail, and nothing is appended on top of an unknown
+    /// state.
     pub(super) fn spawn(self: &Rc<Self>, task: impl Future<Output = ()> + 'static) {
         self.spawn_step(|_| {}, task);
     }
 
-    /// As [`Inner::spawn`], a step that the appender counts as under way: after a panic `stopped` says
-    /// that it is not any more, else a close would wait for the end of it.
+    /// Like [`Inner::spawn`], for a step that the appender tracks as in flight. After a panic,
+    /// `on_panic` marks the step as finished, because a close would otherwise wait for it for ever.
     pub(super) fn spawn_step(
         self: &Rc<Self>,
         on_panic: fn(&mut Appender<P::Disk, A>),
@@ -288,7 +295,8 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         let guard = PoisonOnPanic::new(Rc::clone(self), |_| {});
         file.write_then(self.shared.platform().spawn(), bytes, at, move |outcome| {
             guard.inner.on_write_completed(id, request.bytes, outcome);
-            // Those who wait for room come first: they have been ready for longer.
+            // Partitions that are waiting for write budget go first, because they have been ready
+            // for longer.
             ticket.complete();
             guard.inner.run_driver();
             guard.disarm();
@@ -315,8 +323,9 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         }
     }
 
-    /// Chunks below the last written batch come under the cache's budget. Before, the write itself
-    /// needs them, or a batch that begins in them and is not on the disk as a whole.
+    /// Hands the chunks that hold only fully written batches to the shard's cache, which may evict
+    /// them. Later chunks are still needed by a write, or by a batch that is only partly on the
+    /// disk.
     fn cache_written_chunks(&self) {
         let written = self.appender.borrow().written().position;
         loop {
@@ -376,8 +385,8 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         self.run_driver();
     }
 
-    /// Small synced writes go to blocks that were written before: then a synced write changes
-    /// no metadata. The zeros, and the file's length, are durable before the tail reaches them.
+    /// Fills newly allocated space with zeros, so that a small synced write to it changes no file
+    /// system metadata. The zeros and the file's length are durable before the tail reaches them.
     async fn write_zeros(&self, file: &FileOf<P>, from: u64, to: u64) -> Result<(), IoError> {
         if !self.config.enforce_fsync {
             return Ok(());
@@ -387,7 +396,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
             let len = (to - at)
                 .min(ZERO_FILL_CHUNK_BYTES.min(self.shared.max_request_bytes()) as u64)
                 as usize;
-            // Without a buffer the blocks stay unwritten: slower, not wrong.
+            // Without a buffer the blocks stay unwritten, which is slower but still correct.
             let Some(mut buf) = self.shared.alloc(len) else { break };
             buf.as_mut().fill(0);
             self.shared
@@ -400,13 +409,15 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         file.sync().await
     }
 
-    /// The first fault latches: the partition takes no more appends until it is reopened.
+    /// Poisons the partition, which then refuses appends until it is reopened. Only the first fault
+    /// is kept.
     pub(super) fn poison(&self, error: IoError) {
         let since_us = self.shared.platform().clock().now_us();
         self.shared
             .record_last_timestamp(&self.view.location, self.appender.borrow().last_timestamp());
         let is_first = self.appender.borrow().fault().is_none();
-        // A lost journal or directory stays the cause.
+        // If the journal or the directory is already lost, that condition remains the reported
+        // cause.
         let condition =
             self.view.status.conditions().fault_condition().unwrap_or(Condition::Poisoned);
         self.set_condition(condition, true);
@@ -414,7 +425,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         self.appender.borrow_mut().poison(Arc::clone(&fault));
         self.release_unwritten();
         if is_first {
-            // Polls now end at what is written, so those that wait must hear when that moves.
+            // Polls now stop at the written end, so waiting polls must be woken when it advances.
             if let Some(link) = &self.journal_link {
                 link.journal.notify_when_written(self.view.location.incarnation);
             }
@@ -423,7 +434,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         }
     }
 
-    /// An append was refused for want of space.
+    /// Records that an append was refused for lack of disk space, and reports that once.
     pub(super) fn report_disk_full(&self, error: &IoError) {
         self.shared.tier().iter().for_each(|tier| tier.report_disk_full());
         if !self.is_storage_full.replace(true) {
@@ -431,14 +442,15 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         }
     }
 
-    /// Space was found.
+    /// Records that disk space is available, and reports that if the disk was full.
     pub(super) fn report_space_available(&self) {
         if self.is_storage_full.replace(false) {
             self.shared.notify(&Notice::SpaceIsBack);
         }
     }
 
-    /// A partition with a fault must not sit on the shard's buffers until it is reopened.
+    /// Releases the unwritten data of a poisoned partition, which would otherwise hold the shard's
+    /// buffers until it is reopened.
     fn release_unwritten(&self) {
         let written = self.appender.borrow_mut().discard_unwritten();
         if let Some(written) = written {

@@ -1,5 +1,6 @@
-//! What becomes of the partition when one of its tasks panics, which is a bug of ours or of who is
-//! answered: it is poisoned, nobody waits for the task for ever, and it can still be closed.
+//! Guards against a panic in a partition's task, whether in the engine or in an acknowledgement
+//! callback. The partition is poisoned, no request waits for the task for ever, and the partition
+//! can still be closed.
 
 use std::rc::Rc;
 
@@ -16,7 +17,7 @@ pub(in crate::partition) struct PoisonOnPanic<P: Platform, A: Answer> {
 }
 
 impl<P: Platform, A: Answer> PoisonOnPanic<P, A> {
-    /// `stopped` tells the appender that what this watches is not under way any more.
+    /// After a panic, `on_panic` is called to mark the guarded step as no longer in flight.
     pub(in crate::partition) fn new(
         inner: Rc<Inner<P, A>>,
         on_panic: fn(&mut Appender<P::Disk, A>),
@@ -24,7 +25,7 @@ impl<P: Platform, A: Answer> PoisonOnPanic<P, A> {
         PoisonOnPanic { inner, on_panic }
     }
 
-    /// It came to its end.
+    /// Consumes the guard after the step has completed normally.
     pub(in crate::partition) fn disarm(self) {}
 }
 
@@ -33,7 +34,8 @@ impl<P: Platform, A: Answer> Drop for PoisonOnPanic<P, A> {
         if !std::thread::panicking() {
             return;
         }
-        // A panic may have happened under a borrow; then the next call meets the same bug.
+        // The appender may have been borrowed when the panic happened. The next call then hits the
+        // same bug.
         let Ok(mut appender) = self.inner.appender.0.try_borrow_mut() else { return };
         (self.on_panic)(&mut appender);
         drop(appender);
@@ -44,8 +46,8 @@ impl<P: Platform, A: Answer> Drop for PoisonOnPanic<P, A> {
     }
 }
 
-/// A close that is under way. Dropped by a panic it lets the files go, and whoever waits for the close
-/// is not left waiting.
+/// Guards a close in progress. If the close panics, this releases the files and wakes the caller
+/// that is waiting for it.
 pub(super) struct ClosePanicGuard<P: Platform, A: Answer>(pub(super) Rc<Inner<P, A>>);
 
 impl<P: Platform, A: Answer> Drop for ClosePanicGuard<P, A> {
@@ -57,7 +59,7 @@ impl<P: Platform, A: Answer> Drop for ClosePanicGuard<P, A> {
     }
 }
 
-/// Sees that what is due is given where an answer panics.
+/// Ensures that the remaining acknowledgements are still sent if one callback panics.
 pub(super) struct AckPanicGuard<'a, P: Platform, A: Answer>(pub(super) &'a Rc<Inner<P, A>>);
 
 impl<P: Platform, A: Answer> Drop for AckPanicGuard<'_, P, A> {

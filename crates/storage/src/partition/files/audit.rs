@@ -17,7 +17,8 @@ use crate::segment::index::SparseIndex;
 use crate::tier::TierError;
 
 impl<P: Platform> LogFiles<P> {
-    /// A pace that only stops a long read when the partition closes.
+    /// Returns a rate-limit callback that never delays, and only aborts a long read when the
+    /// partition closes.
     pub(crate) fn unthrottled(&self) -> impl AsyncFn(u64) -> Result<(), IoError> {
         async |_| match self.status.allows(Operation::LongRead) {
             false => {
@@ -64,7 +65,7 @@ impl<P: Platform> LogFiles<P> {
         confirmed.ok_or_else(|| self.unstable_read_error(extent.0.start))
     }
 
-    /// The same for the whole file that should hold `offsets`.
+    /// Like [`LogFiles::audit_twice`], for the whole sealed file that should hold `offsets`.
     pub(crate) async fn audit_sealed(&self, offsets: Range<u64>) -> Result<Audit, IoError> {
         self.audit_twice(IoClass::Repair, (offsets, u64::MAX)).await
     }
@@ -74,7 +75,7 @@ impl<P: Platform> LogFiles<P> {
         DirReader::new(&self.dir).index(segment, self.config.index_step).await
     }
 
-    /// The sound batches of all sealed files that may hold some of `offsets`.
+    /// Returns the intact batches of all sealed files that may hold some of `offsets`.
     pub(crate) async fn audit_offsets(&self, offsets: Range<u64>) -> Result<Audit, IoError> {
         let bases: Vec<u64> = self.segments.borrow().first_offsets().collect();
         let mut all = Audit::default();
@@ -85,7 +86,7 @@ impl<P: Platform> LogFiles<P> {
         Ok(all)
     }
 
-    /// The sound batches of an object.
+    /// Downloads the object of `segment`, and returns its intact batches.
     pub(crate) async fn audit_object(&self, segment: RemoteSegment) -> Result<Audit, TierError> {
         let (tier, _) = self.bucket().ok_or(TierError::Closed)?;
         let audit = async || tier.audit(self.object(segment), &self.unthrottled()).await;
@@ -97,7 +98,8 @@ impl<P: Platform> LogFiles<P> {
         IoError::other(IoOp::Read, self.log_path(segment), "two reads returned different bytes")
     }
 
-    /// If a poll's `error` reports damage or a missing file: the segment, and the offset after the damage.
+    /// If a poll's `error` reports damage or a missing file, returns the segment and the first
+    /// offset after the damage.
     pub(crate) fn damage_location(&self, error: &PollError) -> Option<(u64, Option<u64>)> {
         match *error {
             PollError::Corrupt { segment, resume_offset, .. }

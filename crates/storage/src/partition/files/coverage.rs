@@ -11,8 +11,9 @@ use crate::resources::scheduler::IoClass;
 use crate::segment::audit::Audit;
 
 impl<P: Platform> LogFiles<P> {
-    /// The part of `offsets` that no recorded decision has deleted. Deletions run concurrently with
-    /// checks, so a check must apply this to its findings after its last read.
+    /// Returns the part of `offsets` that has not been deleted by a trim or a committed start.
+    /// Deletions run concurrently with checks, so a check must apply this to its findings after its
+    /// last read.
     pub(crate) fn undeleted(&self, offsets: Range<u64>) -> Range<u64> {
         offsets.start.max(self.end.extent().start).max(self.visible_start.get())..offsets.end
     }
@@ -46,7 +47,7 @@ impl<P: Platform> LogFiles<P> {
         matches!(self.open_log(segment).await, Ok(Some((_, len))) if len >= facts.bytes)
     }
 
-    /// The parts of `offsets` that have no sound batch in the first `bytes` of their file.
+    /// Returns the parts of `offsets` that have no intact batch in the first `bytes` of their file.
     pub(crate) async fn lost_in_file(
         &self,
         offsets: Range<u64>,

@@ -1,4 +1,4 @@
-//! The offsets at which an open log has left the history of its other copies.
+//! Stores forks: the offsets from which a log may differ from its other copies.
 
 use corelog_format::tier::Fork;
 use corelog_io::{IoError, Platform};
@@ -20,8 +20,8 @@ impl<P: Platform> LogFiles<P> {
         Ok(())
     }
 
-    /// Removes the forks that exclude one of this log's own published segments, as after the right files
-    /// were put back.
+    /// Removes the forks that contradict one of this log's own published segments. That happens
+    /// when an operator has put the correct files back.
     pub(crate) async fn forget_disproved_forks(&self) {
         let Some(remote) = &self.remote else { return };
         for fork in self.forks() {

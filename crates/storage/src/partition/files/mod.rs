@@ -21,7 +21,7 @@ use crate::tier::fetch::SegmentObject;
 use crate::tier::permit::{DeletionDenial, DeletionReason, PartitionEvidence, Permit};
 use crate::tier::remote::DamageState;
 
-/// A [`LogView`], with access to the directory and its records. Nothing here can append.
+/// A [`LogView`] with access to the partition's directory and metadata files. It cannot append.
 pub(super) struct LogFiles<P: Platform> {
     pub(super) view: Rc<LogView<P>>,
     pub(super) host: Weak<dyn PartitionHost>,
@@ -31,7 +31,7 @@ pub(super) struct LogFiles<P: Platform> {
     pub(super) forks: RefCell<Vec<Fork>>,
     /// The consumer offsets are lost, and have yet to be restored from the bucket.
     pub(super) awaits_offsets: Cell<bool>,
-    /// Alive while a snapshot needs the files to stay.
+    /// Has strong references while a snapshot needs the files, which prevents their deletion.
     pub(super) pin: RefCell<std::sync::Weak<()>>,
     /// The number of files and objects that were replaced. A read starts again if it changes.
     pub(super) replacement_count: Cell<u64>,
@@ -81,7 +81,8 @@ impl<P: Platform> LogFiles<P> {
         self.remote.as_ref()?.manifest.borrow().holding(offset).copied()
     }
 
-    /// The ranges that no upload will bring to the bucket, and `with_damaged` those of its damaged objects.
+    /// Returns the offset ranges that the bucket lacks and that no regular upload will fill. If
+    /// `with_damaged` is set, the ranges of damaged objects are included.
     pub(super) fn bucket_holes(&self, with_damaged: bool) -> Vec<Range<u64>> {
         let Some((_, remote)) = self.bucket() else { return Vec::new() };
         let (known, suspects) = (remote.manifest.borrow(), remote.suspects.borrow());
@@ -111,8 +112,9 @@ impl<P: Platform> LogFiles<P> {
         SegmentObject { incarnation, partition_id, segment }
     }
 
-    /// Returns the offset below which segments are final, after trying to raise it to `end`. Until
-    /// the mark is stored beyond a segment, recovery may continue that segment.
+    /// Returns the offset below which segments can no longer change, after trying to raise it to
+    /// `end` with a checkpoint. Until the stored mark is beyond a segment, recovery may make that
+    /// segment active again.
     pub(super) async fn finalize_segments(&self, end: u64) -> u64 {
         if self.marks.stored_mark().segment < end {
             self.host().checkpoint().await;

@@ -1,10 +1,12 @@
-//! Compares a partition's objects with its manifest: deletes garbage, and finds what is missing.
+//! Compares a partition's objects with its bucket manifest, to delete garbage and find missing
+//! objects.
 //!
-//! An object is garbage only if retention has passed it or a sound one replaces it, and a write of ours has
-//! just succeeded without it: that write has defeated every delayed one that might list it.
+//! An object is garbage only if retention has deleted its offsets or an intact object replaces it,
+//! and this node has just written a manifest without it. That conditional write ensures that no
+//! delayed write can list the object again.
 //!
-//! One set of garbage at a time waits for its grace period. The bucket records when that began, so that it
-//! continues after a restart or a restore.
+//! Only one set of garbage at a time waits for its grace period. The start of the period is stored
+//! in the bucket, so that the period continues after a restart or a restore.
 
 use std::collections::BTreeSet;
 
@@ -20,7 +22,7 @@ use crate::tier::permit::{DeletionReason, Permit};
 use crate::tier::salvage::{ObjectListing, upload_id};
 use crate::tier::{CONCURRENT_DELETES, TierError, has_elapsed};
 
-/// Objects that a round deletes.
+/// The maximum number of objects that one round deletes.
 const MAX_DELETES_PER_ROUND: usize = 256;
 
 impl<P: Platform> UploadRound<'_, P> {
@@ -43,7 +45,8 @@ impl<P: Platform> UploadRound<'_, P> {
         let stored = self.state.stored.as_ref();
         let is_inherited = stored.is_none_or(|stored| stored.inherited.is_some());
         for (key, gap) in listing.gaps().filter(|(_, gap)| gap.end > known.start && !is_inherited) {
-            // The first comparison adopted all of them, so this one was withdrawn.
+            // The first reconciliation adopted all of the bucket's gap records, so a gap that is
+            // unknown locally was withdrawn.
             if !log.gaps.covers(&gap) {
                 tier.store.delete(key).await?;
             }
@@ -78,7 +81,8 @@ impl<P: Platform> UploadRound<'_, P> {
         Ok(())
     }
 
-    /// Continues the grace period that some of `keys` are in, or starts one for all. False if any are left out.
+    /// Continues the grace period if it covers some of `keys`, or else starts one for all of them.
+    /// Returns whether it covers all of `keys`.
     async fn schedule_deletion(
         &mut self,
         keys: Vec<String>,
@@ -102,7 +106,8 @@ impl<P: Platform> UploadRound<'_, P> {
                 tier.store.delete(&key).await?;
             }
         } else if stored.as_ref() != Some(garbage) {
-            // After a failure the period runs in memory, because a full store needs the deletions.
+            // If this write fails, the grace period still runs in memory, because a full store
+            // needs the deletions.
             tier.store.put(&key, garbage.encode().into()).await?;
         }
         Ok(garbage.keys.len() == count)
@@ -129,8 +134,9 @@ impl<P: Platform> UploadRound<'_, P> {
         for _ in 0..MAX_DELETES_PER_ROUND / CONCURRENT_DELETES {
             self.writable_generation()?;
             let kept = self.state.garbage.keys.len().saturating_sub(CONCURRENT_DELETES);
-            // A log is deleted before its index, or an outdated manifest could adopt what is left. That
-            // holds across chunks too: they are taken from the end, and an index sorts before its log.
+            // A log object is deleted before its index, or else an outdated manifest could adopt
+            // what remains. The order also holds across chunks, because they are taken from the end
+            // and an index sorts before its log.
             let keys = self.state.garbage.keys[kept..].iter();
             let is_log = |key: &str| matches!(RemoteSegment::of_key(key), Some((_, FileKind::Log)));
             for keys in <[Vec<&String>; 2]>::from(keys.partition(|key| is_log(key))) {
@@ -142,7 +148,7 @@ impl<P: Platform> UploadRound<'_, P> {
             }
             self.state.garbage.keys.truncate(kept);
         }
-        // The next sweep replaces or removes the record.
+        // The next sweep replaces or removes the garbage record in the bucket.
         self.state.is_swept &= grace.is_zero();
         Ok(())
     }

@@ -33,7 +33,7 @@ impl<P: Platform> Tiering<P> {
         if let Some(age) = self.reached_seal_age() {
             log.host().seal(age).await;
         }
-        // A close waits for the marker, so no file changes after it.
+        // A close waits for the manifest lock, so no file changes after the close.
         let mut taken = log
             .marks
             .lock_manifest()
@@ -65,7 +65,8 @@ impl<P: Platform> Tiering<P> {
         let requests = self.state().manifest_copy_requests;
         if requests.is_pending() {
             let mut copy = self.remote.manifest.borrow().clone();
-            // One entry shows a later start that the partition should have consumer offsets.
+            // One entry is enough to show a later startup that the partition should have consumer
+            // offsets.
             copy.offsets = self.log.host().offsets().unwrap_or(copy.offsets);
             copy.offsets.truncate(1);
             let bytes = copy.encode();
@@ -75,8 +76,9 @@ impl<P: Platform> Tiering<P> {
         Ok(())
     }
 
-    /// The age limit that the active segment has reached, if it is due to be sealed. The limit is zero
-    /// if the segment's space is needed, and it would be uploaded and evicted next.
+    /// Returns the age limit that the active segment has reached, if it is due to be sealed. The
+    /// limit is zero if the disk is short of space and this segment is the next to be uploaded and
+    /// evicted.
     fn reached_seal_age(&self) -> Option<Duration> {
         let (log, active) = (&self.log, self.log.end.appended());
         if self.tier.ownership.pressure.should_seal(active.position, self.tier.now_us())
@@ -94,7 +96,8 @@ impl<P: Platform> Tiering<P> {
         self.tier.config.seal_after.filter(|limit| Duration::from_micros(age_us) >= *limit)
     }
 
-    /// The local segment that becomes the first if those that are due and end by `limit` are evicted.
+    /// Returns the new first local offset if the segments that are due for eviction, and end by
+    /// `limit`, are evicted.
     pub(super) fn evictable_end(&self, limit: u64) -> Option<u64> {
         self.generation().filter(|_| !self.log.is_pinned())?;
         self.log.deletion_permit(DeletionReason::Eviction).ok()?;
@@ -103,7 +106,8 @@ impl<P: Platform> Tiering<P> {
 }
 
 impl<P: Platform> LogFiles<P> {
-    /// The offset, up to `limit`, below which local retention keeps no published segment.
+    /// Returns the offset, at most `limit`, below which all segments are published and exceed the
+    /// local retention limits.
     pub(crate) fn beyond_local_retention(&self, limit: u64) -> Option<u64> {
         let (tier, remote) = self.bucket()?;
         let (known, segments) = (remote.manifest.borrow(), self.segments.borrow());
@@ -121,10 +125,11 @@ impl<P: Platform> LogFiles<P> {
         for (base, end) in spans() {
             let is_missing = missing == Some(base);
             let remote = known.from(base).first().filter(|remote| {
-                // Then a gap may follow it: a file that has grown is uploaded again before this.
+                // An object for the same file may end early, before a gap. A file that has grown is
+                // uploaded again before eviction.
                 let is_same_file = remote.base == base;
                 let is_covered = if self.shared.has_replicas() {
-                    // Its files need not begin or end with the objects.
+                    // A replica's file boundaries need not match the object boundaries.
                     let mut parts = known.from(base).iter().take_while(|part| part.base < end);
                     parts.try_fold(base, |next, part| (part.base <= next).then_some(part.end))
                         >= Some(end)
@@ -145,7 +150,7 @@ impl<P: Platform> LogFiles<P> {
                 break;
             }
             local -= bytes((base, end));
-            // A repair may have split the segment. Its parts go together.
+            // A repair may have split the segment into several files, which are evicted together.
             if known.holding(end).is_none_or(|next| next.base == end) {
                 first = Some(end);
             }

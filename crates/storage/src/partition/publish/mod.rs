@@ -31,7 +31,8 @@ use crate::tier::salvage::fetch_manifest;
 use crate::tier::schedule::{TierJob, TieredPartition};
 use crate::tier::{BucketRole, Tier, TierError, TierStats, has_elapsed};
 
-/// After a probe has failed, the shard skips the others for this many times as long as it took.
+/// After a failed probe of the bucket, the shard skips further probes for this multiple of the time
+/// that the probe took.
 const PROBE_PAUSE_FACTOR: u32 = 12;
 
 pub(super) struct Tiering<P: Platform> {
@@ -41,12 +42,12 @@ pub(super) struct Tiering<P: Platform> {
     pub(super) remote: Rc<RemoteLog>,
     state: Cell<State>,
     publisher: RefCell<PublisherState>,
-    /// The length of the active segment, as the demand for space counts it.
+    /// The length of the active segment, as last reported to the disk pressure accounting.
     active_bytes: Cell<u64>,
 }
 
 impl<P: Platform> Tiering<P> {
-    /// `None` without an object store.
+    /// Returns `None` if no object store is configured.
     pub(super) fn new(
         log: &Rc<LogFiles<P>>,
         repairer: impl FnOnce() -> Rc<Repairer<P>>,
@@ -61,8 +62,9 @@ impl<P: Platform> Tiering<P> {
         Some(tiering)
     }
 
-    /// A log that existed before may be an older copy, so its appends wait for a probe of the bucket.
-    /// A replica gets its offsets and consumer offsets from elsewhere.
+    /// Starts tiering. An existing log may be an outdated copy, so its appends wait until the
+    /// bucket's end offset has been probed. A replica gets its offsets and consumer offsets from
+    /// its cluster instead.
     pub(super) fn start(self: &Rc<Self>, is_new: bool, lacks_offsets: bool) {
         let is_replica = self.log.shared.has_replicas();
         self.update(|state| state.lacks_offsets = lacks_offsets && !is_replica);
@@ -83,8 +85,8 @@ impl<P: Platform> Tiering<P> {
         }
     }
 
-    /// Lets the probe overtake those of other partitions, because a request waits for it, and ends that
-    /// wait at the deadline.
+    /// Gives this partition's probe priority over other partitions' probes, because a request is
+    /// waiting for it. The request stops waiting at the startup deadline.
     pub(super) fn expedite_probe(self: &Rc<Self>) {
         if self.state().is_probe_awaited {
             return;
@@ -101,7 +103,8 @@ impl<P: Platform> Tiering<P> {
         });
     }
 
-    /// Takes over what the partition had found out before it was reopened.
+    /// Copies what the `former` instance of this partition had learned about the bucket before the
+    /// reopen.
     pub(super) fn inherit(&self, former: &Self) {
         let State { bucket_end, is_diverged, .. } = former.state();
         self.update(|state| state.is_diverged = is_diverged);
@@ -181,7 +184,8 @@ impl<P: Platform> Tiering<P> {
         }
     }
 
-    /// Reads where the bucket's log ends. The rounds report a store that fails.
+    /// Reads the end offset of the bucket's log. A failing store is not reported here, because the
+    /// upload rounds report it.
     async fn probe(&self) -> Result<(), TierError> {
         let (log, tier, began_us) = (&self.log, &self.tier, self.tier.now_us());
         let read = async {
@@ -214,7 +218,7 @@ impl<P: Platform> Tiering<P> {
         Ok(())
     }
 
-    /// Notes that the bucket's log ends at offset `end`.
+    /// Records whether the bucket's log, which ends at offset `end`, is ahead of the local log.
     fn record_bucket_end(&self, end: u64) {
         let journaled = self.log.query_backlog(|backlog| backlog.end_offset());
         let is_ahead = end > self.log.end.appended().next_offset.max(journaled)
@@ -226,7 +230,8 @@ impl<P: Platform> Tiering<P> {
         self.update(|state| state.bucket_end = found);
     }
 
-    /// Runs rounds while `is_pending`, unless they fail or the partition may not write.
+    /// Runs upload rounds while `is_pending` returns true, unless they fail or the partition may
+    /// not write to the bucket.
     pub(super) async fn await_rounds(self: &Rc<Self>, is_pending: impl Fn() -> bool) {
         let may_succeed =
             || self.state().job(TierJob::Remote).failures < 2 && self.generation().is_some();
@@ -236,7 +241,8 @@ impl<P: Platform> Tiering<P> {
         }
     }
 
-    /// Has the bucket's manifest and its local copy read, and replaced if they are damaged.
+    /// Verifies the bucket's manifest and its local copy, and waits for the round that replaces
+    /// them if they are damaged.
     pub(super) async fn scrub_manifests(self: &Rc<Self>) {
         if self.state().confirmed_end == 0 {
             return;
@@ -259,7 +265,8 @@ impl<P: Platform> Drop for Tiering<P> {
 
 impl<P: Platform> TieredPartition for Tiering<P> {
     fn check_due_jobs(self: Rc<Self>, stats: &mut TierStats) -> bool {
-        // An admitted append's response may drop the last handle of the partition.
+        // Keep the partition alive: acknowledging an append that is admitted here may drop its last
+        // handle.
         let (log, state, _host) = (&self.log, self.state(), self.log.host());
         if log.status.holds(Condition::Closed) {
             return false;
@@ -283,7 +290,7 @@ impl<P: Platform> TieredPartition for Tiering<P> {
         stats.failing_partitions +=
             u64::from(TierJob::ALL.iter().any(|it| state.job(*it).failures > 0));
         self.schedule_all();
-        // The conditions also depend on the time, and on who owns the bucket.
+        // Recompute the conditions, which also depend on the time and on the bucket's owner.
         self.update(|_| {});
         true
     }

@@ -1,7 +1,7 @@
-//! Reads the bucket's manifest: at a start, after a write with an unknown result, and for a scrub.
+//! Reads the bucket's manifest: at startup, after a write with an unknown result, and for a scrub.
 //!
-//! A write that timed out or conflicted is adopted if the manifest shows it, and is repeated otherwise. A
-//! manifest of a higher generation fences this node.
+//! A write that timed out or conflicted is adopted if the manifest shows it, and is repeated
+//! otherwise. A manifest of a higher generation fences this node.
 
 use corelog_format::tier::{CATALOG_KEY, Fork, RemoteManifest, RemoteSegment, manifest_key};
 use corelog_io::Platform;
@@ -28,14 +28,15 @@ impl<P: Platform> UploadRound<'_, P> {
             return Err(tier.ownership.fence());
         }
         if is_lost {
-            // What was uploaded meanwhile may be gone with it.
+            // The objects that were uploaded meanwhile may have been lost with the manifest.
             self.state.pending.clear();
         }
-        // An absent or unmounted bucket must not pass for one without this partition.
+        // An absent or unmounted bucket must not be mistaken for a bucket that merely lacks this
+        // partition.
         if version.is_none() && found(tier.store.get_range(CATALOG_KEY, 0..1).await)?.is_none() {
             return Err(TierError::NoCatalog);
         }
-        // A replica's start is decided elsewhere, and may have been lowered.
+        // A replica's start is decided by its cluster, and may have been lowered.
         let is_lowered = log.shared.has_replicas()
             && !self.tiering.state().is_start_unknown
             && remote.manifest.borrow().start < stored.start;
@@ -44,7 +45,7 @@ impl<P: Platform> UploadRound<'_, P> {
         }
         let listed = stored.segments.clone();
         self.adopt_unlisted_objects(&mut stored, is_lost).await?;
-        // Nothing is evicted, trimmed or repaired while the marker is held.
+        // Nothing is evicted, trimmed or repaired while the manifest lock is held.
         let mut marker = log.marks.lock_manifest().await.ok_or(TierError::Closed)?;
         let merged = self.merge_manifest(&stored).await;
         if self.generation.is_some() {
@@ -77,13 +78,13 @@ impl<P: Platform> UploadRound<'_, P> {
             self.tiering.update(|state| state.lacks_offsets = false);
         }
         drop(marker);
-        // Another owner's trim is no decision about this log.
+        // A trim in the bucket applies to this log only if this node owns the bucket.
         if stored.start > start && self.generation.is_some() {
-            // The local manifest has lost a trim with a damaged slot.
+            // Repeat a trim that the local manifest has lost because of a damaged slot.
             log.host().trim(stored.start).await;
         }
         self.state.is_swept = false;
-        // An older manifest may have come back.
+        // The bucket may have reverted to an older manifest, which could list the garbage again.
         self.state.garbage.keys.retain(|_| !is_outdated);
         self.state.stored = self.generation.map(|_| StoredManifest {
             version,
@@ -100,7 +101,8 @@ impl<P: Platform> UploadRound<'_, P> {
         Ok(())
     }
 
-    /// The segments that count as published. The caller holds the marker.
+    /// Merges the bucket's manifest with the local state, and returns the segments that count as
+    /// published. The caller holds the manifest lock.
     async fn merge_manifest(
         &self,
         stored: &RemoteManifest,
@@ -110,7 +112,8 @@ impl<P: Platform> UploadRound<'_, P> {
         if self.generation.is_none() {
             let (known, first) = (remote.manifest.borrow(), log.segments.borrow().first());
             let mut merged = union(stored, &known);
-            // The owner may have another history: only a new upload of the same bytes replaces a segment.
+            // The bucket's owner may have a different history, so only a new upload of the same
+            // bytes replaces a known segment.
             merged.retain(|s| s.base >= known.end() && s.end <= first);
             let current = known.segments.iter().map(|ours| {
                 let later = stored.holding(ours.base).filter(|s| upload_id(s) > upload_id(ours));
@@ -122,20 +125,21 @@ impl<P: Platform> UploadRound<'_, P> {
             let lost = TierError::ManifestLost { key: manifest_key(stored.incarnation) };
             return is_complete.then_some(merged).ok_or(lost);
         }
-        // A failed read is no evidence about a file.
+        // A failed read proves nothing about the file's contents.
         if let Some(file) = local.sealed.iter().find(|file| file.bytes.is_none()) {
             return Err(unknown_length_error(&log.log_path(file.base)));
         }
         let merged = merge(stored, &remote.manifest.borrow(), &local);
         if log.shared.has_replicas() && (merged.is_ok() || self.is_same_history(stored).await?) {
-            // Published batches are committed, whatever has become of the files since.
+            // A replica's published batches are committed, regardless of what has happened to its
+            // files since.
             return Ok(union(stored, &remote.manifest.borrow()));
         }
         let offset = match merged {
             Ok(merged) => return Ok(merged),
             Err(offset) => offset,
         };
-        // Recorded, because retention will remove the files that show it.
+        // The fork is stored, because retention will delete the files that reveal the divergence.
         if let Some(other) = stored.segments.last() {
             log.record_fork(Fork { offset, epoch: other.last_timestamp.saturating_add(1) }).await?;
         }
@@ -155,7 +159,8 @@ impl<P: Platform> UploadRound<'_, P> {
         let behind = TierError::unavailable(
             "the bucket is ahead of this replica; uploads continue once it has caught up",
         );
-        // Hidden batches count: after a restart, the replicator reads before it reveals them.
+        // Batches above the visible end count too: after a restart, the replicator reads before it
+        // makes them visible.
         let (_, end) = log.readable_range(ReaderKind::Replicator).map_err(|_| TierError::Closed)?;
         if stored.end() > end {
             return Err(behind);
@@ -164,19 +169,21 @@ impl<P: Platform> UploadRound<'_, P> {
         let audit = self.tier.audit(log.object(*last), &log.unthrottled()).await?;
         let Some(theirs) = audit.runs.last().map(|run| run.last_header) else { return Ok(true) };
         if theirs.base_offset < log.segments.borrow().first() {
-            // No file will ever hold it, and reads of the bucket wait for this comparison.
+            // No local file will ever hold that batch, and reads from the bucket are waiting for
+            // this comparison.
             return Ok(true);
         }
         let is_visible = stored.end() <= log.visible_end();
         match self.local_batches(theirs.base_offset).await? {
             Ok(ours) if ours[0].0 == theirs => Ok(true),
-            // A hidden batch may still be truncated.
+            // A batch above the visible end may still be truncated.
             _ if !is_visible => Err(behind),
             ours => Ok(ours.is_err()),
         }
     }
 
-    /// Records the start of a log whose manifest was lost: `remote`, or else its first local offset.
+    /// Stores the start of a log whose local manifest was lost: the bucket's start `remote`, or
+    /// else the first local offset.
     async fn restore_log_start(
         &self,
         marker: &mut ManifestState,

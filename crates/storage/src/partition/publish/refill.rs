@@ -1,7 +1,9 @@
-//! Rewrites the parts of a replica's log that its bucket lacks, from any copy, without using the disk.
+//! Uploads the parts of a replica's log that its bucket lacks. They are read from any copy, and are
+//! not staged on the disk.
 //!
-//! They are lost or damaged objects, offsets below a lowered start, and the rest of a file that begins
-//! inside a published segment. An empty object that is listed as damaged stands for what no copy has.
+//! These parts are lost or damaged objects, offsets below a lowered start, and the rest of a file
+//! that begins inside a published segment. Offsets that no copy has are represented by an empty
+//! object that is listed as damaged.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -25,11 +27,12 @@ const READ_BYTES: usize = 1 << 20;
 const OBJECT_BYTES: usize = 8 << 20;
 const PAUSE_MIN: Duration = Duration::from_millis(500);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
-/// Attempts without a result take at most this fraction of the time, up to the longest rest.
+/// After a fruitless attempt, the pause is at least this multiple of the attempt's duration, up to
+/// `DUTY_PAUSE_MAX`.
 const DUTY_PAUSE_FACTOR: u32 = 20;
 const DUTY_PAUSE_MAX: Duration = Duration::from_secs(600);
 
-/// When the next attempt may begin.
+/// The delay before the next refill attempt.
 #[derive(Default)]
 pub(super) struct Backoff {
     since_us: u64,
@@ -37,7 +40,8 @@ pub(super) struct Backoff {
 }
 
 impl Backoff {
-    /// The visible offsets that are due: damaged segments, and the ranges between segments.
+    /// Returns the visible offset ranges to refill now: damaged segments, and holes between
+    /// segments.
     pub(super) fn due_ranges<P: Platform>(&self, tiering: &Tiering<P>) -> Vec<Range<u64>> {
         let Tiering { log, repairer, tier, .. } = tiering;
         if !log.shared.has_replicas() || !has_elapsed(self.pause, self.since_us, tier.now_us()) {
@@ -74,7 +78,7 @@ impl<P: Platform> UploadRound<'_, P> {
         Ok(())
     }
 
-    /// True if a rewrite of `offsets` would add something.
+    /// Whether rewriting the object for `offsets` would recover any batches.
     pub(super) async fn can_improve(&self, offsets: &Range<u64>) -> Result<bool, TierError> {
         let Some(listed) = self.log.published_segment(offsets.start) else { return Ok(true) };
         let audit = self.tier.audit(self.log.object(listed), &self.log.unthrottled()).await?;
@@ -93,13 +97,15 @@ impl<P: Platform> UploadRound<'_, P> {
         Ok(audit.lost_offsets(offsets.clone()).next().is_none())
     }
 
-    /// Lists new objects for `offsets`, which are one published segment or have none. They hold every
-    /// batch that is sound on the disk or in the bucket, and what other replicas supply.
+    /// Uploads and publishes new objects for `offsets`, which are either one published segment or a
+    /// hole. The objects hold every batch that is intact on the disk or in the bucket, or that
+    /// another replica supplies.
     pub(super) async fn rewrite(&mut self, offsets: Range<u64>) -> Result<(), TierError> {
         let (tier, mut objects) = (self.tier, Vec::new());
         self.state.is_swept = false;
         if let Err(error) = Box::pin(self.upload_range(offsets.clone(), &mut objects)).await {
-            // They would not count as garbage while the range is damaged.
+            // Delete the partial uploads now, because garbage collection keeps them while the range
+            // is damaged.
             for kind in [FileKind::Log, FileKind::Index] {
                 for object in &objects {
                     tier.store.delete(&object.key(self.log.location.incarnation, kind)).await?;
@@ -127,7 +133,8 @@ impl<P: Platform> UploadRound<'_, P> {
         let mut gap = GapFetcher::new(self.repairer, offsets.clone());
         while next < offsets.end {
             let _turn = tier.acquire_buffer_permit(OBJECT_BYTES).await;
-            // Only a file that ends with an object can be evicted.
+            // End the object at a file boundary, because a file can be evicted only if an object
+            // ends where it does.
             let end = log.segments.borrow().after(next).unwrap_or(u64::MAX).min(offsets.end);
             let (base, mut bytes, mut last_timestamp) = (next, Vec::new(), 0);
             while next < end && bytes.len() < OBJECT_BYTES {
@@ -179,7 +186,7 @@ impl<P: Platform> UploadRound<'_, P> {
         Ok(self.verify_read_result(read, offset)?.map_err(|next| next.min(resume)))
     }
 
-    /// The same from the disk alone.
+    /// Like `own_batches`, but reads only from the disk.
     pub(super) async fn local_batches(
         &self,
         offset: u64,
@@ -195,7 +202,7 @@ impl<P: Platform> UploadRound<'_, P> {
         let replaced = self.log.replacement_count.get();
         let read = Box::pin(read::poll(view, query, ReaderKind::Replicator, start, end)).await;
         if self.log.replacement_count.get() != replaced {
-            // It may have cached the file that a repair has replaced meanwhile.
+            // The poll may have cached a file that a repair has replaced meanwhile.
             view.invalidate_sealed_caches();
             return Err(TierError::Closed);
         }

@@ -1,10 +1,11 @@
-//! Handles the files of evicted segments: an interrupted eviction has left them, or an operator has put them back.
+//! Handles returned files: local files of evicted segments, which an interrupted eviction has left
+//! or an operator has put back.
 //!
-//! Such a file may be the last copy. It replaces a damaged object of the same history, and is removed only after a
-//! download has shown that the bucket holds all of its batches.
+//! Such a file may be the last copy. It replaces a damaged object of the same history, and is
+//! removed only after a download has shown that the bucket holds all of its batches.
 //!
-//! A file that was missing at its upload has no object. Its offsets are listed as the damaged end of the object
-//! before it, or not at all.
+//! A file that was missing when it was due for upload has no object. Its offsets are listed as the
+//! damaged end of the previous object, or not at all.
 
 use std::io::ErrorKind;
 use std::ops::Range;
@@ -22,7 +23,7 @@ use crate::tier::TierError;
 use crate::tier::permit::DeletionReason;
 
 impl<P: Platform> UploadRound<'_, P> {
-    /// Tries every file, and returns the first error.
+    /// Processes every returned file, and returns the first error.
     pub(super) async fn process_returned_files(&mut self) -> Result<(), TierError> {
         let (returned, mut result) = (self.remote.evicted_with_file.borrow().clone(), Ok(()));
         // Newest first, so that each file's range ends where the next file begins.
@@ -32,10 +33,11 @@ impl<P: Platform> UploadRound<'_, P> {
         result.and(self.upload_skipped().await)
     }
 
-    /// Uploads the local files that came back after later ones were published. They would stop eviction.
+    /// Uploads the local files that reappeared after later segments were published. They would
+    /// otherwise block eviction.
     async fn upload_skipped(&mut self) -> Result<(), TierError> {
         let log = self.log;
-        // A replica refills these ranges.
+        // A replica fills these ranges in `refill` instead.
         for hole in log.bucket_holes(false).into_iter().filter(|_| !log.shared.has_replicas()) {
             let files = log.local_segments().await;
             for file in files.into_iter().filter(|file| hole.contains(&file.first_offset)) {
@@ -51,7 +53,8 @@ impl<P: Platform> UploadRound<'_, P> {
     async fn process_returned_file(&mut self, base: u64) -> Result<(), TierError> {
         let (log, remote) = (self.log, self.remote);
         let audited = async {
-            // The search after damage needs the exact end, but a replica's file may span several objects.
+            // Resuming the scan after damage needs the exact end offset, but a replica's file may
+            // span several objects.
             let wide = self.log.audit_sealed(base..remote.local_start.get()).await?;
             let is_longer = |end| wide.runs.last().is_some_and(|run| run.offsets.end >= end);
             match self.log.published_segment(base).filter(|segment| !is_longer(segment.end)) {
@@ -76,7 +79,7 @@ impl<P: Platform> UploadRound<'_, P> {
             return Ok(());
         }
         let _marker = log.marks.lock_manifest().await.ok_or(TierError::Closed)?;
-        // Without a permit, the next start finds the file again.
+        // Without a deletion permit the file stays, and the next startup finds it again.
         let Ok(permit) = log.deletion_permit(DeletionReason::Eviction) else { return Ok(()) };
         Ok(log.unlink(&[base], &permit).await?)
     }
@@ -97,7 +100,8 @@ impl<P: Platform> UploadRound<'_, P> {
         Ok(true)
     }
 
-    /// True if the bucket, which serves the offsets of the `file` at `base`, holds the file's batches there.
+    /// Whether the bucket holds the same batches as the `file` at `base`. The caller has checked
+    /// that the bucket covers the file's offsets.
     async fn has_same_batches(&self, base: u64, file: &Audit) -> Result<bool, TierError> {
         let Some(run) = file.runs.last() else { return Ok(true) };
         if self
@@ -107,7 +111,8 @@ impl<P: Platform> UploadRound<'_, P> {
         {
             return Ok(true);
         }
-        // A read that meets damage would wait for this file.
+        // Unregister the file during the comparison, because a bucket read that finds damage would
+        // wait for it.
         self.remote.evicted_with_file.borrow_mut().remove(&base);
         let compared = Source::Bucket.confirm_batch(self.log, &run.last_header).await;
         self.remote.evicted_with_file.borrow_mut().insert(base);
@@ -117,7 +122,8 @@ impl<P: Platform> UploadRound<'_, P> {
         }
     }
 
-    /// Uploads the `file` at `base` if it is of this history and adds to the bucket. True if it did.
+    /// Uploads the `file` at `base` if it belongs to this log's history and has batches that the
+    /// bucket lacks. Returns whether it was uploaded.
     async fn restore_from_file(&mut self, base: u64, file: &Audit) -> Result<bool, TierError> {
         let end = self.remote.range_at(base).end;
         let Some(run) = file.runs.last().filter(|run| run.offsets.end <= end) else {
@@ -157,8 +163,9 @@ impl<P: Platform> UploadRound<'_, P> {
         self.replace_with_files(segment, &[sealed], file).await.map(|()| true)
     }
 
-    /// Lists `file` as a new object for `offsets`, if it fits there. They are taken from the end of the `listed`
-    /// object, which must have no batch there. True if it did.
+    /// Publishes `file` as a new object for `offsets`, if its offsets and timestamps fit there. If
+    /// a `listed` object covers these offsets, it is shortened, and must have no batch in them.
+    /// Returns whether the file was published.
     async fn publish_as_new_object(
         &mut self,
         offsets: Range<u64>,
@@ -214,9 +221,9 @@ impl<P: Platform> UploadRound<'_, P> {
         Ok(next.or(later).map_or(self.log.end.extent().last_timestamp, |us| us.saturating_sub(1)))
     }
 
-    /// True if the `file` at `base`, of which the bucket has no batch, continues the log in offsets and time. It must
-    /// follow the run `before`, or else the last sound object, and end by `latest_us`. Timestamps prove nothing
-    /// where offsets were issued twice.
+    /// Whether the `file` at `base`, of which the bucket has no batch, continues the log in offsets
+    /// and timestamps. It must follow the run `before`, or else the last intact object, and end by
+    /// `latest_us`. Timestamps prove nothing where offsets were issued twice.
     fn continues_log(
         &self,
         base: u64,
@@ -245,7 +252,8 @@ fn ends_with_last_batch(run: &ValidRun, segment: &RemoteSegment) -> bool {
     (run.offsets.end, run.last_header.base_timestamp) == (segment.end, segment.last_timestamp)
 }
 
-/// The entry of the damaged `segment` without the offsets from `end` on. It is sound if `object` lacked only those.
+/// Returns the manifest entry of the damaged `segment` without the offsets from `end` on. The entry
+/// is no longer marked as damaged if `object` lacked only these offsets.
 fn shortened_entry(segment: RemoteSegment, object: &Audit, end: u64) -> RemoteSegment {
     match &object.runs[..] {
         [run] if run.offsets == (segment.base..end) && run.positions == (0..segment.bytes) => {

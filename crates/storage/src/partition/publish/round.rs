@@ -1,13 +1,13 @@
-//! A partition's writes to the bucket, one round at a time.
+//! A partition's writes to the bucket. They run in rounds, one at a time, with these steps:
 //!
-//! | step | a crash or lost reply after it leaves |
+//! | Step | What a crash or a lost reply after it leaves |
 //! | --- | --- |
-//! | the manifest is read and compared with the local log | |
-//! | an empty manifest is created | a partition without segments |
-//! | sealed segments and their indexes are uploaded | garbage |
-//! | the manifest lists them, by a conditional write | segments that the next read of it adopts |
-//! | objects are verified before eviction, and replaced if they are damaged | garbage |
-//! | objects that it does not list are deleted after a grace period | garbage |
+//! | The manifest is read and compared with the local log | |
+//! | An empty manifest is created | A partition without segments |
+//! | Sealed segments and their indexes are uploaded | Garbage |
+//! | A conditional write adds them to the manifest | Segments that the next read of the manifest adopts |
+//! | Objects are verified before eviction, and replaced if they are damaged | Garbage |
+//! | Objects that the manifest does not list are deleted after a grace period | Garbage |
 
 use std::ops::Range;
 use std::path::Path;
@@ -37,38 +37,40 @@ use crate::tier::{Tier, TierError, has_elapsed};
 pub(super) const MAX_SEGMENTS_PER_ROUND: usize = 32;
 pub(super) const MAX_BYTES_PER_ROUND: u64 = 256 << 20;
 
-/// What a partition remembers between rounds.
+/// The state that a partition keeps between upload rounds.
 #[derive(Default)]
 pub(super) struct PublisherState {
     /// `None` until the manifest was read, and after a write with an unknown result.
     pub(super) stored: Option<StoredManifest>,
-    /// Uploaded and not known to be published.
+    /// The segments that were uploaded, and are not yet known to be in the bucket's manifest.
     pub(super) pending: Vec<RemoteSegment>,
-    /// Nothing has become garbage since the last listing.
+    /// Whether no object has become garbage since the last listing of the bucket.
     pub(super) is_swept: bool,
-    /// That listing had objects that the next upload may turn into garbage.
+    /// Whether the last listing had unlisted objects that the next upload may turn into garbage.
     pub(super) has_unlisted_objects: bool,
-    /// The accepted losses that the last sweep has stored; `None` until one succeeds.
+    /// The accepted losses that the last garbage sweep stored in the bucket, or `None` until a
+    /// sweep succeeds.
     pub(super) gaps: Option<Vec<Range<u64>>>,
     pub(super) garbage: Garbage,
     pub(super) refill_backoff: refill::Backoff,
     pub(super) rechecks: LostObjectChecks,
 }
 
-/// The manifest in the bucket.
+/// The known state of the manifest in the bucket.
 #[derive(Default)]
 pub(super) struct StoredManifest {
-    /// `None` if there is none.
+    /// The object version for conditional writes, or `None` if the bucket has no manifest.
     pub(super) version: Option<Version>,
     pub(super) sequence: u64,
     pub(super) start: u64,
     pub(super) offsets_checksum: u64,
     pub(super) written_at_us: u64,
-    /// It lacks segments, or has some that are not wanted.
+    /// Whether the manifest must be rewritten, because it lacks segments or lists unwanted ones.
     pub(super) is_outdated: bool,
-    /// The last write of this run made it.
+    /// Whether this run's last write produced the manifest.
     pub(super) is_written_by_this_run: bool,
-    /// While ownership is provisional, its segments. They stay listed whatever retention decides.
+    /// The manifest's segments, while ownership of the bucket is provisional. They stay listed
+    /// regardless of retention.
     pub(super) inherited: Option<Vec<RemoteSegment>>,
 }
 
@@ -180,25 +182,27 @@ impl<P: Platform> UploadRound<'_, P> {
         let cleared = if cleared.is_ok() { self.verify_for_eviction(fresh).await } else { cleared };
         self.log.forget_disproved_forks().await;
         let collected = self.collect_garbage().await;
-        // The remaining steps read evicted objects, which waits for the returned files.
+        // The remaining steps read evicted objects, and such reads wait until the returned files
+        // are processed.
         returned?;
         let verified = self.verify_suspects().await;
         uploaded.and(cleared).and(collected).and(verified).and(self.refill().await)
     }
 
-    /// The offset from which segments are not uploaded.
+    /// Returns the first offset that has not been uploaded.
     fn next_upload_offset(&self) -> u64 {
         let published = self.remote.manifest.borrow().end();
         self.state.pending.last().map_or(published, |last| last.end)
     }
 
-    /// The generation, if the partition may still write.
+    /// Returns the generation to write with, or an error if the partition may no longer write to
+    /// the bucket.
     pub(super) fn writable_generation(&self) -> Result<u64, TierError> {
         let is_fenced = self.tier.ownership.is_fenced();
         self.generation.filter(|_| self.log.may_maintain() && !is_fenced).ok_or(TierError::Closed)
     }
 
-    /// These segments are in the bucket. Retention may have passed some of them meanwhile.
+    /// Records `segments` as published, except for any that retention has deleted meanwhile.
     pub(super) fn set_published(&self, segments: Vec<RemoteSegment>, last_timestamp: u64) {
         let mut known = self.remote.manifest.borrow_mut();
         let has_changed = known.segments != segments;
@@ -217,16 +221,18 @@ impl<P: Platform> UploadRound<'_, P> {
             .update(|state| state.manifest_copy_requests.requested += u64::from(has_changed));
     }
 
-    /// Uploads the next sealed segments. Those before the first failure become pending.
+    /// Uploads the next sealed segments. The uploads before the first failure are added to
+    /// `pending`.
     async fn upload(&mut self) -> Result<(), TierError> {
         let (log, generation) = (self.log, self.writable_generation()?);
         let next = self.next_upload_offset();
         let (mut sealed, mut bytes) = (self.log.local_segments().await, 0);
-        // A replica's hidden batches may yet be truncated.
+        // A replica's batches above the visible end may still be truncated.
         let visible = log.visible.get();
         sealed.retain(|segment| segment.first_offset >= next && segment.end_offset <= visible);
         match sealed.iter().position(|segment| self.repairer.expects_repair(segment.first_offset)) {
-            // The next look at the partition tries again.
+            // The first segment is awaiting a repair. The next periodic check of the partition
+            // tries again.
             Some(0) => return Err(TierError::Closed),
             sound => sealed.truncate(sound.unwrap_or(usize::MAX)),
         }
@@ -248,7 +254,7 @@ impl<P: Platform> UploadRound<'_, P> {
             self.state.is_swept &= result.is_ok();
             match result {
                 Ok(uploaded) => self.state.pending.push(uploaded),
-                // Retention has deleted it.
+                // Retention has deleted the segment meanwhile.
                 Err(_) if segment.first_offset < log.segments.borrow().first() => {}
                 Err(error) => return Err(error),
             }
@@ -319,7 +325,8 @@ impl<P: Platform> UploadRound<'_, P> {
             manifest.start = stored.start;
         }
         (manifest.generation, manifest.sequence) = (generation, stored.sequence + 1);
-        // The log's last stamp bounds every batch, including those that retention has dropped.
+        // The log's last timestamp is an upper bound for every batch, including batches that
+        // retention has deleted.
         manifest.last_timestamp = manifest.last_timestamp.max(log.end.extent().last_timestamp);
         manifest.offsets = log.host().offsets().unwrap_or(manifest.offsets);
         let has_dropped = manifest.start > stored.start || manifest.segments.len() < listed;
@@ -328,7 +335,7 @@ impl<P: Platform> UploadRound<'_, P> {
         let key = manifest_key(manifest.incarnation);
         let write = tier.store.put_if(&key, manifest.encode().into(), stored.version.as_ref());
         let version = match write.await {
-            // A read tells whose write won.
+            // Read the manifest again to find out which write won.
             Err(error) if error.kind == StoreErrorKind::Conflict => {
                 self.reconcile().await?;
                 return Err(error.into());

@@ -14,7 +14,7 @@ const RETRY_MAX: Duration = Duration::from_secs(10);
 
 #[derive(Default, Clone, Copy)]
 pub(in crate::partition) struct State {
-    /// On the monotonic clock.
+    /// When the partition was opened, on the monotonic clock.
     opened_us: u64,
     /// A request has had to wait for the probe.
     pub(super) is_probe_awaited: bool,
@@ -22,7 +22,8 @@ pub(in crate::partition) struct State {
     pub(super) is_probing: bool,
     pub(super) bucket_end: BucketEnd,
     pub(super) is_diverged: bool,
-    /// The bucket's manifest has listed the segments below this, in this run. No others are evicted.
+    /// The offset below which the bucket's manifest has listed the segments during this run. Only
+    /// those segments may be evicted.
     pub(super) confirmed_end: u64,
     /// The objects below this were just verified. The next local job evicts their files, or resets this.
     pub(super) verified_end: u64,
@@ -32,17 +33,18 @@ pub(in crate::partition) struct State {
     pub(super) manifest_check_requests: RequestCounter,
     /// The local manifest was lost, so only the bucket knows where the log begins.
     pub(in crate::partition) is_start_unknown: bool,
-    /// No consumer offsets were found on the disk, so the bucket's count.
+    /// Whether no consumer offsets were found on the disk, so that they must be restored from the
+    /// bucket.
     pub(in crate::partition) lacks_offsets: bool,
     pub(super) are_files_measured: bool,
     jobs: [JobState; TierJob::ALL.len()],
 }
 
-/// Where the bucket's log ends, compared with the local one.
+/// Where the bucket's log ends, compared with the local log.
 #[derive(Default, Clone, Copy, PartialEq, Eq)]
 pub(super) enum BucketEnd {
     Unread,
-    /// The manifest is lost, so the first round has to look at the objects.
+    /// The bucket's manifest is lost, so the first round must list the objects.
     Unlisted,
     Ahead,
     /// The store has failed. Unless the directory is stale, appends continue until the ends can be compared.
@@ -51,7 +53,7 @@ pub(super) enum BucketEnd {
     NotAhead,
 }
 
-/// Counts requests, so that one which arrives while the work is in flight stays pending.
+/// Counts requests, so that a request that arrives while the work is in flight stays pending.
 #[derive(Default, Clone, Copy)]
 pub(super) struct RequestCounter {
     pub(super) requested: u64,
@@ -66,7 +68,7 @@ impl RequestCounter {
 
 #[derive(Default, Clone, Copy)]
 pub(super) struct JobState {
-    /// It waits or runs.
+    /// Whether the job is queued or running.
     pub(super) is_queued: bool,
     /// Consecutive failures.
     pub(super) failures: u32,
@@ -88,7 +90,8 @@ impl State {
         START_TIMEOUT.saturating_sub(Duration::from_micros(monotonic_us.abs_diff(self.opened_us)))
     }
 
-    /// A fenced directory runs no round that would make up for a failed probe, so it probes again.
+    /// Whether the bucket should be probed. A fenced node runs no upload round that would make up
+    /// for a failed probe, so it probes again.
     pub(super) fn needs_probe(&self, role: BucketRole) -> bool {
         let is_repeated = self.bucket_end == BucketEnd::Unknown && role == BucketRole::Fenced;
         role != BucketRole::ReadOnly && (self.bucket_end == BucketEnd::Unread || is_repeated)
@@ -105,7 +108,8 @@ impl State {
         self.jobs[job as usize].is_queued = true;
     }
 
-    /// A divergence lasts until a round succeeds: other failures do not disprove it.
+    /// Records the result of `job`. A divergence lasts until a round succeeds, because other
+    /// failures do not disprove it.
     pub(super) fn record_result(
         &mut self,
         job: TierJob,
@@ -127,7 +131,8 @@ impl State {
         }
     }
 
-    /// The conditions that depend on the bucket. `is_known` is true after the owner's first comparison.
+    /// Returns the conditions that depend on the bucket. `is_known` is true once the bucket's owner
+    /// has compared the manifest with the local log.
     pub(super) fn conditions(
         &self,
         role: BucketRole,
@@ -144,7 +149,8 @@ impl State {
             job.has_disk_error
         };
         let (is_starting, is_behind) = match (self.bucket_end, role) {
-            // A read-only restore never claims the bucket. A fenced directory may still take it over.
+            // A read-only restore never claims the bucket, but a fenced node may still take it
+            // over.
             (BucketEnd::NotAhead, _) | (_, BucketRole::ReadOnly) => (false, false),
             (BucketEnd::Ahead, BucketRole::Undecided) => (is_early, !is_early),
             (BucketEnd::Ahead, BucketRole::Owner | BucketRole::Fenced) => (false, true),

@@ -12,14 +12,15 @@ use crate::tier::merge::{LocalLog, LocalSegment, merge, union};
 use crate::tier::salvage::{ObjectListing, upload_id};
 
 impl<P: Platform> UploadRound<'_, P> {
-    /// Adds those objects to `stored`.
+    /// Adds the unlisted objects that are needed to the manifest `stored`.
     pub(super) async fn adopt_unlisted_objects(
         &self,
         stored: &mut RemoteManifest,
         is_lost: bool,
     ) -> Result<(), TierError> {
         let UploadRound { log, tier, remote, .. } = *self;
-        // If the write after a fall-back has failed, the bucket still lists the missing upload.
+        // If the manifest write after a fallback to an earlier upload has failed, the bucket still
+        // lists the missing later upload.
         let is_later = |theirs: &RemoteSegment| {
             log.published_segment(theirs.base)
                 .is_some_and(|ours| upload_id(&ours) < upload_id(theirs))
@@ -54,7 +55,8 @@ impl<P: Platform> UploadRound<'_, P> {
         Ok(())
     }
 
-    /// Replaces `missing` in both manifests, because their union would prefer it.
+    /// Replaces `missing` with `earlier` in both the bucket's manifest and the local one, because
+    /// their union would prefer `missing`.
     fn fall_back_to_earlier_upload(
         &self,
         stored: &mut RemoteManifest,
@@ -70,8 +72,8 @@ impl<P: Platform> UploadRound<'_, P> {
         self.log.replacement_count.update(|count| count + 1);
     }
 
-    /// Continues `all` at least up to the last object that the disk needs. Local files replace the
-    /// missing or damaged objects before that one.
+    /// Extends the manifest `all` at least up to the last object with batches that the disk lacks.
+    /// Local files replace the missing or damaged objects before that object.
     async fn extend_with_needed_objects(
         &self,
         listing: &ObjectListing,
@@ -79,7 +81,8 @@ impl<P: Platform> UploadRound<'_, P> {
     ) -> Result<(), TierError> {
         let (log, store) = (self.log, &*self.tier.store);
         let local = self.local_log().await;
-        // Recovery may have continued the last segment that an outdated copy lists.
+        // Recovery may have appended to the last segment that an outdated copy of the manifest
+        // lists.
         all.segments.pop_if(|last| {
             let is_ours = self.remote.manifest.borrow().holding(last.base) == Some(last);
             is_ours && !log.shared.has_replicas() && local.extends_beyond(last)
@@ -97,7 +100,7 @@ impl<P: Platform> UploadRound<'_, P> {
             if !(all.end()..end).contains(&file.base) {
                 continue;
             }
-            // An upload would pass for proof that the segments before it belong to this log.
+            // An upload would be mistaken for proof that the segments before it belong to this log.
             if self.generation.is_none()
                 || merge(all, &self.remote.manifest.borrow(), &local).is_err()
             {
@@ -109,8 +112,9 @@ impl<P: Platform> UploadRound<'_, P> {
         listing.extend_manifest(store, all, end).await
     }
 
-    /// Continues `all` with the objects that match local files. A new manifest without them would disown
-    /// them, and leave those files without a second copy until they are uploaded again.
+    /// Extends the manifest `all` with the objects that match local files. A new manifest without
+    /// these objects would orphan them, and leave the files without a second copy until they are
+    /// uploaded again.
     async fn adopt_copies(
         &self,
         listing: &ObjectListing,
@@ -129,7 +133,7 @@ impl<P: Platform> UploadRound<'_, P> {
                 return Ok(());
             }
             *all = longer;
-            // A file replaces a missing or damaged object if others follow it.
+            // A local file replaces a missing or damaged object if other objects follow it.
             let file =
                 local.sealed.iter().find(|it| it.end > all.end()).filter(|it| it.base >= all.end());
             let file = file.filter(|file| self.generation.is_some() && Some(&file.end) <= last);
@@ -173,7 +177,8 @@ impl<P: Platform> UploadRound<'_, P> {
         file: &LocalSegment,
         objects: &BTreeSet<u64>,
     ) -> Result<Option<RemoteSegment>, TierError> {
-        // The file after it may be missing.
+        // If the file ends early, the next file may be missing, so the upload ends where the next
+        // object begins.
         let next = objects.range(file.base + 1..file.end).next().filter(|_| file.has_damaged_end);
         let end_offset = next.copied().unwrap_or(file.end);
         if objects.contains(&file.base) && !self.log.has_all_intact(file.base..end_offset).await? {

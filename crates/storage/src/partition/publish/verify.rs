@@ -28,8 +28,8 @@ const RECHECK_EVERY: Duration = Duration::from_secs(10);
 #[derive(Default)]
 pub(super) struct LostObjectChecks {
     checked_us: u64,
-    /// The lost objects that exist and are corrupt, by first offset. Only a scrub or a listing of
-    /// losses downloads them again.
+    /// The objects that count as lost because they exist but are corrupt, by first offset. Only a
+    /// scrub or a listing of losses downloads them again.
     corrupt: BTreeSet<u64>,
 }
 
@@ -50,8 +50,8 @@ impl LostObjectChecks {
 }
 
 impl<P: Platform> UploadRound<'_, P> {
-    /// Verifies the objects of the segments that are due for eviction, and lets their files go. Those from
-    /// offset `fresh` on were uploaded in this round, and are not read back.
+    /// Verifies the objects of the segments that are due for eviction, and allows their files to be
+    /// evicted. Segments from offset `fresh` on were uploaded in this round, and are not read back.
     pub(super) async fn verify_for_eviction(&mut self, fresh: u64) -> Result<(), TierError> {
         let tiering = self.tiering;
         let fresh = if canary::is(Canary::UncheckedEviction) { 0 } else { fresh };
@@ -61,7 +61,8 @@ impl<P: Platform> UploadRound<'_, P> {
         while next < due && bytes < MAX_BYTES_PER_ROUND {
             let segment = tiering.remote.manifest.borrow().from(next).first().copied();
             let segment = segment.filter(|segment| segment.base < due);
-            // A repair may have filled a hole during its upload.
+            // A replica's damaged upload is checked even if it is fresh, because a repair may have
+            // filled a hole during the upload.
             let is_unchecked =
                 |s: &RemoteSegment| s.base < fresh || (s.is_damaged && self.repairer.has_peers());
             if let Some(segment) = segment.filter(|s| is_unchecked(s) && self.has_files(s)) {
@@ -75,7 +76,7 @@ impl<P: Platform> UploadRound<'_, P> {
         Ok(())
     }
 
-    /// Verifies the objects that a listing, a poll or a scrub has found fault with.
+    /// Verifies the objects that a listing, a poll or a scrub suspects of being damaged.
     pub(super) async fn verify_suspects(&mut self) -> Result<(), TierError> {
         let remote = self.remote;
         let listed = |base| self.log.published_segment(base).filter(|s| s.base == base);
@@ -120,7 +121,7 @@ impl<P: Platform> UploadRound<'_, P> {
     /// True if a local file may hold batches of `segment`.
     fn has_files(&self, segment: &RemoteSegment) -> bool {
         let local = self.log.segments.borrow();
-        // A file without facts ends before the next one begins.
+        // A file without `Facts` ends early, so it may not reach this segment.
         local.containing(segment.end - 1).is_some_and(|file| {
             file >= segment.base
                 || local.sealed_info(file).is_some()
@@ -128,7 +129,7 @@ impl<P: Platform> UploadRound<'_, P> {
         })
     }
 
-    /// Ensures that the bucket holds every batch of `segment` that is sound on the disk.
+    /// Ensures that the bucket holds every batch of `segment` that is intact on the disk.
     async fn verify(&mut self, segment: RemoteSegment) -> Result<(), TierError> {
         let (log, tier, suspects) = (self.log, self.tier, &self.remote.suspects);
         let (object, offsets) = (log.object(segment), segment.base..segment.end);
@@ -168,7 +169,7 @@ impl<P: Platform> UploadRound<'_, P> {
                 let remote = self.log.audit_object(segment).await?;
                 match (remote.covers(&local, offsets.clone()), local.covers(&remote, offsets)) {
                     (true, _) => {}
-                    // Its files need not begin or end with the segment.
+                    // A replica's file boundaries need not match the segment's.
                     (false, _) if log.shared.has_replicas() && !is_same => {
                         return self.rewrite(segment.base..segment.end).await;
                     }
@@ -186,7 +187,8 @@ impl<P: Platform> UploadRound<'_, P> {
         Ok(())
     }
 
-    /// The end of `segment`, or of the `local` batches after it that no object holds. A replica refills those.
+    /// Returns the end of `segment`, extended over any following `local` batches that no object
+    /// holds. A replica refills such batches instead.
     fn end_to_cover(&self, segment: &RemoteSegment, local: &Audit) -> u64 {
         let known = self.remote.manifest.borrow();
         let next = known.from(segment.end).first().map_or(u64::MAX, |next| next.base);
@@ -194,7 +196,7 @@ impl<P: Platform> UploadRound<'_, P> {
         last.map_or(0, |run| run.offsets.end.min(next)).max(segment.end)
     }
 
-    /// Fails if the last sound local batch of `segment` is not the bucket's.
+    /// Fails if the last intact local batch of `segment` differs from the bucket's.
     async fn check_history(&self, local: &Audit, segment: &RemoteSegment) -> Result<(), TierError> {
         let mut last = local
             .runs
@@ -214,7 +216,8 @@ impl<P: Platform> UploadRound<'_, P> {
         }
     }
 
-    /// Uploads the local files of `segment` again up to offset `end`, and lists them in its place.
+    /// Uploads the local files of `segment` again up to offset `end`, and publishes them instead of
+    /// `segment`.
     async fn replace_from_local_files(
         &mut self,
         segment: RemoteSegment,
@@ -229,7 +232,8 @@ impl<P: Platform> UploadRound<'_, P> {
         self.replace_with_files(segment, &files, local).await
     }
 
-    /// Uploads `files`, whose sound batches are `local`, and lists them in place of `segment`.
+    /// Uploads `files`, whose intact batches are described by `local`, and publishes them in place
+    /// of `segment`.
     pub(super) async fn replace_with_files(
         &mut self,
         segment: RemoteSegment,
@@ -256,7 +260,8 @@ impl<P: Platform> UploadRound<'_, P> {
         self.log.shared.notify(&Notice::ObjectRepaired { segment });
     }
 
-    /// Starts the repair of the local file, after which it can replace the object.
+    /// Returns the error for a segment whose object and local file are both damaged. It also starts
+    /// the repair of the file, which can then replace the object.
     fn report_both_damaged(&self, segment: &RemoteSegment) -> TierError {
         self.repairer.report_damage(segment.base);
         TierError::BothDamaged { key: segment.key(self.log.location.incarnation, FileKind::Log) }

@@ -1,4 +1,4 @@
-//! Stores accepted losses, learns them from other replicas, and tells which damage they cover.
+//! Stores accepted losses, adopts them from other replicas, and determines which damage they cover.
 
 use std::ops::Range;
 use std::rc::Rc;
@@ -35,7 +35,8 @@ impl<P: Platform> Repairer<P> {
         Ok(())
     }
 
-    /// Withdraws the acceptance of the offsets that `audit` found sound, so that it cannot hide new damage there.
+    /// Withdraws the accepted losses for the offsets that `audit` found intact, so that they cannot
+    /// hide new damage there.
     pub(crate) async fn withdraw_gaps(&self, audit: &Audit) -> Result<(), IoError> {
         for sound in
             audit.runs.iter().map(|run| &run.offsets).filter(|it| self.log.gaps.overlaps(it))
@@ -56,7 +57,8 @@ impl<P: Platform> Repairer<P> {
         Ok(())
     }
 
-    /// Adopts another replica's decision to give up `offset`, which this one cannot read. True if there is one.
+    /// Adopts another replica's decision to accept the loss of `offset`, which this replica cannot
+    /// read. Returns whether there was such a decision.
     pub(crate) async fn adopt_gap_from_peers(
         self: &Rc<Self>,
         offset: u64,
@@ -67,7 +69,8 @@ impl<P: Platform> Repairer<P> {
         Ok(true)
     }
 
-    /// The loss at `offset` that another replica has accepted. Fails if one that may know does not respond.
+    /// Returns the loss at `offset` that another replica has accepted. Fails if a replica that may
+    /// know of one does not respond.
     pub(super) async fn loss_accepted_by_peers(
         &self,
         offset: u64,
@@ -103,7 +106,7 @@ impl<P: Platform> Repairer<P> {
         is_accepted
     }
 
-    /// The last result of [`Repairer::judge_object`] for the segment at `base`.
+    /// Returns the last result of [`Repairer::update_object_acceptance`] for the segment at `base`.
     pub(crate) fn is_object_accepted(&self, base: u64) -> bool {
         self.state.borrow().accepted_objects.contains(&base)
     }

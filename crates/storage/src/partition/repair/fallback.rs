@@ -1,4 +1,4 @@
-//! Serves a poll that has met damage from another copy.
+//! Falls back to another copy when a poll finds damage.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -19,8 +19,9 @@ use crate::tier::remote::RemoteLog;
 const RECORD_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl<P: Platform> Repairer<P> {
-    /// Reports the damage that a poll from offset `wanted` has met, and serves it from a source. A lookup
-    /// by time, which has no offset, waits for the repair unless the bucket has the batches.
+    /// Reports the damage that a poll from offset `wanted` has found, and serves the poll from
+    /// another copy. A lookup by time, which has no offset, waits for the repair unless the bucket
+    /// has the batches.
     pub(crate) async fn poll_other_copy(
         self: &Rc<Self>,
         poll: (PollQuery, ReaderKind),
@@ -46,7 +47,8 @@ impl<P: Platform> Repairer<P> {
                 }
                 return None;
             }
-            // A replicator's read may be what another rescue is waiting for.
+            // A replicator's read is not throttled here, because another fallback read may be
+            // waiting for it.
             let _turn = log
                 .shared
                 .acquire_source_poll_permits(usize::from(poll.1 != ReaderKind::Replicator))
@@ -58,7 +60,8 @@ impl<P: Platform> Repairer<P> {
             }
             match (gap.fetch(offset).await, error) {
                 (Ok(batches), _) => Some(read::poll_fetched(log, &batches, poll, (offset, end))),
-                // Unlike the missing file, this failure can pass.
+                // Unlike a missing file, an unavailable source may be temporary, so that is the
+                // error to return.
                 (Err(SourceError::Unavailable(why)), PollError::Io(file)) if !is_accepted => {
                     Some(Err(IoError::other(IoOp::Fetch, &file.path, why).into()))
                 }
@@ -87,7 +90,7 @@ impl<P: Platform> Repairer<P> {
         rescued.ok_or(PollError::Closed)?.ok_or(PollError::Fetching)?
     }
 
-    /// Waits until the damage that a poll is about to return would outlive a crash.
+    /// Waits until the damage that a poll is about to return has been recorded durably.
     pub(crate) async fn await_damage_records(self: &Rc<Self>) {
         self.record_damage_soon();
         run_with_deadline(
@@ -97,12 +100,13 @@ impl<P: Platform> Repairer<P> {
         .await;
     }
 
-    /// The bucket's copy, if it reaches the offset `end`.
+    /// Returns the bucket's state, if its published segments reach the offset `end`.
     fn remote_reaching(&self, end: u64) -> Option<&RemoteLog> {
         Some(self.log.bucket()?.1).filter(|remote| remote.manifest.borrow().end() >= end)
     }
 
-    /// The offset for `time` according to the bucket, if that holds what `error` reports as damaged.
+    /// Looks up the offset for `time` in the bucket, if the bucket holds the batches that `error`
+    /// reports as damaged.
     pub(crate) async fn look_up_published(
         &self,
         time: u64,

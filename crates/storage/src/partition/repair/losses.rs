@@ -1,10 +1,11 @@
-//! Finds the offsets that no copy holds, and records the decision to give them up.
+//! Finds the offsets that no copy holds, and records the decision to accept their loss.
 //!
-//! An accepted loss is an empty `.gap` file. It deletes nothing: polls skip its offsets only while they are unreadable.
+//! An accepted loss is an empty `.gap` file. It deletes nothing: polls skip its offsets only while
+//! they are unreadable.
 //!
-//! Listing and accepting each read a damaged segment twice, to rule out a bad read, however many losses it
-//! has. If its file has changed since startup, it may have been put back, so the listing is repeated before
-//! a loss is accepted.
+//! Listing and accepting each read a damaged segment twice, to rule out a bad read, however many
+//! losses it has. If its file has changed since startup, it may have been put back, so the listing
+//! is repeated before a loss is accepted.
 
 use std::ops::Range;
 use std::rc::Rc;
@@ -27,7 +28,7 @@ use crate::tier::remote::{DamageState, RemoteLog};
 use crate::tier::salvage::fetch_manifest;
 use crate::tier::{Tier, TierError};
 
-/// A search ends with the segment in which it has found this many.
+/// A search stops after the segment in which it reaches this many losses.
 const LOSSES_MAX: usize = 1000;
 /// How long to wait for the bucket's manifest.
 const MANIFEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -35,7 +36,7 @@ const PAUSE: Duration = Duration::from_millis(10);
 
 type SearchResult = Result<(), TierError>;
 
-/// What [`Partition::losses`](crate::Partition::losses) does.
+/// Selects what [`Partition::losses`](crate::Partition::losses) verifies or accepts.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum LossQuery {
@@ -49,7 +50,8 @@ pub enum LossQuery {
     AcceptEach(Vec<Range<u64>>),
     /// Returns the offsets of the accepted losses, without any I/O.
     Accepted,
-    /// Records another replica's decision to give up these offsets, without verifying them.
+    /// Records another replica's decision to accept the loss of these offsets, without verifying
+    /// them.
     Adopt(Range<u64>),
 }
 
@@ -67,7 +69,7 @@ pub struct LostRange {
     pub is_uncertain: bool,
     /// If their file is missing or evicted, the lowest offset at which it can begin.
     pub absent_from: Option<u64>,
-    /// The file of their evicted segment is back, and waits for its upload.
+    /// Whether a local file of their evicted segment has reappeared, and is waiting to be uploaded.
     pub is_returned: bool,
 }
 
@@ -161,7 +163,8 @@ impl<P: Platform> Repairer<P> {
                 };
             }
             if result.is_err() && self.log.undeleted(at..end).start > at {
-                // The deletion may have caused the error, so the search resumes at the new start.
+                // A concurrent deletion may have caused the error, so the search resumes at the new
+                // start of the log.
                 (unchecked_end, next) = (bucket_end, at);
                 continue;
             }
@@ -174,7 +177,8 @@ impl<P: Platform> Repairer<P> {
         }
     }
 
-    /// Until the bucket's manifest is adopted, it may list copies that the search could not try.
+    /// Marks losses as uncertain if the bucket's manifest has not been adopted yet, and may list
+    /// copies that the search could not try.
     async fn check_manifest(&self, losses: &mut [LostRange]) {
         let unknown = self
             .log
@@ -196,12 +200,14 @@ impl<P: Platform> Repairer<P> {
         }
     }
 
-    /// An unmounted or foreign bucket must not pass for one that has lost its objects.
+    /// Fails if the bucket is unmounted or belongs to another node, so that it is not mistaken for
+    /// a bucket that has lost its objects.
     async fn check_bucket(&self) -> Result<(), TierError> {
         let (tier, remote) = self.bucket()?;
         let manifest =
             found(tier.store.get_range(&manifest_key(self.log.location.incarnation), 0..1).await)?;
-        // The buckets of all replicas have a manifest of that name.
+        // Every replica's bucket has a manifest of that name, so for a replica its existence proves
+        // nothing.
         let is_ours =
             manifest.is_some() && (remote.is_manifest_current() || !self.log.shared.has_replicas());
         let why =
@@ -292,7 +298,8 @@ impl<P: Platform> Repairer<P> {
         }
         self.mark_returned(at, &mut search.losses[earlier..]).await?;
         self.withdraw_gaps(&audit).await?;
-        // An unchecked suspicion may concern the index, which a round repairs.
+        // An `Unchecked` suspicion is kept, because it may concern the index, which an upload round
+        // repairs.
         let is_reported =
             remote.suspects.borrow().get(&segment.base) > Some(&DamageState::Unchecked);
         if is_reported && audit.lost_offsets(segment.base..segment.end).next().is_none() {
@@ -309,7 +316,8 @@ impl<P: Platform> Repairer<P> {
         Ok(())
     }
 
-    /// Marks the `losses` in the evicted range at offset `at` of which a returned file holds a batch.
+    /// Marks the `losses` for which a reappeared local file holds a batch. `at` is an offset in
+    /// their evicted range.
     async fn mark_returned(&self, at: u64, losses: &mut [LostRange]) -> SearchResult {
         let remote = self.bucket()?.1;
         for base in remote.evicted_files_at(at) {

@@ -1,6 +1,6 @@
-//! Counts the messages that a replica lacks and may still get from another one.
+//! Counts the messages that a replica lacks and may still get from another replica.
 //!
-//! What every replica lacks does not count, because only an operator can resolve that.
+//! Messages that every replica lacks do not count, because only an operator can resolve their loss.
 
 use std::ops::Range;
 
@@ -10,7 +10,8 @@ use super::Repairer;
 use crate::repair_source::SourceError;
 
 impl<P: Platform> Repairer<P> {
-    /// An upper bound: a segment counts whole until it has been checked.
+    /// Returns an upper bound on the missing messages. All messages of a segment count until it has
+    /// been checked.
     pub(crate) fn missing_messages(&self) -> u64 {
         if !self.has_peers() {
             return 0;
@@ -38,7 +39,8 @@ impl<P: Platform> Repairer<P> {
         missing + evicted.sum::<u64>()
     }
 
-    /// True if the loss of `lost` is accepted, or every replica has had its part in the `refusal`.
+    /// Whether retrying is pointless: the loss of `lost` was accepted, or every replica responded
+    /// and `refusal` is their result.
     pub(crate) async fn is_refusal_final(&self, lost: &Range<u64>, refusal: &SourceError) -> bool {
         let is_read = !matches!(refusal, SourceError::Unavailable(_));
         self.log.gaps.covers(lost)
@@ -52,7 +54,7 @@ impl<P: Platform> Repairer<P> {
         *refusals.entry((offsets.start, offsets.end)).or_default() += 1;
     }
 
-    /// The number of `offsets` from the committed start on.
+    /// Returns how many of `offsets` are at or above the committed start.
     pub(super) fn count_retained(&self, offsets: Range<u64>) -> u64 {
         offsets.end.saturating_sub(offsets.start.max(self.log.visible_start.get()))
     }

@@ -1,8 +1,9 @@
-//! Replaces damaged or missing batches from another copy: the bucket, or a source of the embedder.
+//! Replaces damaged or missing batches from another copy: the bucket, or a source that the
+//! embedding application provides.
 //!
-//! A poll, recovery, an upload or a scrub reports a segment. One task per partition then repairs the
-//! reported segments, one per shard at a time, and retries with backoff. Polls do not wait for that: they
-//! read from the source meanwhile. `state` decides, and this file is its driver.
+//! A poll, recovery, an upload or a scrub reports a segment. One task per partition then repairs
+//! the reported segments, one per shard at a time, and retries with backoff. Polls do not wait for
+//! that: they read from the source meanwhile. `state` decides, and this file is its driver.
 
 mod accepted;
 mod fallback;
@@ -34,24 +35,26 @@ use crate::signal::{Signal, first_of, run_with_deadline};
 
 const RETRY_MIN: Duration = Duration::from_millis(250);
 const RETRY_MAX: Duration = Duration::from_secs(30);
-/// Failing repairs read the disk for at most this fraction of the time, up to the longest pause.
+/// After failed repairs, the pause is at least this multiple of the time spent reading the disk, up
+/// to `PAUSE_MAX`.
 const DUTY_PAUSE_FACTOR: u32 = 20;
 const PAUSE_MAX: Duration = Duration::from_secs(600);
-/// Attempts without disk space do no I/O, and are repeated this often.
+/// The retry interval while there is no disk space. Such attempts do no I/O.
 const DISK_FULL_RETRY: Duration = Duration::from_secs(1);
 
 pub(super) struct Repairer<P: Platform> {
     log: Rc<LogFiles<P>>,
     state: RefCell<State>,
     pub(super) source: RefCell<Option<Arc<dyn RepairSource>>>,
-    /// The running checks of recorded segments. A close waits for their files.
+    /// The running verifications of segments that have a damage record. A close waits for them to
+    /// release their files.
     check_tasks: TaskTracker,
     /// The tasks that update the records of damage.
     record_tasks: TaskTracker,
     /// Ends the pause before the next attempt.
     retry_now: Rc<Signal>,
     attempt_finished: Rc<Signal>,
-    /// A planned cut holds a clone.
+    /// A planned truncation holds a clone of this, which keeps repairs from replacing files.
     suspensions: Arc<()>,
 }
 
@@ -78,7 +81,8 @@ impl<P: Platform> Repairer<P> {
         self.start_replica_repairs();
     }
 
-    /// The embedder's source, or else the other replicas.
+    /// Returns the repair source that the embedding application has set, or else the other
+    /// replicas.
     fn peer_source(&self) -> Option<Arc<dyn RepairSource>> {
         let incarnation = self.log.location.incarnation;
         let replicas = || Some(self.log.shared.coordinator()?.repair_source(incarnation));
@@ -140,7 +144,8 @@ impl<P: Platform> Repairer<P> {
         }
     }
 
-    /// A replica's mark does not know the time of batches that have filled a hole at its end.
+    /// Raises a replica's last timestamp, because its mark does not cover batches that have filled
+    /// a hole at the end of the log.
     fn update_last_timestamp(&self) {
         let (log, segments) = (&self.log, self.log.segments.borrow());
         if log.shared.has_replicas()
@@ -152,11 +157,11 @@ impl<P: Platform> Repairer<P> {
         }
     }
 
-    /// Reports the segments that are missing, or whose last batch is.
+    /// Reports the segments that are missing, or that lack their last batch.
     pub(super) async fn find_missing_files(self: &Rc<Self>) {
         let log = &self.log;
         for sealed in log.local_segments().await {
-            // A replica must not pass for complete while it cannot read a file.
+            // A replica must not appear complete while it cannot read a file.
             if (sealed.bytes.is_some() || self.has_peers())
                 && log.segments.borrow().sealed_info(sealed.first_offset).is_none()
             {
@@ -168,7 +173,7 @@ impl<P: Platform> Repairer<P> {
         }
     }
 
-    /// Has the local segment that should hold `offset` verified and repaired.
+    /// Schedules the verification and repair of the local segment that should hold `offset`.
     pub(super) fn report_damage(self: &Rc<Self>, offset: u64) {
         if let Some(segment) = self.log.segment_of(offset)
             && self.log.status.allows(Operation::Poll)
@@ -179,7 +184,8 @@ impl<P: Platform> Repairer<P> {
         }
     }
 
-    /// Polls must forget the file too, because an operator may have replaced it.
+    /// Removes the damage report of `segment`. The read caches are dropped too, because an operator
+    /// may have replaced the file.
     fn forget_damage(&self, segment: u64) {
         if self.state.borrow_mut().reported.remove(&segment).is_some() {
             self.log.invalidate_sealed_caches();
@@ -204,7 +210,7 @@ impl<P: Platform> Repairer<P> {
     /// Keeps repairs from changing files until the result is dropped.
     pub(super) async fn suspend(&self) -> Arc<()> {
         let hold = Arc::clone(&self.suspensions);
-        // A repair that is installing its file has the marker.
+        // Wait for a repair that is installing its file, which holds the manifest lock.
         drop(self.log.marks.lock_manifest().await);
         hold
     }
@@ -266,7 +272,8 @@ impl<P: Platform> Repairer<P> {
         }
     }
 
-    /// Returns how long the disk was read in vain.
+    /// Makes one attempt to repair `segment`. Returns the time spent reading the disk if the
+    /// attempt failed, and otherwise zero.
     async fn attempt(self: &Rc<Self>, segment: u64) -> Duration {
         let log = &self.log;
         let (_turn, mut reading) = (log.shared.acquire_repair_lock().await, Duration::ZERO);

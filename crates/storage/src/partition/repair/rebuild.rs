@@ -1,4 +1,5 @@
-//! Builds a new file from a segment's sound batches and fetched ones, and puts it in the segment's place.
+//! Builds a new file from a segment's intact batches and fetched batches, and replaces the
+//! segment's file with it.
 
 use std::io::ErrorKind;
 use std::ops::Range;
@@ -47,9 +48,10 @@ impl<P: Platform> Repairer<P> {
         let unaccepted = audit.lost_offsets(offsets.clone()).filter(|lost| !log.gaps.covers(lost));
         let missing = unaccepted.map(|lost| self.count_retained(lost)).sum();
         self.state.borrow_mut().record_audit(segment, missing);
-        // Nothing is sealed or copied in vain. This also waits for the bucket's segments to be known.
+        // Try a fetch first, so that nothing is sealed or copied in vain. This also waits for the
+        // bucket's segments to be known.
         match GapFetcher::new(self, lost.clone()).fetch(lost.start).await {
-            // Later missing files may have sound copies.
+            // Later missing files may have intact copies.
             Err(Damaged)
                 if log.published_segment(lost.start).is_some_and(|same| same.end < offsets.end) => {
             }
@@ -80,7 +82,7 @@ impl<P: Platform> Repairer<P> {
         while next < offsets.end {
             let unwanted = log.beyond_local_retention(u64::MAX);
             if audit.runs.is_empty() && unwanted.is_some_and(|below| next < below) {
-                // It would be evicted at once.
+                // The rebuilt file would be evicted at once.
                 self.report_damage(next);
                 return result.and(Err(RepairError::Postponed));
             }
@@ -107,8 +109,9 @@ impl<P: Platform> Repairer<P> {
         result
     }
 
-    /// Where a new file can begin with batches of other replicas, after a file that should hold `offsets` and
-    /// cannot be completed. Their end if nowhere.
+    /// Called when the file that should hold `offsets` cannot be completed. Returns the offset at
+    /// which a new file can begin with batches from other replicas, or the end of `offsets` if
+    /// there is none.
     async fn next_obtainable_offset(&self, audit: &Audit, offsets: Range<u64>) -> u64 {
         if !self.has_peers() {
             return offsets.end;
@@ -122,10 +125,12 @@ impl<P: Platform> Repairer<P> {
         GapFetcher::new(self, missing..offsets.end).next_available_after(last_passed).await
     }
 
-    /// Replaces or creates the file of `offsets`. Returns its end, which is earlier if it became too long.
+    /// Replaces or creates the file for `offsets`. Returns its end offset, which is lower than
+    /// requested if the file reached its size limit.
     async fn rebuild_file(&self, offsets: Range<u64>, audit: &Audit) -> Result<u64, RepairError> {
         let log = &self.log;
-        // Names change only under the marker, which a close and a backup wait for.
+        // Files are created and renamed only under the manifest lock, which a close and a backup
+        // wait for.
         let marker = log.marks.lock_manifest().await.ok_or(RepairError::Postponed)?;
         let file =
             log.dir.recreate(TEMPORARY_FILE, Open { write: true, ..Open::default() }).await?;
@@ -157,7 +162,7 @@ impl<P: Platform> Repairer<P> {
         Ok(end)
     }
 
-    /// Puts the finished file in place. Returns its end and its index.
+    /// Renames the finished file over the segment's file. Returns its end offset and its index.
     async fn install(
         &self,
         segment: u64,
@@ -187,14 +192,14 @@ impl<P: Platform> Repairer<P> {
     }
 }
 
-/// The new file. Everything is verified again on its way into it.
+/// Writes the replacement file. Every batch is verified again as it is written.
 struct ReplacementWriter<'a, P: Platform> {
     repairer: &'a Repairer<P>,
     log: &'a LogFiles<P>,
     file: ScheduledFile<P>,
     summary: Summary,
     unwritten: Vec<u8>,
-    /// The length for which it has disk space.
+    /// The file length for which disk space has been reserved.
     reserved: u64,
 }
 
@@ -215,7 +220,8 @@ impl<P: Platform> ReplacementWriter<'_, P> {
             }
             next = run.offsets.end;
         }
-        // A replica's damaged segment may stand for a hole of any length.
+        // A replica's damaged segment may represent a hole of any length, so it does not limit the
+        // file's size.
         let is_bounded = log
             .published_segment(next)
             .is_some_and(|same| !(same.is_damaged && self.repairer.has_peers()));

@@ -26,7 +26,8 @@ impl<P: Platform> Repairer<P> {
             self.state.borrow_mut().recorded.insert(offset);
             self.report_damage(offset);
         }
-        // What recovery has found needs no second look, unless its loss may have been accepted.
+        // Damage that recovery has found needs no second check, unless its loss may have been
+        // accepted.
         let is_certain =
             |offset: &u64| found.contains(offset) && !self.log.gaps.overlaps(&(*offset..u64::MAX));
         for &offset in found.union(&earlier).filter(|offset| !is_certain(offset)) {
@@ -81,7 +82,8 @@ impl<P: Platform> Repairer<P> {
         Ok(lost.is_some())
     }
 
-    /// True if a hole in `segment` is no news: a replica has yet to try its peers, and repair reports a failure.
+    /// Whether a hole in `segment` is expected, and need not be reported: a replica has yet to try
+    /// its peers, and the repair reports any failure.
     pub(crate) fn is_refilling(&self, segment: u64) -> bool {
         let state = self.state.borrow();
         // After a restart, the records are checked before the peers are known.
@@ -90,7 +92,8 @@ impl<P: Platform> Repairer<P> {
             || (self.log.shared.has_replicas() && !state.is_hole_scan_done && is_expected)
     }
 
-    /// The number of objects that are known to be damaged, or were evicted with a loss that nobody has accepted.
+    /// Returns the number of objects that are known to be damaged, or were evicted with a loss that
+    /// has not been accepted.
     pub(crate) fn damaged_objects(&self, remote: &RemoteLog) -> u64 {
         let (known, suspects) = (remote.manifest.borrow(), remote.suspects.borrow());
         let is_recorded = |base| self.state.borrow().recorded.contains(&base);
@@ -108,7 +111,7 @@ impl<P: Platform> Repairer<P> {
         known.segments.iter().filter(is_damaged).count() as u64
     }
 
-    /// The offsets that need a record, and those that have one.
+    /// Returns the offsets that need a `.damaged` file, and the offsets that have one.
     pub(crate) fn damage_records(&self) -> (BTreeSet<u64>, BTreeSet<u64>) {
         let mut needed: BTreeSet<u64> = self.state.borrow().unresolved().collect();
         let recorded = self.state.borrow().recorded.clone();
@@ -148,7 +151,8 @@ impl<P: Platform> Repairer<P> {
                 self.log.dir.create_marker_file(&SegmentNote::Damaged.file_name(*offset)).await?;
                 self.state.borrow_mut().recorded.insert(*offset);
             }
-            // A partition that is closing or poisoned no longer verifies what it would forget.
+            // A closing or poisoned partition no longer verifies segments, so it keeps their
+            // records.
             for offset in recorded.difference(&needed).filter(|_| self.log.may_maintain()) {
                 self.log.dir.remove(&SegmentNote::Damaged.file_name(*offset)).await?;
                 self.state.borrow_mut().recorded.remove(offset);

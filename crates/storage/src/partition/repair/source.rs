@@ -34,7 +34,7 @@ pub(in crate::partition) enum Source {
 }
 
 impl Source {
-    /// The batches from the one that holds `offset`.
+    /// Fetches batches, starting with the one that holds `offset`.
     async fn fetch<P: Platform>(
         &self,
         log: &LogFiles<P>,
@@ -53,7 +53,7 @@ impl Source {
         verified_batches(log.location.partition_id, &bytes, offset)
     }
 
-    /// Succeeds if the source holds this very batch.
+    /// Succeeds if the source holds a batch with exactly this header.
     pub(in crate::partition) async fn confirm_batch<P: Platform>(
         &self,
         log: &LogFiles<P>,
@@ -64,7 +64,7 @@ impl Source {
     }
 }
 
-/// The sound batches at the beginning of `bytes`, the first of which must hold `offset`.
+/// Returns the intact batches at the beginning of `bytes`. The first batch must hold `offset`.
 pub(crate) fn verified_batches(
     partition_id: u32,
     bytes: &Bytes,
@@ -107,11 +107,13 @@ async fn read_bucket<P: Platform>(log: &LogFiles<P>, offset: u64) -> Result<Byte
     }
 }
 
-/// Damaged offsets, and the sound local batches next to them.
+/// Fetches a damaged offset range from other copies, and checks the result against the intact local
+/// batches on either side.
 pub(in crate::partition) struct GapFetcher<'a, P: Platform> {
     log: &'a LogFiles<P>,
     offsets: Range<u64>,
-    /// The batches after and before it, once a source has had batches to check against them.
+    /// The local batches after and before the gap. They are read when a source first returns
+    /// batches.
     neighbours: Option<[Option<BatchHeader>; 2]>,
     /// The sources, and for each whether its history was checked.
     sources: Vec<(Source, bool)>,
@@ -128,14 +130,15 @@ impl<'a, P: Platform> GapFetcher<'a, P> {
         self.sources.retain(|(source, _)| matches!(source, Source::Bucket) == to_bucket);
     }
 
-    /// Batches within the gap, from the one that holds `offset`, out of the first source that has them.
-    /// The error has each source's name and reason.
+    /// Fetches batches within the gap, starting at `offset`, from the first source that has them.
+    /// The error lists each source's name and reason for failing.
     pub(super) async fn try_each(&mut self, offset: u64) -> Result<Batches, Vec<SourceFailure>> {
         let mut tried = Vec::new();
         for at in 0..self.sources.len() {
             match (self.fetch_from(at, offset).await, &self.sources[at].0) {
                 (Ok(batches), _) => {
-                    // A source that hangs is not waited for again.
+                    // Try this source first next time, so that a source that hangs is not waited
+                    // for again.
                     self.sources.swap(0, at);
                     return Ok(batches);
                 }
@@ -146,7 +149,8 @@ impl<'a, P: Platform> GapFetcher<'a, P> {
         Err(tried)
     }
 
-    /// The same, with the last reason that says more than that a source is behind.
+    /// Like `try_each`, but returns a single error: the last one other than `Behind`, if there is
+    /// any.
     pub(crate) async fn fetch(&mut self, offset: u64) -> Result<Batches, SourceError> {
         self.try_each(offset).await.map_err(|tried| {
             let mut reasons = tried.into_iter().map(|(_, why)| why);
@@ -187,7 +191,7 @@ impl<'a, P: Platform> GapFetcher<'a, P> {
         batches.retain(|(batch, _)| batch.base_offset < self.offsets.end);
         let earliest = previous.map_or(0, |previous| previous.base_timestamp);
         let latest = next.map_or(u64::MAX, |next| next.base_timestamp);
-        // Another server's timestamps may go back.
+        // Timestamps assigned by another server may decrease.
         let is_foreign = self.offsets.start <= self.log.adopted.end() && self.log.adopted.end() > 0;
         let fits = |(batch, _): &(BatchHeader, Bytes)| {
             offsets_of(batch).end <= self.offsets.end
@@ -196,8 +200,9 @@ impl<'a, P: Platform> GapFetcher<'a, P> {
         batches.iter().all(fits).then_some(batches).ok_or(SourceError::Diverged)
     }
 
-    /// Logs that agree on a batch agree on all earlier ones. Without the next batch as proof, they must
-    /// agree on the previous one, and no fork may follow that.
+    /// Checks that `source` has the same history as this log. Logs that agree on a batch agree on
+    /// all earlier ones, so the batch after the gap is proof. Failing that, the logs must agree on
+    /// the batch before the gap, and no fork may follow it.
     async fn check_history(&self, source: &Source) -> Result<(), SourceError> {
         let mut agreed = 0;
         for neighbour in self.neighbours.unwrap_or_default().into_iter().flatten() {
@@ -206,7 +211,8 @@ impl<'a, P: Platform> GapFetcher<'a, P> {
                     agreed = offsets_of(&neighbour).end;
                     break;
                 }
-                // The bucket reports a missing object this way while its manifest is lost too.
+                // The bucket reports a missing object as `Unavailable` while its manifest is lost
+                // too.
                 Err(SourceError::Unavailable(_)) if matches!(source, Source::Bucket) => {}
                 Err(error @ (SourceError::Diverged | SourceError::Unavailable(_))) => {
                     return Err(error);
@@ -224,7 +230,7 @@ impl<'a, P: Platform> GapFetcher<'a, P> {
     }
 }
 
-/// The header of the batch that holds `offset`, if that is sound, local and visible.
+/// Returns the header of the batch that holds `offset`, if that batch is intact, local and visible.
 pub(in crate::partition) async fn local_batch_header<P: Platform>(
     log: &LogFiles<P>,
     offset: u64,

@@ -7,28 +7,33 @@ use std::rc::Rc;
 use crate::repair_source::RepairError;
 use crate::repair_source::SourceError::{Behind, Unavailable};
 
-/// Other replicas start, and learn of a commit, a little later. They get this many attempts: about 4 s.
+/// The number of failed attempts (about 4 s) before a warning. Other replicas may start, or learn
+/// of a commit, a little later.
 const FAILURES_BEFORE_WARNING: u32 = 4;
-/// No replica has a batch if all refuse it this often in a row. One refusal may hide a read that timed out.
+/// After this many consecutive refusals by all replicas, a batch counts as unobtainable. A single
+/// refusal may be due to a read that timed out.
 const REFUSALS_MAX: u32 = 2;
 
 #[derive(Default)]
 pub(super) struct State {
-    /// By first offset. A segment extends to the next file, so it includes missing ones.
+    /// The segments reported as damaged, by first offset. A segment extends to the next existing
+    /// file, so it includes missing files.
     pub(super) reported: BTreeMap<u64, DamageReport>,
-    /// The offsets that have a `.damaged` file, and whether a task is about to update those.
+    /// The offsets that have a `.damaged` file, and whether a task is about to update these files.
     pub(super) recorded: BTreeSet<u64>,
     pub(super) is_record_due: bool,
     /// The damaged objects whose whole loss was accepted, by first offset.
     pub(super) accepted_objects: BTreeSet<u64>,
-    /// The task that repairs is running.
+    /// Whether the repair task is running.
     pub(super) is_running: bool,
-    /// The search of a replica's segments for holes has begun, and has ended.
+    /// Whether the scan of a replica's segments for holes has started, and whether it has finished.
     pub(super) is_hole_scan_started: bool,
     pub(super) is_hole_scan_done: bool,
-    /// The running repair's segment, and the messages that it has yet to copy. It can outlast its report.
+    /// The segment that is being repaired, and the number of messages left to copy. This may stay
+    /// set after the segment's report is removed.
     pub(super) copy_progress: Option<(u64, u64)>,
-    /// For the first offset and the end of a damaged object, how often no replica could improve it.
+    /// How often no replica could supply batches for a damaged object, keyed by the object's first
+    /// and end offsets.
     pub(super) object_refusals: BTreeMap<(u64, u64), u32>,
     /// A repair waits until the visible end reaches this offset.
     pub(super) awaited_visible_end: Option<u64>,
@@ -36,10 +41,11 @@ pub(super) struct State {
 
 #[derive(Default)]
 pub(super) struct DamageReport {
-    /// In the shard's count. `None` if the operator has accepted the loss, which ends the attempts.
+    /// Keeps the segment in the shard's count of damaged segments. `None` once the operator has
+    /// accepted the loss, which ends the repair attempts.
     count_guard: Option<Rc<()>>,
     is_attempted: bool,
-    /// The last attempt has to wait, as for a backup or an eviction.
+    /// Whether the last attempt was postponed, for example by a backup or an eviction.
     is_postponed: bool,
     /// Failed attempts at visible offsets.
     failures: u32,
@@ -50,21 +56,22 @@ pub(super) struct DamageReport {
 }
 
 impl DamageReport {
-    /// Another copy may still supply its batches.
+    /// Whether another copy may still supply the segment's batches.
     fn is_obtainable(&self) -> bool {
         self.count_guard.is_some() && self.refusals < REFUSALS_MAX
     }
 }
 
 impl State {
-    /// The repair of `segment` has found that it lacks this many messages.
+    /// Records that the repair of `segment` has found `missing` messages to be missing.
     pub(super) fn record_audit(&mut self, segment: u64, missing: u64) {
         if let Some(report) = self.reported.get_mut(&segment).filter(|it| it.is_obtainable()) {
             (report.missing, self.copy_progress) = (Some(missing), Some((segment, missing)));
         }
     }
 
-    /// The last message counts until its file is installed.
+    /// Records the progress of the running repair. The remaining count stays at 1 or more until the
+    /// file is installed.
     pub(super) fn record_copied(&mut self, messages: u64) {
         if let Some((_, left @ 1..)) = &mut self.copy_progress {
             *left = left.saturating_sub(messages).max(1);
@@ -87,7 +94,7 @@ impl State {
         self.object_refusals.get(&(offsets.start, offsets.end)).is_none_or(|it| *it < REFUSALS_MAX)
     }
 
-    /// True if the report is new.
+    /// Records `segment` as damaged. Returns whether it was not reported before.
     pub(super) fn report(&mut self, segment: u64, counted: Rc<()>) -> bool {
         let is_new = !self.reported.contains_key(&segment);
         let report = DamageReport { count_guard: Some(counted), ..DamageReport::default() };
@@ -95,7 +102,7 @@ impl State {
         is_new
     }
 
-    /// True if the caller has to start the task that repairs.
+    /// Returns whether the caller must start the repair task, and if so marks that task as running.
     pub(super) fn start(&mut self) -> bool {
         !self.reported.is_empty() && !std::mem::replace(&mut self.is_running, true)
     }
@@ -111,7 +118,8 @@ impl State {
         new.map(|(segment, _)| *segment).or_else(|| self.unresolved().find(|it| *it >= from))
     }
 
-    /// True until `segment` has had an attempt, and with `is_final` one that was not postponed.
+    /// Whether `segment` is still waiting for a repair attempt. If `is_final` is set, a postponed
+    /// attempt does not count.
     pub(super) fn awaits_attempt(&self, segment: u64, is_final: bool) -> bool {
         let awaits = |it: &DamageReport| !it.is_attempted || (is_final && it.is_postponed);
         self.is_running && self.reported.get(&segment).is_some_and(awaits)

@@ -1,4 +1,5 @@
-//! Tables of what is read from where: each row is a log, a reader, and the windows that it gets.
+//! Table-driven tests of read planning. Each row describes a log, a reader and the windows that
+//! should be read.
 
 use corelog_format::IndexEntry;
 
@@ -27,7 +28,7 @@ fn reach(size: u64, extended_size: u64, ahead: u64, until: u64) -> WindowLimits 
 #[test]
 fn a_poll_begins_at_the_requested_position_but_not_before_the_log_start() {
     use PollStart::{At, Time};
-    // from, start, end -> where
+    // (requested start, log start, log end, expected start)
     let cases = [
         (From::Offset(50), 10, 100, At(50)),
         (From::Offset(3), 10, 100, At(10)),
@@ -47,7 +48,8 @@ fn a_poll_begins_at_the_requested_position_but_not_before_the_log_start() {
 #[test]
 fn an_offset_is_served_from_memory_if_cached_and_otherwise_from_its_segment() {
     use Source::{EndOfLog, Hole, Memory, Segment};
-    // offset, memory from, segment, first -> who; the log ends at 100
+    // (offset, first offset in memory, segment, first segment, expected source). The log ends at
+    // offset 100.
     let cases = [
         (100, Some(0), Some(0), 0, EndOfLog),
         (150, None, Some(0), 0, EndOfLog),
@@ -67,28 +69,33 @@ fn an_offset_is_served_from_memory_if_cached_and_otherwise_from_its_segment() {
 fn read_windows_end_at_batch_boundaries_where_possible() {
     let all = [0, 70_000, 140_000, 1_200_000, 9_000_000];
     let size = 128 * KIB;
-    // end, position, at least, until -> to, whole
+    // (written end, position, minimum length, first unwanted offset, expected end, ends at a batch
+    // boundary)
     let cases = [
-        // The last entry that fits with its block; neighbours share the block.
+        // The window ends at the last index entry that fits, including its block. Adjacent windows
+        // share that block.
         (UNBOUNDED, 0, 0, UNBOUNDED, 70_000, true),
         (UNBOUNDED, 70_000, 0, UNBOUNDED, 140_000, true),
-        // No entry fits, but one step is no longer than a long window.
+        // No entry fits, but the distance to the next entry is within the limit for a long window.
         (UNBOUNDED, 140_000, 0, UNBOUNDED, 1_200_000, true),
-        // Nor that: as much as a window holds, and a batch of that length begins inside a block.
+        // The next entry is beyond that limit too, so a full window is read, with slack for a batch
+        // that begins inside a block.
         (UNBOUNDED, 1_200_000, 0, UNBOUNDED, 1_196_032 + 136 * KIB, false),
-        // Until the reader knows the batch's length.
+        // Once the reader knows the batch's length, the window covers the whole batch.
         (UNBOUNDED, 1_200_000, 3_000_000, UNBOUNDED, 4_200_000, true),
-        // Behind the last entry.
+        // After the last index entry.
         (UNBOUNDED, 9_000_000, 0, UNBOUNDED, 8_998_912 + 136 * KIB, false),
-        // Never beyond what is written; that is where a batch ends.
+        // A window never extends beyond the written end, which is always a batch boundary.
         (50_000, 0, 0, UNBOUNDED, 50_000, true),
         (100_000, 70_000, 0, UNBOUNDED, 100_000, true),
         (9_100_000, 9_000_000, 0, UNBOUNDED, 9_100_000, true),
         (9_900_000, 9_000_000, 0, UNBOUNDED, 8_998_912 + 136 * KIB, false),
         (50_000, 0, 60_000, UNBOUNDED, 50_000, true),
-        // An entry that lies cuts a batch in two: it is read whole.
+        // A wrong index entry points into the middle of a batch, so the window is extended to the
+        // whole batch.
         (UNBOUNDED, 0, 80_000, UNBOUNDED, 80_000, true),
-        // Nothing behind the last message that is wanted; entries are at offsets 0, 10, 20, ...
+        // The window ends at the first entry after the last wanted message. Entries are at offsets
+        // 0, 10, 20, ...
         (UNBOUNDED, 0, 0, 5, 70_000, true),
         (UNBOUNDED, 0, 0, 10, 70_000, true),
         (UNBOUNDED, 70_000, 0, 15, 140_000, true),
@@ -128,13 +135,13 @@ fn read_ahead_skips_windows_that_are_already_cached() {
     let one = [(0, 130_000, true)];
     assert_eq!(next(0, 300 * KIB, UNBOUNDED, UNBOUNDED, &one), Some(130_000..195_000));
     assert_eq!(next(65_000, 300 * KIB, UNBOUNDED, UNBOUNDED, &one), Some(130_000..195_000));
-    // There already, as far as is wanted.
+    // The whole read-ahead distance is already cached.
     assert_eq!(next(0, 100 * KIB, UNBOUNDED, UNBOUNDED, &one), None);
     let two = [(0, 130_000, true), (130_000, 400_000, true)];
     assert_eq!(next(0, 300 * KIB, UNBOUNDED, UNBOUNDED, &two), None);
-    // Where the last one ends nobody knows yet.
+    // It is not known yet where the last batch of the cached window ends.
     assert_eq!(next(0, 300 * KIB, UNBOUNDED, UNBOUNDED, &[(0, 130_000, false)]), None);
-    // The last message that is wanted lies before; or the log ends.
+    // Read-ahead stops after the last wanted message, and at the end of the log.
     assert_eq!(next(0, 300 * KIB, 20, UNBOUNDED, &one), None);
     assert_eq!(next(0, 300 * KIB, 21, UNBOUNDED, &one), Some(130_000..195_000));
     assert_eq!(next(0, 300 * KIB, UNBOUNDED, 130_000, &one), None);
@@ -145,7 +152,8 @@ fn read_ahead_skips_windows_that_are_already_cached() {
 fn window_size_and_read_ahead_grow_with_poll_size_and_sequential_reads() {
     let limits =
         SharedLimits { read_bytes: 1 << 20, read_ahead_bytes: 4 << 20, ..SharedLimits::default() };
-    // bytes, way, run -> window, ahead, bounded by the poll's messages
+    // (poll bytes, bytes to skip, bytes read sequentially, window size, read-ahead, bounded by the
+    // poll's last message)
     let cases = [
         (0, 0, 0, 64 * KIB, 0, true),
         (10_000, 64 * KIB, 0, 128 * KIB, 10_000 + 64 * KIB, true),

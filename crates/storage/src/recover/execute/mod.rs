@@ -26,7 +26,7 @@ pub(super) struct Executor<'a, P: Platform> {
     pub(super) marker: Option<ManifestState>,
     /// The active segment and its locked file.
     pub(super) active: Option<(u64, Rc<FileOf<P>>)>,
-    /// Why a [`Step::Skip`] has failed.
+    /// The error of a failed [`Step::CommitAfterDamage`].
     pub(super) commit_error: Option<IoError>,
     pub(super) report: &'a mut OpenReport,
 }
@@ -69,7 +69,8 @@ impl<'a, P: Platform> Executor<'a, P> {
                 self.report.altered = Some(dir.quarantine_altered_tail(offset, tail).await?);
             }
             Step::QuarantineRange { segment, stem, range } => {
-                // After a power cut the next attempt must see the same bytes, or it would keep a second copy.
+                // Sync first. After a power cut the next attempt must see the same bytes, or it
+                // would quarantine a second copy.
                 let file = self.segment_file(segment).await?;
                 file.sync().await?;
                 self.report.quarantined.push(dir.quarantine_range(&stem, &file, range).await?);
@@ -110,7 +111,8 @@ impl<'a, P: Platform> Executor<'a, P> {
             Step::CloseActive => self.close().await?,
             Step::SyncSegment(segment) => self.segment_file(segment).await?.sync().await?,
             Step::Rewrite(unsynced, len) => {
-                // A file that a backup shares was durable when it was sealed, and must not change.
+                // A file that is hard-linked into a backup was durable when it was sealed, and must
+                // not change.
                 let file = self.segment_file(unsynced.segment).await?;
                 if !file.is_linked().await? {
                     Rewriter::new(dir, unsynced.segment, file).rewrite(&unsynced, len).await?;
@@ -178,7 +180,8 @@ impl<'a, P: Platform> Executor<'a, P> {
         close_if_last(self.active.take().map(|(_, file)| file)).await
     }
 
-    /// The active file, or a new handle without a lock.
+    /// Returns the active file if it is `segment`, and otherwise opens `segment` without locking
+    /// it.
     async fn segment_file(&self, segment: u64) -> Result<Rc<FileOf<P>>, IoError> {
         if let Some((_, file)) = self.active.clone().filter(|(active, _)| *active == segment) {
             return Ok(file);
@@ -204,7 +207,7 @@ impl<'a, P: Platform> Executor<'a, P> {
             set_len_and_sync(&file, used).await?;
         }
         file.close().await?;
-        // Its index must not describe a later file of the same name.
+        // Remove the index, so that it is not applied to a later segment of the same name.
         dir.remove(&index_file_name(segment)).await?;
         if used == 0 {
             dir.remove(&name).await?;
@@ -223,7 +226,8 @@ impl<'a, P: Platform> Executor<'a, P> {
         let (dir, name) = (self.dir, index_file_name(end.segment));
         let mut index = DirReader::new(dir).index(end.segment, self.config.index_step).await;
         index.truncate_at(end.position);
-        // Entries above the cut must not come back to describe other batches.
+        // Remove the index durably first. Otherwise entries beyond the truncation point could
+        // reappear and describe other batches.
         dir.remove(&name).await?;
         dir.sync().await?;
         let file = dir.lock_segment(end.segment, false).await?;
@@ -231,7 +235,8 @@ impl<'a, P: Platform> Executor<'a, P> {
             self.replace_by_copy(end.segment, &file, end.position).await?;
         } else {
             if file.len().await? == end.position {
-                // The sync of an earlier attempt may have failed. Only a new change is covered by a new one.
+                // An earlier attempt's sync may have failed, and a new sync covers only new
+                // changes. So change the length again.
                 file.set_len(align_up(end.position) + BLOCK as u64).await?;
             }
             file.set_len(end.position).await?;
@@ -243,7 +248,8 @@ impl<'a, P: Platform> Executor<'a, P> {
         if let Some(write) = index.excerpt(0, usize::MAX).prepare_write(|len| dir.shared.alloc(len))
             && let Ok(file) = dir.create(&name, index::OPEN_OPTIONS).await
         {
-            // Without it, the next start walks the segment to rebuild it.
+            // Errors are ignored. If the index is missing, the next recovery rebuilds it from the
+            // segment.
             let _ = write.run(&file).await;
             let _ = file.close().await;
         }

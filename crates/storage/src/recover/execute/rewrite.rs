@@ -1,8 +1,9 @@
-//! Writes the batches above the durable mark again, before they count as durable.
+//! Rewrites the batches above the durable mark before they count as durable.
 //!
-//! A sync may have failed before the process died, and left them only in a cache. A new sync covers only new
-//! writes. Each batch is verified again and written to the same position, and the other bytes of its blocks are
-//! preserved, so an interruption changes nothing but the number of trailing zeros.
+//! A sync may have failed before the process died, leaving those batches only in a cache, and a new
+//! sync covers only new writes. Each batch is verified again and written to the same position, and
+//! the other bytes in its blocks are preserved. An interrupted rewrite therefore changes only the
+//! number of trailing zeros.
 
 use std::path::PathBuf;
 use std::rc::Rc;
@@ -18,12 +19,12 @@ use crate::segment::scanner::{BatchWalker, Damage, ReadFault, expect_at};
 /// Bytes read and written at once.
 const COPY_BYTES: usize = 256 << 10;
 
-/// Writes bytes at any position of a segment.
+/// Writes bytes at any position in a segment, including positions that are not block-aligned.
 pub(super) struct Rewriter<'a, P: Platform> {
     dir: &'a PartitionDir<P>,
     path: PathBuf,
     file: Rc<FileOf<P>>,
-    /// Bytes that belong at `start`, which is a block boundary.
+    /// Buffered bytes that will be written at `start`, which is a block boundary.
     unwritten: Vec<u8>,
     start: u64,
 }
@@ -39,7 +40,7 @@ impl<'a, P: Platform> Rewriter<'a, P> {
         }
     }
 
-    /// Rewrites the batches in `above`, sets the file's length to `len`, and syncs it.
+    /// Rewrites the batches in `unsynced`, sets the file's length to `len`, and syncs it.
     pub(super) async fn rewrite(
         mut self,
         unsynced: &UnsyncedBatches,
@@ -66,7 +67,7 @@ impl<'a, P: Platform> Rewriter<'a, P> {
             }
         }
         self.finish(len).await?;
-        // The length is in doubt too, and a sync covers it only after a change.
+        // The file's length may not be durable either, and a sync covers it only if it has changed.
         if unsynced.file_len == len {
             self.file.set_len(align_up(len) + BLOCK as u64).await?;
         }
@@ -106,7 +107,8 @@ impl<'a, P: Platform> Rewriter<'a, P> {
         Ok(())
     }
 
-    /// Completes the last block with the file's bytes, if it extends to `len`, and writes the rest.
+    /// Writes the remaining buffered bytes. If the file's length `len` extends beyond them, the
+    /// last block is first filled up with the file's existing bytes.
     async fn finish(&mut self, len: u64) -> Result<(), IoError> {
         let (end, filled) =
             (self.start + self.unwritten.len() as u64, self.unwritten.len() % BLOCK);
@@ -124,7 +126,8 @@ impl<'a, P: Platform> Rewriter<'a, P> {
         write_padded(&self.dir.shared, (&*self.file, &self.path), bytes.as_slice(), at).await
     }
 
-    /// One block, padded with zeros. No checksum covers a part of a batch, so two reads must agree.
+    /// Reads one block, padded with zeros. Part of a batch cannot be verified by its checksum, so
+    /// two reads must agree.
     async fn read_block_twice(&self, start: u64) -> Result<Vec<u8>, IoError> {
         let mut block = self.file.read_at(start, BLOCK).await?.as_ref().to_vec();
         if block != self.file.read_at(start, BLOCK).await?.as_ref() {

@@ -1,12 +1,13 @@
-//! The steps that move the end of a recovered log.
+//! Plans the steps that move the end of a recovered log.
 //!
-//! | step of a truncation | a crash after it leaves |
+//! | step of a truncation | state after a crash at this point |
 //! | --- | --- |
-//! | the mark is lowered to the cut | the whole log, with the suffix above the mark |
-//! | later segments are removed, newest first | a prefix that reaches at least to the cut |
-//! | the segment with the cut loses its index and is shortened | the new log |
+//! | the mark is lowered to the truncation point | the whole log, with the suffix above the mark |
+//! | later segments are removed, newest first | a prefix that reaches at least to the truncation point |
+//! | the last remaining segment loses its index and is shortened | the truncated log |
 //!
-//! The other changes create empty segments, which recovery would remove, and take effect with the manifest.
+//! The other changes create empty segments, which recovery would remove, and take effect when the
+//! manifest is committed.
 
 use std::ops::Range;
 
@@ -24,12 +25,14 @@ use crate::recover::{OpenDamage, OpenReport};
 #[derive(Debug)]
 pub(crate) enum ClosedLogChange {
     Truncate(Mark),
-    /// The damaged segment, if it has a file, ends at `kept`. The log continues in a new one at `end`.
+    /// Truncates the damaged segment at `kept`, if it has a file, and continues the log in a new
+    /// segment at offset `end`.
     TruncateDamaged {
         kept: Option<Mark>,
         end: u64,
     },
-    /// The log, which ends at the mark, spans at least these offsets.
+    /// Extends the log, which currently ends at the given mark, so that it spans at least the given
+    /// offsets.
     Extend(Mark, Range<u64>),
     /// The log becomes empty, and continues at this offset.
     Reset(u64),
@@ -53,7 +56,8 @@ impl ClosedLogChange {
         match self {
             ClosedLogChange::Truncate(end) => steps.extend(truncate(bounds, end)),
             ClosedLogChange::TruncateDamaged { kept, end } => {
-                // First, because recovery would not remove batches from a segment before the mark.
+                // This must come first, because recovery would not remove batches from a segment
+                // before the mark.
                 steps.extend(kept.map(|end| Step::TruncateSegment { end, must_copy: false }));
                 steps.extend(truncate(
                     bounds,
@@ -69,9 +73,11 @@ impl ClosedLogChange {
                 if start < bounds.start {
                     let leftovers = survey.temporary.iter().chain(&survey.trimmed);
                     steps.extend(leftovers.cloned().map(Step::Remove));
-                    // With a bucket the offsets count as evicted, and are restored there.
+                    // With tiering, the added offsets count as evicted, and are restored in the
+                    // bucket.
                     if !is_tiered && bounds.start == bounds.local_start {
-                        // Retention deletes files, so the hole needs one.
+                        // Retention works by deleting segment files, so the missing range needs an
+                        // empty one.
                         steps.extend(
                             survey
                                 .segments
@@ -119,7 +125,7 @@ impl ClosedLogChange {
     }
 }
 
-/// Makes the segments `logs` end at the mark of `bounds`.
+/// Returns the steps that truncate the segments `logs` at the mark in `bounds`.
 fn truncation_steps(survey: &Survey, logs: &[u64], bounds: ManifestBounds) -> Vec<Step> {
     let (end, mut steps) = (bounds.mark, vec![Step::Touch(TRUNCATE_INTENT.to_owned())]);
     steps.extend((!canary::is(Canary::HighMark)).then_some(Step::CommitManifest(bounds)));
@@ -140,7 +146,8 @@ fn truncation_steps(survey: &Survey, logs: &[u64], bounds: ManifestBounds) -> Ve
     steps
 }
 
-/// The steps that a recovered log still needs. It must be surveyed again after them.
+/// Returns the steps that complete an interrupted truncation or align the log with its bucket, if
+/// any are needed. The directory must be surveyed again afterwards.
 pub(in crate::recover) fn follow_up_steps(
     context: &mut RecoveryContext<'_>,
     survey: &Survey,
@@ -149,13 +156,15 @@ pub(in crate::recover) fn follow_up_steps(
 ) -> Option<Vec<Step>> {
     let (mut bounds, end) = (outcome.bounds, outcome.bounds.mark);
     if survey.has_intent && !std::mem::replace(&mut context.progress.has_truncated, true) {
-        // A truncation to the log's own end repeats every change that may not be durable. That includes the removal
-        // of the next segment, so its name is created and removed again.
+        // Truncating at the log's current end repeats every change that may not be durable. One
+        // such change is the removal of the next segment, so that file is created and removed
+        // again.
         let mut steps = vec![Step::CloseActive, Step::Touch(segment_file_name(end.next_offset))];
         steps.extend(truncation_steps(survey, &[end.next_offset], bounds.ending_at(end)));
         return Some(steps);
     }
-    // Published offsets are never issued again. A replica is left alone: its leader decides where its log ends.
+    // Offsets that are published in the bucket must never be issued again. Replicas are exempt,
+    // because the leader decides where their log ends.
     let remote = survey.records.remote.as_ref().filter(|_| !context.is_replica)?;
     let (is_behind, mut steps) = (end.next_offset < remote.end(), Vec::new());
     if !(is_behind || bounds.start < remote.start)
@@ -179,7 +188,7 @@ pub(in crate::recover) fn follow_up_steps(
     bounds = bounds.starting_at(bounds.start.max(remote.start));
     steps.push(Step::CommitManifest(bounds));
     if is_behind && end.next_offset <= bounds.local_start {
-        // They are trimmed, or hold no batch.
+        // The old segments are now before the local start, or hold no batch.
         steps.extend(outcome.segments.iter().copied().map(Step::RemoveSegment));
     }
     Some(steps)

@@ -1,4 +1,5 @@
-//! The steps before the walk: they make the directory's state durable, and complete what was interrupted.
+//! Plans the steps before the tail is walked. They make the directory's state durable and complete
+//! interrupted operations.
 
 use std::mem::take;
 
@@ -11,21 +12,22 @@ use crate::recover::step::Step;
 use crate::recover::survey::Survey;
 use crate::recover::{OpenDamage, OpenReport};
 
-/// Returns the steps, and updates `survey` to the state after them.
+/// Returns the preparatory steps, and updates `survey` to the state that they will produce.
 pub(in crate::recover) fn prepare(
     context: &RecoveryContext<'_>,
     survey: &mut Survey,
     report: &mut OpenReport,
 ) -> Vec<Step> {
-    // Whoever left these signs may have been killed before a sync, and a power cut must not undo what this
-    // start relies on.
+    // The process that left these files may have been killed before it synced them. A power cut
+    // must not undo anything that this recovery relies on.
     let mut steps = Vec::from_iter(survey.has_quarantine.then_some(Step::SyncQuarantine));
     steps.extend(
         (survey.has_quarantine || survey.has_intent || survey.manifest_may_be_unsynced)
             .then_some(Step::SyncDirectory),
     );
     let has_leftovers = !survey.temporary.is_empty() || !survey.trimmed.is_empty();
-    // The slots also agree if only the write of the second has failed, so any sign of a recent commit counts.
+    // The manifest's two slots can look equal even though the write of the second failed. So any
+    // sign of a recent commit means that it may not be durable.
     let may_follow_commit =
         survey.bounds.is_some_and(|ManifestBounds { local_start, mark, .. }| {
             survey.has_intent
@@ -40,7 +42,8 @@ pub(in crate::recover) fn prepare(
     }
     steps.extend(finish_repairs(survey));
     survey.repaired.clear();
-    // The old start may come back, and needs its segments. No start needs a temporary file.
+    // If the manifest is not durable, a power cut may restore the old start offset, which needs the
+    // trimmed segments. Temporary files are not needed for that.
     let mut removable =
         if survey.manifest_may_be_unsynced { Vec::new() } else { take(&mut survey.temporary) };
     if !is_in_doubt {
@@ -51,7 +54,8 @@ pub(in crate::recover) fn prepare(
         report.left = needed.map(|name| context.location.dir.join(name)).collect();
     }
     steps.extend((!removable.is_empty()).then_some(Step::RemoveLeftovers(removable)));
-    // On a full disk, the mark passes damage without a record and without the new segment.
+    // On a full disk, an earlier recovery may have moved the mark past damage without recording the
+    // damage or creating the new segment.
     if let (Some(mark), Some(&last)) = (survey.mark(), survey.segments.last())
         && (mark.position == 0 && last < mark.segment && !survey.has_intent)
         && context.space == DiskSpace::Available
@@ -82,7 +86,7 @@ pub(in crate::recover) fn prepare(
         }
         return steps;
     }
-    // Only the reference server's directories have segments and no manifest.
+    // Only directories written by the reference server legitimately have segments but no manifest.
     let is_ours = survey.is_manifest_damaged
         || survey.has_remote_manifest_copy
         || (context.is_tiered && !records.offsets.has_reference_dir);
@@ -100,7 +104,8 @@ pub(in crate::recover) fn prepare(
     steps
 }
 
-/// Completes a swap that has moved the original away, and abandons one that has not.
+/// Returns the steps that resolve interrupted repairs. The repaired copy is installed if the
+/// original was already moved away, and is removed otherwise.
 pub(super) fn finish_repairs(survey: &Survey) -> impl Iterator<Item = Step> {
     survey.repaired.iter().flat_map(|&(segment, has_original)| {
         let name = SegmentNote::Repaired.file_name(segment);
@@ -115,8 +120,9 @@ pub(super) fn finish_repairs(survey: &Survey) -> impl Iterator<Item = Step> {
     })
 }
 
-/// The bounds with the mark after the published segments, if it is outdated. From such a mark the walk would stop
-/// at an evicted segment, and discard the files after it.
+/// If the mark is outdated, returns the bounds with the mark moved after the published segments.
+/// Starting from an outdated mark, the walk would stop at an evicted segment and discard the files
+/// after it.
 fn bounds_after_published(survey: &Survey) -> Option<ManifestBounds> {
     let (bounds, remote) = (survey.bounds?, survey.records.remote.as_ref()?);
     let later = *survey.segments.iter().find(|log| **log >= remote.end())?;

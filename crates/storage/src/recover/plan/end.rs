@@ -1,4 +1,5 @@
-//! The steps after the walk: the evidence is stored, the log is made durable, its files change, and the mark moves.
+//! Plans the steps after the tail was walked: save evidence of damage, make the log durable, change
+//! its files, and move the mark.
 
 use corelog_format::{FormatError, Mark, segment_file_name};
 
@@ -16,11 +17,12 @@ use crate::recover::table::{
 use crate::recover::{OpenDamage, OpenReport, bypassed};
 use crate::segment::set::log_path;
 
-/// A batch found after damage is taken for a payload if its timestamp leads both the clock and the
-/// log before it by more than this: one day.
+/// One day. A batch found after damage is assumed to be part of a message payload if its timestamp
+/// is more than this ahead of both the clock and the preceding log.
 const CLOCK_STEP_MAX_US: u64 = 86_400_000_000;
 
-/// Creates the log. The manifest stays empty until the names of both files are durable.
+/// Plans the creation of a log. The manifest stays empty until the directory entries of both files
+/// are durable.
 pub(in crate::recover) fn plan_creation(
     survey: &Survey,
     report: &mut OpenReport,
@@ -35,7 +37,8 @@ pub(in crate::recover) fn plan_creation(
     });
     (report.row, report.why, report.created) = (row.name, row.why, true);
     let bounds = ManifestBounds::empty(empty_segment_mark(0, 0));
-    // A sync does not cover the names of an earlier attempt whose own sync failed.
+    // Remove and recreate the file, because a directory sync does not cover entries from an earlier
+    // attempt whose sync failed.
     let stale = Step::Remove(segment_file_name(0));
     let steps = vec![
         Step::CreateDirectory,
@@ -47,7 +50,8 @@ pub(in crate::recover) fn plan_creation(
     (steps, PlannedLog { segments: vec![0], bounds, ..PlannedLog::default() })
 }
 
-/// Restores damaged batches from the journal, if that saves later ones. The log must then be walked again.
+/// Plans to restore damaged batches from the journal, if that preserves later batches. The tail
+/// must then be walked again.
 pub(in crate::recover) fn plan_restore_from_journal(
     context: &RecoveryContext<'_>,
     walked: &TailWalk,
@@ -66,7 +70,7 @@ pub(in crate::recover) fn plan_restore_from_journal(
     })
 }
 
-/// Carries out the table's verdict.
+/// Plans the action that the recovery table prescribes for the tail.
 pub(in crate::recover) fn plan_tail_recovery(
     context: &RecoveryContext<'_>,
     survey: &Survey,
@@ -88,7 +92,8 @@ pub(in crate::recover) fn plan_tail_recovery(
         RecoveryAction::Create => unreachable!("a new log is not walked"),
     };
     if walked.is_altered && context.space == DiskSpace::ReadOnly {
-        // No quarantined copy reports it.
+        // A read-only file system cannot hold a quarantined copy, so report the alteration as
+        // damage.
         report.add_damage(remaining_damage(walked));
     }
     let end = outcome.bounds.mark;
@@ -104,7 +109,8 @@ pub(in crate::recover) fn plan_tail_recovery(
     Ok((plan.steps, outcome))
 }
 
-/// The segment and the cause, if a batch of a newer format follows the walk's end.
+/// Returns the segment and the format error, if a batch of a newer format follows the point where
+/// the walk stopped.
 fn find_newer_format(walked: &TailWalk) -> Option<(u64, FormatError)> {
     let at_stop = walked
         .format_error
@@ -127,7 +133,7 @@ struct Planner<'a> {
 }
 
 impl Planner<'_> {
-    /// Truncates the log where the walk stopped, and sets the later files aside.
+    /// Truncates the log where the walk stopped, and quarantines or removes the later files.
     fn continue_at_stop(&mut self) -> PlannedLog {
         let Planner { context, survey, walked, .. } = *self;
         let (end, rest, mark) = (walked.end, walked.rest_of_file, survey.mark());
@@ -141,7 +147,8 @@ impl Planner<'_> {
             let synced = context
                 .synced
                 .filter(|it| unstored.is_some_and(|all| all.contains(&it.next_offset)));
-            // With only the stored mark, polls of a synced topic would end there and hide acknowledged batches.
+            // The stored mark is not used for an `enforce_fsync` topic, because polls would end
+            // there and hide acknowledged batches.
             let durable = synced.or(mark.filter(|_| !context.config.enforce_fsync));
             outcome.unsynced_from = durable.filter(|_| context.space >= DiskSpace::NoWrites);
             if outcome.unsynced_from.is_none() {
@@ -171,7 +178,8 @@ impl Planner<'_> {
         let len = self.make_durable();
         self.steps.extend(walked.later_files.iter().map(quarantine_step));
         if walked.stop == WalkStopReason::Missing {
-            // The mark is here already, so it does not show that the new name is durable.
+            // The mark already points at this segment, so it cannot show that the new file is
+            // durable. An intent file covers the creation.
             self.steps.extend([
                 Step::Touch(TRUNCATE_INTENT.to_owned()),
                 Step::CreateSegment(end.segment),
@@ -185,7 +193,8 @@ impl Planner<'_> {
         }
         match mark {
             Some(mark) if mark == end => {}
-            // A mark inside a segment was stored after the sync of its name.
+            // A mark inside a segment was stored after the segment's directory entry was synced, so
+            // no directory sync is needed.
             Some(mark) if mark.segment == end.segment && mark.position > 0 => {
                 self.steps.push(Step::AdvanceMark(end))
             }
@@ -197,9 +206,11 @@ impl Planner<'_> {
 
     /// Truncates the active file, which has `len` bytes.
     ///
-    /// After a kill before the sync, the next recovery would find nothing to do, and a later power cut
-    /// could mix the old tail or length with new batches, which looks altered. A stub therefore stays until
-    /// the rest is durably gone. A synced topic needs none, because it syncs before its first write.
+    /// If the process were killed between the truncation and its sync, the next recovery would find
+    /// nothing to do. A later power cut could then mix the old tail or length with new batches,
+    /// which would look like tampering. So the file is truncated in two steps, and a one-byte stub
+    /// stays until the rest is durably removed. An `enforce_fsync` topic needs no stub, because it
+    /// syncs before its first write.
     fn truncate(&mut self, len: u64) {
         let Mark { segment, position, .. } = self.walked.end;
         let is_preallocated =
@@ -212,7 +223,8 @@ impl Planner<'_> {
         self.steps.push(Step::SetLen(position));
     }
 
-    /// Leaves the damage in place, and begins a segment after every offset that may be taken.
+    /// Leaves the damage in place, and starts a new segment after every offset that may have been
+    /// issued.
     fn continue_after_damage(&mut self, report: &mut OpenReport) -> Result<PlannedLog, OpenError> {
         let Planner { context, survey, walked, .. } = *self;
         let (at, damage) =
@@ -227,7 +239,8 @@ impl Planner<'_> {
         report.add_damage(damage);
         let (blank, staying): (Vec<LaterFile>, Vec<LaterFile>) =
             walked.later_files.iter().filter(|it| it.segment != at).partition(|it| it.is_blank());
-        // A file with the new segment's name holds no batch, but its bytes are kept.
+        // A file that already has the new segment's name holds no valid batch, but its bytes are
+        // quarantined.
         let conflicting_file = walked
             .remaining_files()
             .skip(usize::from(walked.stop == WalkStopReason::Missing))
@@ -263,7 +276,8 @@ impl Planner<'_> {
             });
         }
         match survey.bounds {
-            // Even without the new file: polls report this end, so no offset below it may be issued later.
+            // Commit even if the new file cannot be created. Polls report this end, so no lower
+            // offset may be issued later.
             Some(_) if self.has_space || (blank.is_empty() && conflicting_file.is_none()) => {
                 self.steps.extend([Step::SyncDirectory, Step::CommitAfterDamage(outcome.bounds)])
             }
@@ -273,14 +287,16 @@ impl Planner<'_> {
         Ok(PlannedLog { truncated_bytes: used, ..outcome })
     }
 
-    /// An upper bound for the timestamps before a new segment. An unreadable batch may have any up to now.
+    /// An upper bound on the timestamps before a new segment. An unreadable batch may have any
+    /// timestamp up to now.
     fn timestamp_upper_bound(&self) -> u64 {
         let (context, known) = (self.context, self.walked.known_end.last_timestamp);
         let plausible = known.max(context.now_us).saturating_add(CLOCK_STEP_MAX_US);
         let found = Some(self.walked.possible_end.last_timestamp)
             .filter(|found| *found <= plausible)
             .unwrap_or(0);
-        // A replica's next batch may have been stamped long ago.
+        // A replica does not use the clock, because its next batch may have been timestamped by the
+        // leader long ago.
         known.max(if context.is_replica {
             found
         } else {
@@ -288,13 +304,15 @@ impl Planner<'_> {
         })
     }
 
-    /// Rewrites what is in doubt, and syncs whatever else the mark will pass. Returns the active file's length then.
+    /// Rewrites the batches that may not be durable, and syncs the other segments that the mark
+    /// will move past. Returns the resulting length of the active file.
     fn make_durable(&mut self) -> u64 {
         let (walked, mut active_len) = (self.walked, self.walked.file_len);
         let tail = if walked.is_proven_synced() { walked.valid_tail() } else { Vec::new() };
         for above in walked.unsynced.iter().chain(&tail) {
             let is_active = above.segment == walked.end.segment;
-            // Zeros after the last batch go now, unless the length is still needed as evidence.
+            // Zeros after the last batch are truncated now, unless the file's length is still
+            // needed as evidence.
             let keeps_len = is_active
                 && (self.action != RecoveryAction::Keep || (walked.is_altered && !self.has_space));
             let len = if keeps_len { above.file_len } else { above.range.end };
@@ -327,7 +345,8 @@ impl Planner<'_> {
     fn planned_log(&self, mut segments: Vec<u64>, mark: Mark) -> PlannedLog {
         segments.retain(|segment| *segment != mark.segment);
         segments.push(mark.segment);
-        // Without a manifest the files show where the log begins, and nothing shows that the batches are ours.
+        // Without a manifest, the files determine where the log begins, and all existing batches
+        // count as adopted from another server.
         let start = self
             .survey
             .records
@@ -346,7 +365,7 @@ fn quarantine_step(file: &LaterFile) -> Step {
     Step::QuarantineSegment { segment: file.segment, used: file.search_result.used_end }
 }
 
-/// The damage that stays in the log.
+/// Lists the damage that recovery leaves in the log.
 fn remaining_damage(walked: &TailWalk) -> Vec<OpenDamage> {
     let Mark { segment, position, next_offset, .. } = walked.end;
     let first = match (walked.stop, walked.format_error) {

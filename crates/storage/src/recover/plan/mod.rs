@@ -1,4 +1,5 @@
-//! Turns the facts of a survey into steps and a report. Nothing in this module performs I/O.
+//! Turns the findings of a survey into recovery steps and a report. Nothing in this module performs
+//! I/O.
 
 pub(crate) mod change;
 pub(super) mod directory;
@@ -11,35 +12,38 @@ use crate::config::{LogConfig, Place};
 use crate::dir::manifest::ManifestBounds;
 use crate::journal::backlog::BacklogEntry;
 
-/// The facts that are not in the directory.
+/// The inputs to recovery that do not come from the partition's directory.
 pub(super) struct RecoveryContext<'a> {
     pub(super) location: &'a Place,
     pub(super) config: &'a LogConfig,
     pub(super) journaled: &'a [BacklogEntry],
-    /// After a fault: how far this process has synced the segments. The stored mark may lag behind it.
+    /// When reopening after a fault, the point up to which this process has synced the segments.
+    /// The stored mark may lag behind it.
     pub(super) synced: Option<Mark>,
     pub(super) is_replica: bool,
     pub(super) is_tiered: bool,
     pub(super) now_us: u64,
-    /// No timestamp of ours is later than this.
+    /// An upper bound on every timestamp that this engine has assigned.
     pub(super) timestamp_limit_us: u64,
     pub(super) space: DiskSpace,
     pub(super) progress: RecoveryProgress,
 }
 
-/// What the disk still accepts, as earlier rounds have shown. Without space the log opens read-only.
+/// The writes that the disk still accepts, as learnt from earlier rounds. Without free space the
+/// log opens read-only.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum DiskSpace {
     Available,
-    /// Only writes in place succeed, and perhaps empty files.
+    /// Only overwrites succeed, and perhaps the creation of empty files.
     Full,
-    /// Not even those, as on a copy-on-write file system.
+    /// The disk is full and even overwrites fail, as on a copy-on-write file system.
     NoWrites,
     /// The file system is read-only. No step runs, and the log is served as it was found.
     ReadOnly,
 }
 
-/// What earlier rounds have done. None of it is planned twice, which bounds the number of rounds.
+/// The work that earlier recovery rounds have done. None of it is planned twice, which bounds the
+/// number of rounds.
 #[derive(Default)]
 pub(super) struct RecoveryProgress {
     /// The offset at which journaled batches were last restored.
@@ -50,35 +54,38 @@ pub(super) struct RecoveryProgress {
 }
 
 impl RecoveryContext<'_> {
-    /// One round, and one more per kind of [`Progress`], per restored batch and per lower [`Space`].
+    /// The maximum number of rounds: one, plus one per kind of [`RecoveryProgress`], per restored
+    /// batch and per downgrade of [`DiskSpace`].
     pub(super) fn rounds_max(&self) -> usize {
         6 + self.journaled.len()
     }
 
-    /// A step has failed for lack of space. False if no plan can do with less.
+    /// Records that a step has failed for lack of space. Returns false if no plan can work with
+    /// less.
     pub(super) fn downgrade_space(&mut self) -> bool {
         let lower =
             if self.space == DiskSpace::Available { DiskSpace::Full } else { DiskSpace::NoWrites };
-        // A log that is not created yet, or is behind its bucket, cannot be served.
+        // A log cannot be served if it has not been created yet or lags behind its bucket.
         std::mem::replace(&mut self.space, lower) < lower
             && !self.progress.has_aligned_with_bucket
             && !self.progress.is_creating
     }
 
-    /// Plans later rounds for a read-only file system. False if that was tried, or for a replica, which must not
-    /// offer its peers batches that it cannot sync.
+    /// Plans later rounds for a read-only file system. Returns false if that was already tried, or
+    /// for a replica, which must not offer its peers batches that it cannot sync.
     pub(super) fn switch_to_read_only(&mut self) -> bool {
         !self.is_replica
             && std::mem::replace(&mut self.space, DiskSpace::ReadOnly) != DiskSpace::ReadOnly
     }
 }
 
-/// The log after a plan's steps.
+/// The state of the log after a plan's steps have run.
 #[derive(Default)]
 pub(super) struct PlannedLog {
-    /// First offsets, ascending. Without space, the last may have no file.
+    /// The first offset of each segment, ascending. On a full disk the last segment may have no
+    /// file.
     pub(super) segments: Vec<u64>,
-    /// Their mark is the log's end.
+    /// The log's bounds. The mark in them is the end of the log.
     pub(super) bounds: ManifestBounds,
     pub(super) unsynced_from: Option<Mark>,
     pub(super) truncated_bytes: u64,

@@ -1,14 +1,15 @@
-//! Decides what becomes of a partition's journaled batches, given where its segments end. Pure.
+//! Decides what to do with each journaled batch of a partition, given where its segments end.
+//! Performs no I/O.
 //!
-//! | the record | is |
+//! | journal record | treatment |
 //! | --- | --- |
-//! | below the end | skipped; quarantined if damage hides its place in the segment |
-//! | above the mark, where the segment is unreadable | kept in the journal: the opening fails |
+//! | below the log's end | skipped; quarantined if its position in the segment is damaged |
+//! | above the mark, where the segment is unreadable | kept in the journal, and opening the partition fails |
 //! | the log's next batch | replayed |
 //! | after a gap, and possibly after a torn write | quarantined |
-//! | after a gap, and synced | replayed in a new segment: the gap's offsets stay taken |
-//! | synced and damaged | such a gap |
-//! | after a tear that an earlier replay has recorded | possibly after a torn write, whatever the journal says now |
+//! | after a gap, and synced | replayed into a new segment; the gap's offsets are not reused |
+//! | synced but damaged | treated as such a gap |
+//! | after a tear that an earlier replay recorded | treated as possibly after a torn write, regardless of the journal's current state |
 
 use std::ops::Range;
 
@@ -23,7 +24,8 @@ use crate::recover::step::Step;
 use crate::recover::survey::walk::TailWalk;
 use crate::segment::set::log_path;
 
-/// The step that quarantines `batches`. The same batches get the same name, so a repeat replaces its copy.
+/// Returns the step that quarantines `batches`. The file name depends only on the arguments, so
+/// repeating the step replaces the earlier copy.
 pub(in crate::recover) fn quarantine_step(
     batches: &[BacklogEntry],
     tear: Option<JournalTear>,
@@ -39,10 +41,11 @@ pub(in crate::recover) fn quarantine_step(
     Some(Step::QuarantineBatches(name, batches.iter().flat_map(|it| &it.bytes).copied().collect()))
 }
 
-/// The journaled batches whose offsets recovery is about to pass over because of damage.
+/// Returns the journaled batches whose offsets recovery is about to skip because of damage.
 ///
 /// # Errors
-/// Some may exist only in the journal, and another attempt may be able to read the segment.
+/// The segment is unreadable and some of those batches may exist only in the journal. A later
+/// attempt may be able to read the segment.
 pub(super) fn skipped_batches(
     context: &RecoveryContext<'_>,
     walked: &TailWalk,
@@ -72,13 +75,14 @@ pub(super) fn skipped_batches(
     Ok(passed)
 }
 
-/// Batches without a gap.
+/// A sequence of journaled batches with consecutive offsets.
 pub(crate) struct ReplayRun {
     pub(crate) start: u64,
     pub(crate) entries: Vec<BacklogEntry>,
 }
 
-/// The journaled batches that continue the segments' durable part, from `from` up to their `end`.
+/// Returns the journal's copies of the batches between the segments' durable end `from` and their
+/// `end`.
 fn unsynced_copies(entries: &[BacklogEntry], from: Mark, end: Mark) -> Vec<BacklogEntry> {
     let (mut next, mut last_us) = (from.next_offset, from.last_timestamp);
     let continues = |entry: &&BacklogEntry| {
@@ -91,25 +95,27 @@ fn unsynced_copies(entries: &[BacklogEntry], from: Mark, end: Mark) -> Vec<Backl
 }
 
 pub(crate) struct ReplayPlan {
-    /// At least one; only the last may be empty.
+    /// The sequences of batches to replay. There is at least one, and only the last may be empty.
     pub(crate) runs: Vec<ReplayRun>,
-    /// Where the log ends afterwards.
+    /// The log's end offset after the replay.
     pub(crate) end: u64,
-    /// Batches that the segments hold too, but could not make durable.
+    /// Journaled batches that are also in the segments, but could not be made durable there.
     pub(crate) unsynced_copies: Vec<BacklogEntry>,
     /// Valid batches that are not replayed and may exist nowhere else.
     pub(crate) unreplayed: Vec<BacklogEntry>,
-    /// The record that some of them follow a torn write.
+    /// The tear to record, if some of the `unreplayed` batches may follow a torn write.
     pub(crate) tear: Option<JournalTear>,
     /// Offsets that are lost.
     pub(crate) lost: Vec<Range<u64>>,
-    /// Later timestamps are above this, so that a stray never continues the log at a later replay.
+    /// New timestamps must be above this, so that a later replay never mistakes an unreplayed batch
+    /// for the log's next one.
     pub(crate) timestamp_floor_us: u64,
 }
 
 impl ReplayPlan {
-    /// `is_damaged` says that recovery found damage in the segments, which end at `end` and are durable
-    /// below `unsynced_from`. `salt` is that of the earlier run's journal, if `entries` come from there.
+    /// Plans the replay of `entries` into segments that end at `end` and are durable below
+    /// `unsynced_from`. `is_damaged` is set if recovery found damage in the segments. `salt`
+    /// identifies the previous run's journal, if `entries` come from it.
     pub(crate) fn new(
         mut entries: Vec<BacklogEntry>,
         (end, unsynced_from): (Mark, Option<Mark>),
@@ -131,7 +137,8 @@ impl ReplayPlan {
             if entry.end_offset() <= next {
                 continue;
             }
-            // A segment that recovery began after damage carries the time of that recovery.
+            // The mark of a segment that recovery started after damage holds the time of that
+            // recovery, not a batch's timestamp.
             let has_recovery_timestamp = end.position == 0 && (is_damaged || !entry.may_be_torn);
             let after_us =
                 last_us.unwrap_or(if has_recovery_timestamp { 0 } else { end.last_timestamp });
@@ -173,8 +180,8 @@ impl ReplayPlan {
     }
 }
 
-/// Restores a tear that later damage has hidden. That damage may have taken batches below `offset`, so an empty
-/// entry keeps their offsets taken.
+/// Reapplies a recorded tear at `offset` that later damage has hidden. That damage may have
+/// destroyed batches below `offset`, so an empty entry is inserted to keep their offsets reserved.
 fn apply_recorded_tear(entries: &mut Vec<BacklogEntry>, offset: u64) {
     let Some(first) = entries.iter().position(|it| it.end_offset() > offset && !it.may_be_torn)
     else {

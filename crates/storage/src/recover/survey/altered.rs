@@ -1,7 +1,8 @@
-//! Detects a tail that no crash can have left, before recovery truncates it.
+//! Detects a tail whose damage cannot have been caused by a crash, before recovery truncates it.
 //!
-//! The mark lags, so acknowledged batches may be above it, and a replica must know that it has lost
-//! some. Only the first invalid batch matters: if that is torn, nothing after it was durable.
+//! The durable mark lags, so acknowledged batches may be above it, and a replica must know if it
+//! has lost any. Only the first invalid batch matters: if that batch is torn, nothing after it was
+//! durable.
 
 use corelog_format::{BATCH_HEADER_LEN, BatchHeader};
 use corelog_io::{File, IoError};
@@ -14,12 +15,12 @@ use crate::dir::read_range;
 use crate::recover::table::WalkStopReason;
 use crate::segment::audit::READ_BYTES;
 
-/// What no crash explains in a tail.
+/// A defect in a log's tail that a crash cannot have caused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Alteration {
-    /// The first invalid batch is not torn.
+    /// The first invalid batch does not look like a torn write.
     Batch,
-    /// A file is missing, out of place, or has the wrong length.
+    /// A segment file is missing, unexpected, or has the wrong length.
     Files,
 }
 
@@ -36,7 +37,8 @@ pub(super) async fn find_alteration<F: File>(
     let (position, is_aligned) =
         (walked.end.position, walked.file_len.is_multiple_of(SECTOR as u64));
     let stored = walked.file_len.saturating_sub(position);
-    // An interrupted rewrite may have added zeros to the stub.
+    // The stub is the byte left by a two-step truncation. An interrupted rewrite may have added
+    // zeros after it.
     let is_stub = walked.rest_of_file.used_end <= position + STUB_BYTES && !config.enforce_fsync;
     if let Some(file) = file.filter(|_| walked.stop != WalkStopReason::End && !is_stub) {
         let mut bytes = Vec::new();
@@ -44,7 +46,8 @@ pub(super) async fn find_alteration<F: File>(
         if let Ok(header) = BatchHeader::parse(&bytes) {
             read_sectors(file, position, header.batch_length, &mut bytes).await?;
         }
-        // A synced topic allocates durably before it writes.
+        // An `enforce_fsync` topic allocates file space durably before it writes, so a crash cannot
+        // leave the file too short.
         let may_be_short = is_aligned && !config.enforce_fsync;
         if !is_torn(bytes, (location.partition_id, walked.end), stored, may_be_short) {
             return Ok(Some(Alteration::Batch));
@@ -52,14 +55,15 @@ pub(super) async fn find_alteration<F: File>(
     }
     // A segment is durable before the next one is created.
     let has_successor = walked.later_files.iter().any(|later| !later.is_blank());
-    // Except during a truncation, its name is durable before the mark moves to it, and a synced topic's file gets
-    // its exact length only after all of its batches are durable.
+    // Except during a truncation, a segment's file is durable before the mark moves to it.
+    // Likewise, an `enforce_fsync` topic's file gets its exact length only after all of its batches
+    // are durable.
     let needs_intent = file.is_none() || (config.enforce_fsync && !is_aligned && stored > 0);
     Ok((has_successor || (needs_intent && !survey.has_intent)).then_some(Alteration::Files))
 }
 
-/// Extends `bytes`, which begin at `start`, to `len` and the end of that sector. What the file lacks
-/// reads as zeros.
+/// Extends `bytes`, which begin at file position `start`, to at least `len` bytes and up to a
+/// sector boundary. Bytes beyond the end of the file read as zeros.
 async fn read_sectors<F: File>(
     file: &F,
     start: u64,

@@ -11,10 +11,12 @@ use crate::resources::Shared;
 use crate::signal::run_with_deadline;
 use crate::tier::{TierError, has_elapsed, salvage};
 
-/// How long an opening waits for the store, and how long the others then do not try.
+/// How long recovery waits for the object store. After a timeout, other partitions fail at once for
+/// the same period.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What the bucket holds of a partition without local files; `None` if nothing.
+/// Fetches the bucket's manifest for a partition without local files. Returns `None` if the bucket
+/// holds none of its messages.
 pub(crate) async fn fetch_published_manifest<P: Platform>(
     shared: &Shared<P>,
     location: &Place,

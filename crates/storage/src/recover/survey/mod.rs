@@ -1,4 +1,5 @@
-//! Reads what is in a partition's directory. Nothing in this module changes a file.
+//! Reads the contents of a partition's directory for recovery. Nothing in this module changes a
+//! file.
 
 mod altered;
 pub(super) mod bucket;
@@ -28,22 +29,26 @@ use crate::dir::{DirReader, MARKER_TEMPORARY_SUFFIX, copy, swap};
 use crate::error::OpenError;
 use crate::segment::audit::Audit;
 
-/// What the directory records besides the log, for the running partition.
+/// The information in a partition's directory, other than the log itself, that the running
+/// partition needs.
 #[derive(Default)]
 pub(crate) struct DirRecords {
     pub(crate) offsets: OffsetFileListing,
     /// Offsets whose loss an operator has accepted.
     pub(crate) gaps: Vec<Range<u64>>,
     pub(crate) forks: Vec<Fork>,
-    /// Where earlier replays have ended the log. Read only if there is something to replay.
+    /// The offsets at which earlier journal replays ended the log. Read only if there are batches
+    /// to replay.
     pub(crate) tears: Vec<JournalTear>,
-    /// The number of batches at the end of the journal that belong to a former history.
+    /// The number of batches at the end of the journal whose offsets the log has since issued
+    /// again.
     pub(crate) superseded_batches: usize,
-    /// Offsets in segments that were found damaged.
+    /// One offset for each segment that is recorded as damaged.
     pub(crate) damaged: BTreeSet<u64>,
-    /// Evicted segments that have a file: an eviction was interrupted, or an operator has put it back.
+    /// Evicted segments that have a local file, because an eviction was interrupted or an operator
+    /// has put the file back.
     pub(crate) evicted_with_file: BTreeSet<u64>,
-    /// The local copy of the bucket's manifest, if it is sound.
+    /// The local copy of the bucket's manifest, if it is valid.
     pub(crate) remote: Option<Box<RemoteManifest>>,
 }
 
@@ -52,28 +57,31 @@ pub(super) struct Survey {
     /// `None` if the manifest is absent or damaged.
     pub(super) bounds: Option<ManifestBounds>,
     pub(super) is_manifest_damaged: bool,
-    /// The manifest may not be durable as it was read.
+    /// The manifest's content, as it was read, may not be durable.
     pub(super) manifest_may_be_unsynced: bool,
     /// First offsets of the local segments, ascending.
     pub(super) segments: Vec<u64>,
-    /// Segments with a complete replacement, and whether the original is still in place.
+    /// Segments with a complete repaired copy, and for each whether the original is still in place.
     pub(super) repaired: Vec<(u64, bool)>,
-    /// Incomplete files, and those of trimmed offsets.
+    /// The names of incomplete temporary files. `trimmed` lists leftover files of trimmed offsets.
     pub(super) temporary: Vec<String>,
     pub(super) trimmed: Vec<String>,
     pub(super) ignored: Vec<OsString>,
     pub(super) records: DirRecords,
-    /// The copy of the bucket's manifest exists, even if it is damaged.
+    /// Whether the local copy of the bucket's manifest exists, even if it is damaged.
     pub(super) has_remote_manifest_copy: bool,
-    /// The bucket's manifest, if [`Survey::lacks_end`]. `Some(None)` if the bucket holds nothing.
+    /// The bucket's manifest, fetched only if [`Survey::needs_end_from_bucket`]. `Some(None)` if
+    /// the bucket holds nothing.
     pub(super) published: Option<Option<RemoteManifest>>,
-    /// The last segment, if it is empty and the mark is behind the published ones.
+    /// The last segment, if it is empty and the mark's segment is before the end of the published
+    /// segments.
     pub(super) empty_last_segment: Option<u64>,
     pub(super) has_quarantine: bool,
-    /// A truncation or a copy of the last segment was interrupted, and whether it was a copy.
+    /// Whether a truncation or a copy of the last segment was interrupted. `has_copy_intent` is set
+    /// only for a copy.
     pub(super) has_intent: bool,
     pub(super) has_copy_intent: bool,
-    /// Nothing was ever stored here. An interrupted creation counts as nothing.
+    /// Whether nothing was ever stored in this directory. Also true after an interrupted creation.
     pub(super) is_new: bool,
 }
 
@@ -120,7 +128,8 @@ impl Survey {
                 return Ok((survey, Some(marker)));
             }
             LoadedManifest::Damaged => survey.is_manifest_damaged = true,
-            // An empty log with another name shows that there were messages.
+            // An empty segment that does not start at offset 0 shows that the partition once had
+            // messages.
             LoadedManifest::Missing => {
                 survey.is_new = survey.segments.is_empty()
                     || (survey.segments == [0] && survey.is_segment_empty(dir, 0).await?)
@@ -139,12 +148,12 @@ impl Survey {
         Ok(())
     }
 
-    /// Notes one entry of the directory. False if it is none of ours.
+    /// Records one directory entry in the survey. Returns false if the name is not recognised.
     fn classify(&mut self, name: &str, is_file: bool, indexes: &mut Vec<u64>) -> bool {
         let records = &mut self.records;
         match name {
             CONSUMERS_FILE => {
-                // If it is no file, reading the offsets reports that.
+                // If it is not a regular file, that is reported when the offsets are read.
                 records.offsets.has_offsets_file = true;
                 return is_file;
             }
@@ -173,7 +182,7 @@ impl Survey {
         true
     }
 
-    /// The offset below which no file holds batches of the local log.
+    /// Returns the offset below which no file holds batches of the local log.
     async fn first_local_offset<P: Platform>(
         &self,
         dir: &DirReader<'_, P>,
@@ -184,7 +193,8 @@ impl Survey {
         if log == start || bounds.mark.segment <= log {
             return Ok(log);
         }
-        // Either this file holds the start, or it is a leftover and the first retained file is lost.
+        // Either this file contains the start offset, or it is a leftover and the first retained
+        // file is lost.
         let file = dir.open(&self.file_name(log)).await?;
         let extent = (log..u64::MAX, file.len().await?);
         let audit =
@@ -194,8 +204,8 @@ impl Survey {
         Ok(if is_retained { log } else { start })
     }
 
-    /// Sorts out the files below `first`. Those below `start` were trimmed. The others were only evicted, and may
-    /// be the last copy.
+    /// Removes the files below `first` from the segment list. Files below `start` were trimmed. The
+    /// others were only evicted, and may be the last remaining copy.
     fn separate_old_files(&mut self, start: u64, first: u64, mut indexes: Vec<u64>) {
         let (returned, trimmed): (BTreeSet<u64>, _) =
             self.segments.extract_if(.., |log| *log < first).partition(|log| *log >= start);
@@ -208,7 +218,8 @@ impl Survey {
         self.records.evicted_with_file = returned;
     }
 
-    /// The file that holds `segment`. After an interrupted repair, that is its replacement.
+    /// The name of the file that holds `segment`. After an interrupted repair, that is the repaired
+    /// copy.
     fn file_name(&self, segment: u64) -> String {
         match self.repaired.contains(&(segment, false)) {
             true => SegmentNote::Repaired.file_name(segment),
@@ -230,7 +241,7 @@ impl Survey {
         self.bounds.map(|bounds| bounds.mark)
     }
 
-    /// True if files are lost, and only the bucket can show which offsets were issued.
+    /// Whether local files are lost, so that only the bucket can show which offsets were issued.
     pub(super) fn needs_end_from_bucket(&self, location: &Place) -> bool {
         self.records.remote.is_none()
             && match self.mark() {

@@ -1,9 +1,12 @@
-//! Finds sound batches after damage, to learn the next free offset and what a truncation would remove.
+//! Finds valid batches after damage, to learn the next unused offset and what a truncation would
+//! remove.
 //!
-//! Unlike a poll's search, this one does not know the last offset, and must overestimate it when in doubt. A sound batch
-//! of this partition counts if the skipped bytes could hold the skipped offsets, at 48 bytes each, or if it is too close
-//! to a known batch boundary to be a payload. That keeps a payload from moving the log's end far, and bounds what
-//! unreadable bytes may hold. Other batches are *strays*: they take no offsets, but a truncation keeps a copy of them.
+//! Unlike the search that a poll performs, this search does not know the last offset, and must
+//! overestimate it when unsure. A valid batch of this partition counts if the skipped bytes could
+//! hold the skipped offsets, at 48 bytes each, or if it is too close to a known batch boundary to
+//! be inside a payload. This rule stops a batch embedded in a payload from moving the log's end
+//! far, and bounds what unreadable bytes may hold. Other valid batches are *strays*: they reserve
+//! no offsets, but a truncation quarantines a copy of them.
 
 use std::rc::Rc;
 
@@ -22,8 +25,8 @@ use crate::segment::scanner::{BatchWalker, Damage, ReadFault};
 /// Blocks searched at once: 1 MiB.
 const READ_AHEAD_BLOCKS: u64 = (1 << 20) / BLOCK as u64;
 
-/// How far batches reach. Those that nobody could look at count by the offsets that they may have; of
-/// their times the plan says what is assumed.
+/// The end offset and last timestamp of some batches. Unreadable batches count with the highest
+/// offset that they could have. Their timestamps are estimated later, by the plan.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct EndBound {
     pub(crate) next_offset: u64,
@@ -39,7 +42,7 @@ impl EndBound {
         EndBound { next_offset, last_timestamp: 0 }
     }
 
-    /// The higher of each.
+    /// Returns the higher offset and the higher timestamp of the two.
     pub(crate) fn max_with(self, other: EndBound) -> Self {
         EndBound {
             next_offset: self.next_offset.max(other.next_offset),
@@ -48,24 +51,26 @@ impl EndBound {
     }
 }
 
-/// What a search found.
+/// The result of searching a file for valid batches.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct BatchSearchResult {
-    /// How far the batches that verify reach; `None` without one. Where bytes could not be read, or
-    /// were made to cost too much, the furthest offset that they could reach.
+    /// The end of the valid batches, or `None` if there are none. If bytes were unreadable or the
+    /// search budget ran out, the highest offset that the unsearched bytes could reach.
     pub(crate) end_bound: Option<EndBound>,
-    /// A batch that verifies has an offset that cannot be reached from the damage; assumed as well
-    /// where looking for one was made to cost too much.
+    /// Whether a valid batch has an offset too high to follow from the damaged position. Also set
+    /// if the budget for finding such batches ran out.
     pub(crate) has_strays: bool,
-    /// End of the bytes that are not zero or could not be read; 0 where there are none.
+    /// The position after the last non-zero or unreadable byte, or 0 if there is none.
     pub(crate) used_end: u64,
-    /// End of the last batch that verifies.
+    /// The position after the last valid batch.
     pub(crate) valid_end: u64,
-    /// Position and offset of the run of batches that ends there; `None` if some bytes were not searched.
+    /// The starting position and offset of the last sequence of valid batches. `None` if some bytes
+    /// were not searched.
     pub(crate) last_run: Option<(u64, u64)>,
-    /// The first block that the device did not give back.
+    /// The position of the first block that the device failed to read.
     pub(crate) first_unreadable: Option<u64>,
-    /// A batch of a newer format that cannot be part of a payload.
+    /// The error for a batch of a newer format, if one was found where it cannot be part of a
+    /// payload.
     pub(crate) newer_format: Option<FormatError>,
     pub(super) bytes_read: u64,
 }
@@ -82,7 +87,7 @@ impl BatchSearchResult {
     }
 }
 
-/// A file behind the place where the walk stopped.
+/// A segment file after the point where the walk stopped.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct LaterFile {
     pub(crate) segment: u64,
@@ -90,20 +95,20 @@ pub(crate) struct LaterFile {
 }
 
 impl LaterFile {
-    /// No byte in it is anything but zero.
+    /// Whether the file contains only zeros.
     pub(crate) fn is_blank(&self) -> bool {
         self.search_result.used_end == 0
     }
 
-    /// How far it says that the log reaches, by its name alone or by what stands in it.
+    /// The end of the log that this file implies, by its name or by its contents.
     pub(crate) fn end_bound(&self) -> EndBound {
         EndBound::from_offset(self.segment)
             .max_with(self.search_result.end_bound.unwrap_or_default())
     }
 }
 
-/// No log is longer: a full segment may take one more batch. What lies behind in a file that is (a
-/// hole of terabytes, perhaps) is not looked at, as looking would take for ever.
+/// The maximum size of a segment: a full segment plus one more batch. Data beyond this size is not
+/// searched, because a sparse file of terabytes would take too long.
 const LOG_BYTES_MAX: u64 = SEGMENT_BYTES_MAX + BATCH_BYTES_MAX;
 
 /// Searches a whole file.
@@ -122,16 +127,19 @@ pub(super) async fn search_later_file<F: File>(
     Ok(LaterFile { segment, search_result })
 }
 
-/// The search of one file.
+/// The state of a search for valid batches in one file.
 pub(super) struct BatchSearch<F: File> {
     file: Rc<F>,
     partition_id: u64,
-    /// Where the log breaks off. A sound batch that does not continue it may begin there.
+    /// The point where the intact log ends. A valid batch that does not continue the log may begin
+    /// exactly there.
     start: Mark,
     end: u64,
-    /// The end of the last batch that cannot be a payload, and the highest offset known there.
+    /// The end of the last batch that cannot be inside a payload, and the highest offset known
+    /// there.
     anchor: Mark,
-    /// The second is for strays, so that they cannot exhaust the first.
+    /// Limits on the bytes spent on verifying false candidates. Strays use the second, so that they
+    /// cannot exhaust the first.
     budgets: [SearchBudget; 2],
     result: BatchSearchResult,
 }
@@ -143,7 +151,8 @@ impl<F: File> BatchSearch<F> {
         BatchSearch { file, partition_id, start, end, anchor: start, budgets, result }
     }
 
-    /// `known` is the last position with a known offset. If some bytes cannot be searched, offsets count from there.
+    /// Searches the file. `known` is the last position whose offset is known. If some bytes cannot
+    /// be searched, the offsets that they could hold are counted from there.
     pub(super) async fn run(mut self, known: Mark) -> Result<BatchSearchResult, IoError> {
         // `ahead` is the number of blocks to read beyond the current one.
         let (mut at, mut ahead) = (self.start.position, READ_AHEAD_BLOCKS);
@@ -196,7 +205,8 @@ impl<F: File> BatchSearch<F> {
         Ok(from.max(next))
     }
 
-    /// Examines the `header` at position `at`. Returns the end of the batches that begin there, if they count.
+    /// Examines the candidate `header` at position `at`. Returns the end of the batches that begin
+    /// there, if they count as part of the log.
     async fn check_candidate(
         &mut self,
         at: u64,
@@ -232,7 +242,7 @@ impl<F: File> BatchSearch<F> {
         Ok(Some(run.valid_end))
     }
 
-    /// Verifies the consecutive batches at `from`. A batch of a newer format is their last.
+    /// Verifies consecutive batches from position `from`. Stops after a batch of a newer format.
     async fn verify_run(&self, from: u64) -> Result<BatchSearchResult, IoError> {
         let partition_id = Some(self.partition_id);
         let expect = Expect { partition_id, time_may_go_back: true, ..Expect::default() };
@@ -262,7 +272,8 @@ impl<F: File> BatchSearch<F> {
     }
 }
 
-/// Index of the last byte that is not zero. Asked forwards first, which is fast over zeros.
+/// Returns the index of the last non-zero byte. It scans forwards first, because that is fast if
+/// all bytes are zero.
 fn last_nonzero(bytes: &[u8]) -> Option<usize> {
     first_nonzero(bytes)?;
     bytes.iter().rposition(|byte| *byte != 0)

@@ -1,7 +1,9 @@
-//! Finds the journaled batches whose offsets the log has issued again, as it does after an accepted loss.
+//! Finds journaled batches whose offsets the log has issued again, which happens after an accepted
+//! loss.
 //!
-//! Within one history, timestamps ascend with offsets. A journal is therefore of a former history if the log has
-//! a batch at or before one of its offsets that is newer than all of its batches.
+//! Within one history of a log, timestamps ascend with offsets. A journal therefore belongs to a
+//! former history if the log has a batch that is at or before one of the journal's offsets but
+//! newer than all journaled batches.
 
 use std::rc::Rc;
 
@@ -16,7 +18,8 @@ use crate::resources::scheduler::close_if_last;
 use crate::segment::scanner::walk_to;
 
 impl Survey {
-    /// The index of the first journaled batch of a former history. It reads only if the log has a fork.
+    /// Returns the index of the first journaled batch that belongs to a former history. Reads
+    /// segments only if the log has a recorded fork.
     pub(in crate::recover) async fn first_superseded<P: Platform>(
         &self,
         dir: &DirReader<'_, P>,
@@ -59,7 +62,8 @@ impl Survey {
     /// The timestamp of the last durable batch, if the batch at `offset` was evicted or trimmed.
     fn timestamp_after_removed(&self, offset: u64) -> Option<u64> {
         let ManifestBounds { local_start, mark, .. } = self.bounds?;
-        // A segment that was started after a loss has only an upper bound in its mark.
+        // If the segment was started after a loss, the timestamp in its mark is only an upper
+        // bound.
         let may_follow_loss = !self.records.damaged.is_empty()
             || !self.segments.contains(&mark.segment)
             || self.records.forks.iter().any(|fork| fork.offset >= mark.next_offset);
@@ -67,8 +71,9 @@ impl Survey {
             .then_some(mark.last_timestamp)
     }
 
-    /// True if the journal's `last` batch reaches the durable mark, but is older than the batch there. This
-    /// needs no fork, which a restored backup lacks. A recorded tear explains such a batch too.
+    /// Whether the journal's `last` batch reaches the durable mark but is older than the batch at
+    /// the mark. This check works without a fork record, which a restored backup lacks. It is
+    /// skipped if a tear is recorded, because that also explains such a batch.
     fn contradicts_mark(&self, last: &BacklogEntry) -> bool {
         self.records.tears.is_empty()
             && self.mark().is_some_and(|mark| {

@@ -1,8 +1,9 @@
-//! Decides whether an interrupted write explains an invalid batch. Pure.
+//! Decides whether an interrupted write explains an invalid batch. Performs no I/O.
 //!
 //! Writes end at a batch or block boundary, are padded with zeros, and replace zeros. A sector that
-//! missed its write therefore reads as zeros from the start of the batch to the end of the sector: it
-//! is *blank*. A batch is torn if the first part of it that fails its check overlaps a blank sector.
+//! missed its write therefore reads as zeros from the start of the batch to the end of the sector:
+//! it is *blank*. A batch is torn if the first part of it that fails its check overlaps a blank
+//! sector.
 
 use std::ops::Range;
 
@@ -12,14 +13,15 @@ use corelog_format::{BATCH_HEADER_LEN, BatchHeader, FRAME_HEADER_LEN, Mark, firs
 
 /// The smallest unit that a device writes atomically.
 pub(crate) const SECTOR: usize = 512;
-/// Bytes of a tail that remain between the two steps of its truncation.
+/// The number of bytes of a tail that remain between the two steps of its truncation.
 pub(crate) const STUB_BYTES: u64 = 1;
-/// Most bytes hashed to find a flipped bit in a frame: enough for any frame of 8 KiB.
+/// The maximum number of bytes hashed in the search for a flipped bit in a frame. This is enough
+/// for any frame of up to 8 KiB.
 const BIT_FLIP_SEARCH_BYTES: usize = 1 << 29;
 /// The two length fields of a frame header.
 const LENGTH_FIELDS: Range<usize> = frame_header::USER_HEADERS_LENGTH.at..frame_header::RESERVED.at;
 
-/// Which sectors of a batch are blank.
+/// Records which sectors of a batch contain only zeros.
 struct BlankSectors {
     /// The position of the batch in its first sector.
     start_in_sector: usize,
@@ -46,9 +48,10 @@ impl BlankSectors {
     }
 }
 
-/// True if the batch at `end` may be torn. `bytes` hold its header, the length that a valid header
-/// states, and the rest of the last sector. `may_be_short` says that the file need not hold all of the
-/// batch, and `stored` how many bytes it holds.
+/// Whether the batch at `end` may be a torn write. `bytes` holds its header, its body if the header
+/// is valid, and the rest of the last sector. `stored` is the number of bytes that the file has
+/// from `end` on. `may_be_short` is set if a crash could have left the file ending inside the
+/// batch.
 pub(super) fn is_torn(
     mut bytes: Vec<u8>,
     (partition_id, end): (u32, Mark),
@@ -77,7 +80,8 @@ pub(super) fn is_torn(
             None => return false,
             Some(frame) if has_valid_checksum(frame) => at += frame.len(),
             Some(frame) => {
-                // Blank sectors only shorten the stated lengths, and then they overlap the header.
+                // A blank sector can only reduce the frame's stated length, and then it overlaps
+                // the frame header, so it is within `range`.
                 let range = at..at + frame.len();
                 return blanks.overlap(range.clone())
                     && !has_flipped_bit(&mut bytes, range, &blanks);
@@ -98,8 +102,8 @@ fn has_valid_checksum(frame: &[u8]) -> bool {
     frame.split_first_chunk().is_some_and(|(sum, rest)| u64::from_le_bytes(*sum) == xxh3(rest))
 }
 
-/// True if the frame in `range` verifies with one bit flipped outside its blank sectors, which proves
-/// that their zeros are its content.
+/// Whether flipping one bit outside the blank sectors makes the frame in `range` valid. That proves
+/// that the zeros are real content, and that the write was not torn.
 fn has_flipped_bit(batch: &mut [u8], range: Range<usize>, blanks: &BlankSectors) -> bool {
     let start = range.start;
     let written = |range: Range<usize>| range.filter(|at| !blanks.contain(*at));

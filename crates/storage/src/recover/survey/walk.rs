@@ -1,4 +1,5 @@
-//! Walks the log's end: from the last index entry at or below the mark, across segments.
+//! Walks the log's tail, verifying batches from the last index entry at or below the durable mark,
+//! across segments.
 
 use std::ops::Range;
 use std::rc::Rc;
@@ -28,7 +29,7 @@ use crate::segment::scanner::{BatchWalker, Damage, ReadFault, expect_at};
 /// Bytes read at once.
 const READ_BYTES: usize = 1 << 20;
 
-/// The facts about the log's end.
+/// The findings of a walk over the log's tail.
 #[derive(Default)]
 pub(crate) struct TailWalk {
     /// The end of the last batch that continues the log.
@@ -36,46 +37,48 @@ pub(crate) struct TailWalk {
     pub(crate) stop: WalkStopReason,
     position: StopPosition,
     proof: Proof,
-    /// What is wrong at `end`; `None` at the end of the file and at unreadable bytes.
+    /// The format error at `end`. `None` if the walk stopped at the end of the file or at
+    /// unreadable bytes.
     pub(crate) format_error: Option<FormatError>,
     /// The index and the file length of the segment that holds `end`.
     pub(crate) index: SparseIndex,
     pub(crate) file_len: u64,
-    /// The segments with a file, up to that one.
+    /// The segments that have a file, up to and including the one that holds `end`.
     pub(crate) kept_segments: Vec<u64>,
-    /// The batches that no sync is known to have covered, and how many were walked.
+    /// The batches that are not known to be synced. `batches` counts the batches walked above the
+    /// mark.
     pub(crate) unsynced: Vec<UnsyncedBatches>,
     pub(crate) batches: u64,
-    /// What follows `end` in its file.
+    /// The result of searching the bytes after `end` in the same file.
     pub(crate) rest_of_file: BatchSearchResult,
     /// The later files, which do not continue the log.
     pub(crate) later_files: Vec<LaterFile>,
-    /// How far the mark and the walk reach.
+    /// The end according to the durable mark or the walk, whichever is later.
     pub(crate) known_end: EndBound,
-    /// How far later batches, file names and unreadable bytes may reach.
+    /// The furthest end that later batches, file names and unreadable bytes could imply.
     pub(crate) possible_end: EndBound,
     pub(crate) bytes_read: u64,
-    /// No crash explains the tail. This and the following are read only if the log continues at `end`.
+    /// Whether the tail has damage that a crash cannot have caused. This field and the following
+    /// ones are set only if the log continues at `end`.
     pub(crate) is_altered: bool,
-    /// A backup shares the file by hard link.
+    /// Whether the file is hard-linked into a backup.
     pub(crate) is_linked: bool,
     /// The bytes from the last block boundary to `end`.
     pub(crate) last_block: Vec<u8>,
 }
 
-/// Batches of one segment that no sync is known to have covered.
+/// Consecutive batches of one segment that are not known to be synced.
 #[derive(Debug, Clone)]
 pub(crate) struct UnsyncedBatches {
     pub(crate) segment: u64,
-    /// The offset of the first.
+    /// The offset of the first batch.
     pub(crate) first_offset: u64,
-    /// Their positions.
+    /// The byte range of the batches in the file.
     pub(crate) range: Range<u64>,
-    /// The length of the file.
     pub(crate) file_len: u64,
 }
 
-/// Returns the facts, and the locked file in which the walk stopped.
+/// Walks the log's tail. Returns the findings, and the locked file in which the walk stopped.
 pub(in crate::recover) async fn walk_tail<P: Platform>(
     dir: &DirReader<'_, P>,
     &RecoveryContext { config, journaled, is_replica, space, .. }: &RecoveryContext<'_>,
@@ -83,14 +86,16 @@ pub(in crate::recover) async fn walk_tail<P: Platform>(
 ) -> Result<(TailWalk, Option<Rc<FileOf<P>>>), IoError> {
     let (mut walked, mut file) = (TailWalk::new(survey), None);
     for &segment in &survey.segments[walked.kept_segments.len()..] {
-        // Unlike an empty file from a roll, one from a truncation does not prove that its predecessor is durable.
+        // An empty file created by a segment roll proves that its predecessor is durable. One
+        // created by a truncation does not.
         let is_placeholder = async || {
             let is_last = survey.has_intent
                 && survey.bounds.is_some()
                 && survey.segments.last() == Some(&segment);
             Ok::<_, IoError>(is_last && survey.is_segment_empty(dir, segment).await?)
         };
-        // Blank files that do not continue the log were created ahead of need.
+        // Zero-filled files that do not continue the log were preallocated, and do not stop the
+        // walk.
         if walked.is_intact()
             && walked.later_files.iter().all(LaterFile::is_blank)
             && (file.is_none() || (segment == walked.end.next_offset && !is_placeholder().await?))
@@ -130,7 +135,8 @@ pub(in crate::recover) async fn walk_tail<P: Platform>(
             file.as_deref(),
         ))
         .await?;
-        // A cluster or the journal refills a truncated log, and an interrupted truncation must be completed.
+        // Truncation is acceptable if the cluster or the journal will refill the log, or if an
+        // interrupted truncation must be completed.
         let may_truncate = is_replica
             || journaled.iter().any(|it| it.end_offset() > walked.end.next_offset)
             || survey.has_intent;
@@ -159,16 +165,19 @@ pub(in crate::recover) async fn walk_tail<P: Platform>(
 }
 
 impl TailWalk {
-    /// The walk begins at the mark. Without one, it begins with the last segment that may hold batches.
+    /// Starts a walk at the durable mark or, without a mark, at the last segment that may hold
+    /// batches.
     fn new(survey: &Survey) -> TailWalk {
         let published = survey.records.remote.as_ref().and_then(|remote| remote.segments.last());
         let last = survey.segments.last().copied().unwrap_or(0);
         let end = survey.mark().unwrap_or(match (published, &survey.segments[..]) {
-            // Damage in a published segment is repaired, and must not end the active one.
+            // Start after the published segments. Damage in them can be repaired, and must not end
+            // the active segment.
             (Some(sealed), _) if sealed.end == last && !sealed.is_damaged => {
                 empty_segment_mark(last, sealed.last_timestamp)
             }
-            // The reference server leaves an empty segment after a full one, which has the last timestamp.
+            // The reference server leaves an empty segment after a full one, so the last timestamp
+            // is in the previous segment.
             (_, [.., previous, _]) => empty_segment_mark(*previous, 0),
             _ => empty_segment_mark(last, 0),
         });
@@ -193,7 +202,7 @@ impl TailWalk {
         }
     }
 
-    /// True if the walk stopped above the mark, in bytes that were synced.
+    /// Whether the walk stopped above the mark, in bytes that are proven to have been synced.
     pub(crate) fn is_proven_synced(&self) -> bool {
         self.position == StopPosition::AboveMark && self.proof == Proof::Synced
     }
@@ -209,7 +218,8 @@ impl TailWalk {
             .chain(self.later_files.iter().copied())
     }
 
-    /// The sound batches after `end` that run without a break to the end of the last file.
+    /// Returns the valid batches after `end` that continue without a break to the end of the last
+    /// file.
     pub(crate) fn valid_tail(&self) -> Vec<UnsyncedBatches> {
         let (mut tail, mut end) = (Vec::new(), None);
         for file in self.remaining_files() {
@@ -234,8 +244,9 @@ impl TailWalk {
         tail
     }
 
-    /// True if there is a sound tail and the damaged segment was closed or sealed: it has neither padding nor reserved
-    /// space, or it has a successor. The mark is then outdated.
+    /// Whether valid batches end the log and the damaged segment was closed or sealed, which means
+    /// that the mark is outdated. A segment counts as closed if it has a successor, or has neither
+    /// padding nor preallocated space.
     fn was_segment_closed(&self, survey: &Survey) -> bool {
         let (tail, stop) = (self.valid_tail(), self.end);
         let Some(first) = tail.first() else { return false };
@@ -245,14 +256,15 @@ impl TailWalk {
         let is_closed = first.segment > stop.segment
             || first.range.end == self.file_len
             || survey.records.damaged.contains(&stop.segment);
-        // Polls may not find sound batches between two breaks, so quarantine must hold those.
+        // Polls may not find valid batches between two damaged ranges, so such batches must be
+        // quarantined instead.
         let hides = |file: LaterFile| {
             file.segment < first.segment && file.search_result.end_bound.is_some()
         };
         follows && is_closed && !self.remaining_files().any(hides)
     }
 
-    /// The row of the recovery table that applies.
+    /// Returns the rule of the recovery table that applies.
     pub(crate) fn rule(&self) -> &'static RecoveryRule {
         let is_unreadable =
             self.remaining_files().any(|file| file.search_result.first_unreadable.is_some());
@@ -270,7 +282,7 @@ impl TailWalk {
         find_rule(TailFacts { stop, position: self.position, proof: self.proof, following })
     }
 
-    /// Walks one segment to its end, or to what does not continue the log.
+    /// Walks one segment to its end, or to the first bytes that do not continue the log.
     async fn walk_segment<P: Platform>(
         &mut self,
         dir: &DirReader<'_, P>,
@@ -282,7 +294,8 @@ impl TailWalk {
         self.index = dir.index(segment, config.index_step).await;
         let mark = survey.mark().filter(|mark| mark.segment == segment);
         let durable_to = mark.map_or(0, |mark| mark.position);
-        // If the mark is lost, the last segment's sync may have failed. Nothing is known of another server's.
+        // If the manifest is damaged, the last segment's sync may have failed. Another server's
+        // segments are taken as they are.
         let may_be_unsynced = survey.bounds.is_some()
             || (survey.is_manifest_damaged && survey.segments.last() == Some(&segment));
         let trusted = if may_be_unsynced && !canary::is(Canary::TrustedIndex) {
@@ -304,7 +317,8 @@ impl TailWalk {
             });
             let expect = Expect {
                 after_timestamp: (from.last_timestamp > 0).then_some(from.last_timestamp),
-                // Adopted batches may be below the mark. `batches` checks those above it.
+                // Timestamps may go back in adopted batches, which can be below the mark.
+                // `Self::batches` checks the batches above it.
                 time_may_go_back: survey.bounds.is_none() || from.last_timestamp == 0,
                 ..expect_at(dir.location.partition_id, from.next_offset)
             };
@@ -322,7 +336,8 @@ impl TailWalk {
             if entry.is_none() || self.end.position > from.position {
                 break is_below;
             }
-            // The entry is wrong or its batch is damaged. Doubling bounds the cost of an index that is all wrong.
+            // The index entry is wrong or its batch is damaged, so retry from an earlier entry.
+            // Doubling the step bounds the cost if the whole index is wrong.
             self.index.remove_last(distrusted);
             distrusted *= 2;
         };
@@ -342,7 +357,8 @@ impl TailWalk {
         Ok(())
     }
 
-    /// Moves `end` over the walker's batches, and notes why they stop. True if they stop below the mark.
+    /// Advances `end` over the walker's batches and records why the walk stops. Returns true if it
+    /// stops below the mark.
     async fn batches<F: File>(
         &mut self,
         walker: &mut BatchWalker<F>,
@@ -394,7 +410,7 @@ impl TailWalk {
         };
         self.format_error = Some(why);
         self.stop = match why.kind {
-            // The file, or its last byte that is not zero, is below the mark.
+            // The file, or its non-zero data, ends below the mark.
             FormatErrorKind::Truncated { have: 0, .. }
                 if is_below && why.field == "batch_header" =>
             {
@@ -411,7 +427,7 @@ impl TailWalk {
         Ok(is_below)
     }
 
-    /// Finds which offsets the rest of `file` may hold.
+    /// Searches the rest of `file` to find which offsets it may hold.
     async fn search_rest<F: File>(
         &mut self,
         partition_id: u32,
@@ -419,10 +435,12 @@ impl TailWalk {
         file: &Rc<F>,
     ) -> Result<(), IoError> {
         let Mark { segment, position, next_offset, .. } = self.end;
-        // Otherwise the mark, or the name of a later file, shows what is missing.
+        // With a usable manifest or a later file, the mark or that file's name shows which offsets
+        // are missing.
         let is_end_lost = survey.is_manifest_damaged && self.later_files.is_empty();
         if self.is_intact() {
-            // Preallocation ends at a block boundary, so in a file of another length zeros have replaced batches.
+            // Preallocated space always ends at a block boundary. With any other file length, the
+            // trailing zeros have overwritten batches.
             if is_end_lost
                 && position < self.file_len
                 && !self.file_len.is_multiple_of(BLOCK as u64)
@@ -442,7 +460,8 @@ impl TailWalk {
             && self.stop == WalkStopReason::Damage
             && self.rest_of_file.end_bound.is_none()
         {
-            // The damaged batch may have been acknowledged, so the offsets in its header stay taken.
+            // The damaged batch may have been acknowledged, so the offsets in its header must not
+            // be reused.
             let bytes =
                 match read_range(&**file, position..position + BATCH_HEADER_LEN as u64).await {
                     Err(error) if error.is_unreadable() => return Ok(()),

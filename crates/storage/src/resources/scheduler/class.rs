@@ -1,6 +1,7 @@
 //! The classes of I/O, their shares of the device and their counters.
 
-/// What a read or write is for. Classes that wait for the device share it by fixed weights.
+/// The purpose of a read or write. When requests queue for a device, the classes share it by fixed
+/// weights.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum IoClass {
@@ -14,13 +15,13 @@ pub enum IoClass {
     Metadata,
     /// Segment writes of batches that were already acknowledged.
     Buffered,
-    /// Segment writes of journaled batches.
+    /// Writes that move journaled batches to their segments.
     Drain,
-    /// Reads ahead of sequential consumers.
+    /// Read-ahead for sequential consumers.
     ReadAhead,
     /// Reads and writes that rebuild a segment or an index.
     Repair,
-    /// Reads for the object store.
+    /// Reads of segments that are being uploaded to the object store.
     Upload,
     /// Reads of the scrubber.
     Scrub,
@@ -28,24 +29,24 @@ pub enum IoClass {
 
 pub(super) const CLASS_COUNT: usize = 10;
 
-/// In the order of the variants: the class, its name and its weight.
+/// Each class with its name and weight, in the order of the variants.
 pub(super) const CLASS_TABLE: [(IoClass, &str, u64); CLASS_COUNT] = [
     (IoClass::Awaited, "awaited", 8),
     (IoClass::Poll, "poll", 8),
     (IoClass::Journal, "journal", 4),
     (IoClass::Metadata, "metadata", 4),
     (IoClass::Buffered, "buffered", 4),
-    // More than the journal, so that drains keep up with it.
+    // A higher weight than the journal's, so that drains keep up with journal writes.
     (IoClass::Drain, "drain", 6),
     (IoClass::ReadAhead, "read_ahead", 4),
     (IoClass::Repair, "repair", 4),
-    // As much as buffered writes, so that uploads keep up with them.
+    // The same weight as buffered writes, so that uploads keep up with them.
     (IoClass::Upload, "upload", 4),
     (IoClass::Scrub, "scrub", 1),
 ];
 
 impl IoClass {
-    /// Its label in metrics.
+    /// The label of this class in metrics.
     pub fn name(self) -> &'static str {
         CLASS_TABLE[self as usize].1
     }
@@ -61,12 +62,12 @@ impl IoClass {
 pub struct IoQueueStats {
     /// Requests passed to the device.
     pub requests: u64,
-    /// Their bytes.
+    /// The total size of those requests, in bytes.
     pub bytes: u64,
-    /// The total time that they waited in the scheduler, in microseconds.
+    /// The total time that requests waited in the scheduler, in microseconds.
     pub delay_us: u64,
-    /// Requests that wait now. A partition's segment writes count as one.
+    /// The number of requests that are currently queued. A partition's segment writes count as one.
     pub waiting: usize,
-    /// How long the first of them has waited, in microseconds.
+    /// How long the request at the head of the queue has waited, in microseconds.
     pub oldest_us: u64,
 }

@@ -1,8 +1,10 @@
-//! The state that all shards share per device: what is in flight, and whose request is next. No I/O.
+//! The per-device state that all shards share: the cost in flight, and which shard's request is
+//! next. Performs no I/O.
 //!
-//! Requests are counted by generation. One stops counting only when later requests overtake it, which shows
-//! that its file hangs and the device works. While nothing completes, one probe per period is sent to find
-//! that out. A device that is merely slow completes its requests in order, so they keep counting.
+//! Requests in flight are counted by generation. A request stops counting against the budget only
+//! when later requests overtake it, which shows that its file hangs while the device works. While
+//! nothing completes, one probe request per period is let through to detect that case. A device
+//! that is merely slow completes its requests in order, so they keep counting.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -31,7 +33,8 @@ pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// A shard's next request. The one that finishes first in virtual time is granted first.
+/// A shard's application to start its next request. The bid with the earliest virtual finish time
+/// is granted first.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) struct Bid {
     pub(super) finish: u64,
@@ -48,9 +51,10 @@ pub(super) struct Completions {
 
 #[derive(Default)]
 struct ShardUsage {
-    /// The cost in flight at its last report, of this generation and the previous one.
+    /// The cost in flight at the shard's last report, for the current generation and the previous
+    /// one.
     cost: [usize; 2],
-    /// Granted, and not yet collected.
+    /// The cost that was granted to the shard and that it has not collected yet.
     granted: usize,
     waker: Option<Waker>,
     active_until_us: u64,
@@ -64,13 +68,14 @@ pub(super) struct Device {
     pub(super) flushes: FlushPacer,
     estimator: Estimator,
     shards: Vec<ShardUsage>,
-    /// At most one per member, in the order in which they are granted.
+    /// The pending bids and their shards, in the order in which they will be granted. Each shard
+    /// has at most one.
     bids: Vec<(Bid, usize)>,
-    /// The sums over `members`.
+    /// This field and `granted` are sums over all `shards`.
     in_flight: usize,
     granted: usize,
     reported_us: u64,
-    /// Of the requests that completed in this period.
+    /// The oldest generation among the requests that completed in this period.
     oldest_completed_generation: Option<u64>,
     slowest_us: u64,
     /// Nothing completed in the previous period.
@@ -80,7 +85,7 @@ pub(super) struct Device {
 }
 
 impl Device {
-    /// Adds a shard, and returns its member number.
+    /// Adds a shard, and returns its index.
     pub(super) fn add_shard(&mut self) -> usize {
         self.shards.push(ShardUsage::default());
         self.shards.len() - 1
@@ -94,13 +99,13 @@ impl Device {
         self.in_flight + self.granted == 0
     }
 
-    /// The cost that a shard may start or complete without reporting it. The device's count is therefore
-    /// wrong by at most a quarter of the budget.
+    /// The cost that a shard may start or complete without reporting it. It is chosen so that the
+    /// device's count is wrong by at most a quarter of the budget.
     pub(super) fn lease_size(&self) -> usize {
         self.estimator.estimate.budget / (4 * self.shards.len())
     }
 
-    /// Records what `member` has completed, and the `cost` that it has in flight now.
+    /// Records the requests that `shard` has completed, and the `cost` that it has in flight now.
     pub(super) fn report(
         &mut self,
         shard: usize,
@@ -110,7 +115,8 @@ impl Device {
     ) {
         let elapsed_us = now_us.saturating_sub(self.reported_us);
         self.reported_us += elapsed_us;
-        // The shards' busy times overlap, and the device does not know of requests within a lease.
+        // The shards' busy times overlap, so use the elapsed time. If nothing was counted as in
+        // flight, the shard may still have been busy within its lease.
         let busy_us = &mut completed.sample.busy_us;
         *busy_us = if self.in_flight > 0 { elapsed_us } else { elapsed_us.min(*busy_us) };
         let own = &mut self.shards[shard];
@@ -129,8 +135,9 @@ impl Device {
         }
     }
 
-    /// Replaces the bid of `member` and grants what fits in the budget. Returns the cost granted to it, which then
-    /// counts as in flight. If that is 0, `waker` is among the `woken` of the call that grants it.
+    /// Replaces the bid of `shard`, and grants all bids that fit in the budget. Returns the cost
+    /// granted to `shard`, which then counts as in flight. If that is 0, the later call that grants
+    /// the bid adds `waker` to its `woken` list.
     pub(super) fn submit_bid(
         &mut self,
         shard: usize,
@@ -168,7 +175,7 @@ impl Device {
         collected
     }
 
-    /// Grants the bid, and as much of a lease as the budget allows.
+    /// Grants the bid's cost, plus as much of a lease for further requests as the budget allows.
     fn grant(&mut self, bid: Bid, shard: usize, woken: &mut Vec<Waker>) {
         let free = self.estimator.estimate.budget.saturating_sub(self.in_flight + self.granted);
         let cost = free.clamp(bid.cost, bid.cost + self.lease_size());
@@ -177,7 +184,8 @@ impl Device {
         woken.extend(self.shards[shard].waker.take());
     }
 
-    /// Checks for hung requests if the period has ended. True if the caller is to send a probe.
+    /// Checks for hung requests if the period has ended. Returns true if the caller should start a
+    /// request as a probe.
     pub(super) fn tick(&mut self, now_us: u64) -> bool {
         if now_us < self.period_ends_us {
             return false;
@@ -201,7 +209,7 @@ impl Device {
         self.oldest_completed_generation == Some(self.generation)
     }
 
-    /// Stops counting the previous generation.
+    /// Starts a new generation. Requests of the previous one no longer count as in flight.
     fn begin_generation(&mut self) {
         self.generation += 1;
         // A blocked shard must not keep its grant. It has been woken, and bids again when it runs.

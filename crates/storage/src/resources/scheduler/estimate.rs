@@ -1,51 +1,54 @@
-//! Learns from completions how much a device should have in flight. No I/O.
+//! Estimates from completed requests how much I/O a device should have in flight. Performs no I/O.
 //!
-//! The budget is the cost that the device completes within the horizon. Latency below the horizon therefore
-//! raises it, and latency above lowers it.
+//! The *budget* is the request cost that the device completes within a target latency, called the
+//! *horizon*. Latency below the horizon therefore raises the budget, and latency above it lowers
+//! the budget.
 
 use super::request::{IoRequest, REQUEST_OVERHEAD_BYTES, Transfer};
 
 const BUDGET_MIN: usize = 256 << 10;
 pub(super) const BUDGET_INITIAL: usize = 4 << 20;
-/// Per active shard.
+/// The maximum budget per active shard.
 const BUDGET_MAX: usize = 32 << 20;
-/// The base horizon is twice the latency of the idle device, within these bounds.
+/// The base horizon (target latency) is twice the latency of the idle device, within these bounds.
 const HORIZON_US: [u64; 2] = [5_000, 50_000];
-/// The second and the third active shard each extend it by this much. Capacity that passes between threads
-/// is unused while they wait for a CPU.
+/// The second and the third active shard each extend the horizon by this much, because budget that
+/// passes between threads is unused while they wait for a CPU.
 const SHARD_HANDOVER_US: u64 = 5_000;
 /// A round of measurement has at least this much busy time and this many requests.
 const ROUND_US: u64 = 20_000;
 const ROUND_REQUESTS: u64 = 4;
-/// The best of this many rounds counts, because a shard without a CPU looks like a slow device.
+/// The budget is the highest of this many rounds, because a shard that is waiting for a CPU looks
+/// like a slow device.
 const ROUNDS: usize = 4;
-/// Limits that were not confirmed for this long are measured again.
+/// Measured device limits are discarded if the device has not been saturated for this long.
 const LIMITS_EXPIRY_US: u64 = 600_000_000;
 
-/// A shard's share of what the device delivered when it was last the bottleneck.
+/// A shard's share of the throughput that the device delivered when it was last the bottleneck.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct DeviceCapacity {
-    /// With small requests.
+    /// The IOPS limit, measured with small requests.
     pub(crate) requests_per_second: Option<f64>,
-    /// With large requests.
+    /// The bandwidth limit, measured with large requests.
     pub(crate) bytes_per_second: Option<f64>,
     /// The moving average of the latency of the shard's recent writes.
     pub(crate) write_latency_us: u64,
 }
 
-/// What is known about a device. Each shard works with a recent copy.
+/// The current estimate of a device's performance. Each shard works with a recent copy.
 #[derive(Clone, Copy)]
 pub(super) struct DeviceEstimate {
     /// The cost that all shards together may have in flight.
     pub(super) budget: usize,
-    /// The same for the base horizon. It measures the device's speed, whatever the number of shards.
+    /// The budget for the base horizon. It measures the device's speed independently of the number
+    /// of shards.
     pub(super) base_budget: usize,
-    /// Shards that used the device recently; at least one.
+    /// The number of shards that used the device recently, but at least one.
     pub(super) active_shards: usize,
     requests_per_second: Option<f64>,
     bytes_per_second: Option<f64>,
-    /// The lowest latency of a small request: of any, and of a synced write. It is unknown until one had
-    /// the device to itself.
+    /// The lowest latency of any small request, and of a small synced write. Each is `None` until
+    /// such a request has run alone on the device.
     idle_latency_us: [Option<u64>; 2],
 }
 
@@ -72,18 +75,21 @@ impl DeviceEstimate {
         }
     }
 
-    /// The sample of one completed request. `was_alone` if its shard had no other in flight.
+    /// Returns the sample for one completed request. `was_alone` is set if its shard had no other
+    /// request in flight.
     pub(super) fn sample(&self, request: IoRequest, latency_us: u64, was_alone: bool) -> Sample {
         let is_synced = request.transfer == Transfer::SyncedWrite;
         let idle_us = self.idle_latency_us[usize::from(is_synced)].or(self.idle_latency_us[0]);
         let base_us = (2 * idle_us.unwrap_or(0)).clamp(HORIZON_US[0], HORIZON_US[1]);
         let horizon_us = match self.active_shards {
-            // Many shards saturate a device with such writes at a low rate. They lose nothing by a short queue.
+            // With many shards, small buffered writes saturate a device at a low data rate. A short
+            // device queue costs them nothing, because they grow while they wait.
             3.. if request.gains_by_waiting() => {
                 (2 * idle_us.unwrap_or(0)).clamp(base_us / 2, base_us)
             }
             _ if request.gains_by_waiting() => base_us,
-            // On a slow device, the request that exceeds the budget covers one handover.
+            // On a slow device, the one request that may exceed the budget already lasts for a
+            // handover between two shards.
             2 if self.base_budget < BUDGET_INITIAL => base_us,
             active => base_us + (active.min(3) as u64 - 1) * SHARD_HANDOVER_US,
         };
@@ -101,7 +107,7 @@ impl DeviceEstimate {
     }
 }
 
-/// The sum of requests' horizons, plain and weighted by their cost.
+/// The sum of the requests' horizons (target latencies), both unweighted and weighted by cost.
 #[derive(Clone, Copy, Default)]
 struct HorizonSum {
     us: u64,
@@ -117,9 +123,10 @@ pub(super) struct Sample {
     requests: u64,
     bytes: u64,
     latency_us: u64,
-    /// For the budget and for the base budget.
+    /// The horizon sums for the budget and for the base budget.
     horizons: [HorizonSum; 2],
-    /// Candidates for [`Estimate::idle_us`].
+    /// The lowest latencies of small requests that ran alone. They are candidates for
+    /// [`DeviceEstimate::idle_latency_us`].
     uncontended_latency_us: [Option<u64>; 2],
 }
 
@@ -155,12 +162,14 @@ pub(super) struct Estimator {
     pub(super) estimate: DeviceEstimate,
     last_saturated_us: u64,
     round: Sample,
-    /// The last rounds, each with the two budgets that it supports.
+    /// The most recent measurement rounds, each with the budget and the base budget that it
+    /// justifies.
     rounds: [(Sample, [usize; 2]); ROUNDS],
 }
 
 impl Estimator {
-    /// Adds a shard's sample. `is_alone` if no other shard has requests in flight. True if the round is complete.
+    /// Adds a shard's sample to the current round. `is_alone` is set if no other shard has requests
+    /// in flight. Returns true if the round is complete.
     pub(super) fn add(&mut self, sample: &Sample, is_alone: bool) -> bool {
         for (idle_us, lone_us) in
             self.estimate.idle_latency_us.iter_mut().zip(sample.uncontended_latency_us)
@@ -179,13 +188,15 @@ impl Estimator {
         estimate.active_shards = active.max(1);
         self.rounds.rotate_right(1);
         self.rounds[0].0 = round;
-        // A queue that is kept shorter than the base horizon proves nothing about that.
+        // If the device's queue was kept shorter than the base horizon, low latency proves nothing
+        // about the base budget.
         let is_short = round.had_queue && round.horizons[0].us < round.horizons[1].us;
         for (at, budget) in
             [&mut estimate.budget, &mut estimate.base_budget].into_iter().enumerate()
         {
             let horizon = round.horizons[at];
-            // A device that keeps up has not shown its limit.
+            // A device that meets the target latency has not shown its limit, so its budget is not
+            // lowered.
             let keeps_up = round.latency_us < horizon.us && (at == 0 || !is_short);
             let least = if keeps_up { *budget } else { BUDGET_MIN };
             let supported = (horizon.weighted_by_cost / round.busy_us) as usize;

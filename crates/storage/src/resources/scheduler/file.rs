@@ -1,4 +1,5 @@
-//! A file whose reads and writes wait for their turn, for code that does not know the shard.
+//! A file wrapper that passes reads and writes through the I/O scheduler, for code that has no
+//! access to the shard.
 
 use std::rc::Rc;
 
@@ -14,7 +15,7 @@ pub(crate) struct ScheduledFile<P: Platform> {
 }
 
 impl<P: Platform> Shared<P> {
-    /// [`File::write_at`], when it is its turn.
+    /// Calls [`File::write_at`] once the scheduler admits the write.
     pub(crate) async fn write_at<F: File>(
         &self,
         kind: (IoClass, Transfer),
@@ -25,7 +26,8 @@ impl<P: Platform> Shared<P> {
         self.schedule(kind, bytes.as_ref().len(), || file.write_at(bytes, at)).await
     }
 
-    /// `file`, which is not O_DSYNC, with its transfers in `class`.
+    /// Wraps `file` so that its reads and writes are scheduled in `class`. The file must not be
+    /// opened with O_DSYNC.
     pub(crate) fn scheduled(
         &self,
         class: IoClass,

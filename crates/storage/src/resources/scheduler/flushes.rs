@@ -1,16 +1,19 @@
-//! Sizes a device's flushes by their measured time. No I/O.
+//! Decides how much data a device may cache between flushes, based on measured flush times.
+//! Performs no I/O.
 //!
-//! On some devices a flush blocks all writes, and the sync of any file flushes what all files have written.
-//! Under sustained load, a sync is therefore due whenever the device has cached as much as it flushes in
-//! [`TARGET_US`]. A short burst causes none.
+//! On some devices a flush blocks all writes, and syncing any file flushes the data of all files.
+//! Under sustained load, a sync is therefore due whenever the device has cached as much as it can
+//! flush in [`TARGET_FLUSH_US`]. A short burst of writes causes no sync.
 
 const TARGET_FLUSH_US: u64 = 40_000;
-/// Bytes between two flushes: at first, and their bounds.
+/// The number of bytes written between two flushes: the initial value, and below it the bounds.
 const THRESHOLD_INITIAL: u64 = 32 << 20;
 const THRESHOLD_BOUNDS: [u64; 2] = [8 << 20, 1 << 30];
-/// A load is sustained once it has lasted this long or has met a slow flush. ext4 would flush after 5 s.
+/// A write load counts as sustained once it has lasted this long or a flush was slow. ext4 would
+/// flush after 5 s.
 const BURST_US: u64 = 4_000_000;
-/// A load ends when the smallest step takes longer than this. A hung sync holds up the next one for as long.
+/// A write load counts as ended if writing the minimum threshold takes longer than this. A hung
+/// sync also delays the next sync by at most this long.
 const LOAD_TIMEOUT_US: u64 = 2_000_000;
 
 #[derive(Default)]
@@ -26,7 +29,7 @@ pub(super) struct FlushPacer {
 }
 
 impl FlushPacer {
-    /// Counts written bytes. True if the caller is to sync its file.
+    /// Counts written bytes. Returns true if the caller should sync its file.
     pub(super) fn record_write(&mut self, bytes: u64, now_us: u64) -> bool {
         self.recent_bytes += bytes;
         let is_new = now_us >= self.load_ends_us;
@@ -45,7 +48,7 @@ impl FlushPacer {
         is_due
     }
 
-    /// A sync begins. Returns the bytes that it flushes.
+    /// Records the start of a sync, and returns the number of bytes that it flushes.
     pub(super) fn begin_sync(&mut self) -> u64 {
         std::mem::take(&mut self.unflushed_bytes)
     }
@@ -56,7 +59,8 @@ impl FlushPacer {
         if bytes < THRESHOLD_BOUNDS[0] {
             return;
         }
-        // It grows slowly, because a flush is also fast after one that we do not know of.
+        // The threshold grows slowly, because a flush is also fast if an unobserved flush has just
+        // preceded it.
         let most = self.threshold_bytes.unwrap_or(THRESHOLD_INITIAL) / 8 * 9;
         self.threshold_bytes = Some(
             (bytes / took_us.max(1) * TARGET_FLUSH_US)

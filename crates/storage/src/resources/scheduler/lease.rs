@@ -1,7 +1,8 @@
-//! A shard's part of a device's budget. No I/O.
+//! A shard's part of a device's I/O budget. Performs no I/O.
 //!
-//! Each grant comes with a lease for further requests, and completions are reported in amounts of the same
-//! size. The faster the device, the larger the lease, so the rate at which its lock is taken stays low.
+//! Each grant includes a lease: extra budget that the shard may spend without consulting the
+//! device. Completions are reported in amounts of the same size. A faster device has a larger
+//! lease, so its lock is taken at a low rate.
 
 use std::sync::{Arc, Mutex};
 use std::task::Waker;
@@ -52,22 +53,23 @@ pub(super) struct BudgetLease {
     pub(super) virtual_time: u64,
     device: Arc<Mutex<Device>>,
     shard_index: usize,
-    /// The cost that may still be started, and the size of the lease.
+    /// `credit` is the cost that the shard may still start. `size` is the size of a full lease.
     credit: usize,
     size: usize,
     expires_us: u64,
-    /// The device counts requests of this shard.
+    /// Whether the device currently counts any cost of this shard as in flight.
     is_counted_by_device: bool,
-    /// The bid that waits at the device, and the task that a grant wakes.
+    /// The bid that is pending at the device. `waker` is woken when it is granted.
     bid: Option<Bid>,
     waker: Option<Waker>,
-    /// Of this generation and the previous one. Older requests are hung, and do not count.
+    /// The load of the current generation and of the previous one. Older requests are hung, and do
+    /// not count.
     loads: [InFlightLoad; 2],
     generation: u64,
     completed: Completions,
     busy_since_us: u64,
     write_latency_us: u64,
-    /// Empty; kept for its memory.
+    /// A scratch list that is empty between calls, and is kept to reuse its allocation.
     wakers_to_wake: Vec<Waker>,
 }
 
@@ -96,12 +98,14 @@ impl BudgetLease {
         self.load(|load| load.cost) == 0 && lock(&self.device).is_idle()
     }
 
-    /// Sets the task that a grant wakes. The next call asks the device, because one may have arrived.
+    /// Sets the task to wake on a grant. It also expires the lease, so that the next call checks
+    /// the device for a grant that has already arrived.
     pub(super) fn set_waker(&mut self, waker: Option<&Waker>) {
         (self.waker, self.expires_us) = (waker.cloned(), 0);
     }
 
-    /// Notes a request that has to wait. The first of a lane may make a better bid than the current one.
+    /// Records that a request had to queue. The first request in a lane may have a better bid than
+    /// the pending one, so the scheduler's task is woken.
     pub(super) fn record_queued(&mut self, is_first: bool) {
         self.completed.sample.had_queue = true;
         if let Some(waker) = self.waker.as_ref().filter(|_| is_first && self.bid.is_some()) {
@@ -116,7 +120,7 @@ impl BudgetLease {
             || (has_become_idle && self.is_counted_by_device)
     }
 
-    /// True if the request may start. Otherwise its bid waits at the device.
+    /// Returns true if the request may start. Otherwise its bid stays pending at the device.
     pub(super) fn acquire(&mut self, bid: Bid, now_us: u64) -> bool {
         if self.is_report_due(now_us) || (self.credit < bid.cost && self.bid != Some(bid)) {
             self.report_and_renew(Some(bid), now_us);
@@ -124,7 +128,7 @@ impl BudgetLease {
         self.credit >= bid.cost
     }
 
-    /// No request is ready: returns what other shards can use.
+    /// Gives unused budget back to the device for other shards. Called when no request is ready.
     pub(super) fn release(&mut self, now_us: u64) {
         if self.is_report_due(now_us) || self.bid.is_some() || self.credit > self.size {
             self.report_and_renew(None, now_us);
@@ -153,7 +157,7 @@ impl BudgetLease {
         device.virtual_time = self.virtual_time;
         let cost = catch_up(device.generation);
         device.report(self.shard_index, std::mem::take(&mut self.completed), cost, now_us);
-        // The report may have begun a generation.
+        // The report may have started a new generation.
         let cost = catch_up(device.generation);
         let granted =
             device.submit_bid(self.shard_index, bid, self.waker.as_ref(), &mut self.wakers_to_wake);
@@ -172,7 +176,8 @@ impl BudgetLease {
             self.busy_since_us = now_us;
         }
         self.loads[0].count(request, |sum, part| *sum += part);
-        // A probe has no grant.
+        // A probe request starts without a grant, so expire the lease to report it at the next
+        // call.
         if request.cost() > self.credit {
             self.expires_us = 0;
         }
@@ -180,7 +185,7 @@ impl BudgetLease {
         StartedRequest { request, at_us: now_us, generation: self.generation, was_alone }
     }
 
-    /// A request has completed at `now_us`, or was abandoned.
+    /// Records that a request completed at `now_us`, or was abandoned if that is `None`.
     pub(super) fn end(&mut self, started: &StartedRequest, now_us: Option<u64>) {
         let request = started.request;
         if let Some(load) = self.loads.get_mut((self.generation - started.generation) as usize) {

@@ -1,12 +1,13 @@
-//! The I/O scheduler. A device gets only what it completes in a few milliseconds, from all shards together. The
-//! rest waits here, where shards and classes get fair shares, a read holds no buffer and a write can still grow.
+//! The I/O scheduler. All shards together keep only as much I/O in flight on a device as it
+//! completes in a few milliseconds. Other requests wait here, where shards and classes get fair
+//! shares, a queued read holds no buffer, and a queued write can still grow.
 //!
 //! | file | contents |
 //! | --- | --- |
-//! | `class`, `request` | the classes, their weights and counters; the cost of a request |
-//! | `estimate` | learns a device's budget and limits |
-//! | `device` | divides the budget between shards, and writes off hung requests |
-//! | `lease` | one shard's part of it |
+//! | `class`, `request` | the I/O classes, their weights and counters; the cost of a request |
+//! | `estimate` | estimates a device's budget and limits |
+//! | `device` | divides the budget between shards, and stops counting hung requests |
+//! | `lease` | one shard's part of the budget |
 //! | `queue` | picks a shard's next request |
 //! | `writer` | a partition's segment writes, and backpressure on buffered appends |
 //! | `pacing`, `flushes` | when buffered data is written, and when it is synced |
@@ -58,19 +59,20 @@ const REQUEST_BYTES_MIN: usize = 512 << 10;
 pub(super) struct Scheduler<P: Platform> {
     queue: RefCell<FairQueue<Waiter<P>>>,
     buffered: Rc<BufferedTotals>,
-    /// Partitions whose next append waits until less is buffered.
+    /// Partitions whose next append must wait until less data is buffered.
     throttled: RefCell<VecDeque<Weak<dyn ScheduledWriter>>>,
     is_task_running: Cell<bool>,
     pacing: Pacing,
     sync_timer: SyncTimer,
-    /// The thread's turn in which a segment write, and a read, last started.
+    /// The event-loop iteration in which the last segment write started. The next field is the same
+    /// for reads.
     last_write_iteration: Cell<Option<u64>>,
     last_read_iteration: Cell<Option<u64>>,
 }
 
 enum Waiter<P: Platform> {
     Task(Promise<IoTicket<P>>),
-    /// Weak, because a partition holds the shard's state.
+    /// A weak reference avoids a cycle, because the partition holds the shard's state.
     Writer(Weak<dyn ScheduledWriter>),
 }
 
@@ -100,15 +102,15 @@ impl<P: Platform> Scheduler<P> {
     }
 }
 
-/// A request in flight. Dropped without [`Ticket::completed`], as in a panic, it calls nobody: the next
-/// completion or tick does.
+/// Represents a request in flight. If it is dropped without [`IoTicket::complete`], as in a panic,
+/// it starts no queued requests. The next completion or tick starts them instead.
 pub(crate) struct IoTicket<P: Platform> {
     shared: Shared<P>,
     started: Option<StartedRequest>,
 }
 
 impl<P: Platform> IoTicket<P> {
-    /// Starts the next requests.
+    /// Reports the request as completed, and starts the next queued requests.
     pub(crate) fn complete(mut self) {
         let now_us = self.shared.monotonic_us();
         self.end(Some(now_us));
@@ -129,7 +131,7 @@ impl<P: Platform> Drop for IoTicket<P> {
 }
 
 impl<P: Platform> Shared<P> {
-    /// This handle, with its I/O scheduled on `device`: see [`corelog_io::File::device`].
+    /// Returns this handle with its I/O scheduled on `device`. See [`corelog_io::File::device`].
     pub(crate) fn on_device(mut self, device: u64) -> Self {
         let new = || Scheduler::new(&self.inner.devices, device, self.inner.limits.flying_bytes);
         self.scheduler =
@@ -160,12 +162,13 @@ impl<P: Platform> Shared<P> {
         self.scheduler.queue.borrow().lease.capacity()
     }
 
-    /// The cost that the device completes in about 5 ms.
+    /// The total request cost (bytes plus a fixed amount per request) that the device completes in
+    /// about 5 ms.
     fn base_budget(&self) -> usize {
         self.scheduler.queue.borrow().lease.estimate.base_budget
     }
 
-    /// This shard's share of it.
+    /// This shard's share of the base budget.
     fn budget_share(&self) -> usize {
         self.base_budget() / self.scheduler.queue.borrow().lease.estimate.active_shards
     }
@@ -174,7 +177,8 @@ impl<P: Platform> Shared<P> {
         self.platform().clock().monotonic_us()
     }
 
-    /// The longest sequential request that does not delay others for long: a power of two.
+    /// The size of the largest sequential request that does not delay other requests for long. It
+    /// is a power of two.
     pub(crate) fn max_request_bytes(&self) -> usize {
         match self.base_budget() {
             estimate::BUDGET_INITIAL.. => 1 << 30,
@@ -182,7 +186,7 @@ impl<P: Platform> Shared<P> {
         }
     }
 
-    /// The same for a read.
+    /// Like `max_request_bytes`, but also within the current limit on reads in flight.
     pub(crate) fn max_read_bytes(&self) -> usize {
         let limit = self.scheduler.queue.borrow().read_limit(self.monotonic_us());
         self.max_request_bytes().min(1 << limit.ilog2())
@@ -194,7 +198,8 @@ impl<P: Platform> Shared<P> {
         queue.waiting_poll_bytes >= self.base_budget().min(queue.read_limit(self.monotonic_us()))
     }
 
-    /// Queues a request when called. An urgent one, whose poll already holds buffers, is the first of its class.
+    /// Queues a request immediately, without waiting for the future to be polled. An urgent
+    /// request, whose poll already holds buffers, goes to the front of its class.
     pub(super) fn admit(
         &self,
         (class, transfer): (IoClass, Transfer),
@@ -217,7 +222,7 @@ impl<P: Platform> Shared<P> {
         }
     }
 
-    /// Awaits `io`, a transfer of `bytes`, when it is its turn.
+    /// Waits until the scheduler admits a transfer of `bytes`, and then runs `io`.
     pub(crate) async fn schedule<T>(
         &self,
         kind: (IoClass, Transfer),
@@ -230,8 +235,8 @@ impl<P: Platform> Shared<P> {
         result
     }
 
-    /// Waits until the kernel has the reads that started last. Call it before verifying a window, or the
-    /// device is idle meanwhile.
+    /// Waits until the most recently started reads have been submitted to the kernel. Call it
+    /// before verifying a window, or the device would be idle during the verification.
     pub(crate) async fn wait_for_read_submission(&self) {
         if self.scheduler.last_read_iteration.get() == Some(self.platform().spawn().turns()) {
             self.platform().spawn().turn_to_io().await;
@@ -275,8 +280,9 @@ impl<P: Platform> Shared<P> {
         }
     }
 
-    /// Runs while requests wait: collects the device's grants and checks for hung requests. Appends are held
-    /// only while writes wait.
+    /// The background task that runs while requests are queued. It collects the device's grants and
+    /// checks for hung requests. That also covers throttled appends, because appends are throttled
+    /// only while writes are queued.
     async fn run_scheduler_task(self) {
         let scheduler = &self.scheduler;
         while scheduler.is_task_running.get() {

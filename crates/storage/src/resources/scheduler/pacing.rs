@@ -1,7 +1,8 @@
-//! The timing of the writes and syncs that no append waits for.
+//! Paces the background writes and syncs that no append is waiting for.
 //!
-//! For ten minutes after a device has run out of IOPS, these writes are spaced so that they use about a
-//! quarter of them. An append that waits for `written` or `durable` is never delayed by this.
+//! For ten minutes after a device has reached its IOPS limit, these writes are spaced out to use
+//! about a quarter of that limit. This never delays an append that waits for `written` or
+//! `durable`.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -12,16 +13,17 @@ use crate::resources::{FileOf, Shared};
 
 /// A shard reports written bytes in amounts of this size, so that it rarely takes the device's lock.
 const REPORT_BYTES: usize = 256 << 10;
-/// The part of a device's IOPS that timed writes may use, once it has run out of them.
+/// The fraction of a device's IOPS that timer-triggered writes may use once the device has reached
+/// its limit.
 const TIMED_WRITE_IOPS_SHARE: f64 = 0.25;
-/// Pacing stretches `flush_after` by at most this factor, and not beyond this time.
+/// Pacing extends `flush_after` by at most this factor, and not beyond `DELAY_MAX`.
 const DELAY_FACTOR_MAX: u32 = 60;
 const DELAY_MAX: Duration = Duration::from_millis(300);
 
 #[derive(Default)]
 pub(super) struct Pacing {
     unreported_bytes: Cell<usize>,
-    /// The earliest time for the shard's next timed write.
+    /// The earliest time for the shard's next timer-triggered write.
     next_write_us: Cell<u64>,
     /// The time and the shard's appended bytes when the current measurement of `fill_us` began.
     fill_start: Cell<(u64, u64)>,
@@ -29,7 +31,8 @@ pub(super) struct Pacing {
 }
 
 impl Pacing {
-    /// The time in which the shard, which has `appended` so many bytes in all, appends `bytes`.
+    /// Estimates how many microseconds the shard takes to append `bytes`. `appended` is its running
+    /// total of appended bytes.
     fn time_to_fill(&self, bytes: u64, appended: u64, now_us: u64) -> u64 {
         let (since_us, before) = self.fill_start.get();
         let elapsed_us = now_us.saturating_sub(since_us);
@@ -42,12 +45,14 @@ impl Pacing {
 }
 
 impl<P: Platform> Shared<P> {
-    /// The time after which data that has just been buffered is written. It exceeds `flush_after` only
-    /// while such writes would crowd a device whose limit on IOPS has been reached before.
+    /// Returns how long newly buffered data should wait before it is written. The delay exceeds
+    /// `flush_after` only if such writes would overload a device that has already reached its IOPS
+    /// limit.
     pub(crate) fn write_delay(&self, flush_after: Duration) -> Duration {
         let Some(rate) = self.capacity().requests_per_second else { return flush_after };
         let (next_us, now_us) = (&self.scheduler.pacing.next_write_us, self.monotonic_us());
-        // A heavy load is delayed less, so that pacing holds back only a part of what may be buffered.
+        // A heavy load is delayed less, so that pacing uses at most half of the allowed write
+        // buffering.
         let held_max = self.max_buffered_bytes() as u64 / 2;
         let fill_us = self.scheduler.pacing.time_to_fill(held_max, self.counts().bytes, now_us);
         let wait = Duration::from_micros(next_us.get().saturating_sub(now_us).min(fill_us));
@@ -57,7 +62,8 @@ impl<P: Platform> Shared<P> {
         wait.max(flush_after)
     }
 
-    /// Counts a write that has reached the device's cache. True if its file is to be synced.
+    /// Counts a write that has reached the device's cache. Returns true if the caller should sync
+    /// its file.
     pub(crate) fn count_unsynced(&self, bytes: usize) -> bool {
         let unreported = &self.scheduler.pacing.unreported_bytes;
         unreported.update(|sum| sum + bytes);
@@ -71,7 +77,7 @@ impl<P: Platform> Shared<P> {
         }
     }
 
-    /// Syncs a segment, and learns from the time that it takes.
+    /// Syncs a segment, and uses the duration to adjust the amount written between flushes.
     pub(crate) async fn sync_segment(&self, file: &FileOf<P>) -> Result<(), IoError> {
         let (queue, began_us) = (&self.scheduler.queue, self.monotonic_us());
         let bytes = queue.borrow().lease.with_flush_pacer(|flushes| flushes.begin_sync());

@@ -9,15 +9,15 @@ use super::device::Bid;
 use super::lease::{BudgetLease, StartedRequest};
 use super::request::{IoRequest, LANES, Transfer};
 
-/// Bytes of reads in flight, each of which holds a buffer.
+/// The maximum number of bytes of reads in flight. Each such read holds a buffer.
 const READ_BYTES_MAX: usize = 8 << 20;
-/// After an awaited write, its producer's next one is expected for this long.
+/// After a write that a producer waited for, the producer's next write is expected for this long.
 const NEXT_AWAITED_WRITE_US: u64 = 1_000;
 
 struct Lane<W> {
-    /// Each with the time of its arrival.
+    /// The queued requests, each with its arrival time and its waiter.
     waiting: VecDeque<(IoRequest, u64, W)>,
-    /// The virtual time at which its next request starts.
+    /// The virtual time at which the lane's next request starts.
     virtual_start: u64,
 }
 
@@ -26,13 +26,14 @@ pub(super) struct FairQueue<W> {
     lanes: [Lane<W>; LANES],
     stats: [IoQueueStats; CLASS_COUNT],
     waiting: usize,
-    /// Bytes of the reads for polls that wait.
+    /// The total size of the queued poll and read-ahead requests, in bytes.
     pub(super) waiting_poll_bytes: usize,
     awaited_until_us: u64,
     write_bytes_max: usize,
     /// Bytes of segment writes in flight, including hung ones.
     pub(super) segment_bytes: usize,
-    /// The cost that may start beyond all limits, as a probe.
+    /// The cost that may start regardless of all limits, to probe whether the device still
+    /// responds.
     probe_allowance: usize,
 }
 
@@ -55,8 +56,9 @@ impl<W> FairQueue<W> {
         self.waiting == 0
     }
 
-    /// Bytes of reads that may be in flight. Producers that wait for their writes have none queued here,
-    /// so they get their share only if the device's own queue is divided too.
+    /// The number of bytes of reads that may be in flight. Producers that wait for their writes
+    /// have no further writes queued here, so they get a fair share only if reads are also limited
+    /// in the device's own queue.
     pub(super) fn read_limit(&self, now_us: u64) -> usize {
         match self.lease.load(|load| load.awaited_bytes) {
             0 if now_us >= self.awaited_until_us => READ_BYTES_MAX,
@@ -64,7 +66,7 @@ impl<W> FairQueue<W> {
         }
     }
 
-    /// True if the shard's own limits allow another such transfer.
+    /// Whether the shard's own limits allow another transfer of this kind.
     fn is_within_limits(&self, transfer: Transfer, now_us: u64) -> bool {
         match transfer {
             Transfer::Read => self.lease.load(|load| load.read_bytes) < self.read_limit(now_us),
@@ -88,7 +90,7 @@ impl<W> FairQueue<W> {
     /// True if `request` may start now. Otherwise it must be queued.
     pub(super) fn admit(&mut self, request: IoRequest, now_us: u64) -> bool {
         let lane = &mut self.lanes[request.lane()];
-        // An idle lane saves no credit.
+        // An idle lane does not accumulate credit.
         if lane.waiting.is_empty() {
             lane.virtual_start = lane.virtual_start.max(self.lease.virtual_time);
         }
@@ -107,8 +109,8 @@ impl<W> FairQueue<W> {
         self.waiting_poll_bytes += request.poll_bytes();
     }
 
-    /// The waiter whose turn it is, if the device has capacity. `grown` returns the current length of a write
-    /// that can grow while it waits.
+    /// Dequeues the next request and its waiter, if the device has capacity. `current_len` returns
+    /// the current length of a write that can grow while it is queued.
     pub(super) fn pop(
         &mut self,
         now_us: u64,
@@ -132,13 +134,13 @@ impl<W> FairQueue<W> {
         Some((request, waiter))
     }
 
-    /// Starts `request`, and charges it to the `lane` in which it got its turn.
+    /// Starts `request`, and charges it to the `lane` in which it was scheduled.
     pub(super) fn start(&mut self, request: IoRequest, lane: usize, now_us: u64) -> StartedRequest {
         self.segment_bytes += request.segment_bytes();
         self.probe_allowance = self.probe_allowance.saturating_sub(request.cost());
         let due = &mut self.lanes[lane].virtual_start;
         self.lease.virtual_time = self.lease.virtual_time.max(*due);
-        // A lane that the shard's limits held back saves no credit either.
+        // A lane that was blocked by the shard's limits does not accumulate credit either.
         *due = self.lease.virtual_time.max(*due + request.virtual_duration());
         let stats = &mut self.stats[request.class as usize];
         stats.requests += 1;
@@ -146,7 +148,7 @@ impl<W> FairQueue<W> {
         self.lease.start(request, now_us)
     }
 
-    /// A request has completed at `now_us`, or was abandoned.
+    /// Records that a request completed at `now_us`, or was abandoned if that is `None`.
     pub(super) fn end(&mut self, started: &StartedRequest, now_us: Option<u64>) {
         self.segment_bytes -= started.request.segment_bytes();
         self.lease.end(started, now_us);
@@ -155,14 +157,14 @@ impl<W> FairQueue<W> {
         }
     }
 
-    /// Checks for hung requests, if others wait.
+    /// Checks for hung requests, if any requests are queued.
     pub(super) fn tick(&mut self, now_us: u64) {
         if !self.is_empty() && self.lease.tick(now_us) {
             self.probe_allowance = super::REQUEST_BYTES_MIN;
         }
     }
 
-    /// Adds its counters to `sums`, which has one entry per class.
+    /// Adds this queue's counters to `sums`, which has one entry per class.
     pub(super) fn add_stats(&self, sums: &mut [(IoClass, IoQueueStats)], now_us: u64) {
         for ((_, sum), own) in sums.iter_mut().zip(self.stats) {
             sum.requests += own.requests;

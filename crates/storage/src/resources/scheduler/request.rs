@@ -1,10 +1,11 @@
-//! A read or write, what it costs the device, and the lane in which it waits.
+//! A read or write request, its cost to the device, and the lane (queue) in which it waits.
 
 use super::class::{CLASS_COUNT, IoClass};
 
-/// A request costs its bytes and this many more. Cloud volumes charge about as much for an operation.
+/// A request's cost is its size plus this fixed overhead. Cloud volumes charge about this much per
+/// operation.
 pub(super) const REQUEST_OVERHEAD_BYTES: usize = 32 << 10;
-/// One lane per class, and one in which small awaited writes pass large ones.
+/// One lane per class, plus one that lets small awaited writes overtake large ones.
 pub(super) const LANES: usize = CLASS_COUNT + 1;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -31,13 +32,14 @@ pub(crate) struct IoRequest {
 impl IoRequest {
     pub(super) fn cost(self) -> usize {
         match self.transfer {
-            // Most of its time is a flush, which concurrent writes share.
+            // A synced write spends most of its time in a flush that concurrent writes share, so
+            // its overhead is lower.
             Transfer::SyncedWrite => self.bytes + REQUEST_OVERHEAD_BYTES / 8,
             _ => self.bytes + REQUEST_OVERHEAD_BYTES,
         }
     }
 
-    /// How far it advances its lane's virtual time.
+    /// The amount by which this request advances its lane's virtual time.
     pub(super) fn virtual_duration(self) -> u64 {
         self.cost() as u64 / self.class.weight()
     }

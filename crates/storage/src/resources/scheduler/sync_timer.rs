@@ -1,8 +1,9 @@
 //! Syncs each log once its oldest unsynced batch has reached the sync interval.
 //!
-//! The syncs run one after another, oldest first, whenever the device has no other work. With its durable mark, a
-//! sync costs about ten requests. A device that is never idle gets only as many as cost it a few percent, so the age
-//! of the batches grows instead of the latency of appends. There is no task while everything is durable.
+//! The syncs run one after another, oldest first, whenever the device has no other work. Including
+//! the update of the durable mark, a sync costs about ten requests. On a device that is never idle,
+//! syncs are limited to a few percent of its capacity, so batches stay unsynced for longer but
+//! append latency does not rise. The timer's task runs only while some data is unsynced.
 
 use std::cell::Cell;
 use std::ops::Range;
@@ -15,17 +16,17 @@ use super::unsynced::{TimedLog, UnsyncedAge, UnsyncedLogs};
 use crate::resources::Shared;
 use crate::signal::first_of;
 
-/// A busy device gets a sync this often, from all shards together.
+/// The interval between timed syncs on a busy device, for all shards together.
 const BUSY_PERIOD_US: u64 = 100_000;
-/// A shard also earns a sync with this many writes or appended bytes, so that a fast device gets more. There, the
-/// two flushes of a sync can take as long as a hundred writes.
+/// A shard may also sync after this many writes or appended bytes, so that a fast device is synced
+/// more often. On such a device the two flushes of a sync can take as long as a hundred writes.
 const WRITES_PER_SYNC: u64 = 4_000;
 const BYTES_PER_SYNC: u64 = 128 << 20;
 /// How often a sync that is due checks whether it may start.
 const CHECK_INTERVAL: Duration = Duration::from_millis(5);
-/// The next sync waits this long for the previous one, whose file may hang.
+/// The next sync waits at most this long for the previous one, whose file may hang.
 const PREVIOUS_SYNC_TIMEOUT: Duration = Duration::from_millis(250);
-/// Each sync in flight may hold a descriptor for its manifest.
+/// The maximum number of timed syncs in flight. Each may hold a file descriptor for its manifest.
 const IN_FLIGHT_MAX: usize = 4;
 
 /// A time, and the shard's counts at that time.
@@ -108,7 +109,8 @@ impl<P: Platform> Shared<P> {
             || now.bytes - last_sync.bytes >= BYTES_PER_SYNC
     }
 
-    /// Writes are paced on a device that is short of IOPS, so a pause between them is no spare capacity.
+    /// Whether the device is idle. Writes are paced on a device that is short of IOPS, so a pause
+    /// between them does not count as idle.
     fn has_spare_capacity(&self, has_appended: bool) -> bool {
         let is_paced = has_appended && self.capacity().requests_per_second.is_some();
         !is_paced && self.scheduler.queue.borrow().lease.is_device_idle()

@@ -1,4 +1,4 @@
-//! Which logs hold unsynced batches, and since when. No I/O.
+//! Tracks which logs hold unsynced batches, and since when. Performs no I/O.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -6,10 +6,10 @@ use std::rc::{Rc, Weak};
 
 use crate::signal::Signal;
 
-/// A partition or a journal, as the sync timer sees it.
+/// A log that the sync timer can sync: a partition or a journal.
 pub(crate) trait TimedLog {
     fn age(&self) -> &UnsyncedAge;
-    /// Starts to make everything that was appended durable, and drops `sync` when that has ended.
+    /// Starts making all appended data durable, and drops `sync` when that has finished.
     fn sync_all(self: Rc<Self>, sync: TimedSync);
 }
 
@@ -81,11 +81,11 @@ impl Drop for TimedSync {
 
 #[derive(Clone, Copy)]
 struct UnsyncedTimes {
-    /// No unsynced batch is older.
+    /// A lower bound on the append time of the oldest unsynced batch.
     since_us: u64,
     queued_us: u64,
-    /// An earlier end of the log, and its time. That becomes `since_us` once the log is durable up to there, so no
-    /// time need be kept per batch.
+    /// An earlier end of the log, and the time at which it was recorded. That time becomes
+    /// `since_us` once the log is durable up to that end, which avoids storing a time per batch.
     checkpoint: (u64, u64),
 }
 
@@ -99,7 +99,8 @@ pub(crate) struct UnsyncedAge {
 }
 
 impl UnsyncedAge {
-    /// Records that the log ends at `end` and is durable up to `durable`. True if [`UnsyncedAge::advance`] is due.
+    /// Records that the log ends at `end` and is durable up to `durable`. Returns true if the
+    /// caller must call [`UnsyncedAge::advance`].
     #[inline]
     pub(super) fn observe(&self, durable: u64, end: u64) -> bool {
         self.end.set(end);
@@ -110,7 +111,8 @@ impl UnsyncedAge {
         self.times.get().is_none_or(|times| durable >= times.checkpoint.0)
     }
 
-    /// The log has its first unsynced batch, or its oldest ones were synced.
+    /// Updates the log's age after it received its first unsynced batch, or after its oldest
+    /// batches were synced.
     pub(super) fn advance(&self, now_us: u64, log: Weak<dyn TimedLog>) {
         let (since_us, queued_us) = match self.times.get() {
             Some(times) => (times.checkpoint.1, times.checkpoint.1.max(times.queued_us)),

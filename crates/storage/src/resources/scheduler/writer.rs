@@ -1,7 +1,9 @@
-//! A partition's segment writes, and backpressure on appends that do not wait for them.
+//! Schedules a partition's segment writes, and applies backpressure to appends that do not wait for
+//! their write.
 //!
-//! The partition waits, not the write, so whatever it receives meanwhile joins that write. Only the bytes of
-//! partitions that wait here count as buffered, so a hung file holds back no other partition's appends.
+//! The scheduler queues the partition rather than a specific write, so batches that arrive in the
+//! meantime join that write. Only the bytes of queued partitions count as buffered, so a hung file
+//! does not block other partitions' appends.
 
 use std::cell::Cell;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -14,13 +16,15 @@ use super::request::{LANES, REQUEST_OVERHEAD_BYTES};
 use super::{IoClass, IoRequest, IoTicket, REQUEST_BYTES_MIN, Waiter};
 use crate::resources::Shared;
 
-/// Budgets that may be buffered: about 50 ms of the device's time.
+/// The amount of data that may be buffered, in multiples of the device's budget: about 50 ms of its
+/// time.
 const BUFFERED_BUDGETS: usize = 10;
-/// Many partitions need more to fill their writes, up to about a second and this many bytes.
+/// With many partitions, more must be buffered to fill each write. The limits are about a second of
+/// the device's time, and `BUFFERED_BYTES_MAX`.
 const BUFFERED_BUDGETS_MAX: usize = 200;
 const BUFFERED_BYTES_MAX: usize = 16 << 20;
 
-/// What a partition waits for.
+/// A permission that a partition waits for from the scheduler.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum WriterPermission {
     /// To write, in this lane.
@@ -38,33 +42,34 @@ impl WriterPermission {
     }
 }
 
-/// A partition, as the scheduler sees it.
+/// A partition whose segment writes go through the scheduler.
 pub(crate) trait ScheduledWriter {
     fn state(&self) -> &WriterState;
-    /// Tries again what was refused.
+    /// Retries the write or append that the scheduler refused earlier.
     fn resume(self: Rc<Self>);
 }
 
-/// Sums over the partitions that wait with buffered writes.
+/// Totals over the partitions that are queued with buffered writes.
 #[derive(Default)]
 pub(super) struct BufferedTotals {
     bytes: Cell<usize>,
     writers: Cell<usize>,
-    /// As `bytes`, for writes of any class.
+    /// Like `bytes`, but for writes of any class.
     unwritten: Cell<usize>,
-    /// Bytes that are admitted although too much is buffered: a part of each write, so that producers slow
-    /// down instead of stopping.
+    /// Bytes that may be appended even though too much is buffered. Each write adds a fraction of
+    /// its size, so that producers slow down instead of stopping.
     credit: Cell<isize>,
 }
 
-/// One partition's place in the scheduler.
+/// One partition's state in the scheduler.
 pub(crate) struct WriterState {
-    /// The turns that it waits for, as bits. Its class may change while it waits.
+    /// A bit set of the permissions that the partition waits for. There can be several, because its
+    /// I/O class may change while it waits.
     waiting_for: Cell<u16>,
     granted: Cell<Option<WriterPermission>>,
-    /// The length of the write that waits.
+    /// The length of the queued write.
     pub(super) next_bytes: Cell<usize>,
-    /// Its parts of `all`.
+    /// This field and `unwritten` are the partition's contribution to `totals`.
     bytes: Cell<usize>,
     unwritten: Cell<usize>,
     totals: Rc<BufferedTotals>,
@@ -79,7 +84,8 @@ impl WriterState {
         self.totals.writers.update(|all| all + usize::from(bytes > 0) - usize::from(before > 0));
     }
 
-    /// False if it already waits for `turn`.
+    /// Marks the partition as waiting for `permission`. Returns false if it was already waiting for
+    /// it.
     fn begin_waiting(&self, permission: WriterPermission) -> bool {
         self.waiting_for.replace(self.waiting_for.get() | permission.bit()) & permission.bit() == 0
     }
@@ -116,13 +122,14 @@ impl<P: Platform> Shared<P> {
         }
     }
 
-    /// True if `writer` may start `request` now. Otherwise it must call [`Shared::await_write`].
+    /// True if `writer` may start `request` now. Otherwise it must call [`Shared::queue_write`].
     pub(crate) fn may_write(&self, writer: &WriterState, request: IoRequest) -> bool {
         matches!(writer.granted.get(), Some(WriterPermission::Write(_)))
             || self.scheduler.queue.borrow_mut().admit(request, self.monotonic_us())
     }
 
-    /// Resumes `writer`, which has `unwritten` bytes, when it may write. False if it was already waiting.
+    /// Queues `writer`, which has `unwritten` bytes, and resumes it when it may write. Returns
+    /// false if it was already queued.
     pub(crate) fn queue_write<W: ScheduledWriter + 'static>(
         &self,
         writer: &Rc<W>,
@@ -165,12 +172,14 @@ impl<P: Platform> Shared<P> {
             || self.inner.schedulers.borrow().len() == 1
     }
 
-    /// True if a segment write has started that the kernel may not have seen yet.
+    /// Whether a segment write was started in this event-loop iteration, so that it may not have
+    /// been submitted to the kernel yet.
     pub(crate) fn has_unsubmitted_write(&self) -> bool {
         self.scheduler.last_write_iteration.get() == Some(self.platform().spawn().turns())
     }
 
-    /// True while requests wait for a device so slow that a copy costs less than another write.
+    /// Whether requests are queued for a device so slow that copying data is cheaper than issuing
+    /// another write.
     pub(crate) fn is_congested(&self) -> bool {
         !self.scheduler.queue.borrow().is_empty() && self.base_budget() < BUDGET_INITIAL
     }
@@ -207,7 +216,7 @@ impl<P: Platform> Shared<P> {
         let useful = self.max_buffered_bytes().max(writers * REQUEST_BYTES_MIN / 2);
         bytes > useful.min(BUFFERED_BYTES_MAX)
             || bytes + writers * REQUEST_OVERHEAD_BYTES > BUFFERED_BUDGETS_MAX * self.budget_share()
-            // The least budget overstates a very slow device.
+            // The minimum budget overestimates a very slow device, so also check its measured IOPS.
             || self.capacity().requests_per_second.is_some_and(|rate| writers as f64 > rate)
     }
 

@@ -5,21 +5,24 @@ use corelog_io::{BLOCK, File, IoError, Open, align_up, found};
 
 use super::{POSITION_MAX, SparseIndex};
 
-/// Read at once: whole entries in whole blocks. The index of 1 GiB at a step of 64 KiB.
+/// The number of bytes read at once: a multiple of both the entry size and the block size. It holds
+/// the index of a 1 GiB segment at a step of 64 KiB.
 const READ_BYTES: usize = 4 * (INDEX_ENTRY_LEN * BLOCK);
-/// Entries kept of one index. Where a file has more (the reference server's may have one a batch,
-/// and a step may be as small as a block), only every so many bytes of log keep theirs.
+/// The maximum number of entries kept in memory per index. A file with more is thinned out evenly.
+/// That can happen because the reference server may write one entry per batch, and a step may be as
+/// small as a block.
 const ENTRIES_MAX: usize = 1 << 16;
-/// No index of a segment is longer than this: one entry for each smallest batch of 1 GiB.
+/// The maximum size of an index file: one entry per batch in a 1 GiB segment of the smallest
+/// batches.
 const FILE_BYTES_MAX: u64 = 96 << 20;
 
 /// How index files are opened.
 pub(crate) const OPEN_OPTIONS: Open =
     Open { write: false, create_new: false, dsync: false, lock: false, short: true };
 
-/// The index in the file that `opened` is, an entry for each `step` bytes of log or more. Where
-/// there is no file, or nothing of use in it, the index is empty, which is always correct. `None`
-/// where the disk could not say: correct as an empty one is, but not to be kept.
+/// Loads the index from the `opened` file, keeping at most one entry per `step` bytes of log. A
+/// missing or unusable file gives an empty index, which is always correct. Returns `None` after an
+/// I/O error. The caller may then use an empty index, but should not cache it.
 pub(crate) async fn load<F: File>(opened: Result<F, IoError>, step: u64) -> Option<SparseIndex> {
     let Some(file) = found(opened).ok()? else { return Some(SparseIndex::default()) };
     let len = file.len().await.ok()?.min(FILE_BYTES_MAX);
@@ -37,12 +40,12 @@ pub(crate) async fn load<F: File>(opened: Result<F, IoError>, step: u64) -> Opti
     Some(builder.into_index())
 }
 
-/// An index of at most `max` entries: where it is full, its step is doubled.
+/// Builds an index of at most `max_entries` entries, doubling the step whenever it is full.
 pub(super) struct BoundedIndexBuilder {
     index: SparseIndex,
-    /// The last entry that was seen: offset and position.
+    /// The offset and position of the last entry that was read.
     last: Option<(u64, u64)>,
-    /// Entries that were seen.
+    /// The number of entries that were read.
     entries_seen: usize,
     step: u64,
     max_entries: usize,
@@ -59,7 +62,8 @@ impl BoundedIndexBuilder {
         }
     }
 
-    /// Adds the entries of a piece of the file. False if one does not ascend: padding, a torn entry or foreign bytes.
+    /// Adds the entries in one piece of the file. Returns false at an entry that does not ascend,
+    /// such as padding, a torn entry or garbage.
     pub(super) fn add(&mut self, piece: &[u8]) -> bool {
         for raw in piece.as_chunks().0 {
             let entry = IndexEntry::decode(raw);
@@ -80,7 +84,8 @@ impl BoundedIndexBuilder {
         true
     }
 
-    /// The index as its file has it, or to be written as a whole where some entries were left out.
+    /// Returns the index. If entries were left out, it is marked as unsaved, so that the whole file
+    /// is rewritten.
     pub(super) fn into_index(mut self) -> SparseIndex {
         match self.entries_seen == self.index.entries.len() {
             true => self.index.saved_entries = self.entries_seen,
@@ -131,7 +136,8 @@ mod tests {
         load(disk.open(path, Open::default()).await, step).await
     }
 
-    /// An index file with these bytes, padded to whole blocks where it is `padded`.
+    /// Creates an index file with the given bytes. If `padded` is set, it is padded to whole
+    /// blocks.
     async fn write_index_file<D: Disk>(
         disk: &D,
         path: &Path,
@@ -180,7 +186,8 @@ mod tests {
         });
     }
 
-    /// The file and the index go together, whatever was left out of it.
+    /// After a save, the file matches the index in memory, even if entries were left out during
+    /// loading.
     #[test]
     fn an_index_saved_after_loading_reloads_identically() {
         for step in [100, 1_000, 64 << 10] {

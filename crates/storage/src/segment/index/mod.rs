@@ -1,8 +1,9 @@
-//! The sparse index of one segment: a hint for where to start reading, never a truth.
+//! The sparse index of one segment. It is only a hint for where to start reading, and is never
+//! trusted.
 //!
-//! One entry at the first batch that starts at or after each `index_step` of log. An entry is used
-//! only after the batch it points to was verified; whatever is wrong with the file, the log is
-//! read instead and the index rebuilt.
+//! There is one entry for the first batch that starts at or after each multiple of `index_step`
+//! bytes. An entry is used only after the batch that it points to has been verified. If the index
+//! file is wrong in any way, the log is read instead and the index is rebuilt.
 
 mod load;
 
@@ -11,17 +12,18 @@ use corelog_io::{Buf, File, IoError, align_down, align_up};
 
 pub(crate) use load::{OPEN_OPTIONS, load};
 
-/// No file is as long: a read from there is an error of the caller, which a lying entry must not
-/// make of a poll.
+/// Entries with a higher position are rejected. No file is this long, and reading there would fail
+/// as an invalid argument, so a corrupt entry could otherwise fail a poll.
 const POSITION_MAX: u64 = i64::MAX as u64 / 2;
 
 /// Entries of one segment in memory, ascending in offset, time and position.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct SparseIndex {
     entries: Vec<IndexEntry>,
-    /// Entries from here on are not in the file yet.
+    /// The number of leading entries that are stored in the index file.
     saved_entries: usize,
-    /// The file goes on with entries that were forgotten; the next write takes them off.
+    /// Whether the file still holds entries that were removed in memory. The next write truncates
+    /// them.
     file_has_stale_entries: bool,
 }
 
@@ -38,26 +40,26 @@ impl SparseIndex {
         &self.entries
     }
 
-    /// Adds an entry for the batch at `entry.position` if a step was crossed since the last one. A
-    /// last entry that says something else of this very batch gives way to it.
+    /// Adds `entry` if its batch is in a later step than the last entry. If the last entry has the
+    /// same position but different values, `entry` replaces it.
     pub(crate) fn record_batch(&mut self, entry: IndexEntry, step: u64) {
         if self.entries.last().is_some_and(|last| last.position == entry.position && *last != entry)
         {
             self.remove_last(1);
         }
         if self.entries.last().is_none_or(|last| entry.position / step > last.position / step) {
-            // Most of many partitions never get a second entry.
+            // Allocate exactly one entry at first. With many partitions, most never get a second.
             self.entries.reserve_exact(usize::from(self.entries.is_empty()));
             self.entries.push(entry);
         }
     }
 
-    /// Forgets entries at or above `position`.
+    /// Removes the entries at or above `position`.
     pub(crate) fn truncate_at(&mut self, position: u64) {
         self.keep_first(self.entries.partition_point(|entry| entry.position < position));
     }
 
-    /// Forgets the last `count` entries.
+    /// Removes the last `count` entries.
     pub(crate) fn remove_last(&mut self, count: usize) {
         self.keep_first(self.entries.len().saturating_sub(count));
     }
@@ -74,8 +76,8 @@ impl SparseIndex {
         self.entries[..count].last().copied()
     }
 
-    /// The last entry from offset `from` on whose batch is older than `timestamp`: the first batch
-    /// at or after it cannot stand before that entry where time ascends from `from` on.
+    /// Returns the last entry at or after offset `from` whose batch is older than `timestamp`. If
+    /// timestamps ascend from `from` on, a search for `timestamp` can start at this entry.
     pub(crate) fn before_time(&self, from: u64, timestamp: u64) -> Option<IndexEntry> {
         let entries = &self.entries[self.entries.partition_point(|e| e.base_offset < from)..];
         let count = entries.partition_point(|entry| entry.base_timestamp < timestamp);
@@ -88,19 +90,19 @@ impl SparseIndex {
         self.entries[..count].last().copied()
     }
 
-    /// Entries that are not in the file.
+    /// The number of entries that are not in the file yet.
     pub(crate) fn unsaved_entries(&self) -> usize {
         self.entries.len() - self.saved_entries
     }
 
-    /// True where [`SparseIndex::save`] has something to do.
+    /// Whether [`SparseIndex::prepare_write`] has anything to write.
     pub(crate) fn is_unsaved(&self) -> bool {
         self.saved_entries < self.entries.len()
             || (self.file_has_stale_entries && !self.entries.is_empty())
     }
 
-    /// The write that brings the file up to date; remember its end with [`SparseIndex::mark_saved`].
-    /// `None` if nothing is unsaved, or no buffer is free.
+    /// Prepares the write that brings the file up to date. Pass its result to
+    /// [`SparseIndex::mark_saved`]. Returns `None` if nothing is unsaved or no buffer is free.
     pub(crate) fn prepare_write<B: Buf>(
         &self,
         alloc: impl FnOnce(usize) -> Option<B>,
@@ -108,7 +110,8 @@ impl SparseIndex {
         if !self.is_unsaved() {
             return None;
         }
-        // At least the last entry: a file that is too long may lack none.
+        // Write at least the last entry, because a file that only needs truncating has no unsaved
+        // entries.
         let entries = self.entries.len();
         let start =
             align_down((self.saved_entries.min(entries - 1) * INDEX_ENTRY_LEN) as u64) as usize;
@@ -128,7 +131,7 @@ impl SparseIndex {
     }
 }
 
-/// The bytes of an index file or object.
+/// Encodes `entries` as the content of an index file or object.
 pub(crate) fn encode(entries: &[IndexEntry]) -> Vec<u8> {
     entries.iter().map(IndexEntry::encode).collect::<Vec<_>>().into_flattened()
 }
@@ -141,7 +144,7 @@ pub(crate) struct IndexWrite<S> {
 }
 
 impl<S: corelog_io::SharedBytes> IndexWrite<S> {
-    /// Writes, and cuts the padding off so that no zero entry is left for other readers.
+    /// Performs the write, and truncates the padding so that other readers see no all-zero entries.
     pub(crate) async fn run<F: File<Bytes = S>>(self, file: &F) -> Result<usize, IoError> {
         file.write_at(self.bytes, self.at).await?;
         file.set_len((self.entries * INDEX_ENTRY_LEN) as u64).await?;

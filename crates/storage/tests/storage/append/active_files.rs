@@ -1,5 +1,5 @@
-//! Partitions that share few handles for appending: those at rest give theirs up, and nobody notices
-//! but in the descriptors.
+//! Partitions that share a few file handles for appending. An idle partition is *parked*: it closes
+//! its handle and reopens the file when needed. Only the number of open descriptors shows this.
 
 use std::cell::RefCell;
 use std::path::PathBuf;
@@ -20,7 +20,7 @@ fn partition_place(number: usize) -> Place {
     Place { dir, ..default_place() }
 }
 
-/// Files that were told of as missing.
+/// An observer that records the path of each `Notice::NoFile`.
 #[derive(Default)]
 struct NoFileObserver(RefCell<Vec<PathBuf>>);
 
@@ -36,7 +36,7 @@ fn first_segment_path(number: usize) -> PathBuf {
     partition_place(number).dir.join(format!("{:020}.log", 0))
 }
 
-/// A shard's partitions, with at most `active_files` handles for appending.
+/// Opens `count` partitions on one shard, with at most `active_files` handles for appending.
 async fn open_partitions(
     platform: &SimPlatform,
     count: usize,
@@ -64,7 +64,7 @@ async fn open_partitions_with_observer(
     (logs, shared)
 }
 
-/// Lets everything that is under way end.
+/// Sleeps long enough for all in-flight I/O to complete.
 async fn wait_for_io(platform: &SimPlatform) {
     platform.clock().sleep(Duration::from_millis(50)).await;
 }
@@ -75,14 +75,14 @@ async fn close_all(logs: &[Log]) {
     }
 }
 
-/// What one partition was given, and how it was answered.
+/// The appends sent to one partition: each batch, its acknowledgement level and its reply.
 type SentAppends = Vec<(Bytes, Ack, Reply)>;
 
 fn config_for_seed(seed: u64) -> LogConfig {
     LogConfig { enforce_fsync: seed.is_multiple_of(3), ..small_segments() }
 }
 
-/// Appends at random to all of them, now and then a flush, a poll, a pause.
+/// Appends to random partitions, with an occasional flush, poll or pause.
 async fn run_random_workload(
     platform: &SimPlatform,
     logs: &[Log],
@@ -108,7 +108,8 @@ async fn run_random_workload(
     }
 }
 
-/// Checks that a log holds what was answered well, in order, and nothing that was not given.
+/// Checks that the log holds the acknowledged batches in order, and no batch that was never sent. A
+/// batch may be missing only if `must_survive` is false for its acknowledgement level.
 async fn check_log(log: &Log, sent: &SentAppends, must_survive: impl Fn(Ack) -> bool, what: &str) {
     let mut next = 0;
     let mut found = Vec::new();
@@ -158,7 +159,7 @@ fn ten_partitions_share_two_file_handles() {
                 check_log(log, sent, |_| true, &format!("seed {seed}, partition {number}")).await;
             }
             wait_for_io(platform).await;
-            // The handles for reading have a limit of their own.
+            // Read handles have a separate limit, so they are not counted.
             let open = sim.disk().open_files() - shared.open_handles();
             assert!(open <= 2, "seed {seed}: {open} files");
             close_all(&logs).await;
@@ -220,7 +221,7 @@ fn appends_are_refused_without_data_loss_while_the_file_cannot_be_reopened() {
         wait_for_io(platform).await;
         let fault = Fault::fail(errno::EACCES).of(IoOp::Open).on("partitions/0/").for_ever();
         let fault = sim.disk().inject(fault);
-        // It is parked, and what it has written is not synced.
+        // Partition 0 is parked, and its written data is not synced yet.
         let flushed = logs[0].flush(Ack::Durable).await;
         assert!(matches!(flushed, Err(AppendError::NoFile(_))), "{flushed:?}");
         let refused = append(&logs[0], &batch(3, &[1000]), Ack::Appended);
@@ -241,8 +242,8 @@ fn appends_are_refused_without_data_loss_while_the_file_cannot_be_reopened() {
     });
 }
 
-/// A close that the file system answers with an error is told, and the partition is closed all the
-/// same: nothing of it stays open or is counted.
+/// If closing the file fails, the error is returned and the partition is still closed: it holds no
+/// handle and no longer counts as open.
 #[test]
 fn a_partition_is_closed_even_if_closing_its_file_fails() {
     let (sim, config) = (Sim::new(1), LogConfig::default());

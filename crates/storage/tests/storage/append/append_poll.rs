@@ -1,4 +1,4 @@
-//! Appends and polls on a log that nothing disturbs.
+//! Appends and polls in normal operation, without crashes or I/O errors.
 
 use std::time::Duration;
 
@@ -73,7 +73,7 @@ fn poll_start_positions_resolve_equally_in_memory_and_on_disk() {
             for i in 0..100_u64 {
                 if i == flushed {
                     log.flush(Ack::Durable).await.unwrap();
-                    // What comes now stays in memory.
+                    // Stall all writes, so that later batches stay in memory.
                     disk.inject(Fault::stall().of(IoOp::Write).on(".log").for_ever());
                 }
                 let appended = append_wait(&log, &batch(i, &[20; 5]), Ack::Appended).await;
@@ -298,7 +298,7 @@ fn reopening_and_closing_leaves_segments_and_indexes_unchanged() {
     run(11, |platform| async move {
         let log = open(&platform, small_segments()).await;
         let mut rng = Rng::new(11);
-        // Several to a step of the index, and the last ones behind its last entry.
+        // Several batches fit in one index step, and the last batches follow the last index entry.
         for _ in 0..700 {
             append(&log, &random_batch(&mut rng, 4_000), Ack::Appended);
         }
@@ -401,7 +401,8 @@ fn a_closed_partition_refuses_appends_and_polls_and_holds_no_files() {
 
 #[test]
 fn the_poll_future_is_at_most_768_bytes() {
-    // It is moved a few times on its way into a task, also where memory serves it at once.
+    // The future is moved several times before it reaches a task, even if the poll is served from
+    // memory at once.
     let sim = Sim::new(77);
     sim.run(async {
         let log = open(sim.platform(), LogConfig::default()).await;

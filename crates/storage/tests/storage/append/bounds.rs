@@ -1,4 +1,4 @@
-//! What the size of the data does not cost: handles, buffers, reads at the tail.
+//! File handles, buffers and disk reads at the tail stay bounded as the amount of data grows.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use corelog_io::sim::{Rng, Sim};
 use corelog_io::{Clock, IoOp};
 use corelog_storage::{Ack, From, LogConfig, Partition, Place, Shared, SharedLimits};
 
-/// Sealed segments of one batch each.
+/// Returns a simulator whose disk holds `count` segments of one batch each.
 fn sim_with_segments(count: u64) -> Sim {
     let sim = Sim::new(count);
     for offset in 0..count {
@@ -46,8 +46,8 @@ fn handles_do_not_grow_with_the_number_of_segments() {
     assert_eq!(sim.disk().open_files(), 0);
 }
 
-/// With few descriptors for everything: polls of many segments, rolls and openings are refused with
-/// the reason or work, and all of it works when there are enough again.
+/// When descriptors are scarce, opening and polling either succeed or fail with an error.
+/// Everything works again once there are enough descriptors.
 #[test]
 fn a_descriptor_shortage_returns_errors_and_damages_nothing() {
     let sim = sim_with_segments(100);
@@ -86,8 +86,8 @@ fn a_descriptor_shortage_returns_errors_and_damages_nothing() {
     });
 }
 
-/// Handles that are only kept for later polls give way where no descriptor is left: polls of other
-/// segments, a roll, another partition and a stored mark all get theirs.
+/// Cached read handles are closed when no descriptor is left. Polls of other segments, a segment
+/// roll, another partition and a manifest write all get the descriptors that they need.
 #[test]
 fn cached_read_handles_are_closed_when_descriptors_run_out() {
     let sim = sim_with_segments(100);
@@ -104,7 +104,8 @@ fn cached_read_handles_are_closed_when_descriptors_run_out() {
         fill(0..30).await;
         let kept = shared.open_handles();
         assert!(kept >= 30, "{kept} handles are kept");
-        // The index of a segment that is read wants one, too: what is used is not closed for it.
+        // Reading a segment also needs a descriptor for its index. Handles in use must not be
+        // closed to provide it.
         sim.disk().set_open_files_max(sim.disk().open_files());
         fill(30..100).await;
         assert!(shared.open_handles() > 20, "a few are closed, not all");
@@ -124,7 +125,7 @@ fn cached_read_handles_are_closed_when_descriptors_run_out() {
     });
 }
 
-/// Readers at the tail, beside a writer: what was just written is served from memory.
+/// Readers that follow a writer are served the newly written batches from memory.
 #[test]
 fn readers_at_the_tail_are_served_mostly_from_memory() {
     let sim = Sim::new(3);
@@ -147,13 +148,13 @@ fn readers_at_the_tail_are_served_mostly_from_memory() {
         let stats = log.stats();
         assert!(stats.segments > 2 && stats.bytes > 20 << 20);
         let read = stats.disk_read_bytes;
-        // Who is behind where a segment ends reads the rest of it from its file.
+        // A reader that lags when a segment is sealed reads the rest of that segment from its file.
         assert!(read * 10 < stats.bytes, "{read} bytes read of {} written", stats.bytes);
     });
 }
 
-/// Many partitions with what nobody has flushed yet, and sealed segments that are read: buffers stay
-/// within what the shard's limits say, however many there are.
+/// With many partitions that hold unflushed data, and polls of sealed segments, buffer memory stays
+/// within the shard's limits.
 #[test]
 fn buffers_stay_within_the_limits_whatever_the_number_of_partitions() {
     let limits = SharedLimits {
@@ -185,7 +186,8 @@ fn buffers_stay_within_the_limits_whatever_the_number_of_partitions() {
                     }
                 }
                 let held = sim.disk().buffers().used() as u64;
-                // The cache, one tail block and an open buffer each, and the writes in flight.
+                // The bound covers the cache, a tail block and an open buffer per partition, and
+                // the writes in flight.
                 let each = (64 << 10) * count;
                 let most = (2 << 20) + each + (8 << 20) + (4 << 20);
                 assert!(held <= most, "{held} bytes of buffers, {count} partitions");
@@ -196,14 +198,14 @@ fn buffers_stay_within_the_limits_whatever_the_number_of_partitions() {
                 log.flush(Ack::Written).await.unwrap();
             }
             sim.clock().sleep(Duration::from_secs(2)).await;
-            // Idle: the cache and a tail block each.
+            // When idle, only the cache and one tail block per partition remain.
             let held = sim.disk().buffers().used() as u64;
             assert!(held <= (2 << 20) + 4096 * count, "{held} bytes, {count} idle partitions");
         });
     }
 }
 
-/// The largest batch there is passes through recovery: afterwards nothing of it is held.
+/// Recovery reads a batch of the maximum size, and releases its buffers afterwards.
 #[test]
 fn recovery_of_the_largest_batch_releases_its_buffers() {
     let sim = Sim::new(5);

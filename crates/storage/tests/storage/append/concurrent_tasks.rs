@@ -1,4 +1,5 @@
-//! Tasks of one partition that meet: marks, indexes, seals and closes at the same moment.
+//! Concurrent tasks of one partition: storing the durable mark, storing the index, sealing and
+//! closing at the same time.
 
 use std::time::Duration;
 
@@ -9,7 +10,8 @@ use corelog_storage::{Ack, LogConfig};
 
 #[test]
 fn the_index_is_stored_by_one_task_at_a_time() {
-    // The timer that stores the mark also stores the index; so do a seal and a close.
+    // The index is stored by the timer that stores the durable mark, and also by a seal and by a
+    // close.
     for (seed, how) in ["seal", "close"].into_iter().enumerate() {
         let sim = Sim::new(seed as u64);
         let end = sim.run(async {
@@ -18,7 +20,7 @@ fn the_index_is_stored_by_one_task_at_a_time() {
             let slow = Fault::delay(Duration::from_millis(300)).of(IoOp::Write).on(".index");
             sim.disk().inject(slow);
             sim.clock().sleep(Duration::from_millis(1_010)).await;
-            // The timer is in the middle of it.
+            // The timer's index write is now in flight.
             append_wait(&log, &batch(2, &[400_000]), Ack::Durable).await;
             if how == "seal" {
                 append_wait(&log, &batch(3, &[400_000]), Ack::Durable).await;
@@ -41,7 +43,7 @@ fn the_index_is_stored_by_one_task_at_a_time() {
 
 #[test]
 fn closing_a_poisoned_partition_waits_for_its_in_flight_io() {
-    // One write fails while another operation is on its way: it holds the file and its lock.
+    // A write fails while another operation is in flight and holds the file and its lock.
     for (seed, slow) in [IoOp::Sync, IoOp::Allocate].into_iter().enumerate() {
         let sim = Sim::new(seed as u64);
         sim.run(async {
@@ -76,7 +78,7 @@ fn closing_a_poisoned_partition_waits_for_its_manifest_write() {
         append(&log, &batch(2, &[10]), Ack::Written);
         assert!(log.flush(Ack::Written).await.is_err());
         assert!(log.close().await.is_err());
-        // The next life writes the same slots.
+        // The reopened partition writes the same manifest slots.
         let log = open(sim.platform(), LogConfig::default()).await;
         append_wait(&log, &batch(3, &[10]), Ack::Durable).await;
         log.close().await.unwrap();
@@ -126,7 +128,8 @@ fn tasks_do_not_pile_up_while_a_manifest_write_hangs() {
         let log = open(sim.platform(), small_segments()).await;
         append_wait(&log, &batch(0, &[1 << 20]), Ack::Durable).await;
         sim.disk().inject(Fault::stall().of(IoOp::Write).on("manifest").for_ever());
-        // The mark is a segment behind: each sync wants it stored at once.
+        // The durable mark lags by a whole segment, so every sync requests that it be stored at
+        // once.
         for tag in 1..200 {
             append(&log, &batch(tag, &[10]), Ack::Durable);
             sim.clock().sleep(Duration::from_millis(10)).await;

@@ -1,4 +1,4 @@
-//! Logs whose offsets are large, up to the last one there is: nothing is narrower than 64 bits.
+//! Logs with large offsets, up to `u64::MAX`. No offset may be stored in fewer than 64 bits.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ fn config() -> LogConfig {
     LogConfig { index_step: 4096, ..small_segments() }
 }
 
-/// A log that begins at `first`, as a server with so long a history would hand it over.
+/// Creates a log of one batch at offset `first`, as if taken over from a long-running server.
 fn create_log_starting_at(sim: &Sim, first: u64) -> Model {
     let bytes = batch(1, &[100]);
     let appended = Appended { base_offset: first, base_timestamp: 5_000, message_count: 1 };

@@ -1,4 +1,4 @@
-//! Appends: order, shapes of writes, budgets and open files.
+//! Appends: ordering, write sizes, write budgets and open files.
 
 mod active_files;
 mod append_poll;

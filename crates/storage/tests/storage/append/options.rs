@@ -1,5 +1,5 @@
-//! Whatever configuration is allowed, the log works with it: appends of any length, rolls, retention, a
-//! crash and a reopening (CFG-4, CFG-5).
+//! The log works with every valid configuration: appends of any length, segment rolls, retention, a
+//! crash and recovery (CFG-4 and CFG-5 in `known-failures.md`).
 
 use std::time::Duration;
 
@@ -14,7 +14,8 @@ fn one_of<T: Copy>(rng: &mut Rng, list: &[T]) -> T {
     list[rng.index(list.len())]
 }
 
-/// Values at both ends, just outside, and between.
+/// Returns a random configuration. Each value is at a limit of its range, outside the range, or
+/// inside it.
 fn random_config(rng: &mut Rng) -> LogConfig {
     LogConfig {
         segment_bytes: one_of(
@@ -31,7 +32,7 @@ fn random_config(rng: &mut Rng) -> LogConfig {
     }
 }
 
-/// A life and the one after its crash under `config`, which is allowed.
+/// Appends with the valid `config`, cuts the power, and checks recovery and retention.
 fn check_config_works(config: &LogConfig, seed: u64) {
     let sim = Sim::new(seed);
     let mut rng = Rng::new(seed);
@@ -80,7 +81,8 @@ fn valid_configurations_work_and_invalid_ones_are_refused() {
     assert!(allowed > 20 && refused > 20, "{allowed} allowed, {refused} refused");
 }
 
-/// A segment takes a batch whole, however long: it is sealed when it has reached its size.
+/// A batch is never split across segments, however long it is. A segment is sealed once it has
+/// reached its configured size.
 #[test]
 fn batches_as_long_as_a_segment_or_longer_are_not_split() {
     for preallocate_segments in [false, true] {
@@ -98,7 +100,7 @@ fn batches_as_long_as_a_segment_or_longer_are_not_split() {
                 }
                 model.check_all(&log, &mut Rng::new(1)).await;
             });
-            // One that leaves a byte free takes one more batch.
+            // A segment that is one byte short of its size accepts one more batch.
             let step = if len < SEGMENT_LEN { 2 } else { 1 };
             let expected: Vec<u64> = (0..6).step_by(step).collect();
             let what = format!("{len} bytes, preallocated: {preallocate_segments}");
@@ -110,7 +112,7 @@ fn batches_as_long_as_a_segment_or_longer_are_not_split() {
                 let (log, report) = try_open(sim.platform(), config.clone()).await.unwrap();
                 assert!(report.damage.is_empty(), "{what}: {report:?}");
                 model.check_all(&log, &mut Rng::new(2)).await;
-                // Sealed bytes are those of the batches, whatever was reserved.
+                // The size of a sealed segment counts only its batches, not preallocated space.
                 let budget = Some((len * step) as u64);
                 let rule = Retention { sealed_bytes: budget, ..Retention::default() };
                 log.retain(rule).await.unwrap();

@@ -1,4 +1,4 @@
-//! What has to come before what, read from the trace of the disk.
+//! The required order of disk operations, checked against the simulated disk's trace.
 
 use std::time::Duration;
 
@@ -11,8 +11,8 @@ fn is_segment_event(event: &Event) -> bool {
     file_name(&event.path).ends_with(".log")
 }
 
-/// After a crash: what the walk accepts is written again and synced, file by file, before the mark
-/// moves over it and before the first poll can be made.
+/// After a crash, recovery rewrites and syncs the batches that it accepts. It does so before it
+/// advances the durable mark past them, and before the first poll is possible.
 #[test]
 fn recovered_batches_are_synced_before_they_are_served_or_marked_durable() {
     for enforce_fsync in [false, true] {
@@ -39,7 +39,7 @@ fn recovered_batches_are_synced_before_they_are_served_or_marked_durable() {
                 assert!(safe, "{write:?}");
             }
             assert!(marked.ended.is_some(), "and all of it before the opening ends");
-            // The power fails before anything else: what is shown now stays.
+            // The batches that are visible now must survive an immediate power cut.
             for seed in 0..20 {
                 let other = Sim::from_image(seed, &sim.disk().image_of_power_cut(seed));
                 other.run(async {
@@ -52,8 +52,9 @@ fn recovered_batches_are_synced_before_they_are_served_or_marked_durable() {
     }
 }
 
-/// Writes that are slow, each by another time, as where the rest of a short transfer follows late:
-/// no sync begins that would be credited with one that is still on its way, and nobody is answered.
+/// Writes are delayed by different amounts, as when the rest of a short write follows late. A sync
+/// must not count for a write that is still in flight, and no append may be acknowledged because of
+/// such a sync.
 #[test]
 fn a_durable_acknowledgement_waits_until_all_earlier_bytes_are_synced() {
     for seed in 0..30 {
@@ -76,7 +77,8 @@ fn a_durable_acknowledgement_waits_until_all_earlier_bytes_are_synced() {
                 let trace = sim.disk().trace();
                 let acknowledged = waiting.iter().take_while(|(_, reply)| reply.ok().is_some());
                 for (len, reply) in acknowledged {
-                    // Where it stands: a batch that begins a file begins it at 0.
+                    // Track the batch's file position. The first batch of a segment is at
+                    // position 0.
                     if sim.disk().exists(log_file(reply.ok().unwrap().base_offset)) {
                         (at, segment_at) = (0, reply.ok().unwrap().base_offset);
                     }
@@ -94,8 +96,8 @@ fn a_durable_acknowledgement_waits_until_all_earlier_bytes_are_synced() {
     }
 }
 
-/// Every byte of `range` was written by a write that ended, and a sync of the file began after that
-/// and has ended.
+/// Whether every byte of `range` was written by a completed write, followed by a completed sync of
+/// the file that began after that write.
 fn is_written_and_synced(
     trace: &[Event],
     path: &std::path::Path,

@@ -1,4 +1,5 @@
-//! Where the log was said to end, it does not end before: consumers have gone there.
+//! The end offset of a log never moves back once it has been reported, because consumers may have
+//! advanced to it.
 
 use crate::common::*;
 use corelog_io::IoOp;
@@ -33,7 +34,8 @@ fn the_end_offset_does_not_move_back_when_unreadable_bytes_become_readable() {
     }
 }
 
-/// The same where there is no space for the new segment: polls have named its offset.
+/// The end offset also holds if there is no space to create the new segment, because polls have
+/// already returned that offset.
 #[test]
 fn the_end_offset_does_not_move_back_when_segment_creation_lacks_space() {
     let killed = |seed| {

@@ -1,5 +1,5 @@
-//! Batches of every length at the tail: the padding behind them is never data, and what was durable
-//! in a block stays when the block is written again.
+//! Batches of every length at the end of a segment. The padding after them is never read as data,
+//! and the durable bytes of a block survive when the block is rewritten.
 
 use crate::common::*;
 use corelog_format::{Expect, Step, scan};
@@ -8,7 +8,8 @@ use corelog_io::{BLOCK, align_up};
 use corelog_storage::{Ack, LogConfig};
 use corelog_testkit::campaign_cases;
 
-/// Where the batches of a file end, for another reader; only zeros may follow.
+/// Returns the position at which an external reader finds the end of the batches. Panics unless
+/// only zeros follow.
 fn end_of_batches(bytes: &[u8]) -> u64 {
     for step in scan(bytes, 0, Expect::default()) {
         match step {
@@ -23,8 +24,8 @@ fn end_of_batches(bytes: &[u8]) -> u64 {
 #[test]
 fn readers_find_the_end_of_the_segment_for_every_batch_length() {
     let config = LogConfig::default;
-    // Two batches, the first of each length: then the second begins at every place in a block, and
-    // shares one with the first or does not.
+    // Append two batches and vary the length of the first. The second then begins at every position
+    // in a block, with and without sharing the block with the first.
     for size in campaign_cases(1..=8193, 7) {
         let sim = Sim::new(size as u64);
         let mut model = Model::default();
@@ -34,7 +35,8 @@ fn readers_find_the_end_of_the_segment_for_every_batch_length() {
                 let bytes = batch(tag, &[len]);
                 model.push(bytes.clone(), append_wait(&log, &bytes, Ack::Durable).await);
                 let end = *batch_positions(&model).last().unwrap();
-                // A reader beside us, and whoever opens it after a power cut at this moment.
+                // Check the file as a concurrent reader sees it, and as it would be after a power
+                // cut now.
                 let file = sim.disk().contents(log_file(0)).unwrap();
                 assert_eq!(end_of_batches(&file), end, "size {size}");
                 assert!(file.len() as u64 >= align_up(end), "whole blocks are written");
@@ -55,7 +57,8 @@ fn readers_find_the_end_of_the_segment_for_every_batch_length() {
     }
 }
 
-/// The power fails while the tail block, durable as it is, is being written again with more in it.
+/// The machine or the process crashes while the durable tail block is being rewritten with more
+/// data.
 #[test]
 fn durable_bytes_survive_a_torn_rewrite_of_their_block() {
     for enforce_fsync in [false, true] {
@@ -94,7 +97,7 @@ fn durable_bytes_survive_a_torn_rewrite_of_their_block() {
                 kept[usize::from(all > model.end())] += 1;
                 model.add_unacknowledged(&log).await;
                 model.check_all(&log, &mut Rng::new(seed)).await;
-                // The block is written again by this life, too.
+                // This run rewrites the tail block too.
                 let bytes = batch(7, &[30]);
                 let appended = append_wait(&log, &bytes, Ack::Durable).await;
                 assert_eq!(appended.base_offset, all);

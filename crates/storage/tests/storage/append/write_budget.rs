@@ -1,4 +1,5 @@
-//! What partitions of one shard may have in flight together: a bound, a line, and nobody left in it.
+//! The write budget that the partitions of a shard share. It bounds the bytes in flight, and every
+//! queued write eventually gets its turn.
 
 use std::cell::Cell;
 use std::future::Future;
@@ -10,7 +11,7 @@ use corelog_io::sim::{Fault, Rng, Sim, errno};
 use corelog_io::{Clock, IoOp, Platform, Spawn};
 use corelog_storage::{Ack, AdmittedBatch, From, Place, Shared, SharedLimits};
 
-/// Room for one write at a time.
+/// Returns limits that allow only one write in flight.
 fn single_write_limits() -> SharedLimits {
     SharedLimits { flying_bytes: 1, write_bytes: 64 << 10, ..SharedLimits::default() }
 }
@@ -34,7 +35,7 @@ fn append_written(log: &PanicTestLog, tag: u64, bytes: usize) -> Reply {
     reply
 }
 
-/// The most writes that were in flight at one time while `body` ran, looked at every microsecond.
+/// Returns the peak number of writes in flight while `body` runs, sampled every microsecond.
 async fn peak_writes_in_flight(
     sim: &Sim,
     logs: &[PanicTestLog],
@@ -62,7 +63,7 @@ fn partitions_share_the_write_budget_and_all_appends_complete() {
         sim.run(async {
             let logs = open_partitions(&sim, 5, limits).await;
             let mut replies = Vec::new();
-            // Three segments in each, so that rolls come while others hold the room.
+            // Each partition fills three segments, so it rolls while others hold the write budget.
             let most = peak_writes_in_flight(&sim, &logs, async {
                 for tag in 0..12 {
                     replies.extend(logs.iter().map(|log| append_written(log, tag, 250_000)));
@@ -126,7 +127,8 @@ fn a_write_that_fails_or_panics_releases_its_write_budget() {
                 sim.disk().inject(fault);
                 append_written(&logs[0], 1, 200_000);
             }
-            // Several windows each: all but the first of them wait for room.
+            // Each of these appends needs several writes, and all but the first write wait for the
+            // budget.
             let others: Vec<_> =
                 logs[1..].iter().map(|log| append_written(log, 1, 200_000)).collect();
             sim.clock().sleep(Duration::from_secs(1)).await;

@@ -1,4 +1,4 @@
-//! How many writes appends become, and where those begin and end.
+//! The number, position and length of the disk writes that appends cause.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use corelog_storage::{Ack, LogConfig};
 
 const MIB: u64 = 1 << 20;
 
-/// Position and length of each `op` on the first segment.
+/// Returns the position and length of each `op` on the first segment.
 fn traced_ranges(sim: &Sim, op: IoOp) -> Vec<(u64, u64)> {
     let events = sim.disk().trace().into_iter();
     let events = events.filter(|event| event.op == op && event.path == log_file(0));
@@ -48,7 +48,8 @@ fn a_single_batch_below_the_write_size_takes_one_write_at_any_position() {
     });
 }
 
-/// Writes that ten bursts of twenty small batches become, behind one such burst.
+/// Returns the number of writes caused by ten bursts of twenty small batches, after one warm-up
+/// burst.
 fn count_burst_writes(flush_after: Duration) -> u64 {
     let sim = Sim::new(3);
     sim.run(async {

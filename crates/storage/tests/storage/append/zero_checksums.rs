@@ -1,4 +1,4 @@
-//! A checksum may be 0, as any other number: it never means that nothing was written.
+//! Zero is a valid checksum. It never means that nothing was written.
 
 #[path = "../../../../format/tests/batches/zero_hash.rs"]
 mod zero_hash;
@@ -11,10 +11,10 @@ use corelog_io::sim::{Rng, Sim};
 use corelog_storage::{Ack, Appended, From, LogConfig, SharedLimits};
 use zero_hash::{SECRET_0, force_zero_hash};
 
-/// XXH3's secret from its byte 32 on, as two little-endian numbers.
+/// Bytes 32 to 47 of XXH3's secret, as two little-endian numbers.
 const XXH3_SECRET_AT_32: [u64; 2] = [0x78e5_c0cc_4ee6_79cb, 0x2172_ffcc_7dd0_5a82];
 
-/// What the batch checksum of a batch of `messages` empty messages covers.
+/// Returns the bytes that the batch checksum covers, for a batch of `messages` empty messages.
 fn checksummed_bytes(batch: &[u8], messages: usize) -> Vec<u8> {
     let mut covered = [&batch[..40], &batch[48..52]].concat();
     (0..messages).for_each(|i| covered.extend_from_slice(&batch[256 + 48 * i..][..8]));
@@ -26,7 +26,7 @@ fn update_batch_checksum(batch: &mut [u8], messages: usize) {
     batch[40..48].copy_from_slice(&sum.to_le_bytes());
 }
 
-/// A producer's batch of one message whose frame has the checksum 0, by its id.
+/// Returns a producer's batch of one message whose id is chosen to make the frame checksum 0.
 fn batch_with_zero_frame_checksum() -> Bytes {
     let mut builder = BatchBuilder::new();
     builder.push(Message::new(&[0; 24])).unwrap();
@@ -70,11 +70,12 @@ fn a_frame_whose_checksum_is_zero_is_stored_and_recovered() {
     }
 }
 
-/// Messages of the batches here: the checksum covers so many bytes of them that the two times,
-/// which are free, stand in one place of the sum alone.
+/// The number of messages per batch. At this input length, the two timestamps, which can be chosen
+/// freely, enter only one term of XXH3's sum.
 const MESSAGES_PER_BATCH: usize = 6;
 
-/// A stored batch at `offset` whose batch checksum is 0, by its two times; as it was sent, too.
+/// Builds a batch at `offset` whose two timestamps are chosen to make the batch checksum 0. Returns
+/// it as stored, as sent, and its append result.
 fn stored_batch_with_zero_checksum(offset: u64, tag: u64) -> (Bytes, Bytes, Appended) {
     let sent = batch(tag, &[0; MESSAGES_PER_BATCH]);
     let mut stored = sent.to_vec();
@@ -94,7 +95,8 @@ fn stored_batch_with_zero_checksum(offset: u64, tag: u64) -> (Bytes, Bytes, Appe
 
 #[test]
 fn a_batch_whose_checksum_is_zero_is_found_by_every_lookup() {
-    // Its time is what the sum asks for: of some thousands the first one that has passed.
+    // The checksum dictates the timestamp, so try some thousands of batches until the timestamp is
+    // in the past.
     let mut made = (0..).map(|tag| stored_batch_with_zero_checksum(0, tag));
     let (stored, sent, appended) = made.find(|made| made.2.base_timestamp < 1 << 50).unwrap();
     let sim = Sim::new(2);

@@ -1,4 +1,4 @@
-//! A partition on the simulated disk, and a model of what it must hold.
+//! Shared test helpers: a partition on the simulated disk, and a model of its expected contents.
 #![allow(dead_code, unreachable_pub, reason = "each test binary uses its part")]
 
 pub mod recovery_cases;
@@ -19,7 +19,7 @@ use corelog_storage::{
 
 pub type Log = Partition<SimPlatform, Reply>;
 
-/// An answer slot that a test looks into.
+/// A slot that receives the result of an append, for the test to inspect.
 #[derive(Clone, Default)]
 pub struct Reply(pub Rc<RefCell<Option<Result<Appended, AppendError>>>>);
 
@@ -82,7 +82,7 @@ pub async fn open(platform: &SimPlatform, config: LogConfig) -> Log {
     try_open(platform, config).await.expect("the partition opens").0
 }
 
-/// A producer's batch of messages with these payload sizes; the content comes from `tag`.
+/// Builds a producer's batch with one message per payload size. `tag` seeds the contents.
 pub fn batch(tag: u64, payloads: &[usize]) -> Bytes {
     let mut builder = BatchBuilder::new();
     let mut rng = Rng::new(tag);
@@ -110,7 +110,7 @@ pub fn append(log: &Log, bytes: &Bytes, ack: Ack) -> Reply {
     reply
 }
 
-/// Appends and waits until everything before has reached `ack`.
+/// Appends a batch and waits until it and all earlier batches have reached `ack`.
 pub async fn append_wait(log: &Log, bytes: &Bytes, ack: Ack) -> Appended {
     let reply = append(log, bytes, ack);
     log.flush(ack).await.unwrap();
@@ -121,7 +121,7 @@ pub fn query(from: From, max_messages: u32, max_bytes: usize) -> PollQuery {
     PollQuery::new(from, max_messages, max_bytes)
 }
 
-/// A poll's bytes in one piece, with messages and next offset.
+/// Polls the log and joins the returned pieces into one buffer.
 pub async fn poll(
     log: &Log,
     from: From,
@@ -142,7 +142,7 @@ pub struct PollResult {
 }
 
 impl PollResult {
-    /// The batches in it, each fully verified.
+    /// Returns the polled batches, each fully verified.
     pub fn batches(&self) -> Vec<Batch<'_>> {
         let mut rest = &self.bytes[..];
         let mut batches = Vec::new();
@@ -155,10 +155,10 @@ impl PollResult {
     }
 }
 
-/// What was appended, in order, and what the log must say about it.
+/// The expected contents of a log: the appended batches, in order.
 #[derive(Default, Clone)]
 pub struct Model {
-    /// Producer bytes and the answer.
+    /// Each batch as the producer sent it, with its append result.
     pub batches: Vec<(Bytes, Appended)>,
 }
 
@@ -171,7 +171,8 @@ impl Model {
         self.batches.last().map_or(0, |(_, a)| a.base_offset + u64::from(a.message_count))
     }
 
-    /// Takes in what is stored behind what was answered: batches whose append was never answered.
+    /// Adds the batches that the log holds beyond the model's end. Their appends were never
+    /// acknowledged.
     pub async fn add_unacknowledged(&mut self, log: &Log) {
         while self.end() < log.watermarks().appended() {
             let got = poll(log, From::Offset(self.end()), 1, 1).await.unwrap();
@@ -182,7 +183,8 @@ impl Model {
         }
     }
 
-    /// Reads everything from `from` on in polls of random limits and compares every byte.
+    /// Reads all of the model's batches from the log, in polls with random size limits, and
+    /// compares every byte.
     pub async fn check_all(&self, log: &Log, rng: &mut Rng) {
         let mut next = self.batches.first().map_or(0, |(_, a)| a.base_offset);
         let mut batches = self.batches.iter();
@@ -200,14 +202,16 @@ impl Model {
     }
 }
 
-/// A producer's batch as a server stores it: with these three fields, and the checksum over them.
+/// Returns a producer's batch as a server stores it: stamped with these three fields, and with an
+/// updated checksum.
 pub fn as_stored(bytes: &[u8], partition_id: u32, base_offset: u64, base_timestamp: u64) -> Bytes {
     let mut admitted = corelog_format::admit(bytes).unwrap();
     let header = admitted.stamp(u64::from(partition_id), base_offset, base_timestamp);
     [&header[..], &bytes[header.len()..]].concat().into()
 }
 
-/// A stored batch is the producer's, but for the three stamped fields and the checksum over them.
+/// Asserts that a served batch equals the producer's, except for the three stamped fields and the
+/// checksum.
 pub fn assert_same_batch(served: &Batch<'_>, bytes: &Bytes, appended: Appended) {
     let header = served.header();
     assert_eq!(header.partition_id, u64::from(PARTITION));
@@ -218,7 +222,8 @@ pub fn assert_same_batch(served: &Batch<'_>, bytes: &Bytes, appended: Appended) 
     assert_eq!(&served.bytes()[256..], &bytes[256..], "frames byte for byte");
 }
 
-/// Every batch of a segment file as the scan of the dump tool sees it; the file must end clean.
+/// Returns the base offset of each batch in a segment file, using the dump tool's scan. Panics if
+/// the file does not end cleanly.
 pub fn batch_offsets_in(bytes: &[u8]) -> Vec<u64> {
     let mut offsets = Vec::new();
     for step in scan(bytes, 0, Expect::default()) {
@@ -235,7 +240,8 @@ pub fn file_name(path: &Path) -> String {
     path.file_name().unwrap().to_str().unwrap().to_owned()
 }
 
-/// Appends batches of these payload sizes durably and closes.
+/// Opens the log, appends one batch per payload size, and closes it, which makes the batches
+/// durable.
 pub async fn fill_and_close(platform: &SimPlatform, config: LogConfig, batches: &[usize]) -> Model {
     let log = open(platform, config).await;
     let mut model = Model::default();
@@ -248,7 +254,8 @@ pub async fn fill_and_close(platform: &SimPlatform, config: LogConfig, batches: 
     model
 }
 
-/// The same, but the process is killed instead of closing, so that the mark stays behind.
+/// Like `fill_and_close`, but kills the process instead of closing, so the durable mark lags behind
+/// the data.
 pub fn fill_and_kill(sim: &Sim, config: LogConfig, batches: &[usize]) -> Model {
     let model = sim.run(async {
         let log = open(sim.platform(), config).await;
@@ -264,12 +271,12 @@ pub fn fill_and_kill(sim: &Sim, config: LogConfig, batches: &[usize]) -> Model {
     model
 }
 
-/// A single consumer's key.
+/// Returns the key of an individual consumer, as opposed to a consumer group.
 pub fn consumer(id: u32) -> ConsumerKey {
     ConsumerKey { kind: ConsumerKind::Consumer, id }
 }
 
-/// A log of `messages` messages, each a batch.
+/// Opens a log and appends `messages` batches of one message each.
 pub async fn log_with_messages(sim: &Sim, messages: u64) -> Log {
     let log = open(sim.platform(), small_segments()).await;
     for tag in 0..messages {
@@ -278,14 +285,15 @@ pub async fn log_with_messages(sim: &Sim, messages: u64) -> Log {
     log
 }
 
-/// First offsets of the segments in the partition's directory.
+/// Returns the first offsets of the segments in the partition's directory.
 pub fn segment_offsets(sim: &Sim) -> Vec<u64> {
     let names = sim.disk().files();
     let names = names.iter().filter(|p| p.parent() == Some(&default_place().dir));
     names.filter_map(|p| file_name(p).strip_suffix(".log")?.parse().ok()).collect()
 }
 
-/// Where each batch of a model begins in its (only) segment, and where the last one ends.
+/// Returns the start position of each of the model's batches, followed by the end position of the
+/// last. Assumes a single segment.
 pub fn batch_positions(model: &Model) -> Vec<u64> {
     let mut at = 0;
     let mut starts = vec![0];
@@ -296,7 +304,8 @@ pub fn batch_positions(model: &Model) -> Vec<u64> {
     starts
 }
 
-/// Opens, checks that exactly `expect` batches are left, appends one more, closes, opens again.
+/// Opens the log and checks that exactly the first `expect` batches remain. Then appends one more,
+/// reopens the log and checks it again.
 pub fn assert_recovers_prefix(sim: &Sim, model: &Model, expect: usize, what: &str) {
     sim.run(async {
         let platform = sim.platform();
@@ -328,7 +337,7 @@ pub fn assert_recovers_prefix(sim: &Sim, model: &Model, expect: usize, what: &st
     });
 }
 
-/// Answers into a slot, or panics.
+/// A receiver of an append result that either records it in a `Reply` or panics.
 pub enum ReplySlot {
     Recording(Reply),
     Panicking,
@@ -343,7 +352,7 @@ impl Answer for ReplySlot {
     }
 }
 
-/// A partition whose answers may panic.
+/// A partition whose reply callbacks can be made to panic.
 pub type PanicTestLog = Partition<SimPlatform, ReplySlot>;
 
 /// Scrubs the whole log, and returns the numbers of damaged and of repaired copies.
@@ -357,7 +366,8 @@ pub async fn scrub(log: &Log, bytes_per_second: u64) -> (u64, u64) {
     found
 }
 
-/// Fails if any recovery on this disk has taken a tail for altered.
+/// Panics if any recovery on this disk has classified a tail as altered, that is, changed in a way
+/// that no crash explains.
 pub fn assert_unaltered(sim: &Sim, what: &str) {
     let copy = sim.disk().files().into_iter().find(|path| file_name(path).contains(".altered"));
     assert_eq!(copy, None, "{what}");

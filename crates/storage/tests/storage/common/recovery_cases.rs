@@ -1,5 +1,5 @@
-//! One situation for each row of the recovery table, on real bytes: a log that the engine made,
-//! brought into the row's state, and what opening must come to.
+//! One test case per row of the recovery table in `INTERNALS.md`. Each case is a log written by the
+//! engine and then modified to match the row, together with the expected outcome of recovery.
 
 use std::ops::RangeInclusive;
 
@@ -11,42 +11,44 @@ use corelog_storage::{Ack, AppendError, From, MANIFEST_FILE, OpenDamage, PollErr
 
 use super::*;
 
-/// A state of the disk and what opening it must come to.
+/// A disk state and the expected outcome of recovering from it.
 pub struct RecoveryCase {
-    /// The row's name in the document.
+    /// The name of the row in the recovery table.
     pub row: &'static str,
     pub image: Image,
-    /// Faults that stay.
+    /// Faults that stay injected during recovery and afterwards.
     pub faults: Vec<Fault>,
-    /// Batches that are served, by polls that step over damage.
+    /// The batches that polls must return when they skip damage.
     pub served: Model,
-    /// Where appends go on.
+    /// The allowed range for the offset of the next append.
     pub next_offset: RangeInclusive<u64>,
-    /// What is reported, in order.
+    /// The kinds of damage that recovery must report, in order.
     pub damage: &'static [&'static str],
-    /// Whole batches that are kept aside.
+    /// The frames of the intact batches that recovery must move to quarantine.
     pub quarantined: Vec<Bytes>,
-    /// First offsets of the log files afterwards; the last is where appends go on, if it is new.
+    /// The first offsets of the segments after recovery, including a new active segment if recovery
+    /// starts one.
     pub segments: Vec<u64>,
-    /// Log files that are left as they are, byte for byte.
+    /// The first offset and contents of each segment that recovery must not modify.
     pub unchanged_segments: Vec<(u64, Vec<u8>)>,
 }
 
-/// How the life before ended.
+/// How the previous run ended.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum PreviousRun {
-    /// Closed: the mark stands at the end.
+    /// The log was closed, so the durable mark is at its end.
     Closed,
-    /// Killed, and the mark still at the start: its manifest could not be stored.
+    /// The process was killed. The durable mark is still at the start, because the manifest could
+    /// not be stored.
     KilledWithMarkAtStart,
 }
 
-/// Offset 0 in segment 0, the others in segment 1.
+/// Payload sizes that put offset 0 in segment 0 and the other batches in segment 1.
 const PAYLOAD_SIZES: [usize; 4] = [1 << 20, 90, 80, 70];
-/// The same with batches that are longer than a block.
+/// Like `PAYLOAD_SIZES`, but two batches of segment 1 are longer than a block.
 const LONG_PAYLOAD_SIZES: [usize; 4] = [1 << 20, 5_000, 9_000, 70];
 
-/// A log on a simulated disk that is being brought into a state.
+/// A log on a simulated disk that is being modified to build a `RecoveryCase`.
 struct CaseBuilder {
     sim: Sim,
     model: Model,
@@ -75,7 +77,8 @@ impl CaseBuilder {
         CaseBuilder { sim, model }
     }
 
-    /// Position in segment 1 of the batch with this offset, or of the end.
+    /// Returns the position in segment 1 of the batch at `offset`, or the end position if `offset`
+    /// is the log's end.
     fn position_of(&self, offset: usize) -> u64 {
         self.model.batches[1..offset].iter().map(|(bytes, _)| bytes.len() as u64).sum()
     }
@@ -94,7 +97,8 @@ impl CaseBuilder {
         }
     }
 
-    /// A segment of offset 9 that does not continue the log, with one batch; its frames.
+    /// Creates a segment at offset 9 that does not continue the log. Returns its only batch and
+    /// that batch's append result.
     fn add_stray_segment(&self) -> (Bytes, Appended) {
         let bytes = batch(77, &[150]);
         let time = self.model.batches[0].1.base_timestamp;
@@ -103,10 +107,12 @@ impl CaseBuilder {
         (bytes, Appended { base_offset: 9, base_timestamp: time, message_count: 1 })
     }
 
-    /// The situation as it stands, if this many batches are served and nothing else is to be said.
+    /// Builds the case from the current disk state. It expects the first `served` batches to be
+    /// served, and no damage or quarantine.
     fn build(self, row: &'static str, served: usize, next: u64, logs: &[u64]) -> RecoveryCase {
         let served = Model { batches: self.model.batches[..served].to_vec() };
-        // Everything was durable; the un-synced rest of a killed life is drawn once and for all.
+        // All batches are durable. A power cut with a fixed seed decides which other unsynced
+        // changes of the killed run survive.
         let image = self.sim.disk().image_of_power_cut(5);
         let unchanged_segments = [0, 1, 9].into_iter().filter(|log| logs.contains(log));
         let unchanged_segments = unchanged_segments
@@ -130,14 +136,14 @@ fn manifest_path() -> PathBuf {
     default_place().dir.join(MANIFEST_FILE)
 }
 
-/// The rows' names, as the document shows them.
+/// Returns the row names of the recovery table in `INTERNALS.md`.
 pub fn row_names() -> Vec<&'static str> {
     let document = include_str!("../../../INTERNALS.md");
     let rows = document.lines().skip_while(|line| !line.starts_with("| row | the walk stops"));
     rows.skip(2).map_while(|line| line.strip_prefix("| `")?.split('`').next()).collect()
 }
 
-/// The situation of every row.
+/// Returns the case for `row`. Panics if the row has none.
 pub fn recovery_case(row: &'static str) -> RecoveryCase {
     let with_mark = case_above_mark(row).or_else(|| case_below_mark(row));
     let found = with_mark.or_else(|| case_without_mark(row));
@@ -149,7 +155,8 @@ fn case_above_mark(row: &'static str) -> Option<RecoveryCase> {
     Some(match row {
         "whole" => {
             let builder = CaseBuilder::new(&PAYLOAD_SIZES, KilledWithMarkAtStart);
-            // One made ahead of need and reserved, one just made.
+            // Two blank segments: one just created, and one created in advance with preallocated
+            // space.
             builder.sim.disk().put(log_file(8), &[]).unwrap();
             builder.sim.disk().put(log_file(12), &[0; 9_000]).unwrap();
             allow_truncation(builder.build(row, 4, 4, &[0, 1]))
@@ -192,7 +199,8 @@ fn case_above_mark(row: &'static str) -> Option<RecoveryCase> {
                 ..builder.position_of(2).next_multiple_of(4096) + 1;
             assert!(sector.end < builder.position_of(3));
             let bad = Fault::fail(errno::EIO).of(IoOp::Read).on(file_name(&log_file(1)));
-            // 48 bytes a message, from the batch on to the end of what was written.
+            // The upper bound for the next offset assumes one message per 48 bytes, from the
+            // unreadable batch to the end of the data.
             let most = 2 + (builder.position_of(4) - builder.position_of(2)) / 48;
             let case = builder.build(row, 4, 4, &[0, 1]).without_batch(2);
             let faults = vec![bad.over(sector).for_ever()];
@@ -249,7 +257,7 @@ fn case_without_mark(row: &'static str) -> Option<RecoveryCase> {
         "incomplete batch inside" => {
             let builder = CaseBuilder::new(&PAYLOAD_SIZES, Closed);
             builder.delete(manifest_path());
-            // The length of a batch points far behind the file.
+            // Make a batch's length point far beyond the end of the file.
             builder.sim.disk().flip_bit(log_file(1), builder.position_of(2) + 32 + 2, 4).unwrap();
             RecoveryCase {
                 damage: &["Corrupt"],
@@ -261,7 +269,7 @@ fn case_without_mark(row: &'static str) -> Option<RecoveryCase> {
             builder.corrupt_manifest();
             builder.sim.disk().flip_bit(log_file(1), builder.position_of(3) + 300, 3).unwrap();
             let damage = &["Manifest", "Corrupt"];
-            // Only its own header shows that its offset is taken.
+            // Only the damaged batch's own header shows that its offset is in use.
             RecoveryCase { damage, ..builder.build(row, 3, 4, &[0, 1, 4]) }
         }
         "gap without a mark" => {
@@ -286,7 +294,8 @@ fn case_without_mark(row: &'static str) -> Option<RecoveryCase> {
     })
 }
 
-/// Reserved space is cut off, or more.
+/// Drops the expectation that segments stay unchanged, for cases in which recovery truncates
+/// preallocated space or data.
 fn allow_truncation(case: RecoveryCase) -> RecoveryCase {
     RecoveryCase { unchanged_segments: Vec::new(), ..case }
 }
@@ -302,20 +311,20 @@ fn damage_kind(damage: &OpenDamage) -> &'static str {
 }
 
 impl RecoveryCase {
-    /// A poll steps over this batch, and serves what stands behind it.
+    /// Expects polls to skip the batch at index `damaged` and to serve the batches after it.
     fn without_batch(mut self, damaged: usize) -> RecoveryCase {
         self.served.batches.remove(damaged);
         self
     }
 
-    /// The disk in this state.
+    /// Returns a simulator with this case's disk image and faults.
     pub fn sim(&self, seed: u64) -> Sim {
         let sim = Sim::from_image(seed, &self.image);
         self.reset_faults(&sim);
         sim
     }
 
-    /// Only the faults that belong to the situation are in force.
+    /// Replaces all injected faults with this case's faults.
     pub fn reset_faults(&self, sim: &Sim) {
         sim.disk().lift_all();
         for fault in &self.faults {
@@ -323,8 +332,9 @@ impl RecoveryCase {
         }
     }
 
-    /// Opens twice, the second time without a close before it: row and report the first time, if
-    /// the disk is `fresh`; both times what is served, where appends go on, and what the directory holds.
+    /// Opens the log, kills the process and opens the log again. Each time, checks the served
+    /// batches, the next offset and the directory's contents. If the disk is `fresh` (no earlier
+    /// recovery attempt), also checks the first report's row and damage.
     pub fn check_recovery(&self, sim: &Sim, fresh: bool, what: &str) {
         let mut served = self.served.clone();
         sim.run(async {
@@ -367,7 +377,8 @@ impl RecoveryCase {
             let now = sim.disk().contents(log_file(*log)).unwrap();
             assert!(now.starts_with(bytes), "{what}: segment {log} is left as it is");
             let is_last = self.segments.last() == Some(log);
-            // What is written again gets its length again: cut off there, it has a few zeros more.
+            // Recovery restores a segment's length after rewriting it. If it is interrupted in
+            // between, a few extra zeros remain.
             let is_rewritten = !fresh && self.damage.contains(&"Manifest");
             let longer = &now[bytes.len()..];
             let zeros = longer.len() <= 4 * 4096 && longer.iter().all(|byte| *byte == 0);
@@ -404,7 +415,8 @@ impl RecoveryCase {
         assert_eq!(batches.count(), 0, "{what}: everything that verifies is served");
     }
 
-    /// Whole batches, each once, no half copies, no reserved zeros.
+    /// Checks that the quarantine holds each expected batch exactly once, with no partial copies
+    /// and no preallocated zeros.
     fn check_quarantine(&self, sim: &Sim, what: &str) {
         let dir = default_place().dir.join("quarantine");
         let files = sim.disk().files().into_iter().filter(|path| path.starts_with(&dir));
@@ -412,7 +424,8 @@ impl RecoveryCase {
             files.partition(|path| file_name(path).ends_with(".altered"));
         // After damage on a full disk, the mark can name a segment that was never created.
         if self.damage.is_empty() {
-            // Each situation that keeps batches has a later segment, which no crash leaves.
+            // Every case that quarantines batches has a later segment. No crash leaves such a
+            // segment, so the tail counts as altered.
             assert_eq!(
                 altered.len(),
                 usize::from(!self.quarantined.is_empty()),
@@ -430,7 +443,7 @@ impl RecoveryCase {
     }
 }
 
-/// Polls are served and appends refused: what a partition is that was opened for reading.
+/// Checks that a partition that was opened read-only serves polls and refuses appends.
 pub async fn check_read_only(case: &RecoveryCase, log: &Log, what: &str) {
     case.check_served(log, &case.served, what).await;
     let refused = append(log, &batch(5, &[10]), Ack::Appended);

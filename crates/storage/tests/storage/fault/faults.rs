@@ -1,4 +1,5 @@
-//! The world's faults: returned, latched, contained; nothing acknowledged is lost to them.
+//! I/O errors are returned to the caller, remembered and confined to their partition. They lose no
+//! acknowledged data.
 
 use std::time::Duration;
 
@@ -60,7 +61,7 @@ fn a_failed_sync_is_not_retried_and_acknowledges_no_append() {
             let config = LogConfig { enforce_fsync, ..LogConfig::default() };
             let log = open(sim.platform(), config).await;
             let appended = append_wait(&log, &batch(1, &[500]), Ack::Durable).await;
-            // On an enforce_fsync topic the synced write itself fails.
+            // With `enforce_fsync` the write does the sync, so the write must fail instead.
             let op = if enforce_fsync { IoOp::Write } else { IoOp::Sync };
             disk.inject(Fault::fail(errno::EIO).of(op).on(".log"));
             let reply = append(&log, &batch(2, &[500]), Ack::Durable);
@@ -69,7 +70,7 @@ fn a_failed_sync_is_not_retried_and_acknowledges_no_append() {
             let before = disk.count(IoOp::Sync) + disk.count(IoOp::Write);
             assert!(log.flush(Ack::Durable).await.is_err());
             sim.clock().sleep(Duration::from_secs(2)).await;
-            let manifest = 2; // The mark of the first append may still be stored: one slot.
+            let manifest = 2; // The first append's durable mark may still be stored, in one manifest slot.
             assert!(disk.count(IoOp::Sync) + disk.count(IoOp::Write) <= before + manifest);
             assert!(log.watermarks().durable() < 3);
             appended
@@ -227,13 +228,15 @@ fn a_read_error_is_an_error_and_not_an_empty_poll() {
             let appended = append_wait(&log, &bytes, Ack::Written).await;
             model.push(bytes, appended);
         }
-        // One read in vain may be that of a sector ahead: the poll asks for its own once more.
+        // The fault is permanent because the poll retries a failed read: the bad sector might have
+        // been after its batch.
         let fault = sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Read).on(".log").for_ever());
         let error = poll(&log, From::First, 1, 1).await.unwrap_err();
         assert!(error.to_string().contains("read"), "{error}");
         sim.disk().lift(fault);
         model.check_all(&log, &mut Rng::new(1)).await;
-        // The bit that turns may stand in the block's other batches: some flip hits the first.
+        // The flipped bit may fall in another batch of the block, so poll until it hits the first
+        // batch.
         let flips = sim.disk().inject(Fault::flip_read().of(IoOp::Read).on(".log").for_ever());
         let error = loop {
             match poll(&log, From::First, 1, 1).await {
@@ -269,9 +272,9 @@ fn slow_syncs_block_neither_polls_nor_appends() {
     });
 }
 
-/// Whatever was appended before a durable flush, in a segment that was sealed since or in the one
-/// behind it, is there after a power cut at the moment of the answer; also where there is nothing to
-/// write any more.
+/// Every batch appended before a durable flush survives a power cut right after the flush returns.
+/// This holds for a segment that was just sealed and for the next one, even if the flush has
+/// nothing left to write.
 #[test]
 fn a_durable_flush_covers_the_sealed_and_the_new_segment() {
     for (seed, ack) in (0..40).zip([Ack::Appended, Ack::Written].into_iter().cycle()) {
@@ -309,7 +312,7 @@ fn a_task_panic_poisons_the_partition_and_fails_pending_appends() {
         let opened = PanicTestLog::open(shared, default_place(), LogConfig::default()).await;
         let (log, _) = opened.unwrap();
         let admit = |tag| AdmittedBatch::admit(batch(tag, &[10])).unwrap();
-        // With space reserved the next two leave in writes of their own.
+        // Reserve space first, so that the next two appends each get their own write.
         log.append(admit(0), Ack::Written, ReplySlot::Recording(Reply::default()));
         log.flush(Ack::Written).await.unwrap();
         log.append(admit(1), Ack::Written, ReplySlot::Panicking);

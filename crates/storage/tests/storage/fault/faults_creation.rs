@@ -1,12 +1,13 @@
-//! Openings that fail, at any operation: the next one behaves like a first one, and what it answers
-//! holds.
+//! Creating a partition may fail at any operation. The next attempt behaves like a first one, and
+//! its acknowledged appends are durable.
 
 use crate::common::*;
 use corelog_io::IoOp;
 use corelog_io::sim::{Fault, Rng, Sim, errno};
 use corelog_storage::{Ack, LogConfig, OpenError};
 
-/// Creates a partition with the `nth` operation failing; says whether that was met and how it went.
+/// Creates a partition with the `nth` operation failing. Returns whether the fault was hit, and the
+/// result.
 async fn create_with_fault(sim: &Sim, code: i32, nth: u64) -> (bool, Result<Log, OpenError>) {
     let fault = sim.disk().inject(Fault::fail(code).from_nth(nth));
     let opened = try_open(sim.platform(), LogConfig::default()).await.map(|(log, _)| log);
@@ -49,8 +50,8 @@ fn partition_creation_can_be_retried_after_a_failure_at_any_step() {
     }
 }
 
-/// The sync of a name that failed says nothing when it succeeds later: names are made anew, those of
-/// directories too.
+/// After a failed directory sync, a later successful sync proves nothing about the earlier entries.
+/// The entries, including those of subdirectories, are therefore created again.
 #[test]
 fn directory_entries_are_recreated_after_a_failed_directory_sync() {
     for nth in 1..30 {
@@ -90,7 +91,7 @@ fn directory_entries_are_recreated_after_a_failed_directory_sync() {
 fn an_empty_log_does_not_open_until_its_first_manifest_is_durable() {
     let sim = Sim::new(1);
     sim.run(fill_and_close(sim.platform(), LogConfig::default(), &[]));
-    // The creation was interrupted before the second slot.
+    // Simulate a creation that was interrupted before it wrote the second manifest slot.
     sim.disk().zero(default_place().dir.join("manifest"), 4_096..8_192).unwrap();
     let fault =
         sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Write).on("manifest").for_ever());

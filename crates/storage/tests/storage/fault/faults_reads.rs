@@ -1,13 +1,13 @@
-//! Reads that fail: an error is never "no such offset" and never "end of log".
+//! Failed reads. An I/O error is never reported as "no such offset" or "end of log".
 
 use crate::common::*;
 use corelog_io::IoOp;
 use corelog_io::sim::{Fault, Rng, Sim, errno};
 use corelog_storage::{Ack, Appended, From, LogConfig, PollError, SharedLimits};
 
-/// Messages of a log of several segments, one a batch.
+/// Opens a log and fills several segments with batches of one message each.
 async fn uncached_multi_segment_log(sim: &Sim) -> (Log, Model) {
-    // Nothing is kept in memory: every poll reads.
+    // Disable caching, so that every poll reads from the disk.
     let limits = SharedLimits {
         cache_bytes: 0,
         open_files: 1,
@@ -25,7 +25,8 @@ async fn uncached_multi_segment_log(sim: &Sim) -> (Log, Model) {
     (log, model)
 }
 
-/// Every kind of poll, with every n-th operation of it failing: the right bytes, or the error.
+/// Runs every kind of poll with its operations failing from the n-th on. The poll returns either
+/// the right bytes or the error.
 #[test]
 fn a_poll_returns_correct_data_or_the_error_when_any_operation_fails() {
     let sim = Sim::new(1);
@@ -79,8 +80,7 @@ fn a_poll_returns_correct_data_or_the_error_when_any_operation_fails() {
     });
 }
 
-/// A disk whose reads all fail still says where the log stands and takes appends; what is in memory
-/// is served.
+/// When all reads fail, the log still accepts appends and serves the batches that are in memory.
 #[test]
 fn an_unreadable_disk_still_accepts_appends_and_serves_from_memory() {
     let sim = Sim::new(2);
@@ -98,7 +98,8 @@ fn an_unreadable_disk_still_accepts_appends_and_serves_from_memory() {
     });
 }
 
-/// Damage, a hole and a disk error have three names, in whatever state the index is.
+/// Corruption and an I/O error are reported as different errors, whether or not the index is
+/// readable.
 #[test]
 fn corruption_and_io_errors_are_reported_as_different_errors() {
     let sim = Sim::new(3);
@@ -113,7 +114,7 @@ fn corruption_and_io_errors_are_reported_as_different_errors() {
                 sim.disk()
                     .inject(Fault::fail(errno::EMFILE).of(IoOp::Open).on(".index").for_ever());
             }
-            // Another segment's index takes the one place in memory.
+            // Load another segment's index, which evicts this one from the only cache slot.
             poll(&log, From::Offset(30), 1, 1).await.unwrap();
             let error = poll(&log, From::Offset(base_offset), 1, 1).await.unwrap_err();
             let PollError::Corrupt { segment: 0, position, resume_offset, .. } = error else {

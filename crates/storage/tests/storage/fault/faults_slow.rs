@@ -1,4 +1,4 @@
-//! I/O that takes long or never comes back, and a mark that cannot be stored: nobody else waits.
+//! Slow or hung I/O, and a durable mark that cannot be stored. Neither blocks unrelated work.
 
 use std::time::Duration;
 
@@ -12,8 +12,8 @@ async fn open_named_partition(shared: &Shared<SimPlatform>, name: &str, config: 
     Log::open(shared.clone(), place, config).await.unwrap().0
 }
 
-/// Each kind of operation of one partition hangs for ever: the others append, poll, roll, trim and
-/// close, also where the one takes in all it can get.
+/// Each kind of operation in turn hangs in one partition. Another partition can still append, poll,
+/// roll, trim and close, even when the stuck one takes all the buffers that it can get.
 #[test]
 fn hung_io_blocks_only_its_own_partition() {
     for op in [IoOp::Write, IoOp::Sync, IoOp::Allocate, IoOp::SetLen, IoOp::Open, IoOp::Read] {
@@ -21,7 +21,7 @@ fn hung_io_blocks_only_its_own_partition() {
         sim.run(async {
             sim.disk().buffers().set_limit(24 << 20);
             let shared = Shared::new(sim.platform().clone(), SharedLimits::default());
-            // It rolls only where that is what hangs.
+            // The stuck partition rolls only if the hanging operation is part of a roll.
             let rolls = matches!(op, IoOp::SetLen | IoOp::Open);
             let config = if rolls { small_segments() } else { LogConfig::default() };
             let stuck = open_named_partition(&shared, "stuck", config).await;
@@ -56,8 +56,8 @@ fn hung_io_blocks_only_its_own_partition() {
     }
 }
 
-/// The manifest cannot be stored for a while: the mark lags, attempts are few, and as soon as they
-/// succeed the next opening has nothing to scan.
+/// While the manifest cannot be stored, the durable mark lags and retries are infrequent. Once a
+/// retry succeeds, the next recovery has almost nothing to scan.
 #[test]
 fn a_failed_manifest_write_is_retried_until_the_durable_mark_catches_up() {
     for (op, code) in
@@ -101,14 +101,15 @@ fn a_failed_manifest_write_is_retried_until_the_durable_mark_catches_up() {
     }
 }
 
-/// The first fault is kept: what fails later does not cover it up.
+/// The partition keeps its first fault. Later failures do not replace it.
 #[test]
 fn a_poisoned_partition_reports_its_first_fault() {
     let sim = Sim::new(3);
     sim.run(async {
         let log = open(sim.platform(), LogConfig::default()).await;
         append_wait(&log, &batch(0, &[10]), Ack::Durable).await;
-        // Two writes in flight: the second fails first, with another error.
+        // Two writes are in flight. The second fails first with `EIO`, and the first fails later
+        // with `EROFS`.
         sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Write).on(".log").from_nth(2));
         let late = Fault::delay(Duration::from_secs(1)).of(IoOp::Write).on(".log");
         sim.disk().inject(late);

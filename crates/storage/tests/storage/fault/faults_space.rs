@@ -1,5 +1,5 @@
-//! Space that runs out and comes back, and descriptors: refused before an offset is used, by name,
-//! and everything works again without reopening.
+//! Running out of disk space or descriptors. Appends are refused with a specific error before they
+//! use an offset, and work again without reopening once the shortage ends.
 
 use crate::common::*;
 use corelog_io::IoOp;
@@ -13,7 +13,7 @@ fn append_error(reply: &Reply) -> Option<AppendError> {
     reply.get().expect("answered").err()
 }
 
-/// Partitions that share a shard, and what each must hold.
+/// Opens `count` partitions on one shard, each with an empty model.
 async fn open_partitions(sim: &Sim, count: u32, config: &LogConfig) -> Vec<(Log, Model)> {
     let shared = Shared::new(sim.platform().clone(), SharedLimits::default());
     let mut logs = Vec::new();
@@ -26,7 +26,8 @@ async fn open_partitions(sim: &Sim, count: u32, config: &LogConfig) -> Vec<(Log,
     logs
 }
 
-/// Appends `each` batches to all logs at once; says how many were refused for want of space.
+/// Appends `each` batches to every log at once. Returns the number that were refused for lack of
+/// space.
 async fn append_burst(logs: &mut [(Log, Model)], each: u64, tag: u64) -> u64 {
     let mut calls = Vec::new();
     for i in 0..each {
@@ -68,7 +69,8 @@ fn appends_to_several_partitions_are_refused_until_space_returns() {
             let mut logs = open_partitions(&sim, 3, &config).await;
             assert_eq!(append_burst(&mut logs, 3, 0).await, 0);
             for round in 1..4 {
-                // A little is left each time: ends come in growing a file and in beginning one.
+                // Leave a little space each round, so that it runs out both when extending a
+                // segment and when creating one.
                 sim.disk().set_capacity(sim.disk().used() + round * 300_000);
                 let full = append_burst(&mut logs, 30, round * 1_000).await;
                 assert!(full > 10, "round {round}: {full}");
@@ -98,7 +100,8 @@ fn appends_to_several_partitions_are_refused_until_space_returns() {
     }
 }
 
-/// Which error of an allocation is a refusal, and which a fault.
+/// `ENOSPC` and `EDQUOT` from an allocation only refuse the append. Any other error poisons the
+/// partition.
 #[test]
 fn an_allocation_error_poisons_the_partition_unless_the_disk_is_full() {
     for (code, is_full) in [
@@ -134,7 +137,8 @@ fn an_allocation_error_poisons_the_partition_unless_the_disk_is_full() {
     }
 }
 
-/// Space was reserved and is not there all the same (a thin device, a snapshot): that is no refusal.
+/// A write can fail with `ENOSPC` although its space was reserved (thin provisioning, snapshots).
+/// This poisons the partition instead of only refusing the append.
 #[test]
 fn enospc_when_writing_to_reserved_space_poisons_the_partition() {
     for enforce_fsync in [false, true] {
@@ -152,7 +156,7 @@ fn enospc_when_writing_to_reserved_space_poisons_the_partition() {
     }
 }
 
-/// No error path takes anything away that was durable.
+/// No error path removes or truncates durable data.
 #[test]
 fn no_error_removes_or_truncates_durable_data() {
     let ops = [IoOp::Write, IoOp::Sync, IoOp::Allocate, IoOp::SetLen, IoOp::Open, IoOp::SyncDir];
@@ -189,8 +193,8 @@ fn no_error_removes_or_truncates_durable_data() {
     }
 }
 
-/// Appends to a log for which there may be no descriptors, and closes it; false where what consumers
-/// have stored could not be read: not before it can be.
+/// Appends to a log while descriptors may be exhausted, and closes it. Returns false if the append
+/// was refused because the consumer offsets could not be read yet.
 async fn try_append_and_close(log: Log) -> bool {
     let reply = append(&log, &batch(1, &[10]), Ack::Durable);
     log.flush(Ack::Durable).await.unwrap();
@@ -202,15 +206,15 @@ async fn try_append_and_close(log: Log) -> bool {
         assert!(error.is_out_of_files(), "{error}");
     }
     if let Err(error) = log.close().await {
-        // Its end is not in order, which says the error; its handles are back.
+        // The close was not clean and reports why, but it has released its handles.
         let CloseError::Io(error) = error else { panic!("{error}") };
         assert!(error.is_out_of_files(), "{error}");
     }
     refused.is_none()
 }
 
-/// Descriptors run out at every place where one is opened: typed errors with the path, nothing lost,
-/// and all of it works again when there are some.
+/// Descriptors run out at every point that opens a file. The errors are typed and include the path,
+/// no data is lost, and everything works again once descriptors are available.
 #[test]
 fn descriptor_exhaustion_returns_typed_errors_and_is_recoverable() {
     let sim = Sim::new(6);
@@ -230,7 +234,8 @@ fn descriptor_exhaustion_returns_typed_errors_and_is_recoverable() {
                 log.flush(Ack::Written).await.unwrap();
                 match reply.get().unwrap() {
                     Ok(appended) => model.push(bytes, appended),
-                    // No file for the next segment, or none for this one, which was parked.
+                    // There is no descriptor for the next segment, or for reopening the active one
+                    // after its handle was released.
                     Err(AppendError::NoSegment(error) | AppendError::NoFile(error)) => {
                         let code = error.source.raw_os_error();
                         assert_eq!(code, Some(errno::EMFILE), "{error}");

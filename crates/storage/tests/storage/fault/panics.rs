@@ -1,4 +1,5 @@
-//! An answer that panics: nobody else's answer is lost, and the partition still comes to its end.
+//! Panics in a reply callback or in a partition's task. No other reply is lost, and the partition
+//! can still be closed.
 
 use std::cell::Cell;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -28,14 +29,14 @@ fn append_with_reply(log: &PanicTestLog, tag: u64, ack: Ack) -> Reply {
     reply
 }
 
-/// One write answers four; the second answer panics in the write's task. What was due behind it is
-/// given all the same, in order, and who waited for more is told of the fault.
+/// One write completes four appends, and the second reply panics in the write's task. The remaining
+/// replies are still delivered in order, and an append that waits for a sync gets the fault.
 #[test]
 fn later_replies_are_delivered_after_one_reply_panics() {
     let sim = Sim::new(61);
     sim.run(async {
         let log = open_partition(&sim).await;
-        // The first write is on its way, and what comes meanwhile shares the second.
+        // The first write is in flight, so the following appends share the second write.
         append_with_reply(&log, 0, Ack::Written);
         let before = append_with_reply(&log, 1, Ack::Written);
         append_with_slot(&log, 2, Ack::Written, ReplySlot::Panicking);
@@ -53,7 +54,7 @@ fn later_replies_are_delivered_after_one_reply_panics() {
     });
 }
 
-/// Where the panic comes out of `append` it is the caller's, and the partition goes on.
+/// A panic that unwinds out of `append` reaches the caller, and the partition keeps working.
 #[test]
 fn a_panic_inside_the_append_call_reaches_the_caller_without_poisoning() {
     let sim = Sim::new(62);
@@ -69,8 +70,8 @@ fn a_panic_inside_the_append_call_reaches_the_caller_without_poisoning() {
     });
 }
 
-/// The append that waited for the next segment panics where it is answered: no step of the roll
-/// stays under way, for which a close would wait without end.
+/// The reply to an append that waited for the next segment panics. No step of the roll may remain
+/// in progress, or a close would wait for it for ever.
 #[test]
 fn a_reply_panic_after_a_segment_roll_does_not_block_the_close() {
     let sim = Sim::new(64);
@@ -92,8 +93,8 @@ fn a_reply_panic_after_a_segment_roll_does_not_block_the_close() {
     });
 }
 
-/// An assertion of ours fails in the step behind `op`. Whoever waits is told, a close comes to its
-/// end, and the next life has what was durable.
+/// Injects a panic after `op`, like a failed internal assertion. Checks that later appends are
+/// refused, that a close completes, and that durable data is there after reopening.
 fn assert_panic_is_contained(what: &str, op: IoOp, nth: u64, work: impl FnOnce(&PanicTestLog)) {
     let sim = Sim::new(65);
     sim.run(async {
@@ -140,7 +141,7 @@ fn a_panic_in_any_io_step_does_not_block_the_close() {
     assert_panic_is_contained("the next segment's file", IoOp::Open, 1, roll);
 }
 
-/// It fails inside of the close: that one is answered, and the files are let go.
+/// If the close itself panics, it returns an error and releases the files.
 #[test]
 fn a_panic_during_a_close_returns_an_error_and_releases_the_files() {
     for op in [IoOp::SetLen, IoOp::Sync, IoOp::Close] {
@@ -163,8 +164,8 @@ fn a_panic_during_a_close_returns_an_error_and_releases_the_files() {
     }
 }
 
-/// A thread that unwinds for a reason of its own drops its tasks with their writes on their way: no
-/// answer is called from inside of that, where a second panic would end the process.
+/// A thread that unwinds for an unrelated reason drops its tasks while their writes are in flight.
+/// No reply callback may run then, because a second panic would abort the process.
 #[test]
 fn no_reply_callback_runs_while_the_thread_unwinds() {
     let sim = Sim::new(63);

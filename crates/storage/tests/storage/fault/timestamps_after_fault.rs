@@ -1,4 +1,4 @@
-//! Time is not used twice in one process, either: what a fault took had its time.
+//! Timestamps are never reused within a process, even those of batches that were lost to a fault.
 
 use crate::common::*;
 use corelog_io::IoOp;
@@ -11,7 +11,7 @@ fn timestamps_of_batches_lost_to_a_fault_are_not_reused() {
     sim.run(async {
         let log = open(sim.platform(), LogConfig::default()).await;
         let kept = append_wait(&log, &batch(1, &[10]), Ack::Durable).await;
-        // The clock goes back: from here on each stamp is the last one and a microsecond.
+        // The clock goes back, so each timestamp is now the previous one plus a microsecond.
         sim.clock().step(-10_000_000);
         sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Write).on(".log"));
         let lost: Vec<Reply> =
@@ -35,7 +35,7 @@ fn timestamps_keep_increasing_after_damage_and_a_backward_clock_step() {
         for tag in 0..3 {
             append_wait(&log, &batch(tag, &[10]), Ack::Durable).await;
         }
-        // Within what the clock's ceiling allows stamps run ahead of a clock that goes back.
+        // Timestamps run ahead of a clock that goes back, up to the clock's durable upper bound.
         let last = append_wait(&log, &batch(4, &[10]), Ack::Durable).await.base_timestamp;
         log.close().await.unwrap();
         sim.clock().step(-1_000_000);
@@ -49,8 +49,8 @@ fn timestamps_keep_increasing_after_damage_and_a_backward_clock_step() {
     });
 }
 
-/// Nothing says how young the batches in bytes are that cannot be read: a lookup by time ends in the
-/// device's error, not in "there is none".
+/// The timestamps in unreadable bytes are unknown. A lookup by time therefore returns the device's
+/// error, not an empty result.
 #[test]
 fn a_timestamp_lookup_in_unreadable_data_returns_an_error() {
     let sim = Sim::new(90);

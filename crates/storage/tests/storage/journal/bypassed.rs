@@ -10,7 +10,8 @@ use crate::common::Model;
 const SMALL_PAYLOAD: usize = 3_000;
 const LARGE_PAYLOAD: usize = 70_000;
 
-/// Appends durable batches, and restarts with the mark below them and a flipped bit in each of `damaged`.
+/// Appends durable batches, then restarts with the durable mark below them and a bit flipped in
+/// each batch listed in `damaged`.
 fn restart_with_damage<'a>(sim: &'a Sim, sizes: &[usize], damaged: &[usize]) -> TestShard<'a> {
     TestShard::try_open(sim, ShardSetup::new(1), kill_and_damage(sim, sizes, damaged)).unwrap()
 }
@@ -24,7 +25,7 @@ pub(crate) fn kill_and_damage(sim: &Sim, sizes: &[usize], damaged: &[usize]) -> 
         head.get_or_insert_with(|| {
             sim.disk().contents(JOURNAL_FILE).unwrap()[..JOURNAL_RING_AT as usize].to_vec()
         });
-        // Ends the bypass.
+        // Wait until the partition stops bypassing the journal.
         shard.sleep(1_500);
     }
     let end =
@@ -41,7 +42,7 @@ pub(crate) fn kill_and_damage(sim: &Sim, sizes: &[usize], damaged: &[usize]) -> 
 
 #[test]
 fn damage_in_a_large_batch_loses_only_that_batch() {
-    // The longest run continues in a later segment.
+    // With 20 large batches, the log continues in a later segment.
     for (large, lost) in [(3, 0), (3, 1), (3, 2), (20, 1)] {
         let sim = Sim::new(lost as u64);
         let mut shard = restart_with_damage(
@@ -107,7 +108,8 @@ fn two_damaged_batches_cause_truncation_and_a_journal_replay() {
     }
 }
 
-/// Starts with `fault` at each operation in turn, and then without it.
+/// Injects `fault` at each operation of the startup in turn, crashes with `end`, and checks that
+/// the next startup loses nothing.
 fn assert_restore_survives(fault: impl Fn() -> Fault, end: impl Fn(&Sim, u64)) {
     for nth in 1.. {
         let sim = Sim::new(nth);

@@ -1,4 +1,4 @@
-//! Journals that are torn, rotten or partly lost at startup.
+//! Journals that are torn, corrupt or partly lost at startup.
 
 use corelog_format::layout::{journal_group, journal_record};
 use corelog_format::{JOURNAL_RING_AT, SLOT_LEN};
@@ -9,7 +9,8 @@ use corelog_storage::{Ack, AppendError, From, OpenDamage, PollError};
 use super::shard::{JOURNAL_FILE, RING_BYTES, ShardSetup, TestShard};
 use crate::common::*;
 
-/// Restarts after a kill, which keeps unsynced groups, and a flipped bit in the journal.
+/// Kills the process, which keeps unsynced groups, flips a bit in the journal at `byte`, and
+/// restarts.
 fn restart_with_bit_flip<'a>(sim: &Sim, shard: TestShard<'a>, byte: u64) -> TestShard<'a> {
     shard.restart(|| {
         sim.disk().process_kill(1);
@@ -17,7 +18,8 @@ fn restart_with_bit_flip<'a>(sim: &Sim, shard: TestShard<'a>, byte: u64) -> Test
     })
 }
 
-/// Two partitions with offsets 0 and 1 synced, and 2, 3 and 4 only written, a group for each offset.
+/// Returns two partitions with offsets 0 and 1 synced, and offsets 2 to 4 only written. Each offset
+/// is in its own journal group.
 fn partly_synced_shard(sim: &Sim) -> TestShard<'_> {
     let mut shard = ShardSetup::new(2).start(sim);
     shard.append_rounds(2, 0..2, 100);
@@ -25,7 +27,8 @@ fn partly_synced_shard(sim: &Sim) -> TestShard<'_> {
     shard
 }
 
-/// The partition ends at offset 3, and its batch at offset 4 is in quarantine.
+/// Asserts that the partition ends at offset 3 and that its batch at offset 4 is in quarantine.
+/// Truncates the model to match.
 fn assert_torn(sim: &Sim, shard: &mut TestShard<'_>, partition: usize) {
     let report = &shard.reports[partition];
     assert_eq!((report.replayed_batches, report.read_only), (3, false));
@@ -80,7 +83,7 @@ fn later_damage_to_the_journal_does_not_bring_quarantined_batches_back() {
         assert_eq!(shard.reports[0].damage, []);
         assert_eq!(shard.reports[0].quarantined, kept);
         shard.check_all();
-        // The decision does not apply to the next journal.
+        // The recorded tear does not apply to the next journal, where the same damage leaves a gap.
         shard.replace_journal();
         shard.append_rounds(4, 0..2, 100);
         let byte = shard.payload_position(0, 4);
@@ -146,7 +149,7 @@ fn journal_corruption_is_harmless_if_the_segment_has_a_copy() {
     let sim = Sim::new(3);
     let mut shard = ShardSetup::new(2).start(&sim);
     shard.append_rounds(3, 0..2, 100);
-    // A large batch takes the backlog to the segment.
+    // A large batch makes the partition write its backlog to the segment.
     shard.append_rounds(1, 0..1, 70_000);
     let byte = shard.payload_position(0, 1);
     let shard = restart_with_bit_flip(&sim, shard, byte);
@@ -155,7 +158,8 @@ fn journal_corruption_is_harmless_if_the_segment_has_a_copy() {
     shard.check_all();
 }
 
-/// The partition serves every acknowledged batch but the one at `lost`, which is `Corrupt`.
+/// Asserts that the partition serves every acknowledged batch except the one at `lost`, which
+/// returns `Corrupt`.
 pub(super) fn assert_gap(sim: &Sim, shard: &TestShard<'_>, partition: usize, lost: usize) {
     let (log, batches) = (&shard.logs[partition], &shard.models[partition].batches);
     assert_eq!(log.watermarks().appended(), batches.len() as u64, "its offset stays taken");
@@ -185,7 +189,7 @@ fn journal_corruption_without_a_copy_is_reported_and_offsets_are_not_reused() {
         assert!(shard.reports[0].damage.contains(&gap), "{:?}", shard.reports[0]);
         assert_eq!((shard.replayed_batches(), shard.reports[0].read_only), (vec![2, 4], false));
         assert!(sim.disk().exists(format!("/p0/{:020}.log", lost + 1)), "a new segment");
-        // The same with the old journal, then without it.
+        // Check first with the old journal, then with a new one.
         for is_renewed in [false, true] {
             if is_renewed {
                 shard.replace_journal();
@@ -199,7 +203,8 @@ fn journal_corruption_without_a_copy_is_reported_and_offsets_are_not_reused() {
     }
 }
 
-/// Each of `victims` serves its first `kept` batches, and refuses appends until the loss is accepted.
+/// Asserts that each partition in `victims` serves its first `kept` batches, and refuses appends
+/// until the loss is accepted.
 fn assert_read_only_until_accepted<'a>(
     mut shard: TestShard<'a>,
     victims: &[usize],
@@ -233,7 +238,7 @@ fn assert_read_only_until_accepted<'a>(
     shard
 }
 
-/// Three partitions with offsets 0 and 1, of which only the second has later records.
+/// Returns three partitions with offsets 0 and 1. Only the second partition has later records.
 fn shard_with_one_partition_ahead(sim: &Sim) -> TestShard<'_> {
     let mut shard = ShardSetup::new(3).start(sim);
     shard.append_rounds(2, 0..3, 100);

@@ -1,4 +1,5 @@
-//! A writer that repeats conditional appends stores each batch once, through errors and crashes.
+//! A writer that retries conditional appends stores each batch exactly once, despite errors and
+//! crashes.
 
 use std::time::Duration;
 
@@ -12,7 +13,7 @@ use crate::common::*;
 
 const BATCHES: u64 = 40;
 
-/// Two messages. A few batches are too long for the journal.
+/// Returns batch `number`, which has two messages. A few batches are too long for the journal.
 fn numbered_batch(seed: u64, number: u64) -> bytes::Bytes {
     batch(number, &[10, if (seed + number).is_multiple_of(29) { 600_000 } else { 500 }])
 }
@@ -25,7 +26,8 @@ fn append_conditionally(shard: &TestShard<'_>, seed: u64, number: u64, ack: Ack)
     reply
 }
 
-/// Returns the numbers of conflicts, of failed appends and of journaled batches.
+/// Writes all batches with retries, under random faults and crashes. Returns the numbers of
+/// conflicts, failed appends and journaled batches.
 fn run_retrying_writer(seed: u64, direct_partitions: usize) -> [u64; 3] {
     let (sim, mut rng) = (Sim::new(seed), Rng::new(seed));
     let mut shard = ShardSetup { direct_partitions, ..ShardSetup::new(1) }.start(&sim);

@@ -20,7 +20,8 @@ fn group_write_fault() -> Fault {
     Fault::fail(errno::EIO).of(IoOp::Write).over(JOURNAL_RING_AT..JOURNAL_RING_AT + RING_BYTES)
 }
 
-/// The journal takes the next batch of every partition, and nothing is lost.
+/// Asserts that the journal is active again, accepts batches from every partition, and has lost
+/// nothing.
 fn assert_resumed(mut shard: TestShard<'_>) {
     assert_eq!((shard.notices().last(), shard.stats().is_active), (Some(&"resumed"), true));
     let (before, count) = (shard.stats().batches, shard.logs.len());
@@ -29,7 +30,8 @@ fn assert_resumed(mut shard: TestShard<'_>) {
     shard.assert_survives();
 }
 
-/// Partition 0 meets the fault, 1 has an unsynced record, and 2 only synced ones.
+/// Partition 0 hits the fault and partition 1 has an unsynced record, so both are poisoned.
+/// Partition 2 has only synced records and keeps working.
 fn assert_poisons_unsynced_partitions(seed: u64, fault: Fault, ack: Ack) {
     let sim = Sim::new(seed);
     let mut shard = ShardSetup::new(3).start(&sim);
@@ -82,9 +84,9 @@ fn a_flush_succeeds_if_only_a_later_group_fails() {
     shard.append_round(0..1, &[100], Ack::Written);
     sim.disk().inject(Fault::delay(Duration::from_millis(50)).of(IoOp::Sync).on(JOURNAL_FILE));
     sim.disk().inject(group_write_fault().on(JOURNAL_FILE).for_ever());
-    // A drain would answer the flush too.
+    // Stall the drains, because a drain would also complete the flush.
     let drains = sim.disk().inject(Fault::stall().on(".log").for_ever());
-    // Its group waits for the sync that makes partition 0's batch durable.
+    // This append's group waits for the sync that makes partition 0's batch durable.
     let lost = shard.send(1..2, &[100], Ack::Durable);
     shard.sleep(10);
     assert_eq!(shard.logs[0].watermarks().durable(), 0);
@@ -110,7 +112,8 @@ fn a_poisoned_partition_wakes_readers_when_the_journal_writes_its_batch() {
     assert_eq!(shard.logs[0].readable_end(), 1);
 }
 
-/// Two batches are durable in the journal, and the write of a third has failed.
+/// Returns a shard that was reopened on a full disk. Two batches are durable in the journal, and
+/// the write of a third has failed.
 fn reopened_on_a_full_disk(sim: &Sim, enforce_fsync: bool) -> TestShard<'_> {
     let mut setup = ShardSetup::new(1);
     setup.config.enforce_fsync = enforce_fsync;
@@ -172,7 +175,7 @@ fn a_power_cut_after_a_failed_journal_sync_loses_nothing_durable() {
         let mut shard = ShardSetup::new(2).start(&sim);
         shard.append_rounds(2, 0..2, 100);
         sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Sync).on(JOURNAL_FILE));
-        // With a record that is not to be durable, the group needs a sync of its own.
+        // A record that need not be durable makes the group use a separate sync call.
         drop(shard.send(0..1, &[100], Ack::Written));
         assert!(is_poisoned(&shard.try_append_round(0..1, 100)));
         shard.append_rounds(2, 1..2, 100);
@@ -245,7 +248,8 @@ fn enospc_in_a_drain_makes_a_close_keep_the_journal() {
     shard.assert_survives();
 }
 
-/// Partition 0 cannot be drained, while the others append more than two laps.
+/// Appends more than twice the ring's size to the other partitions while partition 0 cannot be
+/// drained, which stalls the journal.
 fn append_until_journal_stalls(shard: &mut TestShard<'_>) {
     shard.append_rounds(60, 1..4, 3_000);
     assert_eq!((shard.notices(), shard.stats().is_active), (vec!["stalled"], false));
@@ -290,7 +294,7 @@ fn a_hung_drain_delays_appends_only_for_its_partition() {
     assert_resumed(shard);
 }
 
-/// Offers three times the ring while no drain can write.
+/// Sends three times the ring's size in appends while no drain can write.
 fn shard_with_full_journal(sim: &Sim) -> (TestShard<'_>, Vec<PendingAppend>) {
     let mut shard = ShardSetup::new(8).start(sim);
     sim.disk().inject(Fault::stall().of(IoOp::Write).on(".log").for_ever());
@@ -337,7 +341,8 @@ fn the_sync_of_a_segment_roll_does_not_mask_a_failed_sync() {
     sim.disk().inject(Fault::delay(Duration::from_secs(2)).of(IoOp::SetLen).on(".log"));
     sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Sync).on(".log"));
     let mut sent = shard.send(0..1, &[100], Ack::Written);
-    // The bypass ends during the roll, and entering the journal needs a sync.
+    // The partition stops bypassing the journal during the roll, and switching to the journal needs
+    // a sync.
     shard.sleep(1_500);
     sent.extend(shard.send(0..1, &[100], Ack::Written));
     shard.sleep(1_500);

@@ -1,4 +1,4 @@
-//! The shard's journal: what goes through it, and its answer to each failure.
+//! The shard's journal: which batches go through it, and how it handles each failure.
 
 pub(crate) mod bypassed;
 mod damage;

@@ -10,7 +10,7 @@ use corelog_storage::{Ack, LogConfig};
 use super::shard::{JOURNAL_FILE, RING_BYTES, ShardSetup};
 use crate::common::*;
 
-/// Calls of `op` on files whose name ends with `ending`, since the trace was cleared.
+/// Counts the calls of `op` since the trace was cleared, on files whose name ends with `ending`.
 fn count_calls(sim: &Sim, op: IoOp, ending: &str) -> usize {
     let trace = sim.disk().trace();
     trace
@@ -28,7 +28,7 @@ fn many_partitions_share_one_write_and_one_sync() {
         let mut setup = ShardSetup::new(64);
         setup.config.enforce_fsync = enforce_fsync;
         let mut shard = setup.start(&sim);
-        // The first durable group of a journal is followed by zeros.
+        // Warm up: the first durable group also makes the journal write zeros ahead of it.
         shard.append_round(0..64, &[100], ack);
         sim.disk().clear_trace();
         shard.append_round(0..64, &[100], ack);
@@ -151,7 +151,7 @@ fn the_journal_is_bypassed_while_few_partitions_are_active() {
 
 #[test]
 fn a_partition_switches_between_the_journal_and_its_segment_without_loss() {
-    // A power cut after each switch.
+    // Cut the power after one, two, three and four switches.
     for switches in 1..=4 {
         let sim = Sim::new(switches);
         let mut shard = ShardSetup::new(1).start(&sim);

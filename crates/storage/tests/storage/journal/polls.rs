@@ -1,4 +1,5 @@
-//! Polls of a log that is partly in its segment, its tail and its backlog.
+//! Polls of a log whose batches are spread over its segment, its tail buffer and its journal
+//! backlog.
 
 use std::time::Duration;
 
@@ -9,10 +10,10 @@ use corelog_storage::{Ack, From, PollQuery};
 use super::shard::{ShardSetup, TestShard};
 use crate::common::*;
 
-/// Messages of a small batch.
+/// The payload sizes of a small batch.
 const SMALL_PAYLOADS: [usize; 3] = [50, 0, 700];
 
-/// Exactly `messages` from `offset` on.
+/// Polls exactly `messages` messages from `offset` on, and returns their bytes.
 fn poll_exactly(shard: &TestShard<'_>, offset: u64, messages: u64) -> Vec<u8> {
     let (mut bytes, mut next) = (Vec::new(), offset);
     while next < offset + messages {
@@ -27,7 +28,8 @@ fn poll_exactly(shard: &TestShard<'_>, offset: u64, messages: u64) -> Vec<u8> {
     bytes
 }
 
-/// Checks every way to begin a poll, and returns slices from every offset.
+/// Checks every kind of poll start position. Returns the offset, message count and bytes of short
+/// polls from every offset.
 fn poll_from_every_offset(shard: &TestShard<'_>) -> Vec<(u64, u64, Vec<u8>)> {
     let (log, model) = (&shard.logs[0], &shard.models[0]);
     let first = |from| shard.run(log.poll(query(from, 1, 1))).unwrap().first_offset;
@@ -67,19 +69,20 @@ fn polls_return_the_same_data_from_segment_tail_and_backlog() {
             (0..count).for_each(|_| shard.append_round(0..1, sizes, ack));
             slices.extend(poll_from_every_offset(shard));
         };
-        // Only a backlog, then a segment and a backlog.
+        // First all batches are in the backlog. After the restart, they are in a segment and a new
+        // backlog.
         add(&mut shard, 3, &SMALL_PAYLOADS, Ack::Durable);
         shard = shard.cut_power();
         shard.replace_journal();
         add(&mut shard, 3, &SMALL_PAYLOADS, Ack::Appended);
         assert_eq!(shard.stats().batches, 3);
-        // The backlog moves to the tail, and another follows that.
+        // A large batch moves the backlog to the tail buffer, and a new backlog then follows it.
         add(&mut shard, 1, &[70_000, 10], Ack::Appended);
         add(&mut shard, 2, &SMALL_PAYLOADS, Ack::Appended);
         shard.sleep(1_100);
         add(&mut shard, 4, &SMALL_PAYLOADS, Ack::Written);
         assert!(shard.stats().batches >= 6 && shard.stats().backlog_bytes > 0);
-        // The segment alone gives the same bytes.
+        // After a close all batches are in the segment, and polls must return the same bytes.
         assert!(shard.close());
         let shard = shard.cut_power();
         for (offset, messages, bytes) in slices {

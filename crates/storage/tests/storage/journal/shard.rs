@@ -1,4 +1,5 @@
-//! Partitions that share a journal on the simulated disk, and what each must hold.
+//! A test fixture: partitions that share a journal on the simulated disk, and their expected
+//! contents.
 
 use std::cell::RefCell;
 use std::ops::Range;
@@ -18,7 +19,7 @@ use corelog_storage::{
 use crate::common::*;
 
 pub(super) const JOURNAL_FILE: &str = "/journal/0.journal";
-/// Bytes of the ring.
+/// The size of the journal's ring, in bytes.
 pub(super) const RING_BYTES: u64 = 256 << 10;
 
 #[derive(Clone)]
@@ -31,7 +32,7 @@ pub(super) struct ShardSetup {
 }
 
 impl ShardSetup {
-    /// Every small batch is journaled.
+    /// Returns a setup in which every small batch is journaled.
     pub(super) fn new(partitions: usize) -> ShardSetup {
         let (config, limits) = (small_segments(), SharedLimits::default());
         ShardSetup { partitions, direct_partitions: 0, config, limits, accepts_loss: false }
@@ -47,7 +48,7 @@ impl ShardSetup {
     }
 }
 
-/// An append that may not have been answered yet.
+/// An append whose reply may still be pending.
 pub(super) struct PendingAppend {
     partition: usize,
     bytes: Bytes,
@@ -60,10 +61,10 @@ pub(super) struct TestShard<'a> {
     pub(super) shared: Shared<SimPlatform>,
     pub(super) journal: Journal<SimPlatform>,
     pub(super) logs: Vec<Log>,
-    /// What was acknowledged.
+    /// The acknowledged batches of each partition.
     pub(super) models: Vec<Model>,
     pub(super) reports: Vec<OpenReport>,
-    /// What was found in the last run's journal, without the replays.
+    /// The result of reading the previous run's journal, with the replays taken out.
     pub(super) recovered: Recovered,
     notices: Rc<RefCell<Vec<&'static str>>>,
     rng: Rng,
@@ -73,7 +74,7 @@ pub(super) fn incarnation(partition: usize) -> u64 {
     10 + partition as u64
 }
 
-/// The directory of a partition, as a part of its files' paths.
+/// Returns the directory of a partition, for matching its files' paths.
 pub(super) fn partition_dir(partition: usize) -> String {
     format!("/p{partition}/")
 }
@@ -83,7 +84,8 @@ impl<'a> TestShard<'a> {
         TestShard::try_open(sim, setup, models).unwrap()
     }
 
-    /// Reads the old journal and opens the partitions, as the engine does. No error means a halt.
+    /// Reads the old journal and opens the partitions, as the engine does. `Err(None)` means that
+    /// the simulation halted.
     pub(super) fn try_open(
         sim: &'a Sim,
         setup: ShardSetup,
@@ -132,7 +134,7 @@ impl<'a> TestShard<'a> {
         })
     }
 
-    /// Replaces the old journal, which must be replayed, and starts the new one.
+    /// Replaces the old journal, which must have been replayed already, and starts the new one.
     pub(super) fn replace_journal(&self) {
         assert_eq!(self.stats().replays, 0);
         if self.sim.disk().exists(JOURNAL_FILE) {
@@ -144,7 +146,7 @@ impl<'a> TestShard<'a> {
         self.journal.start();
     }
 
-    /// Opens everything again after `end`, and keeps the old journal.
+    /// Calls `end` to end the current run, then reopens everything and keeps the old journal.
     pub(super) fn restart(self, end: impl FnOnce()) -> Self {
         end();
         let TestShard { sim, setup, models, shared, journal, logs, .. } = self;
@@ -157,7 +159,7 @@ impl<'a> TestShard<'a> {
         self.restart(|| sim.disk().power_cut(sim.steps()))
     }
 
-    /// Everything that was acknowledged is served, now and after a power cut.
+    /// Asserts that every acknowledged batch is served, both now and after a power cut.
     pub(super) fn assert_survives(self) -> Self {
         self.check_all();
         let shard = self.cut_power();
@@ -192,7 +194,7 @@ impl<'a> TestShard<'a> {
         self.sim.run(async { self.sim.clock().sleep(Duration::from_millis(millis)).await });
     }
 
-    /// Appends one batch to each of `partitions`, all in one turn of the thread.
+    /// Appends one batch to each of `partitions`, all in one event-loop iteration.
     pub(super) fn send(
         &mut self,
         partitions: Range<usize>,
@@ -206,7 +208,8 @@ impl<'a> TestShard<'a> {
         self.sim.run(async { partitions.map(send).collect() })
     }
 
-    /// Waits for the responses, and returns the errors. It takes long enough to end a burst.
+    /// Waits for the replies, adds the acknowledged batches to the models, and returns the errors.
+    /// It waits long enough that the next append does not count as part of the same burst.
     pub(super) fn await_replies(&mut self, sent: Vec<PendingAppend>) -> Vec<AppendError> {
         let all_replied = |_| {
             self.sleep(5);
@@ -242,12 +245,13 @@ impl<'a> TestShard<'a> {
         assert!(errors.is_empty(), "{errors:?}");
     }
 
-    /// `count` rounds of one durable message of `len` bytes. Each is a group of its own.
+    /// Appends `count` rounds of one durable message of `len` bytes per partition. Each round forms
+    /// its own journal group.
     pub(super) fn append_rounds(&mut self, count: usize, partitions: Range<usize>, len: usize) {
         (0..count).for_each(|_| self.append_round(partitions.clone(), &[len], Ack::Durable));
     }
 
-    /// The partition holds what was acknowledged, and nothing else.
+    /// Checks that the partition holds exactly the acknowledged batches.
     pub(super) fn check_partition(&self, partition: usize) {
         let (log, model) = (&self.logs[partition], &self.models[partition]);
         assert_eq!(log.watermarks().appended(), model.end(), "partition {partition}");
@@ -279,12 +283,12 @@ impl<'a> TestShard<'a> {
         records.find(|record| (record.incarnation, record.base_offset) == key).expect("journaled")
     }
 
-    /// Where the header of a batch's record is in the file.
+    /// Returns the position of a batch's record header in the journal file.
     pub(super) fn header_position(&self, partition: usize, offset: u64) -> u64 {
         JOURNAL_RING_AT + self.find_record(partition, offset).position % RING_BYTES
     }
 
-    /// Where the last byte of a batch's payload is in the file.
+    /// Returns the position of a batch's last payload byte in the journal file.
     pub(super) fn payload_position(&self, partition: usize, offset: u64) -> u64 {
         JOURNAL_RING_AT + self.find_record(partition, offset).batch.end as u64 - 1
     }

@@ -28,8 +28,8 @@ fn a_snapshot_includes_durable_batches_that_a_poisoned_partition_could_not_drain
     }
 }
 
-/// The first batch is durable in the segment, above the stored mark. After a failed sync, the segment also
-/// holds the three journaled ones, and cannot make them durable.
+/// The first batch is durable in the segment, above the stored durable mark. After a failed sync
+/// the segment also holds the three journaled batches, but cannot make them durable.
 #[test]
 fn a_snapshot_includes_all_durable_batches_after_reopening_on_a_full_disk() {
     for (op, enforce_fsync) in [(IoOp::Write, false), (IoOp::Write, true), (IoOp::Sync, false)] {
@@ -57,7 +57,8 @@ fn a_snapshot_includes_all_durable_batches_after_reopening_on_a_full_disk() {
     }
 }
 
-/// Recovery cannot tell which batches above the stored mark were acknowledged as durable.
+/// Recovery cannot know which batches above the stored mark were acknowledged as durable, so the
+/// snapshot must include them all.
 #[test]
 fn a_snapshot_includes_all_recovered_batches_after_restarting_on_a_full_disk() {
     let (sim, config) = (Sim::new(1), LogConfig { enforce_fsync: true, ..LogConfig::default() });

@@ -1,4 +1,5 @@
-//! What consumers store: kept, bounded, put down to the log's end, and what it keeps from going.
+//! Consumer offsets: how they are persisted, limited in number, clamped to the log's end, and used
+//! by polls.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -47,7 +48,7 @@ fn stored_offsets_persist_and_are_separate_for_consumers_and_groups() {
     });
 }
 
-/// The reference server's key of a name (iggy-behaviour, 4.2 and its vectors).
+/// A name maps to the same key as in the reference server, Apache Iggy.
 #[test]
 fn a_consumer_name_is_hashed_to_its_key() {
     let name = Identifier::String(Name::new("my-consumer").unwrap());
@@ -67,7 +68,8 @@ fn an_offset_beyond_the_last_message_cannot_be_stored() {
             append_wait(&log, &batch(tag, &[60_000]), Ack::Durable).await;
         }
         assert!(log.trim(40).await.unwrap().start > 0);
-        // Below the start is fine: whoever is there goes on at the first message there is.
+        // An offset below the log's start is allowed: the consumer then continues at the first
+        // remaining message.
         for (offset, fine) in [(59, true), (60, false), (u64::MAX, false), (0, true), (58, true)] {
             let stored = log.store_offset(consumer(1), offset, Ack::Appended).await;
             assert_eq!(stored.is_ok(), fine, "{offset}");
@@ -92,7 +94,7 @@ fn the_offset_table_grows_up_to_the_consumer_limit() {
         let error = log.store_offset(group(0), 1, Ack::Appended).await.unwrap_err();
         assert!(matches!(error, OffsetError::TooMany { max: 600 }), "{error}");
         log.store_offset(consumer(7), 0, Ack::Appended).await.unwrap();
-        // A place is free again when somebody leaves.
+        // Deleting an offset frees its entry in the table.
         log.delete_offset(consumer(0), Ack::Appended).await.unwrap();
         log.store_offset(group(0), 1, Ack::Appended).await.unwrap();
         let error = log.store_offset(consumer(0), 0, Ack::Appended).await.unwrap_err();
@@ -111,8 +113,8 @@ fn the_offset_table_grows_up_to_the_consumer_limit() {
     assert_eq!(file.len(), 2 * 16_384);
 }
 
-/// A group's id is never used again: what comes late for one that was deleted would keep messages for
-/// ever.
+/// A group's id is never reused. A late store for a deleted group would therefore block retention
+/// for ever.
 #[test]
 fn no_offset_is_stored_for_a_deleted_group() {
     let sim = Sim::new(11);
@@ -130,7 +132,7 @@ fn no_offset_is_stored_for_a_deleted_group() {
         for key in [group(1), group(3), consumer(2)] {
             log.store_offset(key, 2, Ack::Durable).await.unwrap();
         }
-        // A poll of the deleted group that was on its way.
+        // A poll of the deleted group that was already in flight.
         let late = PollQuery::new(From::Offset(0), 9, 1 << 20);
         let late = PollQuery { commit: Some(group(0)), ..late };
         assert_eq!(log.poll(late).await.unwrap().messages, 3);
@@ -141,8 +143,8 @@ fn no_offset_is_stored_for_a_deleted_group() {
     });
 }
 
-/// What groups had stored that are gone goes durably within a second, though nobody stores anything:
-/// after a crash it would keep segments from being deleted.
+/// The offsets of deleted groups are removed durably within a second, even if no other offset is
+/// stored. Otherwise they would return after a crash and block retention.
 #[test]
 fn offsets_of_deleted_groups_do_not_return_after_a_power_cut() {
     let sim = Sim::new(14);
@@ -164,8 +166,8 @@ fn offsets_of_deleted_groups_do_not_return_after_a_power_cut() {
     });
 }
 
-/// A store is answered when it is in force, or when it is durable; with `enforce_fsync` always then,
-/// whatever was asked for.
+/// A store with `Ack::Appended` returns once the offset takes effect in memory. With any stronger
+/// level, or with `enforce_fsync`, it returns once the offset is durable.
 #[test]
 fn a_stored_offset_is_as_durable_as_requested() {
     for (enforce_fsync, ack) in [
@@ -193,7 +195,8 @@ fn a_stored_offset_is_as_durable_as_requested() {
     }
 }
 
-/// One store answers all who came before it, and nobody who waits for nothing costs a store.
+/// One write completes all stores that were waiting for it. Stores that do not wait for durability
+/// cause no immediate write.
 #[test]
 fn several_offset_stores_share_one_write() {
     let sim = Sim::new(4);
@@ -228,7 +231,7 @@ fn several_offset_stores_share_one_write() {
     });
 }
 
-/// A file with more room takes the place of the old one: at once under its name, and durably.
+/// When the table grows, a larger file replaces the old one, atomically and durably.
 #[test]
 fn offsets_survive_a_power_cut_right_after_the_table_grows() {
     let sim = Sim::new(13);
@@ -259,16 +262,17 @@ fn offsets_survive_a_power_cut_right_after_the_table_grows() {
     });
 }
 
-/// What was set, by whom, and up to where it is promised.
+/// The offsets that each consumer stored, and how many of those stores are guaranteed to be
+/// durable.
 #[derive(Default, Clone)]
 struct StoreHistory {
-    /// All values in order; `None` is a deletion.
+    /// Each consumer's stored values, in order. `None` is a deletion.
     values: BTreeMap<u32, Vec<Option<u64>>>,
-    /// How many of them were answered as durable.
+    /// For each consumer, the number of values up to the last one that was acknowledged as durable.
     durable_counts: BTreeMap<u32, usize>,
 }
 
-/// A life of random stores and appends, of as many consumers as make the file grow.
+/// Runs random stores and appends, with enough consumers to make the offsets file grow.
 async fn run_random_stores(sim: &Sim, history: &RefCell<StoreHistory>, mut rng: Rng) {
     let log = open(sim.platform(), LogConfig::default()).await;
     for tag in 0..200 {
@@ -297,8 +301,8 @@ async fn run_random_stores(sim: &Sim, history: &RefCell<StoreHistory>, mut rng: 
     history.borrow_mut().durable_counts.extend(all);
 }
 
-/// The life ends anywhere, by a kill or a power cut: what was answered as durable is there, or
-/// something that was set later; never more than the log holds.
+/// The run ends at a random point, by a kill or a power cut. Each consumer then has its last
+/// durable offset or one stored later, clamped to the log's end.
 #[test]
 fn durable_offsets_survive_a_crash_at_any_point() {
     let mut halted = 0;
@@ -339,8 +343,8 @@ fn durable_offsets_survive_a_crash_at_any_point() {
     assert!(halted > 50, "{halted} of 150 lives were cut off");
 }
 
-/// A power cut takes the end of the log that an offset was stored for. What is appended then must
-/// not count as consumed, not even after one more crash.
+/// A power cut loses the end of the log, to which a stored offset points. Messages appended
+/// afterwards must not count as consumed, even after another crash.
 #[test]
 fn an_offset_beyond_the_end_is_clamped_before_any_append() {
     for seed in 0..20 {
@@ -455,7 +459,7 @@ fn one_damaged_slot_falls_back_to_the_older_offset_and_two_are_reported() {
         log.store_offset(consumer(1), 1, Ack::Durable).await.unwrap();
         log.store_offset(consumer(1), 2, Ack::Durable).await.unwrap();
         log.close().await.unwrap();
-        // The first store made the file and took slot A, the second one B.
+        // The first store created the file and wrote slot A. The second store wrote slot B.
         sim.disk().flip_bit(default_place().dir.join(OFFSETS_FILE), 4096 + 60, 0).unwrap();
         let (log, report) = try_open(sim.platform(), small_segments()).await.unwrap();
         assert_eq!(log.consumer_offset(consumer(1)).unwrap(), Some(1));
@@ -495,7 +499,7 @@ fn offset_files_of_the_reference_server_are_imported() {
         assert_eq!(stored_offsets(&log), wanted);
         log.delete_offset(group(7), Ack::Durable).await.unwrap();
         log.close().await.unwrap();
-        // Ours count from now on.
+        // From now on Corelog's own offsets file applies, and the imported files are ignored.
         let log = open(sim.platform(), small_segments()).await;
         assert_eq!(stored_offsets(&log), [wanted[0], wanted[1], None, None]);
         log.close().await.unwrap();
@@ -522,14 +526,15 @@ fn a_poll_from_next_continues_after_the_stored_offset() {
             assert_eq!(log.consumer_offset(consumer(1)).unwrap(), Some(polled.next_offset - 1));
         }
         assert_eq!(served, (0..10).collect::<Vec<_>>());
-        // A poll of what was before does not take it back; a store does.
+        // A committing poll of earlier messages does not move the offset back, but an explicit
+        // store does.
         log.poll(make_query(From::First, 2)).await.unwrap();
         assert_eq!(log.consumer_offset(consumer(1)).unwrap(), Some(9));
         log.store_offset(consumer(1), 4, Ack::Appended).await.unwrap();
         let polled = log.poll(query(From::Next(consumer(1)), 1, 1)).await.unwrap();
         assert_eq!(polled.first_offset, Some(5));
         assert_eq!(log.consumer_offset(consumer(1)).unwrap(), Some(4), "this poll stores nothing");
-        // Another one begins at the start.
+        // A consumer without a stored offset begins at the start of the log.
         let polled = log.poll(query(From::Next(group(1)), 1, 1)).await.unwrap();
         assert_eq!(polled.first_offset, Some(0));
         log.close().await.unwrap();
@@ -559,7 +564,7 @@ fn a_waiting_poll_returns_on_the_first_message_or_on_timeout() {
         assert_eq!((polled.messages, polled.first_offset), (1, Some(2)));
         assert!(sim.clock().now_us() - before < 6_000_000);
 
-        // A close does not wait for it.
+        // A close does not wait for a waiting poll.
         let reader = log.clone();
         let result = Rc::new(RefCell::new(None));
         let slot = Rc::clone(&result);

@@ -1,4 +1,4 @@
-//! What consumers store beside everything else: deletions, faults of the directory, openings.
+//! Consumer offsets combined with other activity: segment deletion, directory errors and reopening.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -11,7 +11,8 @@ use corelog_storage::{Ack, From, OffsetError, PollQuery};
 
 const OFFSETS_FILE: &str = "consumer_offsets";
 
-/// A deletion waits for its turn when somebody goes back: what that one has not read stays.
+/// A consumer moves its offset back while a segment deletion is queued. The segments that it has
+/// not read must stay.
 #[test]
 fn an_offset_stored_while_a_deletion_is_queued_protects_its_segments() {
     let sim = Sim::new(13);
@@ -45,7 +46,8 @@ fn an_offset_stored_while_a_deletion_is_queued_protects_its_segments() {
     });
 }
 
-/// The names of other files are in the same directory: nobody knows any more which are durable.
+/// Other files share the directory, and after a failed sync it is unknown which of their entries
+/// are durable.
 #[test]
 fn a_failed_directory_sync_during_an_offset_store_poisons_the_partition() {
     let sim = Sim::new(14);
@@ -68,8 +70,8 @@ fn a_failed_directory_sync_during_an_offset_store_poisons_the_partition() {
     });
 }
 
-/// A longer table took the place of the file, but its directory could not be synced for want of a
-/// descriptor. What is stored next, shorter again, must not go into slots of the wrong length.
+/// A larger table replaced the file, but the directory could not be synced for lack of a
+/// descriptor. The next, smaller table must not be written into slots of the wrong length.
 #[test]
 fn the_offsets_file_is_recreated_after_a_partly_failed_growth() {
     let sim = Sim::new(15);
@@ -113,8 +115,8 @@ fn the_offsets_file_is_recreated_after_a_partly_failed_growth() {
     });
 }
 
-/// A log is opened again, one more message comes, and a consumer that goes on with auto-commit gets each
-/// message once, wherever the segments and blocks end (OFF-1).
+/// A log is reopened and more messages are appended. A consumer that polls with auto-commit gets
+/// each message exactly once, wherever segments and blocks end (OFF-1 in `known-failures.md`).
 #[test]
 fn a_consumer_skips_no_message_after_reopening() {
     // 18 of these batches fill a segment.
@@ -160,8 +162,8 @@ fn a_consumer_skips_no_message_after_reopening() {
     }
 }
 
-/// What comes first behind an opening wakes whoever waits, and is served from memory: it need not be
-/// written for that, wherever in a block or a segment the log ended.
+/// The first message after reopening wakes a waiting poll and is served from memory before it is
+/// written, wherever in a block or segment the log ended.
 #[test]
 fn the_first_message_after_reopening_is_served_before_it_is_written() {
     for (messages, killed) in (0..20).map(|n| (n % 10 * 2 + 1, n < 10)) {
@@ -200,7 +202,8 @@ fn the_first_message_after_reopening_is_served_before_it_is_written() {
     }
 }
 
-/// A roll that ended in between would take its segment's name for durable.
+/// Otherwise, a segment roll that completed in between would wrongly treat its new directory entry
+/// as durable.
 #[test]
 fn a_failed_directory_sync_poisons_the_partition_before_the_store_cleans_up() {
     let sim = Sim::new(14);

@@ -1,4 +1,5 @@
-//! Offsets hold retention back, so they can be advanced and deleted without free space.
+//! Consumer offsets can block retention, so it must be possible to advance and delete them on a
+//! full disk.
 
 use std::time::Duration;
 
@@ -15,7 +16,8 @@ fn fill_disk(sim: &Sim) {
     sim.disk().set_capacity(sim.disk().used());
 }
 
-/// A log whose consumers are at offset 1, in a file with a sparse second slot, as releases up to 0.1.4 wrote it.
+/// Opens a log whose consumers are at offset 1. The offsets file has a sparse second slot, as
+/// releases up to 0.1.4 wrote it.
 async fn open_with_sparse_offsets_file(sim: &Sim, consumers: u32) -> Log {
     log_with_messages(sim, 10).await.close().await.unwrap();
     let entry = |id| OffsetEntry { kind: ConsumerKind::Consumer, id, offset: 1 };

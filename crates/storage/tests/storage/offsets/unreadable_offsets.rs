@@ -1,5 +1,6 @@
-//! Stored offsets that cannot be read at an opening: nothing is taken for none, nothing is appended that
-//! would count as consumed, nothing is dropped, and it ends by itself when the disk allows it.
+//! Consumer offsets that cannot be read at startup. They are not treated as absent, appends are
+//! refused because they might count as consumed, and no segment is deleted. The partition recovers
+//! by itself once the file can be read.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -16,14 +17,14 @@ use corelog_storage::{
 };
 
 const OFFSETS_FILE: &str = "consumer_offsets";
-/// Time in which they are read again, and what follows from that is done.
+/// The time within which the offsets are read again and the result is applied.
 const RETRY_WAIT: Duration = Duration::from_millis(1_100);
 
 fn fail_offsets_file_opens(sim: &Sim) -> FaultId {
     sim.disk().inject(Fault::fail(errno::EMFILE).of(IoOp::Open).on(OFFSETS_FILE).for_ever())
 }
 
-/// Counts how often the file is opened.
+/// Injects a harmless fault whose hit count is the number of times that the offsets file is opened.
 fn count_opens(sim: &Sim) -> FaultId {
     sim.disk().inject(Fault::delay(Duration::ZERO).of(IoOp::Open).on(OFFSETS_FILE).for_ever())
 }
@@ -77,8 +78,8 @@ fn unreadable_offsets_are_retried_and_the_partition_resumes() {
     });
 }
 
-/// As `an_offset_above_the_end_is_put_down_before_anything_is_appended`, with the first opening's read
-/// failing: the end that counts is where the log ended then.
+/// Like the test of the same name in `consumers.rs`, but the offsets cannot be read at startup.
+/// They are clamped to the end that the log had at startup.
 #[test]
 fn an_offset_beyond_the_end_is_clamped_before_any_append() {
     for seed in 0..20 {
@@ -97,7 +98,8 @@ fn an_offset_beyond_the_end_is_clamped_before_any_append() {
             let log = open(sim.platform(), small_segments()).await;
             let last = log.readable_end() - 1;
             assert!(append_error(&log).is_some());
-            // It is read now, and cannot be put down: a first write of the file fails.
+            // The offsets can be read now, but the clamped offset cannot be stored, because writes
+            // to the file fail.
             sim.disk().lift(fault);
             let full = Fault::fail(errno::ENOSPC).of(IoOp::Write).on(OFFSETS_FILE);
             let full = (last < 39).then(|| sim.disk().inject(full.for_ever()));
@@ -124,7 +126,7 @@ fn an_offset_beyond_the_end_is_clamped_before_any_append() {
     }
 }
 
-/// Groups that went meanwhile keep nothing from being dropped.
+/// Groups that were deleted while the offsets were unreadable do not block retention.
 #[test]
 fn groups_deleted_while_offsets_are_unreadable_lose_their_offsets() {
     let sim = Sim::new(3);
@@ -153,7 +155,7 @@ fn groups_deleted_while_offsets_are_unreadable_lose_their_offsets() {
     });
 }
 
-/// Descriptors that nobody needs now are given back for them, as for every other file.
+/// Idle handles are closed to free a descriptor for the offsets file, as for any other file.
 #[test]
 fn idle_handles_are_closed_to_open_the_offsets_file() {
     let sim = Sim::new(4);
@@ -176,7 +178,7 @@ fn idle_handles_are_closed_to_open_the_offsets_file() {
     });
 }
 
-/// A file that a newer release wrote is not read again and again, and stays as it is.
+/// A file written by a newer release is left unchanged, and reading it is not retried.
 #[test]
 fn an_offsets_file_from_a_newer_release_is_left_unchanged() {
     let sim = Sim::new(5);
@@ -202,7 +204,8 @@ fn an_offsets_file_from_a_newer_release_is_left_unchanged() {
     });
 }
 
-/// It closes, and opens again, in the middle of it; what was told of it goes to the observer.
+/// The partition is closed and reopened while the read is being retried. The observer is notified
+/// of each failed startup read, and of the final result.
 #[test]
 fn a_close_does_not_wait_for_read_retries_and_observers_are_notified() {
     struct NoticeRecorder(RefCell<Vec<String>>);
@@ -236,7 +239,7 @@ fn a_close_does_not_wait_for_read_retries_and_observers_are_notified() {
         let (log, _) =
             Log::open(shared.clone(), default_place(), LogConfig::default()).await.unwrap();
         sim.disk().lift(fault);
-        // In the middle of the attempt the file goes bad.
+        // The file becomes corrupt before the next retry reads it.
         sim.disk().put(default_place().dir.join(OFFSETS_FILE), &[0xA5; 8192]).unwrap();
         sim.clock().sleep(RETRY_WAIT).await;
         assert_eq!(stored_offset(&log, consumer(1)), None);

@@ -1,5 +1,5 @@
-//! What an opening finds of stored offsets may be a killed process's, and on its way to the disk
-//! still: it is made durable before anybody relies on it.
+//! The consumer offsets found at startup may have been written by a killed process and never
+//! synced. They are made durable before anything relies on them.
 
 use std::time::Duration;
 
@@ -9,16 +9,17 @@ use corelog_io::{Clock, IoOp};
 use corelog_storage::{Ack, OpenReport};
 
 const OFFSETS_FILE: &str = "consumer_offsets";
-/// Time in which what was found is durable.
+/// The time within which the offsets found at startup become durable.
 const SYNC_WAIT: Duration = Duration::from_millis(1_100);
-/// What was stored durably before the one that a kill leaves on its way.
+/// The offset that was stored durably before the store that the kill interrupts.
 const DURABLE_OFFSET: u64 = 3;
 const UNSYNCED_OFFSET: u64 = 39;
-/// Consumers whose offsets make the file grow.
+/// A number of consumers that is large enough to make the offsets file grow.
 const MANY_CONSUMERS: u32 = 400;
 
-/// A process is killed while it stores [`LAST`], in the old file or in a new one: what it wrote can
-/// be read, and a power cut takes it back. `None` where the seed does not come to that.
+/// Kills a process while it stores [`UNSYNCED_OFFSET`], in the old file or, if `grows`, in a new
+/// one. The offset is then readable, but a power cut can undo it. Returns `None` if the seed does
+/// not produce that state.
 fn kill_during_store(seed: u64, grows: bool) -> Option<Sim> {
     let sim = Sim::new(seed);
     sim.run(async {
@@ -31,7 +32,7 @@ fn kill_during_store(seed: u64, grows: bool) -> Option<Sim> {
         log.close().await.unwrap();
     });
     let halt = match grows {
-        // The new file has its name, and that is not durable yet.
+        // The new file has been renamed into place, but the rename is not durable yet.
         true => Fault::halt().of(IoOp::SyncDir).on("partitions"),
         false => Fault::halt().of(IoOp::Write).on(OFFSETS_FILE),
     };
@@ -51,7 +52,7 @@ fn kill_during_store(seed: u64, grows: bool) -> Option<Sim> {
     (offset_in_file(&sim) == Some(UNSYNCED_OFFSET) && falls_back).then_some(sim)
 }
 
-/// Three of each kind.
+/// Returns three simulators killed while writing the old file, and three killed while replacing it.
 fn sims_killed_during_store() -> Vec<Sim> {
     let of = |grows| (0..100).filter_map(move |seed| kill_during_store(seed, grows)).take(3);
     let killed: Vec<Sim> = of(false).chain(of(true)).collect();
@@ -59,7 +60,8 @@ fn sims_killed_during_store() -> Vec<Sim> {
     killed
 }
 
-/// What an opening of a copy would tell that nothing else touches.
+/// Opens a copy of the disk as it would be after a power cut with seed `cut`. Returns consumer 1's
+/// offset and the open report.
 fn open_after_power_cut(sim: &Sim, cut: u64) -> (Option<u64>, OpenReport) {
     let other = Sim::from_image(cut, &sim.disk().image_of_power_cut(cut));
     other.run(async {
@@ -103,8 +105,8 @@ fn offsets_found_at_startup_become_durable_within_a_second_or_on_close() {
     }
 }
 
-/// The next store writes over the only slot that a power cut would surely leave: what was found is
-/// durable before the first byte of that.
+/// The next store overwrites the only slot that is certain to survive a power cut. The offsets
+/// found at startup must be durable before that write begins.
 #[test]
 fn a_power_cut_during_the_first_store_keeps_the_old_or_new_offset() {
     for (number, sim) in sims_killed_during_store().iter().enumerate() {
@@ -123,7 +125,7 @@ fn a_power_cut_during_the_first_store_keeps_the_old_or_new_offset() {
             );
         }
     }
-    // One that was answered is there, whatever the file's name was when it was found.
+    // An acknowledged store survives, whether or not the file's rename was durable at startup.
     for sim in sims_killed_during_store() {
         sim.run(async {
             let log = open(sim.platform(), small_segments()).await;
@@ -140,7 +142,7 @@ fn a_power_cut_during_the_first_store_keeps_the_old_or_new_offset() {
     }
 }
 
-/// Nothing goes that a consumer would have before it again.
+/// No segment is deleted that a consumer would need again if a power cut undid its offset.
 #[test]
 fn segments_are_deleted_only_below_durable_consumer_offsets() {
     for sim in sims_killed_during_store() {
@@ -151,7 +153,8 @@ fn segments_are_deleted_only_below_durable_consumer_offsets() {
             assert_offset_is_durable(&sim, "segments were deleted");
         });
     }
-    // Where that cannot be made durable, nobody knows what is, and nothing goes.
+    // If the offsets cannot be made durable, the durable values are unknown, so no segment is
+    // deleted.
     for sim in sims_killed_during_store() {
         sim.run(async {
             let fault = Fault::fail(errno::EIO).of(IoOp::Sync).on(OFFSETS_FILE).for_ever();
@@ -167,7 +170,8 @@ fn segments_are_deleted_only_below_durable_consumer_offsets() {
             log.close().await.unwrap();
         });
     }
-    // Of what was stored in this life, too; where it cannot be, what was stored before counts.
+    // The same holds for offsets stored in this run. While they cannot be made durable, the
+    // previous offset applies.
     let sim = Sim::new(1);
     sim.run(async {
         let log = open(sim.platform(), small_segments()).await;
@@ -182,7 +186,7 @@ fn segments_are_deleted_only_below_durable_consumer_offsets() {
         sim.disk().lift(full);
         assert!(log.delete_segments(9).await.unwrap().start > DURABLE_OFFSET + 1);
         assert_offset_is_durable(&sim, "segments were deleted");
-        // Who has nothing stored any more holds nothing up, once that is durable.
+        // A deleted offset no longer blocks retention, once the deletion is durable.
         log.delete_offset(consumer(1), Ack::Appended).await.unwrap();
         assert!(log.delete_segments(9).await.unwrap().segments > 0);
         assert_eq!(open_after_power_cut(&sim, 1).0, None);
@@ -190,7 +194,7 @@ fn segments_are_deleted_only_below_durable_consumer_offsets() {
     });
 }
 
-/// After a failed sync nobody knows what the disk has of the file: a new one takes its place.
+/// After a failed sync the file's contents on disk are unknown, so a new file replaces it.
 #[test]
 fn the_offsets_file_is_replaced_after_a_failed_sync() {
     for sim in sims_killed_during_store().into_iter().take(4) {

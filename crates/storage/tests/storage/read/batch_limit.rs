@@ -1,4 +1,4 @@
-//! Polls that have no memory for a long batch.
+//! Polls with a limit on the size of a batch.
 
 use crate::common::*;
 use corelog_io::sim::Sim;

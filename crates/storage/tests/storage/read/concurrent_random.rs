@@ -1,5 +1,6 @@
-//! Random polls beside random appends, under scarce buffers and caches: every answer is a part of
-//! what was appended, none is empty where there was something, and times lead to their batches.
+//! Random polls concurrent with random appends, with scarce buffers and small caches. Every poll
+//! returns only appended data, no poll below the end is empty, and lookups by time find the right
+//! batch.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -12,7 +13,8 @@ use corelog_storage::{Ack, From, LogConfig, SharedLimits};
 
 type AcknowledgedBatches = Rc<RefCell<Vec<(u64, u64, Rc<[u8]>)>>>;
 
-/// One reader: random polls until `stop`, each compared with what was appended.
+/// Runs one reader, which polls at random until `stop` is set and compares each result with the
+/// appended batches.
 async fn run_random_reader(
     log: Log,
     sim: corelog_io::sim::SimPlatform,
@@ -26,7 +28,7 @@ async fn run_random_reader(
         let end = log.readable_end();
         let known = acknowledged.borrow().clone();
         let from = match rng.below(8) {
-            // On from where the last poll ended: such a reader is read ahead for.
+            // Continue where the last poll ended, which triggers read-ahead.
             5.. => From::Offset(next),
             0 => From::First,
             1 => From::Last(rng.below(20) as u32),
@@ -42,7 +44,7 @@ async fn run_random_reader(
         let now = acknowledged.borrow().clone();
         for batch in got.batches() {
             let header = *batch.header();
-            // What was not answered yet is not known here.
+            // Batches that are not acknowledged yet are not in the list, and cannot be compared.
             let known = now.binary_search_by_key(&header.base_offset, |(base, _, _)| *base);
             if let Ok((_, time, bytes)) = known.map(|at| &now[at]) {
                 assert_eq!(header.base_timestamp, *time, "seed {seed}");
@@ -67,7 +69,7 @@ async fn run_random_reader(
                         log.readable_end(),
                         got.next
                     );
-                    // One that was not answered yet may stand before it.
+                    // A batch that is not acknowledged yet may precede the expected one.
                     let batches = got.batches();
                     let (at, stamped) =
                         (batches[0].first_offset(), batches[0].header().base_timestamp);

@@ -1,4 +1,4 @@
-//! Polls while the log moves on: nothing that was appended is passed over or called damaged.
+//! Polls while the log changes. No appended batch is skipped or wrongly reported as damaged.
 
 use std::future::{Future, poll_fn};
 use std::path::Path;
@@ -10,7 +10,7 @@ use corelog_io::sim::{Fault, Sim};
 use corelog_io::{Clock, Disk, IoOp};
 use corelog_storage::{Ack, From, LogConfig, Shared, SharedLimits};
 
-/// Nothing of what is written stays in memory.
+/// Returns limits under which written batches do not stay in memory.
 fn no_cache() -> SharedLimits {
     SharedLimits { cache_bytes: 0, ..SharedLimits::default() }
 }
@@ -51,7 +51,8 @@ fn a_poll_by_time_finds_the_first_batch_of_a_segment_that_is_only_in_memory() {
 
 #[test]
 fn a_batch_longer_than_the_cache_is_served_while_its_writes_are_in_flight() {
-    // The head of the batch is written while its end is still in flight: it stays in memory.
+    // The start of the batch is written while its end is still in flight, so the whole batch must
+    // stay in memory.
     let sim = Sim::new(3);
     sim.run(async {
         let limits = SharedLimits { writes_in_flight: 1, ..no_cache() };
@@ -93,8 +94,8 @@ fn a_poll_in_progress_holds_no_file_lock_after_a_close() {
 
 #[test]
 fn a_poll_that_outlives_its_partition_leaves_no_stale_file_handle() {
-    // A purge: the directory is moved away and a partition of the same id begins anew, while a
-    // poll of the old one is opening a segment.
+    // Simulates a purge: the directory is moved away and a new partition with the same id is
+    // created, while a poll of the old partition is still opening a segment.
     let sim = Sim::new(5);
     sim.run(async {
         let shared = Shared::new(sim.platform().clone(), no_cache());
@@ -130,8 +131,8 @@ fn a_poll_that_outlives_its_partition_leaves_no_stale_file_handle() {
 
 #[test]
 fn the_readable_end_never_moves_back_while_buffers_are_scarce() {
-    // A batch is appended, its head written, its end in flight: the next one must not take the
-    // head's buffer, or what a poll has served is gone for the next poll.
+    // The start of a batch is written while its end is in flight. The next batch must not take the
+    // buffer of that start, or data that one poll has served would be missing for the next.
     for seed in 0..40 {
         let sim = Sim::new(seed);
         sim.run(async {

@@ -1,4 +1,4 @@
-//! An index is a hint: whatever is wrong with it, every batch is found.
+//! An index is only a hint: every batch is found, however the index is damaged.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use corelog_storage::{Ack, From, LogConfig, PollError, SharedLimits};
 
 type DamageFn = fn(&Sim, PathBuf);
 
-/// What may be wrong with an index file. Same-shaped rows, nothing calls its neighbour.
+/// The ways to damage an index file, each with a name. The entries are independent of each other.
 const INDEX_DAMAGE: &[(&str, DamageFn)] = &[
     ("missing", |sim, index| sim.disk().delete(index).unwrap()),
     ("empty", |sim, index| sim.disk().truncate(index, 0).unwrap()),
@@ -67,7 +67,8 @@ fn lookups_are_correct_with_any_kind_of_index_damage() {
             let model = match how {
                 "killed" => {
                     let model = fill_and_kill(&sim, config.clone(), &sizes);
-                    // A killed life may have stored no index yet: the harm needs one.
+                    // The killed run may not have stored an index yet, and the test needs one to
+                    // damage.
                     sim.run(async {
                         open(sim.platform(), config.clone()).await.close().await.unwrap();
                     });
@@ -142,13 +143,14 @@ fn an_unusable_sealed_index_is_rebuilt_in_memory_and_on_disk() {
     }
 }
 
-/// An entry that names a place inside of a payload where something like a batch stands: the bytes
-/// there were verified with the batch that they belong to, and are no batch for all that.
+/// An index entry points into a payload that contains a forged batch. Those bytes were verified as
+/// part of the enclosing batch, but must not be accepted as a batch themselves.
 #[test]
 fn an_index_entry_that_points_into_a_verified_payload_is_rejected() {
     let config = LogConfig { index_step: 4096, ..small_segments() };
     let sim = Sim::new(9);
-    // Whole but for its checksums, and with the offset of the batch behind it.
+    // The forged batch is valid except for its checksums, and has the offset of the next real
+    // batch.
     let wanted = 8;
     let forged = [
         &BatchHeader {
@@ -201,7 +203,7 @@ fn the_index_of_a_damaged_sealed_segment_is_not_replaced() {
     sim.run(fill_and_close(sim.platform(), config.clone(), &[7_000; 200]));
     let index = sim.disk().contents(index_file(0)).unwrap();
     sim.disk().flip_bit(log_file(0), 50 * 7_304 + 300, 1).unwrap();
-    // A lie before the damage, so that there is a reason to make it again.
+    // Add a wrong index entry before the damage, to trigger a rebuild of the index.
     let entry = IndexEntry::decode(index[24 * 20..24 * 21].try_into().unwrap());
     let wrong_entry = IndexEntry { position: entry.position + 1, ..entry };
     sim.disk().overwrite(index_file(0), 24 * 20, &wrong_entry.encode()).unwrap();

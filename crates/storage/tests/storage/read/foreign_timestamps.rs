@@ -1,5 +1,5 @@
-//! Queries by time: any times that another server's files may hold, and the producers' times, which
-//! decide nothing.
+//! Lookups by time in files written by another server, whose timestamps may be in any order.
+//! Producers' origin timestamps affect no lookup.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -12,7 +12,8 @@ use corelog_io::sim::{Fault, Rng, Sim, errno};
 use corelog_io::{Clock, IoOp, Platform, Spawn};
 use corelog_storage::{Ack, From, LogConfig, PollError, Retention, SharedLimits};
 
-/// Batches with these times, as another server stored them, `each` to a segment.
+/// Writes segments as another server would, with one batch per timestamp and `each` batches per
+/// segment. Returns the batches' base offsets.
 fn write_segments(sim: &Sim, times: &[u64], payload: usize, each: usize) -> Vec<u64> {
     let mut files: Vec<(u64, Vec<u8>)> = Vec::new();
     for (i, time) in times.iter().enumerate() {
@@ -29,7 +30,7 @@ fn write_segments(sim: &Sim, times: &[u64], payload: usize, each: usize) -> Vec<
     (0..times.len() as u64).map(|i| i * 3).collect()
 }
 
-/// Index files beside planted segments, an entry for each batch.
+/// Writes an index file for every segment, with one entry per batch.
 fn write_indexes(sim: &Sim) {
     for segment in segment_offsets(sim) {
         let log = sim.disk().contents(log_file(segment)).unwrap();
@@ -56,7 +57,8 @@ async fn offset_at_time(log: &Log, time: u64) -> Option<u64> {
     (got.messages > 0).then(|| got.next - u64::from(got.messages))
 }
 
-/// Times worth asking for: all of them, those beside them, and the ends.
+/// Returns the timestamps to look up: each of `times`, its two neighbours, and the extremes of
+/// `u64`.
 fn probe_times(times: &[u64]) -> Vec<u64> {
     let beside = times.iter().flat_map(|t| [t.saturating_sub(1), *t, t.saturating_add(1)]);
     beside.chain([0, 1, u64::MAX - 1, u64::MAX]).collect()
@@ -88,19 +90,21 @@ fn lookups_match_a_linear_scan_when_timestamps_never_decrease() {
     }
 }
 
-/// Where a walk over all batches finds the first one at or after `time`: pairs of offset and time.
+/// Returns the offset of the first batch at or after `time`, by a linear scan. `batches` holds
+/// pairs of offset and timestamp.
 fn linear_lookup(batches: &[(u64, u64)], time: u64) -> Option<u64> {
     batches.iter().find(|(_, have)| *have >= time).map(|(offset, _)| *offset)
 }
 
-/// Time that went back in another server's files: nothing is refused, every answer is that of a walk,
-/// also behind batches of ours that follow, in this life and in later ones.
+/// Timestamps go backwards in another server's files. The log accepts the files, and every lookup
+/// matches a linear scan, also after new appends and after reopening.
 #[test]
 fn lookups_match_a_linear_scan_when_timestamps_go_backwards() {
     let wild = [100, 50, 200, 10, u64::MAX - 10, 0, 300, 299, 5];
     let mut rng = Rng::new(3);
     let random: Vec<u64> = (0..60).map(|_| rng.below(1_000)).collect();
-    // Some beyond our clock, some before it, and a clock that was set back now and then.
+    // Timestamps ahead of the local clock and behind it, and timestamps from a clock that was set
+    // back now and then.
     let beyond: Vec<u64> = (0..60).map(|i| [1 << 40, 1 << 60, 1][i % 3] + i as u64).collect();
     let set_back: Vec<u64> = (0..90).map(|i| 1_000 * (i / 30) + 45 * (i % 30)).collect();
     for times in [&wild[..], &random, &beyond, &set_back] {
@@ -118,7 +122,7 @@ fn lookups_match_a_linear_scan_when_timestamps_go_backwards() {
                             let found = offset_at_time(&log, time).await;
                             assert_eq!(found, linear_lookup(&all, time), "{what}, {moment}");
                         }
-                        // Ours, which ascend.
+                        // Append new batches, whose timestamps ascend.
                         for i in 0..5 * (1 - moment) {
                             let bytes = batch(i, &[rng.below(5_000) as usize]);
                             let appended = append_wait(&log, &bytes, Ack::Durable).await;
@@ -146,7 +150,7 @@ fn lookups_match_a_linear_scan_when_timestamps_go_backwards() {
     }
 }
 
-/// The first lookup walks what it must; the next ones read a step of the log each.
+/// The first lookup scans as much of the log as it must. Each later lookup reads only a small part.
 #[test]
 fn repeated_lookups_among_unordered_timestamps_read_little() {
     let mut rng = Rng::new(5);
@@ -161,7 +165,7 @@ fn repeated_lookups_among_unordered_timestamps_read_little() {
         assert_eq!(offset_at_time(&log, 9_300).await, linear_lookup(&all, 9_300));
         let first = read() - before;
         assert!((len..len + len / 8).contains(&first), "all was walked once: {first}");
-        // The indexes, which were not there, are made again where offsets are looked up.
+        // Lookups by offset rebuild the missing indexes.
         for offset in [100, 1_000, 2_000, 2_600] {
             poll(&log, From::Offset(offset), 1, 1).await.unwrap();
             sim.clock().sleep(Duration::from_secs(1)).await;
@@ -171,7 +175,7 @@ fn repeated_lookups_among_unordered_timestamps_read_little() {
             assert_eq!(offset_at_time(&log, time).await, linear_lookup(&all, time), "{time}");
             assert!(read() - before < 200_000, "{}", read() - before);
         }
-        // Two that come at once walk it once.
+        // Concurrent lookups share one scan.
         let log = reopen_without_cache(&sim, log).await;
         let before = read();
         for _ in 0..2 {
@@ -190,12 +194,12 @@ async fn reopen_without_cache(sim: &Sim, log: Log) -> Log {
     open_without_cache(sim).await
 }
 
-/// Damage among them is stepped over; only where it may hide the answer it is the answer.
+/// A lookup skips a damaged batch. It reports the damage only if that batch might be the result.
 #[test]
 fn damage_among_unordered_timestamps_hides_no_other_batch() {
     let times: Vec<u64> = (0..60).map(|i| 100 * i + [0, 250, 30][i as usize % 3]).collect();
-    // The first of the log, one that time rose to, one that it did not, the last of a segment and
-    // the first of the next.
+    // The damaged batch is, in turn: the first of the log, one with a new highest timestamp, one
+    // without, the last of a segment, and the first of the next.
     for (damaged, hides) in [(0, true), (7, true), (20, false), (28, true), (29, false)] {
         let sim = Sim::new(6);
         let offsets = write_segments(&sim, &times, 2_000, 29);
@@ -228,7 +232,8 @@ fn damage_among_unordered_timestamps_hides_no_other_batch() {
     }
 }
 
-/// The offset that a lookup of `time` returns, if any, for each read that `fault` can affect.
+/// Looks up `time` with `fault` injected at each read in turn, and returns the offsets that
+/// successful lookups found.
 fn lookup_results_with_fault(
     fault: &Fault,
     times: &[u64],
@@ -278,7 +283,8 @@ fn a_misread_length_does_not_hide_an_intact_batch() {
     let length = sim.disk().contents(log_file(0)).unwrap().len() / 3 + BATCH_LENGTH.at;
     sim.run(async {
         let (log, platform) = (open_without_cache(&sim).await, sim.platform().clone());
-        // The length exceeds the file until the scan has tried to read that much.
+        // Corrupt the length so that it exceeds the file, and restore it once the scan has tried to
+        // read that much.
         sim.disk().flip_bit(log_file(0), length as u64 + 2, 0).unwrap();
         let delay = Fault::delay(Duration::from_secs(2));
         sim.disk().inject(delay.of(IoOp::Read).on(".log").from_nth(2));
@@ -305,8 +311,8 @@ fn zeroed_batches_at_the_end_are_reported_as_corrupt() {
     }
 }
 
-/// What a producer writes as its own time is given back as it came, and decides neither lookups nor
-/// the age of a segment.
+/// A producer's origin timestamp is returned unchanged. It affects neither lookups nor the age of a
+/// segment.
 #[test]
 fn origin_timestamps_affect_neither_lookups_nor_segment_age() {
     let ten_years = 10 * 365 * 86_400 * 1_000_000_u64;
@@ -345,7 +351,8 @@ fn origin_timestamps_affect_neither_lookups_nor_segment_age() {
     });
 }
 
-/// Five segments of four batches, all older than two hours but for the second one, a minute old.
+/// Writes five segments of four batches. The second batch is a minute old, and all others are two
+/// hours old.
 fn write_segments_with_one_recent_batch(sim: &Sim) {
     let now_us = sim.clock().now_us();
     let times: Vec<u64> = (0..20)
@@ -358,8 +365,8 @@ fn write_segments_with_one_recent_batch(sim: &Sim) {
 const MINUTE: Duration = Duration::from_secs(60);
 const HOUR: Duration = Duration::from_secs(3_600);
 
-/// Time went back inside of a segment: it goes when its youngest batch is old, not its last one. Each
-/// pass reads one segment at most, and none twice.
+/// If timestamps go backwards within a segment, it expires by its newest batch, not by its last.
+/// Each retention pass scans at most one segment, and no segment is scanned twice.
 #[test]
 fn a_segment_expires_only_when_its_newest_batch_does() {
     let sim = Sim::new(8);
@@ -388,7 +395,7 @@ fn a_segment_expires_only_when_its_newest_batch_does() {
     });
 }
 
-/// A batch that cannot be read, of whatever time, counts as old as the opening.
+/// A damaged or unreadable batch is treated as if it had been written when the log was opened.
 #[test]
 fn retention_treats_an_unreadable_batch_as_written_at_startup() {
     for damaged in [true, false] {
@@ -407,7 +414,7 @@ fn retention_treats_an_unreadable_batch_as_written_at_startup() {
             sim.clock().sleep(HOUR - MINUTE).await;
             assert_eq!(log.retain(rule).await.unwrap().segments, 0, "{damaged}");
             sim.clock().sleep(MINUTE).await;
-            // With the one behind it, which was looked at then.
+            // The next segment, which this pass scans, is deleted too.
             assert_eq!(log.retain(rule).await.unwrap().segments, 2, "{damaged}");
             log.close().await.unwrap();
         });

@@ -1,5 +1,5 @@
-//! What a poll holds while it waits: buffers are finite, and polls that hold what is not counted
-//! may all wait for each other's.
+//! The buffers that a poll holds while it waits. Buffers are finite, so polls that hold unaccounted
+//! buffers could deadlock.
 
 use std::cell::Cell;
 use std::future::{Future, poll_fn};
@@ -13,7 +13,7 @@ use corelog_io::sim::{Fault, Sim, errno};
 use corelog_io::{Clock, IoOp, Platform, Spawn};
 use corelog_storage::{Ack, From, LogConfig, PollError, SharedLimits};
 
-/// Nothing is kept for readers, and windows are small.
+/// Returns limits with no cache, no read-ahead and small read windows.
 fn no_cache_limits() -> SharedLimits {
     SharedLimits {
         cache_bytes: 0,
@@ -23,14 +23,15 @@ fn no_cache_limits() -> SharedLimits {
     }
 }
 
-/// Most bytes that reads had filled and somebody held, while a read was on its way.
+/// Runs `work`, and returns its result and the peak number of read buffer bytes that were held
+/// while it waited for I/O.
 async fn peak_held_read_bytes<T>(sim: &Sim, work: impl Future<Output = T>) -> (T, usize) {
     let (most, done) = (Rc::new(Cell::new(0)), Rc::new(Cell::new(false)));
     let (seen, ended) = (Rc::clone(&most), Rc::clone(&done));
     let platform = sim.platform().clone();
     sim.platform().spawn().spawn(async move {
         while !ended.get() {
-            // Every operation takes 1,000 us: in between all who want something wait.
+            // Every operation takes 1,000 us, so these samples fall while all tasks are waiting.
             platform.clock().sleep(Duration::from_micros(333)).await;
             seen.set(seen.get().max(platform.disk().read_bytes_held()));
         }
@@ -44,7 +45,7 @@ async fn peak_held_read_bytes<T>(sim: &Sim, work: impl Future<Output = T>) -> (T
 fn a_scanning_poll_releases_the_buffers_that_it_has_passed() {
     let sim = Sim::new(1);
     sim.run(fill_and_close(sim.platform(), small_segments(), &[20_000; 60]));
-    // Without an index everything before is walked.
+    // Without an index, the poll scans all earlier batches.
     sim.disk().delete(index_file(0)).unwrap();
     sim.run(async {
         let (log, _) =
@@ -100,7 +101,7 @@ fn a_poisoned_partition_releases_the_buffers_of_unwritten_batches() {
     });
 }
 
-/// Design: an idle partition holds at most its tail block, and the cache its budget.
+/// By design, an idle partition holds at most its tail block, and the cache at most its budget.
 #[test]
 fn an_idle_partition_holds_no_buffers_beyond_the_cache_budget() {
     for (seed, enforce_fsync) in [(4, true), (5, false)] {
@@ -126,7 +127,7 @@ fn an_idle_partition_holds_no_buffers_beyond_the_cache_budget() {
                 }
                 log.flush(Ack::Written).await.unwrap();
                 sim.clock().sleep(Duration::from_secs(2)).await;
-                // But for the block that the shard keeps apart.
+                // Exclude the one block that the shard keeps in reserve.
                 let held = sim.disk().buffers().used() - 4096;
                 assert!(held <= cache_bytes, "{held} bytes held, {cache_bytes} may be");
                 log.close().await.unwrap();
@@ -135,7 +136,8 @@ fn an_idle_partition_holds_no_buffers_beyond_the_cache_budget() {
     }
 }
 
-/// Both want the same window, the second poll runs first when its read has failed.
+/// Two polls need the same read window. When the shared read fails, the poll that did not start it
+/// runs first.
 #[test]
 fn polls_that_share_a_failed_read_retry_it_or_return_its_error() {
     for (times, fails) in [(1, false), (u64::MAX, true)] {
@@ -185,7 +187,8 @@ fn polls_that_share_a_failed_read_retry_it_or_return_its_error() {
     }
 }
 
-/// Readers that sit on all of the shard's write buffers hold up no close, and no mark.
+/// Readers that hold all of the shard's write buffers block neither a close nor the storing of the
+/// durable mark.
 #[test]
 fn a_close_succeeds_while_readers_hold_all_buffers() {
     let sim = Sim::new(7);

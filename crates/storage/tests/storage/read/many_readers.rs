@@ -1,4 +1,5 @@
-//! Device bytes read per stored byte consumed, with many sequential readers in the default cache.
+//! Read amplification (bytes read from the device per stored byte consumed), with many sequential
+//! readers and the default cache.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -10,7 +11,8 @@ use corelog_storage::{Ack, From, LogConfig, Place, Shared, SharedLimits};
 
 use crate::common::*;
 
-/// Each reader takes `messages` of 1,000 bytes of its own, `per_poll` at a time, with random pauses.
+/// Each reader consumes its own range of `messages` messages of 1,000 bytes, `per_poll` at a time,
+/// with random pauses. Asserts that read amplification is at most 1.25.
 fn check_read_amplification(
     partitions: u64,
     readers: u64,

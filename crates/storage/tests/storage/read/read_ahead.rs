@@ -1,4 +1,5 @@
-//! Reads that are made ahead of readers and shared by them, on a disk that counts, delays and fails.
+//! Read-ahead and reads that are shared between polls, tested on a disk that counts, delays and
+//! fails reads.
 
 use std::future::{Future, poll_fn};
 use std::pin::pin;
@@ -14,7 +15,7 @@ use corelog_storage::{Ack, From, LogConfig, Place, PollError, Shared, SharedLimi
 const PAYLOAD_LEN: usize = 20_000;
 const BATCHES: u64 = 300;
 
-/// Windows of 128 KiB; room for `ahead` bytes ahead.
+/// Returns limits with read windows of 128 KiB and a read-ahead budget of `ahead` bytes.
 fn read_ahead_limits(ahead: usize) -> SharedLimits {
     SharedLimits {
         cache_bytes: 4 << 20,
@@ -24,7 +25,8 @@ fn read_ahead_limits(ahead: usize) -> SharedLimits {
     }
 }
 
-/// A closed log of one segment, 6 MB.
+/// Writes and closes a log with one segment of 6 MB, and makes every later disk operation take 1
+/// ms.
 fn write_6_mb_log(sim: &Sim) -> Model {
     let batches = vec![PAYLOAD_LEN; BATCHES as usize];
     let model = sim.run(fill_and_close(sim.platform(), LogConfig::default(), &batches));
@@ -62,7 +64,7 @@ async fn read_and_compare(
     Ok(())
 }
 
-/// Bytes of log files read since the count was `before`.
+/// Returns the bytes read from segment files since the counter was `before`.
 fn bytes_read_since(log: &Log, before: u64) -> u64 {
     log.stats().disk_read_bytes - before
 }
@@ -95,7 +97,7 @@ fn random_polls_cause_no_read_ahead_and_a_short_scan_causes_little() {
     write_6_mb_log(&sim);
     sim.run(async {
         let (log, shared) = open_with_shared(&sim, read_ahead_limits(1 << 20)).await;
-        // One batch each, far from one another.
+        // Poll single batches that are far apart.
         for offset in [10, 200, 90, 280] {
             assert_eq!(poll(&log, From::Offset(offset), 1, 1).await.unwrap().messages, 1);
         }
@@ -120,7 +122,8 @@ fn ten_readers_that_follow_each_other_read_the_file_once() {
     let model = write_6_mb_log(&sim);
     sim.run(async {
         let (log, shared) = open_with_shared(&sim, read_ahead_limits(512 << 10)).await;
-        // Each a few polls behind the one before, in a cache smaller than the log.
+        // Each reader lags a few polls behind the previous one, and the cache is smaller than the
+        // log.
         for step in 0..BATCHES / 10 + 10 {
             for lag in 0..10 {
                 let Some(at) = step.checked_sub(lag) else { continue };
@@ -206,12 +209,13 @@ fn a_read_ahead_error_reaches_only_a_poll_that_needs_the_data() {
     sim.run(async {
         let (log, _) = open_with_shared(&sim, read_ahead_limits(1 << 20)).await;
         read_and_compare(&log, &model, 0, 20).await.unwrap();
-        // Reads that are made ahead from here on fail once: each is made again when it is needed.
+        // The next three read-ahead reads fail. Each is repeated when a poll needs its data.
         let fault = sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Read).on(".log").times(3));
         read_and_compare(&log, &model, 20, 150).await.unwrap();
         assert_eq!(sim.disk().hits(fault), 3);
         sim.clock().sleep(Duration::from_millis(50)).await;
-        // From here on for ever: what was read ahead is served, then the error is the poll's.
+        // Now all reads fail. The data already read ahead is served, and then a poll returns the
+        // error.
         let fault = sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Read).on(".log").for_ever());
         let (at, error) = read_and_compare(&log, &model, 150, BATCHES).await.unwrap_err();
         assert!(at > 155 && at < BATCHES, "{at}");
@@ -241,8 +245,8 @@ fn a_bit_flipped_during_read_ahead_is_neither_served_nor_cached() {
                 next = at;
             }
             assert_eq!(sim.disk().hits(fault), 1);
-            // Not named where a good prefix was served, nor where the bit stood in the part of a
-            // block that belongs to the batch before.
+            // No error is returned if the poll could serve the intact batches before the flip, or
+            // if the flipped bit was in the part of a block that belongs to the previous batch.
             assert!(log.stats().corrupt_reads <= 1 && errors <= log.stats().corrupt_reads);
         });
     }
@@ -340,7 +344,7 @@ fn a_timestamp_lookup_reports_only_damage_on_its_search_path() {
     let model = sim.run(fill_and_close(sim.platform(), small_segments(), &[60_000; 80]));
     let segments = segment_offsets(&sim);
     assert!(segments.len() >= 5);
-    // The first batch of every segment but the first and the last.
+    // Damage the first batch of every segment except the first and the last.
     for segment in &segments[1..segments.len() - 1] {
         sim.disk().flip_bit(log_file(*segment), 300, 1).unwrap();
     }
@@ -379,7 +383,7 @@ fn a_sequential_reader_sees_every_batch_during_appends_and_rolls() {
                 let bytes = random_batch(&mut rng, 30_000);
                 let appended = append_wait(&log, &bytes, Ack::Written).await;
                 model.push(bytes, appended);
-                // Mostly behind what memory holds.
+                // The reader mostly lags behind the batches that are still in memory.
                 while model.end() - next > rng.below(200) {
                     let max = rng.between(1, 200_000) as usize;
                     let got = poll(&log, From::Offset(next), u32::MAX, max).await.unwrap();
@@ -423,12 +427,12 @@ fn a_failed_window_read_is_retried_for_only_the_requested_batch() {
     let model = write_6_mb_log(&sim);
     sim.run(async {
         let (log, _) = open_with_shared(&sim, read_ahead_limits(0)).await;
-        // The read of the whole window fails, the one of the batch alone does not.
+        // The read of the whole window fails, but the retry for the batch alone succeeds.
         let fault = sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Read).on(".log"));
         let got = poll(&log, From::Offset(100), 1, 1).await.unwrap();
         assert_same_batch(&got.batches()[0], &model.batches[100].0, model.batches[100].1);
         assert_eq!(sim.disk().hits(fault), 1);
-        // Where that one fails as well, the error is the poll's.
+        // If the retry fails too, the poll returns the error.
         let fault = Fault::fail(errno::EIO).of(IoOp::Read).on(".log");
         let fault = sim.disk().inject(fault.for_ever());
         let error = poll(&log, From::Offset(200), 1, 1).await.unwrap_err();
@@ -445,7 +449,8 @@ fn a_cached_window_is_not_used_for_data_written_after_it_was_read() {
         let limits = SharedLimits { cache_bytes: 512 << 10, ..read_ahead_limits(128 << 10) };
         let (log, _) = open_with_shared(&sim, limits).await;
         let mut model = Model::default();
-        // The last block of each last window is read when it is full to a part only, and kept.
+        // In each round, the last window is read and cached while its last block is only partly
+        // filled.
         for round in 0..10 {
             for tag in 0..20 {
                 let bytes = batch(round * 100 + tag, &[PAYLOAD_LEN]);
@@ -458,7 +463,8 @@ fn a_cached_window_is_not_used_for_data_written_after_it_was_read() {
             }
         }
         assert!(log.stats().disk_read_bytes > 0);
-        // What is behind the window's end would be taken for damage, and the poll ends before it.
+        // Using a cached window beyond its end would look like damage, and the poll would stop
+        // early.
         assert_eq!(log.stats().corrupt_reads, 0);
     });
 }

@@ -1,4 +1,4 @@
-//! A shard's reads take turns at the device.
+//! A shard queues its reads and limits how many are in flight.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -10,7 +10,8 @@ use corelog_storage::{Ack, From, LogConfig, Place, Shared, SharedLimits};
 
 use crate::common::*;
 
-/// Logs in `/0/`, `/1/` and so on, each with `batches` of 100 KB, none of them cached.
+/// Opens `count` logs in `/0/`, `/1/` and so on. Each has `batches` batches of 100 KB, none of them
+/// cached.
 async fn cold_logs(sim: &Sim, count: u64, batches: u64) -> (Shared<SimPlatform>, Vec<Log>) {
     let shared = Shared::new(sim.platform().clone(), SharedLimits::default());
     let (bytes, mut logs) = (batch(1, &[1000; 100]), Vec::new());
@@ -25,7 +26,8 @@ async fn cold_logs(sim: &Sim, count: u64, batches: u64) -> (Shared<SimPlatform>,
     (shared, logs)
 }
 
-/// Reads each log to its end in polls of 2 MiB. Returns the count of readers that have finished.
+/// Spawns a task per log that reads it to its end in polls of 2 MiB. Returns a counter of the tasks
+/// that have finished.
 fn spawn_readers(sim: &Sim, logs: &[Log]) -> Rc<Cell<usize>> {
     let finished = Rc::new(Cell::new(0));
     for log in logs {

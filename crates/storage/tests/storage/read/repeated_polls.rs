@@ -1,5 +1,5 @@
-//! Polls are functions of their place: asked again they say the same, whatever was asked in between;
-//! at the end, over a reopening, and while segments are begun.
+//! A poll's result depends only on its start position, not on earlier polls. This also holds at the
+//! end of the log, after reopening, and during segment rolls.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -19,7 +19,8 @@ fn repeated_polls_return_the_same_bytes_in_any_order() {
             let limits = SharedLimits { cache_bytes, ..SharedLimits::default() };
             let opened = open_with_limits(sim.platform(), small_segments(), limits).await;
             let (log, _) = opened.unwrap();
-            // In one segment and in two, forwards and backwards, on and off the way of a reader.
+            // The pairs cover one segment and two, forward and backward jumps, and sequential and
+            // random access.
             for (a, b) in [(5, 6), (6, 5), (5, 200), (200, 5), (0, 299), (299, 0), (110, 112)] {
                 let mut first: Option<[PollResult; 2]> = None;
                 for _ in 0..3 {
@@ -40,11 +41,12 @@ fn repeated_polls_return_the_same_bytes_in_any_order() {
     }
 }
 
-/// A reader that goes on where it stopped gets every offset once, over a reopening that leaves the
-/// last batch in memory only, with the log's end on and around the edges of blocks and segments.
+/// A reader that continues where it stopped gets every offset exactly once after reopening, even if
+/// the last batch is only in memory. The log ends on and around block and segment boundaries.
 #[test]
 fn a_reader_gets_every_offset_exactly_once_after_reopening() {
-    // Batches of 304 bytes and more: 4096 - 304, one less and one more, and the same of a segment.
+    // Headers take 304 bytes, so these batches end one byte before, on, and one byte after each
+    // boundary.
     let edges = [4096_usize, 8192, 1 << 20];
     let lengths = edges.iter().flat_map(|edge| [edge - 305, edge - 304, edge - 303]);
     for (round, length) in lengths.enumerate() {
@@ -93,7 +95,8 @@ fn a_reader_gets_every_offset_exactly_once_after_reopening() {
     }
 }
 
-/// The end, asked for in every way a thousand times while segments are begun one after the other.
+/// Polls the end of the log in every way, at least a thousand times, while segments roll
+/// continuously.
 #[test]
 fn polls_find_the_end_of_the_log_during_segment_rolls() {
     let sim = Sim::new(3);
@@ -131,7 +134,8 @@ fn polls_find_the_end_of_the_log_during_segment_rolls() {
     });
 }
 
-/// The first thing that ever happens to a partition goes wrong: what follows has its place.
+/// The very first append to a partition fails. Later appends must still get the right offsets and
+/// be readable.
 #[test]
 fn a_failed_first_append_does_not_affect_later_appends() {
     for (code, op) in [(errno::ENOSPC, IoOp::Allocate), (errno::EIO, IoOp::Write)] {
@@ -150,7 +154,7 @@ fn a_failed_first_append_does_not_affect_later_appends() {
                     true => log.reopen().await.unwrap().0,
                     false => log,
                 };
-                // And one that nobody waits for.
+                // An append whose reply is dropped.
                 drop(append(&log, &batch(2, &[50]), Ack::Durable));
                 let bytes = batch(3, &[60]);
                 let appended = append_wait(&log, &bytes, Ack::Durable).await;

@@ -1,11 +1,12 @@
-//! Who steps over damage gets everything behind it: no more is lost than what is damaged.
+//! A reader that skips damage gets every batch after it. Only the damaged batches are lost.
 
 use crate::common::*;
 use corelog_io::IoOp;
 use corelog_io::sim::{Fault, Rng, Sim, errno};
 use corelog_storage::{Ack, From, LogConfig, PollError};
 
-/// Polls everything, stepping over damage: base offsets served, and how often damage was met.
+/// Polls the whole log and skips damage. Returns the base offsets of the served batches and the
+/// number of damage errors.
 async fn read_skipping_damage(log: &Log) -> (Vec<u64>, usize) {
     let (mut next, mut offsets, mut damages) = (0, Vec::new(), 0);
     loop {
@@ -29,13 +30,14 @@ async fn read_skipping_damage(log: &Log) -> (Vec<u64>, usize) {
     }
 }
 
-/// Batches of one message each, many between two index entries: whatever is damaged in one (its
-/// length, its offset, a payload), the next one is where reading goes on.
+/// The batches have one message each, with many batches between two index entries. Whichever part
+/// of a batch is damaged, reading resumes at the next batch.
 #[test]
 fn one_damaged_batch_hides_no_other() {
     const COUNT: u64 = 60;
     for victim in [0, 1, 17, 58, 59] {
-        // The fields that a walk goes by, a reserved byte, the frame's header and its payload.
+        // The bytes are in the header fields that a scan relies on, a reserved field, the frame's
+        // header and its payload.
         for byte in [0, 8, 9, 16, 40, 100, 256, 280, 310] {
             let sim = Sim::new(victim);
             let config = LogConfig::default();
@@ -53,11 +55,11 @@ fn one_damaged_batch_hides_no_other() {
     }
 }
 
-/// A damaged batch's header or its frames show where the next one begins.
+/// Either the header or the frames of a damaged batch show where the next batch begins.
 #[test]
 fn two_damaged_batches_hide_none_between_them() {
     const COUNT: u64 = 30;
-    // A bit of the offset, and one of the payload.
+    // Positions within a batch: a byte of the base offset, and a byte of the payload.
     const HEADER_BYTE: u64 = 8;
     const PAYLOAD_BYTE: u64 = 310;
     for (first, second) in [(0, 2), (3, 4), (3, 10), (20, 29), (0, 29)] {
@@ -85,8 +87,8 @@ fn two_damaged_batches_hide_none_between_them() {
     }
 }
 
-/// Sectors that the device does not give back hide the batches that stand in their blocks, and no
-/// other, whatever the index knows; when they can be read again, so can the batches.
+/// Unreadable sectors hide only the batches that overlap their blocks, whatever the index step.
+/// Those batches are served again once the sectors are readable.
 #[test]
 fn unreadable_sectors_hide_no_other_batch() {
     let mut rng = Rng::new(1);
@@ -99,7 +101,7 @@ fn unreadable_sectors_hide_no_other_batch() {
         let model = sim.run(fill_and_close(sim.platform(), config.clone(), &sizes));
         let starts = batch_positions(&model);
         let len = *starts.last().unwrap();
-        // One block, or a few side by side, anywhere; and another one far behind.
+        // The bad blocks are a short run at a random position, and one more block much later.
         let blocks = len.div_ceil(4096);
         let first = rng.below(blocks);
         let near = first..(first + rng.between(1, 3)).min(blocks);
@@ -128,7 +130,8 @@ fn unreadable_sectors_hide_no_other_batch() {
     }
 }
 
-/// A message's payload that is a batch of just this place does not pass for a batch of the log.
+/// A payload that contains a valid batch with the expected next offset is not mistaken for a batch
+/// of the log.
 #[test]
 fn reading_does_not_resume_at_a_batch_embedded_in_a_payload() {
     let sim = Sim::new(1);
@@ -137,7 +140,7 @@ fn reading_does_not_resume_at_a_batch_embedded_in_a_payload() {
         fill_and_close(sim.platform(), config.clone(), &[500, 2_000, 500]).await;
         sim.disk().contents(log_file(0)).unwrap()
     });
-    // The third batch, whole, in the middle of the second one's payload.
+    // Copy the whole third batch into the middle of the second batch's payload.
     let (third, second) = (bytes.len() - (256 + 48 + 500), 256 + 48 + 500);
     let copy = bytes[third..].to_vec();
     bytes[second + 256 + 48 + 100..][..copy.len()].copy_from_slice(&copy);

@@ -1,4 +1,5 @@
-//! Recovery tells an altered tail from a torn one.
+//! Recovery distinguishes a torn tail, which a crash can leave, from an altered one, which no crash
+//! explains.
 
 use std::path::PathBuf;
 
@@ -9,12 +10,12 @@ use corelog_testkit::campaign_cases;
 
 use crate::common::*;
 
-/// The files of a killed partition with two batches above its mark.
+/// The files of a killed partition with two batches above its durable mark.
 struct KilledPartition {
     config: LogConfig,
     manifest_path: Vec<u8>,
     log: Vec<u8>,
-    /// Where the second batch begins and ends.
+    /// The start position of the second batch. `end` is its end position.
     start: usize,
     end: usize,
 }
@@ -51,7 +52,8 @@ impl KilledPartition {
         sim
     }
 
-    /// Recovers, and returns the durable copy of an altered tail.
+    /// Runs recovery and cuts the power. Returns the quarantined copy of the tail if recovery
+    /// classified it as altered.
     fn recover(&self, sim: &Sim) -> Option<Vec<u8>> {
         let end = sim.run(async { open(sim.platform(), self.config.clone()).await.bounds().end });
         sim.disk().power_cut(1);
@@ -65,7 +67,8 @@ impl KilledPartition {
 
 #[test]
 fn every_flipped_bit_of_the_last_batch_is_detected() {
-    // A blank sector inside a frame; a header across sectors; a frame that ends in a blank sector.
+    // The cases: an all-zero sector inside a frame, a header that spans two sectors, and a frame
+    // that ends in an all-zero sector.
     let cases: [(bool, usize, &[&[u8]]); 3] =
         [(true, 600, &[b"a", &[0; 600], b"z"]), (false, 500, &[b"abc"]), (true, 730, &[b""])];
     for (enforce_fsync, start, payloads) in cases {
@@ -79,7 +82,8 @@ fn every_flipped_bit_of_the_last_batch_is_detected() {
 
 #[test]
 fn no_combination_of_unwritten_sectors_counts_as_altered() {
-    // Sector boundaries in every field of the batch header and of the first frame header.
+    // These start positions put a sector boundary in every field of the batch header and of the
+    // first frame header.
     for start in (720..=768).chain(970..=1024) {
         let killed = KilledPartition::new(start % 2 == 0, start, &[&[1; 500], b"", &[1; 100]]);
         for lost in 1..16 {
@@ -151,7 +155,7 @@ fn a_torn_tail_does_not_mix_with_the_batches_that_replace_it() {
 
 #[test]
 fn an_outdated_durable_mark_loses_no_intact_batch_of_a_closed_segment() {
-    // The bit is in the offset, the length or the payload.
+    // The flipped bit is in the offset, the length or the payload.
     for (enforce_fsync, byte, has_rolled) in
         [(true, 8, false), (false, 32, false), (false, 400, false), (false, 400, true)]
     {

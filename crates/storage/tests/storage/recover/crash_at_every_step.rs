@@ -1,5 +1,6 @@
-//! A life in which everything happens that replaces or removes files - rolls, indexes made again, a
-//! trim, a close - ends at each of its operations: nothing that was answered is missing.
+//! Crashes a workload at each of its disk operations, and checks that no acknowledged data is lost.
+//! The workload does everything that replaces or removes files: rolls, an index rebuild, a trim and
+//! a close.
 
 use std::cell::{Cell, RefCell};
 use std::time::Duration;
@@ -13,7 +14,7 @@ fn config(preallocate_segments: bool) -> LogConfig {
     LogConfig { index_step: 16 << 10, preallocate_segments, ..small_segments() }
 }
 
-/// Three sealed segments and a part of a fourth, closed, one of the indexes lost.
+/// Returns a closed log with three sealed segments and part of a fourth. One index is missing.
 fn initial_image() -> (Image, Model) {
     let sim = Sim::new(1);
     let model = sim.run(fill_and_close(sim.platform(), config(false), &[300_000; 14]));
@@ -21,13 +22,14 @@ fn initial_image() -> (Image, Model) {
     (sim.disk().image_of_power_cut(1), model)
 }
 
-/// The life. `start` is what trims have answered.
+/// Runs the workload. Sets `start` to the start offset that the trim has acknowledged.
 async fn run_workload(sim: &Sim, preallocate: bool, model: &RefCell<Model>, start: &Cell<u64>) {
     let limits = SharedLimits { cache_bytes: 0, ..SharedLimits::default() };
     let opened = open_with_limits(sim.platform(), config(preallocate), limits).await;
     let (log, _) = opened.unwrap();
     let segments = segment_offsets(sim);
-    // Nothing leads there: the index is made again beside what follows.
+    // This segment has no index, so the poll starts a rebuild that runs alongside the appends
+    // below.
     poll(&log, From::Offset(segments[2] - 1), 1, 1).await.unwrap();
     for tag in 100..108 {
         let bytes = batch(tag, &[300_000]);
@@ -72,7 +74,8 @@ fn no_acknowledged_data_is_lost_by_a_crash_at_any_step() {
     }
 }
 
-/// Everything from the start on is there, once and in order, and appends go on; gives the start.
+/// Asserts that every batch from the start offset on is present, once and in order, and that
+/// appends succeed. Returns the start offset.
 fn check_recovered_log(sim: &Sim, mut model: Model, start: u64, context: &str) -> u64 {
     let mut first = 0;
     for round in 0..2 {

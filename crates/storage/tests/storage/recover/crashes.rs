@@ -1,7 +1,8 @@
-//! Kills and power cuts at any moment: what was answered stands, offsets and time go on.
+//! Kills and power cuts at any moment. Acknowledged batches survive, and offsets and timestamps
+//! keep increasing.
 //!
-//! The oracle knows the contract only: acknowledged batches in a list, and four questions - present,
-//! in order, gap-free, byte-identical.
+//! The oracle knows only the contract. It keeps a list of acknowledged batches, and checks that
+//! they are present, in order, gap-free and byte-identical.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -15,14 +16,14 @@ use corelog_io::{Clock, Platform};
 use corelog_storage::{Ack, Appended, From, LogConfig, SharedLimits};
 use corelog_testkit::campaign_seeds;
 
-/// What the world knows after some lives of one partition.
+/// The expected state of one partition across several runs.
 #[derive(Default)]
 struct Oracle {
-    /// By base offset: the producer's bytes and the answer, for what must survive.
+    /// The batches that must survive, by base offset: the producer's bytes and the append result.
     must_survive: BTreeMap<u64, (Bytes, Appended)>,
-    /// Highest timestamp ever stamped and seen.
+    /// The highest timestamp of any acknowledged batch.
     max_timestamp: u64,
-    /// Offsets below this were safe at the last crash: never used again.
+    /// Offsets below this had to survive the last crash, and must never be reused.
     surviving_end: u64,
 }
 
@@ -32,7 +33,7 @@ enum Crash {
     PowerCut,
 }
 
-/// One life: random work until the crash. Gives every append that was made with its answer.
+/// Runs random appends, flushes and polls. Records every append and its reply in `sent`.
 async fn run_random_workload(
     platform: &SimPlatform,
     log: &Log,
@@ -63,7 +64,8 @@ async fn run_random_workload(
 }
 
 impl Oracle {
-    /// Checks a freshly opened log: everything kept is there, and what else is there was appended.
+    /// Checks a freshly opened log: it holds every batch that must survive, and otherwise only
+    /// batches that were appended.
     async fn check(&mut self, log: &Log, sent: &[(Bytes, Ack, Reply)], seed: u64) {
         let marks = log.watermarks();
         assert!(
@@ -96,7 +98,8 @@ impl Oracle {
             assert_eq!(frames[..], bytes[256..], "seed {seed}: batch at {offset} differs");
         }
         self.assert_no_unknown_batches(&found, sent, seed);
-        // What is there now is durable: it was made so before it was shown.
+        // Recovery made these batches durable before serving them, so they must survive from now
+        // on.
         for (offset, (header, frames)) in found {
             let mut bytes = vec![0; 256];
             bytes.extend_from_slice(&frames);
@@ -120,7 +123,7 @@ impl Oracle {
         }
     }
 
-    /// Takes over what was answered before the crash.
+    /// Records the acknowledged batches that must survive this kind of crash.
     fn record_crash(&mut self, sent: &[(Bytes, Ack, Reply)], crash: Crash, enforce_fsync: bool) {
         for (bytes, ack, reply) in sent {
             let Some(appended) = reply.ok() else { continue };
@@ -165,13 +168,13 @@ fn run_crash_cycles(seed: u64, count: usize) {
             if inner.chance(1, 3) {
                 log.close().await.unwrap();
             } else {
-                // Idle until the steps are used up: the crash comes at any moment.
+                // Idle until the step limit is reached, so that the crash can come at any moment.
                 loop {
                     sim.clock().sleep(Duration::from_millis(10)).await;
                 }
             }
         };
-        // Half of the crashes hit the open itself or the first appends.
+        // Half of the crashes hit the startup or the first appends.
         let steps = if rng.chance(1, 2) { steps / 10 } else { steps };
         let _ = sim.run_until_halt(steps, body);
         let crash = if rng.chance(1, 2) { Crash::Kill } else { Crash::PowerCut };
@@ -207,7 +210,7 @@ fn run_crash_cycles(seed: u64, count: usize) {
     }
 }
 
-/// Seeds in one run; more through `CORELOG_SEEDS`, which long campaigns set.
+/// Returns the seeds to test. Long campaigns set `CORELOG_SEEDS` to get more.
 fn seeds() -> std::ops::Range<u64> {
     std::env::var("CORELOG_SEEDS")
         .ok()

@@ -1,4 +1,5 @@
-//! Torn tails, damage in the middle, lying indexes, foreign files: found, named, contained.
+//! Recovery detects, reports and contains torn tails, damage inside a log, and files from other
+//! servers.
 
 use crate::common::*;
 use bytes::Bytes;
@@ -38,7 +39,7 @@ fn lost_pages_or_sectors_in_the_last_batch_count_as_a_torn_tail() {
         .collect();
     let sectors: Vec<u64> = (from / 512..=(to - 1) / 512).collect();
     cases.extend(sectors.iter().map(|s| vec![(s * 512, s * 512 + 512)]));
-    // Of the sectors there are too many subsets: some hundred of them.
+    // There are too many subsets of sectors to try them all, so sample 300.
     let mut rng = Rng::new(1);
     cases.extend((0..300).map(|i| {
         let lost = sectors.iter().filter(|_| rng.chance(1 + i % 7, 8));
@@ -49,7 +50,8 @@ fn lost_pages_or_sectors_in_the_last_batch_count_as_a_torn_tail() {
         let sim = Sim::new(seed as u64);
         let model = fill_and_kill(&sim, LogConfig::default(), &sizes);
         for (start, end) in case {
-            // What stood before the batch in the same sector was written before: it stays.
+            // Bytes in the same sector that precede the batch were written earlier, so they
+            // survive.
             sim.disk().zero(log_file(0), (*start).max(from)..(*end).min(to)).unwrap();
         }
         assert_recovers_prefix(&sim, &model, 1, &format!("{case:?}"));
@@ -58,8 +60,9 @@ fn lost_pages_or_sectors_in_the_last_batch_count_as_a_torn_tail() {
 
 #[test]
 fn recovery_keeps_only_the_intact_prefix_of_in_flight_writes() {
-    // Three batches of the same length behind a good one, each present, absent or half there: the
-    // classic of a write queue. A later one must not be picked up behind a new batch of that length.
+    // Three batches of equal length follow a good one. Each is present, absent or half written, as
+    // a write queue may leave it. A discarded batch must not reappear after a new batch of the same
+    // length.
     for set in 0..27_u64 {
         let states = [set % 3, set / 3 % 3, set / 9];
         let sim = Sim::new(set);
@@ -90,7 +93,8 @@ fn repeated_torn_tails_leave_no_bytes_after_new_appends() {
     let mut model = fill_and_kill(&sim, LogConfig::default(), &[10, 20]);
     for round in 0..3 {
         let end = *batch_positions(&model).last().unwrap();
-        // Longer than what is appended next, and shorter: nothing of it may stand behind either.
+        // The torn remains are shorter or longer than the next appends. Either way, none of their
+        // bytes may survive.
         let (len, left) = [(500, 300), (9_000, 8_000), (90_000, 5_000)][round as usize];
         let torn = batch(77 + round, &[len]);
         sim.disk().overwrite(log_file(0), end, &torn[..left]).unwrap();
@@ -110,7 +114,8 @@ fn repeated_torn_tails_leave_no_bytes_after_new_appends() {
     }
 }
 
-/// A poll of everything, stepping over damage: batches served and damages met.
+/// Polls the whole log, skipping damage. Returns the offsets of the served batches, and the segment
+/// and position of each damaged range.
 async fn poll_all_skipping_damage(log: &Log) -> (Vec<u64>, Vec<(u64, u64)>) {
     let (mut next, mut offsets, mut damages) = (0, Vec::new(), Vec::new());
     while next < log.watermarks().appended() {
@@ -172,7 +177,7 @@ fn damage_below_the_mark_is_reported_skippable_and_not_truncated() {
         assert_eq!(&after[..before.len()].len(), &before.len(), "nothing is cut");
         let differing = before.iter().zip(&after).filter(|(a, b)| a != b).count();
         assert_eq!(differing, 1, "nothing is written over");
-        // Opening it again meets the same and says the same.
+        // After a reopen, polls report the same damage.
         sim.run(async {
             let log = open(sim.platform(), config).await;
             assert_eq!(log.watermarks().appended(), 41);
@@ -216,7 +221,7 @@ fn manually_deleted_segments_are_reported_as_damage() {
         assert_eq!((offsets[0], damages), (segments[1], vec![(segments[1], 0)]));
         log.close().await.unwrap();
     });
-    // The newest: what the mark speaks of is missing, and is never given out again.
+    // Delete the newest segment. The mark refers to its offsets, so they must never be reused.
     sim.disk().delete(log_file(*segments.last().unwrap())).unwrap();
     sim.run(async {
         let (log, report) = try_open(sim.platform(), small_segments()).await.unwrap();
@@ -237,7 +242,7 @@ fn a_foreign_log_is_adopted_and_only_its_last_batch_may_be_truncated() {
         let bytes = batches.concat();
         sim.disk().put(log_file(0), &bytes[..bytes.len() - cut]).unwrap();
     };
-    // Time that went back is a finding in such files.
+    // Logs written by other servers can have decreasing timestamps.
     let batches: Vec<Bytes> = (0..5).map(|i| stored(PARTITION, i, 5_000 - i * 10, i)).collect();
     for (cut, left) in [(0, 5), (1, 4), (300, 4)] {
         let sim = Sim::new(cut as u64);
@@ -256,7 +261,7 @@ fn a_foreign_log_is_adopted_and_only_its_last_batch_may_be_truncated() {
             assert_eq!(log.watermarks().appended(), left + 1);
         });
     }
-    // Damage in the middle is not an incomplete last batch: nothing is cut.
+    // Damage in the middle is not an incomplete last batch, so nothing is truncated.
     let sim = Sim::new(77);
     put(&sim, &batches, 0);
     let len = sim.disk().contents(log_file(0)).unwrap().len();
@@ -280,7 +285,7 @@ fn a_misdirected_batch_of_another_partition_is_discarded() {
     let end = *batch_positions(&model).last().unwrap();
     sim.disk().overwrite(log_file(0), end, &misdirected).unwrap();
     assert_recovers_prefix(&sim, &model, 2, "misdirected write");
-    // The same with nothing before it that would tell.
+    // The same in an empty log, where no earlier batch shows the right partition ID.
     let sim = Sim::new(13);
     let nothing = fill_and_kill(&sim, LogConfig::default(), &[]);
     sim.disk().put(log_file(0), &as_stored(&bytes, PARTITION + 1, 0, 5_000)).unwrap();
@@ -300,7 +305,8 @@ fn another_incarnation_is_refused_but_a_damaged_manifest_is_not() {
         let Err(error) = opened.map(|_| ()) else { panic!("another incarnation was opened") };
         assert!(matches!(error, OpenError::OtherIncarnation { found: 3, expected: 4, .. }));
     });
-    // Damaged in one slot: the other counts. In both: the log is read without it.
+    // If one slot is damaged, the other is used. If both are, the log is recovered without a
+    // manifest.
     for slots in [&[0_u64][..], &[4096], &[0, 4096]] {
         sim.disk().put(&path, &kept).unwrap();
         for slot in slots {
@@ -408,7 +414,7 @@ fn opening_reads_only_the_tail_of_a_large_log() {
 
 #[test]
 fn a_batch_that_ends_exactly_at_the_end_of_the_file_is_recovered() {
-    // The last batch ends exactly at the file's allocated length, and exactly at a block.
+    // The last batch ends exactly at the end of the file, which is also a block boundary.
     for size in [4096 - 304, (64 << 10) - 304, 8192 - 304] {
         let sim = Sim::new(size as u64);
         let model = fill_and_kill(&sim, LogConfig::default(), &[size]);
@@ -441,7 +447,7 @@ fn a_partition_opens_cleanly_after_a_power_cut_during_its_creation() {
 
 #[test]
 fn recovery_bounds_its_search_through_a_tail_of_fake_headers() {
-    // A header at every 256 bytes, each promising a batch up to the end of a long tail.
+    // A header every 256 bytes, each claiming a batch that extends to the end of the long tail.
     let sim = Sim::new(17);
     let model = fill_and_kill(&sim, LogConfig::default(), &[100]);
     let end = *batch_positions(&model).last().unwrap();
@@ -471,7 +477,8 @@ fn recovery_bounds_its_search_through_a_tail_of_fake_headers() {
     });
 }
 
-/// What is cut holds a whole batch, so far ahead that its offset says nothing: a copy is kept.
+/// The truncated bytes contain a whole batch whose offset is implausibly far ahead. Recovery
+/// ignores the offset, but keeps a copy.
 #[test]
 fn a_whole_batch_with_an_implausible_offset_is_quarantined() {
     let sim = Sim::new(1);
@@ -479,7 +486,8 @@ fn a_whole_batch_with_an_implausible_offset_is_quarantined() {
     let bytes = sim.disk().contents(log_file(0)).unwrap();
     let len = 256 + 48 + 500;
     let last = &bytes[9 * len..10 * len];
-    // 310 bytes of the second batch are left of eight: room for six offsets.
+    // Of the eight batches in between, only 310 bytes remain. That is enough for at most six
+    // messages.
     sim.disk().put(log_file(0), &[&bytes[..len + 310], last].concat()).unwrap();
     sim.run(async {
         let (log, report) = try_open(sim.platform(), LogConfig::default()).await.unwrap();
@@ -491,8 +499,9 @@ fn a_whole_batch_with_an_implausible_offset_is_quarantined() {
     });
 }
 
-/// A batch that verifies where the log breaks off, one before it being gone, is no part of the log
-/// any more. It is not thrown away either: cut, it goes to quarantine; kept, its offsets stay taken.
+/// A valid batch whose predecessor is missing no longer belongs to the log, but it is not
+/// discarded. If recovery truncates it, it is quarantined. If it stays in the file, its offsets are
+/// not reused.
 #[test]
 fn a_batch_after_a_missing_one_is_quarantined_or_keeps_its_offsets() {
     for has_mark in [true, false] {
@@ -523,14 +532,14 @@ fn a_batch_after_a_missing_one_is_quarantined_or_keeps_its_offsets() {
     }
 }
 
-/// What stands where the log breaks off, or nearer to it than a payload can, is in no message: its
-/// offsets stay taken, however many before them are gone with their bytes, and so do those of what
-/// it leads to.
+/// A valid batch that starts at the point where the log breaks off, or too close to it to be inside
+/// a payload, is a real batch. Its offsets and those of its successors are not reused, however many
+/// batches before it are missing.
 #[test]
 fn offsets_of_whole_batches_are_not_reused_after_a_large_gap() {
     let len = 256 + 48 + 500;
-    // A part of one that is gone stands before it, a whole one a second time, or neither; and the next
-    // one is damaged, or not.
+    // The batch is preceded by nothing, by part of a batch, or by a duplicate of a whole batch. The
+    // batch after it is damaged or intact.
     for (before, damaged) in [0, 1, 303, len].into_iter().flat_map(|n| [(n, false), (n, true)]) {
         let sim = Sim::new(1);
         fill_and_kill(&sim, LogConfig::default(), &[500; 60]);

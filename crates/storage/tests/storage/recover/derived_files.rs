@@ -1,5 +1,6 @@
-//! Index files and the manifest, taken away, put back from an earlier day, swapped or harmed at
-//! random: the log stays what its batches say, and what is made again is what was written live.
+//! Index files and the manifest are deleted, restored from older copies, swapped or randomly
+//! damaged. The batches alone determine the log's contents, and a rebuilt index equals the
+//! original.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -12,7 +13,8 @@ use corelog_io::{Clock, IoOp};
 use corelog_storage::{Ack, From, LogConfig, MANIFEST_FILE, OpenDamage, PollError, SharedLimits};
 use corelog_testkit::campaign_seeds;
 
-/// Small steps and segments, and no cache: every lookup goes through the files.
+/// Small index steps and segments. With the cache disabled by `open_without_cache`, every lookup
+/// uses the files.
 fn config() -> LogConfig {
     LogConfig { index_step: 4096, ..small_segments() }
 }
@@ -22,14 +24,14 @@ async fn open_without_cache(sim: &Sim) -> Log {
     open_with_limits(sim.platform(), config(), limits).await.expect("it opens").0
 }
 
-/// Files whose name has this ending.
+/// Returns the contents of the files whose names end with `ending`.
 fn files_ending_with(sim: &Sim, ending: &str) -> BTreeMap<PathBuf, Vec<u8>> {
     let files = sim.disk().files().into_iter().filter(|path| file_name(path).ends_with(ending));
     files.map(|path| (path.clone(), sim.disk().contents(path).unwrap())).collect()
 }
 
-/// Every index says the truth about its log: entries go up, each names a batch that begins there,
-/// and the steps between them are what they should be.
+/// Asserts that every index matches its segment: it has one entry per index step, and each entry
+/// points to the start of a batch.
 fn check_indexes(sim: &Sim, config: &LogConfig) {
     for (path, bytes) in files_ending_with(sim, ".log") {
         let mut expected = Vec::new();
@@ -50,7 +52,8 @@ fn check_indexes(sim: &Sim, config: &LogConfig) {
     }
 }
 
-/// Every offset and every time is found, and everything reads back.
+/// Asserts that lookups by offset and by timestamp find a random sample of the batches, and that
+/// the whole log reads back.
 async fn check_lookups(log: &Log, model: &Model, rng: &mut Rng) {
     for (_, appended) in &model.batches {
         if rng.chance(1, 4) {
@@ -76,7 +79,7 @@ fn a_log_without_indexes_or_manifest_is_recovered_from_its_batches() {
     sim.run(async {
         let log = open_without_cache(&sim).await;
         assert_eq!(log.watermarks().appended(), model.end());
-        // Here and there, so that buffers are used again while indexes are made.
+        // Poll at random offsets, so that buffers are reused while the indexes are rebuilt.
         let mut rng = Rng::new(1);
         for _ in 0..100 {
             let offset = rng.below(400);
@@ -94,8 +97,8 @@ fn a_log_without_indexes_or_manifest_is_recovered_from_its_batches() {
     assert!(files_ending_with(&sim, ".index") == original, "made again, byte for byte");
 }
 
-/// The files of a backup, or of a file system that went back: older than the log by appends and by a
-/// trim that took the segment which they speak of.
+/// The files come from a backup or a rolled-back file system. Since they were copied, the log has
+/// grown and the segment that they describe has been trimmed.
 #[test]
 fn an_outdated_index_or_manifest_loses_no_batch_or_offset() {
     for (old_index, old_manifest) in [(true, false), (false, true), (true, true)] {
@@ -252,7 +255,8 @@ fn the_index_stays_correct_across_reopens_with_one_append_each() {
     });
 }
 
-/// Zeros behind the entries of a sealed segment's index: retention sees the times of the batches.
+/// Zeros follow the entries in a sealed segment's index. Retention must still see the batches' real
+/// timestamps.
 #[test]
 fn zeros_in_an_index_do_not_change_a_segments_last_timestamp() {
     let sim = Sim::new(7);
@@ -329,7 +333,7 @@ fn randomly_damaged_indexes_are_rebuilt_with_the_original_entries() {
         sim.run(async {
             let log = open_without_cache(&sim).await;
             check_lookups(&log, &model, &mut rng).await;
-            // Every entry is asked for, so whatever misleads is found.
+            // Look up every batch, so that every wrong index entry is detected.
             for (_, appended) in &model.batches {
                 poll(&log, From::Offset(appended.base_offset), 1, 1).await.unwrap();
             }
@@ -337,7 +341,8 @@ fn randomly_damaged_indexes_are_rebuilt_with_the_original_entries() {
             check_lookups(&log, &model, &mut rng).await;
             log.close().await.unwrap();
         });
-        // A lie in the active one costs a read, and is taken off when the segment is sealed.
+        // Skip the active segment: a wrong entry there only costs a read, and is removed when the
+        // segment is sealed.
         for (path, bytes) in original.iter().take(original.len() - 1) {
             let now = sim.disk().contents(path).unwrap_or_default();
             let entries = |bytes: &[u8]| {
@@ -345,8 +350,8 @@ fn randomly_damaged_indexes_are_rebuilt_with_the_original_entries() {
                 let decode = |raw: &[u8]| IndexEntry::decode(raw.try_into().unwrap());
                 whole.map(decode).map(|e| (e.base_offset, e.position)).collect::<Vec<_>>()
             };
-            // A wrong time alone misleads nobody, and neither does an end that is missing for less
-            // than two steps, whatever stands there instead.
+            // Two kinds of error are harmless and may remain: a wrong timestamp, and wrong or
+            // missing entries in the last two index steps.
             let (now, original) = (entries(&now), entries(bytes));
             let actual = now.iter().take(original.len() - 2);
             let wrong = actual.filter(|entry| !original.contains(entry)).count();
@@ -355,8 +360,8 @@ fn randomly_damaged_indexes_are_rebuilt_with_the_original_entries() {
     }
 }
 
-/// The log ends somewhere before its index: nothing of the index above the end is left, and every
-/// lookup finds what a walk finds.
+/// The log ends before its index does. Recovery removes the entries beyond the end, and lookups
+/// agree with a sequential scan.
 #[test]
 fn index_entries_beyond_the_end_of_the_log_are_removed() {
     for has_manifest in [true, false] {

@@ -1,5 +1,6 @@
-//! The durable mark: it never leads, lags by at most a second or 64 MiB, moves with a seal and stands
-//! at the end after a close; and the manifest that holds it, in two slots.
+//! The durable mark and the two-slot manifest that stores it. The mark never passes the synced
+//! data, and lags by at most a second or 64 MiB. A seal advances it, and a close moves it to the
+//! end of the log.
 
 use std::time::Duration;
 
@@ -13,7 +14,7 @@ fn manifest_path() -> std::path::PathBuf {
     default_place().dir.join(MANIFEST_FILE)
 }
 
-/// The manifest that counts, and where it stands.
+/// Decodes a manifest file. Returns the current manifest and the slot that holds it.
 fn current_manifest(bytes: &[u8]) -> (Manifest, Slot) {
     let (a, b) = bytes.split_at(SLOT_LEN);
     Manifest::pick(a, b).unwrap().expect("a manifest was stored")
@@ -33,7 +34,7 @@ fn the_durable_mark_lags_by_at_most_one_second() {
             sim.clock().sleep(Duration::from_millis(300)).await;
         }
         assert!(durable_mark(&sim).next_offset >= 1, "more than a second after the first one");
-        // The clock, and an operation that takes its time.
+        // One second for the timer, and some time for the manifest write.
         sim.clock().sleep(Duration::from_millis(1_050)).await;
         assert_eq!(durable_mark(&sim).next_offset, 5);
         assert_eq!(durable_mark(&sim).next_offset, log.watermarks().durable());
@@ -53,7 +54,7 @@ fn the_durable_mark_lags_by_at_most_64_mib() {
             append_wait(&log, &bytes, Ack::Durable).await;
             position += bytes.len() as u64;
             let lag = position - durable_mark(&sim).position;
-            // What is synced while the mark is on its way comes on top.
+            // Allow for batches that are synced while the manifest write is in flight.
             assert!(lag < (64 << 20) + 2 * bytes.len() as u64, "{lag}");
         }
         assert!(sim.clock().now_us() - began < 900_000, "it is not the time that moved it");
@@ -108,11 +109,11 @@ fn the_durable_mark_never_passes_the_synced_data() {
         sim.run(async {
             let log = open(sim.platform(), config.clone()).await;
             for tag in 0..60 {
-                // Most of it is written at some time, and synced by nobody.
+                // Most appends request no sync, and are written in the background.
                 let ack = if rng.chance(1, 6) { Ack::Durable } else { Ack::Appended };
                 append(&log, &batch(tag, &[rng.below(100_000) as usize]), ack);
                 sim.clock().sleep(Duration::from_micros(rng.below(400_000))).await;
-                // What if the power went now? Everything below the mark must be there.
+                // If the power failed now, everything below the mark would have to survive.
                 let image = sim.disk().image_of_power_cut(rng.next_u64());
                 let (Manifest { mark, .. }, _) =
                     current_manifest(&image.contents(manifest_path()).unwrap());
@@ -176,7 +177,7 @@ fn an_unreadable_manifest_slot_counts_as_damaged_and_is_rewritten() {
         let (manifest, _) = current_manifest(&bytes);
         assert_eq!((manifest.incarnation, manifest.mark.next_offset), (3, 3));
         if lost {
-            // What was lost cannot come back: either slot is one of the new ones.
+            // Both slots were rewritten, so the lost manifest cannot reappear if either is damaged.
             for slot in [0, SLOT_LEN] {
                 let mut torn = bytes.clone();
                 torn[slot + 100] ^= 1;

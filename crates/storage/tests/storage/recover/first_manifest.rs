@@ -1,4 +1,5 @@
-//! A creation, or an adoption, that was killed before its manifest was durable, or the names beside it.
+//! A partition's creation or adoption is killed before its manifest or its directory entries are
+//! durable.
 
 use std::time::Duration;
 
@@ -13,7 +14,8 @@ fn a_manifest_that_is_only_in_the_cache_is_written_again() {
     for seed in 0..20 {
         let sim = Sim::new(seed);
         sim.run(async {
-            // The write ends the process: its bytes are in the cache at most.
+            // The process is killed after this write fails, so the manifest is at most in the
+            // cache.
             let fails = Fault::fail(errno::EIO).of(IoOp::Write).on(MANIFEST_FILE);
             sim.disk().inject(fails.for_ever());
             assert!(try_open(sim.platform(), LogConfig::default()).await.is_err());
@@ -35,8 +37,8 @@ fn a_manifest_that_is_only_in_the_cache_is_written_again() {
     assert_eq!(lost, 0, "of 20 logs so many lost their manifest");
 }
 
-/// Another server's log, whose name nobody has synced; the opening that adopts it is killed at any
-/// step, and then the power fails behind a durable append.
+/// Another server's log has an unsynced directory entry. Its adoption is killed at each step in
+/// turn. Later, the power fails after a durable append.
 #[test]
 fn log_and_manifest_survive_a_power_cut_after_a_killed_adoption() {
     let (mut nth, mut was_halted) = (0, true);
@@ -58,7 +60,7 @@ fn log_and_manifest_survive_a_power_cut_after_a_killed_adoption() {
             sim.run(async {
                 let log = open(sim.platform(), LogConfig::default()).await;
                 append_wait(&log, &batch(1, &[10]), Ack::Durable).await;
-                // The mark follows within a second.
+                // The durable mark advances within a second.
                 sim.platform().clock().sleep(Duration::from_secs(3)).await;
                 append_wait(&log, &batch(2, &[10]), Ack::Durable).await;
             });
@@ -78,8 +80,9 @@ fn log_and_manifest_survive_a_power_cut_after_a_killed_adoption() {
     assert!(nth > 10, "{nth} operations");
 }
 
-/// A segment that somebody has put back, whose name nobody has synced: behind the mark's, and under
-/// the mark's own name where the mark stands at its start. The mark moves into it, and stays.
+/// A restored segment has an unsynced directory entry. It either follows the segment that holds the
+/// mark, or replaces that segment while the mark is at its start. The mark moves into it, and the
+/// segment must then survive a power cut.
 #[test]
 fn a_restored_segment_survives_a_power_cut_once_the_mark_is_in_it() {
     for (first, seed) in (0..2).flat_map(|first| (0..12).map(move |seed| (first, seed))) {
@@ -111,7 +114,7 @@ fn a_restored_segment_survives_a_power_cut_once_the_mark_is_in_it() {
     }
 }
 
-/// A segment of one message.
+/// Writes and syncs a segment of one message, but does not sync its directory entry.
 async fn write_segment_without_dir_sync(sim: &Sim, first: u64, time: u64) {
     let disk = sim.platform().disk();
     let stored = as_stored(&batch(0, &[100]), PARTITION, first, time);

@@ -1,6 +1,6 @@
-//! Bytes that nobody wrote, at the end of the newest segment: lengths of any size under a checksum
-//! that agrees, bits turned over, overwritten ranges. Opening ends, refuses nothing, and what is
-//! served is what was appended.
+//! Garbage at the end of the newest segment: arbitrary lengths with a valid checksum, flipped bits
+//! and overwritten ranges. Recovery must terminate and succeed, and polls must serve only appended
+//! data.
 
 use crate::common::*;
 use bytes::Bytes;
@@ -10,7 +10,7 @@ use corelog_io::sim::{Rng, Sim};
 use corelog_storage::{Ack, From, LogConfig, PollError};
 use corelog_testkit::campaign_seeds;
 
-/// Bytes of a batch header that its checksum covers: all up to it, and the message count.
+/// The checksum covers the header bytes before it, the message count and the frame checksums.
 fn set_header_checksum(header: &mut [u8], frame_checksums: &[u8]) {
     let sum = xxh3(&[&header[..40], &header[48..52], frame_checksums].concat());
     header[40..48].copy_from_slice(&sum.to_le_bytes());
@@ -19,7 +19,7 @@ fn set_header_checksum(header: &mut [u8], frame_checksums: &[u8]) {
 #[test]
 fn a_last_batch_with_any_wrong_length_is_a_torn_tail() {
     let frames = batch(3, &[100]).slice(256..);
-    // The third begins at 660; the file ends at `len`.
+    // The third batch begins at byte 660, and the file ends at `len`.
     let lengths = |len: u64| {
         [0, 1, 255, 256, 257, 303, 305, 403, 405, 100_000, len - 660, len - 659, len + 1]
             .into_iter()
@@ -66,7 +66,8 @@ fn a_last_batch_with_any_wrong_length_is_a_torn_tail() {
     }
 }
 
-/// 24 batches, all of them durable, above the mark or below it.
+/// Returns a log of 24 durable batches. They are below the mark if `closed`, and above it
+/// otherwise.
 fn durable_log(closed: bool) -> (Sim, Model) {
     let sim = Sim::new(5);
     let mut rng = Rng::new(5);
@@ -87,7 +88,7 @@ fn durable_log(closed: bool) -> (Sim, Model) {
     (sim, model)
 }
 
-/// Harms the last 8 KiB that hold batches, in one of several ways.
+/// Randomly flips bits, truncates or overwrites within the 8 KiB before `end`.
 fn damage_tail(sim: &Sim, end: u64, rng: &mut Rng) {
     for _ in 0..rng.between(1, 3) {
         let len = sim.disk().contents(log_file(0)).unwrap().len() as u64;
@@ -126,8 +127,8 @@ fn a_log_with_random_tail_damage_opens_and_serves_no_garbage() {
     }
 }
 
-/// What is served is what was appended, from the front and without a hole that is not named; appends
-/// go on behind it.
+/// Asserts that polls serve exactly the appended batches, that every gap is reported as damage, and
+/// that appends continue at the end.
 async fn check_recovered_log(log: &Log, model: &Model, closed: bool, seed: u64) {
     let end = log.watermarks().appended();
     assert!(!closed || end >= model.end(), "seed {seed}: what was closed keeps its offsets");

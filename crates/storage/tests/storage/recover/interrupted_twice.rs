@@ -1,7 +1,9 @@
-//! Fails and crashes every step of every kind of plan, and then every step of the next start. The third start must
-//! reach the log, the damage and the evidence of an undisturbed one, and keep them through a power cut.
+//! Injects an error or a crash at every step of every kind of recovery plan, and then at every step
+//! of the next startup. The third startup must produce the same log, damage and quarantined files
+//! as an uninterrupted one, and they must survive a power cut.
 //!
-//! Each pair of steps gets one pair of faults. The full campaign gives it all of them.
+//! By default, each pair of steps is tested with one pair of faults. The full test campaign uses
+//! all pairs.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -23,7 +25,8 @@ use crate::common::*;
 enum Interruption {
     Kill,
     PowerCut,
-    /// The operation fails once. The process is killed when the start has ended, and a read-only log is closed.
+    /// The operation fails once with this errno. After the startup, the log is closed if it is
+    /// read-only, and the process is killed.
     Error(i32),
 }
 
@@ -41,7 +44,6 @@ struct RecoveredState {
     served_hashes: Vec<Option<u64>>,
     damaged_segments: usize,
     fork_files: usize,
-    /// Hashes of the quarantined files.
     quarantine_hashes: BTreeSet<u64>,
 }
 
@@ -92,7 +94,8 @@ impl PlanCase {
         Some(log.cut(plan).await.ok()?.0)
     }
 
-    /// The disk after one start for each of `hits`, at the operation with that number.
+    /// Runs one startup for each entry of `interruptions`, interrupted at the operation with the
+    /// given number. Returns the resulting simulator.
     fn run_interrupted(&self, interruptions: &[(u64, Interruption)]) -> Result<Sim, String> {
         let sim = Sim::from_image(1, &self.image);
         match &self.startup {
@@ -133,7 +136,8 @@ impl PlanCase {
         Ok(sim)
     }
 
-    /// The numbers of the operations that can change the disk in the start after `hits`.
+    /// Returns the numbers of the operations that can change the disk, in the startup that follows
+    /// `interruptions`.
     fn mutating_steps(&self, interruptions: &[(u64, Interruption)]) -> Result<Vec<u64>, String> {
         let sim = self.run_interrupted(interruptions)?;
         sim.disk().clear_trace();
@@ -146,7 +150,8 @@ impl PlanCase {
         Ok(steps.map(|(nth, _)| nth).collect())
     }
 
-    /// Starts without a fault and appends. Then the power is cut, and two seeds in three damage a manifest slot.
+    /// Starts without a fault, appends, cuts the power, and returns the state after another
+    /// recovery. Two seeds in three also damage a manifest slot.
     fn recovered_state(&self, sim: &Sim, seed: u64) -> Option<RecoveredState> {
         let (log, disk, reply) = (sim.run(self.startup(sim))?, sim.disk(), Reply::default());
         let next = as_stored(
@@ -203,7 +208,7 @@ impl PlanCase {
     }
 }
 
-/// Gives each pair of steps `pairs` of the 16 pairs of faults: 1, 4 or 16.
+/// Tests each pair of steps with `pairs` (1, 4 or 16) of the 16 pairs of faults.
 fn check_all_step_pairs(kind: &str, pairs: usize) -> Result<(), String> {
     let case = PlanCase::new(kind);
     let expected = case
@@ -227,7 +232,8 @@ fn check_all_step_pairs(kind: &str, pairs: usize) -> Result<(), String> {
         .flat_map(|nth| INTERRUPTIONS.map(|interruption| (*nth, interruption)))
         .enumerate()
     {
-        // Three seeds in a row damage no slot, and each of the two.
+        // Three consecutive seeds cover all cases: no damaged slot, the first slot, and the second
+        // slot.
         (0..3).try_for_each(|_| check(&[first]))?;
         for (step, nth) in case.mutating_steps(&[first])?.into_iter().enumerate() {
             let is_chosen = pairs > 1 || turn % 4 == (turn / 16 + step / 4 + part) % 4;

@@ -10,7 +10,8 @@ use corelog_storage::{From, LogError, LossQuery, OnGap, Policy, Shared, SharedLi
 use super::plan_kinds::{BATCH_LEN, write_manifest, write_segment};
 use crate::common::*;
 
-/// Opens the log, runs `work`, and cuts the power. Returns the gauge from before `work`.
+/// Opens the log, runs `work`, and cuts the power. Returns the number of damaged segments before
+/// `work` ran.
 fn run_and_cut_power(sim: &Sim, work: impl AsyncFnOnce(&Log)) -> usize {
     let damaged = sim.run(async {
         let shared = Shared::new(sim.platform().clone(), SharedLimits::default());

@@ -7,7 +7,8 @@ use corelog_storage::{AdmittedBatch, From, OnGap, OpenError, Policy};
 use super::plan_kinds::{BATCH_LEN, write_manifest, write_segment};
 use crate::common::*;
 
-/// A segment with two plain batches, and a third with a producer section.
+/// Writes a segment with two plain batches and a third that has a producer section. Returns its
+/// bytes.
 fn write_segment_with_producer_section(sim: &Sim) -> Vec<u8> {
     write_segment(sim, 0..3);
     let mut file = sim.disk().contents(log_file(0)).unwrap();

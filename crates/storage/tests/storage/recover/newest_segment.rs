@@ -1,5 +1,6 @@
-//! The newest segment: damaged at its first byte, empty, only reserved, or just being begun when the
-//! life ended. It is used, kept or put aside, and never in the way of the next one.
+//! Recovery of a newest segment that has a damaged first header, is empty, is only preallocated, or
+//! was being created during a crash. The file is reused, kept or quarantined, and never blocks the
+//! creation of the next segment.
 
 use std::cell::RefCell;
 use std::time::Duration;
@@ -9,10 +10,10 @@ use corelog_io::sim::{Fault, Rng, Sim, errno};
 use corelog_io::{Clock, IoOp};
 use corelog_storage::{Ack, AppendError, From, LogConfig, MANIFEST_FILE, OpenDamage, PollError};
 
-/// Offset 0 fills the first segment, the others stand in the second.
+/// Payload sizes. The batch at offset 0 fills the first segment, and the others are in the second.
 const SIZES: [usize; 4] = [1 << 20, 700, 600, 500];
 
-/// How the life before ended, and what is left of its mark.
+/// How the previous run ended, and whether its manifest survived.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum PreviousRun {
     Closed,
@@ -27,7 +28,7 @@ fn simulate_previous_run(sim: &Sim, previous_run: PreviousRun, sizes: &[usize]) 
     }
 }
 
-/// Offsets that polls serve; damage is stepped over.
+/// Returns the offsets of the batches that polls serve, skipping damage.
 async fn served_offsets(log: &Log) -> Vec<u64> {
     let (mut next, mut offsets) = (log.watermarks().start(), Vec::new());
     while next < log.watermarks().appended() {
@@ -59,8 +60,8 @@ fn a_newest_segment_with_a_damaged_first_header_is_kept_and_appends_continue() {
             }
             let damaged = sim.disk().contents(log_file(1)).unwrap();
             let intact = sim.disk().contents(log_file(0)).unwrap();
-            // Above the mark it is cut, and what stood behind it is put aside. Below it everything
-            // stays where it is, and polls step over the damage.
+            // Damage above the mark is truncated, and the batches after it are quarantined. Damage
+            // below the mark stays in the file, and polls skip it.
             let mut expected = vec![0];
             if previous_run != PreviousRun::Killed {
                 expected.extend(2..model.end());
@@ -79,8 +80,9 @@ fn a_newest_segment_with_a_damaged_first_header_is_kept_and_appends_continue() {
                             !is_truncated,
                             "{context}"
                         );
-                        // Kept aside: the whole batches of what is cut, and a file that holds none
-                        // where the next one needs its name.
+                        // Recovery quarantines the whole batches that it truncates. It also
+                        // quarantines a file without any valid batch if the next segment needs that
+                        // file's name.
                         let moved = previous_run == PreviousRun::ManifestLost && sizes.len() == 2;
                         assert_eq!(report.cut_bytes > 0, is_truncated || moved, "{context}");
                         let is_quarantined = moved || is_truncated && sizes.len() > 2;
@@ -122,7 +124,8 @@ fn the_newest_segment_may_be_empty_or_hold_only_zeros() {
                     sim.run(async {
                         let opened = try_open(sim.platform(), small_segments()).await;
                         let (log, report) = opened.unwrap();
-                        // Without a mark the name of a later file says that more was stored.
+                        // Without a mark, a later file's name may be reported as evidence of
+                        // missing batches.
                         let gap = previous_run == PreviousRun::ManifestLost
                             && round == 0
                             && sizes.len() == 4;
@@ -208,8 +211,8 @@ fn a_crash_at_any_step_of_creating_a_segment_is_recovered() {
     }
 }
 
-/// Its file cannot be made, now and then, for any reason: the append is refused, the next one tries
-/// again, and nothing that is left behind is in the way, in this life or the next.
+/// Creating the next segment fails temporarily, with various errors. The append fails and the next
+/// append retries. No leftover file causes trouble, before or after a restart.
 #[test]
 fn a_failed_segment_creation_does_not_block_later_appends() {
     for code in [errno::ENOSPC, errno::EMFILE, errno::EACCES] {
@@ -221,7 +224,7 @@ fn a_failed_segment_creation_does_not_block_later_appends() {
             });
         }
     }
-    // The file is there, and no descriptor is left for the sync of its name.
+    // The file is created, but no file descriptor is left to sync its directory.
     check_failed_segment_creation("one descriptor", true, |sim| {
         sim.disk().set_open_files_max(sim.disk().open_files() + 1);
     });
@@ -234,7 +237,7 @@ fn check_failed_segment_creation(context: &str, is_refusal: bool, inject_fault: 
         let mut model = Model::default();
         let bytes = batch(0, &[SIZES[0]]);
         model.push(bytes.clone(), append_wait(&log, &bytes, Ack::Durable).await);
-        // The mark is stored, which takes a descriptor, too.
+        // Wait until the mark is stored, because that also needs a file descriptor.
         sim.clock().sleep(Duration::from_secs(3)).await;
         inject_fault(&sim);
         for _ in 0..3 {

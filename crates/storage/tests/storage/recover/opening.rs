@@ -1,4 +1,5 @@
-//! Opening: what a lying index, an empty last segment or an odd foreign file must not change.
+//! Opening a partition that has a wrong index, an empty last segment or an unusual file from
+//! another server.
 
 use crate::common::*;
 use bytes::Bytes;
@@ -7,7 +8,7 @@ use corelog_io::IoOp;
 use corelog_io::sim::{Fault, Rng, Sim, errno};
 use corelog_storage::{Ack, From, LogConfig, OpenDamage, OpenError, SharedLimits};
 
-/// A batch as a server stored it.
+/// Returns a batch stamped with an offset and a timestamp, as a server stores it.
 fn stored_batch(offset: u64, time: u64, tag: u64) -> Bytes {
     as_stored(&batch(tag, &[100]), PARTITION, offset, time)
 }
@@ -36,7 +37,7 @@ fn a_wrong_index_entry_at_the_end_does_not_change_the_end_offset() {
 
 #[test]
 fn an_index_entry_for_a_lost_batch_does_not_break_timestamp_lookups() {
-    // The index may be stored before the batch that its last entry names is durable.
+    // An index may reach the disk before the batch that its last entry points to is durable.
     let sim = Sim::new(4);
     let model = sim.run(fill_and_close(sim.platform(), LogConfig::default(), &[700; 10]));
     let position = sim.disk().contents(log_file(0)).unwrap().len() as u64;
@@ -55,7 +56,7 @@ fn an_index_entry_for_a_lost_batch_does_not_break_timestamp_lookups() {
 fn timestamps_keep_increasing_after_an_empty_last_segment() {
     let sim = Sim::new(5);
     sim.run(async {
-        // A roll whose next segment stays empty: the disk is full.
+        // The disk is full, so the segment that the roll creates stays empty.
         let log = open(sim.platform(), small_segments()).await;
         let first = append_wait(&log, &batch(1, &[100]), Ack::Written).await;
         let last = append_wait(&log, &batch(2, &[1 << 20]), Ack::Written).await;
@@ -66,7 +67,7 @@ fn timestamps_keep_increasing_after_an_empty_last_segment() {
         assert_eq!(log.stats().segments, 2);
         log.close().await.unwrap();
         sim.disk().set_capacity(u64::MAX);
-        // Opened twice: the first open must not forget it for the second.
+        // Open twice, because the first open must preserve the last timestamp for the second.
         for _ in 0..2 {
             let log = open(sim.platform(), small_segments()).await;
             for appended in [first, last] {
@@ -76,7 +77,7 @@ fn timestamps_keep_increasing_after_an_empty_last_segment() {
             }
             log.close().await.unwrap();
         }
-        // The clock of this machine is behind by a year, and its record is lost.
+        // Set the clock back by a year, and reopen without any in-memory state.
         sim.clock().step(-31_536_000_000_000);
         let log = open(sim.platform(), small_segments()).await;
         let appended = append_wait(&log, &batch(4, &[10]), Ack::Written).await;
@@ -100,8 +101,8 @@ fn timestamps_keep_increasing_after_damage_in_the_last_segment() {
 
 #[test]
 fn a_foreign_log_with_a_damaged_length_in_its_middle_is_not_truncated() {
-    // Without a mark only an incomplete LAST batch may be cut. A length that points beyond the end
-    // of the file looks like one, but whole batches stand behind it.
+    // Without a mark, only an incomplete last batch may be truncated. A length that points beyond
+    // the end of the file resembles such a batch, but here whole batches follow it.
     let batches: Vec<Bytes> = (0..5).map(|i| stored_batch(i, 5_000 + i, i)).collect();
     let bytes = batches.concat();
     let sim = Sim::new(7);
@@ -123,7 +124,7 @@ fn a_batch_with_the_maximum_timestamp_causes_no_panic() {
     let sim = Sim::new(8);
     sim.disk().put(log_file(0), &stored_batch(0, u64::MAX, 1)).unwrap();
     sim.run(async { open(sim.platform(), LogConfig::default()).await.close().await.unwrap() });
-    // Something else went on writing the file that we had taken over.
+    // Another program appends to the file after it was adopted.
     let mut bytes = sim.disk().contents(log_file(0)).unwrap();
     let kept = bytes.len();
     bytes.extend_from_slice(&stored_batch(1, 5_000, 2));
@@ -135,7 +136,7 @@ fn a_batch_with_the_maximum_timestamp_causes_no_panic() {
     assert_eq!(sim.disk().contents(log_file(0)).unwrap().len(), kept);
 }
 
-/// A producer's batch of one message.
+/// Returns a producer's batch with one message that holds `payload`.
 fn batch_with_payload(payload: &[u8]) -> Bytes {
     let mut builder = BatchBuilder::new();
     builder.push(Message::new(payload).id(1)).unwrap();
@@ -144,7 +145,8 @@ fn batch_with_payload(payload: &[u8]) -> Bytes {
 
 #[test]
 fn batches_forged_inside_a_payload_are_not_served_and_do_not_block_appends() {
-    // The producer knows the partition and guesses the offset; its batch's header is damaged later.
+    // The producer knows the partition ID and guesses the offset. The header of the enclosing batch
+    // is damaged later.
     for (offset, time) in [(2, u64::MAX), (2, 1), (u64::MAX - 1, u64::MAX), (1 << 40, 5)] {
         let sim = Sim::new(9);
         let outer = sim.run(async {
@@ -213,8 +215,8 @@ fn an_index_that_could_not_be_read_once_is_read_the_next_time() {
 fn blank_segment_files_are_skipped_and_removed() {
     for reserved in [0, 9_000] {
         let sim = Sim::new(12);
-        // Offsets 0..3 fill the first segment; the second begins at 3.
-        // All of it above the mark, which never moves.
+        // Offsets 0..3 fill the first segment, and the second begins at 3. Manifest writes are
+        // lost, so all batches stay above the mark.
         let fault = Fault::lose_write().on("manifest").from_nth(2).for_ever();
         let fault = sim.disk().inject(fault);
         let model = fill_and_kill(&sim, small_segments(), &[500_000, 500_000, 100_000, 10, 20]);
@@ -248,7 +250,7 @@ fn removal_of_a_stray_segment_is_durable_even_if_the_mark_is_unchanged() {
             assert!(!left.contains(&log_file(9)), "seed {seed}: {left:?}");
             let aside =
                 left.iter().filter(|path| path.starts_with(default_place().dir.join("quarantine")));
-            // The file, and the record of an altered tail.
+            // The quarantine holds the file and the record of an altered tail.
             assert_eq!(aside.count(), 2 * usize::from(!stray.is_empty()), "seed {seed}");
         }
         drop(log);

@@ -1,5 +1,5 @@
-//! What opening costs: as many operations for a thousand segments as for one, nothing written after
-//! a clean close, and few reads where an index lies all over.
+//! The I/O cost of opening a partition. It does not depend on the number of segments, includes no
+//! write after a clean close, and needs few reads even if the whole index is wrong.
 
 use crate::common::*;
 use bytes::Bytes;
@@ -24,7 +24,8 @@ const OPS: [IoOp; 13] = [
     IoOp::Remove,
 ];
 
-/// What is asked of the disk while the log is opened: operations by kind, and bytes read.
+/// Opens the log. Returns the number of disk operations of each kind in `OPS`, and the number of
+/// bytes read.
 fn cost_of_opening(sim: &Sim, config: &LogConfig) -> ([u64; 13], u64) {
     let now = || (OPS.map(|op| sim.disk().count(op)), sim.disk().bytes(IoOp::Read));
     let before = now();
@@ -39,7 +40,8 @@ fn stored_batch(offset: u64) -> Bytes {
     as_stored(&batch(offset, &[100]), PARTITION, offset, 5_000 + offset)
 }
 
-/// Sealed segments of one batch each, and the engine's own last one.
+/// Returns a simulator with a closed log of `count` segments. Each has one batch, except that the
+/// engine has appended another to the last.
 fn sim_with_segments(count: u64) -> Sim {
     let sim = Sim::new(count);
     for offset in 0..count {
@@ -60,7 +62,7 @@ fn the_cost_of_opening_does_not_depend_on_the_number_of_segments() {
     let costs = [1, 10, 100, 1_000].map(|count| {
         let sim = sim_with_segments(count);
         let closed = cost_of_opening(&sim, &LogConfig::default());
-        // And above the mark: a life that was killed.
+        // Also measure after a kill, which leaves batches above the mark.
         sim.run(async {
             let log = open(sim.platform(), LogConfig::default()).await;
             append_wait(&log, &batch(1, &[1_000]), Ack::Written).await;
@@ -86,7 +88,7 @@ fn opening_a_cleanly_closed_log_writes_nothing() {
     assert!(ops.iter().sum::<u64>() < 20, "{ops:?}");
 }
 
-/// Ten thousand partitions are opened at once after a crash: each sync is one too many that is not needed.
+/// After a crash, ten thousand partitions may be opened at once, so every unnecessary sync matters.
 #[test]
 fn opening_after_a_kill_syncs_the_log_and_stores_the_mark() {
     let sim = sim_with_segments(3);
@@ -97,7 +99,7 @@ fn opening_after_a_kill_syncs_the_log_and_stores_the_mark() {
     sim.disk().process_kill(1);
     let (ops, _) = cost_of_opening(&sim, &LogConfig::default());
     let count = |op| ops[OPS.iter().position(|known| *known == op).unwrap()];
-    // The log's blocks, and the manifest's slot.
+    // One write for the log's blocks, and one for the manifest slot.
     assert_eq!((count(IoOp::Write), count(IoOp::Sync), count(IoOp::SyncDir)), (2, 1, 0), "{ops:?}");
 }
 
@@ -121,7 +123,7 @@ fn an_entirely_wrong_index_costs_only_a_few_extra_reads() {
     sim.run(async {
         let log = open(sim.platform(), config.clone()).await;
         assert_eq!(log.watermarks().appended(), model.end());
-        // The walk has made it anew.
+        // The recovery scan has rebuilt the index.
         let before = log.stats().disk_read_bytes;
         poll(&log, From::Offset(500), 1, 1).await.unwrap();
         assert!(log.stats().disk_read_bytes - before < 100_000);

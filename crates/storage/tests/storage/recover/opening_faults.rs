@@ -1,4 +1,5 @@
-//! Opening on a bad or a full disk: nothing unreadable is cut, nothing is lost for want of space.
+//! Opening a partition on a failing or full disk. Unreadable data is never truncated, and a lack of
+//! space loses no data.
 
 use crate::common::recovery_cases::{check_read_only, recovery_case};
 use crate::common::*;
@@ -6,7 +7,8 @@ use corelog_io::IoOp;
 use corelog_io::sim::{Fault, Rng, Sim, errno};
 use corelog_storage::{Ack, From, LogConfig, OpenDamage, PollError};
 
-/// A life that was killed above the mark: offsets 0..4 in one file.
+/// Returns a killed log with offsets 0..4 in one file above the mark, its model, and the positions
+/// of its batch boundaries.
 fn killed_log() -> (Sim, Model, [u64; 5]) {
     let sim = Sim::new(1);
     let model = fill_and_kill(&sim, LogConfig::default(), &[5_000, 5_000, 9_000, 300]);
@@ -25,12 +27,12 @@ fn inject_bad_sector(sim: &Sim, at: u64) -> corelog_io::sim::FaultId {
     sim.disk().inject(fault.over(at..at + 1).for_ever())
 }
 
-/// The last batch is not given back at the first attempt, and is at the second: its offset is taken.
+/// The last batch is unreadable at first and readable later. Its offset must not be reused.
 #[test]
 fn a_transient_read_error_during_recovery_loses_no_offset() {
     let sim = Sim::new(1);
     let model = fill_and_kill(&sim, LogConfig::default(), &[5_000]);
-    // The walk asks for much at once, and then for what it needs.
+    // Fail twice: the recovery scan tries a large read first, and then a minimal one.
     let fault = Fault::fail(errno::EIO).of(IoOp::Read).on(file_name(&log_file(0)));
     sim.disk().inject(fault.times(2));
     sim.run(async {
@@ -43,7 +45,8 @@ fn a_transient_read_error_during_recovery_loses_no_offset() {
     });
 }
 
-/// Nobody knows the times of what cannot be read: a lookup by time must not say that nothing is there.
+/// The timestamps of unreadable batches are unknown, so a lookup by timestamp must fail instead of
+/// returning nothing.
 #[test]
 fn a_timestamp_lookup_that_may_match_unreadable_data_fails() {
     let (sim, model, starts) = killed_log();
@@ -69,7 +72,8 @@ fn unreadable_batches_are_served_once_the_read_error_clears() {
             let position = starts[2];
             assert_eq!(report.damage, [OpenDamage::Unreadable { segment: 0, position }]);
             assert_eq!((report.row, report.cut_bytes), ("unreadable", 0));
-            // A read error is never "no such offset", and what stands before is served.
+            // A read error is reported as an error, not as a missing offset. The batches before it
+            // are served.
             let error = poll(&log, From::Offset(2), 9, 1 << 20).await.unwrap_err();
             let PollError::Unreadable { resume_offset, error, .. } = error else {
                 panic!("{error}")
@@ -164,7 +168,8 @@ fn without_space_for_the_quarantine_the_log_opens_read_only_and_loses_nothing() 
         assert_eq!(halves.count(), 0, "half a copy takes no space");
         let now = sim.disk().contents(log_file(1)).unwrap();
         assert_eq!(now.len(), before.len(), "nothing is cut");
-        // Still full: the same again. Then there is space, and it goes on in place.
+        // While the disk is full, a reopen is read-only again. Once there is space, it completes
+        // the recovery.
         let (log, report) = log.reopen().await.unwrap();
         assert!(report.read_only);
         sim.disk().set_capacity(u64::MAX);

@@ -1,5 +1,5 @@
-//! Opening each row of the recovery table with every step cut off, and with every step failing: it
-//! must come to what one opening without interruption comes to.
+//! Interrupts and fails every step of recovery, for each row of the recovery table. The final
+//! result must equal that of an uninterrupted recovery.
 
 use std::time::Duration;
 
@@ -9,10 +9,10 @@ use corelog_io::sim::{Fault, Rng, Sim, errno};
 use corelog_io::{Clock, IoOp, Platform};
 use corelog_storage::{Ack, OpenError, OpenReport};
 
-/// What opening came to; `None` where it was cut off.
+/// The result of opening the partition, or `None` if the simulation halted first.
 type OpenOutcome = Option<Result<(Log, OpenReport), OpenError>>;
 
-/// Opens with a fault in force; says whether it was met.
+/// Opens the partition with `fault` injected. Also returns whether the fault was triggered.
 fn open_with_fault(sim: &Sim, fault: Fault) -> (bool, OpenOutcome) {
     let fault = sim.disk().inject(fault);
     let opened = sim.run_until_halt(1_000_000, try_open(sim.platform(), small_segments()));
@@ -30,7 +30,7 @@ fn recovery_interrupted_at_any_step_reaches_the_same_result() {
                 let context =
                     format!("{row}, cut off at operation {nth}, power {is_power_cut}, seed {seed}");
                 let sim = situation.sim(seed);
-                // Twice: the second attempt is cut off somewhere, too.
+                // Interrupt the second attempt as well.
                 for at in [nth, 1 + seed % (steps + 1)] {
                     let (hit, opened) = open_with_fault(&sim, Fault::halt().from_nth(at));
                     was_triggered |= hit && at == nth;
@@ -64,7 +64,7 @@ fn recovery_that_fails_at_any_step_loses_nothing_and_succeeds_on_retry() {
             for nth in 1.. {
                 let context = format!("{row}, error {code} at operation {nth}");
                 let sim = situation.sim(nth);
-                // Which operation it is shows in an undisturbed run of the same seed.
+                // A run without faults and with the same seed shows which operation is the nth.
                 let (_, opened) = open_with_fault(&sim, Fault::fail(0).on("nowhere"));
                 drop(opened);
                 let Some(event) = sim.disk().trace().get(nth as usize - 1).cloned() else { break };
@@ -94,8 +94,8 @@ fn recovery_that_fails_at_any_step_loses_nothing_and_succeeds_on_retry() {
     }
 }
 
-/// A file that does not continue the log is moved away, and the opening is killed at any step of that.
-/// The log then grows over its name and beyond, and the power fails.
+/// Recovery quarantines a segment that does not continue the log, and is killed at each step in
+/// turn. The log then grows past that segment's first offset, and the power fails.
 #[test]
 fn a_quarantined_segment_does_not_reappear_after_the_log_grows_past_it() {
     let (mut nth, mut was_triggered) = (0, true);
@@ -120,7 +120,7 @@ fn a_quarantined_segment_does_not_reappear_after_the_log_grows_past_it() {
                     let bytes = batch(tag, &[60_000]);
                     model.push(bytes.clone(), append_wait(&log, &bytes, Ack::Durable).await);
                 }
-                // The mark follows within a second.
+                // The durable mark advances within a second.
                 sim.platform().clock().sleep(Duration::from_secs(3)).await;
                 let bytes = batch(24, &[10]);
                 model.push(bytes.clone(), append_wait(&log, &bytes, Ack::Durable).await);

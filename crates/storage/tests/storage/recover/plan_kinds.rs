@@ -1,4 +1,4 @@
-//! A small directory for each kind of recovery plan.
+//! Builds a small partition directory for each kind of recovery plan.
 
 use std::ops::Range;
 
@@ -11,16 +11,15 @@ use corelog_storage::{Cut, MANIFEST_FILE};
 use crate::common::*;
 use crate::journal::bypassed::kill_and_damage;
 
-/// The length of a batch.
 pub(super) const BATCH_LEN: u64 = 2_304;
 
-/// What a start does besides opening the log.
+/// The extra setup or action of a test startup, besides opening the log.
 #[derive(Clone)]
 pub(super) enum StartupMode {
     Plain,
-    /// The segment is hard-linked.
+    /// The segment with this first offset is hard-linked.
     Linked(u64),
-    /// The fault is permanent.
+    /// This fault stays active in every startup.
     WithFault(Fault),
     Journaled,
     Cut(Cut),
@@ -39,7 +38,8 @@ fn write_file(sim: &Sim, name: &str, bytes: &[u8]) {
     sim.disk().put(default_place().dir.join(name), bytes).unwrap();
 }
 
-/// Writes a manifest whose slots have these starts, and the mark at `next_offset` in `segment`.
+/// Writes a manifest whose two slots have the first offsets `starts`. The mark is at `next_offset`
+/// in `segment`.
 pub(super) fn write_manifest(sim: &Sim, starts: [u64; 2], segment: u64, next_offset: u64) {
     let mark = Mark {
         segment,
@@ -80,7 +80,8 @@ fn write_bucket_manifest_copy(sim: &Sim, start: u64, segments: &[(u64, u64)]) {
     );
 }
 
-/// Builds the directory of `kind`, from a closed log with the segments 0..2 and 2..6.
+/// Builds the directory for `kind`. Most kinds are comma-separated changes to a closed log with the
+/// segments 0..2 and 2..6.
 pub(super) fn build_directory(sim: &Sim, kind: &str) -> StartupMode {
     let disk = sim.disk();
     let journaled = |sizes: &[usize], damaged: &[usize]| {

@@ -1,8 +1,9 @@
-//! The recovery table, row by row: each is reached on real bytes, and opening comes to what it says.
+//! Tests each row of the recovery table in `INTERNALS.md`: builds real files in that state, and
+//! checks that recovery takes the documented action.
 
 use crate::common::recovery_cases::{recovery_case, row_names};
 
-/// One test a row, and the names for the test that finds a row without one.
+/// Defines one test per row, and `ROWS` for the test that detects untested rows.
 macro_rules! rows {
     ($($test:ident: $row:literal,)*) => {
         const ROWS: &[&str] = &[$($row),*];

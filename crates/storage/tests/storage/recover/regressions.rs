@@ -1,4 +1,4 @@
-//! Sequences of disk faults around a start that the simulator has found.
+//! Regression tests for sequences of disk faults around startup that the simulator found.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use corelog_storage::{Ack, From, LogConfig, OpenError};
 use super::plan_kinds::build_directory;
 use crate::common::*;
 
-/// Opens the log as each of several power cuts would leave it.
+/// Simulates several different power cuts, and runs `check` on the recovered log after each.
 fn check_after_power_cuts(sim: &Sim, check: impl AsyncFn(Log)) {
     for seed in 0..16 {
         let sim = Sim::from_image(seed, &sim.disk().image_of_power_cut(seed));
@@ -56,7 +56,8 @@ fn a_stored_offset_survives_an_earlier_failed_sync_of_its_directory() {
     });
 }
 
-/// If the log opened without the rewrite, its polls would end at the mark.
+/// Recovery cannot rewrite the batches above the mark, so the open must fail. Otherwise polls would
+/// stop at the mark and hide durable batches.
 #[test]
 fn a_full_disk_fails_the_open_instead_of_hiding_synced_batches() {
     let (sim, config) = (Sim::new(1), LogConfig { enforce_fsync: true, ..small_segments() });

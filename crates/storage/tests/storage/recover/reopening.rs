@@ -1,5 +1,5 @@
-//! After a fault: recovery in place. What was answered as written or durable is there afterwards,
-//! and stays there when the power fails later.
+//! Reopening a poisoned partition. Batches that were acknowledged as written or durable survive the
+//! reopen and a later power cut.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -13,7 +13,7 @@ use corelog_storage::{
     Ack, AppendError, Appended, From, LogConfig, MANIFEST_FILE, OpenDamage, ReopenError,
 };
 
-/// What was appended and answered, in the order of the offsets.
+/// The appends made so far and their replies, in offset order.
 #[derive(Default)]
 struct AppendHistory {
     replies: Vec<(bytes::Bytes, Ack, Reply)>,
@@ -25,8 +25,8 @@ impl AppendHistory {
         self.replies.push((bytes, ack, reply));
     }
 
-    /// Batches that were answered as at least `least`, with everything before them: all of it is
-    /// promised.
+    /// Returns the batches that must survive: all up to the last one that was acknowledged at level
+    /// `least` or higher.
     fn guaranteed_batches(&self, least: Ack) -> Model {
         let rank = |ack| matches!(ack, Ack::Written) as u8 + 2 * (ack == Ack::Durable) as u8;
         let kept = self
@@ -36,8 +36,8 @@ impl AppendHistory {
             .map_or(0, |last| last + 1);
         let mut model = Model::default();
         for (bytes, _, reply) in &self.replies[..kept] {
-            // One that waited for more than was reached is in front of one that is promised: it is
-            // kept, too; where it stands follows from its neighbours.
+            // An append that failed to reach its own acknowledgement level must still survive if a
+            // later one was acknowledged. Its offset follows from the previous batch.
             let appended = reply.ok().unwrap_or(Appended {
                 base_offset: model.end(),
                 base_timestamp: 0,
@@ -49,7 +49,7 @@ impl AppendHistory {
     }
 }
 
-/// The log serves what `model` holds, from offset 0 on, byte for byte.
+/// Asserts that the log serves the batches of `model`, from offset 0 on, byte for byte.
 async fn assert_serves_model(log: &Log, model: &Model, context: &str) {
     let mut next = 0;
     for (bytes, appended) in &model.batches {
@@ -65,7 +65,8 @@ async fn assert_serves_model(log: &Log, model: &Model, context: &str) {
     }
 }
 
-/// A fault in the `nth` operation of a kind, anywhere in a life that also rolls.
+/// A fault in one of the first `nth_max` operations of a kind, during a workload that also rolls
+/// segments.
 #[derive(Debug, Clone, Copy)]
 struct FaultScenario {
     op: IoOp,
@@ -134,7 +135,7 @@ const SCENARIOS: [FaultScenario; 8] = [
     },
 ];
 
-/// Random appends until the fault; `None` where the fault did not come.
+/// Appends random batches until the fault poisons the log. Returns `None` if it never does.
 async fn append_until_poisoned(
     sim: &Sim,
     scenario: FaultScenario,
@@ -163,8 +164,8 @@ async fn append_until_poisoned(
     None
 }
 
-/// Recovery in place keeps what was promised, and a power cut afterwards takes none of it, although
-/// the failed sync may have lost what it was to keep and later syncs do not tell.
+/// A failed sync may have dropped its data, and later syncs do not report that. Even so, the reopen
+/// must keep every acknowledged batch and make it durable.
 #[test]
 fn acknowledged_batches_survive_a_fault_a_reopen_and_a_power_cut() {
     let mut fault_counts = [0; SCENARIOS.len()];
@@ -179,7 +180,7 @@ fn acknowledged_batches_survive_a_fault_a_reopen_and_a_power_cut() {
                 assert_eq!(report.damage, [], "{context}");
                 assert_serves_model(&log, &history.guaranteed_batches(Ack::Written), &context)
                     .await;
-                // All that is there counts as durable from now on: the next answer says so.
+                // The next durable acknowledgement also covers every recovered batch.
                 let bytes = batch(99, &[700]);
                 let end = log.watermarks().appended();
                 let appended = append_wait(&log, &bytes, Ack::Durable).await;
@@ -206,8 +207,8 @@ fn acknowledged_batches_survive_a_fault_a_reopen_and_a_power_cut() {
     assert!(fault_counts.iter().all(|n| *n > 5), "{fault_counts:?}");
 }
 
-/// The same where the process dies of it, or is closed, and another one opens. It may find the
-/// manifest unreadable: then it does not know what was synced, and must not count on any of it.
+/// After the fault, the process is killed or closes the log, and a new process opens it. If the
+/// manifest is lost, that process cannot know what was synced, and must treat all data as unsynced.
 #[test]
 fn acknowledged_batches_survive_a_fault_a_restart_and_a_power_cut() {
     for (number, scenario) in SCENARIOS.into_iter().enumerate() {
@@ -230,7 +231,7 @@ fn acknowledged_batches_survive_a_fault_a_restart_and_a_power_cut() {
             let end = sim.run(async {
                 let (log, report) = try_open(sim.platform(), small_segments()).await.unwrap();
                 match lost {
-                    // A torn write passes for damage then.
+                    // Without a manifest, a torn write may be reported as further damage.
                     true => assert_eq!(report.damage[0], OpenDamage::Manifest, "{context}"),
                     false => assert_eq!(report.damage, [], "{context}"),
                 }
@@ -250,7 +251,7 @@ fn acknowledged_batches_survive_a_fault_a_restart_and_a_power_cut() {
     }
 }
 
-/// Damages both slots, durably.
+/// The damage is durable.
 fn corrupt_both_manifest_slots(sim: &Sim) {
     let path = default_place().dir.join(MANIFEST_FILE);
     for slot in [0, SLOT_LEN as u64] {
@@ -258,7 +259,7 @@ fn corrupt_both_manifest_slots(sim: &Sim) {
     }
 }
 
-/// What was durable survives a fault and a power cut without any reopening.
+/// The partition is not reopened between the fault and the power cut.
 #[test]
 fn durable_batches_survive_a_power_cut_right_after_a_fault() {
     for scenario in SCENARIOS {
@@ -294,7 +295,7 @@ fn reopening_a_healthy_or_closed_partition_is_refused() {
     });
 }
 
-/// Old polls are served until the old life has ended; a write that hangs is waited for.
+/// A reopen waits for a hung write. The old instance serves polls in the meantime.
 #[test]
 fn a_reopen_waits_for_in_flight_writes_while_polls_are_still_served() {
     let sim = Sim::new(2);
@@ -304,7 +305,7 @@ fn a_reopen_waits_for_in_flight_writes_while_polls_are_still_served() {
         let bytes = batch(0, &[3_000_000]);
         let appended = append_wait(&log, &bytes, Ack::Written).await;
         model.push(bytes, appended);
-        // Of the next batch's writes one hangs and one fails.
+        // The next batch needs several writes. One hangs and another fails.
         let stall = sim.disk().inject(Fault::stall().of(IoOp::Write).on(".log"));
         sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Write).on(".log").from_nth(2));
         let lost = append(&log, &batch(1, &[3_000_000]), Ack::Written);
@@ -327,7 +328,8 @@ fn a_reopen_waits_for_in_flight_writes_while_polls_are_still_served() {
     });
 }
 
-/// A disk that stays broken: the partition stays closed with the reason, and opens when it is mended.
+/// While the disk stays broken, the reopen fails with the cause. It succeeds once the fault is
+/// removed.
 #[test]
 fn a_failed_reopen_reports_its_cause_and_loses_nothing() {
     for (op, on) in [(IoOp::Write, ".log"), (IoOp::Open, ".log"), (IoOp::SetLen, ".log")] {
@@ -346,7 +348,7 @@ fn a_failed_reopen_reports_its_cause_and_loses_nothing() {
             assert!(matches!(error, ReopenError::Open(_)), "{error}");
             assert!(error.to_string().contains(on), "{error}");
             sim.disk().lift(fault);
-            // Closed is closed, but it may be tried again in place.
+            // The partition is now closed, but the reopen can be retried.
             let (log, _) = log.reopen().await.unwrap();
             assert_serves_model(
                 &log,
@@ -359,8 +361,8 @@ fn a_failed_reopen_reports_its_cause_and_loses_nothing() {
     }
 }
 
-/// What was durable is not cut, whatever the fault has done to it: the mark is stored where it
-/// stood, so that damage below is damage, and not a torn tail.
+/// A reopen first stores the mark at the durable end. Damage below that point therefore counts as
+/// corruption, not as a torn tail.
 #[test]
 fn a_reopen_reports_damage_in_durable_batches_without_truncating() {
     let sim = Sim::new(4);
@@ -385,7 +387,8 @@ fn a_reopen_reports_damage_in_durable_batches_without_truncating() {
     });
 }
 
-/// On a full copy-on-write file system, neither the mark can be stored nor the batches above it rewritten.
+/// On a full copy-on-write file system, recovery can neither store the mark nor rewrite the batches
+/// above it.
 #[test]
 fn a_partition_reopened_while_all_writes_fail_serves_its_durable_batches() {
     for scenario in SCENARIOS.into_iter().filter(|scenario| scenario.enforce_fsync) {

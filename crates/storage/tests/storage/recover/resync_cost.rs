@@ -1,4 +1,5 @@
-//! What a search behind damage may cost: neither zeros nor hostile payloads make an open endless.
+//! The cost of searching for the next valid batch after damage. Neither zeros nor hostile payloads
+//! may make recovery take unbounded time.
 
 use crate::common::*;
 use bytes::Bytes;
@@ -15,7 +16,8 @@ fn batch_with_payload(payload: &[u8]) -> Bytes {
 
 #[test]
 fn headers_in_a_payload_do_not_make_the_search_quadratic() {
-    // Each looks like the head of a batch of this partition that reaches almost to the end.
+    // Each fake header describes a batch of this partition that extends almost to the end of the
+    // payload.
     const PAYLOAD: usize = 2 << 20;
     let mut payload = vec![0; PAYLOAD];
     for at in (0..PAYLOAD - (64 << 10)).step_by(256) {
@@ -54,8 +56,8 @@ fn headers_in_a_payload_do_not_make_the_search_quadratic() {
 
 #[test]
 fn a_batch_of_partition_0_is_found_after_any_number_of_zeros() {
-    // Zeros are passed over in steps, and with offset 0 and time 0 the header's first 32 bytes are
-    // zeros, too.
+    // The search skips zeros in large steps. With partition 0, offset 0 and timestamp 0, the first
+    // 32 bytes of the header are zeros too.
     let mut builder = BatchBuilder::new();
     builder.push(Message::new(b"").origin_timestamp(0)).unwrap();
     let stored = as_stored(&builder.finish().unwrap(), 0, 0, 0);

@@ -1,4 +1,5 @@
-//! The mark that recovery moves past damage must be durable before the new segment takes appends.
+//! When recovery moves the mark past damage, that mark must be durable before the new segment
+//! accepts appends.
 
 use corelog_format::SLOT_LEN;
 use corelog_io::IoOp;
@@ -27,7 +28,8 @@ fn fail_manifest_writes(sim: &Sim, code: i32) {
     sim.disk().inject(Fault::fail(code).of(IoOp::Write).on(MANIFEST_FILE).for_ever());
 }
 
-/// Opens the log and appends a durable batch, which the mark does not follow.
+/// Opens the log and appends a durable batch while the mark cannot advance. Returns the batch's
+/// offset, or `None` if the log did not open for writing.
 fn try_append(sim: &Sim) -> Option<u64> {
     sim.run(async {
         let opened = try_open(sim.platform(), LogConfig::default()).await;

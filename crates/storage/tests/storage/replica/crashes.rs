@@ -9,7 +9,8 @@ use super::*;
 const START_OFFSET: u64 = 8;
 const END_OFFSET: u64 = 28;
 
-/// A closed log with segments at 8, 16 and 24, and its batches.
+/// Returns the disk image of a closed log with segments at 8, 16 and 24, and the bytes of its
+/// batches.
 fn initial_image() -> (Image, Vec<u8>) {
     let sim = Sim::new(1);
     let stored = sim.run(async {
@@ -69,7 +70,8 @@ fn interrupt_at_every_step(cuts: &[Cut], is_linked: bool) {
     }
 }
 
-/// The log is the new one or a prefix of the old one, and what is appended to it is durable.
+/// Asserts that the log is either the requested result or a prefix of the old log, and that new
+/// appends are durable.
 fn check_recovered_log(sim: &Sim, requested: Cut, is_done: bool, stored: &[u8], context: &str) {
     let (bounds, kept) = sim.run(async {
         let (log, report) = open_replica(sim).await;

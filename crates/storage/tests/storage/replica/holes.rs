@@ -1,4 +1,5 @@
-//! Expected offsets that a replica lacks, and truncation next to them.
+//! Holes, which are offset ranges that a replica should have but lacks, and truncation next to
+//! them.
 
 use std::ops::Range;
 use std::pin::Pin;
@@ -12,7 +13,8 @@ use corelog_storage::{
 
 use super::*;
 
-/// Has the batches of term 0, except where the function returns an error.
+/// A repair source that serves the batches of term 0, except at offsets for which the function
+/// returns an error.
 pub(crate) struct FakePeer<F>(pub(crate) F);
 
 impl<F: Fn(u64) -> Option<SourceError> + Send + Sync + 'static> RepairSource for FakePeer<F> {
@@ -34,7 +36,8 @@ pub(crate) async fn widen_log(log: &Log, start: u64, end: u64) -> Log {
     }
 }
 
-/// The offsets that the log cannot serve by itself. All others hold the batches of term 0.
+/// Returns the offset ranges that the log cannot serve by itself. Asserts that all other offsets
+/// hold the batches of term 0.
 pub(crate) async fn missing_ranges(log: &Log) -> Vec<(u64, u64)> {
     let (mut holes, mut next) = (Vec::<Range<u64>>::new(), log.bounds().start);
     while next < log.bounds().end {

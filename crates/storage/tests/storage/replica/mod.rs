@@ -1,4 +1,5 @@
-//! Stamped appends, the visible end, truncation and resets.
+//! Replica logs: appends of batches that a leader has stamped, the visible end offset, truncation
+//! and resets.
 
 mod crashes;
 pub(crate) mod holes;
@@ -14,7 +15,6 @@ use corelog_storage::{
 
 use crate::common::*;
 
-/// Messages in each batch.
 const MESSAGES_PER_BATCH: u64 = 2;
 
 async fn open_replica(sim: &Sim) -> (Log, OpenReport) {
@@ -23,7 +23,8 @@ async fn open_replica(sim: &Sim) -> (Log, OpenReport) {
     Log::open(shared, default_place(), small_segments()).await.unwrap()
 }
 
-/// The batch that leader `term` has at `offset`. Four fill a segment; later terms have earlier times.
+/// Returns the batch that the leader of `term` stored at `offset`. Four batches fill a segment.
+/// Later terms have earlier timestamps.
 fn leader_batch(term: u64, offset: u64) -> Bytes {
     let time = 1_000 * (offset + 1) - term;
     as_stored(
@@ -53,7 +54,7 @@ pub(crate) async fn append_up_to(log: &Log, term: u64, end: u64) -> Vec<u8> {
     all
 }
 
-/// Every batch of the log, visible or not.
+/// Returns the bytes of every batch in the log, including those beyond the visible end.
 pub(crate) async fn read_whole_log(log: &Log) -> Vec<u8> {
     let (mut all, mut next) = (Vec::new(), log.bounds().start);
     while next < log.bounds().end {

@@ -1,4 +1,4 @@
-//! Interleavings of truncations, trims and rolls that the simulator has found.
+//! Regression tests for interleavings of truncations, trims and rolls that the simulator found.
 
 use std::time::Duration;
 
@@ -39,7 +39,8 @@ fn a_truncation_that_is_interrupted_twice_becomes_durable() {
     assert!(unsynced > 0);
 }
 
-/// The trim's sync covers the new segment's name, so the roll's own sync no longer does.
+/// The trim's failed directory sync included the new segment's entry, so a later sync by the roll
+/// cannot be trusted to make it durable.
 #[test]
 fn a_roll_does_not_continue_after_a_trim_has_failed_to_sync_the_directory() {
     let sim = Sim::new(1);

@@ -1,4 +1,5 @@
-//! Repair from a source of the embedder, and the scrub of a log without one.
+//! Repair from a `RepairSource` that the application supplies, and scrubs of a log that has no such
+//! source.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -15,11 +16,11 @@ use crate::common::{
     scrub, segment_offsets, small_segments,
 };
 
-/// Batches, and the offsets at which they end.
+/// A repair source that holds batches, each with its end offset.
 struct ModelPeer(Vec<(u64, Bytes)>);
 
 impl ModelPeer {
-    /// Its timestamps from offset `fork` on are `shift_us` later.
+    /// Copies the batches of `model`, adding `shift_us` to the timestamps from offset `fork` on.
     fn from_model(model: &Model, fork: u64, shift_us: u64) -> ModelPeer {
         let ends = model.batches.iter().skip(1).map(|(_, at)| at.base_offset).chain([model.end()]);
         let stored = model.batches.iter().map(|(bytes, at)| {

@@ -1,4 +1,4 @@
-//! What a replica accepts, shows and refuses.
+//! The rules for appends, visibility and truncation on a replica.
 
 use std::time::Duration;
 

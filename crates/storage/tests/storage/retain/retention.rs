@@ -1,5 +1,5 @@
-//! What retention deletes and what it keeps: by age and by size, with odd files in between, whatever
-//! producers say of the time; and what a log takes of the disk meanwhile.
+//! Retention by age and by size, including with damaged segments and arbitrary producer timestamps.
+//! Also tests how much disk space a log uses.
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ fn older_than(expiry: Duration) -> Retention {
     Retention { expiry: Some(expiry), ..Retention::default() }
 }
 
-/// Appends `count` batches, of which 18 fill a segment.
+/// Appends `count` batches. 18 of them fill a segment.
 async fn append_batches(log: &Log, model: &mut Model, count: u64) {
     for _ in 0..count {
         let bytes = batch(model.end(), &[60_000]);
@@ -27,7 +27,8 @@ async fn append_batches(log: &Log, model: &mut Model, count: u64) {
     }
 }
 
-/// All of it, as passes of a shard's cleaner do it.
+/// Repeats retention passes, as a shard's cleaner does, until one deletes nothing. Returns the
+/// number of deleted segments.
 async fn run_retention_to_completion(log: &Log, rule: Retention) -> usize {
     let mut dropped = 0;
     loop {
@@ -47,18 +48,19 @@ fn segments_created_since_opening_expire_by_age() {
         append_batches(&log, &mut model, 100).await;
         let segments = segment_offsets(&sim);
         assert_eq!(segments.len(), 6);
-        // What was sealed in this life is known: no time passes while a pass looks at it.
+        // Segments sealed in this run need no disk read, so no simulated time passes during a
+        // retention pass.
         let first = log.sealed_segments().await[0];
         sim.clock().sleep(Duration::from_secs(60)).await;
         let age = Duration::from_micros(sim.clock().now_us() - first.last_timestamp);
         let tick = Duration::from_micros(1);
         assert_eq!(log.retain(older_than(age + tick)).await.unwrap().segments, 0, "not yet");
         assert_eq!(log.retain(older_than(age)).await.unwrap().segments, 1, "at the limit");
-        // Another limit from now on.
+        // The age limit can change between passes.
         assert_eq!(run_retention_to_completion(&log, older_than(HOUR)).await, 0);
         assert_eq!(run_retention_to_completion(&log, older_than(Duration::from_secs(50))).await, 4);
         assert_eq!(segment_offsets(&sim), segments[5..], "the active one stays");
-        // And those that are begun behind it.
+        // Segments that are created later expire too.
         append_batches(&log, &mut model, 40).await;
         assert_eq!(run_retention_to_completion(&log, older_than(Duration::from_secs(50))).await, 0);
         sim.clock().sleep(Duration::from_secs(51)).await;
@@ -93,7 +95,7 @@ fn the_active_segment_is_deleted_only_after_it_is_sealed() {
     });
 }
 
-/// One pass of a shard's cleaner holds up its other partitions for sixteen segments and no longer.
+/// The limit bounds how long one partition delays the shard's cleaner for the other partitions.
 #[test]
 fn a_retention_pass_deletes_at_most_sixteen_segments() {
     let by_size = Retention { sealed_bytes: Some(3 << 20), ..Retention::default() };
@@ -115,8 +117,8 @@ fn a_retention_pass_deletes_at_most_sixteen_segments() {
     }
 }
 
-/// A producer dates its messages in ten years, in seconds, in milliseconds, at 0: they are as old
-/// as they are here.
+/// Origin timestamps are ten years ahead, in the wrong unit, zero or the maximum. Only the engine's
+/// timestamps determine a message's age.
 #[test]
 fn producer_timestamps_do_not_affect_retention() {
     let sim = Sim::new(3);
@@ -185,8 +187,7 @@ fn zeros_in_an_index_do_not_make_segments_expire_early() {
     }
 }
 
-/// An empty segment, a cut one and one that cannot be opened, in the middle of a log that has to
-/// become smaller.
+/// In the middle of the log, one segment is empty, one is truncated and one cannot be opened.
 #[test]
 fn damaged_or_unreadable_segments_do_not_block_retention() {
     for by_age in [false, true] {
@@ -201,7 +202,7 @@ fn damaged_or_unreadable_segments_do_not_block_retention() {
         sim.disk().inject(fault.for_ever());
         sim.run(async {
             let (log, _) = try_open(sim.platform(), small_segments()).await.unwrap();
-            // They are told by whoever reads there.
+            // A poll of such a segment reports the problem.
             for damaged in [2, 3] {
                 let got = poll(&log, From::Offset(segments[damaged]), 1, 1).await;
                 let Err(PollError::Corrupt { segment, .. }) = got else { panic!("{got:?}") };
@@ -235,8 +236,8 @@ fn damaged_or_unreadable_segments_do_not_block_retention() {
     }
 }
 
-/// Everything that may go has gone, the active segment is empty or holds one message; and then the
-/// files go that could tell where the log stands.
+/// Retention has deleted every sealed segment, and the active one is empty or holds one message.
+/// Then the index and the manifest, which record the log's position, may be lost.
 #[test]
 fn an_expired_log_keeps_its_next_offset_even_without_index_or_manifest() {
     for empty in [false, true] {
@@ -332,7 +333,8 @@ fn end_of_last_batch(file: &[u8]) -> u64 {
     end.last().unwrap_or(0)
 }
 
-/// New partitions take their manifest; one that wrote a little, the first step.
+/// Asserts that a new partition uses disk space only for its manifest, and that a small append adds
+/// only the first preallocation step.
 fn check_disk_usage_of_idle_partitions() {
     let sim = Sim::new(8);
     sim.run(async {
@@ -351,12 +353,12 @@ fn check_disk_usage_of_idle_partitions() {
             append_wait(log, &batch(1, &[100]), Ack::Written).await;
         }
         let used = sim.disk().used();
-        // 64 KiB and the batch, in whole blocks, and the manifest.
+        // Per partition: 64 KiB preallocated, one block for the batch, and the manifest.
         assert!(used <= 1_000 * ((64 << 10) + 4_096 + 8_192), "{used} bytes");
         for log in &all {
             log.close().await.unwrap();
         }
-        // The log's one block, the index's, and the manifest.
+        // Per partition: one block for the log, one for the index, and two for the manifest.
         assert!(sim.disk().used() <= 1_000 * 4 * 4_096, "{} bytes", sim.disk().used());
     });
 }

@@ -1,10 +1,11 @@
-//! What a log says that it holds is what it holds.
+//! The segment, byte and message counts that a log reports match its contents.
 
 use crate::common::*;
 use corelog_io::sim::Sim;
 use corelog_storage::{Ack, Figures};
 
-/// The figures that follow from the batches from number `first` on, and from the files.
+/// Returns the expected segment count, bytes, messages and last offset for the batches from index
+/// `first` on.
 fn expected_counts(sim: &Sim, model: &Model, first: usize) -> (usize, u64, u64, Option<u64>) {
     let kept = &model.batches[first..];
     let bytes = kept.iter().map(|(bytes, _)| bytes.len() as u64).sum();
@@ -28,7 +29,7 @@ fn reported_counts_follow_appends_rolls_trims_and_reopens() {
             let bytes = batch(model.end(), &[30_000, 30_000]);
             let appended = append_wait(&log, &bytes, Ack::Appended).await;
             model.push(bytes, appended);
-            // Rolls are under way at times: a segment more or less.
+            // Ignore the segment count: it may be off by one while a roll is in progress.
             let (_, bytes, messages, last) = reported_counts(log.figures().await);
             let (_, want_bytes, want_messages, want_last) = expected_counts(&sim, &model, 0);
             assert_eq!((bytes, messages, last), (want_bytes, want_messages, want_last));
@@ -52,7 +53,7 @@ fn reported_counts_follow_appends_rolls_trims_and_reopens() {
     });
 }
 
-/// Polls end at what is durable there, and so does what is counted.
+/// With `enforce_fsync`, polls see only durable messages, and only those are counted.
 #[test]
 fn messages_that_polls_cannot_see_yet_are_not_counted() {
     let sim = Sim::new(2);

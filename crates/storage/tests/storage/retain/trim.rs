@@ -1,4 +1,5 @@
-//! The front of the log goes, at the right moment and for good, whatever comes in between.
+//! Trimming deletes segments from the start of the log, durably and in a safe order, despite
+//! crashes, faults and concurrent operations.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -9,7 +10,7 @@ use corelog_io::sim::{Fault, Rng, Sim, errno};
 use corelog_io::{Clock, IoOp, Platform, Spawn};
 use corelog_storage::{Ack, AppendError, CloseError, From, LogConfig, SharedLimits, TrimError};
 
-/// Appends `count` batches of which 18 fill a segment.
+/// Appends `count` batches. 18 of them fill a segment.
 async fn append_batches(log: &Log, model: &mut Model, count: u64) {
     for _ in 0..count {
         let bytes = batch(model.end(), &[60_000]);
@@ -18,13 +19,13 @@ async fn append_batches(log: &Log, model: &mut Model, count: u64) {
     }
 }
 
-/// The model of a log that begins at `start`.
+/// Returns `model` without the batches below offset `start`.
 fn trimmed_model(model: &Model, start: u64) -> Model {
     let kept = model.batches.iter().filter(|(_, appended)| appended.base_offset >= start);
     Model { batches: kept.cloned().collect() }
 }
 
-/// The only files of segments are those of `segments`, an index without a log is none.
+/// Asserts that exactly the given segments exist, and that no other segment has left an index file.
 fn assert_segment_files(sim: &Sim, segments: &[u64]) {
     assert_eq!(segment_offsets(sim), segments);
     for path in sim.disk().files() {
@@ -82,7 +83,6 @@ fn a_trim_deletes_only_segments_entirely_below_its_offset() {
     });
 }
 
-/// Everything may go but the offsets: the log goes on where it was.
 #[test]
 fn a_fully_trimmed_log_keeps_its_offsets_after_a_power_cut() {
     let sim = Sim::new(2);
@@ -90,7 +90,7 @@ fn a_fully_trimmed_log_keeps_its_offsets_after_a_power_cut() {
         let log = open(sim.platform(), small_segments()).await;
         let mut model = Model::default();
         append_batches(&log, &mut model, 17).await;
-        // It fills the segment exactly to its end or beyond: the next append rolls.
+        // Append until the segment is full and the log rolls.
         while segment_offsets(&sim).len() == 1 {
             append_batches(&log, &mut model, 1).await;
         }
@@ -322,7 +322,8 @@ fn a_close_waits_until_a_trim_has_deleted_its_files() {
     });
 }
 
-/// Polls at every place beside trims, with so few handles that files are opened all the time.
+/// Polls at random positions run concurrently with trims. Only one file handle is cached, so files
+/// are reopened constantly.
 #[test]
 fn polls_during_a_trim_serve_their_offset_or_the_new_start() {
     for seed in 0..40 {
@@ -372,7 +373,7 @@ fn polls_during_a_trim_serve_their_offset_or_the_new_start() {
     }
 }
 
-/// Trims beside rolls: no index file is left behind without its log.
+/// No index file may outlive its segment.
 #[test]
 fn trims_concurrent_with_rolls_leave_no_orphaned_files() {
     for seed in 0..20 {
@@ -396,8 +397,8 @@ fn trims_concurrent_with_rolls_leave_no_orphaned_files() {
     }
 }
 
-/// What a retention rule decides on: the same whether the segment was sealed in this life or not,
-/// and never younger than what is in it, whatever is wrong with its files.
+/// Retention depends on these values. They must be right after a restart, and damaged files must
+/// never make a segment appear older than its batches.
 #[test]
 fn sealed_segments_report_their_size_and_last_timestamp() {
     let sim = Sim::new(8);
@@ -430,7 +431,7 @@ fn sealed_segments_report_their_size_and_last_timestamp() {
         sim.run(async {
             let index = index_file(firsts[0]);
             match damage_kind {
-                // An index that lies, and none.
+                // A wrong index, a missing index, and a damaged segment.
                 1 => sim.disk().put(&index, &[7; 48]).unwrap(),
                 2 => sim.disk().delete(&index).unwrap(),
                 3 => sim.disk().flip_bit(log_file(firsts[1]), 1_000_000, 0).unwrap(),
@@ -457,7 +458,8 @@ fn sealed_segments_report_their_size_and_last_timestamp() {
     assert!(reads[0] < 400_000, "the ends are read, not the data: {reads:?}");
 }
 
-/// A segment is sealed and trimmed away while its index waits to be stored: no index stays behind.
+/// A segment is sealed and trimmed while its index is still waiting to be written. No index file
+/// may remain.
 #[test]
 fn a_pending_index_is_not_written_after_its_segment_is_trimmed() {
     for seed in 0..16 {

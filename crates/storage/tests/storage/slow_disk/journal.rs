@@ -1,4 +1,5 @@
-//! The automatic journal: when it engages, and when batches reach their segments.
+//! When the automatic journal becomes active, and when journaled batches are written to their
+//! segments.
 
 use super::*;
 

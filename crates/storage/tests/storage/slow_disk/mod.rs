@@ -20,7 +20,7 @@ use corelog_storage::{
 
 use crate::common::*;
 
-/// One of two shards' part of a default cloud volume.
+/// Half the IOPS of a default cloud volume, which is one shard's share if there are two.
 const IOPS: u64 = 1_500;
 const BANDWIDTH: u64 = 64_000_000;
 
@@ -46,7 +46,7 @@ impl TestShard {
         shard
     }
 
-    /// A shard whose partitions are in `/p<number>`.
+    /// Creates a shard whose partitions are in `/p<number>`.
     fn with_devices(sim: Rc<Sim>, devices: &Devices, partitions: Range<u64>) -> TestShard {
         let shared = Shared::with_devices(
             sim.platform().clone(),
@@ -65,7 +65,7 @@ impl TestShard {
         TestShard { sim, shared, journal, logs, is_stopped: Rc::default() }
     }
 
-    /// Creates the journal on first need, as the engine does.
+    /// Makes the shard create its journal when it is first needed, as the engine does.
     fn with_automatic_journal(self) -> TestShard {
         let (journal, spawn) = (self.journal.clone(), self.sim.platform().spawn().clone());
         self.journal.automate(move || {
@@ -93,7 +93,7 @@ impl TestShard {
         latencies
     }
 
-    /// A producer that sends to `partitions` in turn, at most once per `pause_us`.
+    /// Starts a producer that sends to `partitions` in turn, at most once per `pause_us`.
     fn spawn_producer(
         &self,
         partitions: Range<usize>,

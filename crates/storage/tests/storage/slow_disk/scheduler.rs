@@ -9,7 +9,8 @@ fn take_max_latency(latencies: &Latencies) -> u128 {
     latencies.take().into_iter().max().expect("no request has completed")
 }
 
-/// Four bulk producers have saturated the disk. Partition 4 holds 24 MB that are not cached.
+/// Returns a shard whose disk is saturated by four bulk producers, and their latencies. Partition 4
+/// holds 24 MB that are not cached.
 fn saturated_shard(iops: u64) -> (TestShard, Vec<Latencies>) {
     let shard = TestShard::new(6, iops);
     let bytes = batch(1, &[60_000]);

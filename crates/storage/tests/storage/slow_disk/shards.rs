@@ -4,13 +4,14 @@ use corelog_io::sim::Fault;
 
 use super::*;
 
-/// A default cloud volume.
+/// The IOPS and bytes per second of a default cloud volume.
 const VOLUME_LIMITS: (u64, u64) = (3_000, 125 << 20);
 
 struct Server {
     sim: Rc<Sim>,
     shards: Vec<TestShard>,
-    /// Partitions per shard for the load. One more is for the durable producer.
+    /// The number of partitions per shard that receive load. Each shard has one more, for the
+    /// durable producer.
     partitions_per_shard: usize,
 }
 
@@ -26,7 +27,7 @@ impl Server {
         Server { sim, shards, partitions_per_shard }
     }
 
-    /// One producer of 500 KB batches per partition.
+    /// Starts one producer of 500 KB batches per partition.
     fn spawn_bulk_producers(&self, ack: Ack) {
         for shard in &self.shards {
             (0..self.partitions_per_shard)
@@ -123,7 +124,7 @@ fn only_the_first_flush_of_a_sustained_load_stalls_appends() {
     first.run_for_ms(3_000);
     assert_eq!(first.shared.counts().syncs, 0, "a burst is not synced");
     first.run_for_ms(5_000);
-    // This finds whatever is left in the device's cache.
+    // This append's sync has to flush whatever is left in the device's cache.
     append(&first.logs[2], &batch(1, &[1]), Ack::Durable);
     first.run_for_ms(700);
     for latencies in latencies {

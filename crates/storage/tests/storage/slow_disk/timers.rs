@@ -1,4 +1,4 @@
-//! The timers that write and sync the batches for which no append waits.
+//! The timers that write and sync batches when no append is waiting for a write or a sync.
 
 use corelog_io::sim::Fault;
 
@@ -139,7 +139,7 @@ fn on_a_saturated_disk_the_unsynced_age_grows_and_appends_keep_their_rate() {
 #[test]
 fn pacing_delays_a_write_by_at_most_300_ms() {
     let mut shard = TestShard::new(200, IOPS);
-    // Sixty times this would exceed the bound.
+    // Pacing may stretch this delay up to sixty times, which would exceed the 300 ms limit.
     let config = LogConfig { flush_after: Duration::from_millis(20), ..LogConfig::default() };
     let opening = Log::open(shard.shared.clone(), default_place(), config);
     let probe = shard.sim.run(opening).unwrap().0;

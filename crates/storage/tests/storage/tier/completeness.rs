@@ -1,4 +1,5 @@
-//! Checks report what is missing, but not what was deleted meanwhile or is only out of reach.
+//! Scrubs and loss queries report missing objects, but not objects that are trimmed concurrently or
+//! are only unreachable.
 
 use std::time::Duration;
 

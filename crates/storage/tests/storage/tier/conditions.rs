@@ -1,5 +1,6 @@
-//! Every operation in every condition does what the table says, and succeeds after the remedy.
-//! The broker's `tier/conditions.rs` does the same for the commands.
+//! Checks that each operation proceeds, waits or fails as `Condition::verdict` specifies for each
+//! partition condition, and succeeds after the remedy. The broker's `tier/conditions.rs` does the
+//! same for its commands.
 
 use std::path::PathBuf;
 use std::pin::{Pin, pin};
@@ -15,15 +16,15 @@ use corelog_storage::{
 use super::*;
 use crate::common::{append, consumer, log_file, poll};
 
-/// The damaged batch, in a sealed segment that is not uploaded at first.
+/// The offset of the damaged batch. It is in a sealed segment that is initially not uploaded.
 const DAMAGED_OFFSET: u64 = 22;
 const BATCH_BYTES: usize = 2_352;
-/// The byte of that segment whose bits are inverted.
+/// The position of the inverted byte in the segment that holds the damaged batch.
 const DAMAGED_BYTE: usize = 3_000;
 
 type DiskSnapshot = Vec<(Vec<u8>, PathBuf)>;
 
-/// A sound copy of the segment that holds [`DAMAGED`].
+/// A repair source with an intact copy of the segment that holds [`DAMAGED_OFFSET`].
 #[derive(Debug)]
 struct IntactCopy(Bytes);
 
@@ -47,7 +48,7 @@ impl TestWorld {
         files.iter().for_each(|(bytes, file)| disk.put(file, bytes).unwrap());
     }
 
-    /// A closed log with two evicted segments and a damaged local one.
+    /// Creates a closed log with two evicted segments and a damaged local one.
     async fn create_damaged_log(&self) {
         let (node, mut model) = self.start_with_evicted_segments(2).await;
         node.log.store_offset(consumer(1), 5, Ack::Durable).await.unwrap();
@@ -58,14 +59,15 @@ impl TestWorld {
         self.sim.disk().put(log_file(20), &self.segment_with_damage_toggled()).unwrap();
     }
 
-    /// The segment that holds [`DAMAGED`], with the damage added or undone. Empty if it is missing.
+    /// Returns the segment that holds [`DAMAGED_OFFSET`] with one byte inverted, which adds or
+    /// undoes the damage. The result is empty if the file is missing.
     fn segment_with_damage_toggled(&self) -> Vec<u8> {
         let mut bytes = self.sim.disk().contents(log_file(20)).unwrap_or_default();
         bytes.get_mut(DAMAGED_BYTE).into_iter().for_each(|byte| *byte = !*byte);
         bytes
     }
 
-    /// Returns a node in `condition`, and the files that an operator would put back.
+    /// Returns a node in `condition`, and the files that an operator would restore.
     async fn enter_condition(&self, condition: Condition) -> (Node, DiskSnapshot) {
         let (older, config) = (self.snapshot_disk(), LogConfig::default());
         if let Condition::Reconciling | Condition::Starting = condition {
@@ -181,7 +183,7 @@ impl TestWorld {
         }
     }
 
-    /// The result of `work`, unless it takes half a second.
+    /// Returns the result of `work`, or `None` if it takes longer than half a second.
     async fn with_short_timeout<T>(&self, work: impl Future<Output = T>) -> Option<T> {
         let mut work = pin!(work);
         let mut timeout = pin!(self.sim.clock().sleep(Duration::from_millis(500)));
@@ -193,7 +195,8 @@ impl TestWorld {
     }
 }
 
-/// Returns what differs from the table.
+/// Runs `operation` in `condition`. Returns an error if the outcome differs from the specified
+/// verdict, or if the remedy does not work.
 async fn check_verdict(
     world: &TestWorld,
     condition: Condition,
@@ -336,7 +339,8 @@ fn a_lookup_by_time_waits_for_the_bucket_although_the_repair_has_failed() {
         let before = poll(&node.log, From::Offset(20), 1, 1).await.unwrap();
         let time = From::Timestamp(before.batches()[0].header().base_timestamp + 1);
         world.run_operation(&node.log, Operation::ConfirmLoss).await.unwrap();
-        // Polls have the file open, but the first round cannot measure it.
+        // Polls already have the file open, but the first upload round cannot open it to get its
+        // size.
         world.sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Open).on("20.log").for_ever());
         world.claim_bucket(&node).await.unwrap();
         world.sleep_secs(2).await;
@@ -363,7 +367,7 @@ fn a_close_aborts_scrubs_and_loss_queries_that_wait_for_an_unresponsive_store() 
     });
 }
 
-/// A directory with one batch, whose bucket has that batch and later ones.
+/// Creates a directory with one batch, whose bucket has that batch and later ones.
 async fn create_outdated_directory(world: &TestWorld) {
     let node = world.start_node().await;
     world.run_operation(&node.log, Operation::Append).await.unwrap();
@@ -492,7 +496,7 @@ fn retention_during_an_outage_waits_only_if_consumer_offsets_must_be_restored() 
                 };
                 assert_eq!(node.log.watermarks().start(), expected, "damaged: {is_damaged}");
                 if has_consumer && run == 1 {
-                    // This writes a sound file without the lost consumer.
+                    // This writes a valid offsets file that lacks the lost consumer.
                     node.log.store_offset(consumer(2), 29, Ack::Durable).await.unwrap();
                 }
                 node.log.close().await.unwrap();

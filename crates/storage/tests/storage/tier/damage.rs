@@ -20,7 +20,7 @@ pub(super) fn modify_object(world: &TestWorld, key: &str, how: impl FnOnce(&mut 
     });
 }
 
-/// The offsets that polls report as corrupt, stepping over each.
+/// Polls the whole log, skipping damage. Returns the offset ranges that are reported as corrupt.
 pub(super) async fn corrupt_ranges(node: &Node) -> Vec<(u64, u64)> {
     let (mut next, mut lost) = (node.log.watermarks().start(), Vec::new());
     while next < node.log.readable_end() {
@@ -243,7 +243,7 @@ fn a_partition_that_restarted_empty_does_not_overwrite_the_bucket() {
             (vec![0, 20], 1)
         );
         assert_eq!(node.stats().diverged_partitions, 1);
-        // Nor once its retention has passed the bucket's offsets.
+        // The bucket also stays unchanged after a local trim past the bucket's offsets.
         world.append_segment(&node, &mut Model::default(), 5, 1_000).await;
         assert!(matches!(node.log.trim(30).await, Err(corelog_storage::TrimError::NotCurrent)));
         node.log.close().await.unwrap();
@@ -258,7 +258,8 @@ fn a_partition_that_restarted_empty_does_not_overwrite_the_bucket() {
     });
 }
 
-/// Splits the local segment `base`, of five batches, as a repair does that loses batch `lost`.
+/// Splits the five-batch local segment `base` into two files, as a repair would if it could not
+/// recover batch number `lost`.
 pub(super) fn simulate_lossy_repair(world: &TestWorld, base: u64, lost: usize) {
     let (disk, file) = (world.sim.disk(), world.sim.disk().contents(log_file(base)).unwrap());
     let (before, after) = (&file[..lost * 2_352], &file[(lost + 1) * 2_352..]);

@@ -1,4 +1,5 @@
-//! A store that is down, loses replies, reports conflicts or ignores conditions, and a second owner.
+//! Object stores that are down, lose replies, report conflicts or ignore write preconditions, and
+//! buckets claimed by a second owner.
 
 use std::time::Duration;
 
@@ -34,7 +35,7 @@ fn appends_fill_the_disk_during_an_outage_and_eviction_frees_it_afterwards() {
         for from in [From::First, From::Offset(3), From::Timestamp(1)] {
             assert!(matches!(poll(&node.log, from, 1, 1).await, Err(PollError::Io(_))));
         }
-        // Not even the copy of the manifest has room.
+        // There is no space even for the local copy of the bucket manifest.
         world.sim.disk().inject(Fault::fail(errno::ENOSPC).of(IoOp::Write).on("tier-").for_ever());
         world.clear_store_faults();
         world.sleep_secs(30).await;
@@ -131,7 +132,8 @@ fn a_conflict_over_a_manifest_that_does_not_exist_is_retried() {
 
 #[test]
 fn a_store_that_ignores_write_preconditions_receives_no_uploads() {
-    // The probe's third write must not create, and its fourth must not update.
+    // The probe's third write (a create) and its fourth (an update) have preconditions that must
+    // fail.
     for ignored in [3, 4] {
         let (world, mut writes) = (TestWorld::new(), 0);
         world.store.set_rule(move |op, _| {
@@ -180,7 +182,8 @@ fn an_older_copy_of_the_directory_and_an_empty_bucket_are_refused() {
         let copy = world.open().await;
         assert!(matches!(world.claim_bucket(&copy).await, Err(TierError::Fenced)));
         copy.log.close().await.unwrap();
-        // A copy that is as new takes over, and the original notices.
+        // An up-to-date copy of the directory takes over the bucket, and the original detects that
+        // it is fenced.
         world.owner.set(newest);
         let node = world.start_node().await;
         assert!(matches!(first.check().await, Err(TierError::Fenced)));

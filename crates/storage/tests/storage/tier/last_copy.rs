@@ -1,4 +1,4 @@
-//! Eviction and its leftovers never cost a sound batch.
+//! Neither eviction nor the cleanup of its leftover files loses the last intact copy of a batch.
 
 use corelog_format::BatchHeader;
 use corelog_format::tier::Fork;
@@ -10,7 +10,7 @@ use corelog_storage::{From, OnGap, Policy, PollError};
 use super::*;
 use crate::common::{as_stored, index_file, log_file, poll, segment_offsets};
 
-/// The offsets that a consumer gets if it skips damage.
+/// Returns the offsets that a consumer receives if it skips damage.
 async fn served_offsets(node: &Node) -> Vec<u64> {
     let (mut policy, mut offsets, mut next) = (Policy::default(), Vec::new(), 0);
     policy.on_gap = OnGap::Skip;
@@ -27,7 +27,8 @@ async fn served_offsets(node: &Node) -> Vec<u64> {
     offsets
 }
 
-/// Evicts three segments and closes. Returns the key and the bytes of the second.
+/// Evicts three segments and closes the log. Returns the object key and the bytes of the second
+/// segment.
 async fn evict_and_close(world: &TestWorld) -> (String, Vec<u8>) {
     world.start_with_evicted_segments(3).await.0.log.close().await.unwrap();
     let key = world.object_key(1, FileKind::Log);
@@ -107,7 +108,7 @@ fn a_damaged_object_is_remembered_across_a_restart() {
 
 #[test]
 fn a_segment_with_a_damaged_header_and_no_index_serves_the_same_after_eviction() {
-    // One byte of the header, or the header and the frames after it.
+    // Damage one byte of the header, or the header and the frames after it.
     for len in [1, 1_000] {
         let mut world = TestWorld::without_eviction();
         let expected = Vec::from_iter((0..2).chain(4..80));
@@ -199,8 +200,8 @@ fn damage_is_recorded_before_a_poll_reports_it() {
     }
 }
 
-/// Reduced from a seed of the simulator. The object after the damaged file fails with a conflict,
-/// because it is missing while the bucket's manifest is damaged.
+/// Reduced from a failing simulator seed. Fetching the object after the damaged file would fail
+/// with a conflict, because that object is missing and the bucket manifest is damaged.
 #[test]
 fn a_lookup_by_time_after_a_damaged_file_needs_no_later_object() {
     let world = TestWorld::without_eviction();
@@ -209,7 +210,7 @@ fn a_lookup_by_time_after_a_damaged_file_needs_no_later_object() {
         let (node, disk) = (world.start_node().await, world.sim.disk());
         world.sleep_secs(2).await;
         disk.put(log_file(10), &[]).unwrap();
-        // No repair hides the fault.
+        // Make repairs fail, so that the file stays damaged.
         disk.inject(Fault::fail(errno::ENOSPC).on("repair.tmp").for_ever());
         world.remove_object(&world.object_key(2, FileKind::Log));
         world.store.with(|objects| objects.insert(manifest_key(3), "damaged".into()));
@@ -231,7 +232,8 @@ fn a_scrub_does_not_count_a_postponed_repair_as_failed() {
     });
 }
 
-/// Writes four segments, and deletes the `missing` ones before the first upload. Returns the bytes of all.
+/// Writes four segments, and deletes the `missing` ones before the first upload. Returns the bytes
+/// of all four.
 async fn upload_with_missing_segments(world: &TestWorld, missing: &[u64]) -> [Vec<u8>; 4] {
     let (node, mut model, disk) = (world.open().await, Model::default(), world.sim.disk());
     for _ in 0..4 {
@@ -244,7 +246,8 @@ async fn upload_with_missing_segments(world: &TestWorld, missing: &[u64]) -> [Ve
     files
 }
 
-/// Starts and stops a node. Returns what it serves at once, and its number of damaged objects at the end.
+/// Starts and stops a node. Returns the offsets that it serves right after startup, and its final
+/// number of damaged objects.
 async fn run_node_once(world: &TestWorld) -> (Vec<u64>, u64) {
     let node = world.start_node().await;
     let offsets = served_offsets(&node).await;

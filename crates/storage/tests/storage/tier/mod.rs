@@ -33,7 +33,8 @@ use corelog_storage::{
 
 use crate::common::{Log, Model, PARTITION, append_wait, batch, default_place};
 
-/// A disk, a store, and the owner record, which all survive a crash.
+/// The test fixture: a simulated disk, an object store and the bucket's owner record, which all
+/// survive a crash.
 struct TestWorld {
     sim: Sim,
     store: SimStore,
@@ -41,7 +42,7 @@ struct TestWorld {
     config: TierConfig,
 }
 
-/// One run of a process.
+/// The in-memory state of one run of a process, with its open partition.
 struct Node {
     log: Log,
     shared: Shared<SimPlatform>,
@@ -49,7 +50,8 @@ struct Node {
 }
 
 impl TestWorld {
-    /// Segments are sealed after half a second, and evicted as soon as they are published.
+    /// Creates a fixture in which segments are sealed after half a second, and evicted as soon as
+    /// they are published.
     fn new() -> TestWorld {
         let (sim, mut config) = (Sim::new(1), TierConfig::default());
         (config.local_bytes, config.seal_after) = (0, Some(Duration::from_millis(500)));
@@ -114,7 +116,7 @@ impl TestWorld {
         self.sleep_secs(2).await;
     }
 
-    /// A node with `count` evicted segments of ten messages.
+    /// Starts a node with `count` evicted segments of ten messages each.
     async fn start_with_evicted_segments(&self, count: usize) -> (Node, Model) {
         let (node, mut model) = (self.start_node().await, Model::default());
         for _ in 0..count {
@@ -124,14 +126,14 @@ impl TestWorld {
         (node, model)
     }
 
-    /// Nothing is evicted.
+    /// Creates a fixture that keeps published segments on the local disk.
     fn without_eviction() -> TestWorld {
         let mut world = TestWorld::new();
         world.config.local_bytes = u64::MAX;
         world
     }
 
-    /// A node with three published segments of ten messages. A batch has 2,352 bytes.
+    /// Starts a node with three published segments of ten messages each. A batch has 2,352 bytes.
     async fn start_with_published_segments(&self) -> (Node, Model) {
         let (node, mut model) = (self.start_node().await, Model::default());
         for _ in 0..3 {
@@ -140,7 +142,7 @@ impl TestWorld {
         (node, model)
     }
 
-    /// The same, closed.
+    /// Publishes three segments of ten messages each, and closes the log.
     async fn publish_and_close(&self) -> Model {
         let (node, model) = self.start_with_published_segments().await;
         node.log.close().await.unwrap();
@@ -164,12 +166,13 @@ impl TestWorld {
         self.bucket_manifest().segments[segment].key(3, kind)
     }
 
-    /// The number of logs and indexes in the store.
+    /// The number of segment and index objects in the store.
     fn object_count(&self) -> usize {
         self.store.with(|objects| objects.keys().filter_map(|key| generation_of_key(key)).count())
     }
 
-    /// Gives `fault` to the next `times` requests of kind `op`. The result counts all of that kind.
+    /// Injects `fault` into the next `times` requests of kind `op`. Returns a counter of all
+    /// requests of that kind.
     fn inject_store_fault(&self, op: StoreOp, fault: StoreFault, times: u64) -> Rc<Cell<u64>> {
         let requests = Rc::new(Cell::new(0));
         let count = Rc::clone(&requests);

@@ -1,4 +1,5 @@
-//! Objects and manifests come back from the disk, and no last copy is evicted.
+//! Lost or damaged objects and bucket manifests are restored from the local disk, and the last copy
+//! of a segment is never evicted.
 
 use std::time::Duration;
 
@@ -18,7 +19,7 @@ const OBJECT_DAMAGE_KINDS: [fn(&TestWorld, &str); 3] = [
     |world, key| modify_object(world, key, |bytes| *bytes.last_mut().unwrap() ^= 1),
 ];
 
-/// The fourth segment evicts the first.
+/// Returns a fixture with local space for three segments, so that the fourth evicts the first.
 fn world_with_three_segment_limit() -> TestWorld {
     let mut world = TestWorld::new();
     world.config.local_bytes = 3 * 5 * 2_352;

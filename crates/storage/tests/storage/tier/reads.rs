@@ -54,7 +54,8 @@ fn polls_return_the_same_results_before_and_after_eviction() {
 
 #[test]
 fn concurrent_readers_fetch_little_extra_data_and_respect_the_cache_limit() {
-    // Readers, the distance between their starts and the length of each run in batches, and the cache.
+    // Each case has the number of readers, the distance between their starts in batches, the
+    // batches that each reads, and the cache size in MiB.
     for (readers, apart, run, cache_bytes) in
         [(16, 0, 1_600, 128), (16, 100, 100, 128), (160, 10, 10, 32), (16, 100, 100, 4)]
     {

@@ -1,4 +1,5 @@
-//! Combinations of outdated manifests, damage and crashes that the simulator has found.
+//! Regression tests for combinations of outdated manifests, damage and crashes that the simulator
+//! found.
 
 use std::path::PathBuf;
 
@@ -24,7 +25,7 @@ fn delay_repair(world: &TestWorld) {
     world.sim.disk().inject(Fault::delay(Duration::from_secs(2)).of(IoOp::Write).on("repair.tmp"));
 }
 
-/// A closed log with three evicted segments.
+/// Creates a closed log with three evicted segments.
 fn world_with_evicted_segments() -> (TestWorld, Model) {
     let world = TestWorld::new();
     let model = world.sim.run(world.publish_and_close());
@@ -32,7 +33,8 @@ fn world_with_evicted_segments() -> (TestWorld, Model) {
     (world, model)
 }
 
-/// The same after the second object was replaced. The local copy and the returned manifest list the old one.
+/// Creates a closed log with three evicted segments, whose second object has been replaced. The
+/// manifest's local copy and the returned manifest still list the old object.
 fn world_with_replaced_object() -> (TestWorld, Model, RemoteManifest) {
     let mut world = TestWorld::without_eviction();
     let (model, older) = (world.sim.run(world.publish_and_close()), world.bucket_manifest());
@@ -68,7 +70,7 @@ fn a_replaced_object_that_two_outdated_manifests_list_is_not_reported_as_lost() 
     });
 }
 
-/// The manifest is from before a rebuild adopted those objects.
+/// The manifest predates the rebuild that adopted these objects.
 #[test]
 fn an_outdated_manifest_does_not_lose_evicted_objects_of_an_earlier_generation() {
     let (world, model) = world_with_evicted_segments();
@@ -85,7 +87,7 @@ fn an_outdated_manifest_does_not_lose_evicted_objects_of_an_earlier_generation()
     assert_eq!(world.bucket_manifest().segments[1..], unlisted);
 }
 
-/// The manifest is from before a rebuild kept the earlier upload and deleted the later one.
+/// The manifest predates a rebuild that kept the earlier upload and deleted the later one.
 #[test]
 fn an_earlier_upload_replaces_a_missing_one_that_an_outdated_manifest_lists() {
     for (is_copy_outdated, mut write_fails) in [(false, false), (true, false), (false, true)] {
@@ -139,11 +141,13 @@ fn a_half_deleted_upload_is_not_published_again_from_an_outdated_manifest() {
     }
 }
 
-/// Such a trim leaves no files that show the next start that it was interrupted.
+/// Such a trim deletes no local files, so no leftover file shows the next startup that it was
+/// interrupted.
 #[test]
 fn an_interrupted_trim_of_evicted_segments_is_durable_once_it_is_visible() {
     let mut visible = 0;
-    // The seed decides which sectors of the interrupted write land, and which survive.
+    // The seed decides which sectors of the interrupted write reach the disk, and which survive the
+    // power cut.
     for seed in 0..32 {
         let world = TestWorld::new();
         let (sim, disk) = (&world.sim, world.sim.disk());
@@ -176,8 +180,9 @@ fn a_repair_succeeds_despite_store_errors_before_the_manifest_is_read() {
     });
 }
 
-/// The lost segment is the last that was adopted without a manifest, so it may hold any timestamp. The bucket
-/// ends with it, and the batch after it is too old as well.
+/// The lost segment is the last one adopted without a manifest, so it may hold any timestamp. It is
+/// also the last segment in the bucket. The local batch after it is older than the requested
+/// timestamp too.
 #[test]
 fn a_lookup_by_time_past_a_lost_segment_serves_nothing_older() {
     let mut world = TestWorld::without_eviction();

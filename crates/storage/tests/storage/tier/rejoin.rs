@@ -1,4 +1,5 @@
-//! A partition whose own records are lost or outdated takes its start, end and offsets from the bucket.
+//! A partition whose local metadata is lost or outdated takes its start offset, end offset and
+//! consumer offsets from the bucket.
 
 use std::time::Duration;
 

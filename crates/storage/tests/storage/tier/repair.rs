@@ -1,4 +1,4 @@
-//! Local segments come back from the bucket.
+//! Damaged or missing local segments are repaired from the bucket.
 
 use std::time::Duration;
 
@@ -48,7 +48,7 @@ fn damaged_segments_are_served_and_repaired_whichever_manifests_are_lost() {
                 let node = world.start_node().await;
                 node.assert_serves(&model).await;
                 world.sleep_secs(20).await;
-                // Without its manifest, a log takes a missing first file for an evicted one.
+                // Without its manifest, the log treats a missing first segment as evicted.
                 let is_evicted = (kind, log) == (5, 0) && manifests & 4 > 0;
                 assert!(segment_contents(&world) == before[usize::from(is_evicted)..]);
                 assert!(is_evicted || world.bucket_manifest().segments == listed);

@@ -34,7 +34,7 @@ async fn append_segments(world: &TestWorld, node: &Node, ends: &[u64]) {
     }
 }
 
-/// The bucket alone holds the whole log, and no garbage.
+/// Asserts that the bucket alone holds the whole log, and has no unreferenced objects.
 async fn check_published(world: &TestWorld, node: &Node, case: &str) {
     world.sleep_secs(60).await;
     node.log.set_repair_source(None);
@@ -199,7 +199,8 @@ fn a_hidden_log_is_readable_if_its_last_intact_published_batch_has_no_local_file
         assert!(world.bucket_manifest().segments[0].is_damaged);
         (first, world.store.with(|objects| objects.clone()))
     });
-    // The same log after a repair, a trim and a lowered start, none of which the bucket has seen.
+    // The same log after a repair, a trim and a lowered start offset, none of which has been
+    // published to the bucket.
     let world = TestWorld::without_eviction();
     world.sim.run(async {
         let node = start_replica(&world).await;
@@ -214,7 +215,8 @@ fn a_hidden_log_is_readable_if_its_last_intact_published_batch_has_no_local_file
     });
 }
 
-/// Its files differ from the published segments, so it must compare a batch that is still hidden.
+/// The replica's files differ from the published segments, so it must compare a batch beyond its
+/// visible end.
 #[test]
 fn a_restarted_replica_reads_the_bucket_while_its_log_is_hidden() {
     let world = TestWorld::without_eviction();

@@ -42,7 +42,7 @@ fn retention_covers_both_tiers_and_respects_consumers_and_the_grace_period() {
         world.sleep_secs(4).await;
         assert_eq!(world.object_count(), 4);
         node.log.delete_offset(consumer(1), Ack::Durable).await.unwrap();
-        // It needs neither the bucket nor a restart to hold.
+        // The new start offset takes effect while the bucket is down, and survives a restart.
         world.start_outage(Duration::ZERO);
         let expiry = Retention { expiry: Some(Duration::from_secs(1)), sealed_bytes: None };
         assert_eq!(node.log.retain(expiry).await.unwrap().start, 40);

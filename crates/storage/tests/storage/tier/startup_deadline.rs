@@ -1,4 +1,5 @@
-//! The deadline for the comparison with the bucket, at a start with many partitions.
+//! At startup, appends wait until their partition has been compared with the bucket. These tests
+//! cover the deadline for that wait, with many partitions.
 
 use std::fmt;
 use std::ops::Range;
@@ -14,7 +15,7 @@ use crate::common::append;
 const SLOW_STORE_DELAY: Duration = Duration::from_secs(2);
 const HUNG_STORE_DELAY: Duration = Duration::from_secs(600);
 
-/// Delays whole reads. Like the real store, it serves 24 at a time, in order.
+/// A store that delays whole-object reads. Like the real store, it serves 24 at a time, in order.
 struct SlowStore {
     store: SimStore,
     platform: SimPlatform,
@@ -155,7 +156,7 @@ fn a_partition_with_a_waiting_append_is_compared_with_the_bucket_first() {
 fn the_deadline_refuses_appends_once_any_partition_is_behind_the_bucket() {
     let world = TestWorld::new();
     world.sim.run(async {
-        // Only the last partition is current.
+        // Only the last partition is up to date with the bucket.
         for incarnation in 1..200 {
             let manifest = RemoteManifest { incarnation, start: 10, ..RemoteManifest::default() };
             world.store.put(&manifest_key(incarnation), manifest.encode().into()).await.unwrap();

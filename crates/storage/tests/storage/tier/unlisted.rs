@@ -1,4 +1,5 @@
-//! Sound objects are found and kept when several files and manifests are lost together.
+//! Intact objects that no manifest lists are found and kept when several files and manifests are
+//! lost together.
 
 use std::time::Duration;
 
@@ -17,7 +18,8 @@ impl TestWorld {
         self.sim.disk().delete(default_place().dir.join(name)).unwrap();
     }
 
-    /// The manifest with an earlier, shorter upload of the first segment, as before recovery continued it.
+    /// Adds an earlier, shorter upload of the first segment to the store, as if recovery had
+    /// extended the segment later. Returns a manifest that lists this upload.
     fn add_shorter_upload(&self) -> RemoteManifest {
         let (mut manifest, mut log) =
             (self.bucket_manifest(), self.read_object(&self.object_key(0, FileKind::Log)));
@@ -29,7 +31,8 @@ impl TestWorld {
         manifest
     }
 
-    /// Starts a node, which must serve `model` and end with two sound copies of it.
+    /// Starts a node, and asserts that it serves `model` and that neither the disk nor the bucket
+    /// has any damage left.
     async fn assert_recovers(&self, model: &Model) {
         let node = self.start_node().await;
         self.sleep_secs(20).await;

@@ -22,7 +22,7 @@ fn set_catalog(fixture: &Fixture, bytes: Option<Bytes>) {
     block_on(request).unwrap();
 }
 
-/// Runs the engine of `name`, and returns whether it could publish its catalog.
+/// Runs an engine on the directory `name`, and returns whether it could publish its catalog.
 fn can_publish(fixture: &Fixture, name: &str) -> bool {
     let (_engine, client) = fixture.open(name);
     until_status(&client, "decided", |it| it.is_current || it.is_fenced || it.errors > 0).is_current
@@ -95,7 +95,7 @@ fn a_lost_damaged_or_older_owner_record_is_restored() {
     }
 }
 
-/// The members of a cluster also have the same partitions under different prefixes.
+/// This also happens in a cluster, whose members have the same partitions under different prefixes.
 #[test]
 fn the_owner_of_another_prefix_with_the_same_partitions_is_fenced() {
     let (fixture, other) = (Fixture::with_evicted_segments(), Fixture::new());

@@ -1,4 +1,5 @@
-//! Only a recorded deletion reaches the bucket, whatever happens to the local catalog.
+//! Only deletions that the catalog has recorded are applied to the bucket, even if the local
+//! catalog is lost or outdated.
 
 use std::fs;
 use std::process::Command;
@@ -23,7 +24,8 @@ fn rebuild(fixture: &Fixture) -> bool {
     rebuild_catalog(fixture.path("data"), TopicConfig::default()).unwrap().is_from_bucket
 }
 
-/// Runs the engine, which must report its catalog and leave the bucket's alone.
+/// Runs the engine, and asserts that it reports an outdated local catalog and does not change the
+/// bucket's catalog.
 fn assert_outdated(fixture: &Fixture) {
     let before = fixture.catalog();
     let (engine, client) = fixture.open("data");
@@ -212,7 +214,7 @@ fn a_copy_deletes_nothing_until_it_is_confirmed() {
     let (engine, client) = fixture.open("copy");
     client.catalog().delete_stream("shop").wait().unwrap();
     until_published(&client);
-    // A second publication follows any deletion that the first one caused.
+    // Any deletion that the first publication caused is done before a second publication.
     client.catalog().create_stream("more").wait().unwrap();
     until_published(&client);
     engine.close_blocking().unwrap();
@@ -233,7 +235,7 @@ fn a_copy_deletes_nothing_until_it_is_confirmed() {
     assert!(!tier_status(&client).is_provisional);
 }
 
-/// An older release does not update the copy.
+/// An older release does not update `catalog.tier`, the local copy of the bucket's catalog.
 #[test]
 fn a_rebuild_keeps_a_catalog_that_is_newer_than_the_cached_bucket_catalog() {
     let fixture = Fixture::with_evicted_segments();

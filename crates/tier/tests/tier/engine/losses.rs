@@ -1,4 +1,4 @@
-//! The cost of listing and accepting losses, and what a decision covers.
+//! The cost of listing and accepting losses, and which losses an operator's decision covers.
 
 use std::fs;
 use std::ops::Range;
@@ -24,7 +24,7 @@ use crate::support::{
     Fixture, P, append, create_orders, open_with_client, until_evicted, until_published,
 };
 
-/// Counts the reads of ranges, and completes them only while `gate` has a permit.
+/// A store that counts range reads, and completes them only while `gate` has a permit.
 #[derive(Debug)]
 struct CountingStore {
     store: Store,
@@ -64,7 +64,8 @@ impl ObjectStore for CountingStore {
     }
 }
 
-/// Opens the directory as a command does.
+/// Opens the directory with tiering paused, as an offline command does. Also returns the read
+/// counter.
 fn open_counting(fixture: &Fixture, gate: Arc<Semaphore>) -> (Engine, Client, Arc<AtomicU64>) {
     let reads = Arc::default();
     let store = CountingStore { store: fixture.store.clone(), reads: Arc::clone(&reads), gate };
@@ -73,7 +74,7 @@ fn open_counting(fixture: &Fixture, gate: Arc<Semaphore>) -> (Engine, Client, Ar
     (engine, client, reads)
 }
 
-/// Each partition has one evicted segment with `messages` messages.
+/// Returns a fixture in which each partition has one evicted segment with `messages` messages.
 fn with_evicted_partitions(partitions: u32, messages: u64) -> Fixture {
     let fixture = Fixture::new();
     let (_engine, client) = fixture.open("data");

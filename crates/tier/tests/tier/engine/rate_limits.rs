@@ -18,7 +18,7 @@ use crate::support::{Fixture, open_with_client, tier_status, until_published, un
 #[derive(Debug)]
 struct RateLimitedStore {
     store: Store,
-    /// The least time between two writes of a key, including those whose condition fails.
+    /// The minimum time between two writes of a key, including writes whose condition fails.
     interval: Duration,
     last_writes: Mutex<HashMap<String, Instant>>,
     fails_reads: Arc<AtomicBool>,

@@ -139,7 +139,7 @@ fn two_different_topics_with_one_id_are_reported_as_diverged() {
     assert_eq!(fixture.objects(theirs).len(), 3);
     assert!(try_take_over(&fixture, "backup").unwrap().placeholder_streams.is_empty());
 
-    // The remedy that the broker prints for unlisted objects.
+    // Apply the remedy that the broker prints for unlisted objects.
     let mut empty = Fixture::new();
     let prefix = empty.path("prefix");
     fs::create_dir_all(prefix.join(theirs.to_string())).unwrap();

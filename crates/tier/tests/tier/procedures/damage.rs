@@ -1,4 +1,5 @@
-//! No procedure gives up a sound copy, and only an accepted loss may be missing from its result.
+//! No procedure discards an intact copy of a batch, and only accepted losses may be missing from
+//! its result.
 
 use std::fs;
 use std::ops::Range;
@@ -56,7 +57,8 @@ fn back_up(fixture: &Fixture, name: &str) -> Result<(), String> {
     backup.wait().map(drop).map_err(|error| error.to_string())
 }
 
-/// The offsets that a consumer gets. The log must accept an append after them.
+/// Returns the offsets that a consumer receives, and checks that the log accepts an append after
+/// them.
 fn served_offsets(builder: EngineBuilder) -> Vec<u64> {
     let ((_engine, client), mut offsets) =
         (open_with_client(builder.on_gap(OnGap::SkipRepaired)), Vec::new());

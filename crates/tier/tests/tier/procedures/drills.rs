@@ -1,4 +1,5 @@
-//! Restores that only read, that have no catalog, or that find messages in their directory.
+//! Restores that are read-only (drills), that have no catalog, or whose target directory already
+//! has messages.
 
 use std::fs;
 use std::sync::Arc;

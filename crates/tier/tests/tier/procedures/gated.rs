@@ -11,7 +11,8 @@ use corelog_tier::{ObjectStore, Store, StoreError};
 
 use crate::support::Fixture;
 
-/// `gate` gets each request's key and whether it writes, and returns the delay of its reply or its error.
+/// Returns a tier whose store calls `gate` with each request's key and whether it is a write.
+/// `gate` returns either a delay for the reply or an error.
 pub(super) fn gated_tier(
     fixture: &Fixture,
     gate: impl Fn(&str, bool) -> Result<Duration, StoreError> + Send + Sync + 'static,
@@ -24,7 +25,7 @@ pub(super) fn gated_tier(
     .file("users")
 }
 
-/// Each conditional write is sent twice, as after a lost response.
+/// Returns a tier that sends each conditional write twice, as happens after a lost response.
 pub(super) fn tier_losing_responses(fixture: &Fixture) -> Tier {
     let gate = Box::new(|_: &str, _| Ok(Duration::ZERO));
     Tier::new(GatedStore { store: fixture.store.clone(), gate, repeats_writes: true })

@@ -1,4 +1,4 @@
-//! A hand-over succeeds only if a restore then has everything.
+//! A hand-over succeeds only if a later restore would recover all data.
 
 use std::time::{Duration, Instant};
 
@@ -12,7 +12,8 @@ use super::gated::gated_tier;
 use super::{TIMEOUT, consumer_key, copy_path, original_and_backup, tier, upload_all};
 use crate::support::{Fixture, P, create_orders, open_with_client};
 
-/// Moves a killed, journaled directory whose last partition was never used.
+/// Hands over and restores the crash image of a journaled directory whose last partition was never
+/// used.
 fn assert_hand_over_succeeds(partitions: u32, delay: Duration) {
     let fixture = Fixture::new();
     let builder = |name| {
@@ -26,7 +27,8 @@ fn assert_hand_over_succeeds(partitions: u32, delay: Duration) {
     let used = || (0..partitions - 1).map(|number| PartitionId::new(0, 0, number));
     let (engine, client) = open_with_client(builder("running").open_lazily(false));
     create_orders(&client, partitions, 1 << 20);
-    // The catalog changes in the background after a first use, so it is copied before that.
+    // The catalog changes in the background after a partition's first use, so it is copied before
+    // that.
     copy_path(&fixture, "running/catalog.redb", "catalog.redb");
     for id in used() {
         let batch = BatchBuilder::build([Message::new(id.to_string().as_bytes())]).unwrap();
@@ -66,7 +68,7 @@ fn a_hand_over_transfers_journaled_messages_and_offsets_over_a_slow_store() {
 fn a_hand_over_fails_with_the_cause_while_the_bucket_is_incomplete() {
     let fixture = original_and_backup();
     let stalls = |tier, cause: &str| {
-        // The cause must persist, and only then does the hand-over time out.
+        // End the hand-over only after the cause has been reported five times.
         let mut reports = 0;
         let result = hand_over_while(fixture.builder("old"), &tier, TIMEOUT, |_, why| {
             reports += u32::from(why.contains(cause));

@@ -1,4 +1,4 @@
-//! Take-overs, hand-overs, and restores that are drills or have no catalog.
+//! Take-overs, hand-overs, read-only restores (drills) and restores without a catalog.
 
 mod catalogs;
 mod damage;
@@ -44,7 +44,8 @@ fn run_offline(fixture: &Fixture, name: &str, work: impl FnOnce(&Client)) {
     engine.close_blocking().unwrap();
 }
 
-/// Hides that `name` is a backup during `work`, so that it accepts sends as under an earlier release.
+/// Removes the record that marks `name` as a backup while `work` runs, so that it accepts appends
+/// as under an earlier release.
 fn without_owner_record<T>(fixture: &Fixture, name: &str, work: impl FnOnce() -> T) -> T {
     let (record, hidden) = (fixture.path(name).join("tier-owner"), fixture.path("hidden"));
     std::fs::rename(&record, &hidden).unwrap();
@@ -53,7 +54,7 @@ fn without_owner_record<T>(fixture: &Fixture, name: &str, work: impl FnOnce() ->
     result
 }
 
-/// As [`offline`], for sends to a backup.
+/// As [`run_offline`], but allows appends to a backup.
 fn run_offline_writable(fixture: &Fixture, name: &str, work: impl FnOnce(&Client)) {
     without_owner_record(fixture, name, || run_offline(fixture, name, work));
 }
@@ -68,7 +69,8 @@ fn upload_all(fixture: &Fixture, name: &str) {
     corelog::tier::hand_over(fixture.builder(name), &tier(fixture), TIMEOUT, |_| {}).unwrap();
 }
 
-/// The directories `old` and `backup` with six messages of `P`, the first four of them evicted.
+/// Returns a fixture with the directories `old` and `backup`. Both have six messages in `P`, the
+/// first four of them evicted.
 fn original_and_backup() -> Fixture {
     let fixture = Fixture::new();
     run_online(&fixture, "old", |client| {
@@ -94,7 +96,8 @@ fn take_over_keeping_local(fixture: &Fixture, name: &str) -> TakenOver {
     corelog::tier::take_over(fixture.path(name), &tier(fixture), OnDivergence::KeepLocal).unwrap()
 }
 
-/// Uploads all of `name`, which proves that no partition is stuck, and opens what the bucket has then.
+/// Uploads all data of `name`, which proves that no partition is stuck. Then restores the bucket to
+/// the directory `proof` and opens that.
 fn upload_and_restore(fixture: &Fixture, name: &str) -> (Engine, Client) {
     upload_all(fixture, name);
     restore_read_only(fixture.path("proof"), &tier(fixture)).unwrap();
@@ -113,7 +116,7 @@ fn bucket_checksums(fixture: &Fixture) -> BTreeMap<String, u64> {
     keys.map(|(key, _)| (key.clone(), checksum(&key))).collect()
 }
 
-/// The checksum of every file but the lock.
+/// The checksum of every file except the lock file.
 fn file_checksums(path: &Path) -> BTreeMap<PathBuf, u64> {
     match path.read_dir() {
         Ok(entries) => entries.flat_map(|entry| file_checksums(&entry.unwrap().path())).collect(),
@@ -122,7 +125,7 @@ fn file_checksums(path: &Path) -> BTreeMap<PathBuf, u64> {
     }
 }
 
-/// The error of a take-over that must change nothing.
+/// Asserts that a take-over fails and changes nothing, and returns its error.
 fn take_over_error(fixture: &Fixture, name: &str) -> TakeOverError {
     let before = (file_checksums(&fixture.path(name)), bucket_checksums(fixture));
     let error = try_take_over(fixture, name).unwrap_err();

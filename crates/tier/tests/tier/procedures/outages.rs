@@ -1,4 +1,4 @@
-//! Procedures outlast failures of the store, and grace periods outlast restarts.
+//! Procedures survive failures of the store, and grace periods survive restarts.
 
 use std::collections::HashMap;
 use std::fs;
@@ -71,7 +71,7 @@ fn the_grace_period_of_a_deleted_topic_passes_while_the_engine_is_stopped() {
     let incarnation = fixture.incarnations()[0];
     let open =
         |grace| open_with_client(fixture.builder("old").tier(fixture.tier().delete_after(grace)));
-    // The second publication follows a round in which due objects were deleted.
+    // Publish twice, because objects that are due are deleted between the two publications.
     let run = |grace, streams: [&str; 2]| {
         let (_engine, client) = open(grace);
         for name in streams {

@@ -15,7 +15,7 @@ use crate::support::{
 
 const PARTITION_DIR: &str = "data/streams/0/topics/0/partitions/0";
 
-/// A closed directory with 10 messages, of which 8 are evicted.
+/// Returns a fixture with a closed directory of 10 messages, of which 8 are evicted.
 fn with_evicted_messages() -> Fixture {
     let fixture = Fixture::new();
     let (engine, client) = fixture.open("data");

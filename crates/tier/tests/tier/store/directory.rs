@@ -14,7 +14,7 @@ use crate::support::{
     Fixture, P, append, assert_messages, create_orders, until_evicted, until_published,
 };
 
-/// A place whose store is the directory `cold`, even if there is an S3 server.
+/// Returns a fixture whose store is the directory `cold`, even if there is an S3 server.
 fn with_directory_store() -> (Fixture, PathBuf) {
     let mut fixture = Fixture::new();
     let root = fixture.path("cold");
@@ -43,7 +43,7 @@ fn the_store_the_data_and_a_backup_can_each_be_at_the_root_of_a_file_system() {
             .for_each(|name| create_old_file(&top.join(name)));
     }
     private().for_each(|path| set_mode(&path, 0));
-    // These are obstacles for root too.
+    // Unlike permissions, these entries also cause errors for the root user.
     symlink(".", root.join("cycle")).unwrap();
     symlink("loop", root.join("loop")).unwrap();
     create_old_file(&root.join("two\nlines"));
@@ -85,7 +85,7 @@ fn an_unreadable_partition_or_object_fails_a_listing() {
     create_old_file(&root.join("1/0-1-1.log"));
     for mode in [0, 0o400] {
         set_mode(&root.join("1"), mode);
-        // Permissions do not apply to root.
+        // Permissions do not apply to the root user.
         if !root.join("1/0-1-1.log").exists() {
             assert_fails("1");
         }

@@ -1,4 +1,4 @@
-//! An HTTP server on loopback whose replies a test writes.
+//! A mock HTTP server on loopback, whose replies each test supplies.
 
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -22,7 +22,8 @@ pub(super) fn listen(serve: impl Fn(usize, TcpStream) + Send + Sync + 'static) -
     address
 }
 
-/// Writes what `reply` returns for each request's head, which is in lower case.
+/// Responds to each request on `socket`. `reply` gets the request line and headers in lower case,
+/// and returns the response.
 pub(super) fn respond(socket: impl Read + Write, reply: impl Fn(&str) -> String) {
     let mut socket = BufReader::new(socket);
     let mut exchange = || {

@@ -1,4 +1,4 @@
-//! Certificates and roles.
+//! CA certificates, and credentials from an instance role.
 
 use std::process::Command;
 
@@ -15,7 +15,8 @@ fn http_needs_no_ca_certificates() {
         assert_eq!(block_on(store.get("a")).unwrap().0, "plain");
         return;
     }
-    // These variables replace the system's certificates for a whole process.
+    // Run in a child process, because these variables replace the system's certificates for the
+    // whole process.
     let mut again = Command::new(std::env::current_exe().unwrap());
     again.env("SSL_CERT_FILE", "/dev/null").env_remove("SSL_CERT_DIR");
     let output = again.arg("http_needs_no_ca").output().unwrap();

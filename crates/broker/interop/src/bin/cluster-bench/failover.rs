@@ -9,7 +9,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::{Args, create_topic, directory, send, summary};
 
-/// Kills the leader again and again, and prints the times.
+/// Repeatedly kills the leader, and prints the failover times.
 pub async fn measure(args: &Args) {
     let (directory, shards) = (directory(), args.shards.to_string());
     let mut cluster = Cluster::new(&args.broker, directory.path(), Transport::Tcp);
@@ -48,7 +48,8 @@ pub async fn measure(args: &Args) {
     println!("  {:44}{}", "existing client, s", summary(times.iter().map(|time| time.1), 2));
 }
 
-/// Begins an attempt every 200 ms until one succeeds, so that none waits for another's retries.
+/// Starts a new attempt every 200 ms until one succeeds, so that no attempt waits for another's
+/// retries.
 async fn write_through_new_connections(endpoints: &[Endpoint]) {
     let mut attempts = JoinSet::new();
     for endpoint in endpoints.iter().cycle() {

@@ -1,5 +1,5 @@
-//! What replication costs: throughput against three independent durable brokers on the same
-//! machine, device bytes per payload byte, and the time to fail over.
+//! Measures the cost of replication: throughput compared with three independent durable brokers on
+//! the same machine, device bytes per payload byte, and the failover time.
 
 mod failover;
 mod throughput;
@@ -18,7 +18,7 @@ Usage: cluster-bench [OPTIONS], with CORELOG_BROKER as scripts/cluster-bench.sh 
   --kills N      kills of the leader [5]
   --shards N     shards of each broker [1]";
 
-/// What was asked for.
+/// The command-line arguments.
 struct Args {
     broker: String,
     rounds: u32,
@@ -91,7 +91,7 @@ async fn send(client: &IggyClient, to: u32, batch: &mut [IggyMessage]) -> Result
     client.send_messages(&id("bench"), &id("bench"), &to, batch).await.map(drop)
 }
 
-/// The median, and the range behind it.
+/// Formats the median, followed by the range.
 fn summary(values: impl IntoIterator<Item = f64>, digits: usize) -> String {
     let mut values: Vec<f64> = values.into_iter().collect();
     values.sort_by(f64::total_cmp);

@@ -1,4 +1,5 @@
-//! The same batches to a cluster, and to each of three single brokers at once.
+//! Compares a cluster's throughput with that of three independent brokers that each receive the
+//! same batches concurrently.
 
 use std::time::{Duration, Instant};
 
@@ -8,7 +9,7 @@ use tokio::task::JoinSet;
 
 use crate::{Args, create_topic, directory, send, summary};
 
-/// What each node takes in a run.
+/// The workload that each node stores in one run.
 #[derive(Clone, Copy)]
 pub struct Workload {
     pub batches: u32,
@@ -16,15 +17,15 @@ pub struct Workload {
     pub payload: usize,
 }
 
-/// What a run measured.
+/// The measurements of one run.
 struct RunResult {
-    /// Payload that each node took, MB/s.
+    /// The payload throughput of each node, in MB/s.
     megabytes_per_second: f64,
-    /// Device bytes per payload byte, from the node with the fewest to the one with the most.
+    /// Device bytes written per payload byte on each node, in ascending order.
     write_amplification: Vec<f64>,
 }
 
-/// Runs pairs, in alternating order, and prints them.
+/// Measures independent brokers and a cluster in alternating order, and prints the results.
 pub async fn compare(args: &Args, workload: Workload) {
     let mut pairs = Vec::new();
     for round in 0..args.rounds {
@@ -70,7 +71,7 @@ async fn measure_cluster(args: &Args, workload: Workload) -> RunResult {
     let mut cluster = Cluster::new(&args.broker, directory.path(), Transport::Tcp);
     cluster.form(&["--shards", &args.shards.to_string()]).unwrap();
     let leader = cluster.endpoint(cluster.await_ready().unwrap());
-    // The clock runs until the slower follower has everything too.
+    // The measurement lasts until the slower follower has caught up.
     run(args, workload, &cluster.nodes, &[leader], || _ = cluster.await_caught_up().unwrap()).await
 }
 

@@ -20,7 +20,7 @@ Usage: faults [OPTIONS] [FAULTS [SEED]], with CORELOG_BROKER as scripts/cluster-
   --canary=BUG  succeed only if this planted bug is caught: early-ack, local-retention,
                 trusted-damage or no-repair";
 
-/// Each planted bug, the faults that expose it, and how its violation begins.
+/// Each planted bug, the faults that expose it, and the prefix of the violation that it causes.
 const CANARIES: [(&str, &str, &str); 4] = [
     ("early-ack", "IsolateAndKillLeader", LOST),
     ("local-retention", "MissLongerExpiry", LOST),
@@ -36,11 +36,11 @@ pub struct Args {
     pub has_disks: bool,
     pub nodes: Option<usize>,
     pub pace: u32,
-    /// With their weights.
+    /// The kinds of fault to inject, with their weights.
     pub kinds: Vec<(Fault, usize)>,
     pub cases: Vec<Case>,
     pub canary: Option<&'static str>,
-    /// How the canary's violation begins.
+    /// The prefix of the violation that the canary must cause. Empty without a canary.
     pub expected_violation: &'static str,
 }
 
@@ -77,7 +77,8 @@ impl Args {
         is_valid.then(|| Args { broker: program("CORELOG_BROKER"), ..args })
     }
 
-    /// Whether these violations decide the campaign.
+    /// Whether `violations` end the campaign: any violation does, or with a canary only the
+    /// expected one.
     pub fn is_decided_by(&self, violations: &[String]) -> bool {
         violations.iter().any(|what| what.starts_with(self.expected_violation))
     }

@@ -1,4 +1,5 @@
-//! Reads all that a broker has through the SDK, and holds it against what clients were told.
+//! Reads all of a broker's data through the SDK, and checks it against the replies that clients
+//! have received.
 
 use corelog_interop::{Endpoint, PASSWORD, USER, id};
 use iggy::prelude::*;
@@ -7,7 +8,8 @@ use crate::churn::Model;
 use crate::session::{HELD, PARTITIONS, STREAM, Shared};
 use crate::traffic::{PLAIN_CONSUMER, READER, contents, poll};
 
-/// Records violations under the name `place`, and returns the catalog as lines of text.
+/// Audits `endpoint` and records violations under the label `location`. Returns the catalog as
+/// lines of text.
 pub async fn audit(
     endpoint: &Endpoint,
     location: &str,
@@ -38,7 +40,8 @@ pub async fn audit(
     catalog(&client).await
 }
 
-/// Streams, topics, partitions, groups, stored offsets and users, without what is a node's own.
+/// Lists streams, topics, partitions, groups, stored offsets and users, omitting values that may
+/// differ between nodes.
 async fn catalog(client: &IggyClient) -> Result<Vec<String>, IggyError> {
     let mut lines = Vec::new();
     for Stream { id: number, name, created_at, .. } in client.get_streams().await? {

@@ -36,7 +36,7 @@ pub fn back_up_while_refilling(
         harness.set_links(node, Link::Stalled);
     }
     let backup = start(harness);
-    // It may wait for the missing messages.
+    // The backup may block until the missing messages arrive.
     let _ = backup.wait(Duration::from_secs(3));
     harness.set_links(node, Link::Open);
     backup.finish(true, &harness.shared)?;
@@ -44,7 +44,7 @@ pub fn back_up_while_refilling(
     start(harness).finish(false, &harness.shared)
 }
 
-/// Where the partitions without retention end.
+/// Returns the end offsets of the partitions without retention.
 fn end_offsets(shared: &Shared) -> [u64; HELD] {
     std::array::from_fn(|at| shared.ledger(at).end())
 }
@@ -52,14 +52,15 @@ fn end_offsets(shared: &Shared) -> [u64; HELD] {
 pub struct Backup {
     command: JoinHandle<Result<String, String>>,
     path: PathBuf,
-    /// Where the partitions without retention ended before it. Later batches may be uncommitted.
+    /// The end offsets of the partitions without retention when the backup started. Later batches
+    /// may be uncommitted.
     end_offsets: [u64; HELD],
-    /// The offsets that it must reach in those partitions.
+    /// The end offsets that the backup must reach in those partitions.
     required_ends: [u64; HELD],
 }
 
 impl Backup {
-    /// `broker` is the program with a node's options.
+    /// Starts a backup to `path`. `broker` is the broker command with a node's options.
     pub fn start(mut broker: Command, path: PathBuf, shared: &Shared) -> Backup {
         let (ends, required_ends) = (end_offsets(shared), [0; HELD]);
         broker.args(["--self-contained", "--backup"]).arg(&path);

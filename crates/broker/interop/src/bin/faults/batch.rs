@@ -1,4 +1,5 @@
-//! Batches whose messages say which batch they belong to, and whose content follows from that.
+//! Self-describing test batches: each payload identifies its batch, and the rest of the payload is
+//! derived from that.
 
 use crate::random::RngExt;
 use std::sync::LazyLock;
@@ -6,10 +7,11 @@ use std::sync::LazyLock;
 use corelog_io::sim::Rng;
 use iggy::prelude::*;
 
-/// A payload begins with its batch's number, count and length, and its own index.
+/// The length of a payload's header: the batch's number, message count and payload length, and the
+/// message's index.
 const PAYLOAD_HEADER_LEN: usize = 32;
 
-/// The rest of a payload is a part of this.
+/// Random bytes. After its header, a payload is a slice of these.
 static FILLER: LazyLock<Vec<u8>> = LazyLock::new(|| {
     let mut random = Rng::new(0);
     (0..1 << 17).flat_map(|_| random.next_u64().to_le_bytes()).collect()
@@ -19,14 +21,15 @@ static FILLER: LazyLock<Vec<u8>> = LazyLock::new(|| {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Batch {
     pub number: u64,
-    /// Messages.
+    /// The number of messages.
     pub count: u64,
-    /// Bytes of each payload.
+    /// The length of each payload, in bytes.
     len: u64,
 }
 
 impl Batch {
-    /// A large one is stored by reference, or is close to that limit; a small one lies in the log.
+    /// Creates a random batch. A large one is near or above the size from which the entry log
+    /// stores only a reference. A small one is stored in the entry log itself.
     pub fn new(random: &mut Rng, is_large: bool) -> Batch {
         let count = random.within(1..12);
         let bytes = match is_large {
@@ -55,7 +58,8 @@ impl Batch {
         (0..self.count).map(|index| message(index).unwrap()).collect()
     }
 
-    /// The batch that a payload is from and its index there, unless it is damaged.
+    /// Returns the batch of a payload and the message's index in it, or `None` if the payload is
+    /// damaged.
     pub fn identify(payload: &[u8]) -> Option<(Batch, u64)> {
         let head = payload.get(..PAYLOAD_HEADER_LEN)?;
         let [number, count, len, index] =

@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex};
 use corelog_io::sim::Rng;
 use corelog_testkit::block::{Completion, Medium};
 
-/// Bytes of the device, and of a sector, which is written whole or not at all.
+/// The size of the device and of a sector, in bytes. A sector is written atomically.
 pub const DEVICE_BYTES: u64 = 2 << 30;
 pub const SECTOR: usize = 4096;
 
@@ -33,8 +33,8 @@ impl CachedImage {
         })))
     }
 
-    /// From now on nothing becomes durable. Half of the cuts lose the whole cache, the others a
-    /// random half of it. Requests still succeed, so that the file system can be unmounted.
+    /// From now on nothing becomes durable. Half of the power cuts lose the whole cache, the others
+    /// a random half of it. Requests still succeed, so that the file system can be unmounted.
     pub fn cut_power(&self, random: &mut Rng) {
         let mut medium = self.0.lock().unwrap();
         medium.is_powered = false;

@@ -1,7 +1,7 @@
-//! Topics and users that come and go, and what must be left of them.
+//! Continuously creates and deletes topics and users, and models which of them must exist.
 //!
-//! No name is used twice, so a request that takes effect long after its client gave up changes
-//! only something whose state is already recorded as unknown.
+//! No name is used twice, so a request that takes effect long after its client gave up changes only
+//! something whose state is already recorded as unknown.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering::Relaxed;
@@ -17,10 +17,11 @@ use crate::traffic::{GROUP, READER, contents, poll};
 
 pub const STREAM: &str = "churn";
 
-/// Topics, and users, that exist at a time.
+/// The number of topics, and of users, that are kept at a time.
 const KEPT_NAMES: usize = 4;
 
-/// Names of one kind that have not been deleted for certain.
+/// The names of topics or users that exist, or that may exist because a request's outcome is
+/// unknown.
 #[derive(Default)]
 struct Names {
     present: BTreeSet<String>,
@@ -49,12 +50,12 @@ impl Names {
     }
 }
 
-/// What acknowledged changes have left.
+/// The state that the acknowledged changes must have produced.
 #[derive(Default)]
 pub struct Model {
     topics: Names,
     users: Names,
-    /// The batches of those topics whose every change was acknowledged.
+    /// The batches of each topic whose changes were all acknowledged.
     batches: BTreeMap<String, Vec<Batch>>,
 }
 
@@ -64,7 +65,7 @@ impl Model {
         self.users.present.iter()
     }
 
-    /// Compares a broker with this; the inner error is a violation.
+    /// Compares a broker with the model. The inner error is a violation.
     pub async fn check(&self, client: &IggyClient) -> Result<Result<(), String>, IggyError> {
         let topics = client.get_topics(&id(STREAM)).await?.into_iter().map(|topic| topic.name);
         let users = client.get_users().await?.into_iter().map(|user| user.username);
@@ -103,7 +104,7 @@ pub async fn run(mut session: Session) -> Model {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
         let name = format!("name-{number:06}");
-        // An error leaves the rest undone, and the model knows it.
+        // An error skips the remaining steps. The model accounts for that.
         let _ = add_topic(&mut session, &mut model, &name).await;
         if let Some(old) = model.topics.take_surplus() {
             model.batches.remove(&old);

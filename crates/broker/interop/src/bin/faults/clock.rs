@@ -11,7 +11,7 @@ pub const YEAR: i64 = 365 * 86_400;
 
 pub struct Clock {
     file: File,
-    /// The variables that give a process this clock.
+    /// The environment variables that make a process use this clock.
     pub env: Vec<(&'static str, String)>,
 }
 
@@ -24,7 +24,7 @@ pub fn build(directory: &Path) -> Result<PathBuf, String> {
 }
 
 impl Clock {
-    /// A correct clock, whose shift is stored at `path`.
+    /// Creates a clock without a shift. The shift is stored in the file at `path`.
     pub fn new(library: &Path, path: &Path) -> Clock {
         let env = [("LD_PRELOAD", library), ("FAULTS_CLOCK", path)];
         let env = env.map(|(name, path)| (name, path.display().to_string())).to_vec();
@@ -33,7 +33,7 @@ impl Clock {
         clock
     }
 
-    /// Sets the clock this far from the machine's.
+    /// Sets the clock's offset from the machine's clock.
     pub fn shift(&self, seconds: i64) {
         self.file.write_all_at(&seconds.to_ne_bytes(), 0).unwrap();
     }

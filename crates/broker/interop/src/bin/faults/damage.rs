@@ -1,4 +1,4 @@
-//! Faults that damage stored data. Each leaves a sound copy of every batch, and ends when the
+//! Faults that damage stored data. Each leaves an intact copy of every batch, and ends when the
 //! damage is repaired.
 
 use std::fs::{self, File};
@@ -54,7 +54,7 @@ fn apply(
     let copy = |from: &Path, to: &Path| run(Command::new("cp").arg("-a").args([from, to]));
     if case.damage == Damage::Older {
         harness.signal(&[node], ProcessState::Frozen)?;
-        // Writes in flight complete.
+        // Let writes in flight complete.
         sleep(Duration::from_millis(100));
         matrix::remove(&older);
         let copied = copy(path, &older);
@@ -62,14 +62,15 @@ fn apply(
         if copied.is_err() {
             return Ok(false);
         }
-        // Often enough to seal and upload a segment.
+        // This is often enough data to seal and upload a segment.
         for _ in 0..random.within(1..16) {
             harness.operator.send(at, true)?;
         }
         sleep(random.millis(200..2000));
     }
     harness.halt(&[node], random.pick(&[ProcessState::Dead, ProcessState::Stopping]))?;
-    // An older state looks like a crash, so it is safe only once the others have a leader.
+    // A rollback to an older state is indistinguishable from a crash, so it is safe only once the
+    // other nodes have a leader.
     harness.check_service()?;
     harness.is_damaged[node] = true;
     let position = matrix::pick_used_byte(path, random);
@@ -97,8 +98,8 @@ fn apply(
     Ok(applied.is_some())
 }
 
-/// Flips a bit on each of `nodes`, in different batches of one partition. Consumers must get past
-/// them before any scrub.
+/// Flips a bit on each of `nodes`, in different batches of one partition. Consumers must be able to
+/// read those batches before any scrub runs.
 pub fn inject_bit_rot(
     harness: &mut Harness,
     nodes: &[usize],
@@ -136,8 +137,9 @@ pub fn inject_bit_rot(
     nodes.iter().try_for_each(|&node| recover(harness, node, true))
 }
 
-/// Commits batches on a bare majority, damages one in the entry log of `voter`, and offers `voter`
-/// an election with the nodes that never had them.
+/// Commits batches on a bare majority and damages one of them in the entry log of `voter`. Then
+/// restarts `voter` with only the nodes that never had the batches, so that they could hold an
+/// election.
 pub fn damage_voter(harness: &mut Harness, voter: usize, random: &mut Rng) -> Result<(), String> {
     // A checkpoint would make the entries unnecessary.
     harness.halt(&[voter], ProcessState::Dead)?;
@@ -147,12 +149,13 @@ pub fn damage_voter(harness: &mut Harness, voter: usize, random: &mut Rng) -> Re
     lagging.truncate(harness.all().len() / 2);
     harness.halt(&lagging, ProcessState::Dead)?;
     let at = random.within(0..HELD);
-    // Few, so that they often stay above the durable mark, where damage resembles a torn write.
+    // Send only a few batches, so that they often stay above the durable mark, where damage
+    // resembles a torn write.
     let sent = (0..random.within(1..6))
         .map(|_| harness.operator.send(at, false))
         .collect::<Result<Vec<_>, _>>()?;
     harness.halt(&harness.running(), ProcessState::Dead)?;
-    // A node that lacks the first of them has no reason to refuse its vote.
+    // Prefer the first batch: a node that has lost it has no reason to refuse its vote.
     let batch = if random.once_in(3) { random.pick(&sent) } else { sent[0] };
     let segments = logs::files(&harness.cluster.nodes[voter].data.join(ENTRY_LOG), "log");
     let found = segments.iter().rev().find_map(|path| {

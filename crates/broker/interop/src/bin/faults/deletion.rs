@@ -1,5 +1,5 @@
-//! Faults that stand in the way of a deletion: disks that fill up, and restarts during its grace period.
-//! Each uses a stream of its own.
+//! Faults that can obstruct a deletion: disks that fill up, and restarts during its grace period.
+//! Each fault uses its own stream.
 
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -13,11 +13,13 @@ use crate::logs;
 use crate::random::RngExt;
 use crate::scratch::{BATCH_BYTES, MIB, ScratchStream, TOPIC};
 
-/// Longer than a node runs between its restarts.
+/// The grace period before an object is deleted. It is longer than a node runs between its
+/// restarts.
 const GRACE: Duration = Duration::from_secs(8);
 const DELETION_TIMEOUT: Duration = Duration::from_secs(90);
 
-/// The disks of a majority fill up, but not the leader's. It must refuse sends and still delete.
+/// Fills the disks of a majority, but not the leader's. The cluster must refuse sends and still
+/// perform deletions.
 pub fn unequal_disks(harness: &mut Harness, leader: usize, random: &mut Rng) -> Result<(), String> {
     let (stream, mut small) = (ScratchStream::create(harness, 8, random)?, harness.others(leader));
     random.shuffle(&mut small);
@@ -25,10 +27,10 @@ pub fn unequal_disks(harness: &mut Harness, leader: usize, random: &mut Rng) -> 
     let reserve = harness.disks[leader].space().1 / 8;
     harness.log(&format!("  nodes {small:?}: small disks"));
     if random.once_in(2) {
-        // This one stops storing batches, and needs a snapshot later.
+        // This node stops storing batches, and needs a snapshot later.
         harness.disks[small[0]].leave_free(reserve / 3);
     }
-    // The limit falls with each send, because a tiered node evicts what it gets.
+    // Reduce the free space with each send, because a tiered node frees space by evicting segments.
     let is_refused = (0..64).any(|step| {
         small
             .iter()
@@ -49,7 +51,8 @@ pub fn unequal_disks(harness: &mut Harness, leader: usize, random: &mut Rng) -> 
     Ok(())
 }
 
-/// A tiered node restarts more often than its grace period lasts. It must delete an object, but not early.
+/// Restarts a tiered node at intervals shorter than its grace period. The node must still delete an
+/// object, but not before the period ends.
 pub fn restart_during_grace(harness: &mut Harness, random: &mut Rng) -> Result<(), String> {
     let tiered: Vec<_> =
         harness.all().into_iter().filter(|&it| harness.buckets[it].is_some()).collect();

@@ -1,4 +1,4 @@
-//! A node's own ext4, which can lose power and be filled. Needs root.
+//! A separate ext4 file system for a node, which can lose power and be filled. Needs root.
 
 use std::fs::{self, File};
 use std::os::fd::AsRawFd;
@@ -11,11 +11,11 @@ use corelog_testkit::block::BlockDevice;
 
 use crate::cache::{CachedImage, DEVICE_BYTES, SECTOR};
 
-/// Set in the program that runs in its own mount namespace.
+/// The environment variable that is set once the program runs in its own mount namespace.
 const IN_NAMESPACE_VARIABLE: &str = "CORELOG_FAULTS_APART";
 
-/// Runs this program anew in a private mount namespace, unless it is in one. `unshare` stays as its
-/// parent, so the last unmount never falls to the process that serves the devices.
+/// Re-executes this program in a private mount namespace, unless it is already in one. `unshare`
+/// remains its parent, so the process that serves the devices never performs the last unmount.
 pub fn enter_namespace() -> Result<(), String> {
     if std::env::var_os(IN_NAMESPACE_VARIABLE).is_some() {
         return Ok(());
@@ -34,7 +34,7 @@ pub struct Disk {
 }
 
 impl Disk {
-    /// Makes one in `POINT.img` and mounts it on `point`.
+    /// Creates a file system in `POINT.img` and mounts it on `point`.
     pub fn new(point: &Path) -> Result<Disk, String> {
         let (image, fuse) = (point.with_extension("img"), point.with_extension("fuse"));
         for directory in [point, &fuse] {
@@ -54,7 +54,8 @@ impl Disk {
         self.medium.cut_power(random);
     }
 
-    /// Mounts what a power cut has left. The node must be dead.
+    /// Remounts the file system with the data that survived the power cut. The node must not be
+    /// running.
     pub fn restore_power(&mut self) -> Result<(), String> {
         self.device.detach().map_err(|trouble| trouble.to_string())?;
         self.medium.restore_power();
@@ -62,9 +63,9 @@ impl Disk {
         Ok(())
     }
 
-    /// Takes all free space.
+    /// Allocates all free space.
     pub fn fill(&self) {
-        // It may be full already.
+        // The disk may already be full.
         let Ok(file) = File::options().create(true).append(true).open(self.filler_path()) else {
             return;
         };
@@ -77,7 +78,7 @@ impl Disk {
         }
     }
 
-    /// Takes the free space beyond `bytes`.
+    /// Allocates all free space except `bytes`.
     pub fn leave_free(&self, bytes: u64) {
         let taken = self.filler_path().metadata().map_or(0, |filler| filler.len());
         let len = taken + self.space().0.saturating_sub(bytes);
@@ -96,7 +97,7 @@ impl Disk {
         (numbers[0] * numbers[2], numbers[1] * numbers[2])
     }
 
-    /// Undoes [`Disk::fill`] and [`Disk::leave`], durably.
+    /// Undoes [`Disk::fill`] and [`Disk::leave_free`], durably.
     pub fn free(&self) {
         if fs::remove_file(self.filler_path()).is_ok() {
             File::open(&self.mount_point).unwrap().sync_all().unwrap();
@@ -123,7 +124,7 @@ fn mount(medium: &CachedImage, point: &Path) -> Result<BlockDevice, String> {
         .map_err(|trouble| trouble.to_string())
 }
 
-/// Runs a program to its end and returns what it printed.
+/// Runs a program to completion and returns its standard output.
 pub fn run(command: &mut Command) -> Result<String, String> {
     let output = command.output().map_err(|error| format!("{command:?}: {error}"))?;
     if !output.status.success() {

@@ -1,4 +1,4 @@
-//! The kinds of fault, the order in which they come, and how each is made.
+//! The kinds of fault, their order in a round, and how each is injected.
 
 use std::fs::File;
 use std::io::{Read, Seek, SeekFrom};
@@ -77,7 +77,7 @@ pub const TRANSIENT: &[(Fault, usize)] = &[
     (Fault::FullDisk, 3),
 ];
 
-/// The other kinds.
+/// The remaining kinds of fault, with their weights.
 pub const SCENARIOS: &[(Fault, usize)] = &[
     (Fault::SlowLinks, 5),
     (Fault::Backup, 3),
@@ -104,8 +104,8 @@ pub const SCENARIOS: &[(Fault, usize)] = &[
     (Fault::Damage, 36),
 ];
 
-/// Draws `count` faults, in episodes: those of an episode overlap and are healed together.
-/// Every kind comes at least once, if `count` allows it.
+/// Draws `count` faults and groups them into episodes. The faults of an episode overlap and are
+/// healed together. Every kind occurs at least once, if `count` allows it.
 pub fn plan(count: usize, kinds: &[(Fault, usize)], random: &mut Rng) -> Vec<Vec<Fault>> {
     let weighted: Vec<Fault> = kinds.iter().flat_map(|&(it, weight)| vec![it; weight]).collect();
     let mut faults: Vec<Fault> = kinds.iter().map(|(fault, _)| *fault).collect();
@@ -114,7 +114,7 @@ pub fn plan(count: usize, kinds: &[(Fault, usize)], random: &mut Rng) -> Vec<Vec
     let mut episodes: Vec<Vec<Fault>> = Vec::new();
     for fault in faults.into_iter().take(count) {
         let fits = |episode: &Vec<Fault>| {
-            // After two nodes are down, a third fault still finds one that runs.
+            // At most three faults, so that the last one still finds a running node.
             let is_last = matches!(episode.last(), Some(Fault::KillAll | Fault::PowerCutAll));
             episode.len() < 3 && !is_last && !fault.needs_healthy_cluster()
         };
@@ -141,7 +141,8 @@ impl Fault {
         )
     }
 
-    /// Whether it needs a leader, and so begins an episode.
+    /// Whether the fault needs a healthy cluster with a leader, and so must be the first of its
+    /// episode.
     fn needs_healthy_cluster(self) -> bool {
         use Fault::*;
         let overlaps = matches!(
@@ -151,7 +152,7 @@ impl Fault {
         !overlaps && !matches!(self, PowerCutOne | PowerCutAll | FullDisk)
     }
 
-    /// Makes the fault, and leaves it in effect for a while.
+    /// Injects the fault, and leaves it in effect for a random time.
     pub fn inject(self, harness: &mut Harness, random: &mut Rng) -> Result<(), String> {
         let leader = if self.needs_healthy_cluster() {
             Some(harness.cluster.await_ready()?)
@@ -187,7 +188,7 @@ impl Fault {
                 harness.set_links(leader, Link::Closed);
                 sleep(random.millis(400..1000));
                 harness.signal(&[leader], ProcessState::Dead)?;
-                // Its log must lose against a successor's.
+                // Wait for a successor, so that the old leader's uncommitted entries are discarded.
                 harness.cluster.nodes[leader].kill();
                 harness.cluster.await_ready()?;
             }
@@ -204,7 +205,7 @@ impl Fault {
             Fault::FullDisk => {
                 harness.log(&format!("  node {any}: disk full"));
                 harness.disks[any].fill();
-                // The node has freed its ballast by then.
+                // After this delay the node has freed its ballast, so fill that space too.
                 sleep(Duration::from_millis(300));
                 harness.disks[any].fill();
                 sleep(random.millis(500..1500));
@@ -234,7 +235,7 @@ impl Fault {
                 harness.shift_clock(node, random.pick(&[-YEAR, -3600, -10, 10, 3600, YEAR]));
                 sleep(random.millis(500..3000));
                 harness.check_service()?;
-                // With a second fault, no majority could contradict this clock.
+                // Reset the clock now: with a second fault, no majority could overrule it.
                 harness.shift_clock(node, 0);
                 harness.cluster.await_ready()?;
             }
@@ -262,7 +263,7 @@ impl Fault {
             Fault::Damage => damage::apply_next_case(harness, random)?,
         }
         harness.check_logs()?;
-        // Some last longer than an election.
+        // Some faults last longer than an election.
         let is_long = random.once_in(12);
         sleep(random.millis(if is_long { 2000..4000 } else { 0..500 }));
         Ok(())
@@ -329,7 +330,8 @@ fn watch_log(harness: &Harness, node: usize, event: &'static str) -> impl FnOnce
     }
 }
 
-/// The processes go first: none may acknowledge a sync that its disk has ignored.
+/// Cuts the power of `nodes`. The processes are killed first, so that none acknowledges a sync that
+/// its disk has ignored.
 fn cut_power(harness: &mut Harness, nodes: &[usize], random: &mut Rng) -> Result<(), String> {
     harness.signal(nodes, ProcessState::Unpowered)?;
     // SIGKILL takes a moment to reach threads on other CPUs.

@@ -1,4 +1,5 @@
-//! The cluster of a round with its proxies and disks: what can be done to a node, and its undoing.
+//! The test harness: a round's cluster with its proxies and disks, and the operations that inject
+//! and undo faults.
 
 use std::fs::{self, File};
 use std::io::Write;
@@ -22,17 +23,19 @@ use crate::operator::{Operator, Retention};
 use crate::random::RngExt;
 use crate::session::{RECOVERY_TIMEOUT, RetryPolicy, Session, Shared};
 
-/// Each seed begins this much further into the matrix: about as far as a round gets.
+/// Each seed starts this many cases further into the damage matrix, which is about as many as one
+/// round covers.
 const CASES_PER_SEED: usize = 17;
 
 /// Events in the log of a node that gets a snapshot.
 pub const SNAPSHOT_STARTED: &str = "snapshot_started";
 pub const SNAPSHOT_RECEIVED: &str = "snapshot_received";
 
-/// The event of a node that may have lost entries.
+/// The log event of a node that may have lost entries.
 pub const SUSPECT: &str = "node_suspect";
 
-/// With the short interval a node that lags soon needs a snapshot; with the long one it does not.
+/// The short and the long checkpoint interval. With the short one, a lagging node soon needs a
+/// snapshot.
 const CHECKPOINT_INTERVALS: [&str; 2] = ["1s", "30s"];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -45,19 +48,20 @@ pub enum ProcessState {
 }
 
 pub struct Harness {
-    /// First, so that the processes end before their disks.
+    /// Declared first, so that the processes are killed before their disks are dropped.
     pub cluster: Cluster,
     pub network: Network,
-    /// Empty without power cuts.
+    /// Each node's disk. Empty without `--power-cuts`.
     pub disks: Vec<Disk>,
     pub process_states: Vec<ProcessState>,
     /// Whether each node's process has the short checkpoint interval.
     pub has_short_checkpoints: Vec<bool>,
-    /// Whether each node's files were damaged by this fault in a way that may make it suspect.
+    /// Whether the current fault has damaged each node's files, so that the node may report itself
+    /// as suspect.
     pub is_damaged: Vec<bool>,
-    /// The tier of each node that has one.
+    /// The bucket directory of each node that uses tiering.
     pub buckets: Vec<Option<PathBuf>>,
-    /// The cases of damage, the next one first.
+    /// The damage cases, with the next one first.
     pub cases: Vec<Case>,
     pub backup: Option<Backup>,
     pub operator: Operator,
@@ -95,7 +99,7 @@ impl Harness {
         );
         let (library, mut cases) = (clock::build(directory)?, args.cases.clone());
         cases.rotate_left((seed as usize).wrapping_mul(CASES_PER_SEED) % args.cases.len());
-        // Each feature is on one node at least.
+        // Each feature is enabled on at least one node.
         let [has_journal, has_tier] = [(); 2].map(|()| {
             let mask = random.within(1..1 << count);
             move |node: usize| mask & (1 << node) != 0
@@ -126,7 +130,7 @@ impl Harness {
             node.env.extend(args.canary.map(|bug| ("CORELOG_CANARY", bug.to_owned())));
             let shards = (1 + (shards + number) % 3).to_string();
             let mut args = vec!["--cluster-advertise", &node.advertised, "--shards", &shards];
-            // Registered buffers are most of the cost of a start.
+            // Registering buffers takes most of the startup time, so keep them small.
             args.extend(["--engine-registered-bytes", "4MiB"]);
             if has_journal(number) {
                 args.extend(["--journal", "--journal-bytes", "4MiB"]);
@@ -142,7 +146,7 @@ impl Harness {
         Ok(harness)
     }
 
-    /// The broker with a node's directory and tier, for a command.
+    /// Returns a broker command with the node's data directory and bucket.
     pub fn command(&self, node: usize) -> Command {
         let mut command = Command::new(&self.program);
         command.arg("--data").arg(&self.cluster.nodes[node].data);
@@ -161,7 +165,7 @@ impl Harness {
             .unwrap();
     }
 
-    /// How often the nodes have logged an event.
+    /// Counts the occurrences of `event` in the logs of all nodes.
     pub fn count_events(&self, event: &str) -> u64 {
         let logs = self.cluster.nodes.iter().map(|node| fs::read(&node.log).unwrap());
         logs.map(|log| String::from_utf8_lossy(&log).matches(event).count() as u64).sum()
@@ -192,7 +196,7 @@ impl Harness {
         Ok(())
     }
 
-    /// Whether all nodes but one are sound and connected.
+    /// Whether all nodes but at most one are healthy and connected to each other.
     pub fn has_one_faulty_node(&self) -> bool {
         let links = self.network.state().links;
         self.all().into_iter().map(|faulty| self.others(faulty)).any(|rest| {
@@ -219,7 +223,7 @@ impl Harness {
             .collect()
     }
 
-    /// A running node that takes itself for the leader.
+    /// Returns a running node that considers itself the leader.
     pub fn leader(&self) -> Option<usize> {
         let leads = |&node: &usize| self.cluster.nodes[node].metric("leader") == Some(1);
         self.running().into_iter().find(leads)
@@ -228,7 +232,8 @@ impl Harness {
     /// An entry index that covers everything acknowledged before this call.
     pub fn committed_index(&self) -> Result<u64, String> {
         let applied = || self.cluster.nodes[self.leader()?].metric("applied_index");
-        // The metric may lag behind an acknowledgement, but its next value does not.
+        // The metric may predate the latest acknowledgement, so wait for its next value, which
+        // covers it.
         let first = wait_for("the leader's applied index", RECOVERY_TIMEOUT, applied)?;
         wait_for("a new entry", RECOVERY_TIMEOUT, || applied().filter(|&index| index > first))
     }
@@ -309,7 +314,8 @@ impl Harness {
                 return Ok(());
             }
             self.log(&format!("  electing node {node}"));
-            // First it alone gets entries, and then it alone can request votes.
+            // First only `node` receives entries, so that its log is the longest. Then only `node`
+            // can request votes.
             for targets in [self.others(node), vec![node]] {
                 for source in self.others(node) {
                     let links = &mut self.network.state().links[source];
@@ -318,13 +324,13 @@ impl Harness {
                 sleep(Duration::from_millis(300));
             }
             let leads = || self.cluster.nodes[node].role().filter(|role| role == "leader");
-            // The next attempt follows a timeout.
+            // After a timeout, the loop tries again.
             let _ = wait_for("an election", Duration::from_secs(10), leads);
         }
         Err(format!("node {node} cannot become the leader"))
     }
 
-    /// Makes a node run again, whatever was done to it. It may not listen yet.
+    /// Resumes or restarts a node, whatever its state. It may not be listening yet on return.
     pub fn revive(&mut self, node: usize, has_short_checkpoints: bool) -> Result<(), String> {
         let process = &mut self.cluster.nodes[node];
         match std::mem::replace(&mut self.process_states[node], ProcessState::Running) {
@@ -355,7 +361,8 @@ impl Harness {
         self.disks.iter().for_each(Disk::free);
         self.clocks.iter().for_each(|clock| clock.shift(0));
         let mut nodes = self.all();
-        // A graceful stop is waited for, which must not keep the others down.
+        // Revive stopping nodes last, so that waiting for a graceful stop does not keep the others
+        // down.
         nodes.sort_by_key(|&node| self.process_states[node] == ProcessState::Stopping);
         for node in nodes {
             self.revive(node, !random.once_in(4))?;
@@ -363,7 +370,8 @@ impl Harness {
         self.cluster.nodes.iter_mut().try_for_each(|node| node.await_listening())
     }
 
-    /// Removes all that a node has stored, and replaces it, naming it by its id or its address.
+    /// Wipes a node's data and runs `cluster replace`, identifying the old member by its id or by
+    /// its address.
     pub fn replace(&mut self, node: usize, by_id: bool) -> Result<(), String> {
         let id = self.network.state().ids[node];
         let address = self.cluster.nodes[node].advertised.clone();
@@ -383,8 +391,8 @@ impl Harness {
         Ok(())
     }
 
-    /// Restarts two nodes, or all, with the peer and client addresses of the two swapped. The cluster must
-    /// serve and record them without a command.
+    /// Swaps the peer and client addresses of nodes `a` and `b`, and restarts those two or all
+    /// nodes. The cluster must serve and record the new addresses without an operator's command.
     pub fn swap_addresses(&mut self, a: usize, b: usize, random: &mut Rng) -> Result<(), String> {
         let (ids, stopped) =
             (self.network.state().ids, if random.once_in(3) { vec![a, b] } else { self.all() });
@@ -410,7 +418,7 @@ impl Harness {
         })
     }
 
-    /// Tells the proxies the ids of the members, which must be all nodes, as voters.
+    /// Passes the members' ids to the proxies. Fails unless all nodes are voters.
     fn refresh_member_ids(&mut self) -> Result<(), String> {
         let members = self.cluster.status(self.cluster.await_ready()?)?;
         for (number, node) in self.cluster.nodes.iter().enumerate() {

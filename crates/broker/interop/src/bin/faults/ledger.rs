@@ -1,4 +1,5 @@
-//! What clients have been told about one partition, and whether it all fits one log.
+//! Records the replies that clients have received for one partition, and checks that they are
+//! consistent with a single log.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Range;
@@ -6,13 +7,13 @@ use std::time::{Duration, Instant};
 
 use crate::batch::Batch;
 
-/// Begins the report of a loss.
+/// The prefix of a violation that reports a lost batch.
 pub const LOST: &str = "lost an acknowledged batch";
 
 /// A leader whose clock is behind may stamp a batch this much too early.
 const CLOCK_TOLERANCE: Duration = Duration::from_millis(2500);
 
-/// What a client knows of a send.
+/// The outcome of a send, as far as the client knows it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Outcome {
     Unknown,
@@ -24,13 +25,13 @@ struct SendRecord {
     batch: Batch,
     outcome: Outcome,
     sent_at: Instant,
-    /// The ledger's end before it was sent.
+    /// The ledger's end offset when the batch was sent. The batch cannot be stored before it.
     min_offset: u64,
-    /// Its base offset, once a confirmation or a poll has shown it.
+    /// The batch's base offset, once a confirmation or a poll has shown it.
     base: Option<u64>,
 }
 
-/// The record of one partition. Methods return the promise that was broken, if any.
+/// The record of one partition. Its methods return the violated guarantee as an error.
 #[derive(Default)]
 pub struct Ledger {
     sends: HashMap<u64, SendRecord>,
@@ -38,18 +39,18 @@ pub struct Ledger {
     by_offset: BTreeMap<u64, Batch>,
     /// The consumer offset whose store was last acknowledged.
     stored: Option<u64>,
-    /// Stores without an answer. They may take effect at any later time.
+    /// Offsets whose store was not acknowledged. Such a store may take effect at any later time.
     unacknowledged_stores: BTreeSet<u64>,
-    /// The highest start that a poll has shown.
+    /// The highest start offset of the log that a poll has shown.
     start: u64,
-    /// The shortest time for which the options that may be in effect keep a batch.
+    /// The shortest retention time among the topic options that may be in effect.
     min_retention: Option<Duration>,
-    /// Earlier options allowed the deletion of what was sent before this.
+    /// Earlier retention options allowed the deletion of batches that were sent before this time.
     expired_before: Option<Instant>,
 }
 
 impl Ledger {
-    /// The end of what has been acknowledged or polled.
+    /// Returns the end offset of the batches that have been acknowledged or polled.
     pub fn end(&self) -> u64 {
         self.by_offset.last_key_value().map_or(0, |(base, batch)| base + batch.count)
     }
@@ -59,12 +60,12 @@ impl Ledger {
         self.start..self.end()
     }
 
-    /// Options that keep batches for this long, or for ever, are about to be requested.
+    /// Records that a retention of `kept_for` is about to be requested. `None` means unlimited.
     pub fn begin_retention_change(&mut self, kept_for: Option<Duration>) {
         self.min_retention = self.min_retention.into_iter().chain(kept_for).min();
     }
 
-    /// Those options were acknowledged.
+    /// Records that the change of retention was acknowledged.
     pub fn finish_retention_change(&mut self, kept_for: Option<Duration>) {
         (self.expired_before, self.min_retention) = (self.expired_before(), kept_for);
     }
@@ -80,20 +81,21 @@ impl Ledger {
         self.sends.insert(batch.number, send);
     }
 
-    /// The send was answered with status 58.
+    /// Records that the send was refused with status 58 (not accepted).
     pub fn record_refusal(&mut self, batch: Batch) -> Result<(), String> {
         let send = self.find_send(batch)?;
         send.outcome = Outcome::Refused;
         send.base.map_or(Ok(()), |base| Err(format!("{batch:?} was refused but is at {base}")))
     }
 
-    /// The send succeeded. The answer to a repeated request may lack the offset.
+    /// Records that the send succeeded. The reply to a repeated request may lack the base offset.
     pub fn record_ack(&mut self, batch: Batch, base: Option<u64>) -> Result<(), String> {
         self.find_send(batch)?.outcome = Outcome::Acknowledged;
         base.map_or(Ok(()), |base| self.record_base_offset(batch, base))
     }
 
-    /// A poll from offset `from`, begun when the ledger had `bounds`, returned these messages.
+    /// Checks and records the messages of a poll from offset `from`. `bounds` are the ledger's
+    /// bounds when the poll began.
     pub fn check_poll<'a>(
         &mut self,
         from: u64,
@@ -123,7 +125,7 @@ impl Ledger {
         Ok(())
     }
 
-    /// The whole log has been polled, and ends at `end`.
+    /// Checks that no batch is missing, after the whole log has been polled up to `end`.
     pub fn check_complete(&self, end: u64) -> Result<(), String> {
         let is_missing = |send: &&SendRecord| match send.base {
             Some(base) => base + send.batch.count > end.max(self.start),
@@ -150,7 +152,7 @@ impl Ledger {
         self.stored = Some(offset);
     }
 
-    /// The consumer's offset was read.
+    /// Checks a consumer offset that was read from the broker.
     pub fn check_stored_offset(&self, found: Option<u64>) -> Result<(), String> {
         if found == self.stored
             || found.is_some_and(|offset| self.unacknowledged_stores.contains(&offset))
@@ -160,14 +162,14 @@ impl Ledger {
         Err(format!("the stored offset is {found:?}, but {:?} was acknowledged", self.stored))
     }
 
-    /// Retention may have deleted what was sent before this.
+    /// Returns the send time before which retention may have deleted batches.
     fn expired_before(&self) -> Option<Instant> {
         let now =
             self.min_retention.map(|time| Instant::now() - time.saturating_sub(CLOCK_TOLERANCE));
         self.expired_before.max(now)
     }
 
-    /// A poll has passed over these offsets, which only retention can justify.
+    /// Checks offsets that a poll has skipped. Only retention can justify that.
     fn check_skipped(&mut self, offsets: Range<u64>) -> Result<(), String> {
         let (expired, unanswered) =
             (self.expired_before(), self.unacknowledged_stores.last().copied());

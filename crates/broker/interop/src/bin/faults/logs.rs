@@ -31,7 +31,7 @@ impl StoredBatch {
     }
 }
 
-/// The whole batches at the beginning of `log`.
+/// Returns the complete batches at the beginning of `log`.
 pub fn batches(log: &[u8]) -> Vec<StoredBatch> {
     let (mut found, mut at) = (Vec::new(), 0);
     while let Some(header) = log.get(at..at + BATCH_HEADER) {
@@ -46,8 +46,8 @@ pub fn batches(log: &[u8]) -> Vec<StoredBatch> {
     found
 }
 
-/// Checks that every partition has the same bytes in all data directories, from its entry in
-/// `starts` if it has one. Returns how many bytes that is per node.
+/// Checks that every partition has the same bytes in all data directories, beginning at its offset
+/// in `starts` if it has one. Returns the number of bytes compared per node.
 pub fn compare(nodes: &[&Path], starts: &BTreeMap<PathBuf, u64>) -> Result<u64, String> {
     let partitions: BTreeSet<PathBuf> = nodes.iter().flat_map(|node| partitions(node)).collect();
     let mut bytes = 0;
@@ -89,7 +89,8 @@ pub fn log(partition: &Path, start: u64) -> Vec<u8> {
     files(partition, "log").into_iter().map(retained).collect::<Vec<_>>().concat()
 }
 
-/// The first segment of a partition without retention that does not continue the ones before it.
+/// Returns the first segment that follows a gap in the offsets. The partition must have no
+/// retention.
 pub fn segment_after_hole(partition: &Path) -> Option<PathBuf> {
     let mut next = 0;
     files(partition, "log").into_iter().find(|path| {
@@ -112,7 +113,8 @@ pub fn files(directory: &Path, extension: &str) -> Vec<PathBuf> {
     entries(directory).into_iter().filter(matches).collect()
 }
 
-/// In order. A partition that was never written to may have no directory.
+/// Returns a directory's entries in order. A partition that was never written to may have no
+/// directory.
 fn entries(directory: &Path) -> BTreeSet<PathBuf> {
     fs::read_dir(directory).into_iter().flatten().map(|entry| entry.unwrap().path()).collect()
 }
@@ -127,7 +129,8 @@ mod tests {
 
     const PARTITION: &str = "streams/0/topics/0/partitions/0";
 
-    /// Each letter is a batch of one message. Its case changes the content and not the offset.
+    /// Creates a data directory in which each letter of `segments` is a batch of one message. A
+    /// letter's case changes the content but not the offset.
     fn node(segments: &[&str]) -> tempfile::TempDir {
         let batch = |letter: u8| {
             let mut batch = [0; BATCH_HEADER + 1];

@@ -1,10 +1,10 @@
-//! A seeded fault campaign against three or five broker processes, with the released SDK.
-//! The seed fixes the faults and the batches; their timing is the machine's.
+//! A seeded fault campaign against three or five broker processes, using the released SDK. The seed
+//! determines the faults and the batches, but their timing depends on the machine.
 //!
-//! | file | what it is |
+//! | Module | Purpose |
 //! | --- | --- |
 //! | `args` | the command line and the planted bugs |
-//! | `round` | one cluster from its start to its comparison |
+//! | `round` | one cluster, from its start to the final comparison of its nodes |
 //! | `fault` | the kinds of fault and their order |
 //! | `damage`, `matrix`, `remedy` | damage to files, its cases, and the recovery from it |
 //! | `retention` | followers with a wrong view of retention |
@@ -14,13 +14,13 @@
 //! | `clock` | a wall clock for each node |
 //! | `operator` | the client that faults use |
 //! | `scratch` | a stream that only one fault uses |
-//! | `rig` | the processes, and healing |
+//! | `harness` | controls the processes and undoes faults |
 //! | `network` | proxies that cut or slow links between peers |
 //! | `disk`, `cache` | file systems that lose unsynced data, or fill up |
-//! | `session` | a client that outlasts faults |
+//! | `session` | a client that keeps working across faults |
 //! | `traffic`, `batch` | producers, pollers and a group, and their messages |
-//! | `churn` | topics and users that come and go |
-//! | `ledger` | what clients were told about a partition |
+//! | `churn` | continuous creation and deletion of topics and users |
+//! | `ledger` | the replies that clients have received for a partition |
 //! | `audit`, `logs` | the final checks, through the SDK and on the files |
 
 mod args;
@@ -59,7 +59,7 @@ use corelog_io::sim::Rng;
 use round::Round;
 use session::{Counters, Shared};
 
-/// Faults that one cluster gets.
+/// The number of faults that are injected into one cluster.
 const FAULTS_PER_ROUND: usize = 100;
 
 fn main() -> ExitCode {
@@ -99,7 +99,7 @@ fn main() -> ExitCode {
     code
 }
 
-/// Runs a round and returns its violations. Its directory stays if they are unexpected.
+/// Runs a round and returns its violations. The round's directory is kept if they are unexpected.
 fn run_round(args: &Args, faults: usize, seed: u64, counters: &mut Counters) -> Vec<String> {
     let directory = tempfile::Builder::new().prefix("faults-").tempdir_in(directory_for_data());
     let directory = directory.unwrap().keep().canonicalize().unwrap();

@@ -1,4 +1,4 @@
-//! The damage matrix: each kind of file and directory of a node, and what can happen to it.
+//! The damage matrix: each kind of file and directory of a node, and the damage that it can suffer.
 
 use std::fmt;
 use std::fs::{self, File};
@@ -31,7 +31,7 @@ enum Directory {
     Prefix,
 }
 
-/// A directory itself, one of its entries, or one of its files with an extension.
+/// Selects a directory itself, one of its entries by name, or one of its files by extension.
 #[derive(Clone, Copy)]
 enum Item {
     Whole,
@@ -47,7 +47,7 @@ const MUTABLE: &[Damage] = &[Lost, Truncated, Flipped, Older];
 const WRITTEN_ONCE: &[Damage] = &[Lost, Truncated, Flipped];
 const DIRECTORY: &[Damage] = &[Lost, Older];
 
-/// A node must repair these without an operator.
+/// Targets whose damage a node must repair without an operator.
 const SELF_HEALING: &[Target] = &[
     ("identity", Data, Named("cluster/node"), MUTABLE),
     ("identity-copy", Data, Named("cluster-node"), MUTABLE),
@@ -77,7 +77,7 @@ const SELF_HEALING: &[Target] = &[
     ("bucket-index", Prefix, Any("index"), WRITTEN_ONCE),
 ];
 
-/// For these it may name a remedy instead.
+/// Targets for which a node may name a remedy instead of repairing the damage.
 const MAY_NEED_OPERATOR: &[Target] = &[
     ("data", Data, Whole, DIRECTORY),
     ("owner", Data, Named("tier-owner"), MUTABLE),
@@ -111,12 +111,14 @@ pub fn cases() -> Vec<Case> {
 }
 
 impl Case {
-    /// Whether only a poll may find it, because a scrub downloads no evicted segment.
+    /// Whether only a poll may detect the damage, because a scrub does not download evicted
+    /// segments.
     pub fn is_latent(&self) -> bool {
         self.target.0 == "bucket-log" && self.damage == Flipped
     }
 
-    /// The file or directory, if the node has one. `partition` is relative to `data`.
+    /// Returns the file or directory to damage, if the node has one. `partition` is relative to
+    /// `data`.
     pub fn find(
         &self,
         data: &Path,
@@ -150,8 +152,8 @@ impl fmt::Display for Case {
     }
 }
 
-/// The position of a byte that is not zero, because most zeros are padding. Half are near the end,
-/// where damage resembles a torn write.
+/// Picks the position of a non-zero byte, because most zeros are padding. Half of the picks are
+/// near the end of the file, where damage resembles a torn write.
 pub fn pick_used_byte(path: &Path, random: &mut Rng) -> Option<usize> {
     const SECTOR: usize = 512;
     let bytes = fs::read(path).ok()?;

@@ -1,4 +1,5 @@
-//! A proxy in front of each node's peer port, which cuts links by the node that dialled.
+//! A proxy for each node's peer port. It applies link faults according to the node that opened the
+//! connection.
 
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
@@ -6,10 +7,10 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread;
 use std::time::Duration;
 
-/// How often an idle or stalled connection looks at its link.
+/// How often an idle or stalled connection checks the state of its link.
 const TICK: Duration = Duration::from_millis(100);
 
-/// How long a slow link holds each read of up to 64 KiB.
+/// How long a slow link delays each read of up to 64 KiB.
 const SLOW_LINK_DELAY: Duration = Duration::from_millis(20);
 
 const NODES_MAX: usize = 5;
@@ -19,9 +20,9 @@ const NODES_MAX: usize = 5;
 pub enum Link {
     #[default]
     Open,
-    /// They are closed.
+    /// Connections are closed.
     Closed,
-    /// Nothing moves; what was sent arrives when the link opens again.
+    /// No data is forwarded. Data that was sent arrives when the link opens again.
     Stalled,
     /// Requests arrive and replies vanish. The connection breaks when the link opens again.
     Deaf,
@@ -35,14 +36,14 @@ pub enum Link {
 pub struct NetworkState {
     /// The id of each node.
     pub ids: [u64; NODES_MAX],
-    /// By source and target.
+    /// The link states, indexed by source node and then target node.
     pub links: [[Link; NODES_MAX]; NODES_MAX],
-    /// The node behind each proxy, with the address that it listens on.
+    /// Each proxy's target node, with the address that the node listens on.
     routes: Vec<(usize, String)>,
     is_stopped: bool,
 }
 
-/// The proxies; they end when this is dropped.
+/// The proxies. They stop when this is dropped.
 #[derive(Default)]
 pub struct Network {
     state: Arc<Mutex<NetworkState>>,
@@ -50,7 +51,7 @@ pub struct Network {
 }
 
 impl Network {
-    /// Starts the proxy of node `target`, which listens on `behind`, and returns its address.
+    /// Starts the proxy for node `target`, which listens on `backend`. Returns the proxy's address.
     pub fn proxy(&mut self, target: usize, backend: String) -> String {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap().to_string();
@@ -71,7 +72,7 @@ impl Network {
         address
     }
 
-    /// Makes the proxies of two nodes lead to each other's node.
+    /// Swaps the targets of two nodes' proxies.
     pub fn swap(&self, nodes: [usize; 2]) {
         let routes = &mut self.state().routes;
         let [a, b] = nodes.map(|node| routes.iter().position(|it| it.0 == node).unwrap());
@@ -107,7 +108,7 @@ fn serve(
     node.write_all(&hello)?;
     let connection = Connection { state, id, target };
     let forward = |from: &TcpStream, to: &TcpStream, is_reply| {
-        // However it ends, both sides learn of it.
+        // Whatever ends the forwarding, close the connection on both sides.
         let _ = connection.forward(from, to, is_reply);
         let _ = (from.shutdown(Shutdown::Both), to.shutdown(Shutdown::Both));
     };
@@ -125,7 +126,8 @@ struct Connection<'a> {
 }
 
 impl Connection<'_> {
-    /// Waits out a stall and returns the state of the link. Commands are never cut.
+    /// Waits until the link is not stalled, and returns its state. Connections of cluster commands
+    /// are never affected.
     fn link(&self) -> Link {
         loop {
             let state = self.state.lock().unwrap();

@@ -11,11 +11,11 @@ use crate::random::RngExt;
 use crate::session::{EXPIRING, HELD, PARTITIONS, STREAM, Session};
 use crate::traffic;
 
-/// The longest that a cluster with a sound majority may fail a request.
+/// The longest time for which a request may keep failing while a majority is healthy.
 const OUTAGE_MAX: Duration = Duration::from_secs(40);
 
 pub const SHORT_EXPIRY: Duration = Duration::from_secs(5);
-/// Longer than a round, and shorter than a clock's jump.
+/// Longer than a round, and shorter than the largest clock jump.
 const LONG_EXPIRY: Duration = Duration::from_secs(1000 * 3600);
 
 /// The options of the topic with retention.
@@ -46,7 +46,8 @@ impl Operator {
         Ok(())
     }
 
-    /// Has the ledgers check where the partitions with retention begin.
+    /// Polls the partitions with retention from offset 0, so that the ledgers check their start
+    /// offsets.
     pub fn check_starts(&mut self) -> Result<(), String> {
         [HELD, EXPIRING].into_iter().try_for_each(|at| self.poll(at, 0, 1).map(drop))
     }
@@ -59,7 +60,7 @@ impl Operator {
         self.poll(at, from, 200).map(drop)
     }
 
-    /// Gives the slow consumer its first offset.
+    /// Stores the slow consumer's first offset, which holds back retention.
     pub fn hold_back_retention(&mut self) -> Result<(), String> {
         self.send(HELD, false)?;
         self.retry("storing an offset", async |session| traffic::store(session, HELD, 0).await)

@@ -9,12 +9,14 @@ use corelog_interop::wait_for;
 use crate::disk::run;
 use crate::harness::{Harness, ProcessState};
 
-/// Begins the report of damage that stays although another node has a sound copy.
+/// The prefix of a violation that reports unrepaired damage although another node has an intact
+/// copy.
 pub const UNREPAIRED: &str = "damage was not repaired";
-/// Such a node serves, but keeps deleted objects. Its warning names `tier confirm`.
+/// The symptom of a node whose directory is unconfirmed. Such a node serves, but keeps deleted
+/// objects. Its warning names `tier confirm`.
 const UNCONFIRMED: &str = "the node may be a copy";
 
-/// How long a node runs before its advice is followed.
+/// How long a node runs before the remedy that it names is applied.
 const REMEDY_DELAY: Duration = Duration::from_secs(4);
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -40,7 +42,8 @@ const REMEDY_PHRASES: &[(&str, Remedy)] = &[
     ("tier confirm", Remedy::Run("--tier-confirm")),
 ];
 
-/// Returns when `node` is ready and passes a scrub.
+/// Waits until `node` is ready and passes a scrub. Applies the remedies that it names, unless
+/// `is_self_healing` is set.
 pub fn recover(harness: &mut Harness, node: usize, is_self_healing: bool) -> Result<(), String> {
     let (mut since, mut followed, mut refusal) = (Instant::now(), Vec::new(), String::new());
     while let Err(symptom) = check_health(harness, node) {
@@ -90,7 +93,8 @@ fn check_health(harness: &mut Harness, node: usize) -> Result<(), String> {
     run(harness.command(node).arg("--scrub")).map(drop)
 }
 
-/// Restarts the node with the remedy applied. Returns the error of a command that refuses.
+/// Applies the remedy and restarts the node. Returns the error output if the remedy's command
+/// fails.
 fn apply_remedy(harness: &mut Harness, node: usize, remedy: Remedy) -> Result<String, String> {
     let mut command = harness.command(node);
     let outcome = match remedy {
@@ -98,7 +102,7 @@ fn apply_remedy(harness: &mut Harness, node: usize, remedy: Remedy) -> Result<St
         Remedy::Run(flag) => {
             harness.halt(&[node], ProcessState::Dead).map(|()| run(command.arg(flag)))?
         }
-        // A member must run, to try its peers' copies.
+        // The node must be running, so that it can try its peers' copies.
         Remedy::AcceptLoss => run(command.args(["--losses", "--accept", "all", "--yes"])),
     };
     harness.halt(&[node], ProcessState::Dead)?;

@@ -1,5 +1,5 @@
 //! Faults that give a follower a wrong view of retention, and then make it the leader. The ledgers
-//! report a start that is too high or has gone back.
+//! report a start offset that is too high or has decreased.
 
 use std::sync::atomic::Ordering;
 use std::thread::sleep;
@@ -14,13 +14,14 @@ use crate::network::Link;
 use crate::operator::{Retention, SHORT_EXPIRY};
 use crate::session::{EXPIRING, HELD};
 
-/// Enough for a node to seal and delete a segment that it considers expired.
+/// Enough time for a node to seal and delete a segment that it considers expired.
 const RETENTION_PASS_TIME: Duration = Duration::from_secs(3);
 
 /// A node's retention ignores a forward jump of its clock for this long.
 const CLOCK_SETTLE_TIME: Duration = Duration::from_secs(30);
 
-/// A new node receives expired segments long before the consumer offset that holds them.
+/// A new node receives expired segments long before the consumer offset that protects them from
+/// deletion.
 pub fn join_while_held(harness: &mut Harness, node: usize) -> Result<(), String> {
     harness.shared.is_slow_consumer_paused.store(true, Ordering::Relaxed);
     harness.set_retention(Retention::Short)?;
@@ -48,7 +49,8 @@ pub fn miss_longer_expiry(harness: &mut Harness, node: usize) -> Result<(), Stri
     elect_and_check(harness, node)
 }
 
-/// Messages expire while `node` is cut off, under options that it never sees in effect.
+/// Messages expire while `node` is cut off, under a short retention that is reverted before the
+/// node returns.
 pub fn miss_deletion(harness: &mut Harness, node: usize) -> Result<(), String> {
     harness.set_retention(Retention::Long)?;
     harness.operator.send(EXPIRING, false)?;
@@ -66,7 +68,7 @@ pub fn miss_deletion(harness: &mut Harness, node: usize) -> Result<(), String> {
     elect_and_check(harness, node)
 }
 
-/// For a while, everything has expired by the clock of `node`.
+/// Moves the clock of `node` forward for a while, so that it considers all messages expired.
 pub fn expire_by_clock(harness: &mut Harness, node: usize) -> Result<(), String> {
     harness.set_retention(Retention::Long)?;
     harness.operator.send(EXPIRING, false)?;

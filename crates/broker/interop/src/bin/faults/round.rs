@@ -1,4 +1,5 @@
-//! One cluster from its start to its comparison. A campaign has several, which bounds its disk.
+//! A round: one cluster, from its start to the final comparison of its nodes. A campaign is split
+//! into rounds to bound its disk usage.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -23,7 +24,7 @@ use crate::{Args, audit, disk, logs, traffic};
 /// After healing, some producer must get an acknowledgement within this time.
 const RESUME_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Longer than auto-commits are held back.
+/// Longer than the delay before auto-commits are replicated.
 const AUTO_COMMIT_WAIT: Duration = Duration::from_millis(1500);
 
 pub struct Round<'a> {
@@ -35,7 +36,7 @@ pub struct Round<'a> {
 }
 
 impl Round<'_> {
-    /// Runs the episodes. Violations that leave the cluster working are in `shared`.
+    /// Runs the episodes. Violations that leave the cluster working are recorded in `shared`.
     pub fn run(&self, episodes: &[Vec<Fault>], random: &mut Rng) -> Result<(), String> {
         let runtime = self.runtime.handle().clone();
         let mut harness =
@@ -49,7 +50,7 @@ impl Round<'_> {
         })?;
         self.shared.token.get_or_init(|| token.token.to_string());
         harness.operator.hold_back_retention()?;
-        // The first faults find sealed and evicted segments.
+        // Send enough data for the first faults to find sealed and evicted segments.
         for _ in 0..30 {
             harness.operator.send(0, true)?;
         }
@@ -125,7 +126,7 @@ impl Round<'_> {
             fault.inject(harness, random)?;
             self.shared.count(&format!("faults: {fault:?}"), 1);
         }
-        // The others are healed at once, which may be in the middle of an election.
+        // The other episodes are healed immediately, possibly in the middle of an election.
         if random.once_in(2) && harness.has_one_faulty_node() {
             harness.check_service()?;
         }
@@ -146,7 +147,7 @@ impl Round<'_> {
         }
         harness.operator.check_starts()?;
         harness.check_logs()?;
-        // Lets the other clients return, and new data arrive for the next fault to meet.
+        // Give the other clients time to reconnect and to send new data before the next fault.
         sleep(random.millis(100..700));
         Ok(())
     }
@@ -163,7 +164,7 @@ impl Round<'_> {
         harness.cluster.await_caught_up()?;
         harness.halt(&harness.all(), ProcessState::Stopping)?;
         harness.check_logs()?;
-        // These hold the evicted segments too, and open as single nodes.
+        // Self-contained backups also hold the evicted segments, and can be opened as single nodes.
         let mut copies = Vec::new();
         for node in harness.all() {
             let copy = Node::new(&self.args.broker, self.directory, &format!("copy-{node}"));

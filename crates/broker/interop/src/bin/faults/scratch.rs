@@ -29,7 +29,7 @@ pub struct ScratchStream {
 }
 
 impl ScratchStream {
-    /// Creates one with three segments of `mib` MiB.
+    /// Creates a stream and fills three segments of `mib` MiB.
     pub fn create(
         harness: &mut Harness,
         mib: u64,
@@ -40,7 +40,7 @@ impl ScratchStream {
         Ok(stream)
     }
 
-    /// Creates an empty one whose segments hold `mib` MiB.
+    /// Creates an empty stream whose segments hold `mib` MiB.
     pub fn empty(
         harness: &mut Harness,
         mib: u64,

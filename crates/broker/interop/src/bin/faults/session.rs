@@ -1,4 +1,4 @@
-//! An SDK client that outlasts faults, and the state that all clients of a round share.
+//! An SDK client that keeps working across faults, and the state that all clients of a round share.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -15,7 +15,7 @@ use tokio::time::{sleep, timeout};
 use crate::ledger::Ledger;
 use crate::random::RngExt;
 
-/// The stream of the topics that last, and their partitions.
+/// The stream whose topics exist for the whole round, and their partitions.
 pub const STREAM: &str = "ledger";
 pub const PARTITIONS: [(&str, u32); 7] = [
     ("persisted", 0),
@@ -27,7 +27,8 @@ pub const PARTITIONS: [(&str, u32); 7] = [
     ("retained", 1),
 ];
 
-/// The entries of [`PARTITIONS`] with retention: one has a slow consumer, and the other has none.
+/// The indexes in [`PARTITIONS`] of the partitions with retention. `HELD` has a slow consumer that
+/// holds back deletion, and `EXPIRING` has no consumer.
 pub const HELD: usize = 5;
 pub const EXPIRING: usize = 6;
 
@@ -44,7 +45,7 @@ pub const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Counters by name.
 pub type Counters = BTreeMap<String, u64>;
 
-/// What the clients of a round have seen.
+/// The observations and control flags that the clients of a round share.
 #[derive(Default)]
 pub struct Shared {
     ledgers: [Mutex<Ledger>; PARTITIONS.len()],
@@ -53,7 +54,7 @@ pub struct Shared {
     /// When each background client began its last successful request.
     pub progress: Mutex<BTreeMap<String, Instant>>,
     pub is_ending: AtomicBool,
-    /// Whether the slow consumer stands still.
+    /// Whether the slow consumer is paused.
     pub is_slow_consumer_paused: AtomicBool,
     /// Whether changes of topics and users are paused.
     pub is_churn_paused: AtomicBool,
@@ -99,17 +100,17 @@ impl Shared {
     }
 }
 
-/// How a client deals with trouble.
+/// How a client handles slow or failed requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RetryPolicy {
-    /// Leaves it to the SDK and its defaults.
+    /// Relies on the SDK's default timeouts and reconnection.
     SdkDefault,
     /// Abandons a slow or failed request and connects to any node, so that it soon finds a new
     /// leader, or an old one that has not noticed yet.
     FailFast,
 }
 
-/// One client.
+/// A client that reconnects as needed and records its progress.
 pub struct Session {
     pub shared: Arc<Shared>,
     pub random: Rng,

@@ -41,9 +41,9 @@ pub async fn produce(mut session: Session) {
     while session.shared.is_running() {
         let at = session.random.within(0..PARTITIONS.len());
         let is_large = session.random.once_in(8);
-        // The ledger has the outcome.
+        // The outcome is recorded in the ledger.
         let _ = send(&mut session, at, is_large).await;
-        // In bursts, so that faults meet requests in flight.
+        // Send in bursts, so that faults hit requests in flight.
         if session.random.once_in(4) {
             session.pause(0..400).await;
         }
@@ -105,8 +105,8 @@ pub async fn store(session: &mut Session, at: usize, offset: u64) -> Result<(), 
     Ok(())
 }
 
-/// Follows the given entries of [`PARTITIONS`], stores its offsets and reads them back. In
-/// [`HELD`] it advances only for 3 s in every 15, which is longer than the short expiry.
+/// Tails the given entries of [`PARTITIONS`], stores the consumer's offsets and reads them back. In
+/// [`HELD`] it advances for only 3 s in every 15, so it pauses for longer than the short expiry.
 pub async fn tail_partitions(mut session: Session, partitions: Vec<usize>) {
     let (shared, begin) = (session.shared.clone(), Instant::now());
     let (stream, reader) = (id(STREAM), Consumer::new(id(READER)));
@@ -136,13 +136,13 @@ pub async fn tail_partitions(mut session: Session, partitions: Vec<usize>) {
             let found = found.map(|info| info.stored_offset);
             shared.check(PARTITIONS[at], shared.ledger(at).check_stored_offset(found));
         }
-        // The ledger has the outcome.
+        // The outcome is recorded in the ledger.
         let _ = store(&mut session, at, offset).await;
     }
 }
 
 /// Polls an entry of [`PARTITIONS`] with auto-commit and sends nothing else, so that no other
-/// request takes the SDK to a new leader.
+/// request redirects the SDK to a new leader.
 pub async fn consume_without_group(mut session: Session, at: usize) {
     let (shared, (topic, partition)) = (session.shared.clone(), PARTITIONS[at]);
     let (stream, plain, next) =
@@ -203,7 +203,7 @@ pub async fn poll(
         .await
 }
 
-/// Offsets and payloads.
+/// Returns the offset and payload of each message.
 pub fn contents(polled: &PolledMessages) -> impl Iterator<Item = (u64, &[u8])> {
     polled.messages.iter().map(|message| (message.header.offset, &message.payload[..]))
 }

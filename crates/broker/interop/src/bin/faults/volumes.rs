@@ -20,7 +20,7 @@ use crate::session::{HELD, partition_directory};
 use crate::{logs, matrix};
 
 const DETECTION_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long a fault waits for a step that the cluster is free not to take.
+/// How long a fault waits for a step that the cluster may take but does not have to.
 const OPTIONAL_STEP_WAIT: Duration = Duration::from_secs(10);
 /// Three of the short checkpoint intervals, after which a node has purged its applied entries.
 const PURGE_WAIT: Duration = Duration::from_secs(3);
@@ -28,7 +28,7 @@ const PURGE_WAIT: Duration = Duration::from_secs(3);
 const LARGE_BYTES: u64 = 70_000;
 const SMALL_BYTES: u64 = 100;
 
-/// Each node in turn restarts with an empty `streams/`, as soon as the one before is ready.
+/// Restarts each node in turn with an empty `streams/`, as soon as the previous node is ready.
 pub fn empty_streams(harness: &mut Harness, random: &mut Rng) -> Result<(), String> {
     harness.all().into_iter().for_each(|node| harness.set_links(node, Link::Throttled));
     for node in harness.all() {
@@ -63,8 +63,9 @@ pub fn restart_with_streams(
     harness.revive(node, true)
 }
 
-/// The leader dies with an unreplicated batch, whose offset the others reuse. It refills an empty
-/// `streams/` and then gets its old one back. As leader it must serve the acknowledged messages.
+/// Kills the leader while it has an unreplicated batch, whose offset the other nodes then reuse.
+/// The node refills an empty `streams/` and then gets its old directory back. As leader it must
+/// serve the acknowledged messages.
 pub fn stale_volume(
     harness: &mut Harness,
     later_sends: usize,
@@ -115,13 +116,14 @@ fn kill_with_unreplicated_batch(
     Err("no isolated leader wrote a batch".to_owned())
 }
 
-/// A bare majority acknowledges batches while the other nodes are full. All but one of that majority
-/// die, and return only after that one has lost its disk. They then hold the last copies.
+/// A bare majority acknowledges batches while the other nodes' disks are full. All but one node of
+/// that majority are killed, and restart only after the remaining one has lost its disk. They then
+/// hold the last copies.
 pub fn lose_disk_while_others_are_full(
     harness: &mut Harness,
     random: &mut Rng,
 ) -> Result<(), String> {
-    // Nodes that return must need a snapshot.
+    // Use the short checkpoint interval everywhere, so that restarted nodes need a snapshot.
     for node in harness.all() {
         if !harness.has_short_checkpoints[node] {
             harness.halt(&[node], ProcessState::Dead)?;
@@ -139,7 +141,7 @@ pub fn lose_disk_while_others_are_full(
     let at = random.within(0..HELD);
     (0..10).try_for_each(|_| harness.operator.send(at, true).map(drop))?;
     let index = harness.committed_index()?;
-    // No checkpoint should cover this one.
+    // Send one more batch, which no checkpoint should cover.
     harness.operator.send(at, true)?;
     harness.halt(returning, ProcessState::Dead)?;
     if full.iter().all(|&node| harness.await_applied(node, index, OPTIONAL_STEP_WAIT).is_ok()) {
@@ -149,7 +151,7 @@ pub fn lose_disk_while_others_are_full(
     harness.halt(&[lost], ProcessState::Dead)?;
     returning.iter().try_for_each(|&node| harness.revive(node, true))?;
     if random.once_in(2) {
-        // They meet the full nodes before those get space.
+        // Let the restarted nodes contact the full nodes before space is freed.
         let _ = harness.await_applied(leader, index + 1, OPTIONAL_STEP_WAIT);
     }
     harness.disks.iter().for_each(Disk::free);
@@ -184,7 +186,8 @@ pub fn full_follower(harness: &mut Harness, full: usize, random: &mut Rng) -> Re
     harness.cluster.await_ready().map(drop)
 }
 
-/// The leader has `streams/` on a volume of its own, which fills up. It must hand over without a pause.
+/// Puts the leader's `streams/` on a separate volume and fills that. The node must hand over
+/// leadership without pausing.
 pub fn full_volume(harness: &mut Harness, node: usize, random: &mut Rng) -> Result<(), String> {
     let point = harness.directory.join(format!("volume-{}", random.next_u64()));
     let (volume, moved) = (Disk::new(&point)?, point.join("streams"));

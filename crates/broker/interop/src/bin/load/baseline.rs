@@ -1,5 +1,6 @@
-//! What a broker stands beside: an echo, and a server that does nothing. Each is a process of its
-//! own with one thread, so that its CPU time can be told from that of the clients.
+//! The baselines that a broker is compared with: an echo server and a no-op server. Each is a
+//! separate single-threaded process, so that its CPU time can be measured separately from the
+//! clients'.
 
 use std::io::{BufRead, BufReader};
 use std::process::{Child, ChildStdout, Command, Stdio};
@@ -10,19 +11,19 @@ use tokio::net::{TcpListener, TcpStream};
 use crate::shape::{HEADER, Shape};
 use crate::window::{Limit, LoadClient, Outcome, measure};
 
-/// First word of the command line of such a process.
+/// The first argument, which makes this program run as a baseline server.
 pub const SERVE: &str = "--serve";
 
-/// Places in a request's header: its length; its operation, and a question's code.
+/// Byte positions in a request's header: the frame size, the operation, and the code of a query.
 const SIZE: usize = 48;
 const OPERATION: usize = 176;
 const CODE: usize = 196;
-/// A send; a question, and the one that polls.
+/// The operations of a send and of a query, and the query code of a poll.
 const SEND: u8 = 160;
 const QUERY: u8 = 2;
 const POLL: u32 = 100;
 
-/// Such a process, which ends when this is dropped.
+/// A baseline server process. It is killed when this is dropped.
 pub struct BaselineServer {
     process: Child,
     _output: BufReader<ChildStdout>,
@@ -30,7 +31,8 @@ pub struct BaselineServer {
 }
 
 impl BaselineServer {
-    /// One that does nothing with sends and polls, and gives everything else to `broker`.
+    /// Starts the no-op server, which replays cached replies to sends and polls, and forwards all
+    /// other requests to `broker`.
     pub fn no_op(broker: &str) -> BaselineServer {
         BaselineServer::start(&["nothing", broker])
     }
@@ -59,13 +61,13 @@ impl BaselineServer {
 
 impl Drop for BaselineServer {
     fn drop(&mut self) {
-        // Dead already is as good.
+        // The process may already have exited.
         let _ = self.process.kill();
         let _ = self.process.wait();
     }
 }
 
-/// The frames of a shape, there and back, without anything in them.
+/// Measures the exchange of dummy requests and replies that have the workload's frame sizes.
 pub async fn echo(shape: &Shape, limit: &Limit) -> Outcome {
     let (request, reply) = shape.frame_sizes();
     let peer = BaselineServer::start(&["echo", &request.to_string(), &reply.to_string()]);
@@ -91,7 +93,7 @@ impl LoadClient for EchoClient {
     }
 }
 
-/// The other process: `echo REQUEST REPLY`, or `nothing BROKER`.
+/// Runs a baseline server. `args` are `echo REQUEST REPLY` or `nothing BROKER`.
 pub fn serve(args: &[String]) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build().unwrap();
     let args = args.to_vec();
@@ -119,7 +121,8 @@ async fn serve_echo(mut socket: TcpStream, request: String, reply: String) {
     }
 }
 
-/// The first send and the first poll of a connection are the broker's; later ones get its answers.
+/// Forwards a connection's first send and first poll to the broker, and replays those replies for
+/// later sends and polls.
 async fn serve_no_op(mut client: TcpStream, broker: String) {
     let mut broker = TcpStream::connect(broker).await.unwrap();
     broker.set_nodelay(true).unwrap();
@@ -150,7 +153,7 @@ async fn serve_no_op(mut client: TcpStream, broker: String) {
     }
 }
 
-/// Receives a frame; false where the other side has ended.
+/// Receives a frame. Returns false if the other side has closed the connection.
 async fn receive(socket: &mut TcpStream, frame: &mut Vec<u8>) -> bool {
     frame.resize(frame.len().max(HEADER), 0);
     if socket.read_exact(&mut frame[..HEADER]).await.is_err() {

@@ -1,4 +1,4 @@
-//! The SDK's clients, as they are by default, and the checks of what they get.
+//! The SDK's clients with default settings, and the checks of their replies.
 
 use corelog_interop::{Broker, Endpoint, Transport, id};
 use iggy::prelude::*;
@@ -8,13 +8,13 @@ use crate::baseline::BaselineServer;
 use crate::shape::{self, Activity, PAYLOAD, Shape};
 use crate::window::{LoadClient, Outcome, measure};
 
-/// What a producer leaves to consumers, bytes: more than any memory of the broker holds.
+/// The bytes that are stored for consumers to poll. This exceeds all of the broker's caches.
 const STORED_BYTES: u64 = 2_000_000_000;
 
 /// At most this many batches are stored, so that small ones do not take minutes to send.
 const STORED_BATCHES: u64 = 250_000;
 
-/// Batches at the end of a partition that are polled again and again.
+/// The number of batches at the end of a partition that are polled repeatedly.
 const TAIL_BATCHES: u64 = 8;
 
 /// A client with a stream of its own.
@@ -24,9 +24,9 @@ struct Client {
     shape: Shape,
     stream: Identifier,
     topic: Identifier,
-    /// What it sends.
+    /// The batch that the client sends.
     messages: Vec<IggyMessage>,
-    /// Where it goes on to poll, and where it begins anew, and when.
+    /// The next offset to poll. It wraps around to `begin` when it reaches `end`.
     next: u64,
     begin: u64,
     end: u64,
@@ -92,7 +92,8 @@ impl Client {
         client.poll_messages(stream, topic, Some(0), &me, &from, shape.batch, false).await.unwrap()
     }
 
-    /// All that was sent is there, and what is looked at here and there is what was sent.
+    /// Checks that the topic has as many messages as were sent, and verifies a sample of the
+    /// batches.
     async fn check_stored(&self) {
         let topic = self.client.get_topic(&self.stream, &self.topic).await.unwrap().unwrap();
         assert_eq!(topic.messages_count, self.sent, "stream {}", self.number);
@@ -105,7 +106,7 @@ impl Client {
         }
     }
 
-    /// Stores what consumers poll.
+    /// Creates the topic and sends the messages that the client will poll.
     async fn fill(&mut self, stored: u64) {
         self.create_topic().await;
         while self.sent * (PAYLOAD as u64) <= stored / self.shape.clients as u64 {
@@ -120,7 +121,7 @@ impl Client {
     }
 }
 
-/// Starts `program` with the options that were asked for.
+/// Starts `program` with the options from the command line.
 pub fn start_broker(program: &str, transport: Transport, args: &Args) -> Broker {
     let shards = args.shards.to_string();
     let cache = args.cache.iter().flat_map(|size| ["--engine-cache-bytes", size]);
@@ -128,7 +129,7 @@ pub fn start_broker(program: &str, transport: Transport, args: &Args) -> Broker 
     Broker::start_with(program, transport, &options)
 }
 
-/// A shape against a broker.
+/// Measures a workload against a broker.
 pub async fn measure_broker(
     program: &str,
     transport: Transport,
@@ -148,10 +149,11 @@ pub async fn measure_broker(
     outcome
 }
 
-/// A shape against a server that answers at once with what a broker has answered before.
+/// Measures a workload against the no-op server, which immediately replays an earlier reply of a
+/// broker.
 pub async fn measure_no_op(shape: &Shape, args: &Args) -> Outcome {
     let broker = start_broker(&args.broker, Transport::Tcp, args);
-    // A topic to send to, or one with a batch to poll.
+    // Create the topics, each with one batch if the workload polls.
     drop(clients(broker.endpoint(), *shape, 0).await);
     let peer = BaselineServer::no_op(broker.address());
     let endpoint = Endpoint { address: peer.address().to_owned(), ca: None };
@@ -164,7 +166,8 @@ pub async fn measure_no_op(shape: &Shape, args: &Args) -> Outcome {
     measure(&args.limit, peer.pid(), shape.payload_bytes(), clients).await.0
 }
 
-/// Clients with a topic each; where they poll, there are `stored` bytes or a batch more in all.
+/// Creates clients that each have a topic. For a polling workload, the topics are filled with
+/// `stored` bytes in total, rounded up to whole batches.
 async fn clients(endpoint: &Endpoint, shape: Shape, stored: u64) -> Vec<Client> {
     let filled = (0..shape.clients).map(|number| {
         let endpoint = endpoint.clone();

@@ -1,4 +1,5 @@
-//! Loads for a disk with few IOPS: device writes, the rate until all is synced, and latency beside bulk.
+//! Loads for a disk with few IOPS. They measure device writes, the throughput until all data is
+//! synced, and latency during a bulk load.
 
 use std::os::unix::fs::MetadataExt;
 use std::time::{Duration, Instant};
@@ -13,8 +14,9 @@ use crate::Args;
 use crate::clients::start_broker;
 use crate::shape::{self, PAYLOAD};
 
-/// `PRODUCERSxMESSAGES/PARTITIONS`, then `@SENDS_PER_SECOND`, or `+` for a durable sender and a cold poller
-/// of other topics. `--shape` takes any such name.
+/// The default loads. A name is `PRODUCERSxMESSAGES/PARTITIONS`, optionally followed by
+/// `@SENDS_PER_SECOND`, or by `+` to add a durable sender and a cold poller on other topics.
+/// `--shape` accepts any such name.
 const LOADS: [&str; 9] = [
     "8x1/2@5000",
     "8x1/4@5000",
@@ -55,7 +57,8 @@ impl Load {
     }
 }
 
-/// Latencies count in the second half of a run, when buffers are full.
+/// The start, midpoint and end of a run. Latencies are recorded only in the second half, when
+/// buffers are full.
 #[derive(Clone, Copy)]
 struct RunTimes {
     began: Instant,
@@ -203,7 +206,7 @@ fn percentiles(latencies: &Histogram<u64>) -> String {
     format!("p50 {median:.1} p99 {high:.1} ms")
 }
 
-/// Writes that the data directory's block device has completed.
+/// Returns the number of writes that the data directory's block device has completed.
 fn device_writes() -> f64 {
     let device = std::fs::metadata(directory_for_data()).unwrap().dev();
     let (major, minor) = ((device >> 8) & 0xfff, (device & 0xff) | ((device >> 12) & 0xf_ff00));

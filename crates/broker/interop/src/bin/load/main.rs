@@ -1,16 +1,17 @@
-//! The SDK as a load: producers and consumers in the shapes that the reference server is measured
-//! with, against a broker process of its own. Beside each, in the same run: an echo of the same
-//! bytes in the same frames over the same loopback, and the same clients against a server that does
-//! nothing, which is all that these clients can do here.
+//! A load generator that runs the SDK's producers and consumers against its own broker process,
+//! with the workloads that the reference server is measured with.
 //!
-//! | file | what it is |
+//! Each run also measures two baselines over loopback: an echo server that exchanges frames of the
+//! same size, and the same clients against a no-op server, which shows the clients' own limit.
+//!
+//! | Module | Purpose |
 //! | --- | --- |
-//! | `shape` | what is measured, and the messages, whose content follows from their offset |
-//! | `clients` | the SDK's clients, and the checks of what they get |
-//! | `window` | warm-up, the time that counts, and what both sides used in it |
-//! | `peer` | the echo and the server that does nothing, each a process of its own |
-//! | `storm` | instead of the shapes: many logins at once after a restart |
-//! | `disk` | instead of the shapes: loads for a disk with few IOPS |
+//! | `shape` | the workloads, and the messages, whose content is derived from their offset |
+//! | `clients` | the SDK's clients, and the checks of their replies |
+//! | `window` | the warm-up, the measurement window, and the resources that both sides used in it |
+//! | `baseline` | the echo server and the no-op server, each a separate process |
+//! | `storm` | an alternative mode: many logins at once after a restart |
+//! | `disk` | an alternative mode: loads for a disk with few IOPS |
 //! | `report` | medians of the rounds, as a table and as JSON |
 
 mod baseline;
@@ -43,7 +44,7 @@ Usage: load [OPTIONS], with CORELOG_BROKER as scripts/load.sh sets it
   --storm        instead of the shapes: clients log in at once after a restart, on TCP and TLS
   --clients N    clients of --storm [2000]";
 
-/// What was asked for.
+/// The command-line arguments.
 struct Args {
     broker: String,
     rounds: usize,
@@ -60,7 +61,7 @@ struct Args {
     clients: usize,
 }
 
-/// What a shape is measured against.
+/// The server that a workload is run against.
 #[derive(Clone, Copy)]
 enum Server<'a> {
     Broker,
@@ -104,7 +105,7 @@ async fn run(args: &Args) {
     for round in 0..args.rounds {
         for (shape, row) in shapes.iter().zip(&mut rows) {
             eprintln!("round {} of {}: {}", round + 1, args.rounds, shape.name);
-            // What stands beside each other is measured in turns, the first one changing.
+            // Measure the servers in turn, and rotate which one goes first in each round.
             let broker =
                 |program, transport| clients::measure_broker(program, transport, shape, args);
             for turn in 0..servers.len() {

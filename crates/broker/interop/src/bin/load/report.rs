@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use crate::shape::Shape;
 use crate::window::Outcome;
 
-/// What came of one shape.
+/// The results of one workload: for each server, one outcome per round.
 pub struct Row {
     name: &'static str,
     batch: u32,
@@ -23,10 +23,10 @@ impl Row {
     }
 }
 
-/// A figure of a round.
+/// Computes a metric from the outcome of a round.
 type Metric = fn(&Outcome) -> f64;
 
-/// The figures, with the names they have in JSON.
+/// The metrics, with their JSON names.
 const METRICS: [(&str, Metric); 11] = [
     ("mb_per_s", |outcome| outcome.bytes as f64 / 1e6 / outcome.seconds),
     ("requests_per_s", |outcome| outcome.requests as f64 / outcome.seconds),
@@ -41,7 +41,7 @@ const METRICS: [(&str, Metric); 11] = [
     ("rss_max_mb", |outcome| outcome.memory.peak as f64 / 1e6),
 ];
 
-/// The median of a figure, by its name; 0 where nothing was measured.
+/// Returns the median of the metric `name`, or 0 if nothing was measured.
 fn median(outcomes: &[Outcome], name: &str) -> f64 {
     let metric = METRICS.iter().find(|(known, _)| *known == name).expect("a figure's name").1;
     let mut values: Vec<f64> = outcomes.iter().map(metric).collect();
@@ -114,7 +114,7 @@ pub fn compare(rows: &[Row], [first, second]: [&str; 2], series: fn(&Row) -> [&[
     }
 }
 
-/// Every round.
+/// Formats the metrics of every round as JSON.
 pub fn json(rows: &[Row]) -> String {
     let round = |outcome: &Outcome| -> Value {
         let metric = |(name, metric): &(&str, Metric)| (name.to_string(), json!(metric(outcome)));

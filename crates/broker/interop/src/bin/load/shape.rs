@@ -1,29 +1,29 @@
-//! What is measured, and the messages it is measured with.
+//! The workloads, and the messages that they send.
 
 use bytes::Bytes;
 use corelog_io::sim::Rng;
 use iggy::prelude::{IggyMessage, PolledMessages};
 
-/// Payload of a message, bytes.
+/// The length of a message's payload, in bytes.
 pub const PAYLOAD: usize = 1000;
 
-/// Header of a frame of the wire, and of a batch in it, bytes.
+/// The length of a wire frame's header, and also of a batch header, in bytes.
 pub const HEADER: usize = 256;
-/// Header of a message, bytes.
+/// The length of a message header, in bytes.
 const MESSAGE_HEADER: usize = 48;
 
-/// What clients do.
+/// The kind of request that a workload's clients make.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Activity {
-    /// Each sends to a partition of its own, one batch after the other.
+    /// Each client sends batches to its own partition, one at a time.
     Send,
-    /// Each polls a partition of its own from its beginning to its end.
+    /// Each client polls its own partition from beginning to end.
     Poll,
-    /// Each polls the last batches of its partition again and again.
+    /// Each client repeatedly polls the last batches of its partition.
     PollTail,
 }
 
-/// A number of clients that do one thing in batches of so many messages.
+/// A workload: the number of clients, their kind of request, and the batch size.
 #[derive(Debug, Clone, Copy)]
 pub struct Shape {
     pub name: &'static str,
@@ -65,36 +65,37 @@ const fn consumers(name: &'static str, clients: usize, batch: u32, stored_batch:
 }
 
 impl Shape {
-    /// Bytes of a request and of its reply, as they go over the wire.
+    /// Returns the sizes of a request and of its reply on the wire, in bytes.
     pub fn frame_sizes(&self) -> (usize, usize) {
         let batch = HEADER + self.batch as usize * (MESSAGE_HEADER + PAYLOAD);
-        // Names, routing, confirmations: a few dozen.
+        // Names, routing and confirmations add a few dozen bytes.
         match self.activity {
             Activity::Send => (HEADER + 40 + batch, HEADER + 24),
             Activity::Poll | Activity::PollTail => (HEADER + 50, HEADER + 16 + batch),
         }
     }
 
-    /// Payload that one request moves, bytes.
+    /// Returns the payload bytes that one request transfers.
     pub fn payload_bytes(&self) -> u64 {
         u64::from(self.batch) * PAYLOAD as u64
     }
 }
 
-/// The batch that client `number` sends again and again, of `len` messages.
+/// Returns the batch of `len` messages that client `number` sends repeatedly.
 pub fn messages(number: usize, len: u32) -> Vec<IggyMessage> {
     let message =
         |index| IggyMessage::builder().payload(payload(number, u64::from(index))).build().unwrap();
     (0..len).map(message).collect()
 }
 
-/// The payload of a message by its client and its place in the batch: nothing in it repeats soon.
+/// Returns a pseudo-random payload that is derived from the client's number and the message's index
+/// in the batch.
 fn payload(number: usize, index: u64) -> Bytes {
     Bytes::from(Rng::new((number as u64) << 32 | index).bytes(PAYLOAD))
 }
 
-/// Checks that `polled` goes on at `offset`, with the messages that client `number` has sent in
-/// batches of `batch`; of the payloads, the first and the last one.
+/// Checks that `polled` has consecutive offsets from `offset`. Also compares the first and last
+/// payload with those that client `number` sent in batches of `batch` messages.
 pub fn check(polled: &PolledMessages, offset: u64, number: usize, batch: u32) {
     for (expected, message) in (offset..).zip(&polled.messages) {
         assert_eq!(message.header.offset, expected, "stream {number}");

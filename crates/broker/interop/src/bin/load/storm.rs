@@ -13,7 +13,7 @@ use crate::clients::start_broker;
 /// The SDK's deadline for a request. Here it covers connecting as well.
 const DEADLINE: Duration = Duration::from_secs(30);
 
-/// Prints a row for each round and transport. True if every client got in.
+/// Prints a row for each round and transport. Returns whether every client logged in.
 pub async fn run(args: &Args) -> bool {
     println!("| transport | logged in | median s | slowest s | CPU s | clients' | most RSS MB |");
     println!("|{}", " --- |".repeat(7));
@@ -67,7 +67,7 @@ async fn storm(name: &str, broker: &Broker, count: usize) -> bool {
     failures.is_empty()
 }
 
-/// The time from `begin` until the client was logged in, or why it was not.
+/// Returns the client, and either the time from `begin` until it was logged in or the error.
 async fn log_in(client: IggyClient, begin: Instant) -> (IggyClient, Result<Duration, String>) {
     let attempt = async {
         client.connect().await?;

@@ -1,4 +1,5 @@
-//! Warm-up, the time that counts, and what both sides used in it.
+//! The warm-up, the measurement window, and the resources that clients and server use during the
+//! window.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -8,44 +9,44 @@ use corelog_interop::{Memory, cpu_seconds, device_read_bytes, memory};
 use hdrhistogram::Histogram;
 use tokio::time::{sleep, timeout};
 
-/// Time before the one that counts.
+/// The time before the measurement window begins.
 const WARM_UP: Duration = Duration::from_millis(700);
 
-/// Between two looks at how far the clients are.
+/// The interval between checks of the clients' progress.
 const CHECK_INTERVAL: Duration = Duration::from_millis(2);
 
-/// Time after which a request that is not answered is none any more: it hangs.
+/// A request without a reply after this time counts as hung.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long the time that counts goes on: until one of the two is reached.
+/// The limits of the measurement window. It ends when either is reached.
 pub struct Limit {
     pub bytes: u64,
     pub time: Duration,
 }
 
-/// What makes requests, one after the other.
+/// A client that makes one request at a time.
 pub trait LoadClient: Send + 'static {
-    /// Makes one and ends when it is answered.
+    /// Makes one request and waits for its reply.
     fn request(&mut self) -> impl Future<Output = ()> + Send;
 }
 
-/// What came of a shape in one round.
+/// The measurements of a workload in one round.
 pub struct Outcome {
     pub requests: u64,
-    /// Payload, bytes.
+    /// The payload bytes transferred.
     pub bytes: u64,
     pub seconds: f64,
-    /// CPU time of the other process, and of this one.
+    /// The CPU time of the server process and of this process, in seconds.
     pub server_cpu: f64,
     pub client_cpu: f64,
-    /// Bytes that the other process read from the device per payload byte, warm-up included.
+    /// Bytes that the server process read from the device per payload byte, including the warm-up.
     pub read_amplification: f64,
-    /// Of the other process at the end.
+    /// The server process's memory usage at the end.
     pub memory: Memory,
     pub latencies_us: Histogram<u64>,
 }
 
-/// What clients and their watcher tell each other.
+/// The state that the clients share with the measuring task.
 #[derive(Default)]
 struct Progress {
     requests: AtomicU64,
@@ -53,11 +54,11 @@ struct Progress {
     is_stopping: AtomicBool,
 }
 
-/// Lets `clients` make requests of `payload` bytes to process `pid` until the limit is reached, and
-/// gives them back.
+/// Runs `clients` against process `pid` until the limit is reached, with `payload` bytes per
+/// request. Returns the measurements and the clients.
 ///
 /// # Panics
-/// When a request is not answered.
+/// When a request gets no reply.
 pub async fn measure<C: LoadClient>(
     limit: &Limit,
     pid: u32,

@@ -15,16 +15,17 @@ use futures_timer::Delay;
 
 use super::Tier;
 
-/// Some stores allow one write per key per second. The probe needs several in a row.
+/// The delay before a write is retried. Some stores allow only one write per key per second, and
+/// the probe needs several in a row.
 const WRITE_RETRY_DELAY: Duration = Duration::from_millis(1100);
 const BACKOFF_MIN: Duration = Duration::from_millis(20);
 const BACKOFF_MAX: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum RetryPolicy {
-    /// For a caller that retries by itself.
+    /// Retry each write once, and never a read. For a caller that has its own retry loop.
     WritesOnce,
-    /// Each request, until it has failed for this long.
+    /// Retry every request until it has been failing for this long.
     AllFor(Duration),
 }
 
@@ -43,7 +44,7 @@ impl RetryingStore {
         RetryingStore { store, policy, first_response_timeout, has_responded: Arc::default() }
     }
 
-    /// The pause before the next attempt, if there is one.
+    /// Returns the delay before the next attempt, or `None` to give up.
     fn retry_delay(&self, repeats: u32, failing_for: Duration) -> Option<Duration> {
         let RetryPolicy::AllFor(timeout) = self.policy else {
             return (repeats == 0).then_some(WRITE_RETRY_DELAY);
@@ -51,7 +52,8 @@ impl RetryingStore {
         (failing_for < timeout).then(|| failing_for.clamp(BACKOFF_MIN, BACKOFF_MAX))
     }
 
-    /// Ends if the store misses the timeout for its first response, and otherwise never.
+    /// Completes if the store misses the timeout for its first response. Otherwise it never
+    /// completes.
     async fn first_response_missed(&self) {
         let is_awaited = || {
             self.policy != RetryPolicy::WritesOnce && !self.has_responded.load(Ordering::Relaxed)
@@ -143,7 +145,8 @@ impl ObjectStore for RetryingStore {
         let (this, key) = (self.clone(), key.to_owned());
         Box::pin(async move {
             match written.await {
-                // A write whose response was lost conflicts with its own repetition.
+                // If the response to a successful write was lost, its retry fails with a conflict.
+                // Check whether our bytes are stored.
                 Err(error) if error.kind == StoreErrorKind::Conflict => {
                     let stored =
                         found(this.get(&key).await)?.filter(|(stored, _)| *stored == bytes);

@@ -1,4 +1,4 @@
-//! Works out the manifest with which the bucket continues a partition, and stores it.
+//! Computes the bucket manifest with which a partition continues after a take-over, and stores it.
 
 use corelog_format::OffsetEntry;
 use corelog_format::tier::{RemoteManifest, kept_manifest_key, manifest_key};
@@ -23,7 +23,8 @@ pub(super) struct ManifestClaim {
 }
 
 impl ManifestClaim {
-    /// Changes nothing.
+    /// Reads the partition's state in the bucket and compares it with the local log. Changes
+    /// nothing.
     pub(super) async fn prepare(
         tier: &Tier,
         incarnation: u64,
@@ -41,7 +42,8 @@ impl ManifestClaim {
                 // This includes the objects that a lost or outdated manifest does not list.
                 let mut listed = preview_claim(tier, incarnation).await?;
                 listed.generation = stored.as_ref().map_or(0, |stored| stored.generation);
-                // A listing does not prove a trim.
+                // Without a stored manifest, objects that are absent from the listing were not
+                // necessarily trimmed.
                 if let Some(log) = log.filter(|_| stored.is_none()) {
                     let first = listed.segments.first().map_or(0, |first| first.base);
                     let before =
@@ -65,8 +67,8 @@ impl ManifestClaim {
         Some(Divergence { partition: copies.id, offset: fork.offset, local_end, bucket_end })
     }
 
-    /// Stores the manifest under `generation`, which fences the former owner. If that has written
-    /// meanwhile, the logs are compared again.
+    /// Stores the manifest under `generation`, which fences the former owner. If that owner has
+    /// written meanwhile, the logs are compared again.
     pub(super) async fn store(
         mut self,
         tier: &Tier,
@@ -93,7 +95,7 @@ impl ManifestClaim {
                 truncate_manifest(&mut self.manifest, fork.offset, log);
             }
             if let Some(log) = log {
-                // An outdated manifest lacks evicted segments.
+                // Add the evicted segments that an outdated manifest lacks.
                 let end = self.manifest.end();
                 let evicted = log
                     .manifest_copy
@@ -120,11 +122,11 @@ impl ManifestClaim {
     }
 }
 
-/// Drops what the other history has stored from `offset` on.
+/// Removes the bucket's diverged segments and consumer offsets, from `offset` on, from `manifest`.
 fn truncate_manifest(manifest: &mut RemoteManifest, offset: u64, log: &LocalLog) {
     manifest.segments.retain(|segment| segment.end <= offset);
     if manifest.segments.is_empty() {
-        // Its trims do not apply to the local files.
+        // Trims of the diverged log do not apply to the local files.
         manifest.start = manifest.start.min(log.local_start);
     }
     manifest.offsets.retain(|entry| entry.offset < offset);

@@ -1,4 +1,5 @@
-//! The local changes of a take-over. Each is atomic, durable and repeatable, and deletes no message.
+//! The local file changes of a take-over. Each is atomic, durable and idempotent, and deletes no
+//! message.
 
 use std::fs::{self, File};
 use std::io::ErrorKind;
@@ -28,7 +29,7 @@ pub(super) fn replace(path: &Path, bytes: &[u8], mode: u32) -> Result<(), IoErro
     durable::replace(path, "take-over.tmp", bytes, mode)
 }
 
-/// `path` followed by `.{label}-N`, for the first N that is free.
+/// Returns `path` followed by `.{label}-N`, with the first N that is not in use.
 fn unused_path(path: &Path, label: &str) -> PathBuf {
     let mut names = (1_u64..).map(|copy| {
         let mut name = path.as_os_str().to_owned();
@@ -43,12 +44,13 @@ fn link_or_copy(from: &Path, to: &Path) -> Result<(), IoError> {
     fs::hard_link(from, to).or_else(copy).map_err(to_io_error(IoOp::Write, to))
 }
 
-/// Keeps a file that is about to be replaced, if it exists.
+/// Keeps a copy of a file that is about to be replaced, as `NAME.old-N`, if the file exists.
 pub(crate) fn keep_previous(path: &Path) -> Result<(), IoError> {
     if path.is_file() { link_or_copy(path, &unused_path(path, "old")) } else { Ok(()) }
 }
 
-/// Moves a partition's directory to a name that nothing removes. One on another file system stays there.
+/// Renames a partition's directory to a path that the engine never removes, and returns that path.
+/// A directory on another file system stays on that file system.
 pub(super) fn set_aside(
     dir: &DataDir,
     id: PartitionId,
@@ -74,15 +76,17 @@ pub(super) fn set_aside(
     Ok(to)
 }
 
-/// Where [`create`] prepares a partition's directory.
+/// Returns the temporary path at which [`create_partition_dir`] prepares a partition's directory.
 pub(super) fn draft_path(dir: &DataDir, id: PartitionId) -> PathBuf {
     dir.partition_dir(id).with_extension("take-over")
 }
 
-/// Creates a directory that continues the bucket's log. Returns where the previous one is kept.
+/// Creates a partition directory that continues the bucket's log. Returns the path at which the
+/// previous directory is kept, if there was one.
 ///
-/// It also gets the segments of the `previous` log. The engine removes each once it has verified or repaired its
-/// object, so the kept directory never has the only sound copy.
+/// The new directory also gets the segments of the `previous` log. The engine removes each segment
+/// only after verifying or repairing its object, so the kept directory never has the only intact
+/// copy.
 pub(super) fn create_partition_dir(
     dir: &DataDir,
     entry: &PartitionEntry,
@@ -109,8 +113,9 @@ pub(super) fn create_partition_dir(
     rename(&draft, &path).map(|()| kept)
 }
 
-/// Makes the next opening continue `log` with `manifest`. Local segments that the bucket's start will
-/// delete are kept, unless they are known to be of its history; returns where.
+/// Makes `log` continue with `manifest` when it is next opened. Local segments below the bucket's
+/// start will be deleted, so they are quarantined if the comparison was inconclusive. Returns the
+/// quarantine directory in that case.
 pub(super) fn adopt_manifest(
     log: &LocalLog,
     manifest: &RemoteManifest,
@@ -131,7 +136,7 @@ pub(super) fn adopt_manifest(
         let is_disproved = match comparison {
             LogComparison::Diverged(_) => false,
             LogComparison::Same { end, timestamp } if fork.excludes(end, timestamp) => true,
-            // No offset was issued again.
+            // The local log ends before the fork, so no offset was reused.
             _ => (log.end..manifest.end()).contains(&fork.offset),
         };
         if is_disproved {
@@ -145,7 +150,8 @@ pub(super) fn adopt_manifest(
     Ok(kept)
 }
 
-/// Moves the start of `log` back to the bucket's, so that what it has trimmed on its own counts as evicted.
+/// Moves the start of `log` back to the bucket's start, so that segments that were trimmed only
+/// locally count as evicted.
 pub(super) fn undo_local_trims(log: &LocalLog, manifest: &RemoteManifest) -> Result<(), IoError> {
     if manifest.segments.first().is_none_or(|first| first.base.max(manifest.start) >= log.start) {
         return Ok(());
@@ -153,14 +159,15 @@ pub(super) fn undo_local_trims(log: &LocalLog, manifest: &RemoteManifest) -> Res
     let path = log.path.join(MANIFEST_FILE);
     let slots = read_small(&path, 2 * SLOT_LEN)?;
     let (a, b) = slots.split_at(SLOT_LEN.min(slots.len()));
-    // Without a sound manifest, recovery takes the start from the copy of the bucket's.
+    // Without a valid local manifest, recovery takes the start from the copy of the bucket's
+    // manifest.
     let Ok(Some((mut stored, _))) = TieredManifest::pick(a, b) else { return Ok(()) };
     if manifest.end() < log.start {
         // These messages were trimmed before they were uploaded.
         replace(&log.path.join(gap_file_name(&(manifest.end()..log.start))), &[], 0o644)?;
         if log.local_start == log.start {
-            // The bucket's log ends with its last segment, so an empty one must stand for the gap.
-            // Otherwise a restore would issue these offsets again.
+            // The bucket's log ends with its last segment, so an empty segment must represent the
+            // gap. Otherwise a restore would reuse these offsets.
             if !log.segments.contains(&manifest.end()) {
                 replace(&log.path.join(segment_file_name(manifest.end())), &[], 0o644)?;
             }
@@ -175,7 +182,7 @@ pub(super) fn undo_local_trims(log: &LocalLog, manifest: &RemoteManifest) -> Res
     replace(&path, slots.as_flattened(), 0o644)
 }
 
-/// The partition's consumer offsets; `None` if their file is missing or damaged.
+/// Reads the partition's consumer offsets. Returns `None` if their file is missing or damaged.
 pub(super) fn read_offsets(
     log: &LocalLog,
     incarnation: u64,

@@ -1,4 +1,5 @@
-//! Makes a stopped data directory the owner of its bucket, and adopts what the bucket has beyond it. Blocks.
+//! Makes a stopped data directory the owner of its bucket, and adopts the data that only the bucket
+//! has. All functions block.
 //!
 //! | step | file | a crash after it leaves |
 //! | --- | --- | --- |
@@ -33,31 +34,33 @@ use crate::lifecycle::backup;
 use crate::lifecycle::error::OpenError;
 
 pub(super) const INCOMPLETE_MARKER: &str = "TAKE-OVER-INCOMPLETE";
-/// Attempts at a conditional write that a running owner keeps winning.
+/// The maximum number of attempts at a conditional write, which can conflict with a running owner's
+/// writes.
 const WRITE_ATTEMPTS_MAX: usize = 20;
 
 /// What [`take_over`] does if the directory and the bucket have different messages at the same offsets.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum OnDivergence {
-    /// It fails with [`TakeOverError::Diverged`].
+    /// Fail with [`TakeOverError::Diverged`].
     #[default]
     Refuse,
-    /// It continues with the local messages. The bucket's stay there, but are not served. This also accepts
-    /// an empty bucket, and undoes a purge after which nothing was uploaded.
+    /// Continue with the local messages. The bucket's messages are kept, but not served. This also
+    /// accepts an empty bucket, and undoes a purge after which nothing was uploaded.
     KeepLocal,
 }
 
-/// Makes the data directory `path`, which no engine has open, the owner of `tier`'s bucket, and fences
-/// the former owner. Use it for a backup, an older copy, or a directory that is fenced.
+/// Makes the data directory `path`, which no engine has open, the owner of `tier`'s bucket, and
+/// fences the former owner. Use it for a backup, an older copy, or a directory that is fenced.
 ///
-/// The directory gets what only the bucket has: segments, trims, consumer offsets, streams, topics,
-/// partitions, groups and the embedder's files. What only the directory has is kept. What the former
-/// owner had not uploaded is lost, and **those offsets are given out again**.
+/// The directory receives the data that only the bucket has: segments, trims, consumer offsets,
+/// streams, topics, partitions, groups and the embedder's files. Data that only the directory has
+/// is kept. Messages that the former owner had not uploaded are lost, and **their offsets are
+/// assigned again**.
 ///
 /// # Errors
-/// See [`TakeOverError`]. The checks come first, and change nothing. After a later failure or a crash the
-/// directory does not open until this has succeeded.
+/// See [`TakeOverError`]. The checks come first, and change nothing. After a later failure or a
+/// crash the directory does not open until this has succeeded.
 pub fn take_over(
     path: impl AsRef<Path>,
     tier: &Tier,
@@ -113,12 +116,14 @@ fn lock_data_dir(path: &Path) -> Result<(DataDir, DirLock), TakeOverError> {
     }
 }
 
-/// What an attempt has concluded from the bucket's catalog, which it then replaces.
+/// Which side takes precedence. It is derived from the bucket's catalog, and stored in the marker
+/// because the take-over replaces that catalog.
 #[derive(Clone, Copy)]
 struct Precedence {
     /// The side whose names, options, groups and embedder's files apply.
     newer: MergeSide,
-    /// The bucket's last writer was a copy that the operator has not confirmed.
+    /// Whether the bucket was last written by a copied directory that the operator has not
+    /// confirmed.
     is_unconfirmed: bool,
 }
 

@@ -37,7 +37,8 @@ pub(super) struct TakeOverPlan<'a> {
 }
 
 impl<'a> TakeOverPlan<'a> {
-    /// Changes nothing. `recorded` is what an interrupted attempt has decided.
+    /// Compares both sides and plans the take-over, without changing anything. `recorded` is the
+    /// precedence that an interrupted attempt chose.
     pub(super) fn prepare(
         dir: &'a DataDir,
         tier: &'a Tier,
@@ -107,7 +108,7 @@ impl<'a> TakeOverPlan<'a> {
         })
     }
 
-    /// The bucket's next catalog.
+    /// Returns the catalog to write to the bucket.
     pub(super) fn bucket_catalog(&self, owner: u64) -> RemoteCatalog {
         let RemoteCatalog { sequence, mut ended, mut files, .. } =
             self.survey.catalog.value.clone().unwrap_or_default();
@@ -121,7 +122,8 @@ impl<'a> TakeOverPlan<'a> {
         RemoteCatalog { owner, generation, sequence: sequence + 1, ended, files, ..merged }
     }
 
-    /// Claims the manifests and changes the directory, after `catalog` was stored.
+    /// Claims the manifests and updates the directory. Call it after `catalog` has been written to
+    /// the bucket.
     pub(super) fn execute(mut self, catalog: &RemoteCatalog) -> Result<TakenOver, TakeOverError> {
         let (dir, local) = (self.dir, &self.survey.local);
         for PartitionEntry { id, incarnation, .. } in local.entries() {
@@ -156,7 +158,7 @@ impl<'a> TakeOverPlan<'a> {
             let ours = read_small(&path, bytes.len() + 1)?;
             if ours != *bytes && (self.precedence.newer == MergeSide::Bucket || !path.exists()) {
                 files::keep_previous(&path)?;
-                // They may hold credentials.
+                // These files may hold credentials.
                 files::replace(&path, bytes, 0o600)?;
                 self.report.files.push(name.clone());
             }
@@ -168,7 +170,7 @@ impl<'a> TakeOverPlan<'a> {
         Ok(self.report)
     }
 
-    /// Makes a partition's directory continue its claimed manifest.
+    /// Updates a partition's directory so that its log continues from the claimed manifest.
     fn adjust_partition(
         &self,
         entry: &PartitionEntry,
@@ -180,7 +182,8 @@ impl<'a> TakeOverPlan<'a> {
             return self.add_partition(entry, manifest, gaps);
         };
         let is_extended = manifest.end() > log.end;
-        // A repair could not fill the local files across an accepted gap.
+        // Recreate the directory, because a repair could not fill the local files across an
+        // accepted gap.
         let kept = match gaps.iter().any(|gap| log.end < gap.end && gap.end <= manifest.end()) {
             true => {
                 files::create_partition_dir(self.dir, entry, manifest.clone(), gaps, Some(log))?
@@ -191,7 +194,7 @@ impl<'a> TakeOverPlan<'a> {
                 let was_outdated = self.precedence.newer == MergeSide::Bucket
                     || is_extended
                     || matches!(comparison, LogComparison::Diverged(_));
-                // A member's start was decided by its cluster.
+                // A cluster member's log start was decided by its cluster, so its trims are kept.
                 if was_outdated && self.survey.local.applied_index.is_none() {
                     files::undo_local_trims(log, &manifest)?;
                 }
@@ -210,7 +213,8 @@ impl<'a> TakeOverPlan<'a> {
         Ok(changes)
     }
 
-    /// Gives a partition its directory, unless it should have one.
+    /// Creates the directory of a partition that has no local log. Reports it as unavailable
+    /// instead if its directory was lost or holds other data.
     fn add_partition(
         &self,
         entry: &PartitionEntry,
@@ -241,8 +245,8 @@ impl<'a> TakeOverPlan<'a> {
         Ok(changes)
     }
 
-    /// The consumer offsets with which both sides continue. If the bucket's log is longer, its offsets are
-    /// the later ones. Otherwise the higher ones count.
+    /// Merges the consumer offsets of both sides. If the bucket's log is longer, its offsets are
+    /// newer and win. Otherwise the higher offset wins.
     fn merge_offsets(
         &self,
         entry: &PartitionEntry,

@@ -13,32 +13,35 @@ use crate::catalog::CatalogError;
 use crate::data_dir::lock::LockError;
 use crate::lifecycle::error::OpenError;
 
-/// Divergences that an error's message names.
+/// The maximum number of divergences that the error message lists.
 const LISTED_DIVERGENCES_MAX: usize = 20;
 
 /// A completed take-over.
 #[derive(Debug, Default)]
 #[non_exhaustive]
 pub struct TakenOver {
-    /// The partitions that the directory has now.
+    /// The number of partitions that the directory now has.
     pub partitions: usize,
-    /// What was done where the directory and the bucket differed, by id.
+    /// The changes made to the partitions in which the directory and the bucket differed, sorted by
+    /// id.
     pub changes: Vec<(PartitionId, Adjustment)>,
-    /// The embedder's files that were taken from the bucket. A replaced one is kept as `NAME.old-N`.
+    /// The embedder's files that were taken from the bucket. A replaced file is kept as
+    /// `NAME.old-N`.
     pub files: Vec<String>,
-    /// The previous and the new name of each stream, topic or group whose name the other side had used.
+    /// The previous and the new name of each stream, topic or group that was renamed because the
+    /// other side used the same name.
     pub renamed: Vec<(String, String)>,
     /// Incarnations whose objects stay in the bucket although the catalog does not list them.
     pub unlisted: Vec<u64>,
     /// The ids of new streams for partitions that neither catalog listed. Their topics have placeholder names
     /// and no retention.
     pub placeholder_streams: Vec<u32>,
-    /// An unconfirmed copy wrote the bucket's catalog, so this directory's names, options, consumer offsets
-    /// and embedder's files still apply.
+    /// The bucket's catalog was written by an unconfirmed copy of a directory, so this directory's
+    /// names, options, consumer offsets and embedder's files still apply.
     pub is_copy_overruled: bool,
 }
 
-/// What a take-over did with a partition.
+/// The change that a take-over made to one partition.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum Adjustment {
@@ -46,20 +49,23 @@ pub enum Adjustment {
     Added(Range<u64>),
     /// The log continues with these offsets from the bucket.
     Extended(Range<u64>),
-    /// The local log was kept. The bucket's other history stays there, unserved.
+    /// The logs had diverged, and the local log was kept. The bucket's diverged messages remain in
+    /// the bucket, but are not served.
     Forked {
         /// The first offset that differs.
         offset: u64,
-        /// The key of the manifest that lists the other history.
+        /// The key of the manifest that lists the bucket's diverged segments.
         kept: String,
     },
     /// The former owner had deleted or purged the partition. It is served from this offset on.
     Revived(u64),
-    /// The bucket's log has replaced the local one, as after a purge or a trim. Its files are kept here.
+    /// The bucket's log has replaced the local one, as after a purge or a trim. The local files are
+    /// kept at this path.
     SetAside(PathBuf),
-    /// This directory is missing or another partition's, and was left as it is.
+    /// This directory is missing or belongs to another partition, and was left unchanged.
     Unavailable(PathBuf),
-    /// The bucket's segments are unknown. They stay there.
+    /// The partition's segments in the bucket could not be determined. Its objects are left
+    /// unchanged.
     Unreadable(TierError),
 }
 
@@ -133,7 +139,7 @@ pub enum TakeOverError {
          `corelog-broker tier restore` with a new directory"
     )]
     Unrelated,
-    /// The sides have different messages at the same offsets. Both are kept.
+    /// The directory and the bucket have different messages at the same offsets. Both are kept.
     #[error(
         "the directory and the bucket have diverged, and both are kept:\n{}\
          To continue with the bucket's messages, run `corelog-broker tier restore` with a new directory. \
@@ -141,13 +147,14 @@ pub enum TakeOverError {
         format_divergences(.0)
     )]
     Diverged(Vec<Divergence>),
-    /// The directory is a cluster member's, which takes messages and topics only from its cluster.
+    /// The bucket is ahead of the directory, which belongs to a cluster member and accepts messages
+    /// and topics only from its cluster.
     #[error(
         "the bucket is ahead of this cluster member; start the node on an empty directory with a new \
          tier prefix, and run `corelog-broker cluster replace NODE HOST:PORT`"
     )]
     OutdatedMember,
-    /// The directory is an incomplete backup or restore, or this is a shard's thread.
+    /// The directory is an incomplete backup or restore, or the call was made on a shard's thread.
     #[error("{0}")]
     Open(#[from] OpenError),
     /// The directory is in use.
@@ -156,7 +163,8 @@ pub enum TakeOverError {
     /// The bucket cannot be read or written.
     #[error("cannot take over: {0}")]
     Bucket(#[from] TierError),
-    /// The local catalog is damaged or cannot be written, or either is of a newer release.
+    /// The local catalog is damaged or cannot be written, or one of the catalogs was written by a
+    /// newer release.
     #[error("cannot take over: {0}")]
     Catalog(#[from] CatalogError),
     /// A local file cannot be read or written.

@@ -1,4 +1,5 @@
-//! Reads both sides of a take-over, and decides between their catalogs. Changes nothing.
+//! Reads the directory and the bucket for a take-over, and resolves conflicts between their
+//! catalogs. Changes nothing.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
@@ -18,10 +19,11 @@ use crate::lifecycle::tier::settings::Tier;
 use crate::lifecycle::tier::{lost_catalog, owner_file};
 use crate::topic::STREAMS_MAX;
 
-/// One incarnation that either catalog lists.
+/// The local log and the bucket manifest of one incarnation that either catalog lists.
 pub(super) struct PartitionCopies {
     pub(super) id: PartitionId,
-    /// `None` if the directory with that id is missing or another incarnation's.
+    /// The local log, or `None` if the partition's directory is missing or belongs to another
+    /// incarnation.
     pub(super) log: Option<LocalLog>,
     pub(super) manifest: StoredObject<RemoteManifest>,
 }
@@ -38,13 +40,13 @@ impl PartitionCopies {
 
 pub(super) struct TakeOverSurvey {
     pub(super) local: CatalogModel,
-    /// Empty if the bucket's catalog is missing or damaged.
+    /// The bucket's catalog. Empty if it is missing or damaged.
     remote: CatalogModel,
-    /// Placeholder streams for the partitions that only their objects show.
+    /// Placeholder streams for the partitions that have objects but are in neither catalog.
     pub(super) orphans: Option<CatalogModel>,
     pub(super) catalog: StoredObject<RemoteCatalog>,
     pub(super) copies: HashMap<u64, PartitionCopies>,
-    /// The incarnations with segments, and their generations.
+    /// The incarnations that have segments in the bucket, each with its highest generation.
     pub(super) uploaded_incarnations: BTreeMap<u64, u64>,
     ended_incarnations: HashSet<u64>,
     /// The id under which the directory last owned a bucket, and the sequence that it reached.
@@ -58,13 +60,15 @@ impl TakeOverSurvey {
         let mut ids = local.incarnations();
         let remote = catalog.value.as_ref().map(|catalog| CatalogModel::from_remote(&catalog.rows));
         let mut remote = remote.transpose()?.unwrap_or_default();
-        // A restore without a catalog has given the partitions other ids.
+        // If the ids differ, a restore without a catalog has assigned new ones. Ignore the bucket's
+        // catalog in that case.
         if remote.incarnations().iter().any(|(one, id)| ids.get(one).is_some_and(|ours| ours != id))
         {
             (remote, catalog.value) = Default::default();
         }
         ids.extend(remote.incarnations());
-        // Even a sound catalog may be outdated, or have been written by this directory after a loss.
+        // List the objects too: even a valid catalog may be outdated, or may have been written by
+        // this directory after a loss.
         let uploaded_incarnations = block_on(lost_catalog::list_incarnations(tier))?;
         let mut ended_incarnations: HashSet<u64> =
             catalog.value.iter().flat_map(|it| it.ended.clone()).collect();
@@ -107,7 +111,7 @@ impl TakeOverSurvey {
         })
     }
 
-    /// Refuses a bucket that nothing connects with the directory.
+    /// Fails if nothing shows that the bucket and the directory belong together.
     pub(super) fn check_related(
         &self,
         dir: &DataDir,
@@ -175,7 +179,8 @@ impl TakeOverSurvey {
         if is_local { MergeSide::Local } else { MergeSide::Bucket }
     }
 
-    /// The merged catalog, and the partitions of the bucket whose ids hold other messages here.
+    /// Returns the merged catalog, and the bucket's partitions whose ids hold different messages
+    /// locally.
     pub(super) fn merge(
         &self,
         newer: MergeSide,
@@ -195,7 +200,8 @@ impl TakeOverSurvey {
         Ok((merged, diverged))
     }
 
-    /// `None` if both sides have messages and no recorded decision has replaced either.
+    /// Chooses the side that wins an id conflict. Returns `None` if both sides have messages and no
+    /// recorded decision has replaced either.
     fn resolve_conflict(
         &self,
         conflict: &IdConflict,
@@ -224,7 +230,8 @@ impl TakeOverSurvey {
         Divergence { partition, offset: 0, local_end: ours.map_or(0, |log| log.end), bucket_end }
     }
 
-    /// The incarnations with segments that are neither in `merged` nor recorded as deleted.
+    /// Returns the incarnations that have segments but are neither in `merged` nor recorded as
+    /// deleted.
     pub(super) fn unlisted_incarnations(&self, merged: &CatalogModel) -> Vec<u64> {
         let listed = self.copies.iter().filter(|(_, copies)| copies.bucket_end() > 0);
         let mut all: BTreeSet<u64> =
@@ -245,8 +252,8 @@ impl TakeOverSurvey {
     }
 }
 
-/// A catalog for those of the `unknown` incarnations that are newer than the directory. They get new streams,
-/// because the permissions of an existing one may not have been meant for them.
+/// Builds a placeholder catalog for the `unknown` incarnations that are newer than the directory.
+/// They get new streams, because an existing stream's permissions may not have been meant for them.
 fn catalog_for_orphans(
     dir: &DataDir,
     tier: &Tier,
@@ -265,7 +272,8 @@ fn catalog_for_orphans(
         (0..STREAMS_MAX).filter(|id| !local.has_stream(*id) && !remote.has_stream(*id)).collect();
     for id in dir.list_partitions().0 {
         streams.remove(&id.stream);
-        // A rebuild lists this one under its original id.
+        // This incarnation has a local directory, so a catalog rebuild lists it under its original
+        // id.
         if let DirContents::Incarnation(one) = dir.contents(id)? {
             unknown.remove(&one);
         }

@@ -1,5 +1,5 @@
-//! The owner record is stored twice, in its file and in the catalog. Either restores the other, and the
-//! catalog can be written on a full disk.
+//! Loads and stores the owner record, which is kept both in its own file and in the catalog. Either
+//! copy can restore the other, and the catalog can be written even on a full disk.
 
 use corelog_format::tier::{
     MANIFEST_COPY_FILE, OWNER_FILE, Owner, RemoteManifest, RemotePartition,
@@ -14,8 +14,8 @@ use crate::data_dir::read_small;
 use crate::lifecycle::tier::owner_file;
 
 impl WorkerState {
-    /// The owner record, and the last generation that this directory held. That is 0 if it held none, or
-    /// has been replaced since.
+    /// Returns the owner record, and the last generation in which this directory owned the bucket.
+    /// The generation is 0 if it never did, or has been fenced since.
     pub(super) fn load_owner(&self, view: &TierCatalogView) -> Result<(Owner, u64), IoError> {
         let file = owner_file::read(&self.dir)?;
         if let Some(owner) = file.filter(owner_file::is_disowned) {
@@ -46,7 +46,8 @@ impl WorkerState {
         Ok((owner, generation))
     }
 
-    /// Advances the claim over what an older release has published from this catalog during a rollback.
+    /// Advances the claim's sequence past the catalogs that an older release published from this
+    /// directory during a rollback.
     pub(super) fn catch_up_claim(&self, view: &mut TierCatalogView, owner: &Owner) {
         if let Some(claim) = view.claim.filter(|claim| claim.owner == owner.id)
             && owner_file::is_advanced_by_older_release(&self.dir, owner, claim.sequence)
@@ -57,7 +58,7 @@ impl WorkerState {
         }
     }
 
-    /// The highest generation in a partition's local copy of its manifest.
+    /// Returns the highest generation in the local copy of a partition's bucket manifest.
     fn highest_generation(&self, p: &RemotePartition) -> Option<u64> {
         let dir = self.dir.partition_dir(PartitionId::new(p.stream, p.topic, p.partition));
         let bytes = read_small(&dir.join(MANIFEST_COPY_FILE), WHOLE_OBJECT_BYTES_MAX as usize);
@@ -65,11 +66,11 @@ impl WorkerState {
         copy.segments.iter().map(|segment| segment.generation).chain([copy.generation]).max()
     }
 
-    /// Stores the record durably, in at least one of its two places.
+    /// Stores the owner record durably, in its file, in the catalog, or in both.
     pub(super) fn store_owner(&self, owner: &Owner, generation: u64) -> Result<(), IoError> {
         let claim =
             OwnerClaim { owner: owner.id, sequence: owner.sequence, generation, is_fenced: false };
-        // The file comes first, so that a crash does not make it look outdated.
+        // Write the file first, so that a crash does not leave it older than the catalog's copy.
         let is_stored = owner_file::read(&self.dir).is_ok_and(|stored| stored == Some(*owner));
         let stored = if is_stored { Ok(()) } else { owner_file::store(&self.dir, owner) };
         let committed = self.run_on_catalog_thread(move |writer| writer.set_claim(claim));
@@ -79,7 +80,8 @@ impl WorkerState {
         }
     }
 
-    /// Keeps later runs from reclaiming the bucket if its catalog is lost. The catalog logs a failure.
+    /// Records that this directory was fenced, so that later runs do not reclaim the bucket if its
+    /// catalog is lost. The catalog logs a failure to write.
     pub(super) fn record_fenced(&self, owner: Owner) {
         if owner.is_claimed && !owner_file::is_disowned(&owner) {
             let _ = self.run_on_catalog_thread(move |writer| writer.set_fenced(owner.id));

@@ -1,7 +1,8 @@
-//! The decision to keep an outdated local catalog, and to delete what only the bucket has.
+//! The operator's decision to keep an outdated local catalog, and to delete the data that only the
+//! bucket has.
 //!
-//! The engine records the conflict that it has found, and the decision repeats that record. So the decision
-//! applies to no other pair of catalogs.
+//! The engine records the conflict that it has found, and the decision contains a copy of that
+//! record. The decision therefore applies to no other pair of catalogs.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -26,13 +27,15 @@ pub struct CatalogConflict {
 }
 
 impl CatalogConflict {
-    /// The conflict that an engine has last reported in the data directory `data`, which may be open.
+    /// Returns the conflict that an engine last reported in the data directory `data`. The engine
+    /// may be running.
     pub fn reported(data: &Path) -> Option<CatalogConflict> {
         let evidence = DecisionMarker::new(data, CONFLICT_FILE).evidence()?;
         Some(CatalogConflict { data_dir: data.to_owned(), evidence })
     }
 
-    /// Decides to delete what only the bucket has. The engine does so only if it finds this same conflict.
+    /// Records the decision to delete the data that only the bucket has. The engine does so only if
+    /// it finds this same conflict.
     ///
     /// # Errors
     /// The decision cannot be stored.
@@ -57,7 +60,7 @@ impl CatalogConflict {
         DecisionMarker::new(&self.data_dir, DECISION_FILE).covers(&self.evidence)
     }
 
-    /// Records the conflict if it is new, which ends any decision about an earlier one.
+    /// Records the conflict if it is new, and removes any decision about an earlier conflict.
     pub(super) fn report(&self) -> Result<(), IoError> {
         if CatalogConflict::reported(&self.data_dir).as_ref() == Some(self) {
             return Ok(());
@@ -73,25 +76,26 @@ impl fmt::Display for CatalogConflict {
     }
 }
 
-/// Removes the record of a conflict that is over, and the decision.
+/// Removes the record of a resolved conflict, and the decision about it.
 pub(super) fn clear_conflict(dir: &DataDir) -> Result<(), IoError> {
     [DECISION_FILE, CONFLICT_FILE]
         .iter()
         .try_for_each(|name| DecisionMarker::new(dir.root(), name).remove())
 }
 
-/// Removes a marker without evidence if the catalog was written, replaced or lost after the marker was
-/// created. Call it before the catalog is opened.
+/// Removes an unconditional decision marker if the catalog was written, replaced or lost after the
+/// marker was created. Call it before the catalog is opened.
 pub(crate) fn expire_stale_marker(dir: &DataDir) -> Result<(), IoError> {
     let marker = DecisionMarker::new(dir.root(), DECISION_FILE);
     let decided = fs::metadata(marker.path()).ok().map(|it| (it.mtime(), it.mtime_nsec()));
-    // A copy can keep its modification time, but not this one.
+    // Use ctime: a copied file can keep its mtime, but not its ctime.
     let changed = fs::metadata(dir.catalog_path()).ok().map(|it| (it.ctime(), it.ctime_nsec()));
     let is_stale = marker.is_unconditional() && (changed.is_none() || changed > decided);
     if is_stale { marker.remove() } else { Ok(()) }
 }
 
-/// Ends a decision about another catalog than the opened one, whether or not the store is read in this run.
+/// Removes a decision that refers to a different catalog from the opened one, whether or not this
+/// run reads the store.
 pub(crate) fn expire_if_for_other_catalog(
     dir: &DataDir,
     opened: Option<OwnerClaim>,

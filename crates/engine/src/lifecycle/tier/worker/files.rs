@@ -1,4 +1,5 @@
-//! The embedder's files in the bucket's catalog. A lost or damaged file never replaces its copy there.
+//! Keeps copies of the embedder's files in the bucket's catalog. A lost or damaged local file never
+//! replaces its copy there.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt;
@@ -18,16 +19,17 @@ use crate::lifecycle::tier::owner_file;
 const FILE_BYTES_MAX: usize = 64 << 20;
 const FETCH_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Inode, length and modification time of each file.
+/// The inode, length and modification time of each file, used to detect changes.
 pub(super) type FileVersions = Vec<Option<(u64, u64, i64, i64)>>;
-/// Names and contents.
+/// The name and contents of each file.
 type FileContents = Vec<(String, Vec<u8>)>;
 
-/// The checked files, before the embedder could change them.
+/// The state of the checked files at startup, before the embedder could change them.
 pub(super) struct FilesAtStartup {
-    /// Those that were missing or damaged.
+    /// The files that were missing or damaged.
     lost: Vec<String>,
-    /// The checksums of the others, until they have been compared with the bucket's.
+    /// The checksums of the intact files, kept until they have been compared with the bucket's
+    /// copies.
     intact: Vec<(String, u64)>,
 }
 
@@ -38,7 +40,7 @@ impl WorkerState {
         self.tier.files.iter().map(|name| of(name).map(sign)).collect()
     }
 
-    /// `None` if the file is missing or damaged.
+    /// Reads one of the embedder's files. Returns `None` if it is missing or damaged.
     fn read_file(&self, name: &str) -> Result<Option<Vec<u8>>, IoError> {
         let path = self.dir.root().join(name);
         let existed = path.exists();
@@ -50,8 +52,9 @@ impl WorkerState {
         Ok((existed && is_sound).then_some(bytes))
     }
 
-    /// The `stored` files, updated from the sound local ones. Those that were lost are not updated: the
-    /// embedder may have recreated them without their contents.
+    /// Returns the `stored` files, updated from the intact local files. Files that were lost at
+    /// startup are not updated, because the embedder may have recreated them without their old
+    /// contents.
     pub(super) fn files_to_publish(
         &self,
         stored: FileContents,
@@ -83,7 +86,8 @@ impl WorkerState {
         Ok(files.into_iter().collect())
     }
 
-    /// Keeps the bucket's version of a file, which may be the later one. A full disk must not stop uploads.
+    /// Saves the bucket's version of a file locally, because it may be the newer one. A failure is
+    /// only logged, so that a full disk does not stop uploads.
     fn save_replaced_copy(&self, name: &str, bytes: &[u8]) {
         let kept = format!("{name}.replaced");
         match saved::replace_private_file(&self.dir, &kept, bytes) {
@@ -99,7 +103,8 @@ impl WorkerState {
         FilesAtStartup { lost, intact: self.tier.file_checks.keys().filter_map(sum).collect() }
     }
 
-    /// Restores the checked files that are missing or damaged. Returns the names of those that still are.
+    /// Restores the checked files that are missing or damaged. Returns the names of the files that
+    /// could not be restored.
     fn restore_files(&self) -> Vec<String> {
         let is_lost = |name: &&String| matches!(self.read_file(name), Ok(None));
         let mut lost: Vec<String> = self.tier.file_checks.keys().filter(is_lost).cloned().collect();
@@ -109,7 +114,7 @@ impl WorkerState {
         for (name, bytes) in self.last_published_catalog().unwrap_or_default().files {
             if lost.contains(&name) && self.tier.file_checks[&name](&bytes) {
                 let path = self.dir.root().join(&name);
-                // The damaged file may have later changes.
+                // Keep the damaged file, because it may contain newer changes.
                 let _ = fs::hard_link(&path, self.dir.root().join(format!("{name}.damaged")));
                 if saved::replace_private_file(&self.dir, &name, &bytes).is_ok() {
                     self.events.tier_file_restored(&path);
@@ -120,7 +125,8 @@ impl WorkerState {
         lost
     }
 
-    /// The local copy of the bucket's catalog, unless the bucket has a later one.
+    /// Returns the saved copy of the bucket's catalog, or fetches the catalog if the bucket has a
+    /// newer one.
     fn last_published_catalog(&self) -> Option<RemoteCatalog> {
         let saved = saved::load(&self.dir).map(|saved| saved.catalog);
         let sequence = owner_file::read(&self.dir).ok().flatten().map_or(0, |it| it.sequence);
@@ -130,7 +136,8 @@ impl WorkerState {
         saved.into_iter().chain(self.fetch_catalog()).max_by_key(|catalog| catalog.sequence)
     }
 
-    /// The bucket's catalog, if this directory wrote it and the store responds in time.
+    /// Fetches the bucket's catalog. Returns `None` unless this directory wrote it and the store
+    /// responds in time.
     fn fetch_catalog(&self) -> Option<RemoteCatalog> {
         let owner = owner_file::read(&self.dir).ok()?.filter(|it| !owner_file::is_disowned(it))?;
         let timeout = async {

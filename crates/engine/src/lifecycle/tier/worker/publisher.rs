@@ -1,4 +1,5 @@
-//! Compares the local catalog with the bucket's, publishes it, and carries out its tombstones.
+//! Compares the local catalog with the bucket's, publishes it, and deletes the objects of
+//! partitions that have a tombstone.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -17,26 +18,30 @@ use crate::catalog::{OwnerClaim, TierCatalogView, now_us};
 use crate::lifecycle::tier::new_dir;
 use crate::lifecycle::tier::owner_file::{self, UNCONFIRMED_FILE};
 
-/// How often an unchanged catalog is read, to notice its loss or a restore elsewhere.
+/// How often an unchanged catalog is read from the bucket, to detect its loss or a restore by
+/// another directory.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(30);
-/// Ended partitions whose objects are deleted at a time.
+/// The number of deleted or purged partitions whose objects are deleted concurrently.
 const CONCURRENT_DELETIONS_MAX: usize = 16;
-/// The operator's marker that allows a catalog to be written to a bucket without a sound one.
+/// The marker file with which an operator allows writing the catalog to a bucket that has no valid
+/// catalog.
 const CLAIM_MARKER: &str = "tier-claim";
 
 pub(super) struct CatalogPublisher<'a> {
     state: &'a WorkerState,
     pub(super) bucket: Bucket,
-    /// The last generation that this directory held, or 0.
+    /// The last generation in which this directory owned the bucket, or 0.
     generation: u64,
-    /// The catalog at startup, until it is known not to be behind the bucket's.
+    /// The local catalog as it was at startup. Cleared once it is known not to lag behind the
+    /// bucket's catalog.
     unverified_view: Option<TierCatalogView>,
     files_at_startup: FilesAtStartup,
-    /// As of the start of the round, so that a confirmation is published before it deletes anything.
+    /// Whether the directory was unconfirmed at the start of the round. This ensures that a
+    /// confirmation is published before anything is deleted.
     is_provisional: bool,
     published_file_versions: FileVersions,
     last_checked: Instant,
-    /// When the grace period of each ended partition is over.
+    /// The end of the grace period for each deleted or purged incarnation.
     deletion_deadlines: HashMap<u64, Instant>,
 }
 
@@ -68,7 +73,7 @@ impl<'a> CatalogPublisher<'a> {
         }
     }
 
-    /// Does what is due, and returns the time until the next round.
+    /// Publishes the catalog and deletes objects as needed. Returns the time until the next round.
     pub(super) async fn run_round(&mut self) -> Result<Duration, TierError> {
         let state = self.state;
         self.is_provisional = state.ownership.is_provisional();
@@ -77,18 +82,19 @@ impl<'a> CatalogPublisher<'a> {
         }
         if !state.is_current() || self.last_checked.elapsed() >= RECHECK_INTERVAL {
             let updated = self.update_bucket_catalog().await;
-            // A full store accepts the catalog only after the deletions.
+            // A full store may accept the catalog only after objects have been deleted.
             if matches!(updated, Err(TierError::Store(_))) {
                 while self.delete_due_objects().await? {}
             }
             updated?;
         }
-        // A burial fails if the catalog is lost, which the next update repairs.
+        // Deletion fails if the bucket's catalog is lost. The next update repairs that.
         let has_deleted = self.delete_due_objects().await.inspect_err(|_| state.invalidate())?;
         Ok(if has_deleted { Duration::ZERO } else { POLL_INTERVAL })
     }
 
-    /// Reads the bucket's catalog, and replaces it unless it is current or ahead of the local one.
+    /// Reads the bucket's catalog, and replaces it unless it is up to date or newer than the local
+    /// one.
     async fn update_bucket_catalog(&mut self) -> Result<(), TierError> {
         let (state, owner) = (self.state, self.bucket.owner());
         let (changes, files) =
@@ -129,7 +135,8 @@ impl<'a> CatalogPublisher<'a> {
             if std::mem::replace(&mut self.generation, catalog.generation) != catalog.generation {
                 state.events.tier_started(state.tier.store.location());
                 if self.bucket.may_bury() {
-                    // It continues in the background, and the next start makes up for a failure.
+                    // The request continues in the background. If it fails, the next startup
+                    // repeats it.
                     drop(state.tier.store.remove_unfinished(catalog.generation));
                 }
             }
@@ -143,18 +150,19 @@ impl<'a> CatalogPublisher<'a> {
             self.save_local_copy(newest, view.pending_directories);
         }
         state.store_owner(&self.bucket.owner(), self.generation)?;
-        // A marker must not cover a later loss.
+        // Remove the markers, so that they do not apply to a later loss or conflict.
         owner_file::remove(&state.dir, CLAIM_MARKER)?;
         discard::clear_conflict(&state.dir)?;
         self.last_checked = Instant::now();
-        // After a confirmation meanwhile, the tombstones remain to be published.
+        // If the directory was confirmed meanwhile, its tombstones still have to be published.
         if self.is_provisional == state.ownership.is_provisional() {
             state.published_change_count.store(changes + 1, Ordering::Release);
         }
         Ok(())
     }
 
-    /// Fails if publishing `view` would lose part of `stored`, unless the operator has decided that.
+    /// Fails if publishing `view` would lose part of `stored`, unless the operator has decided to
+    /// discard that part.
     async fn check_not_outdated(
         &mut self,
         view: &mut TierCatalogView,
@@ -170,7 +178,8 @@ impl<'a> CatalogPublisher<'a> {
             if !conflict.is_discard_approved() {
                 conflict.report().unwrap_or_else(|error| state.events.tier_not_saved(&error));
                 if saved::load(&state.dir).is_none_or(|saved| saved.catalog != *stored) {
-                    // The startup could not know about these changes.
+                    // Startup did not know about these changes, so the topics' retention settings
+                    // may be outdated.
                     state.ownership.restrictions.set_policy_unverified();
                     self.save_local_copy(stored.clone(), view.pending_directories.clone());
                 }
@@ -188,7 +197,8 @@ impl<'a> CatalogPublisher<'a> {
         self.unverified_view = None;
         state.ownership.restrictions.set_verified();
         state.status().is_outdated = false;
-        // The local catalog has the whole effect of the decision, even if it is not published in this run.
+        // The decision is fully applied to the local catalog, so it can be removed even if this run
+        // does not publish that catalog.
         Ok(discard::clear_conflict(&state.dir)?)
     }
 
@@ -202,7 +212,8 @@ impl<'a> CatalogPublisher<'a> {
         Ok(false)
     }
 
-    /// Writes the local copy. Uploads must not wait for disk space, so the next update retries a failure.
+    /// Writes the local copy of the bucket's catalog. Uploads must not wait for disk space, so a
+    /// failure is only logged, and the next update retries.
     fn save_local_copy(&self, catalog: RemoteCatalog, unmade: Vec<u64>) {
         let state = self.state;
         let is_first = !state.has_entry(ORIGIN_FILE) && !state.ownership.is_provisional();
@@ -213,7 +224,7 @@ impl<'a> CatalogPublisher<'a> {
         }
     }
 
-    /// Starts or resumes the grace period of the incarnations that are new among `ended`.
+    /// Starts or resumes the grace period of each incarnation in `ended` that is not scheduled yet.
     fn schedule_deletions(&mut self, ended: &[u64]) -> Result<(), TierError> {
         let (state, grace) = (self.state, self.state.tier.deletion_grace_period());
         let new = Vec::from_iter(
@@ -230,7 +241,8 @@ impl<'a> CatalogPublisher<'a> {
         Ok(())
     }
 
-    /// Deletes the objects of some partitions whose grace period is over. False if there are none.
+    /// Deletes the objects of a batch of partitions whose grace period is over. Returns whether it
+    /// deleted any.
     async fn delete_due_objects(&mut self) -> Result<bool, TierError> {
         let (state, now) = (self.state, Instant::now());
         let due = self.deletion_deadlines.iter().filter(|(_, due)| **due <= now);

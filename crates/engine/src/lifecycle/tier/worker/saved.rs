@@ -1,4 +1,5 @@
-//! The local copy of the bucket's catalog. It restores a lost catalog or file without the store.
+//! The local copy of the bucket's catalog. It allows a lost catalog or file to be restored without
+//! the object store.
 
 use corelog_format::tier::{SAVED_CATALOG_FILE, SavedCatalog};
 use corelog_io::IoError;
@@ -7,13 +8,13 @@ use corelog_io::store::WHOLE_OBJECT_BYTES_MAX;
 use crate::data_dir::{DataDir, durable, read_small};
 use crate::lifecycle::tier::owner_file;
 
-/// `None` if it is missing, unreadable or damaged.
+/// Loads the copy. Returns `None` if it is missing, unreadable or damaged.
 pub(crate) fn load(dir: &DataDir) -> Option<SavedCatalog> {
     let path = dir.root().join(SAVED_CATALOG_FILE);
     SavedCatalog::decode(&read_small(&path, WHOLE_OBJECT_BYTES_MAX as usize).ok()?).ok()
 }
 
-/// Replaces the copy. After a failure there is none.
+/// Replaces the copy. If that fails, the old copy is removed.
 pub(super) fn store(dir: &DataDir, saved: &SavedCatalog) -> Result<(), IoError> {
     replace_private_file(dir, SAVED_CATALOG_FILE, &saved.encode()).inspect_err(|_| discard(dir))
 }
