@@ -1,15 +1,15 @@
 #!/usr/bin/env bash
-# Runs the micro-benchmarks and prints their tables in Markdown; then names the rows that differ from
-# this machine's baseline beyond the noise. Takes over an hour on a disk of 3 GB/s; nothing else
-# should run.
+# Runs the micro-benchmarks and prints their tables in Markdown. Then lists the rows that differ from this
+# machine's baseline by more than the noise. Takes over an hour on a 3 GB/s disk, and needs an otherwise
+# idle machine.
 #
 #   scripts/bench.sh [--save] [ROUNDS] [BENCH...]
 #
-# Each benchmark runs three times: on glommio with the allocator that puts buffers on 2 MiB pages,
-# without that, and on the ring runtime.
-# ROUNDS are 15 unless given, of partitions and journal 7 at most. journal runs only if it is named.
+# Each benchmark runs three times: on glommio with the allocator that puts buffers on 2 MiB pages, on
+# glommio with the system allocator, and on the ring runtime.
+# ROUNDS defaults to 15, and is capped at 7 for `partitions` and `journal`. `journal` runs only if it is named.
 # --save keeps the results as the baseline, in .bench-baseline/, which git ignores.
-# Exit status: 0 no row is worse, 1 one is worse or gone, 2 wrong usage.
+# Exit status: 0 if no row is worse, 1 if a row is worse or missing, 2 for wrong usage.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
@@ -30,7 +30,7 @@ if [[ ${#benches[@]} -eq 0 ]]; then
     benches=(durable memory allocations partitions hop waits)
 fi
 
-# Built before anything is measured.
+# Build everything first, so that compilation does not disturb the measurements.
 cargo bench --locked --quiet -p corelog-bench --no-run --bench micro
 cargo build --locked --quiet --release -p corelog-bench
 results=${CARGO_TARGET_DIR:-$PWD/target}/bench-results
@@ -38,7 +38,7 @@ rm -rf "$results"
 mkdir -p "$results"
 before=()
 for bench in "${benches[@]}"; do
-    # A round of these takes minutes; seven on each side are the fewest that `moved` can judge.
+    # A round of these two takes minutes. `corelog-bench moved` needs at least seven rounds per side to compare.
     most=$rounds
     [[ $bench == partitions || $bench == journal ]] && most=$((rounds < 7 ? rounds : 7))
     for variant in "" system ring; do

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Measures a cluster with the released Rust SDK: throughput against three independent durable brokers,
-# device bytes per payload byte, and the time to fail over.
+# Measures a cluster with the released Rust SDK: throughput compared with three independent durable brokers,
+# device bytes per payload byte, and failover time.
 # Usage: scripts/cluster-bench.sh [OPTIONS..] (--help lists them). Needs the network the first time.
 set -euo pipefail
 

@@ -29,7 +29,7 @@ peer() { echo "127.0.0.1:$((port + 100 + $1))"; }
 cluster() { "$broker" --cluster-listen "$(peer 0)" --cluster-secret-file "$secret" cluster "$@"; }
 stop() {
   trap '' INT TERM
-  # A node may end between the two commands.
+  # A node may exit between `jobs` and `kill`.
   jobs -pr | xargs -r kill 2>/dev/null || true
   wait
 }
@@ -39,7 +39,7 @@ trap 'exit 0' HUP INT TERM
 pids=()
 for node in 0 1 2; do
   : >"$directory/node-$node.out"
-  # In a session of its own: after Ctrl-C, the signal from stop would be a node's second one.
+  # A separate session keeps Ctrl-C from reaching the node, which would then get a second signal from `stop`.
   setsid "$broker" --data "$directory/node-$node" --shards "${CORELOG_SHARDS:-1}" \
     --listen "127.0.0.1:$((port + node))" --metrics "127.0.0.1:$((port + 200 + node))" \
     --cluster-listen "$(peer "$node")" --cluster-secret-file "$secret" \

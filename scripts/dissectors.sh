@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Makes the Wireshark dissector and the ImHex pattern anew from the field tables of corelog-format
-# (crates/format/src/layout.rs). A test of corelog-dump compares them with what is checked in.
+# Regenerates the Wireshark dissector and the ImHex pattern from the field tables of corelog-format
+# (crates/format/src/layout.rs). A test of corelog-dump checks that the committed files are current.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 out=scripts/dissectors

@@ -15,7 +15,7 @@ cached() (
   mv "$PWD" "$tools/$1"
 )
 
-# unpack SUITE PACKAGE..: the host's package lists are not changed.
+# unpack SUITE PACKAGE..: downloads and extracts the packages, without changing the host's package lists.
 unpack() {
   local package apt=(-qq -o "Dir::State::Lists=$PWD/apt/lists" -o "Dir::Cache=$PWD/apt" -o APT::Sandbox::User=root
     -o "Dir::Etc::SourceList=$PWD/apt/sources.list" -o Dir::Etc::SourceParts=/dev/null)
@@ -54,13 +54,13 @@ download_engine() {
   fi
 }
 
-# The default seccomp profiles of Debian 13's Docker and Podman. That of Docker 20.10 still allows io_uring.
+# The default seccomp profiles of Debian 13's Docker and Podman. Docker 20.10's own profile still allows io_uring.
 docker_profile=$tools/profiles/usr/share/gocode/src/github.com/docker/docker/profiles/seccomp/default.json
 # shellcheck disable=SC2034
 podman_profile=$tools/profiles/usr/share/containers/seccomp.json
 
-# start_engine DIRECTORY: call it in new network, mount and PID namespaces, whose end stops the engine.
-# The containers' cgroups are below the caller's, in one that has the name of DIRECTORY.
+# start_engine DIRECTORY: call it in new network, mount and PID namespaces. The engine stops when they end.
+# The containers' cgroups are created below the caller's, in a cgroup named after DIRECTORY.
 start_engine() {
   ip link set lo up
   mount -t tmpfs tmpfs /run
@@ -78,7 +78,7 @@ start_engine() {
   eventually grep -qs 'API listen on' "$1/dockerd.log"
 }
 
-# remove_engine DIRECTORY: after its namespaces have ended.
+# remove_engine DIRECTORY: removes the engine's cgroups and files. Call it after its namespaces have ended.
 remove_engine() {
   find /sys/fs/cgroup -depth -type d -path "*/${1##*/}*" -delete
   rm -rf "$1"

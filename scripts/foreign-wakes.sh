@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Runs the runtime's tests of tasks that other threads wake with a glommio whose races are wide
-# open: a copy of its source in which the few instructions between two steps take microseconds. A
-# task that is freed twice there aborts the run. See crates/runtime/src/executor/tasks.rs, `run_detached_cross_thread`.
+# Runs the runtime's tests of cross-thread wakes against a patched copy of glommio, in which spin loops
+# widen the race windows from a few instructions to microseconds. A task that is freed twice aborts the run.
+# See `run_detached_cross_thread` in crates/runtime/src/executor/tasks.rs.
 #
 #   scripts/foreign-wakes.sh [ROUNDS]
 set -euo pipefail
@@ -15,7 +15,7 @@ rm -rf "$target/glommio"
 mkdir -p "$target"
 cp -r "$(dirname "$source")" "$target/glommio"
 
-# LINE_AFTER_WHICH FILE CODE; a line that is not there exactly once is another glommio.
+# insert LINE FILE CODE: inserts CODE after LINE. Fails unless LINE occurs exactly once, as in glommio 0.9.0.
 insert() {
     local file="$target/glommio/src/task/$2"
     [[ "$(grep -cF -- "$1" "$file")" == 1 ]] || { echo "$2: not the glommio known here" >&2; exit 2; }
@@ -23,7 +23,7 @@ insert() {
     mv "$file.new" "$file"
 }
 spin='for _ in 0..COUNT { std::hint::spin_loop() }'
-# A foreign thread has queued the wake and keeps its own reference for a while, then
+# Delay 1: another thread has queued the wake, but still holds its reference to the task.
 insert 'unsafe fn wake(ptr: *const ()) {' raw.rs "
         static TURN: std::sync::atomic::AtomicUsize = std::sync::atomic::AtomicUsize::new(0);
         if Self::thread_id() != Some(Self::from_ptr(ptr).my_id()) {
@@ -32,13 +32,13 @@ insert 'unsafe fn wake(ptr: *const ()) {' raw.rs "
             ${spin/COUNT/turns}
             return Self::drop_waker(ptr);
         }"
-# takes long from the last reference to the next, while
+# Delay 2: that thread has dropped the last reference, but has not yet taken a new one.
 insert 'if Self::decrement_references(&*(raw.header as *mut Header)) == 0 {' raw.rs "${spin/COUNT/3000}"
-# the home thread takes long to drop the handle of a task that has ended.
+# Delay 3: the task's own thread is dropping the join handle of the completed task.
 insert '// Optimistically assume the `JoinHandle` is being dropped just after creating' join_handle.rs \
     "if (*header).state & COMPLETED != 0 { ${spin/COUNT/2000} }"
 
-# The copy changes the lock file: it is put back.
+# Patching glommio changes the lock file, so restore it on exit.
 lock="$(mktemp)"
 cp Cargo.lock "$lock"
 trap 'mv "$lock" Cargo.lock' EXIT

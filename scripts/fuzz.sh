@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Runs the fuzz targets of crates/format and crates/broker for SECONDS each, 60 by default, and prints
-# their executions. Needs a C++ compiler.
+# Runs the fuzz targets of crates/format and crates/broker for SECONDS each, 60 by default, and prints their
+# execution counts. Needs a C++ compiler.
 #
 #   scripts/fuzz.sh [SECONDS] [TARGET...]
 #
@@ -22,7 +22,7 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 builds=$(realpath -m "${CARGO_TARGET_DIR:-target}/fuzz")
 cd crates/format
 
-# Each is PACKAGE/fuzz_targets/TARGET.rs.
+# The selected targets' source files, each of the form PACKAGE/fuzz_targets/TARGET.rs.
 sources=()
 for target in "${@:-*}"; do
     matches=$(compgen -G "../*/fuzz/fuzz_targets/$target.rs") ||
@@ -30,7 +30,7 @@ for target in "${@:-*}"; do
     mapfile -t -O "${#sources[@]}" sources <<<"$matches"
 done
 
-# In memory if possible, because a restore syncs its whole file system.
+# Use a tmpfs if possible, because a restore syncs its whole file system.
 scratch=$(mktemp -d -p /dev/shm 2>/dev/null || mktemp -d)
 trap 'rm -rf "$scratch"' EXIT
 
@@ -38,7 +38,7 @@ unhex() {
     printf '%b' "$(sed 's/../\\x&/g' <<<"$1")"
 }
 
-# The vectors are the seeds: without them no input would soon reach a thousand options.
+# Seeds a corpus from the test vectors. Unseeded, the fuzzer would take long to build a block of a thousand options.
 seed() { # TARGET TYPE
     local corpus="fuzz/corpus/$1" line=0 row hex
     mkdir -p "$corpus"
@@ -54,8 +54,8 @@ seed headers user_headers
 seed options options_block
 seed batch batch
 
-# The recorded requests are the seeds of the broker's: frames as they came, and bodies behind what
-# the target reads of a header.
+# Seeds the broker's targets from recorded requests. `frames` gets each whole frame. `requests` gets the
+# operation, the code and the body's length, followed by the body.
 seed_broker() {
     local line=0 row hex frames=../broker/fuzz/corpus/frames requests=../broker/fuzz/corpus/requests
     mkdir -p "$frames" "$requests"
@@ -63,7 +63,7 @@ seed_broker() {
         line=$((line + 1))
         hex="${row#*\"request\": \"}"
         hex="${hex%%\"*}"
-        # Sends have batches of any length, which do not fit into two bytes.
+        # Skip large sends: the length of a body must fit into two bytes.
         ((${#hex} <= 8192)) || continue
         unhex "$hex" >"$frames/recorded-$line"
         local body="${hex:512}" len
@@ -71,7 +71,7 @@ seed_broker() {
         local head="${hex:352:2}${hex:392:4}${len:2:2}${len:0:2}"
         unhex "$head$body" >"$requests/recorded-$line"
     done <../broker/tests/vectors/exchanges.jsonl
-    # The recording has no users: create one with a stream's and a topic's permissions, and a token.
+    # The recording has no users, so add seeds that create a user with stream and topic permissions, and a token.
     local grants='\1\040\0\0\0\1\1\1\1\1\1\1\1\1\1\1\0\0\0\0\1\1\1\1\1\1\1\0\0\0\0\1\1\1\1\0\0'
     printf '%b' '\3bob\3abc\1' "$grants" >"$frames/user"
     printf '%b' '\0215\0\0\056\0\3bob\3abc\1' "$grants" '\0222\0\0\012\0\1t\0\0\0\0\0\0\0\0' >"$requests/user"
@@ -79,7 +79,7 @@ seed_broker() {
 }
 seed_broker
 
-# The recorded bytes of every message between nodes.
+# Seeds `peer` with the recorded encoding of every message between nodes.
 seed_peer() {
     local corpus=../broker/fuzz/corpus/peer kind number hex
     mkdir -p "$corpus"
@@ -89,7 +89,7 @@ seed_peer() {
 }
 seed_peer
 
-# The objects, keys and local records of a bucket that a release wrote.
+# Seeds `bucket` and `restore` with the objects, keys and local records of a bucket that a release wrote.
 seed_bucket() {
     local files=fuzz/corpus/bucket buckets=../broker/fuzz/corpus/restore count=0 file
     mkdir -p "$files" "$buckets"
@@ -103,7 +103,7 @@ seed_bucket() {
 }
 seed_bucket
 
-# Coverage instrumentation for libFuzzer. With --target, build scripts do not get it.
+# Coverage instrumentation for libFuzzer. With --target, build scripts are not instrumented.
 flags=(--cfg fuzzing -Cdebug-assertions -Cpasses=sancov-module
     -Cllvm-args=-sanitizer-coverage-{level=4,inline-8bit-counters,pc-table,trace-compares})
 if [[ ${FUZZ_SANITIZER:=address} != none ]]; then

@@ -1,7 +1,7 @@
 #!/bin/sh
-# Runs an engine on a disk that misbehaves at random times, for MINUTES, on seeds from SEED on (a new
-# place each day unless given). Needs root and /dev/fuse. Stops at the first broken promise, with the
-# command that draws the same trouble again; the files are then left in target/hostile.
+# Runs an engine for MINUTES on a disk that injects faults at random times. Seeds start at SEED, by default
+# derived from the current time. Needs root and /dev/fuse. Stops at the first violated guarantee, prints the
+# command that injects the same faults again, and leaves the files in target/hostile.
 set -eu
 cd "$(dirname "$0")/.."
 if [ $# -lt 1 ] || [ $# -gt 2 ]; then

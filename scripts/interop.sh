@@ -9,7 +9,7 @@ manifest=(--locked --manifest-path crates/broker/interop/Cargo.toml --target-dir
 
 cargo build --quiet "${manifest[@]}" -p iggy-cli -p corelog-interop --bins
 cargo test --quiet "${manifest[@]}" --no-run
-cargo test --quiet "${manifest[@]}" --no-run --test '*' # also those that run only on request
+cargo test --quiet "${manifest[@]}" --no-run --test '*' # also the tests that run only on request
 
 # The copy of the requirements marks a complete installation.
 venv=$target/venv
@@ -29,15 +29,15 @@ export CORELOG_BROKER=${CORELOG_BROKER:-$PWD/target/debug/corelog-broker}
 export CORELOG_IGGY_CLI=$target/debug/iggy
 export CORELOG_PYTHON=$venv/bin/python
 cargo test "${manifest[@]}" "$@"
-# A minute of what scripts/soak.sh does for an hour. Beside it runs a scenario of
-# scripts/cluster-faults.sh for each rule of docs/repair.md; they mostly wait.
+# Run the soak test of scripts/soak.sh for one minute. In parallel, run one scenario of
+# scripts/cluster-faults.sh for each rule of docs/repair.md; those scenarios mostly wait.
 "$target/debug/soak" 1 &
 soak=$!
 trap 'kill "$soak" 2>/dev/null || true' EXIT
 "$target/debug/faults" --pace=4 --only=MissLongerExpiry,ClockJump,DamageVoter,RotEverywhere,sealed-log.lost 5 1
 wait "$soak"
 trap - EXIT
-# Each transient fault once; power cuts and full disks need root.
+# Inject each transient fault once. Power cuts and full disks need root.
 if [ "$(id -u)" = 0 ]; then
   "$target/debug/faults" --nodes=3 --only=transient --power-cuts 15
 else

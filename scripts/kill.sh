@@ -1,7 +1,7 @@
 #!/bin/sh
-# Kills a process that appends, again and again: ROUNDS times, or for MINUTES with the unit m ("30m").
-# New seeds each time unless SEED is given. Stops at the first broken promise, with the command that
-# replays it; the data and all that was said are then left in target/kill.
+# Repeatedly kills a process while it appends: ROUNDS times, or for MINUTES with the suffix m ("30m"). Seeds
+# start at SEED, by default derived from the current time. Stops at the first violated guarantee, prints the
+# command that replays it, and leaves the data and the process's reports in target/kill.
 set -eu
 cd "$(dirname "$0")/.."
 if [ $# -lt 1 ] || [ $# -gt 2 ]; then
@@ -13,7 +13,7 @@ case $1 in
     *) howlong="--rounds $1" ;;
 esac
 seed=${2:-$(($(date +%s) * 1000))}
-# On the repository's own file system: O_DIRECT needs a real one.
+# Use the repository's file system, because O_DIRECT needs a real file system.
 mkdir -p target/kill
 echo "seeds from $seed on: $howlong"
 # shellcheck disable=SC2086 # an option and its value

@@ -4,13 +4,14 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . scripts/steps.sh
-# Its own build lock, so that tests can run meanwhile. The same settings everywhere let the packages share dependencies.
+# A separate target directory has its own build lock, so tests can run meanwhile. Identical profile settings let the
+# packages share compiled dependencies.
 export CARGO_TARGET_DIR=$PWD/target/lint
 export CARGO_PROFILE_DEV_DEBUG=false CARGO_PROFILE_DEV_STRIP=debuginfo CARGO_PROFILE_DEV_LTO=off
 
 step "the workspace"
 check cargo clippy --quiet --locked --workspace --all-targets -- -D warnings
-# Targets with `test = false` are not among all targets.
+# --all-targets omits the targets with `test = false`.
 check cargo clippy --quiet --locked --workspace --test '*' -- -D warnings
 check env RUSTDOCFLAGS="-D warnings" cargo doc --quiet --locked --workspace --no-deps
 

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Loads corelog-broker with the released Rust SDK, beside an echo and a no-op server.
+# Load-tests corelog-broker with the released Rust SDK, and compares it with an echo and a no-op server.
 # Usage: scripts/load.sh [OPTIONS OF load..] (--help lists them). Needs the network the first time.
 set -euo pipefail
 

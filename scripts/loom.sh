@@ -1,12 +1,13 @@
 #!/bin/sh
-# Checks the lock-free protocols of the shard crate and the runtime in all orders that loom finds.
+# Checks the lock-free protocols of the shard crate and the runtime in all interleavings that loom finds.
 set -eu
 cd "$(dirname "$0")/.."
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}/loom")
 mkdir -p "$target"
 
-# For crates/shard/tests/loom/runtime.rs: the runtime's own source, over loom's atomics. Loom does
-# not order a plain store after a concurrent swap, and would report lost wakes that cannot happen.
+# Generates modules for crates/shard/tests/loom/runtime.rs: the runtime's own source, with loom's atomics. A
+# store becomes a swap, because loom does not order a plain store after a concurrent swap, and would report
+# lost wakes that cannot happen.
 export CORELOG_LOOM_MODULES="$target/modules.rs"
 for module in memory/lease ring/remote; do
     echo "mod ${module#*/} {"
@@ -16,6 +17,6 @@ for module in memory/lease ring/remote; do
     echo "}"
 done >"$CORELOG_LOOM_MODULES"
 
-# The models are small, so optimising the crates around them does not pay.
+# The models are small, so optimisation would cost more build time than it saves.
 RUSTFLAGS="--cfg loom -C opt-level=0" CARGO_TARGET_DIR=$target \
     cargo test -p corelog-shard --test loom "$@"

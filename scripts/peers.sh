@@ -1,10 +1,11 @@
 #!/usr/bin/env bash
-# Other embedded logs and Corelog: the same bytes, the same promise, in turns, a process each. Prints a
-# table a class in Markdown. Builds the others first, with crates from the network.
+# Compares Corelog with other embedded logs, on the same data and with the same durability guarantee. The
+# logs take turns, each in its own process. Prints one Markdown table per durability class. Building the
+# other logs needs the network.
 #
 #   scripts/peers.sh DIR [ARGUMENTS OF peers run..]
 #
-# DIR is an empty or absent directory on the disk in question. `perf` counts system calls, where it is.
+# DIR is an empty or absent directory on the disk to measure. If `perf` is installed, it counts system calls.
 set -euo pipefail
 if [[ $# -eq 0 || "$1" == -* ]]; then
     echo "usage: $0 DIR [ARGUMENTS OF peers run..]" >&2

@@ -1,8 +1,8 @@
 #!/bin/sh
-# Cuts the power of ext4 and XFS under an engine for MINUTES, on seeds from SEED on (a new place each
-# day unless given). Needs root. Stops at the first broken promise, with the command that judges the
-# same image again; the image stays in target/powercut. A quarter of the time goes to a replica,
-# and a quarter to journals.
+# Simulates power cuts under an engine on ext4 and XFS for MINUTES. Seeds start at SEED, by default derived
+# from the current time. Needs root. Stops at the first violated guarantee, prints the command that checks
+# the same disk image again, and leaves the image in target/powercut. The replica and journal scenarios each
+# get a quarter of the time.
 set -eu
 cd "$(dirname "$0")/.."
 if [ $# -lt 1 ] || [ $# -gt 2 ]; then

@@ -9,7 +9,7 @@ trap 'jobs -pr | xargs -r kill || true; wait; rm -rf "$scratch"' EXIT
 # Options of apt, which callers may extend. The host's package lists are not changed.
 apt=(-qq -o "Dir::State::Lists=$target/apt/lists" -o "Dir::Cache=$target/apt")
 
-# unpack DIRECTORY PATTERN PACKAGE..: the packages and their dependencies, as far as they match PATTERN.
+# unpack DIRECTORY PATTERN PACKAGE..: extracts those of the packages and their dependencies that match PATTERN.
 unpack() (
   [ ! -d "$target/$1" ] || exit 0
   cd "$(mktemp -d -p "$scratch")" || exit
@@ -24,7 +24,7 @@ add_module() {
   local file dependency copy=/modules/${3//-/_}.ko
   [ ! -e "$1$copy" ] || return 0
   file=$(find "$target/$2" -name "${3//[-_]/[-_]}.ko*")
-  [ -n "$file" ] || return 0 # built in
+  [ -n "$file" ] || return 0 # the module is built into the kernel
   xz -dcf "$file" >"$1$copy"
   for dependency in $(grep -azoP '^depends=\K.*' "$1$copy" | tr ',\0' '  '); do
     add_module "$1" "$2" "$dependency"

@@ -1,8 +1,8 @@
 #!/bin/sh
-# Harms data directories that the engine wrote, one thing at a time, and holds it to its promises:
-# drawn cases for MINUTES, of a new seed each time unless SEED is given, or "every" case there is
-# (tens of thousands, some hours). Stops at the first broken promise, with the case that replays it;
-# the data is then left in target/rot.
+# Damages data directories that the engine wrote, one fault at a time, and checks the engine's guarantees.
+# Runs random cases for MINUTES, with a new seed each time unless SEED is given. "every" runs all cases
+# instead (tens of thousands, which take hours). Stops at the first violated guarantee, prints the case that
+# replays it, and leaves the data in target/rot.
 #
 # "matrix" runs the damage matrix of a tiered broker instead (crates/broker/tests/system/matrix). CASES is "all"
 # (the default), "singles", "pairs", a sample size or a case's name. CORELOG_BIN names a directory with
@@ -26,7 +26,7 @@ case $1 in
     *) howlong="--minutes $1" ;;
 esac
 seed=${2:-$(($(date +%s) * 1000))}
-# On the repository's own file system: O_DIRECT needs a real one.
+# Use the repository's file system, because O_DIRECT needs a real file system.
 mkdir -p target/rot
 echo "seed $seed: $howlong"
 # shellcheck disable=SC2086 # an option and its value

@@ -1,7 +1,7 @@
 #!/bin/sh
-# Runs the simulator for MINUTES on all CPUs, on seeds from SEED on (a new place each day unless
-# given), and stops at the first seed that breaks the contract, with the command that replays it.
-# A fifth of the time each goes to the replica scenario, the journal and tiering.
+# Runs the simulator for MINUTES on all CPUs. Seeds start at SEED, by default derived from the current time.
+# Stops at the first seed that violates the contract, and prints the command that replays it. The replica,
+# journal and tiering scenarios each get a fifth of the time.
 # CORELOG_SIM names a simulator that is already built.
 set -eu
 if [ $# -lt 1 ] || [ $# -gt 2 ]; then

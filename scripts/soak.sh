@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
-# Eight producers and eight consumers, the Rust SDK's, against corelog-broker: fails where something is
-# lost or out of order, or where the broker's memory or descriptors grow.
-# Usage: scripts/soak.sh [MINUTES [BATCH]], 60 unless given; with BATCH, each producer sends batches of as
-# many messages without a rest. Needs the network the first time.
+# Runs eight producers and eight consumers of the Rust SDK against corelog-broker. Fails if a message is
+# lost or out of order, or if the broker's memory use or number of descriptors grows.
+# Usage: scripts/soak.sh [MINUTES [BATCH]], by default 60 minutes. With BATCH, each producer sends batches
+# of BATCH messages without pausing. Needs the network the first time.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 

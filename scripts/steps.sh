@@ -1,7 +1,7 @@
 # shellcheck shell=bash
 # Sourced by the scripts that run timed steps.
 
-# Starts a step, and prints how long the one before took. The times are repeated at the end.
+# `step NAME` starts a step, and prints how long the previous step took. `summary` repeats the times.
 times=()
 step() {
   if [ -n "${current:-}" ]; then
@@ -12,7 +12,7 @@ step() {
   [ -z "$current" ] || printf '\n== %s\n' "$current"
 }
 run() { printf '+ %s\n' "$*"; "$@"; }
-# Like `run`, but a failure is reported by `summary`, so that one run shows all of them.
+# `check` is like `run`, but leaves a failure for `summary` to report, so that one run shows all failures.
 failures=() logs=()
 check() {
   local log
@@ -23,7 +23,7 @@ check() {
     failures+=("$current: $*") logs+=("$log")
   fi
 }
-# The lines of a log that say which tests failed and why, or else its last lines.
+# Prints the lines of a log that show which tests failed and why, or else its last lines.
 causes() {
   { grep -a -A2 --no-group-separator 'panicked at' "$1" | head -12 || true; } | grep . ||
     tail -5 "$1"
@@ -35,7 +35,7 @@ summary() {
   step ""
   printf '\n'
   printf '%s\n' "${times[@]}" "$(printf '%5d s  total' "$SECONDS")"
-  # User and system CPU time of the shell, then of its children. Half of that is the floor on two cores.
+  # User and system CPU time of the shell, then of its children. On two cores, a run takes at least half their sum.
   builtin times
   # The causes come last, because often only the end of a log is kept.
   for i in "${!failures[@]}"; do

@@ -41,7 +41,7 @@ done
 cp -r --parents crates/{engine,format}/tests "$disk/source"
 
 address=127.0.0.1:19490
-# Without the user's contexts and keyring.
+# Runs the Iggy CLI without the user's saved contexts and keyring.
 iggy() {
   timeout 300 env -i HOME="$scratch" DBUS_SESSION_BUS_ADDRESS="unix:path=$scratch/none" \
     "$cli" --tcp-server-address $address -u iggy -p arm64 "$@"

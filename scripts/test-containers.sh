@@ -64,7 +64,7 @@ manual() {
   printf '%s\n' "$commands"
   eval "$commands"
 }
-# Without the user's contexts and keyring.
+# Runs the Iggy CLI without the user's saved contexts and keyring.
 iggy() { timeout 120 env -i HOME="$scratch" DBUS_SESSION_BUS_ADDRESS="unix:path=$scratch/none" "$cli" "$@"; }
 port=8090
 client() { iggy --tcp-server-address "${HOST_IP:-127.0.0.1}:$port" -u iggy -p "$(cat secrets/root-password)" "$@"; }
@@ -76,14 +76,14 @@ first_message() {
   send first-order
 }
 probe() { curl -fs -m 5 --noproxy '*' -o /dev/null "http://127.0.0.1:$1/$2"; }
-# Not with --wait, because the engine's first health check comes after 30 s.
+# Polls instead of using --wait, because Docker's first health check comes only after 30 s.
 up() {
   docker compose up --detach "$@"
   eventually probe 9090 serving
 }
 inspect() { docker inspect --format "$2" "$(docker compose ps --all --quiet "$1")"; }
 runtime_is() { expect "runtime=$1" docker compose logs broker; }
-# stop SERVICE..: each exits with 0 on SIGTERM, and has closed its engine.
+# stop SERVICE..: stops the services, and checks that each closed its storage engine and exited with 0.
 stop() {
   local service
   docker compose stop "$@"
@@ -99,7 +99,7 @@ docker version --format 'Docker {{.Server.Version}}'
 docker compose version
 export COMPOSE_PROGRESS=plain
 docker import "$tools/debian/root.tar" debian:bookworm-slim
-# The build image is Debian too. Its cargo records its arguments, and delivers the packages' programs.
+# The stand-in build image is Debian too. Its fake cargo records its arguments and copies the prebuilt programs.
 mkdir -p "$scratch/rust/programs"
 cp "$bin"/corelog-{broker,dump} "$scratch/rust/programs"
 cat >"$scratch/rust/cargo" <<'CARGO'
@@ -136,7 +136,7 @@ mkdir "$scratch/context"
 docker run --rm build tar -c --exclude ./target . | tar -x -C "$scratch/context"
 [ ! -e "$scratch/context/scripts/deploy/secrets" ] || fail "the secrets are in the build context"
 run diff -r ../../crates "$scratch/context/crates"
-# The real cargo resolves the same packages from the context's manifests and lock file.
+# Check that the real cargo can resolve those packages from the context's manifests and lock file.
 arguments=$(docker run --rm build cat /cargo-arguments)
 read -ra packages <<<"${arguments#build --release }"
 run cargo tree --offline --depth 0 --edges normal --manifest-path "$scratch/context/Cargo.toml" "${packages[@]}"
@@ -192,7 +192,7 @@ for profile in "$docker_profile" "$podman_profile"; do
   stored "order-${profile##*/}"
   stop broker
 done
-# Podman's profile returns another error than Docker's.
+# Podman's unmodified profile refuses io_uring with a different error from Docker's.
 cp "$podman_profile" seccomp.json
 up --force-recreate
 runtime_is epoll

@@ -17,7 +17,7 @@ deploy=$PWD/scripts/deploy
 mkdir -p target
 scratch=$(mktemp -d "$PWD/target/deploy.XXXXXX")
 trap '[ $? = 0 ] || tail -n 20 "$scratch"/*.log || true; rm -rf "$scratch"' EXIT
-# The brokers' user may have no access to the repository, so it gets its files at other paths.
+# The brokers' user may have no access to the repository, so bind-mount its files below /run.
 chmod 755 "$scratch"
 mount -t tmpfs tmpfs /run
 mkdir /run/{bin,scratch}
@@ -26,7 +26,7 @@ mount --bind "$scratch" /run/scratch
 cd /run/scratch
 ip link set lo up
 umask 022
-# The usual limit on locked memory, which a rootless engine cannot raise.
+# The usual limit on locked memory, which a rootless container engine cannot raise.
 ulimit -l 8192
 
 environment=(CORELOG_LISTEN=127.0.0.1:8090 CORELOG_METRICS=127.0.0.1:9090 CORELOG_ROOT_PASSWORD_FILE=secrets/root-password)
@@ -34,7 +34,8 @@ mkdir secrets
 echo from-a-file >secrets/root-password
 openssl rand -base64 32 >secrets/cluster
 
-# broker NAME [ARGUMENT..]: replaces the shell with a broker on NAME/data. It is not root, to which the limit would not apply.
+# broker NAME [ARGUMENT..]: replaces the shell with a broker on NAME/data. The broker runs unprivileged, because the
+# limit on locked memory does not apply to root.
 broker() {
   install -d -o 54321 "$1"
   exec setpriv --reuid 54321 --regid 54321 --clear-groups \
@@ -60,13 +61,13 @@ stop() {
   eventually test ! -e "/proc/${pid[$1]}"
   wait "${pid[$1]}" || fail "$1 exited with $? after SIGTERM"
 }
-# Without the user's contexts and keyring.
+# Runs the Iggy CLI without the user's saved contexts and keyring.
 iggy() {
   timeout 60 env -i HOME="$scratch" DBUS_SESSION_BUS_ADDRESS="unix:path=$scratch/none" \
     "$cli" --tcp-server-address 127.0.0.1:8090 -u iggy -p from-a-file "$@"
 }
 
-# scrape NAME PATTERN [PORT..]: saves the samples as Prometheus labels them; fails without PATTERN.
+# scrape NAME PATTERN [PORT..]: saves the samples in NAME.prom with Prometheus's labels. Fails unless PATTERN matches.
 scrape() {
   local port
   for port in 9090 "${@:3}"; do
@@ -77,8 +78,8 @@ scrape() {
 }
 metrics=$(grep -o 'corelog_\w*' "$deploy/alerts.yaml" | sort -u)
 
-# fires BEFORE AFTER [ALERT..]: exactly these alerts fire when one scrape is followed by 90 minutes
-# of the other. promtool's clock starts at 0, so timestamps are shifted.
+# fires BEFORE AFTER [ALERT..]: checks that exactly these alerts fire when the scrape BEFORE is followed by
+# 90 minutes of the scrape AFTER. promtool's clock starts at 0, so timestamps are shifted.
 fires() {
   echo "from $1 to $2, expecting: ${*:3}"
   jq -n --arg rules "$deploy/alerts.yaml" --args '
@@ -155,7 +156,7 @@ for n in 0 1 2; do
     --tier ./node$n/bucket --journal --journal-bytes 1MiB
 done
 cluster() { once node0 --cluster-listen 127.0.0.1:8100 cluster "$@"; }
-# A scrape stands for 90 minutes, so it must not catch a short wait for the bucket or the lease.
+# `fires` repeats a scrape for 90 minutes, so the scrape must not capture a brief wait for the bucket or the lease.
 settled() {
   scrape "$1" "$2" 9091 9092 && [ "$(grep -c '^up{.* 1$' "$1.prom")" = "$3" ] &&
     ! grep -q '^corelog_tier_catalog_current.* 0$' "$1.prom"

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Installs the programs outside the checkout, from `cargo package` archives and from a git URL (HEAD),
-# and runs the main job. From git it installs only the inspector: the sources are the same.
+# Installs the programs outside the checkout, from `cargo package` archives and from a git URL (HEAD), and
+# smoke-tests them. From git it installs only the inspector, because the sources are the same.
 # Usage: scripts/test-install.sh [ARGUMENTS OF cargo install..]
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -13,9 +13,9 @@ version=$(cargo pkgid -p corelog | sed 's/.*[@#]//')
 outside=$(mktemp -d -p /var/tmp)
 trap 'rm -rf "$outside"' EXIT
 
-# Each program enables other features of its dependencies, so each compiles them again, and optimising
-# takes up to six times as long. So nothing is optimised. Archives lack the workspace's
-# profile; with equal settings, the installation from git reuses their dependencies.
+# Nothing is optimised, because that takes up to six times as long, and each program recompiles its
+# dependencies with different features. The archives lack the workspace's profile. With identical settings,
+# the installation from git reuses their compiled dependencies.
 install=(cargo install --quiet --locked --force)
 for setting in opt-level=0 debug=false lto=false codegen-units=16; do
   install+=(--config "profile.release.$setting")

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Boots Debian's x86-64 kernels in QEMU, and cuts the power under durable sends to the broker in target/PROFILE.
 # Usage: scripts/test-kernels.sh target/PROFILE [FILTER..]
-# A filter is one of the words below. Where none of a line is given, all of it runs.
+# A filter is one of the words below. If no word of a line is given, all of that line's values are tested.
 #   5.10 6.1 6.12 6.16.3
 #   ext4 xfs btrfs
 #   ring glommio epoll

@@ -21,7 +21,7 @@ run "$bin/corelog-dump" verify --json "$scratch/00000000000000000000.log" || cod
 
 run "$bin/examples/replay" "$segment"
 
-# Short, and kept, so that the inspector can read what the engine wrote.
+# A short run whose data is kept, so that the inspector can read what the engine wrote.
 run "$bin/corelog-bench" run --total 256MiB --partitions 4 \
   --dir "$scratch/bench" --keep --json "$scratch/bench.json"
 [ -s "$scratch/bench.json" ] || fail "the bench wrote no result"

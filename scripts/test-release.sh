@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# What a release must pass in addition to .ci/run, which installs the prerequisites except for those below.
+# The checks that a release must pass in addition to .ci/run, which installs all prerequisites except those below.
 # It skips the steps that have passed on this commit, unless the tree has changes or target/release-steps is removed.
 # Usage: scripts/test-release.sh [MINUTES OF SIMULATION]
 set -euo pipefail
@@ -31,7 +31,7 @@ once env CORELOG_TEST_FULL=1 scripts/test-system.sh --profile full
 
 step "build the release profile"
 # Never skipped: the programs may have been replaced since.
-# The simulator would enable its invariant checks in the programs.
+# The simulator is excluded, because it would enable its invariant checks in the programs.
 run cargo build --release --locked --workspace --exclude corelog-sim \
   --bin corelog-broker --bin corelog-bench --bin corelog-dump --example replay
 

@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
-# Checks that an earlier release serves, extends and restores a tiered node of this build, and that
-# this build then continues. CORELOG_OLD_BIN and CORELOG_BIN are absolute paths of directories with the
-# programs of each. By default 0.1.1 and 0.1.4 are built from git, and this one from the checkout.
+# Checks that an earlier release can serve, extend and restore a tiered node that this build wrote, and that
+# this build can then continue. CORELOG_OLD_BIN and CORELOG_BIN are absolute paths of the directories with
+# the old and the new programs. By default, 0.1.1 and 0.1.4 are built from git, and the new programs from
+# the checkout.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 

@@ -22,7 +22,7 @@ echo '{"identities":[{"name":"test","credentials":[{"accessKey":"test","secretKe
     -s3.config=s3.json -master.volumeSizeLimitMB=1024 -volume.max=64 -volume.preStopSeconds=0) \
     >"$dir/log" 2>&1 &
 server=$!
-# SIGTERM would take 30 s.
+# SIGKILL, because the server takes 30 s to stop after SIGTERM.
 trap 'kill -KILL "$server" 2>/dev/null; wait "$server" 2>/dev/null || true; rm -rf "$dir"' EXIT
 
 export CORELOG_TEST_S3=http://127.0.0.1:$port

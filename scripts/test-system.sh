@@ -12,8 +12,8 @@ if ! command -v cargo-nextest >/dev/null; then
     echo "$0: the system tier needs cargo-nextest: cargo install --locked cargo-nextest" >&2
     exit 2
 fi
-# A test that unshares the mounts would keep those of the others alive, and their remounts would get the
-# old file system back. So each test has its own.
+# Each test gets its own mount namespace. Otherwise a test that unshares its namespace would keep the other
+# tests' mounts alive, and their remounts would get the old file system back.
 export "CARGO_TARGET_$(rustc --print host-tuple | tr a-z- A-Z_)_RUNNER=unshare --mount"
 # With --workspace, this reuses the build of the default tier.
 exec cargo nextest run --workspace --locked --test system "$@"

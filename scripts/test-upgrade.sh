@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Upgrades a cluster of each earlier release one node at a time under load, with rollbacks, and then raises
-# its level. CORELOG_OLD_BIN, which selects one release, and CORELOG_BIN are as for scripts/test-rollback.sh.
+# the cluster's feature level. CORELOG_OLD_BIN, which selects one release, and CORELOG_BIN are as for
+# scripts/test-rollback.sh.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 

@@ -14,12 +14,12 @@ RUN apt-get update \
 COPY --from=build /src/target/release/corelog-broker /src/target/release/corelog-dump /usr/local/bin/
 COPY LICENSE /usr/share/doc/corelog/
 
-# A container that is started with another uid has group 0, and so can use a new volume too.
+# A container that is started with another uid has group 0, so it can also write to a new volume.
 RUN install -d -o 10001 -g 0 -m 0770 /var/lib/corelog
 USER 10001:10001
 VOLUME /var/lib/corelog
 
-# Unlike arguments, these also reach commands such as `docker exec NAME corelog-broker scrub`.
+# Unlike arguments, these variables also apply to commands such as `docker exec NAME corelog-broker scrub`.
 ENV CORELOG_DATA=/var/lib/corelog/data
 ENV CORELOG_LISTEN=0.0.0.0:8090
 ENV CORELOG_METRICS=0.0.0.0:9090

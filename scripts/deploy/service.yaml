@@ -1,4 +1,4 @@
-# What the brokers of compose.yaml and compose.cluster.yaml share.
+# The settings that the brokers of compose.yaml and compose.cluster.yaml share.
 services:
   broker:
     build:

@@ -36,16 +36,16 @@ MKFS = {
 @dataclass
 class Workload:
     payload_bytes: int
-    # The numbers of sends after which the power is cut. A background sync can hide a
-    # missing one from a single cut.
+    # The numbers of sends after which the power is cut. There are several cuts, because a
+    # background sync can hide a missing sync from any single cut.
     cuts: tuple[int, ...]
-    # Each has its own client. They send in concurrent rounds, and a cut must end a round.
+    # One client per partition. They send in concurrent rounds, and a cut must be at a round's end.
     partitions: int = 1
     journal: bool = False
 
 
 WORKLOADS = {
-    # The first sends go to new blocks, and later ones overwrite the zero fill.
+    # The first sends go to new blocks, and later sends overwrite zero-filled blocks.
     "small": Workload(3_000, (2, 39, 40)),
     "large": Workload(204_800, (4, 6, 11, 12)),
     # The journal is used once more than eight partitions receive small batches.

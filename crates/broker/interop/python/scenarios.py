@@ -47,7 +47,7 @@ async def log_in(user, password):
 
 
 async def log_in_as_root():
-    """Use a connection string, the other way to configure a client."""
+    """Log in with a connection string, to cover the second way to configure a client."""
     tls = f"?tls=true&tls_ca_file={CA}" if CA else ""
     client = IggyClient.from_connection_string(f"iggy://iggy:{PASSWORD}@{ADDRESS}{tls}")
     await client.connect()
@@ -143,7 +143,7 @@ async def messages_and_a_group():
 
 
 async def send_and_poll(payload, *earlier):
-    """Append to a partition that holds `earlier`, and read all of it, also as a group's member."""
+    """Append to a partition that holds `earlier`, and read it all by polling and in a group."""
     root = await log_in_as_root()
     await send(root, payload.encode())
     expected = [text.encode() for text in (*earlier, payload)]

@@ -27,7 +27,7 @@ struct Batch {
     Frame frames[header.message_count];
 };
 
-// A segment that is being appended to is zero behind its last batch.
+// An active segment is zero-filled after its last batch.
 fn is_batch() {
     if ($ + 256 > std::mem::size()) {
         return false;

@@ -17,7 +17,7 @@ end
 corelog.fields = fields
 corelog.experts = { malformed }
 
--- The bytes of a field of the record that begins at `at`.
+-- Returns the byte range of the field `name` in the record that begins at `at`.
 local function range(tvb, at, record, name)
   for _, one in ipairs(record) do
     if one.name == name then return tvb(at + one.at, one.size) end
@@ -29,8 +29,8 @@ local function add_fields(tree, tvb, at, record)
   for _, one in ipairs(record) do tree[one.add](tree, one.field, tvb(at + one.at, one.size)) end
 end
 
--- One typed value, [kind][length u32][data]: the range of its data and what follows it; nil where
--- it does not fit.
+-- Parses a typed value, [kind][length u32][data]. Returns the range of its data and the position
+-- after it, or nil if the value is empty or extends beyond `stop`.
 local function typed(tvb, at, stop)
   if at + 5 > stop then return nil end
   local length = tvb(at + 1, 4):le_uint()
@@ -80,7 +80,7 @@ local function message(tree, tvb, at, stop, base)
   return at + length
 end
 
--- One batch at `at`; the position behind it, or nil where there is none.
+-- Dissects the batch at `at`. Returns the position after it, or nil if there is no batch.
 local function batch(tree, tvb, at)
   local left = tvb:len() - at
   if left < BATCH_LEN then return nil end
@@ -159,14 +159,14 @@ f.auto_commit = ProtoField.bool("iggy.auto_commit", "auto_commit")
 f.current_offset = ProtoField.uint64("iggy.current_offset", "current_offset")
 
 local tcp_stream = Field.new("tcp.stream")
--- What each request asked for, by connection and number: a reply does not say it again.
+-- Each request's operation and code, by connection and request number. A reply omits the code.
 local asked = {}
 
 local function key_of(number)
   return tostring(tcp_stream()) .. "/" .. tostring(number)
 end
 
--- [kind][length][value]: its text and what follows it.
+-- Parses an identifier, [kind][length][value]. Returns its text and the position after it.
 local function identifier(tvb, at)
   local kind, length = tvb(at, 1):uint(), tvb(at + 1, 1):uint()
   local value = tvb(at + 2, length)
@@ -267,7 +267,8 @@ local function frame(tvb, pinfo, root)
 end
 
 local function frame_length(tvb, _, at)
-  -- A shorter one could not hold its own header: skip that far and try again.
+  -- A frame cannot be shorter than its header. If its size is smaller, skip one header and
+  -- continue.
   return math.max(tvb(at + 48, 4):le_uint(), HEADER_LEN)
 end
 

@@ -13,7 +13,7 @@ from pathlib import Path
 
 from . import cluster, examples, machine, pages, runbook, tiering
 
-# The slowest come first.
+# The slowest scenarios come first.
 SCENARIOS = {
     scenario.__name__: scenario
     for scenario in (
@@ -45,7 +45,7 @@ def run_inside(programs: Path, name: str) -> None:
 
 
 def run_isolated(programs: Path, name: str) -> list[str] | None:
-    """Return the keys of the code that the scenario ran, or None if it failed."""
+    """Return the keys of the manual's snippets that the scenario ran, or None if it failed."""
     started = time.monotonic()
     directory = Path(tempfile.mkdtemp(prefix=f"manual-{name}.", dir=pages.ROOT / "target/tmp"))
     # The caller's options, keys and proxies must not reach the brokers.
@@ -53,7 +53,7 @@ def run_isolated(programs: Path, name: str) -> list[str] | None:
         "PATH": f"/usr/local/bin:/usr/sbin:/sbin:{os.environ['PATH']}",
         "PYTHONPATH": str(Path(__file__).parents[1]),
         "HOME": "/srv/operator",
-        # Pinning the default amount takes most of the time of a start.
+        # Pinning the default amount of memory would dominate a broker's startup time.
         "CORELOG_ENGINE_REGISTERED_BYTES": "4MiB",
     }
     log = directory / "log"

@@ -40,7 +40,7 @@ class Client:
         )
 
     def send(self, word: str, seal: bool = False) -> None:
-        """Send one message. With `seal`, it fills its segment, and a blank one starts the next."""
+        """Send one message. With `seal`, it fills a segment and a blank message starts the next."""
         message = SendMessage(word.ljust(SEGMENT_BYTES if seal else 0))
         self.call(lambda client: client.send_messages("shop", "orders", 0, [message]))
         if seal:

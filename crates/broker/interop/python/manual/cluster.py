@@ -1,4 +1,4 @@
-"""The cluster page, on three hosts with the documented names, ports and paths."""
+"""Scenarios for the cluster page, on three hosts with the documented names, ports and paths."""
 
 import re
 from pathlib import Path
@@ -24,7 +24,7 @@ class Node:
         self.shell.run("rm -r /var/lib/corelog")
 
     def command(self, pattern: str, variables: str = "", **placeholders: str) -> str:
-        """Run a row of the table of commands."""
+        """Run the command that matches `pattern` in the cluster page's table of commands."""
         row = CLUSTER.inline(f"^{pattern}$", **placeholders)
         line = CLUSTER.inline("cluster COMMAND", nodeN=self.name, COMMAND=row)
         return self.shell.run(f"{variables} {line}")

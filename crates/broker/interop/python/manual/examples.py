@@ -1,4 +1,4 @@
-"""The first examples of the README and the broker page."""
+"""Scenarios for the first examples of the README and the broker page."""
 
 import re
 import sys

@@ -1,4 +1,4 @@
-"""The private machine of a scenario: its directories, its shell and further hosts."""
+"""The isolated environment of a scenario: its directories, its shell and additional hosts."""
 
 import os
 import shlex
@@ -34,12 +34,12 @@ class Shell:
 
     def arguments(self, script: str) -> list[str]:
         print("$", script.strip(), flush=True)
-        # With the trap, a terminated shell waits for its command and returns that status.
+        # With the trap, the shell waits for its command after SIGTERM and returns its status.
         script = f"trap : TERM\n{self.prelude}\n{script}"
         return [*self.wrapper, "bash", "-e", "-o", "pipefail", "-c", script]
 
     def run(self, script: str, status: int = 0) -> str:
-        """Return the standard output. It goes to a file, which background jobs may keep open."""
+        """Run `script` and return its output, via a file that background jobs may keep open."""
         with tempfile.TemporaryFile("a+") as file:
             done = subprocess.run(self.arguments(script), stdout=file, timeout=TIMEOUT, check=False)
             file.seek(0)
@@ -49,7 +49,7 @@ class Shell:
         return output
 
     def start(self, script: str, banner: str = "listening on") -> subprocess.Popen[bytes]:
-        """Start a server as in another terminal, and wait until it prints `banner`."""
+        """Start a server in the background, and wait until it prints `banner`."""
         with tempfile.NamedTemporaryFile() as file:
             server = subprocess.Popen(self.arguments(script), stdout=file, process_group=0)
             output = Path(file.name)

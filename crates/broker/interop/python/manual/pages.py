@@ -1,4 +1,4 @@
-"""Extracts the code of the manual's pages, and records which of it the scenarios have taken."""
+"""Extracts the code snippets of the manual's pages, and records which ones the scenarios use."""
 
 import re
 from dataclasses import dataclass
@@ -38,20 +38,20 @@ class Page:
                 blocks.append(Code(f"{path}: {heading}, block {len(blocks) + 1}", token["block"]))
 
     def block(self, heading: str, number: int = 1) -> str:
-        """Take a code block of a section, counting from 1."""
+        """Return a section's code block, counting from 1, and mark it as used."""
         code = self.blocks[heading][number - 1]
         taken.add(code.key)
         return code.text
 
     def inline(self, pattern: str, **placeholders: str) -> str:
-        """Take the one piece of inline code that matches, and fill in its placeholders."""
+        """Return the only matching inline code with placeholders filled in, and mark it as used."""
         found = [code for code in self.spans if re.search(pattern, code.text)]
         assert len(found) == 1, f"{self.path}: {pattern!r} matches {found}"
         taken.add(found[0].key)
         return re.sub(r"\w+", lambda word: placeholders.get(word[0], word[0]), found[0].text)
 
     def commands(self) -> set[str]:
-        """The keys of everything that must be run or excused."""
+        """Return the keys of all snippets that must be run or listed in EXCUSED."""
         blocks = {code.key for section in self.blocks.values() for code in section}
         return blocks | {code.key for code in self.spans if COMMAND.match(code.text)}
 
@@ -78,7 +78,7 @@ EXCUSED = {
 
 
 def unaccounted(run: set[str]) -> list[str]:
-    """Report code that is neither run nor excused, and excuses that are no longer needed."""
+    """Report snippets that are neither run nor in EXCUSED, and obsolete entries of EXCUSED."""
     pages = (README, BROKER, RUNBOOK, JOURNAL, REPAIR, TIERING, CLUSTER)
     left = {key for page in pages for key in page.commands()} - run
     missed = [f"{key}: run it in a scenario, or add it to EXCUSED" for key in left - set(EXCUSED)]

@@ -1,4 +1,4 @@
-"""The runbook and the journal's procedures, on the documented service."""
+"""Scenarios for the runbook and the journal page, on the documented systemd service."""
 
 from pathlib import Path
 
@@ -26,7 +26,7 @@ def install(*options: str) -> Shell:
 
 
 def expect_recovery(words: str) -> None:
-    """The service becomes ready, has these messages and accepts one more, `next`."""
+    """Check that the service becomes ready, serves `words` and accepts another message."""
     client.wait_ready()
     client.send("next")
     client.expect(f"{words} next")

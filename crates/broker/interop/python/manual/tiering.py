@@ -1,4 +1,4 @@
-"""The procedures of the tiering page, on a directory and on S3."""
+"""Scenarios for the tiering page, on a directory and on S3."""
 
 import shlex
 
@@ -24,7 +24,7 @@ def send_to_bucket(word: str) -> None:
 
 def populate(store: str) -> Shell:
     shell = Shell(OPTIONS + store)
-    # Only this start is given the password, so every restore has to bring it back.
+    # Only this first run is given the password, so every restore has to recover it.
     with shell.serving("export CORELOG_ROOT_PASSWORD=iggy\n" + broker()):
         client.create()
         send_to_bucket("evicted")
@@ -43,7 +43,7 @@ def move_and_return(store: str) -> None:
     shell.run(TIERING.block("Planned move"))
     with shell.serving(TIERING.block("Restore")):
         send_to_bucket("moved")
-        # The lag can be outdated, but only a published segment is evicted.
+        # The lag metric can be stale, but an eviction proves that a segment was published.
         client.wait_metric("corelog_tier_evicted_segments_total")
         client.expect("evicted active moved")
 
