@@ -26,16 +26,16 @@ use std::path::PathBuf;
 use corelog_testkit::wait::until;
 
 use crate::client::Client;
-use crate::ledger::Reading;
+use crate::ledger::ReadResult;
 use crate::node::{EVICT, JOURNAL, Node, SEAL};
-use crate::settings::{scratch, setting};
+use crate::settings::{scratch_dir, setting};
 use crate::specimen::{OFFSET, SUBJECT, Specimen, publish};
 
 #[test]
 fn the_previous_release_serves_extends_and_restores_a_node_of_this_build() {
     let bin: PathBuf = setting("CORELOG_OLD_BIN").expect("CORELOG_OLD_BIN is not set");
     for flags in [vec![], vec![JOURNAL]] {
-        let dir = scratch();
+        let dir = scratch_dir();
         let new = Node { flags, ..Node::new(dir.path().join("node")) };
         let old = Node { bin: bin.clone(), ..new.clone() };
         let mut specimen = Specimen::build(&new);
@@ -61,7 +61,7 @@ fn the_previous_release_serves_extends_and_restores_a_node_of_this_build() {
 
 #[test]
 fn a_change_that_the_previous_release_has_not_published_survives_the_upgrade() {
-    let dir = scratch();
+    let dir = scratch_dir();
     let new = Node { sets_password: true, ..Node::new(dir.path().join("node")) };
     let old = Node { bin: setting("CORELOG_OLD_BIN").unwrap(), ..new.clone() };
     let without_bucket = Node { root: Node::new(dir.path().join("other")).root, ..old.clone() };
@@ -87,7 +87,7 @@ fn serve_and_extend(node: &Node, specimen: &mut Specimen, step: u32, is_new: boo
     let broker = node.start(&[]).unwrap();
     broker.await_ready();
     let mut client = broker.root().unwrap();
-    assert_eq!(ledger.read(&mut client, &ledger.all()), Reading::default());
+    assert_eq!(ledger.read(&mut client, &ledger.all()), ReadResult::default());
     assert_eq!(client.stored_offset(SUBJECT), Some(OFFSET));
     assert!(broker.log_in(&[&specimen.user_token]).is_some());
 

@@ -8,8 +8,8 @@ use corelog_testkit::broker::Launcher;
 use corelog_testkit::small_disk::run;
 
 use crate::launch::PROGRAM;
-use crate::messages::{create, send, to};
-use crate::running::Running;
+use crate::messages::{create, send, to_partition};
+use crate::running::TestBroker;
 
 const OWNER: u32 = 54_321;
 const OTHER_USER: u32 = 54_322;
@@ -17,7 +17,7 @@ const OTHER_USER: u32 = 54_322;
 #[test]
 fn a_backup_as_root_leaves_no_root_owned_files_and_other_users_are_refused() {
     // Other users may have no access to the build directory.
-    let broker = Running::start_in(&std::env::temp_dir(), |config| {
+    let broker = TestBroker::start_in(&std::env::temp_dir(), |config| {
         config.direct_io = corelog::machine::DirectIo::Preferred;
     });
     let dir = broker.directory();
@@ -31,15 +31,15 @@ fn a_backup_as_root_leaves_no_root_owned_files_and_other_users_are_refused() {
     };
     let mut client = broker.log_in();
     create(&mut client, 1, &[]);
-    assert_eq!(send(&mut client, &to(0), &["x"]).status(), 0);
+    assert_eq!(send(&mut client, &to_partition(0), &["x"]).status(), 0);
     for mode in [0o600, 0o666] {
         fs::set_permissions(dir.join("data/control.sock"), Permissions::from_mode(mode)).unwrap();
-        let (is_done, error) = back_up(STRANGER, "data", "refused");
+        let (is_done, error) = back_up(OTHER_USER, "data", "refused");
         assert!(!is_done && error.contains("the broker's user"), "{error}");
     }
     assert!(back_up(0, "data", "stopped").0);
     run(Command::new("chown").arg("-R").arg(format!("{OWNER}:{OWNER}")).arg(dir.join("stopped")));
-    let (is_done, error) = back_up(STRANGER, "stopped", "refused");
+    let (is_done, error) = back_up(OTHER_USER, "stopped", "refused");
     assert!(!is_done && error.contains("the broker's user"), "{error}");
     assert!(!dir.join("refused").exists());
     let (is_done, error) = back_up(0, "stopped", "copy");

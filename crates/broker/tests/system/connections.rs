@@ -3,8 +3,8 @@
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::client::{Client, PASSWORD, join, name};
-use crate::messages::{From, ME, create, poll_body, polled, send, to};
-use crate::running::Running;
+use crate::messages::{CONSUMER, PollFrom, create, parse_poll, poll_body, send, to_partition};
+use crate::running::TestBroker;
 
 /// Raises the limit of open files. Both ends of each connection are in this process, and half of
 /// the limit is reserved for the engine.
@@ -19,24 +19,24 @@ fn raise_file_limit() {
 #[test]
 fn a_thousand_idle_connections_do_not_block_other_clients() {
     raise_file_limit();
-    let broker = Running::start();
+    let broker = TestBroker::start();
     let idle: Vec<Client> = (0..1000).map(|_| broker.connect()).collect();
     let mut client = broker.log_in();
     create(&mut client, 2, &[]);
     for number in 0..200 {
-        assert_eq!(send(&mut client, &to(number % 2), &["x"]).status(), 0);
+        assert_eq!(send(&mut client, &to_partition(number % 2), &["x"]).status(), 0);
     }
-    let all = client.question(100, &poll_body(&ME, Some(1), From::First, 1000, false));
-    assert_eq!(polled(&all).messages.len(), 100);
+    let all = client.query(100, &poll_body(&CONSUMER, Some(1), PollFrom::First, 1000, false));
+    assert_eq!(parse_poll(&all).messages.len(), 100);
     for mut client in idle.into_iter().step_by(100) {
-        assert_eq!(client.question(1, &[]).status(), 0, "they are there");
+        assert_eq!(client.query(1, &[]).status(), 0, "they are there");
     }
 }
 
 #[test]
 fn two_thousand_clients_log_in_at_once_after_a_restart() {
     raise_file_limit();
-    let mut broker = Running::start();
+    let mut broker = TestBroker::start();
     broker.restart();
     let texts = ["test", "1.0", "iggy", PASSWORD].map(name).concat();
     let body = join([&11_264_u32.to_le_bytes(), &texts, &[0; 4]]);

@@ -11,8 +11,11 @@ use corelog_testkit::wait::until;
 
 use crate::client::Client;
 use crate::launch::directory;
-use crate::messages::{From, ME, STREAM, TOPIC, batch, create, poll_body, polled, send_body, to};
-use crate::running::Running;
+use crate::messages::{
+    CONSUMER, PollFrom, STREAM, TOPIC, batch, create, parse_poll, poll_body, send_body,
+    to_partition,
+};
+use crate::running::TestBroker;
 
 /// The size of the disk, and of the filler file that occupies part of it, in bytes.
 const DISK_BYTES: u64 = 96 << 20;
@@ -30,15 +33,15 @@ fn payload(number: u64) -> String {
 fn send(client: &mut Client, number: u64) -> u32 {
     let texts: Vec<String> = (number..number + u64::from(MESSAGES)).map(payload).collect();
     let texts: Vec<&str> = texts.iter().map(String::as_str).collect();
-    client.ask(160, &send_body(&to(0), MESSAGES, &batch(&texts))).status()
+    client.execute(160, &send_body(&to_partition(0), MESSAGES, &batch(&texts))).status()
 }
 
 /// Polls all messages, compares them with the sent payloads, and returns their number.
 fn check(client: &mut Client) -> u64 {
     let mut next = 0;
     loop {
-        let body = poll_body(&ME, Some(0), From::Offset(next), MESSAGES, false);
-        let polled = polled(&client.question(100, &body));
+        let body = poll_body(&CONSUMER, Some(0), PollFrom::Offset(next), MESSAGES, false);
+        let polled = parse_poll(&client.query(100, &body));
         if polled.messages.is_empty() {
             return next;
         }
@@ -55,9 +58,9 @@ fn a_full_disk_refuses_sends_and_nothing_else() {
     let dir = directory();
     let (disk, _mounted) = small_disk::ext4(dir.path(), DISK_BYTES >> 20);
     let filler = disk.join("taken");
-    run(Command::new("fallocate").arg("-l").arg(TAKEN_BYTES.to_string()).arg(&filler));
+    run(Command::new("fallocate").arg("-l").arg(FILLER_BYTES.to_string()).arg(&filler));
     let broker =
-        Running::start_in(&disk, |config| config.metrics = Some(([127, 0, 0, 1], 0).into()));
+        TestBroker::start_in(&disk, |config| config.metrics = Some(([127, 0, 0, 1], 0).into()));
     let mut client = broker.log_in();
     create(&mut client, 1, &[]);
     let mut sent = 0;
@@ -92,15 +95,16 @@ fn a_partition_poisoned_by_a_full_btrfs_recovers_when_space_is_freed() {
     let dir = directory();
     let (disk, _mounted) = small_disk::on_sectors(dir.path(), "btrfs", &[], 160, 512);
     let broker =
-        Running::start_in(&disk, |config| config.metrics = Some(([127, 0, 0, 1], 0).into()));
+        TestBroker::start_in(&disk, |config| config.metrics = Some(([127, 0, 0, 1], 0).into()));
     let mut client = broker.log_in();
-    create(&mut client, 1, &crate::messages::block(&[("durability", "persisted")]));
+    create(&mut client, 1, &crate::messages::options_block(&[("durability", "persisted")]));
     assert_eq!(send(&mut client, 0), 0);
     let filler = disk.join("taken");
     fs::write(&filler, vec![1; 160 << 20]).expect_err("it fills the disk");
     let mut sent = u64::from(MESSAGES);
     let send_one = || {
-        let status = crate::messages::send(&mut client, &to(0), &[&payload(sent)]).status();
+        let status =
+            crate::messages::send(&mut client, &to_partition(0), &[&payload(sent)]).status();
         sent += u64::from(status == 0);
         status
     };
@@ -118,7 +122,7 @@ fn a_partition_poisoned_by_a_full_btrfs_recovers_when_space_is_freed() {
 fn a_first_send_to_a_full_disk_is_refused_until_there_is_space() {
     let dir = directory();
     let (disk, _mounted) = small_disk::ext4(dir.path(), DISK_BYTES >> 20);
-    let broker = Running::start_in(&disk, |config| {
+    let broker = TestBroker::start_in(&disk, |config| {
         (config.journal, config.journal_bytes) = (true, Some(1 << 20));
     });
     let mut client = broker.log_in();
@@ -145,15 +149,16 @@ fn a_full_disk_can_be_backed_up_with_a_running_or_stopped_broker() {
         let (disk, _mounted) = small_disk::on_sectors(dir.path(), kind, &[], mib, 512);
         let data = disk.join("data");
         let source = data.clone();
-        let broker = Running::start_with(move |config| {
+        let broker = TestBroker::start_with(move |config| {
             config.data.clone_from(&source);
             config.metrics = Some(([127, 0, 0, 1], 0).into());
             (config.journal, config.journal_bytes) = (journal, journal.then_some(4 << 20));
         });
         let mut client = broker.log_in();
-        create(&mut client, 2, &crate::messages::block(&[("durability", "persisted")]));
-        let mut send =
-            |number| crate::messages::send(&mut client, &to(0), &[&payload(number)]).status() == 0;
+        create(&mut client, 2, &crate::messages::options_block(&[("durability", "persisted")]));
+        let mut send = |number| {
+            crate::messages::send(&mut client, &to_partition(0), &[&payload(number)]).status() == 0
+        };
         assert!((0..4).all(&mut send));
         fs::write(disk.join("taken"), vec![1; (mib as usize) << 20])
             .expect_err("it fills the disk");
@@ -164,10 +169,10 @@ fn a_full_disk_can_be_backed_up_with_a_running_or_stopped_broker() {
             let to = dir.path().join(name);
             corelog_broker::back_up(&corelog_broker::Config::new(&data), &to)
                 .unwrap_or_else(|error| panic!("{kind}, journal {journal}, {name}: {error}"));
-            let copy = Running::start_with(move |config| config.data.clone_from(&to));
+            let copy = TestBroker::start_with(move |config| config.data.clone_from(&to));
             let mut client = copy.log_in();
             assert!(check(&mut client) >= sent, "{kind}, journal {journal}, {name}");
-            for partition in [0, 1].map(crate::messages::to) {
+            for partition in [0, 1].map(crate::messages::to_partition) {
                 assert_eq!(crate::messages::send(&mut client, &partition, &["x"]).status(), 0);
             }
         };
@@ -208,7 +213,7 @@ fn batches_that_a_full_disk_keeps_in_the_journal_are_backed_up() {
     let segment = data.join("streams/0/topics/0/partitions/0/00000000000000000000.log");
     assert!(fs::metadata(segment).unwrap().len() < sent * PAYLOAD as u64, "all was drained");
     for backup in ["running", "stopped"].map(path) {
-        let copy = Running::start_with(move |config| config.data.clone_from(&backup));
+        let copy = TestBroker::start_with(move |config| config.data.clone_from(&backup));
         let mut client = copy.log_in();
         assert_eq!(send(&mut client, sent), 0);
         assert_eq!(check(&mut client), sent + u64::from(MESSAGES));

@@ -10,15 +10,18 @@ use corelog_testkit::small_disk;
 use corelog_testkit::wait::until;
 
 use crate::launch::{broker, directory, log_in, program};
-use crate::messages::{From, ME, block, create, poll_body, polled, send, to};
+use crate::messages::{
+    CONSUMER, PollFrom, create, options_block, parse_poll, poll_body, send, to_partition,
+};
 
 fn assert_served(broker: &Process) {
     let mut client = log_in(broker);
     for (partition, expected) in [(0, vec![(0, "kept".to_owned())]), (1, vec![])] {
-        let poll = || client.question(100, &poll_body(&ME, Some(partition), From::First, 9, false));
+        let poll =
+            || client.query(100, &poll_body(&CONSUMER, Some(partition), PollFrom::First, 9, false));
         // A poll is refused while the partition reopens, and clients retry it.
         let reply = until("an accepted poll", poll, |reply| reply.status() != 58);
-        assert_eq!(polled(&reply).messages, expected);
+        assert_eq!(parse_poll(&reply).messages, expected);
     }
 }
 
@@ -34,7 +37,8 @@ fn polls_and_backups_continue_on_a_read_only_file_system() {
             program().arg("--data").arg(&data).arg("--backup").arg(&copy).run().success();
             assert_served(&broker(&copy).start());
         };
-        let send_one = |broker: &Process, text| send(&mut log_in(broker), &to(0), &[text]).status();
+        let send_one =
+            |broker: &Process, text| send(&mut log_in(broker), &to_partition(0), &[text]).status();
         let assert_read_only = |broker: Process, name| {
             let refusal = || (send_one(&broker, "refused"), broker.http().get("/ready"));
             until("a remedy", refusal, |(status, (ready, why))| {
@@ -48,7 +52,7 @@ fn polls_and_backups_continue_on_a_read_only_file_system() {
         };
 
         let first = launcher.start();
-        create(&mut log_in(&first), 2, &block(&[("durability", "persisted")]));
+        create(&mut log_in(&first), 2, &options_block(&[("durability", "persisted")]));
         assert_eq!(send_one(&first, "kept"), 0);
         mounted.abort();
         assert_read_only(first, "reopened");
@@ -89,18 +93,23 @@ fn evicted_messages_are_served_after_a_restart_on_a_read_only_file_system() {
     let launcher = launcher.arg("--tier").arg(dir.path().join("bucket"));
     let (first, payload) = (launcher.start(), "x".repeat(256 << 10));
     let mut client = log_in(&first);
-    create(&mut client, 1, &block(&[("segment_size", "1MiB"), ("durability", "persisted")]));
-    (0..6).for_each(|_| assert_eq!(send(&mut client, &to(0), &[&payload]).status(), 0));
+    create(
+        &mut client,
+        1,
+        &options_block(&[("segment_size", "1MiB"), ("durability", "persisted")]),
+    );
+    (0..6).for_each(|_| assert_eq!(send(&mut client, &to_partition(0), &[&payload]).status(), 0));
     first.http().await_value("corelog_tier_evicted_segments_total", 1.0);
     first.terminate();
     mounted.abort();
     let restarted = launcher.start();
     let mut client = log_in(&restarted);
     for offset in 0..6 {
-        let poll =
-            || client.question(100, &poll_body(&ME, Some(0), From::Offset(offset), 1, false));
+        let poll = || {
+            client.query(100, &poll_body(&CONSUMER, Some(0), PollFrom::Offset(offset), 1, false))
+        };
         let reply = until("an accepted poll", poll, |reply| reply.status() != 58);
-        assert!(polled(&reply).messages == [(offset, payload.clone())], "offset {offset}");
+        assert!(parse_poll(&reply).messages == [(offset, payload.clone())], "offset {offset}");
     }
     restarted.kill();
 

@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use crate::count;
+use crate::summary_count;
 
 /// The number of rounds per campaign. Fewer would not reach every kind of kill point.
 /// `scripts/kill.sh` runs more.
@@ -74,10 +74,10 @@ fn acknowledged_appends_survive_kills_on_one_shard_with_more_producers() {
 fn campaign_with_journals(runtime: &str, seed: u64) {
     let options = ["--journal", "--runtime", runtime];
     let stdout = run(&format!("journal-{runtime}"), seed, JOURNAL_ROUNDS, &options);
-    assert!(count(&stdout, " batches journaled") > 1_000, "{stdout}");
-    assert!(count(&stdout, " laps") > 10, "{stdout}");
-    assert!(count(&stdout, " batches replayed") > 0, "{stdout}");
-    assert!(count(&stdout, " catalog changes") > 0, "{stdout}");
+    assert!(summary_count(&stdout, " batches journaled") > 1_000, "{stdout}");
+    assert!(summary_count(&stdout, " laps") > 10, "{stdout}");
+    assert!(summary_count(&stdout, " batches replayed") > 0, "{stdout}");
+    assert!(summary_count(&stdout, " catalog changes") > 0, "{stdout}");
 }
 
 #[test]
@@ -100,5 +100,5 @@ fn conditional_appends_store_each_batch_once_across_kills() {
         .output()
         .unwrap();
     assert!(output.status.success(), "{output:?}");
-    assert!(count(&String::from_utf8_lossy(&output.stdout), " of them repeated") > 0);
+    assert!(summary_count(&String::from_utf8_lossy(&output.stdout), " of them repeated") > 0);
 }

@@ -23,12 +23,12 @@ pub(crate) fn temp_dir() -> TempDir {
 }
 
 /// Mounts an empty disk.
-pub(crate) fn mount_disk() -> Mounted {
+pub(crate) fn mount_disk() -> MountedDisk {
     let dir = temp_dir();
-    let (backing, point) = (dir.path().join("backing"), dir.path().join("point"));
-    for dir in [&backing, &point] {
+    let (backing, mount_point) = (dir.path().join("backing"), dir.path().join("point"));
+    for dir in [&backing, &mount_point] {
         std::fs::create_dir(dir).expect("the directory is new");
     }
-    let disk = Disk::mount(&backing, &point).unwrap_or_else(|error| panic!("{error}"));
-    Mounted { disk, backing, data: point.join("data"), point, _dir: dir }
+    let disk = Disk::mount(&backing, &mount_point).unwrap_or_else(|error| panic!("{error}"));
+    MountedDisk { disk, backing, data: mount_point.join("data"), mount_point, _dir: dir }
 }

@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
-use crate::count;
+use crate::summary_count;
 
 /// Returns a fresh path for the test's temporary files. The devices themselves are in memory.
 fn work(name: &str) -> PathBuf {
@@ -32,10 +32,10 @@ fn run_until_covered(name: &str, args: &[&str], cases: &[&str]) {
     let mut missing = cases.to_vec();
     for _ in 0..6 {
         let done = powercut(args, &work(name));
-        let text = text(&done);
+        let text = format_output(&done);
         assert!(done.status.success(), "{text}");
         println!("{text}");
-        missing.retain(|what| count(&text, &format!(" {what}")) == 0);
+        missing.retain(|what| summary_count(&text, &format!(" {what}")) == 0);
         if missing.is_empty() {
             return;
         }
@@ -52,97 +52,101 @@ fn check_power_cuts_on(fs: &str, runtime: &str) {
         "batches read",
         "partitions recovered",
     ];
-    survive(&format!("{fs}-{runtime}"), &args, &cases);
+    run_until_covered(&format!("{fs}-{runtime}"), &args, &cases);
 }
 
 #[test]
 fn acknowledged_data_survives_power_cuts_on_ext4() {
-    promises_survive_on("ext4", "glommio");
+    check_power_cuts_on("ext4", "glommio");
 }
 
 #[test]
 fn acknowledged_data_survives_power_cuts_on_xfs() {
-    promises_survive_on("xfs", "glommio");
+    check_power_cuts_on("xfs", "glommio");
 }
 
 #[test]
 fn acknowledged_data_survives_power_cuts_on_the_ring_runtime() {
-    promises_survive_on("ext4", "ring");
+    check_power_cuts_on("ext4", "ring");
 }
 
 #[test]
 fn acknowledged_data_survives_power_cuts_without_io_uring() {
-    corelog_testkit::without_io_uring(libc::ENOSYS, || promises_survive_on("ext4", "epoll"));
+    corelog_testkit::without_io_uring(libc::ENOSYS, || check_power_cuts_on("ext4", "epoll"));
 }
 
 fn check_power_cuts_with_journals_on(fs: &str, runtime: &str, seed: &str) {
     let run = ["--runtime", runtime, "run", "--journal", "--fs", fs, "--seed", seed];
     let args = [&run[..], &["--rounds", "2", "--cuts", "6"]].concat();
     let cases = ["unflushed writes", "batches journaled", "laps", "batches replayed"];
-    survive(&format!("journal-{fs}-{runtime}"), &args, &cases);
+    run_until_covered(&format!("journal-{fs}-{runtime}"), &args, &cases);
 }
 
 #[test]
 fn acknowledged_data_survives_power_cuts_with_journals_on_ext4() {
-    promises_survive_with_journals_on("ext4", "glommio", "0");
+    check_power_cuts_with_journals_on("ext4", "glommio", "0");
 }
 
 #[test]
 fn acknowledged_data_survives_power_cuts_with_journals_on_xfs_and_the_ring_runtime() {
-    promises_survive_with_journals_on("xfs", "ring", "4");
+    check_power_cuts_with_journals_on("xfs", "ring", "4");
 }
 
 /// The harness's self-test: if the last flush before each cut is ignored, it must report a lost
 /// acknowledgement, and so must a replay of the saved image.
 #[test]
 fn ignored_flushes_are_detected_and_the_saved_image_reproduces_the_failure() {
-    lost_flushes_are_noticed("lies", &["--lies", "1"]);
+    check_lost_flushes_are_detected("lies", &["--lies", "1"]);
 }
 
 #[test]
 fn ignored_flushes_are_detected_with_journals_too() {
-    lost_flushes_are_noticed("journal-lies", &["--lies", "1", "--journal"]);
+    check_lost_flushes_are_detected("journal-lies", &["--lies", "1", "--journal"]);
 }
 
 fn check_lost_flushes_are_detected(name: &str, options: &[&str]) {
     let work = work(name);
     let done = powercut(&[&["run", "--fs", "ext4", "--cuts", "40"], options].concat(), &work);
-    let report = text(&done);
+    let report = format_output(&done);
     assert_eq!(done.status.code(), Some(1), "{report}");
     assert!(report.contains("guarantee violated"), "{report}");
     assert!(report.contains("which was acknowledged"), "{report}");
     let kept = report.split("corelog-powercut replay ").nth(1).and_then(|rest| rest.lines().next());
     let kept = kept.unwrap_or_else(|| panic!("how to see it again: {report}"));
     let again = powercut(&["replay", kept], &work);
-    assert_eq!(again.status.code(), Some(1), "{}", text(&again));
-    assert!(text(&again).contains("which was acknowledged"), "{}", text(&again));
+    assert_eq!(again.status.code(), Some(1), "{}", format_output(&again));
+    assert!(format_output(&again).contains("which was acknowledged"), "{}", format_output(&again));
 }
 
 fn check_replica_power_cuts_on(fs: &str, seed: &str) {
     let args = ["run", "--replica", "--fs", fs, "--seed", seed, "--rounds", "1", "--cuts", "16"];
     let cases = ["during truncations", "during resets", "incomplete backups", "complete backups"];
-    survive(&format!("replica-{fs}"), &args, &cases);
+    run_until_covered(&format!("replica-{fs}"), &args, &cases);
 }
 
 #[test]
 fn a_replica_and_its_backup_survive_power_cuts_on_ext4() {
-    a_replica_and_its_backup_survive_on("ext4", "0");
+    check_replica_power_cuts_on("ext4", "0");
 }
 
 #[test]
 fn a_replica_and_its_backup_survive_power_cuts_on_xfs() {
-    a_replica_and_its_backup_survive_on("xfs", "1");
+    check_replica_power_cuts_on("xfs", "1");
 }
 
 #[test]
 fn the_replica_checker_detects_ignored_flushes_also_in_a_replay() {
     let work = work("replica-lies");
     let done = powercut(&["run", "--replica", "--fs", "ext4", "--lies", "3"], &work);
-    let report = text(&done);
+    let report = format_output(&done);
     let kept = report.split("corelog-powercut replay ").nth(1).and_then(|rest| rest.lines().next());
     let again = powercut(&["replay", kept.unwrap_or_else(|| panic!("{report}"))], &work);
     for failed in [done, again] {
-        assert_eq!(failed.status.code(), Some(1), "{}", text(&failed));
-        assert!(text(&failed).contains("guarantee violated"), "{}", text(&failed));
+        assert_eq!(failed.status.code(), Some(1), "{}", format_output(&failed));
+        assert!(
+            format_output(&failed).contains("guarantee violated"),
+            "{}",
+            format_output(&failed)
+        );
     }
 }

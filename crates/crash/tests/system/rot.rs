@@ -3,10 +3,10 @@
 use std::path::Path;
 use std::process::Command;
 
-use corelog_crash::rot::{Campaign, Case, Ending, Specimen};
+use corelog_crash::rot::{Campaign, Case, Ending, ReferenceDir};
 use corelog_testkit::campaign_size;
 
-use crate::count;
+use crate::summary_count;
 
 /// Cases that once found a bug, or that a random sample may miss.
 const REGRESSION_CASES: &[&str] = &[
@@ -37,19 +37,20 @@ fn campaign(ending: Ending, name: &str) {
     let _ = std::fs::remove_dir_all(&dir);
     std::fs::create_dir_all(&dir).expect("the target is writable");
     let program = Path::new(env!("CARGO_BIN_EXE_corelog-rot"));
-    let reference = Specimen::make(&dir, ending, false, program).expect("nothing is wrong yet");
+    let reference =
+        ReferenceDir::create(&dir, ending, false, program).expect("nothing is wrong yet");
     let mut campaign = Campaign::new(&reference, dir.join("work"), 1, 1).expect("it can be listed");
-    for case in ALWAYS {
-        campaign.one(case.parse::<Case>().expect("it is a case's name"));
+    for case in REGRESSION_CASES {
+        campaign.run_case(case.parse::<Case>().expect("it is a case's name"));
     }
     // A round has eight cases, or damages one of the engine's own files.
     let rounds = campaign_size(10, 24);
-    campaign.drawn(rounds, None).expect("the specimen can be read");
+    campaign.run_random_cases(rounds, None).expect("the specimen can be read");
     let failures: Vec<String> = campaign.failures().iter().map(ToString::to_string).collect();
     assert!(failures.is_empty(), "{name}: {}", failures.join("\n"));
     // The campaign only proves something if it checked enough cases.
-    let summary = campaign.outcome();
-    assert!(summary.cases > ALWAYS.len() as u64 + 5 * rounds, "{summary:?}");
+    let summary = campaign.summary();
+    assert!(summary.cases > REGRESSION_CASES.len() as u64 + 5 * rounds, "{summary:?}");
     let _ = std::fs::remove_dir_all(&dir);
 }
 
@@ -99,7 +100,8 @@ fn run_with_journals(ending: &str, runtime: &str, rounds: &str) -> String {
     let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
     assert!(output.status.success(), "{stdout}\n{}", String::from_utf8_lossy(&output.stderr));
     assert!(
-        count(&stdout, " batches journaled") > 1_000 && count(&stdout, " laps") >= 5,
+        summary_count(&stdout, " batches journaled") > 1_000
+            && summary_count(&stdout, " laps") >= 5,
         "{stdout}"
     );
     let _ = std::fs::remove_dir_all(&dir);
@@ -107,27 +109,27 @@ fn run_with_journals(ending: &str, runtime: &str, rounds: &str) -> String {
 }
 
 fn check_journal_damage_after_kill(runtime: &str) {
-    let stdout = with_journals("killed", runtime, "24");
-    assert_eq!(count(&stdout, " journals damaged"), 15, "{stdout}");
-    assert!(count(&stdout, " batches replayed") > 100, "{stdout}");
-    assert!(count(&stdout, " with corrupt batches") >= 2, "{stdout}");
-    assert!(count(&stdout, " with read-only partitions") >= 6, "{stdout}");
+    let stdout = run_with_journals("killed", runtime, "24");
+    assert_eq!(summary_count(&stdout, " journals damaged"), 15, "{stdout}");
+    assert!(summary_count(&stdout, " batches replayed") > 100, "{stdout}");
+    assert!(summary_count(&stdout, " with corrupt batches") >= 2, "{stdout}");
+    assert!(summary_count(&stdout, " with read-only partitions") >= 6, "{stdout}");
 }
 
 #[test]
 fn journal_damage_is_always_reported_and_never_served() {
-    journals_of_a_killed_writer("glommio");
+    check_journal_damage_after_kill("glommio");
 }
 
 #[test]
 fn journal_damage_is_always_reported_and_never_served_on_the_ring_runtime() {
-    journals_of_a_killed_writer("ring");
+    check_journal_damage_after_kill("ring");
 }
 
 #[test]
 fn damage_to_a_closed_journal_loses_no_batch() {
-    let stdout = with_journals("clean", "glommio", "4");
-    assert_eq!(count(&stdout, " journals damaged"), 3, "{stdout}");
-    assert_eq!(count(&stdout, " batches replayed"), 0, "{stdout}");
-    assert_eq!(count(&stdout, " with corrupt batches"), 0, "{stdout}");
+    let stdout = run_with_journals("clean", "glommio", "4");
+    assert_eq!(summary_count(&stdout, " journals damaged"), 3, "{stdout}");
+    assert_eq!(summary_count(&stdout, " batches replayed"), 0, "{stdout}");
+    assert_eq!(summary_count(&stdout, " with corrupt batches"), 0, "{stdout}");
 }

@@ -22,7 +22,7 @@ fn a_repair_as_root_keeps_owner_and_mode() {
         chown(&path, Some(1234), Some(5678)).unwrap();
         fs::set_permissions(&path, fs::Permissions::from_mode(mode(&path))).unwrap();
     }
-    dump(with_path(&["repair", "--apply"], &dir)).expect(0);
+    dump(with_path(&["repair", "--apply"], &dir)).expect_exit(0);
     assert!(dir.join("00000000000000000002.log").exists());
     for path in all() {
         let metadata = path.metadata().unwrap();

@@ -48,10 +48,10 @@ impl Capture {
             true => (usize::from(false), usize::from(true)),
             false => (usize::from(true), usize::from(false)),
         };
-        for part in bytes.chunks(SEGMENT) {
+        for part in bytes.chunks(TCP_SEGMENT_BYTES) {
             let ports = [connection.port, SERVER_PORT];
             let (sequence, ack) = (connection.sent[from], connection.sent[to]);
-            let packet = tcp(ports[from], ports[to], sequence, ack, part);
+            let packet = tcp_packet(ports[from], ports[to], sequence, ack, part);
             self.packet(&packet);
             connection.sent[from] += part.len() as u32;
         }

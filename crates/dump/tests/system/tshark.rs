@@ -58,9 +58,9 @@ fn batches_in_exchange(exchange: &Exchange) -> Vec<Batch<'_>> {
     match (exchange.operation, exchange.code) {
         (160, _) => {
             let metadata: [u8; 4] = body[..4].try_into().expect("four bytes");
-            batches(&body[4 + u32::from_le_bytes(metadata) as usize..])
+            parse_batches(&body[4 + u32::from_le_bytes(metadata) as usize..])
         }
-        (2, Some(100)) => batches(&exchange.reply[256 + 16..]),
+        (2, Some(100)) => parse_batches(&exchange.reply[256 + 16..]),
         _ => Vec::new(),
     }
 }
@@ -148,7 +148,7 @@ fn sends_and_polls_of_a_real_client_are_dissected() {
         assert_eq!(request["iggy.operation"], [exchange.operation.to_string()]);
         let code: Vec<String> = exchange.code.iter().map(u64::to_string).collect();
         assert_eq!((&request["iggy.code"], &reply["iggy.code"]), (&code, &code));
-        let batches = carried(exchange);
+        let batches = batches_in_exchange(exchange);
         let (shown, other) = match exchange.operation {
             160 => (request, reply),
             _ => (reply, request),
@@ -169,7 +169,7 @@ fn raw_batches_are_dissected_and_malformed_ones_flagged() {
     let log = Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("../format/tests/vectors/iggy-0.11/partition-0/00000000000000000000.log");
     let log = std::fs::read(log).expect("the recorded segment");
-    let batches = batches(&log);
+    let batches = parse_batches(&log);
     let small: Vec<_> = batches.iter().filter(|batch| batch.bytes().len() < 60_000).collect();
     let mut capture = Capture::new(USER0);
     small.iter().for_each(|batch| capture.packet(batch.bytes()));

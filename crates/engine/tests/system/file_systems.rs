@@ -11,8 +11,8 @@ use corelog::{Ack, Engine, TopicConfig};
 use corelog_testkit::small_disk;
 
 use crate::support::{
-    P, Sent, assert_same, batch, builder, create_topic, fresh_dir, names, partition_dir, poll_all,
-    small_segments,
+    P, SentBatch, assert_same_batches, batch, builder, create_topic, file_names, fresh_dir,
+    partition_dir, poll_all, small_segments,
 };
 
 fn open_engine(dir: &Path) -> Engine {
@@ -27,28 +27,28 @@ fn run_workload(disk: &Path, what: &str) {
         let dir = disk.join(format!("data-{enforce_fsync}"));
         let mut sent = Vec::new();
         for round in 0..3_u64 {
-            let running = engine(&dir);
+            let running = open_engine(&dir);
             let client = running.client();
             if round == 0 {
                 let config = TopicConfig { enforce_fsync, ..small_segments() };
                 create_topic(&client, config);
             }
-            assert_same(P, &sent, &poll_all(&client, P, 0, 1 << 20));
+            assert_same_batches(P, &sent, &poll_all(&client, P, 0, 1 << 20));
             for number in 0..40_u64 {
                 let tag = round << 32 | number;
                 let bytes = batch(tag, 1 + number as u32 % 4, (number as usize * 1_709) % 30_000);
                 let ack = if number % 3 == 0 { Ack::Durable } else { Ack::Written };
                 let appended = client.append_blocking(P, bytes.clone(), ack);
                 let appended = appended.unwrap_or_else(|error| panic!("{what}: {error}"));
-                sent.push(Sent { bytes, appended });
+                sent.push(SentBatch { bytes, appended });
             }
-            assert_same(P, &sent, &poll_all(&client, P, 0, 1 << 20));
+            assert_same_batches(P, &sent, &poll_all(&client, P, 0, 1 << 20));
             match round {
                 1 => drop(running),
                 _ => running.close_blocking().expect("nothing is wrong"),
             }
         }
-        let logs = names(&partition_dir(&dir, P), ".log");
+        let logs = file_names(&partition_dir(&dir, P), ".log");
         assert!(logs.len() > 1, "{what}: segments were rolled: {logs:?}");
     }
 }
@@ -60,7 +60,7 @@ fn test_on_file_system(
 ) {
     let dir = fresh_dir(&format!("file_systems_{}", what.replace(' ', "_")));
     let (disk, mounted) = make(&dir);
-    live(&disk, what);
+    run_workload(&disk, what);
     drop(mounted);
     fs::remove_dir_all(&dir).expect("nothing is mounted in it any more");
 }
@@ -69,7 +69,7 @@ fn test_on_file_system(
 fn the_engine_works_on_ext4_with_both_sector_sizes() {
     for sector in [512, 4096] {
         let make = |dir: &Path| small_disk::on_sectors(dir, "ext4", &[], 400, sector);
-        try_on(&format!("ext4 {sector}"), make);
+        test_on_file_system(&format!("ext4 {sector}"), make);
     }
 }
 
@@ -77,15 +77,15 @@ fn the_engine_works_on_ext4_with_both_sector_sizes() {
 fn the_engine_works_on_xfs_with_both_sector_sizes() {
     for sector in [512, 4096] {
         let make = |dir: &Path| small_disk::on_sectors(dir, "xfs", &[], 400, sector);
-        try_on(&format!("xfs {sector}"), make);
+        test_on_file_system(&format!("xfs {sector}"), make);
     }
 }
 
 #[test]
 fn the_engine_works_on_btrfs_tmpfs_and_overlay() {
-    try_on("btrfs", |dir| small_disk::on_sectors(dir, "btrfs", &[], 400, 4096));
-    try_on("tmpfs", |dir| small_disk::tmpfs(dir, 64));
-    try_on("overlay", |dir| small_disk::overlay(dir, 400));
+    test_on_file_system("btrfs", |dir| small_disk::on_sectors(dir, "btrfs", &[], 400, 4096));
+    test_on_file_system("tmpfs", |dir| small_disk::tmpfs(dir, 64));
+    test_on_file_system("overlay", |dir| small_disk::overlay(dir, 400));
 }
 
 /// Preallocation extends the file's length, because a length that grew with each append would add a
@@ -105,10 +105,14 @@ fn preallocated_space_extends_the_file_and_is_released_on_sealing() {
         let (mut last, mut lengths) = (String::new(), Vec::new());
         for tag in 0..60 {
             client.append_blocking(P, batch(tag, 1, 60_000), Ack::Written).expect("it fits");
-            let all = names(&logs, ".log");
+            let all = file_names(&logs, ".log");
             let (active, sealed) = all.split_last().expect("there is a segment");
             let seen = fs::metadata(logs.join(active)).expect("it is there");
-            assert!(seen.blocks() * 512 <= SEGMENT + BATCH + 4096, "{} blocks", seen.blocks());
+            assert!(
+                seen.blocks() * 512 <= SEGMENT_BYTES + BATCH_BYTES + 4096,
+                "{} blocks",
+                seen.blocks()
+            );
             if *active != last {
                 (last, lengths) = (active.clone(), Vec::new());
             }
@@ -119,7 +123,7 @@ fn preallocated_space_extends_the_file_and_is_released_on_sealing() {
             assert!(!preallocate_segments || lengths.len() <= 2, "{lengths:?}");
             for name in sealed {
                 let seen = fs::metadata(logs.join(name)).expect("it is there");
-                assert_eq!(seen.len() % BATCH, 0, "cut to its batches: {}", seen.len());
+                assert_eq!(seen.len() % BATCH_BYTES, 0, "cut to its batches: {}", seen.len());
                 assert!(seen.blocks() * 512 <= seen.len() + 8192, "{} blocks", seen.blocks());
             }
         }

@@ -10,7 +10,7 @@ use corelog::{Ack, Limits, PartitionId, TopicConfig};
 use corelog_testkit::small_disk;
 use corelog_testkit::wait::LIMIT;
 
-use crate::support::{batch, builder, create_topic, fresh_dir, small, small_segments};
+use crate::support::{batch, builder, create_topic, fresh_dir, small_limits, small_segments};
 
 fn fsfreeze(flag: &str, disk: &Path) {
     assert!(Command::new("fsfreeze").arg(flag).arg(disk).status().unwrap().success());
@@ -23,16 +23,17 @@ fn partitions_on_a_frozen_file_system_do_not_block_other_partitions() {
     let ((disk, _mounted), data) = (small_disk::ext4(&dir, 64), dir.join("data"));
     fs::create_dir_all(data.join("streams/0/topics")).unwrap();
     symlink(&disk, data.join("streams/0/topics/0")).unwrap();
-    let engine = builder(&data, 1).limits(Limits { active_files: 200, ..small() }).open().unwrap();
+    let engine =
+        builder(&data, 1).limits(Limits { active_files: 200, ..small_limits() }).open().unwrap();
     let client = engine.client();
-    create_topic(&client, TopicConfig { partitions: FROZEN, ..TopicConfig::default() });
+    create_topic(&client, TopicConfig { partitions: FROZEN_PARTITIONS, ..TopicConfig::default() });
     create_topic(&client, small_segments());
     let send =
         |number| client.append(PartitionId::new(0, 0, number), batch(0, 1, 100), Ack::Written);
     // Half of them will hang in a write, and the others in an allocation.
-    (0..FROZEN / 2).for_each(|number| _ = send(number).wait().unwrap());
+    (0..FROZEN_PARTITIONS / 2).for_each(|number| _ = send(number).wait().unwrap());
     fsfreeze("--freeze", &disk);
-    let hung: Vec<_> = (0..FROZEN).map(send).collect();
+    let hung: Vec<_> = (0..FROZEN_PARTITIONS).map(send).collect();
     let ((done, ended), other) = (mpsc::channel(), client.clone());
     std::thread::spawn(move || {
         for tag in 0..40 {

@@ -10,17 +10,22 @@ use corelog_testkit::wait::until;
 use rustix::fs::{FallocateFlags, fallocate};
 
 use crate::support::{
-    P, Sent, assert_same, batch, fresh_dir, partition_dir, poll_all, reopened, with_topic,
+    P, SentBatch, assert_same_batches, batch, fresh_dir, open_with_topic, partition_dir, poll_all,
+    reopen_clean,
 };
 
-fn append(client: &Client, tag: u64, ack: Ack) -> Result<Sent, AppendError> {
+fn append(client: &Client, tag: u64, ack: Ack) -> Result<SentBatch, AppendError> {
     let bytes = batch(tag, 1, 60_000);
     let appended = client.append_blocking(P, bytes.clone(), ack)?;
-    Ok(Sent { bytes, appended })
+    Ok(SentBatch { bytes, appended })
 }
 
 /// Appends until an append is refused, and returns the error.
-fn append_until_refused(client: &Client, sent: &mut Vec<Sent>, ack: Ack) -> storage::AppendError {
+fn append_until_refused(
+    client: &Client,
+    sent: &mut Vec<SentBatch>,
+    ack: Ack,
+) -> storage::AppendError {
     for tag in sent.len() as u64..10_000 {
         match append(client, tag, ack) {
             Ok(one) => sent.push(one),
@@ -44,7 +49,7 @@ fn appends_fail_on_a_full_disk_and_resume_without_reopening() {
             preallocate_segments: enforce_fsync,
             ..TopicConfig::default()
         };
-        let (engine, client) = with_topic(&data, 1, config);
+        let (engine, client) = open_with_topic(&data, 1, config);
         let mut sent = Vec::new();
         for tag in 0..10 {
             sent.push(append(&client, tag, Ack::Written).expect("there is room"));
@@ -54,16 +59,16 @@ fn appends_fail_on_a_full_disk_and_resume_without_reopening() {
             let refused = append_until_refused(&client, &mut sent, Ack::Written);
             assert!(matches!(refused, storage::AppendError::StorageFull(_)), "{refused}");
             assert!(refused.to_string().contains("streams"), "it says where: {refused}");
-            assert_same(P, &sent, &poll_all(&client, P, 0, 1 << 20));
+            assert_same_batches(P, &sent, &poll_all(&client, P, 0, 1 << 20));
         }
         fs::remove_file(&filler).expect("it is there");
         for tag in 1_000..1_060 {
             sent.push(append(&client, tag, Ack::Durable).expect("space is back"));
         }
-        assert_same(P, &sent, &poll_all(&client, P, 0, 1 << 20));
+        assert_same_batches(P, &sent, &poll_all(&client, P, 0, 1 << 20));
         engine.close_blocking().expect("nothing is wrong");
-        let (engine, client) = reopened(&data, 1);
-        assert_same(P, &sent, &poll_all(&client, P, 0, 1 << 20));
+        let (engine, client) = reopen_clean(&data, 1);
+        assert_same_batches(P, &sent, &poll_all(&client, P, 0, 1 << 20));
         engine.close_blocking().expect("nothing is wrong");
     }
 }
@@ -77,7 +82,7 @@ fn a_failed_write_poisons_the_partition_until_it_is_reopened() {
         let (disk, _mounted) = small_disk::ext4(&dir, 24);
         let data = disk.join("data");
         let config = TopicConfig { enforce_fsync, ..TopicConfig::default() };
-        let (engine, client) = with_topic(&data, 1, config);
+        let (engine, client) = open_with_topic(&data, 1, config);
         let mut sent = Vec::new();
         for tag in 0..20 {
             let ack = if tag % 2 == 0 { Ack::Written } else { Ack::Durable };
@@ -94,7 +99,7 @@ fn a_failed_write_poisons_the_partition_until_it_is_reopened() {
         let storage::AppendError::Poisoned(fault) = &refused else { panic!("{refused}") };
         assert!(fault.to_string().contains(log.to_str().expect("UTF-8")), "{fault}");
         assert_eq!(sent.len(), 20);
-        assert_same(P, &sent, &poll_all(&client, P, 0, 1 << 20));
+        assert_same_batches(P, &sent, &poll_all(&client, P, 0, 1 << 20));
         assert!(append(&client, 99, Ack::Appended).is_err());
         let still = client.reopen_partition_blocking(P);
         assert!(still.is_err(), "it cannot be recovered while writes are refused");
@@ -102,12 +107,12 @@ fn a_failed_write_poisons_the_partition_until_it_is_reopened() {
 
         let report = client.reopen_partition_blocking(P).expect("writes work again");
         assert_eq!(report.damage, []);
-        assert_same(P, &sent, &poll_all(&client, P, 0, 1 << 20));
+        assert_same_batches(P, &sent, &poll_all(&client, P, 0, 1 << 20));
         sent.push(append(&client, 1_000, Ack::Durable).expect("it takes appends"));
-        assert_same(P, &sent, &poll_all(&client, P, 0, 1 << 20));
+        assert_same_batches(P, &sent, &poll_all(&client, P, 0, 1 << 20));
         engine.close_blocking().expect("nothing is wrong any more");
-        let (engine, client) = reopened(&data, 1);
-        assert_same(P, &sent, &poll_all(&client, P, 0, 1 << 20));
+        let (engine, client) = reopen_clean(&data, 1);
+        assert_same_batches(P, &sent, &poll_all(&client, P, 0, 1 << 20));
         engine.close_blocking().expect("nothing is wrong");
     }
 }
@@ -118,7 +123,7 @@ fn an_engine_starts_reads_and_deletes_on_a_full_disk() {
         let dir = fresh_dir(&format!("start_full_{kind}"));
         let (disk, _mounted) = small_disk::on_sectors(&dir, kind, &[], mib, 512);
         let data = disk.join("data");
-        let (engine, client) = with_topic(&data, 1, TopicConfig::default());
+        let (engine, client) = open_with_topic(&data, 1, TopicConfig::default());
         let manifest = partition_dir(&data, P).join("manifest");
         let first_mark = fs::read(&manifest).unwrap();
         let sent: Vec<_> =
@@ -131,7 +136,7 @@ fn an_engine_starts_reads_and_deletes_on_a_full_disk() {
         fill(&disk.join("filler"));
         let engine = crate::support::builder(&data, 1).open().unwrap();
         let client = engine.client();
-        assert_same(P, &sent, &poll_all(&client, P, 0, 1 << 20));
+        assert_same_batches(P, &sent, &poll_all(&client, P, 0, 1 << 20));
         fill(&disk.join("more"));
         client
             .catalog()
@@ -147,7 +152,7 @@ fn an_engine_starts_reads_and_deletes_on_a_full_disk() {
 #[test]
 fn a_segment_may_outgrow_the_free_space_of_xfs() {
     let (disk, _mounted) = small_disk::on_sectors(&fresh_dir("xfs_space"), "xfs", &[], 320, 512);
-    let (_engine, client) = with_topic(&disk.join("data"), 1, TopicConfig::default());
+    let (_engine, client) = open_with_topic(&disk.join("data"), 1, TopicConfig::default());
     let bytes = batch(1, 1, 1 << 20);
     while client.append_blocking(P, bytes.clone(), Ack::Written).is_ok() {}
     let left = rustix::fs::statvfs(&disk).unwrap();
@@ -163,7 +168,7 @@ fn every_step_that_frees_space_works_without_space() {
         let (disk, _mounted) = small_disk::on_sectors(&dir, kind, &[], mib, 512);
         let config =
             TopicConfig { partitions: 3, segment_bytes: 1 << 20, ..TopicConfig::default() };
-        let (engine, client) = with_topic(&disk.join("data"), 1, config);
+        let (engine, client) = open_with_topic(&disk.join("data"), 1, config);
         let catalog = client.catalog();
         // This creates the trash, so that later directories can be moved there.
         catalog.purge_topic(0, 0).wait().unwrap();
@@ -200,7 +205,7 @@ fn every_step_that_frees_space_works_without_space() {
         catalog.remove_partitions(0, 0, 1).wait().unwrap();
         // After a restart the partitions have no preallocated space, which closing them would release.
         engine.close_blocking().unwrap();
-        let (_engine, client) = reopened(&disk.join("data"), 1);
+        let (_engine, client) = reopen_clean(&disk.join("data"), 1);
         let catalog = client.catalog();
         take_all();
         catalog.purge_topic(0, 0).wait().unwrap();

@@ -7,7 +7,7 @@ use corelog::{Ack, TopicConfig};
 use corelog_testkit::small_disk;
 use corelog_testkit::wait::until;
 
-use crate::support::{P, batch, fresh_dir, with_topic};
+use crate::support::{P, batch, fresh_dir, open_with_topic};
 
 /// Longer than every periodic task of a shard.
 const IDLE_INTERVAL: Duration = Duration::from_secs(3);
@@ -17,13 +17,13 @@ fn an_idle_engine_does_no_io() {
     let dir = fresh_dir("idle_io");
     let eager = ["-E", "lazy_itable_init=0,lazy_journal_init=0"];
     let (point, disk) = small_disk::on_sectors(&dir, "ext4", &eager, 64, 512);
-    let (_engine, client) = with_topic(&point.join("data"), 2, TopicConfig::default());
+    let (_engine, client) = open_with_topic(&point.join("data"), 2, TopicConfig::default());
     client.append_blocking(P, batch(1, 1, 100), Ack::Durable).unwrap();
     // The durable mark is stored in the background after the append.
     let requests = || {
         small_disk::run(Command::new("sync").arg("-f").arg(&point));
         let before = disk.requests();
-        std::thread::sleep(IDLE);
+        std::thread::sleep(IDLE_INTERVAL);
         (before, disk.requests())
     };
     until("an interval without requests", requests, |(before, after)| before == after);

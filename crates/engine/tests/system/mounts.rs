@@ -11,8 +11,8 @@ use corelog::{Ack, Client, PartitionId, Poll, TopicConfig};
 use corelog_testkit::small_disk::{self, refuse_writes};
 
 use crate::support::{
-    P, Sent, assert_same, batch, builder, create_topic, fresh_dir, names, partition_dir, poll_all,
-    reopened, with_topic,
+    P, SentBatch, assert_same_batches, batch, builder, create_topic, file_names, fresh_dir,
+    open_with_topic, partition_dir, poll_all, reopen_clean,
 };
 
 const CONSUMER: ConsumerKey = ConsumerKey { kind: ConsumerKind::Consumer, id: 1 };
@@ -22,8 +22,8 @@ struct ReadOnlyMount {
     dir: PathBuf,
 }
 
-impl ReadOnly {
-    fn mount(dir: PathBuf) -> ReadOnly {
+impl ReadOnlyMount {
+    fn mount(dir: PathBuf) -> ReadOnlyMount {
         let mount = |arguments: &[&str]| {
             let status = Command::new("mount").args(arguments).arg(&dir).status();
             let mounted = status.is_ok_and(|status| status.success());
@@ -31,13 +31,13 @@ impl ReadOnly {
         };
         let path = dir.to_str().expect("the target directory is UTF-8");
         mount(&["--bind", path]);
-        let mounted = ReadOnly { dir: dir.clone() };
+        let mounted = ReadOnlyMount { dir: dir.clone() };
         mount(&["-o", "remount,bind,ro"]);
         mounted
     }
 }
 
-impl Drop for ReadOnly {
+impl Drop for ReadOnlyMount {
     fn drop(&mut self) {
         let _ = Command::new("umount").arg(&self.dir).status();
     }
@@ -46,7 +46,7 @@ impl Drop for ReadOnly {
 #[test]
 fn a_read_only_directory_is_served_and_takes_changes_when_it_is_writable_again() {
     let dir = fresh_dir("read_only");
-    let (engine, client) = with_topic(&dir, 1, TopicConfig::default());
+    let (engine, client) = open_with_topic(&dir, 1, TopicConfig::default());
     client.append_blocking(P, batch(1, 1, 1), Ack::Durable).expect("it fits");
     engine.close_blocking().expect("nothing is wrong");
     // A backup has no lock file either.
@@ -76,7 +76,7 @@ fn a_read_only_directory_is_served_and_takes_changes_when_it_is_writable_again()
     client.append_blocking(P, batch(2, 1, 1), Ack::Durable).unwrap();
     client.catalog().create_stream("later").wait().unwrap();
     engine.close_blocking().unwrap();
-    let (_engine, client) = reopened(&dir, 1);
+    let (_engine, client) = reopen_clean(&dir, 1);
     assert!(client.catalog().stream("later").is_some());
     assert_eq!(client.poll_blocking(P, Poll::first()).unwrap().messages(), 2);
 }
@@ -106,7 +106,7 @@ fn an_aborted_ext4_is_polled_and_backed_up_after_a_reopening_and_a_restart() {
             let bytes = batch(tag, 1, 100);
             client
                 .append_blocking(P, bytes.clone(), Ack::Durable)
-                .map(|appended| Sent { bytes, appended })
+                .map(|appended| SentBatch { bytes, appended })
         };
         let sent: Vec<_> = (0..5).map(|tag| append(tag).unwrap()).collect();
         refuse_writes(&manifest, false);
@@ -114,7 +114,7 @@ fn an_aborted_ext4_is_polled_and_backed_up_after_a_reopening_and_a_restart() {
         mounted.abort();
         assert!(append(5).is_err());
         let check = |client: &Client| {
-            assert_same(P, &sent, &poll_all(client, P, 0, 1 << 20));
+            assert_same_batches(P, &sent, &poll_all(client, P, 0, 1 << 20));
             assert!(
                 client.poll_blocking(PartitionId::new(0, 0, 1), Poll::first()).unwrap().is_empty()
             );
@@ -122,7 +122,7 @@ fn an_aborted_ext4_is_polled_and_backed_up_after_a_reopening_and_a_restart() {
         let check_with_backup = |client: &Client, name: &str| {
             check(client);
             client.backup(dir.join(name)).wait().unwrap();
-            let (_copy, client) = reopened(&dir.join(name), 1);
+            let (_copy, client) = reopen_clean(&dir.join(name), 1);
             check(&client);
         };
         client.reopen_partition_blocking(P).unwrap_err();
@@ -150,7 +150,7 @@ fn a_partly_failed_purge_is_reported_and_completed_later() {
     let dir = fresh_dir("emptying_fails");
     let (disk, _mounted) = small_disk::ext4(&dir, 24);
     let data = disk.join("data");
-    let (engine, client) = with_topic(&data, 1, TopicConfig::default());
+    let (engine, client) = open_with_topic(&data, 1, TopicConfig::default());
     for tag in 0..5 {
         client.append_blocking(P, batch(tag, 1, 100), Ack::Durable).expect("it fits");
     }
@@ -176,7 +176,7 @@ fn a_partly_failed_purge_is_reported_and_completed_later() {
     let appended = client.append_blocking(P, batch(9, 1, 9), Ack::Durable).expect("it fits");
     assert_eq!(appended.base_offset, 0);
     engine.close_blocking().expect("nothing is wrong");
-    let (engine, client) = reopened(&data, 1);
+    let (engine, client) = reopen_clean(&data, 1);
     assert_eq!(client.poll_blocking(P, Poll::first()).expect("it is served").messages(), 1);
     // It also works without a restart, even though the failed purges create incarnations that never
     // get a directory.
@@ -196,13 +196,13 @@ fn a_topic_linked_to_another_file_system_can_be_purged_and_deleted() {
     let ((disk, _mounted), data) = (small_disk::ext4(&dir, 24), dir.join("data"));
     fs::create_dir_all(data.join("streams/0/topics")).unwrap();
     symlink(&disk, data.join("streams/0/topics/0")).unwrap();
-    let (engine, client) = with_topic(&data, 1, TopicConfig::default());
+    let (engine, client) = open_with_topic(&data, 1, TopicConfig::default());
     client.append_blocking(P, batch(1, 1, 1), Ack::Written).unwrap();
     client.catalog().purge_topic(0, 0).wait().unwrap();
     drop(engine);
-    let (_engine, client) = reopened(&data, 1);
+    let (_engine, client) = reopen_clean(&data, 1);
     assert!(client.poll_blocking(P, Poll::first()).unwrap().is_empty());
     client.catalog().delete_topic(0, 0).wait().unwrap();
     assert!(!data.join("streams/0/topics/0").is_symlink());
-    assert_eq!(names(&disk.join("partitions"), "").len(), 2, "both logs are left");
+    assert_eq!(file_names(&disk.join("partitions"), "").len(), 2, "both logs are left");
 }

@@ -10,7 +10,7 @@ use corelog::{Ack, TopicConfig};
 use corelog_testkit::fuse::{Answer, Disk, Op, Rule};
 use corelog_testkit::small_disk;
 
-use crate::support::{P, Sent, assert_same, batch, builder, fresh_dir, poll_all};
+use crate::support::{P, SentBatch, assert_same_batches, batch, builder, fresh_dir, poll_all};
 
 /// ext4 with `data=journal` accepts O_DIRECT and buffers the writes, as btrfs does on some kernels.
 #[test]
@@ -68,17 +68,17 @@ fn missing_direct_io_is_an_error_or_a_reported_fallback() {
         let bytes = batch(tag, 2, 20_000);
         let ack = if tag % 3 == 0 { Ack::Durable } else { Ack::Written };
         let appended = client.append_blocking(P, bytes.clone(), ack).expect("it fits");
-        Sent { bytes, appended }
+        SentBatch { bytes, appended }
     };
     let sent: Vec<_> = (0..60).map(append).collect();
-    assert_same(P, &sent, &poll_all(&client, P, 0, 1 << 20));
+    assert_same_batches(P, &sent, &poll_all(&client, P, 0, 1 << 20));
     let stats = client.stats_blocking().expect("it is open");
     assert!(!stats.direct_io, "and the statistics say so");
     engine.close_blocking().expect("nothing is wrong");
 
     let engine = preferred().expect("it opens again");
     assert!(engine.opened().not_clean.is_empty(), "{:?}", engine.opened());
-    assert_same(P, &sent, &poll_all(&engine.client(), P, 0, 1 << 20));
+    assert_same_batches(P, &sent, &poll_all(&engine.client(), P, 0, 1 << 20));
     engine.close_blocking().expect("nothing is wrong");
     drop(mounted);
 }

@@ -8,7 +8,9 @@ use corelog_format::{HeaderValue, OptionsBuilder};
 use corelog_testkit::small_disk::{self, Mounted};
 use corelog_testkit::wait::until;
 
-use crate::support::{P, batch, batches, fresh_dir, small_segments, until_trash_has, with_topic};
+use crate::support::{
+    P, batch, batches, fresh_dir, open_with_topic, small_segments, until_trash_has,
+};
 
 /// The number of batches per partition, which fills more than ten segments.
 const BATCHES: u64 = 180;
@@ -22,9 +24,9 @@ struct TestDisk {
     _mounted: Mounted,
 }
 
-fn mount_disk(name: &str) -> Disk {
-    let (point, mounted) = small_disk::ext4(&fresh_dir(name), 128);
-    Disk { data: point.join("data"), point, _mounted: mounted }
+fn mount_disk(name: &str) -> TestDisk {
+    let (mount_point, mounted) = small_disk::ext4(&fresh_dir(name), 128);
+    TestDisk { data: mount_point.join("data"), mount_point, _mounted: mounted }
 }
 
 fn free_bytes(point: &Path) -> u64 {
@@ -35,7 +37,7 @@ fn free_bytes(point: &Path) -> u64 {
 /// Waits until at least `bytes` are free.
 #[track_caller]
 fn until_free(point: &Path, bytes: u64, what: &str) {
-    until(&format!("{what}: {bytes} free bytes"), || free(point), |free| *free >= bytes);
+    until(&format!("{what}: {bytes} free bytes"), || free_bytes(point), |free| *free >= bytes);
 }
 
 fn fill(client: &Client, id: PartitionId) {
@@ -47,9 +49,9 @@ fn fill(client: &Client, id: PartitionId) {
 
 /// Opens an engine with a topic of `partitions` partitions. Fills and reads each partition, so that
 /// its files are open.
-fn open_filled(disk: &Disk, partitions: u32) -> (Engine, Client) {
+fn open_filled(disk: &TestDisk, partitions: u32) -> (Engine, Client) {
     let config = TopicConfig { partitions, ..small_segments() };
-    let (engine, client) = with_topic(&disk.data, 1, config);
+    let (engine, client) = open_with_topic(&disk.data, 1, config);
     for partition in 0..partitions {
         let id = PartitionId { partition, ..P };
         fill(&client, id);
@@ -72,51 +74,51 @@ fn lease_first_records(client: &Client) -> (Records, Vec<Vec<u8>>) {
 
 #[test]
 fn deleted_and_expired_segments_free_their_space() {
-    let disk = disk("space_segments");
-    let (engine, client) = filled(&disk, 1);
-    let before = free(&disk.point);
-    let (records, bytes) = lent(&client);
+    let disk = mount_disk("space_segments");
+    let (engine, client) = open_filled(&disk, 1);
+    let before = free_bytes(&disk.mount_point);
+    let (records, bytes) = lease_first_records(&client);
     let deleted = client.delete_segments(P, 5).wait().expect("nothing is wrong");
     assert_eq!(deleted.segments, 5);
     assert_eq!(batches(&records), bytes, "what is lent out stays as it was");
     drop(records);
-    until_free(&disk.point, before + (5 << 20), "deleted segments");
+    until_free(&disk.mount_point, before + (5 << 20), "deleted segments");
 
-    let before = free(&disk.point);
+    let before = free_bytes(&disk.mount_point);
     let mut patch = OptionsBuilder::new();
     patch.push("message_expiry", HeaderValue::String("1us")).expect("it fits");
     client.catalog().update_topic(0, 0, "0", &patch.block()).wait().expect("it may be changed");
-    until_free(&disk.point, before + (4 << 20), "what is old");
+    until_free(&disk.mount_point, before + (4 << 20), "what is old");
     engine.close_blocking().expect("nothing is wrong");
 }
 
 #[test]
 fn purging_or_deleting_partitions_topics_and_streams_frees_their_space() {
-    let disk = disk("space_topics");
-    let (engine, client) = filled(&disk, 3);
+    let disk = mount_disk("space_topics");
+    let (engine, client) = open_filled(&disk, 3);
     let catalog = client.catalog();
-    let full = free(&disk.point);
-    let (records, bytes) = lent(&client);
+    let full = free_bytes(&disk.mount_point);
+    let (records, bytes) = lease_first_records(&client);
     catalog.remove_partitions(0, 0, 1).wait().expect("there are three");
-    until_free(&disk.point, full + MUCH, "a partition that was removed");
+    until_free(&disk.mount_point, full + TEN_SEGMENTS, "a partition that was removed");
     catalog.purge_topic(0, 0).wait().expect("it is there");
     assert_eq!(batches(&records), bytes, "what is lent out stays as it was");
     drop(records);
-    until_free(&disk.point, full + 3 * MUCH, "a topic that was emptied");
+    until_free(&disk.mount_point, full + 3 * TEN_SEGMENTS, "a topic that was emptied");
 
     fill(&client, P);
-    let full = free(&disk.point);
-    let (records, bytes) = lent(&client);
+    let full = free_bytes(&disk.mount_point);
+    let (records, bytes) = lease_first_records(&client);
     catalog.delete_topic(0, 0).wait().expect("it is there");
     assert_eq!(batches(&records), bytes, "what is lent out stays as it was");
     drop(records);
-    until_free(&disk.point, full + MUCH, "a topic that was deleted");
+    until_free(&disk.mount_point, full + TEN_SEGMENTS, "a topic that was deleted");
 
     crate::support::create_topic(&client, small_segments());
     fill(&client, P);
-    let full = free(&disk.point);
+    let full = free_bytes(&disk.mount_point);
     catalog.delete_stream(0).wait().expect("it is there");
-    until_free(&disk.point, full + MUCH, "a stream that was deleted");
+    until_free(&disk.mount_point, full + TEN_SEGMENTS, "a stream that was deleted");
     assert!(!disk.data.join("streams/0").exists());
     // Wait before closing, because a close interrupts the emptying of the trash.
     until_trash_has(&disk.data, 0);

@@ -9,7 +9,9 @@ use corelog::{Ack, TopicConfig};
 use corelog_testkit::small_disk::{self, Mounted};
 use corelog_testkit::wait::until;
 
-use crate::support::{P, Sent, assert_same, batch, builder, create_topic, fresh_dir, poll_all};
+use crate::support::{
+    P, SentBatch, assert_same_batches, batch, builder, create_topic, fresh_dir, poll_all,
+};
 
 /// Enough appends for the automatic selection to complete a trial of all sync methods.
 const APPENDS: u64 = 400;
@@ -43,14 +45,14 @@ fn check_all_sync_methods(
             let append = |tag| {
                 let bytes = batch(tag, 1, 100);
                 let appended = client.append_blocking(P, bytes.clone(), Ack::Durable).unwrap();
-                Sent { bytes, appended }
+                SentBatch { bytes, appended }
             };
             let sent: Vec<_> = (0..APPENDS).map(append).collect();
             let flushed = disk.requests()[2] - before;
             crash(disk);
             drop((client, engine));
             disk.remount();
-            assert_same(P, &sent, &poll_all(&open().client(), P, 0, 1 << 20));
+            assert_same_batches(P, &sent, &poll_all(&open().client(), P, 0, 1 << 20));
             assert!(flushes.contains(&flushed), "{flushed} flushes for {APPENDS} appends");
         }
     }
@@ -60,23 +62,25 @@ fn check_journalling_file_system(kind: &str, options: &[&str]) {
     let dir = fresh_dir(&format!("sync_methods_{kind}"));
     let (point, disk) = small_disk::on_sectors(&dir, kind, options, 400, 512);
     assert_eq!(SyncMethod::safe_at(&point), SyncMethod::ALL);
-    check(&disk, ONE_FLUSH_EACH, Mounted::cut_power, |case| point.join(case));
+    check_all_sync_methods(&disk, ONE_FLUSH_EACH, Mounted::cut_power, |case| point.join(case));
 }
 
 fn check_stacked_file_system(name: &str, mount: fn(&Path, u64) -> (PathBuf, Mounted)) {
     let (point, disk) = mount(&fresh_dir(name), 400);
-    check(&disk, ANY_FLUSHES_EACH, Mounted::cut_power, |case| point.join(case));
+    check_all_sync_methods(&disk, AT_LEAST_ONE_FLUSH_EACH, Mounted::cut_power, |case| {
+        point.join(case)
+    });
     assert_eq!(SyncMethod::safe_at(&point), [SyncMethod::WriteThenSync]);
 }
 
 #[test]
 fn on_ext4_a_durable_append_costs_one_flush() {
-    check_journalled("ext4", &["-O", "has_journal"]);
+    check_journalling_file_system("ext4", &["-O", "has_journal"]);
 }
 
 #[test]
 fn on_xfs_a_durable_append_costs_one_flush() {
-    check_journalled("xfs", &[]);
+    check_journalling_file_system("xfs", &[]);
 }
 
 #[test]
@@ -92,7 +96,11 @@ fn by_default_a_lone_append_becomes_durable_without_a_flush() {
     disk.cut_power();
     drop((client, engine));
     disk.remount();
-    assert_same(P, &[Sent { bytes, appended }], &poll_all(&open().client(), P, 0, 1 << 20));
+    assert_same_batches(
+        P,
+        &[SentBatch { bytes, appended }],
+        &poll_all(&open().client(), P, 0, 1 << 20),
+    );
 }
 
 /// Few kernels can shut a btrfs down, so only the flushes show durability.
@@ -100,24 +108,24 @@ fn by_default_a_lone_append_becomes_durable_without_a_flush() {
 fn on_btrfs_every_durable_append_is_flushed() {
     let (point, disk) = small_disk::on_sectors(&fresh_dir("sync_btrfs"), "btrfs", &[], 800, 4096);
     assert_eq!(SyncMethod::safe_at(&point), [SyncMethod::WriteThenSync]);
-    check(&disk, ANY_FLUSHES_EACH, |_| (), |case| point.join(case));
+    check_all_sync_methods(&disk, AT_LEAST_ONE_FLUSH_EACH, |_| (), |case| point.join(case));
 }
 
 #[test]
 fn on_an_overlay_durable_appends_survive_a_power_cut() {
-    check_stacked("sync_methods_overlay", small_disk::overlay);
+    check_stacked_file_system("sync_methods_overlay", small_disk::overlay);
 }
 
 #[test]
 fn on_fuse_durable_appends_survive_a_power_cut() {
-    check_stacked("sync_methods_fuse", small_disk::fuse_overlay);
+    check_stacked_file_system("sync_methods_fuse", small_disk::fuse_overlay);
 }
 
 #[test]
 fn on_fuse_below_another_file_system_durable_appends_survive_a_power_cut() {
     let dir = fresh_dir("sync_methods_linked");
     let (point, disk) = small_disk::fuse_overlay(&dir, 400);
-    check(&disk, ANY_FLUSHES_EACH, Mounted::cut_power, |case| {
+    check_all_sync_methods(&disk, AT_LEAST_ONE_FLUSH_EACH, Mounted::cut_power, |case| {
         let (data, streams) = (dir.join(case), point.join(case));
         builder(&data, 1).open().unwrap().close_blocking().unwrap();
         let _ = std::fs::remove_dir(data.join("streams"));

@@ -66,7 +66,7 @@ impl Trace {
     }
 
     /// Returns the calls so far, and clears the trace.
-    fn take(&self) -> Vec<Call> {
+    fn take(&self) -> Vec<TracedCall> {
         let text = fs::read_to_string(self.instance.join("trace")).unwrap();
         self.write("trace", "");
         let (mut calls, mut last_sync_by_thread) = (Vec::new(), HashMap::new());
@@ -110,7 +110,7 @@ impl Drop for Trace {
 
 /// Panics if an acknowledgement relied on `O_DSYNC` for new blocks. Returns the number of
 /// acknowledgements that needed no fdatasync.
-fn check_dsync_rule(calls: &[Call], runtime: Runtime) -> usize {
+fn check_dsync_rule(calls: &[TracedCall], runtime: Runtime) -> usize {
     let (mut unsynced, mut synced) = (HashSet::new(), HashSet::new());
     let (mut has_overwritten, mut has_synced, mut fast) = (false, false, 0);
     for (index, call) in calls.iter().enumerate() {
@@ -170,7 +170,7 @@ fn check_runtime(runtime: Runtime) {
             trace.write("trace_marker", "stored");
         }
         engine.close_blocking().unwrap();
-        let fast = check(&trace.take(), runtime);
+        let fast = check_dsync_rule(&trace.take(), runtime);
         if matches!(method, Some(SyncMethod::Dsync | SyncMethod::Thread)) {
             // The journal's pre-zeroed area begins 32 blocks after its first group, so the first
             // appends need an fdatasync.

@@ -8,22 +8,25 @@ use corelog_testkit::small_disk;
 use corelog_testkit::wait::until;
 use corelog_tier::Store;
 
-use support::{P, Place, append, check, create, status, until_current, until_evicted, with_client};
+use support::{
+    Fixture, P, append, assert_messages, create_orders, open_with_client, tier_status,
+    until_evicted, until_published,
+};
 
 #[test]
 fn tiering_can_be_enabled_on_a_full_disk_and_frees_it_without_an_append() {
-    let fixture = Place::new();
+    let fixture = Fixture::new();
     let (disk, _mounted) =
         small_disk::on_sectors(&fixture.path(""), "ext4", &["-m0", "-b4096"], 48, 512);
-    let (engine, client) = with_client(fixture.builder("disk/data"));
-    create(&client, 1, 1 << 20);
+    let (engine, client) = open_with_client(fixture.builder("disk/data"));
+    create_orders(&client, 1, 1 << 20);
     append(&client, P, 0..13, 1);
     engine.close_blocking().unwrap();
     small_disk::fill(&disk.join("filler"));
     let tier = fixture.tier().local_bytes(1 << 30);
-    let (_engine, client) = with_client(fixture.builder("disk/data").tier(tier));
+    let (_engine, client) = open_with_client(fixture.builder("disk/data").tier(tier));
     until_evicted(&client, 3);
-    check(&client, P, 0..13, 1);
+    assert_messages(&client, P, 0..13, 1);
     client.catalog().create_stream("more").wait().unwrap();
     let exist = || ["tier-owner", "catalog.tier"].map(|it| disk.join("data").join(it).exists());
     until("the owner and the catalog are recorded", exist, |exist| *exist == [true; 2]);
@@ -32,11 +35,11 @@ fn tiering_can_be_enabled_on_a_full_disk_and_frees_it_without_an_append() {
 #[test]
 fn deleting_a_topic_frees_a_full_tier_directory() {
     for restarts in [false, true] {
-        let mut fixture = Place::new();
+        let mut fixture = Fixture::new();
         let (disk, _mounted) = small_disk::tmpfs(&fixture.path(""), 8);
         fixture.store = Store::open(disk.join("cold").to_str().unwrap()).unwrap();
         let (mut engine, mut client) = fixture.open("data");
-        create(&client, 1, 1 << 20);
+        create_orders(&client, 1, 1 << 20);
         append(&client, P, 0..9, 1);
         until_evicted(&client, 2);
         let incarnation = fixture.incarnations()[0];
@@ -47,20 +50,20 @@ fn deleting_a_topic_frees_a_full_tier_directory() {
         }
         client.catalog().delete_topic("shop", "orders").wait().unwrap();
         fixture.until_objects(incarnation, 1);
-        until_current(&client);
-        assert!(fixture.incarnations().is_empty() && status(&client).errors > 0);
+        until_published(&client);
+        assert!(fixture.incarnations().is_empty() && tier_status(&client).errors > 0);
         engine.close_blocking().unwrap();
     }
 }
 
 #[test]
 fn an_active_segment_is_evicted_before_a_small_disk_fills_up() {
-    let fixture = Place::new();
+    let fixture = Fixture::new();
     let _mounted = small_disk::on_sectors(&fixture.path(""), "ext4", &["-m0", "-b4096"], 48, 512);
     let tier = fixture.tier().local_bytes(1 << 30);
-    let (_engine, client) = with_client(fixture.builder("disk/data").tier(tier));
-    create(&client, 1, 1 << 30);
+    let (_engine, client) = open_with_client(fixture.builder("disk/data").tier(tier));
+    create_orders(&client, 1, 1 << 30);
     append(&client, P, 0..88, 1);
     until_evicted(&client, 1);
-    check(&client, P, 0..88, 1);
+    assert_messages(&client, P, 0..88, 1);
 }

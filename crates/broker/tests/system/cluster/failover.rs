@@ -6,10 +6,12 @@ use corelog_testkit::wait::until;
 
 use super::links::Links;
 use crate::accounts::create_user;
-use crate::client::{Client, Reply, join, name, named};
-use crate::messages::{From, ME, batch, create, poll_body, polled, send, send_body, to, topic};
+use crate::client::{Client, Reply, join, name, named_id};
+use crate::messages::{
+    CONSUMER, PollFrom, batch, create, parse_poll, poll_body, send, send_body, to_partition, topic,
+};
 use crate::nodes::Nodes;
-use crate::nodes::leader::{GROUP, Refusal, served, store_body, try_change};
+use crate::nodes::leader::{GROUP, Refusal, classify_reply, store_body, try_change};
 
 /// The TCP port, role and status of each node, by port.
 fn roster(metadata: &Reply) -> Vec<(u16, u8, u8)> {
@@ -30,9 +32,9 @@ fn a_standalone_broker_becomes_a_cluster_and_all_state_survives_a_failover() {
     nodes.start_with(0, &["--journal"]);
     let mut client = nodes.log_in(0);
     create(&mut client, 2, &[]);
-    send(&mut client, &to(0), &["before", &large]).done();
-    client.ask(161, &store_body(&ME, 1)).done();
-    create_user(&mut client, "early", &[0]).done();
+    send(&mut client, &to_partition(0), &["before", &large]).expect_ok();
+    client.execute(161, &store_body(&CONSUMER, 1)).expect_ok();
+    create_user(&mut client, "early", &[0]).expect_ok();
     nodes.stop(0);
     nodes.form(3);
     nodes.send(2, "after");
@@ -42,17 +44,17 @@ fn a_standalone_broker_becomes_a_cluster_and_all_state_survives_a_failover() {
     let mut names = (0..).map(|number| name(&format!("token-{number}")));
     let token = nodes
         .with_client(|client| try_change(client, 146, &join([&names.next().unwrap(), &[0; 8]])));
-    nodes.token = Some(String::from_utf8(token.done()[1..].to_vec()).unwrap());
-    nodes.change(142, &join([&named("early"), &[0, 1, 2]]));
-    nodes.change(144, &join([&named("iggy"), &name("iggy"), &name("changed")]));
+    nodes.token = Some(String::from_utf8(token.expect_ok()[1..].to_vec()).unwrap());
+    nodes.change(142, &join([&named_id("early"), &[0, 1, 2]]));
+    nodes.change(144, &join([&named_id("iggy"), &name("iggy"), &name("changed")]));
     let lost = nodes.leader();
     nodes.kill(lost);
 
     assert_eq!(nodes.payloads(), ["before", "LLLLLLLL", "after", "LLLLLLLL"]);
-    assert_eq!((nodes.stored(&ME), nodes.stored(&other)), (Some(1), Some(3)));
-    assert_eq!(nodes.question(31, &named("early")).body[12], 2, "inactive");
+    assert_eq!((nodes.stored_offset(&CONSUMER), nodes.stored_offset(&other)), (Some(1), Some(3)));
+    assert_eq!(nodes.query(31, &named_id("early")).body[12], 2, "inactive");
     let unhealthy = (nodes.address(lost).port(), 1, 3);
-    until("an unhealthy node", || roster(&nodes.question(12, &[])), |all| all[lost] == unhealthy);
+    until("an unhealthy node", || roster(&nodes.query(12, &[])), |all| all[lost] == unhealthy);
 
     // The node's environment variable still has the old password.
     nodes.start(lost);
@@ -69,18 +71,18 @@ fn a_standalone_broker_becomes_a_cluster_and_all_state_survives_a_failover() {
 
 #[test]
 fn a_follower_names_the_leader_and_refuses_all_but_pings() {
-    let nodes = super::formed(&[]);
+    let nodes = super::form_cluster(&[]);
     nodes.change(139, &join([&topic(), &name("g")]));
     nodes.settle();
     let mut clients = [0, 1, 2].map(|node| nodes.log_in(node));
     let node = nodes.others(nodes.leader())[0];
     let follower = &mut clients[node];
     let replies = [
-        send(follower, &to(0), &["refused"]),
-        follower.question(201, &[]),
-        follower.ask(128, &name("s")),
-        follower.ask(161, &store_body(&GROUP, 0)),
-        follower.question(1, &[]),
+        send(follower, &to_partition(0), &["refused"]),
+        follower.query(201, &[]),
+        follower.execute(128, &name("s")),
+        follower.execute(161, &store_body(&GROUP, 0)),
+        follower.query(1, &[]),
     ];
     assert_eq!(replies.map(|reply| reply.status()), [58, 58, 58, 58, 0]);
     assert!(nodes.payloads().is_empty());
@@ -89,7 +91,7 @@ fn a_follower_names_the_leader_and_refuses_all_but_pings() {
         let leader = nodes.leader();
         let follower = nodes.others(leader)[0];
         let leads = [0, 1, 2].map(|node| nodes.http(node).metric("corelog_broker_cluster_leader"));
-        (leader, leads, nodes.ready(follower).1, roster(&clients[follower].question(12, &[])))
+        (leader, leads, nodes.ready(follower).1, roster(&clients[follower].query(12, &[])))
     };
     until("one leader in every view", observe, |(leader, leads, ready, roster)| {
         let row = |node| (nodes.address(node).port(), u8::from(node != *leader), 0);
@@ -120,7 +122,7 @@ fn propose(
         *lags >= Some(lag) || !is_waiting
     });
     socket.set_nonblocking(false).unwrap();
-    if is_waiting { Ok(client) } else { Err(served(client.try_receive()).unwrap_err()) }
+    if is_waiting { Ok(client) } else { Err(classify_reply(client.try_receive()).unwrap_err()) }
 }
 
 #[test]
@@ -130,27 +132,27 @@ fn uncommitted_writes_are_not_acknowledged_or_visible_and_are_rolled_back() {
     nodes.create(1, &[]);
     nodes.send(0, "one");
     nodes.send(1, "two");
-    nodes.change(161, &store_body(&ME, 0));
+    nodes.change(161, &store_body(&CONSUMER, 0));
     nodes.settle();
     // Heartbeats pass, so the leader serves, but the batch blocks its entry and all later ones.
     links.change(|conditions| conditions.drops_batches = true);
-    let large = send_body(&to(0), 1, &batch(&[&"X".repeat(100_000)]));
+    let large = send_body(&to_partition(0), 1, &batch(&[&"X".repeat(100_000)]));
     let (old, waiting) = nodes.on_leader(|leader| {
         let producer = propose(&nodes, leader, (160, &large), 2.0)?;
-        let consumer = propose(&nodes, leader, (161, &store_body(&ME, 1)), 4.0)?;
-        let poll = poll_body(&ME, Some(0), From::First, 100, false);
-        let reply = served(nodes.try_log_in(leader)?.try_question(100, &poll))?;
-        assert_eq!(polled(&reply).messages.len(), 2);
+        let consumer = propose(&nodes, leader, (161, &store_body(&CONSUMER, 1)), 4.0)?;
+        let poll = poll_body(&CONSUMER, Some(0), PollFrom::First, 100, false);
+        let reply = classify_reply(nodes.try_log_in(leader)?.try_query(100, &poll))?;
+        assert_eq!(parse_poll(&reply).messages.len(), 2);
         Ok((leader, [producer, consumer]))
     });
     let (others, mut reader) = (nodes.others(old), nodes.log_in(old));
     others.iter().for_each(|node| nodes.kill(*node));
     for mut client in waiting {
-        served(client.try_receive()).unwrap_err();
+        classify_reply(client.try_receive()).unwrap_err();
     }
     nodes.await_unready(old, "no majority");
-    let poll = poll_body(&ME, Some(0), From::First, 100, false);
-    assert_eq!(reader.question(100, &poll).status(), 58);
+    let poll = poll_body(&CONSUMER, Some(0), PollFrom::First, 100, false);
+    assert_eq!(reader.query(100, &poll).status(), 58);
     nodes.stop(old);
 
     links.change(|conditions| conditions.drops_batches = false);
@@ -159,14 +161,14 @@ fn uncommitted_writes_are_not_acknowledged_or_visible_and_are_rolled_back() {
     nodes.start(old);
     nodes.keep_only(old);
     assert_eq!(nodes.payloads(), ["one", "two", "three"]);
-    assert_eq!(nodes.stored(&ME), Some(0));
-    let refusal = nodes.command(old, &["remove", &nodes.member(old)]).unwrap_err();
+    assert_eq!(nodes.stored_offset(&CONSUMER), Some(0));
+    let refusal = nodes.command(old, &["remove", &nodes.member_address(old)]).unwrap_err();
     assert!(refusal.contains("last voter"), "{refusal}");
 }
 
 /// A cluster with three messages and a group without members.
 fn with_group() -> Nodes {
-    let nodes = super::formed(&[]);
+    let nodes = super::form_cluster(&[]);
     nodes.send_all(0..3, 10);
     nodes.change(139, &join([&topic(), &name("g")]));
     nodes
@@ -177,17 +179,17 @@ fn the_auto_commits_of_a_second_connection_reach_the_next_leader() {
     let mut nodes = with_group();
     let leader = nodes.on_leader(|leader| {
         let (mut member, mut second) = (nodes.try_log_in(leader)?, nodes.try_log_in(leader)?);
-        try_change(&mut member, 148, &join([&topic(), &named("g")]))?.done();
-        let poll = poll_body(&GROUP, Some(0), From::Offset(0), 2, true);
-        let route = served(member.try_question(103, &poll))?.body;
-        assert_eq!(served(second.try_question(14, &route[..32]))?.status(), 0);
-        assert_eq!(polled(&served(second.try_question(104, &poll))?).messages.len(), 2);
+        try_change(&mut member, 148, &join([&topic(), &named_id("g")]))?.expect_ok();
+        let poll = poll_body(&GROUP, Some(0), PollFrom::Offset(0), 2, true);
+        let route = classify_reply(member.try_query(103, &poll))?.body;
+        assert_eq!(classify_reply(second.try_query(14, &route[..32]))?.status(), 0);
+        assert_eq!(parse_poll(&classify_reply(second.try_query(104, &poll))?).messages.len(), 2);
         // An acknowledged offset store also replicates the earlier auto-commits.
-        try_change(&mut second, 161, &store_body(&ME, 0))?.done();
+        try_change(&mut second, 161, &store_body(&CONSUMER, 0))?.expect_ok();
         Ok(leader)
     });
     nodes.kill(leader);
-    assert_eq!(nodes.stored(&GROUP), Some(1));
+    assert_eq!(nodes.stored_offset(&GROUP), Some(1));
 }
 
 #[test]
@@ -195,5 +197,5 @@ fn the_offset_of_an_idle_group_reaches_the_next_leader() {
     let mut nodes = with_group();
     nodes.change(161, &store_body(&GROUP, 2));
     nodes.kill(nodes.leader());
-    assert_eq!(nodes.stored(&GROUP), Some(2));
+    assert_eq!(nodes.stored_offset(&GROUP), Some(2));
 }

@@ -6,19 +6,19 @@ use std::path::{Path, PathBuf};
 use corelog_testkit::small_disk::run;
 use corelog_testkit::wait::until;
 
-use super::formed;
-use crate::messages::block;
+use super::form_cluster;
+use crate::messages::options_block;
 use crate::nodes::Nodes;
-use crate::nodes::segments::{LARGE, PARTITION, await_stored, flip, segments};
+use crate::nodes::segments::{LARGE, PARTITION, await_stored, flip_bit, segments};
 
 #[test]
 fn a_node_with_a_damaged_entry_log_cannot_outvote_an_intact_one() {
-    let mut nodes = formed(&[]);
+    let mut nodes = form_cluster(&[]);
     nodes.settle();
     nodes.stop(2);
     nodes.send_all(0..50, 10);
     (0..2).for_each(|node| nodes.kill(node));
-    flip(&nodes.path("1/cluster/log"), 3);
+    flip_bit(&nodes.path("1/cluster/log"), 3);
     nodes.start_all(1..3);
     nodes.await_log(2, "may have lost entries");
     nodes.await_unready(1, "suspect");
@@ -31,11 +31,11 @@ fn a_node_with_a_damaged_entry_log_cannot_outvote_an_intact_one() {
 
 #[test]
 fn a_suspect_majority_stays_unavailable_until_force_init() {
-    let mut nodes = formed(&[]);
+    let mut nodes = form_cluster(&[]);
     nodes.send_all(0..5, 10);
     nodes.settle();
     nodes.stop_all();
-    (0..2).for_each(|node| flip(&nodes.data(node).join("cluster/log"), 3));
+    (0..2).for_each(|node| flip_bit(&nodes.data(node).join("cluster/log"), 3));
     nodes.start_all(0..2);
     for node in 0..2 {
         nodes.await_unready(node, "corelog-broker cluster force-init");
@@ -46,17 +46,17 @@ fn a_suspect_majority_stays_unavailable_until_force_init() {
 
 #[test]
 fn nodes_that_are_damaged_in_different_ranges_repair_each_other() {
-    let mut nodes = formed(&[]);
+    let mut nodes = form_cluster(&[]);
     nodes.send_all(0..14, LARGE);
     nodes.settle();
     nodes.stop_all();
     let bytes =
         |root: &Path| segments(root).iter().map(|path| fs::read(path).unwrap()).collect::<Vec<_>>();
     let intact = bytes(&nodes.data(0)).concat();
-    flip(&nodes.data(0), 5);
+    flip_bit(&nodes.data(0), 5);
     fs::remove_file(&segments(&nodes.data(1))[0]).unwrap();
     fs::remove_file(nodes.data(1).join(PARTITION).join("manifest")).unwrap();
-    flip(&nodes.data(2), 6);
+    flip_bit(&nodes.data(2), 6);
     fs::remove_file(&segments(&nodes.data(2))[3]).unwrap();
     nodes.start_all(0..3);
     nodes.assert_serves(0..14);
@@ -72,7 +72,7 @@ fn nodes_that_are_damaged_in_different_ranges_repair_each_other() {
 
 #[test]
 fn a_refill_logs_no_error_even_across_a_restart_but_corruption_does() {
-    let mut nodes = formed(&["--cluster-checkpoint", "100ms"]);
+    let mut nodes = form_cluster(&["--cluster-checkpoint", "100ms"]);
     nodes.send_all(0..6, LARGE);
     nodes.settle();
     nodes.await_checkpoint(2, || nodes.commit_entry());
@@ -90,14 +90,14 @@ fn a_refill_logs_no_error_even_across_a_restart_but_corruption_does() {
     let is_alarm = |line: &&str| line.contains(" ERROR ") && !line.contains("is unavailable");
     assert_eq!(log.lines().find(is_alarm), None);
     assert_eq!(nodes.http(2).metric("corelog_corrupt_reads_total"), 0.0);
-    flip(&nodes.data(2), 1);
+    flip_bit(&nodes.data(2), 1);
     nodes.run(&["--data", "2", "scrub"]).unwrap();
     nodes.await_log(2, "ERROR corelog::damage scrub_found_damage");
 }
 
 #[test]
 fn a_node_that_returns_with_the_last_copy_repairs_the_others_after_later_sends() {
-    let mut nodes = formed(&["--cluster-checkpoint", "1h"]);
+    let mut nodes = form_cluster(&["--cluster-checkpoint", "1h"]);
     nodes.settle();
     nodes.stop(2);
     nodes.options = vec!["--cluster-checkpoint", "100ms"];
@@ -123,12 +123,12 @@ fn a_node_that_returns_with_the_last_copy_repairs_the_others_after_later_sends()
 /// Replaces the only undamaged node. Message 5 is then lost everywhere, and messages 1 and 2 on one
 /// node each.
 fn replace_the_only_intact_node(checkpoint: &'static str) {
-    let mut nodes = formed(&["--cluster-checkpoint", checkpoint]);
+    let mut nodes = form_cluster(&["--cluster-checkpoint", checkpoint]);
     nodes.send_all(0..10, LARGE);
     nodes.settle();
     nodes.stop_all();
     for (node, offset) in [(0, 1), (1, 2), (0, 5), (1, 5)] {
-        flip(&nodes.data(node), offset);
+        flip_bit(&nodes.data(node), offset);
     }
     fs::remove_dir_all(nodes.data(2)).unwrap();
     nodes.start_all(0..3);
@@ -140,17 +140,17 @@ fn replace_the_only_intact_node(checkpoint: &'static str) {
 
 #[test]
 fn a_new_node_catching_up_by_entries_gets_intact_copies_and_a_gap_for_lost_data() {
-    replace_the_only_sound_node("1h");
+    replace_the_only_intact_node("1h");
 }
 
 #[test]
 fn a_new_node_catching_up_by_snapshot_gets_intact_copies_and_a_gap_for_lost_data() {
-    replace_the_only_sound_node("100ms");
+    replace_the_only_intact_node("100ms");
 }
 
 #[test]
 fn a_follower_with_a_rolled_back_directory_catches_up() {
-    let mut nodes = formed(&[]);
+    let mut nodes = form_cluster(&[]);
     nodes.stop(2);
     run(std::process::Command::new("cp").arg("-a").args([nodes.data(2), nodes.path("older")]));
     nodes.start(2);
@@ -175,7 +175,7 @@ fn heal_from_a_peers_quarantine(is_checkpointed: bool) {
     }
     nodes.start(0);
     nodes.join(3);
-    nodes.create(1, &block(&[("segment_size", "4MiB")]));
+    nodes.create(1, &options_block(&[("segment_size", "4MiB")]));
     nodes.send_all(0..1, LARGE);
     nodes.settle();
     nodes.stop(2);
@@ -190,8 +190,8 @@ fn heal_from_a_peers_quarantine(is_checkpointed: bool) {
     }
     (0..2).for_each(|node| nodes.kill(node));
     marks.iter().for_each(|(bytes, path)| fs::write(path, bytes).unwrap());
-    flip(&nodes.data(0), 3);
-    flip(&nodes.data(1), 1);
+    flip_bit(&nodes.data(0), 3);
+    flip_bit(&nodes.data(1), 1);
     let mut bytes = fs::read(&entries).unwrap();
     let first_new = bytes.iter().zip(&earlier).take_while(|(now, then)| now == then).count();
     bytes[first_new + corelog::format::BATCH_HEADER_LEN] ^= 1;
@@ -220,7 +220,7 @@ fn a_checkpointed_batch_is_repaired_from_a_peers_quarantine() {
 
 #[test]
 fn a_leader_whose_files_are_removed_while_running_recovers_after_a_restart() {
-    let mut nodes = formed(&[]);
+    let mut nodes = form_cluster(&[]);
     nodes.send_all(0..2, LARGE);
     nodes.settle();
     let node = nodes.leader();

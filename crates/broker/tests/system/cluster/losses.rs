@@ -2,9 +2,9 @@
 
 use std::fs;
 
-use super::formed;
+use super::form_cluster;
 use crate::nodes::Nodes;
-use crate::nodes::segments::{LARGE, flip, segments};
+use crate::nodes::segments::{LARGE, flip_bit, segments};
 
 fn accept(nodes: &Nodes, node: usize) -> Result<String, String> {
     nodes.run(&["--data", &node.to_string(), "losses", "--full", "--accept", "all", "--yes"])
@@ -12,11 +12,11 @@ fn accept(nodes: &Nodes, node: usize) -> Result<String, String> {
 
 #[test]
 fn a_loss_is_accepted_cluster_wide_and_only_after_every_peer_was_tried() {
-    let mut nodes = formed(&[]);
+    let mut nodes = form_cluster(&[]);
     nodes.send_all(0..10, LARGE);
     nodes.settle();
     nodes.stop_all();
-    (0..3).for_each(|node| flip(&nodes.data(node), 1));
+    (0..3).for_each(|node| flip_bit(&nodes.data(node), 1));
     fs::remove_file(&segments(&nodes.data(0))[1]).unwrap();
     assert!(accept(&nodes, 0).unwrap_err().contains("start this node"));
 
@@ -41,11 +41,11 @@ fn a_loss_is_accepted_cluster_wide_and_only_after_every_peer_was_tried() {
 
 #[test]
 fn an_accepted_loss_survives_the_node_that_accepted_it() {
-    let mut nodes = formed(&[]);
+    let mut nodes = form_cluster(&[]);
     nodes.send_all(0..6, LARGE);
     nodes.settle();
     nodes.stop_all();
-    (0..3).for_each(|node| flip(&nodes.data(node), 1));
+    (0..3).for_each(|node| flip_bit(&nodes.data(node), 1));
     nodes.start_all(0..3);
     nodes.settle();
     let leader = nodes.leader();

@@ -13,7 +13,7 @@ mod retention;
 mod setup;
 mod unequal_disks;
 
-use crate::messages::block;
+use crate::messages::options_block;
 use crate::nodes::Nodes;
 
 /// Forms a cluster of three nodes with a topic whose segments have 1 MiB. A stopping leader does
@@ -22,6 +22,6 @@ fn form_cluster(options: &[&'static str]) -> Nodes {
     let mut nodes = Nodes::new();
     nodes.options = [options, &["--stop-timeout", "0s"]].concat();
     nodes.form(3);
-    nodes.create(1, &block(&[("segment_size", "1MiB")]));
+    nodes.create(1, &options_block(&[("segment_size", "1MiB")]));
     nodes
 }

@@ -2,7 +2,7 @@
 
 use corelog_testkit::wait::until;
 
-use super::formed;
+use super::form_cluster;
 use crate::nodes::Nodes;
 
 /// Returns the member ids that `status` lists with the current addresses of the first `count`
@@ -17,15 +17,15 @@ fn listed_ids(nodes: &Nodes, count: usize) -> Vec<String> {
 }
 
 fn await_listed(nodes: &Nodes, ids: &[String]) {
-    until("the new addresses", || listed(nodes, ids.len()), |listed| listed == ids);
+    until("the new addresses", || listed_ids(nodes, ids.len()), |listed| listed == ids);
 }
 
 #[test]
 fn swapped_addresses_are_found_and_recorded_even_while_one_node_is_down() {
-    let mut nodes = formed(&[]);
+    let mut nodes = form_cluster(&[]);
     nodes.send_all(0..3, 10);
     nodes.settle();
-    let ids = listed(&nodes, 3);
+    let ids = listed_ids(&nodes, 3);
     (0..3).for_each(|node| nodes.kill(node));
     nodes.ports[..3].rotate_left(1);
     nodes.start_all(0..2);
@@ -39,9 +39,9 @@ fn swapped_addresses_are_found_and_recorded_even_while_one_node_is_down() {
 
 #[test]
 fn cluster_add_records_new_addresses_without_a_leader() {
-    let mut nodes = formed(&[]);
+    let mut nodes = form_cluster(&[]);
     nodes.settle();
-    let ids = listed(&nodes, 3);
+    let ids = listed_ids(&nodes, 3);
     // The node that gets the commands cannot win an election.
     nodes.kill(2);
     nodes.send_all(0..3, 10);
@@ -56,9 +56,9 @@ fn cluster_add_records_new_addresses_without_a_leader() {
 
 #[test]
 fn cluster_add_can_be_sent_to_the_node_that_has_moved() {
-    let mut nodes = formed(&[]);
+    let mut nodes = form_cluster(&[]);
     nodes.settle();
-    let ids = listed(&nodes, 3);
+    let ids = listed_ids(&nodes, 3);
     nodes.kill(2);
     nodes.commit_entry();
     nodes.ports[2] = 7;

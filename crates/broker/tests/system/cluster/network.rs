@@ -34,14 +34,14 @@ fn a_node_is_not_ready_before_it_has_caught_up() {
     nodes.stop(2);
     nodes.create(1, &[]);
     nodes.send_all(0..6, LARGE);
-    let last = nodes.applied(0).max(nodes.applied(1));
+    let last = nodes.applied_index(0).max(nodes.applied_index(1));
     links.change(|conditions| conditions.drops_batches = true);
     nodes.start(2);
     nodes.http(2).await_metric("corelog_broker_cluster_lag_bytes", |lag| lag > LARGE as f64);
     assert_eq!(nodes.ready(2).0, 503);
     links.change(|conditions| (conditions.drops_batches, conditions.throttled) = (false, Some(2)));
     nodes.http(2).await_get("/ready", 200, "");
-    assert!(nodes.applied(2) >= last);
+    assert!(nodes.applied_index(2) >= last);
 }
 
 #[test]

@@ -4,7 +4,7 @@ use std::fs;
 
 use corelog_testkit::wait::until;
 
-use super::formed;
+use super::form_cluster;
 use crate::client::{Client, PASSWORD};
 use crate::launch::PASSWORD_VARIABLE;
 use crate::nodes::Nodes;
@@ -21,7 +21,7 @@ fn the_holder_of_the_secret_resets_the_root_password() {
     nodes.stop(old);
     let leader = nodes.leader();
     nodes.try_log_in_with(leader, &["iggy", "a new one"]).unwrap();
-    assert_ne!(Client::connect(nodes.address(leader)).log_in(PASSWORD).eviction(), 0);
+    assert_ne!(Client::connect(nodes.address(leader)).log_in(PASSWORD).eviction_reason(), 0);
     fs::write(nodes.data(old).join("root-password"), "junk").unwrap();
     nodes.start(old);
     nodes.settle();
@@ -105,7 +105,7 @@ fn a_force_init_that_has_failed_does_not_take_effect_later() {
 
 #[test]
 fn a_restarted_survivor_reports_the_end_of_its_log() {
-    let mut nodes = formed(&[]);
+    let mut nodes = form_cluster(&[]);
     nodes.send_all(0..5, 10);
     let survivor = nodes.leader();
     let applied = nodes.http(survivor).metrics().find("corelog_broker_cluster_applied_index");
@@ -119,7 +119,7 @@ fn a_restarted_survivor_reports_the_end_of_its_log() {
 
 #[test]
 fn the_backup_of_a_member_starts_a_cluster_of_its_own() {
-    let mut nodes = formed(&[]);
+    let mut nodes = form_cluster(&[]);
     nodes.send_all(0..3, 10);
     nodes.run(&["--data", &nodes.leader().to_string(), "backup", "3"]).unwrap();
     (0..3).for_each(|node| nodes.kill(node));

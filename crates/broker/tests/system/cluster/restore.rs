@@ -6,7 +6,7 @@ use std::fs;
 use corelog_testkit::copy_at_one_moment;
 use corelog_testkit::wait::until;
 
-use super::formed;
+use super::form_cluster;
 use super::links::Links;
 use crate::accounts::SECRET;
 use crate::client::{join, name};
@@ -26,7 +26,7 @@ fn restart_after(nodes: &mut Nodes, damage: impl FnOnce(&Nodes)) {
 
 #[test]
 fn damaged_credential_files_are_rewritten() {
-    let mut nodes = formed(&[]);
+    let mut nodes = form_cluster(&[]);
     nodes.change(141, &join([&name("alice"), &name(SECRET), &[1, 0]]));
     nodes.settle();
     // Byte 14 is the version.
@@ -43,7 +43,7 @@ fn damaged_credential_files_are_rewritten() {
 
 #[test]
 fn the_catalog_and_partition_directories_are_restored_from_the_peers() {
-    let mut nodes = formed(&[]);
+    let mut nodes = form_cluster(&[]);
     let (catalog, mut older) = (nodes.path("2/catalog.redb"), Vec::new());
     nodes.send_all(0..2, LARGE);
     // The node also misses a purge, so its partition is one that the leader no longer lists.
@@ -64,7 +64,7 @@ fn the_catalog_and_partition_directories_are_restored_from_the_peers() {
 
 #[test]
 fn a_node_that_has_lost_a_directory_still_votes_for_its_batches() {
-    let mut nodes = formed(&[]);
+    let mut nodes = form_cluster(&[]);
     nodes.settle();
     nodes.kill(2);
     nodes.send_all(0..1, LARGE);
@@ -79,7 +79,7 @@ fn a_node_that_has_lost_a_directory_still_votes_for_its_batches() {
 
 #[test]
 fn a_node_that_waits_for_a_catalog_is_alive_but_not_ready() {
-    let mut nodes = formed(&[]);
+    let mut nodes = form_cluster(&[]);
     nodes.settle();
     (0..3).for_each(|node| nodes.kill(node));
     fs::remove_file(nodes.path("2/catalog.redb")).unwrap();
@@ -113,7 +113,7 @@ fn a_node_is_ready_only_after_it_has_copied_its_missing_messages() {
 
 #[test]
 fn a_volume_that_has_missed_a_purge_is_brought_up_to_date() {
-    let mut nodes = formed(&[]);
+    let mut nodes = form_cluster(&[]);
     let (streams, volume) = (nodes.path("2/streams"), nodes.path("volume"));
     nodes.send_all(0..2, LARGE);
     restart_after(&mut nodes, |_| fs::rename(&streams, &volume).unwrap());

@@ -2,26 +2,29 @@
 
 use corelog_testkit::wait::until;
 
-use super::formed;
+use super::form_cluster;
 use crate::client::{join, name};
-use crate::messages::{ME, TOPIC, block, topic};
+use crate::messages::{CONSUMER, TOPIC, options_block, topic};
 use crate::nodes::Nodes;
 use crate::nodes::leader::store_body;
-use crate::nodes::segments::{LARGE, bases};
+use crate::nodes::segments::{LARGE, base_offsets};
 
 fn set_expiry(nodes: &Nodes, expiry: &str) {
-    nodes.change(133, &join([&topic(), &name(TOPIC), &block(&[("message_expiry", expiry)])]));
+    nodes.change(
+        133,
+        &join([&topic(), &name(TOPIC), &options_block(&[("message_expiry", expiry)])]),
+    );
 }
 
 #[test]
 fn expired_unread_messages_reach_new_nodes_and_are_deleted_everywhere_once_read() {
     let mut nodes = Nodes::new();
     nodes.start_with(0, &[]);
-    nodes.create(1, &block(&[("segment_size", "1MiB")]));
+    nodes.create(1, &options_block(&[("segment_size", "1MiB")]));
     nodes.send_all(0..16, LARGE);
-    nodes.change(161, &store_body(&ME, 3));
+    nodes.change(161, &store_body(&CONSUMER, 3));
     set_expiry(&nodes, "1s");
-    until("an expired segment", || bases(&nodes.data(0)), |bases| bases[0] == 4);
+    until("an expired segment", || base_offsets(&nodes.data(0)), |bases| bases[0] == 4);
     nodes.stop(0);
     nodes.form(3);
     nodes.settle();
@@ -31,10 +34,10 @@ fn expired_unread_messages_reach_new_nodes_and_are_deleted_everywhere_once_read(
 
     // Expiry seals segments during a snapshot too, so each node may have its own boundaries.
     let bases_up_to = |node, last| -> Vec<u64> {
-        bases(&nodes.data(node)).into_iter().filter(|base| *base <= last).collect()
+        base_offsets(&nodes.data(node)).into_iter().filter(|base| *base <= last).collect()
     };
     let starts = [0, 1, 2].map(|node| bases_up_to(node, 13).pop().unwrap());
-    nodes.change(161, &store_body(&ME, 12));
+    nodes.change(161, &store_body(&CONSUMER, 12));
     let start = until("a later start", || nodes.consume(0).0[0], |start| *start > 4);
     assert!(start > 9 && starts.contains(&start), "{start} with the boundaries {starts:?}");
     for node in 0..3 {
@@ -45,21 +48,21 @@ fn expired_unread_messages_reach_new_nodes_and_are_deleted_everywhere_once_read(
 
 #[test]
 fn a_node_that_was_down_neither_expires_by_old_options_nor_revives_deleted_segments() {
-    let mut nodes = formed(&["--cluster-checkpoint", "100ms"]);
+    let mut nodes = form_cluster(&["--cluster-checkpoint", "100ms"]);
     nodes.send_all(0..10, LARGE);
     nodes.settle();
     // The second checkpoint has begun after the sends were applied.
     for _ in 0..2 {
-        nodes.await_checkpoint(1, || nodes.change(161, &store_body(&ME, 0)));
+        nodes.await_checkpoint(1, || nodes.change(161, &store_body(&CONSUMER, 0)));
     }
     set_expiry(&nodes, "1s");
     nodes.settle();
     nodes.stop(1);
     set_expiry(&nodes, "1000h");
-    nodes.change(161, &store_body(&ME, 3));
+    nodes.change(161, &store_body(&CONSUMER, 3));
     nodes.change(138, &join([&topic(), &0_u32.to_le_bytes(), &1_u32.to_le_bytes()]));
     for node in [0, 2] {
-        until("a deleted segment", || bases(&nodes.data(node)), |bases| bases[0] == 4);
+        until("a deleted segment", || base_offsets(&nodes.data(node)), |bases| bases[0] == 4);
     }
 
     // Start the node on a port that no peer knows. By its own options, all of its messages have
@@ -72,9 +75,9 @@ fn a_node_that_was_down_neither_expires_by_old_options_nor_revives_deleted_segme
         nodes.await_checkpoint(nodes.leader(), || nodes.send_all(offset..offset + 1, 10));
     }
     // The pass that seals the expired segment would also delete, and a stop waits for its end.
-    until("a pass of retention", || bases(&nodes.data(1)), |bases| bases.contains(&10));
+    until("a pass of retention", || base_offsets(&nodes.data(1)), |bases| bases.contains(&10));
     nodes.stop(1);
-    assert_eq!(bases(&nodes.data(1))[0], 0);
+    assert_eq!(base_offsets(&nodes.data(1))[0], 0);
     nodes.start(1);
     nodes.keep_only(1);
     nodes.assert_serves(4..14);

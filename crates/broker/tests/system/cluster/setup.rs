@@ -3,7 +3,7 @@
 use std::fs;
 use std::net::TcpStream;
 
-use crate::client::{name, named};
+use crate::client::{name, named_id};
 use crate::nodes::Nodes;
 use crate::nodes::leader::{label, try_send};
 use crate::nodes::segments::await_stored;
@@ -28,7 +28,7 @@ fn nodes_with_another_secret_or_existing_data_cannot_be_added() {
     nodes.command(1, &["init"]).unwrap();
     assert!(refusal(&["add", &nodes.peer(1)]).contains("another cluster;"));
     assert_eq!(nodes.command(0, &["init"]).unwrap().lines().count(), 3, "it is still alone");
-    assert!(!nodes.log_in(1).question(200, &named("precious")).body.is_empty());
+    assert!(!nodes.log_in(1).query(200, &named_id("precious")).body.is_empty());
     nodes.await_log(2, "peer_refused");
 }
 
@@ -70,7 +70,7 @@ fn a_wiped_node_must_be_replaced_and_a_survivor_can_start_a_new_cluster() {
     nodes.await_checkpoint(1, || nodes.change(128, &name("other")));
     try_send(&mut nodes.log_in(1), 0, &label(2)).unwrap();
     nodes.assert_serves(0..3);
-    assert!(!nodes.question(200, &named("other")).body.is_empty());
+    assert!(!nodes.query(200, &named_id("other")).body.is_empty());
 
     fs::remove_dir_all(nodes.data(0)).unwrap();
     nodes.start(0);

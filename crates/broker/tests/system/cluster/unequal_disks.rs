@@ -14,12 +14,12 @@ use rustix::fs::{FallocateFlags, fallocate, statvfs};
 use rustix::process::{WaitOptions, waitpid};
 use tempfile::TempDir;
 
-use crate::client::{join, named};
+use crate::client::{join, named_id};
 use crate::launch::directory;
-use crate::messages::{ME, STREAM, block, topic};
+use crate::messages::{CONSUMER, STREAM, options_block, topic};
 use crate::nodes::Nodes;
 use crate::nodes::leader::{Refusal, store_body, try_send};
-use crate::nodes::segments::bases;
+use crate::nodes::segments::base_offsets;
 
 const DISK_MIB: usize = 64;
 /// A `SMALL` batch is also stored in the entry log. A `LARGE` one is stored only in its partition.
@@ -61,7 +61,7 @@ fn form_on_disks(disks: &[Disk], checkpoint: &'static str) -> Nodes {
 #[test]
 fn sends_are_refused_while_a_majority_can_still_commit_a_deletion() {
     let disks = [disk(), disk()];
-    let nodes = formed(&disks, "1s");
+    let nodes = form_on_disks(&disks, "1s");
     let is_full = || nodes.ready(0).1.contains("no reachable majority has disk space");
     for (partitions, len) in [(1, LARGE), (16, SMALL)] {
         nodes.create(partitions, &[]);
@@ -72,7 +72,7 @@ fn sends_are_refused_while_a_majority_can_still_commit_a_deletion() {
         }) {
             sent += 1;
         }
-        nodes.change(130, &named(STREAM));
+        nodes.change(130, &named_id(STREAM));
         nodes.settle();
     }
 }
@@ -80,7 +80,7 @@ fn sends_are_refused_while_a_majority_can_still_commit_a_deletion() {
 #[test]
 fn a_majority_whose_disks_another_program_has_filled_commits_a_deletion() {
     let disks = [disk(), disk()];
-    let nodes = formed(&disks, "1s");
+    let nodes = form_on_disks(&disks, "1s");
     nodes.create(1, &[]);
     nodes.send_all(0..24, LARGE);
     nodes.settle();
@@ -97,7 +97,7 @@ fn a_majority_whose_disks_another_program_has_filled_commits_a_deletion() {
         // A node pauses first if its checkpoint has found the disk full.
         nodes.await_unready(node, "nearly full");
     }
-    nodes.change(130, &named(STREAM));
+    nodes.change(130, &named_id(STREAM));
     nodes.settle();
 }
 
@@ -105,8 +105,8 @@ fn a_majority_whose_disks_another_program_has_filled_commits_a_deletion() {
 /// Then deletes them with the given request, and waits for the node to catch up.
 fn assert_resumes_after((operation, body): (u8, &[u8]), len: usize, copies: usize) {
     let disks = [disk()];
-    let nodes = formed(&disks, "1h");
-    nodes.create(1, &block(&[("segment_size", "4MiB")]));
+    let nodes = form_on_disks(&disks, "1h");
+    nodes.create(1, &options_block(&[("segment_size", "4MiB")]));
     nodes.send_all(0..((DISK_MIB << 20) / (len * copies)) as u64, len);
     nodes.await_unready(1, "full");
     nodes.change(operation, body);
@@ -115,12 +115,16 @@ fn assert_resumes_after((operation, body): (u8, &[u8]), len: usize, copies: usiz
 
 #[test]
 fn a_full_follower_resumes_in_an_idle_cluster_after_a_topic_is_deleted() {
-    resume_after((134, &topic()), SMALL, 2);
+    assert_resumes_after((134, &topic()), SMALL, 2);
 }
 
 #[test]
 fn a_full_follower_resumes_in_an_idle_cluster_after_segments_are_deleted() {
-    resume_after((138, &join([&topic(), &0_u32.to_le_bytes(), &1000_u32.to_le_bytes()])), LARGE, 1);
+    assert_resumes_after(
+        (138, &join([&topic(), &0_u32.to_le_bytes(), &1000_u32.to_le_bytes()])),
+        LARGE,
+        1,
+    );
 }
 
 #[test]
@@ -130,10 +134,10 @@ fn a_tiered_node_evicts_before_it_refuses_sends() {
     nodes.options = vec!["--tier", nodes.path("bucket").display().to_string().leak()];
     link(&nodes, "streams", disk);
     nodes.form(1);
-    nodes.create(1, &block(&[("segment_size", "1MiB")]));
+    nodes.create(1, &options_block(&[("segment_size", "1MiB")]));
     nodes.send_all(0..20, LARGE);
-    leave(disk, 117);
-    until("an evicted segment", || bases(&nodes.data(0)), |bases| !bases.contains(&0));
+    leave_free(disk, 117);
+    until("an evicted segment", || base_offsets(&nodes.data(0)), |bases| !bases.contains(&0));
     nodes.send_all(20..21, LARGE);
 }
 
@@ -144,7 +148,7 @@ fn free_space_is_monitored_on_every_volume_of_a_node() {
         link(&nodes, name, disk);
         nodes.form(1);
         nodes.create(1, &[]);
-        leave(disk, 100);
+        leave_free(disk, 100);
         nodes.await_unready(0, &format!("add space to 0/{name}"));
         assert_eq!(try_send(&mut nodes.log_in(0), 0, "x"), Err(Refusal::NotAccepted));
     }
@@ -160,10 +164,10 @@ fn cluster_with_full_follower(disk: &Path, len: usize) -> Nodes {
         nodes.start(node);
     }
     nodes.join(3);
-    nodes.create(1, &block(&[("segment_size", "1MiB")]));
+    nodes.create(1, &options_block(&[("segment_size", "1MiB")]));
     nodes.send_all(0..1, len);
     nodes.settle();
-    leave(disk, 55);
+    leave_free(disk, 55);
     nodes.await_unready(1, "full");
     nodes.send_all(1..21, len);
     nodes.kill(0);
@@ -173,25 +177,28 @@ fn cluster_with_full_follower(disk: &Path, len: usize) -> Nodes {
 #[test]
 fn losing_a_disk_while_another_is_full_loses_no_small_send() {
     let ((disk, _mounted), _dir) = &disk();
-    let mut nodes = behind_a_full_follower(disk, 100);
+    let mut nodes = cluster_with_full_follower(disk, 100);
     // The small batches fit into the reserve, so node 1 completes the majority.
     assert_eq!(nodes.consume(0), ((0..21).collect(), 0));
-    nodes.await_checkpoint(1, || nodes.change(161, &store_body(&ME, 20)));
+    nodes.await_checkpoint(1, || nodes.change(161, &store_body(&CONSUMER, 20)));
     nodes.kill(2);
     nodes.start(0);
     assert_eq!(nodes.consume(0), ((0..21).collect(), 0));
-    assert_eq!(nodes.stored(&ME), Some(20));
+    assert_eq!(nodes.stored_offset(&CONSUMER), Some(20));
 }
 
 #[test]
 fn losing_a_disk_while_another_is_full_loses_no_large_send() {
     let ((disk, _mounted), _dir) = &disk();
-    let mut nodes = behind_a_full_follower(disk, LARGE);
+    let mut nodes = cluster_with_full_follower(disk, LARGE);
     nodes.await_unready(2, "sends are refused");
     let transfers = || nodes.log(1).matches("snapshot_started").count();
     let before = transfers();
     until("a repeated transfer to node 1", transfers, |count| *count > before);
-    assert!(nodes.applied(1) < nodes.applied(2), "it has confirmed batches that do not fit");
+    assert!(
+        nodes.applied_index(1) < nodes.applied_index(2),
+        "it has confirmed batches that do not fit"
+    );
     nodes.kill(2);
     nodes.start(0);
     fs::remove_file(disk.join("taken")).unwrap();
@@ -202,7 +209,7 @@ fn losing_a_disk_while_another_is_full_loses_no_large_send() {
 /// does not know where the log of node 1 ends, and searches for that with requests that carry batches.
 fn restart_with_full_follower(nodes: &mut Nodes, disk: &Path) {
     nodes.settle();
-    leave(disk, 55);
+    leave_free(disk, 55);
     nodes.kill(2);
     nodes.kill(0);
     nodes.start_all(0..2);
@@ -225,8 +232,8 @@ fn await_purge(nodes: &Nodes) {
 /// Returns a cluster whose node 1 is down. That node has a large batch but no checkpoint of it, and
 /// lacks a later entry.
 fn cluster_with_lagging_follower(disks: &[Disk]) -> Nodes {
-    let mut nodes = formed(disks, "1h");
-    nodes.create(1, &block(&[("segment_size", "1MiB")]));
+    let mut nodes = form_on_disks(disks, "1h");
+    nodes.create(1, &options_block(&[("segment_size", "1MiB")]));
     // The batch is written directly to the partition only if the partition already exists.
     nodes.settle();
     nodes.send_all(0..1, 8 * LARGE);
@@ -239,7 +246,7 @@ fn cluster_with_lagging_follower(disks: &[Disk]) -> Nodes {
 #[test]
 fn a_full_follower_needs_no_space_for_entries_that_it_has() {
     let disks = [disk()];
-    let mut nodes = one_entry_behind(&disks);
+    let mut nodes = cluster_with_lagging_follower(&disks);
     restart_with_full_follower(&mut nodes, &disks[0].0.0);
     assert_eq!(nodes.consume(0), (vec![0], 0));
 }
@@ -247,10 +254,10 @@ fn a_full_follower_needs_no_space_for_entries_that_it_has() {
 #[test]
 fn a_full_follower_needs_no_space_for_a_snapshot_of_batches_that_it_has() {
     let disks = [disk()];
-    let mut nodes = one_entry_behind(&disks);
+    let mut nodes = cluster_with_lagging_follower(&disks);
     set_checkpoint_interval(&mut nodes, "100ms");
     await_purge(&nodes);
-    leave(&disks[0].0.0, 55);
+    leave_free(&disks[0].0.0, 55);
     nodes.kill(2);
     nodes.start(1);
     nodes.commit_entry();
@@ -259,13 +266,13 @@ fn a_full_follower_needs_no_space_for_a_snapshot_of_batches_that_it_has() {
 
 #[test]
 fn a_full_follower_gets_the_deletions_that_it_missed_from_a_new_leader() {
-    let (disks, options) = ([disk()], block(&[("segment_size", "1MiB")]));
-    let mut nodes = formed(&disks, "100ms");
+    let (disks, options) = ([disk()], options_block(&[("segment_size", "1MiB")]));
+    let mut nodes = form_on_disks(&disks, "100ms");
     nodes.create(1, &options);
     nodes.send_all(0..20, LARGE);
     nodes.settle();
     nodes.kill(1);
-    nodes.change(130, &named(STREAM));
+    nodes.change(130, &named_id(STREAM));
     nodes.create(1, &options);
     await_purge(&nodes);
     set_checkpoint_interval(&mut nodes, "1h");
@@ -277,10 +284,10 @@ fn a_full_follower_gets_the_deletions_that_it_missed_from_a_new_leader() {
 #[test]
 fn a_send_that_fits_on_no_majority_does_not_block_a_deletion() {
     let disks = [disk(), disk(), disk()];
-    let nodes = formed(&disks, "1s");
+    let nodes = form_on_disks(&disks, "1s");
     nodes.create(1, &[]);
     nodes.settle();
-    leave(&disks[0].0.0, 40);
+    leave_free(&disks[0].0.0, 40);
     nodes.await_unready(1, "full");
     let leader = until("a leader with space", || nodes.leader(), |leader| *leader != 1);
     let (client, follower) = (nodes.try_log_in(leader), nodes.process(2 - leader));
@@ -288,19 +295,19 @@ fn a_send_that_fits_on_no_majority_does_not_block_a_deletion() {
     follower.signal(Signal::STOP);
     waitpid(Some(follower.pid()), WaitOptions::UNTRACED).unwrap();
     client.and_then(|mut client| try_send(&mut client, 0, &"x".repeat(8 * LARGE))).unwrap_err();
-    leave(&nodes.data(2 - leader), 40);
+    leave_free(&nodes.data(2 - leader), 40);
     follower.signal(Signal::CONT);
-    nodes.change(130, &named(STREAM));
-    assert!(nodes.question(200, &named(STREAM)).body.is_empty());
+    nodes.change(130, &named_id(STREAM));
+    assert!(nodes.query(200, &named_id(STREAM)).body.is_empty());
 }
 
 #[test]
 fn adding_a_node_whose_disk_is_too_small_fails_and_names_the_remedy() {
     let (((disk, _mounted), _dir), mut nodes) = (&disk(), Nodes::new());
     symlink(disk, nodes.data(1)).unwrap();
-    leave(disk, 300);
+    leave_free(disk, 300);
     nodes.form(1);
-    nodes.create(1, &block(&[("segment_size", "1MiB")]));
+    nodes.create(1, &options_block(&[("segment_size", "1MiB")]));
     nodes.send_all(0..40, LARGE);
     nodes.start(1);
     let replace = || nodes.command(0, &["replace", &nodes.peer(0), &nodes.peer(1)]);

@@ -11,7 +11,7 @@ use std::thread;
 use super::case::{Case, Mode};
 use super::node::{JOURNAL, Node};
 use super::remedy::Remedy;
-use super::settings::{scratch, setting};
+use super::settings::{scratch_dir, setting};
 use super::snapshot::{Snapshot, clear};
 use super::specimen::Specimen;
 use super::trial::Trial;
@@ -43,7 +43,7 @@ fn every_message_with_an_intact_copy_survives_damage_and_its_remedies() {
     // A case mostly waits for the broker's timers.
     let jobs = setting("CORELOG_MATRIX_JOBS").unwrap_or(16).clamp(1, cases.len());
     println!("{} cases, seed {seed}", cases.len());
-    let mut dir = scratch();
+    let mut dir = scratch_dir();
     dir.disable_cleanup(true);
     let root = dir.path();
     let build = |name, flags| Specimen::build(&Node { flags, ..Node::new(root.join(name)) });
@@ -101,7 +101,7 @@ impl Campaign {
         let broker = node.start(&[]).unwrap();
         broker.await_ready();
         broker.stop().unwrap();
-        let origin = Snapshot::take(&node.root).part("data/tier-owner.origin");
+        let origin = Snapshot::take(&node.root).subtree("data/tier-owner.origin");
         let next = || self.queue.lock().unwrap().pop();
         while let Some((case, alternative)) = next() {
             let outcome = self.run(&node, &origin, &case, alternative);
@@ -141,7 +141,7 @@ impl Campaign {
             self.queue.lock().unwrap().extend(others);
         }
         let Err(panic) = result else {
-            return format!("passed with remedies {:?}", trial.followed);
+            return format!("passed with remedies {:?}", trial.applied_remedies);
         };
         let violation = panic.downcast_ref::<String>().map(String::as_str);
         let violation = violation.or(panic.downcast_ref::<&str>().copied()).unwrap_or_default();
@@ -153,7 +153,7 @@ impl Campaign {
         fs::copy(node.transcript(), kept.join("transcript")).unwrap();
         println!(
             "FAILED {case} after {:?}: {}\n  replay: scripts/rot.sh matrix {case} {}",
-            trial.followed,
+            trial.applied_remedies,
             violation.trim().replace('\n', " | "),
             self.seed
         );

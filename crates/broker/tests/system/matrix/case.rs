@@ -106,9 +106,10 @@ impl Fault {
         match self.location {
             Node(path) => path.into(),
             Partition(name) => Path::new("data/streams/0/topics/0/partitions/0").join(name),
-            Prefix(name) => specimen.prefix(SUBJECT).join(name),
+            Prefix(name) => specimen.bucket_prefix(SUBJECT).join(name),
             Object(base, extension) => {
-                let mut objects = specimen.files.part(specimen.prefix(SUBJECT)).0.into_keys();
+                let mut objects =
+                    specimen.files.subtree(specimen.bucket_prefix(SUBJECT)).0.into_keys();
                 let is_it = |path: &PathBuf| {
                     first_offset(path) == Some(base) && path.extension().unwrap() == extension
                 };
@@ -121,14 +122,14 @@ impl Fault {
     /// directory.
     pub(crate) fn apply(&self, files: &mut Snapshot, specimen: &Specimen, seed: u64) -> bool {
         let path = self.path(specimen);
-        let before = files.part(&path);
+        let before = files.subtree(&path);
         if before.0.is_empty() {
             return false;
         }
         match self.damage {
             Lost => files.replace(&path, Snapshot::default()),
             Older => {
-                let mut versions = specimen.history.iter().map(|older| older.part(&path));
+                let mut versions = specimen.history.iter().map(|older| older.subtree(&path));
                 files.replace(&path, versions.find(|older| !older.0.is_empty()).unwrap());
             }
             Truncated | Flipped => {
@@ -146,7 +147,7 @@ impl Fault {
                 }
             }
         }
-        files.part(&path) != before
+        files.subtree(&path) != before
     }
 }
 

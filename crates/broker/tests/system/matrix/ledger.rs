@@ -34,7 +34,7 @@ impl Ledger {
     /// Sends and records a message. Returns its offset, or the error status.
     pub(crate) fn append(&mut self, client: &mut Client, log: Log) -> Result<u64, u32> {
         let payload = format!("message {:04} in {log:?};", self.0.len()).repeat(4);
-        let payload = format!("{payload}{}", char::from(END));
+        let payload = format!("{payload}{}", char::from(END_MARKER));
         let offset = client.send(log, &payload)?;
         let polled = client.poll(log, offset).ok().and_then(|mut batches| batches.pop());
         let (_, batch) = polled.expect("an acknowledged message is not served");
@@ -55,7 +55,7 @@ impl Ledger {
         let mut found = Messages::new();
         for content in files.0.values() {
             let mut rest = &content.bytes[..];
-            while rest.skip_until(END).unwrap() > 0 {
+            while rest.skip_until(END_MARKER).unwrap() > 0 {
                 let passed = &content.bytes[..content.bytes.len() - rest.len()];
                 let here = self.0.iter().find(|(_, batch)| passed.ends_with(batch));
                 found.extend(here.map(|(message, _)| *message));
@@ -65,8 +65,8 @@ impl Ledger {
     }
 
     /// Polls every log. Panics if a reply has wrong bytes or skips a required message.
-    pub(crate) fn read(&self, client: &mut Client, required: &Messages) -> Reading {
-        let mut reading = Reading { missing: required.clone(), blocking: Messages::new() };
+    pub(crate) fn read(&self, client: &mut Client, required: &Messages) -> ReadResult {
+        let mut reading = ReadResult { missing: required.clone(), blocking: Messages::new() };
         let last_offsets: BTreeMap<Log, u64> = self.0.keys().copied().collect();
         for (log, last) in last_offsets {
             let first_required = |from, to| required.range((log, from)..(log, to)).next();

@@ -66,19 +66,19 @@ impl Node {
     pub(crate) fn start(&self, flags: &[&str]) -> Result<Broker, String> {
         match self.broker(flags).try_start() {
             Ok(process) => Ok(Broker { process, node: self.clone() }),
-            Err(exit) => Err(self.judge(&exit).unwrap_err()),
+            Err(exit) => Err(self.check_exit(&exit).unwrap_err()),
         }
     }
 
     /// Runs a command of the broker. Returns its output if it fails.
     pub(crate) fn run(&self, flags: &str) -> Result<(), String> {
-        self.judge(&self.broker(&[flags]).run())
+        self.check_exit(&self.broker(&[flags]).run())
     }
 
     /// Runs a command of the inspector. Returns its output if it fails.
     pub(crate) fn dump(&self, args: &str, path: &Path) -> Result<(), String> {
         let launcher = Launcher::new(self.bin.join("corelog-dump")).flags(args).arg(path);
-        self.judge(&self.recorded(launcher).run())
+        self.check_exit(&self.with_transcript(launcher).run())
     }
 
     fn broker(&self, flags: &[&str]) -> Launcher {
@@ -88,7 +88,9 @@ impl Node {
             .arg(&self.data)
             .arg("--tier")
             .arg(self.bucket());
-        self.recorded(launcher.flags(&[&[COMMON], &self.flags[..], flags].concat().join(" ")))
+        self.with_transcript(
+            launcher.flags(&[&[COMMON], &self.flags[..], flags].concat().join(" ")),
+        )
     }
 
     fn with_transcript(&self, launcher: Launcher) -> Launcher {
@@ -109,7 +111,7 @@ impl Node {
 impl Broker {
     pub(crate) fn log_in(&self, secret: &[&str]) -> Option<Client> {
         let mut client = Client::connect(self.process.listen());
-        client.accepts(secret).then_some(client)
+        client.logs_in_successfully(secret).then_some(client)
     }
 
     pub(crate) fn root(&self) -> Option<Client> {
@@ -136,6 +138,6 @@ impl Broker {
     /// Stops the broker. Returns its output if it exits with an error.
     pub(crate) fn stop(self) -> Result<(), String> {
         self.process.signal(Signal::TERM);
-        self.node.judge(&self.process.wait())
+        self.node.check_exit(&self.process.wait())
     }
 }

@@ -42,7 +42,7 @@ const REMEDY_PHRASES: &[(Remedy, &[&str])] = &[
 impl Remedy {
     pub(crate) fn named_in(text: &str) -> Vec<Remedy> {
         let text = text.replace("tier take-over --keep-local", "--keep-local");
-        let named = PHRASES.iter().filter(|(_, any)| any.iter().any(|it| text.contains(it)));
+        let named = REMEDY_PHRASES.iter().filter(|(_, any)| any.iter().any(|it| text.contains(it)));
         named.map(|(remedy, _)| *remedy).collect()
     }
 

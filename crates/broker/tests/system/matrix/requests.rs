@@ -25,7 +25,7 @@ fn consumer((topic, partition): Log) -> Vec<u8> {
 
 impl Client {
     pub(crate) fn create_stream(&mut self) {
-        self.ask(128, &name("shop")).done();
+        self.execute(128, &name("shop")).expect_ok();
     }
 
     pub(crate) fn create_topic(&mut self, topic: &str, partitions: u32) {
@@ -34,24 +34,24 @@ impl Client {
             options.push(key, HeaderValue::String(value)).unwrap();
         }
         let body = join([&id(0), &partitions.to_le_bytes(), &name(topic), options.block().bytes()]);
-        self.ask(132, &body).done();
+        self.execute(132, &body).expect_ok();
     }
 
     pub(crate) fn delete_topic(&mut self, topic: u32) {
-        self.ask(134, &topic_id(topic)).done();
+        self.execute(134, &topic_id(topic)).expect_ok();
     }
 
     /// Creates a user, logs in as that user and returns a new token.
     pub(crate) fn create_user(mut self, user: &str) -> String {
-        self.ask(141, &join([&name(user), &name("a-secret"), &[1, 0]])).done();
-        assert_eq!(self.ask(3, &[]).status(), 0);
-        assert!(self.accepts(&[user, "a-secret"]));
+        self.execute(141, &join([&name(user), &name("a-secret"), &[1, 0]])).expect_ok();
+        assert_eq!(self.execute(3, &[]).status(), 0);
+        assert!(self.logs_in_successfully(&[user, "a-secret"]));
         self.create_token()
     }
 
     pub(crate) fn create_token(&mut self) -> String {
-        let reply = self.ask(146, &join([&name("token"), &[0; 8]]));
-        String::from_utf8(reply.done()[1..].to_vec()).unwrap()
+        let reply = self.execute(146, &join([&name("token"), &[0; 8]]));
+        String::from_utf8(reply.expect_ok()[1..].to_vec()).unwrap()
     }
 
     /// Logs in with a name and a password, or with a token. Returns whether the login succeeded.
@@ -66,7 +66,7 @@ impl Client {
         batch.push(Message::new(payload.as_bytes())).unwrap();
         let to = join([&topic_id(topic), &[2, 4], &partition.to_le_bytes(), &[1, 0, 0, 0]]);
         let body = join([&(to.len() as u32).to_le_bytes(), &to, &batch.finish().unwrap()]);
-        let reply = self.ask(160, &body);
+        let reply = self.execute(160, &body);
         match reply.status() {
             0 => Ok(u64::from_le_bytes(reply.body[16..24].try_into().unwrap())),
             status => Err(status),
@@ -76,7 +76,7 @@ impl Client {
     /// Returns batches with their offsets, or the error status.
     pub(crate) fn poll(&mut self, log: Log, from: u64) -> Result<Vec<(u64, Vec<u8>)>, u32> {
         let body = join([&consumer(log), &[1], &from.to_le_bytes(), &[100, 0, 0, 0, 0]]);
-        let reply = self.question(100, &body);
+        let reply = self.query(100, &body);
         if reply.status() != 0 {
             return Err(reply.status());
         }
@@ -90,11 +90,11 @@ impl Client {
     }
 
     pub(crate) fn store_offset(&mut self, log: Log, offset: u64) {
-        self.ask(161, &join([&consumer(log), &offset.to_le_bytes(), &[1]])).done();
+        self.execute(161, &join([&consumer(log), &offset.to_le_bytes(), &[1]])).expect_ok();
     }
 
     pub(crate) fn stored_offset(&mut self, log: Log) -> Option<u64> {
-        let body = self.question(120, &consumer(log)).body;
+        let body = self.query(120, &consumer(log)).body;
         Some(u64::from_le_bytes(body.get(12..)?.try_into().unwrap()))
     }
 }

@@ -103,8 +103,8 @@ impl Specimen {
         }
 
         it.files = Snapshot::take(&node.root);
-        assert_eq!(it.ledger.copies(&it.files), it.ledger.all());
-        let local = it.ledger.copies(&it.files.part("data/streams/0/topics/0"));
+        assert_eq!(it.ledger.messages_in(&it.files), it.ledger.all());
+        let local = it.ledger.messages_in(&it.files.subtree("data/streams/0/topics/0"));
         let local_end = if has_journal { 14 } else { 15 };
         assert_eq!(local, (6..local_end).map(|offset| (SUBJECT, offset)).collect());
         it

@@ -79,10 +79,10 @@ impl<'a> Trial<'a> {
         node.flags.push(GRACE);
         node.flags.extend((case.mode == Mode::Journal).then_some(JOURNAL));
         let ledger = specimen.ledger.clone();
-        let required = ledger.copies(damaged);
+        let required = ledger.messages_in(damaged);
         let lost = &ledger.all() - &required;
         node.note(&format!("{case}; without a sound copy: {}", describe(&lost)));
-        let (has_appended, followed, alternatives) = Default::default();
+        let (has_appended, applied_remedies, alternatives) = Default::default();
         Trial {
             node,
             case,
@@ -93,7 +93,7 @@ impl<'a> Trial<'a> {
             set_aside: Messages::new(),
             has_appended,
             alternative,
-            followed,
+            applied_remedies,
             alternatives,
         }
     }
@@ -122,7 +122,7 @@ impl<'a> Trial<'a> {
         let flags: &[&str] = if self.case.mode == Mode::Evicting { &[EVICT] } else { &[] };
         loop {
             let mut problem = match self.node.start(flags) {
-                Ok(broker) => match self.watch(&broker) {
+                Ok(broker) => match self.await_health_or_remedy(&broker) {
                     Ok(client) => return (broker, client),
                     Err(problem) => {
                         // A damaged node may also report its damage when it stops.
@@ -139,7 +139,7 @@ impl<'a> Trial<'a> {
             };
             self.check_copies();
             assert!(!self.must_heal_itself(), "not repaired automatically: {}", problem.symptom);
-            while let Err(output) = self.follow(&problem) {
+            while let Err(output) = self.apply_remedy(&problem) {
                 problem = format!("the remedy failed: {output}").into();
             }
         }
@@ -154,8 +154,9 @@ impl<'a> Trial<'a> {
                 return (false, Ok(()));
             };
             problem.output = broker.process.log();
-            let is_new =
-                |remedy: &Remedy| *remedy != Remedy::Remount && !self.followed.contains(remedy);
+            let is_new = |remedy: &Remedy| {
+                *remedy != Remedy::Remount && !self.applied_remedies.contains(remedy)
+            };
             (!self.must_heal_itself() && self.remedies(&problem).iter().any(is_new), Err(problem))
         };
         let mut settle = || {
@@ -165,7 +166,7 @@ impl<'a> Trial<'a> {
         };
         let (can_act, mut health) = settle();
         if can_act {
-            expose(began);
+            wait_for_side_effects(began);
             health = settle().1;
         }
         health.map(|()| client.unwrap())
@@ -210,9 +211,10 @@ impl<'a> Trial<'a> {
         let mut remedies = Remedy::named_in(&problem.advice());
         remedies.retain(|remedy| !problem.documented.contains(remedy));
         remedies.extend(problem.documented);
-        let uses = |remedy: &Remedy| self.followed.iter().filter(|it| *it == remedy).count();
+        let uses =
+            |remedy: &Remedy| self.applied_remedies.iter().filter(|it| *it == remedy).count();
         remedies.retain(|remedy| match remedy {
-            Remedy::Remount => self.unmounted().is_some(),
+            Remedy::Remount => self.unmounted_path().is_some(),
             // Once for a journal or a directory, and once for the messages that turn out to be lost with it.
             Remedy::AcceptLoss => uses(remedy) <= self.case.faults.len(),
             Remedy::Restore => uses(remedy) == 0,
@@ -227,16 +229,17 @@ impl<'a> Trial<'a> {
         let alternative = self.alternative.take().filter(|remedy| offered.contains(remedy));
         // A lost volume may never return, so remounting must not be the only remedy.
         let preferred = offered.iter().copied().find(|remedy| *remedy != Remedy::Remount);
-        let remedy = alternative.or(preferred).filter(|_| self.followed.len() < REMEDIES_MAX);
+        let remedy =
+            alternative.or(preferred).filter(|_| self.applied_remedies.len() < REMEDIES_MAX);
         let remedy = remedy.unwrap_or_else(|| panic!("no remedy: {}", problem.symptom));
-        if self.followed.is_empty() {
+        if self.applied_remedies.is_empty() {
             offered.retain(|other| *other != remedy);
             self.alternatives = offered;
         }
-        self.followed.push(remedy);
-        let path = self.unmounted();
-        let unmounted = path.as_deref().map(|path| (path, self.specimen.files.part(path)));
-        remedy.follow(&mut self.node, unmounted)?;
+        self.applied_remedies.push(remedy);
+        let path = self.unmounted_path();
+        let unmounted = path.as_deref().map(|path| (path, self.specimen.files.subtree(path)));
+        remedy.apply(&mut self.node, unmounted)?;
         // Only this object can prove that an older log has not diverged. Without it the operator must choose.
         let must_choose = remedy == Remedy::KeepLocal
             && matches!(self.case.faults[..], [local, object]
@@ -245,33 +248,33 @@ impl<'a> Trial<'a> {
             // An operator who chooses a restore accepts the loss of messages that were not
             // uploaded.
             Some(Remedy::Restore) => {
-                let uploaded = self.ledger.copies(&Snapshot::take(&self.node.bucket()));
-                self.give_up(&self.required - &uploaded);
+                let uploaded = self.ledger.messages_in(&Snapshot::take(&self.node.bucket()));
+                self.abandon(&self.required - &uploaded);
             }
             // An operator who keeps the local logs abandons the bucket's messages beyond their
             // ends.
             Some(Remedy::KeepLocal) => {
-                let local = self.ledger.copies(&Snapshot::take(&self.node.data));
+                let local = self.ledger.messages_in(&Snapshot::take(&self.node.data));
                 let beyond = self.required.iter().copied().filter(|&(log, offset)| {
                     local.range((log, offset)..(log, u64::MAX)).next().is_none()
                         && segments(&self.node.partition(log)).iter().all(|base| *base <= offset)
                 });
                 let beyond: super::ledger::Messages = beyond.collect();
-                let kept = self.ledger.copies(&Snapshot::take(&self.node.bucket()));
+                let kept = self.ledger.messages_in(&Snapshot::take(&self.node.bucket()));
                 assert!(!must_choose || beyond.is_subset(&kept), "the other history was not kept");
-                self.give_up(beyond);
+                self.abandon(beyond);
             }
             Some(Remedy::Remount) => {
-                self.required.extend(self.ledger.copies(&Snapshot::take(&self.node.root)));
+                self.required.extend(self.ledger.messages_in(&Snapshot::take(&self.node.root)));
                 self.lost = &self.lost - &self.required;
             }
             _ => {}
         }
         // Ids may change only if the bucket's catalog did not survive.
         if matches!(remedy, Remedy::TakeOver | Remedy::KeepLocal | Remedy::Restore)
-            && self.damage("bucket-catalog").is_some()
+            && self.damage_to("bucket-catalog").is_some()
         {
-            for (from, to) in self.specimen.moved(&self.node) {
+            for (from, to) in self.specimen.moved_logs(&self.node) {
                 self.ledger.rename(from, to, &mut self.required);
             }
         }
@@ -285,7 +288,7 @@ impl<'a> Trial<'a> {
 
     fn unmounted_path(&self) -> Option<PathBuf> {
         let mut lost = self.case.faults.iter().filter(|fault| fault.damage == Damage::Lost);
-        Some(lost.find(|fault| MOUNTS.contains(&fault.target))?.path(self.specimen))
+        Some(lost.find(|fault| MOUNTABLE_TARGETS.contains(&fault.target))?.path(self.specimen))
     }
 
     fn must_heal_itself(&self) -> bool {
@@ -304,14 +307,14 @@ impl<'a> Trial<'a> {
 
     fn log_in(&self, broker: &Broker) -> Option<Client> {
         let by_token = || broker.log_in(&[&self.specimen.root_token]);
-        self.damage("password").is_none().then(by_token).flatten().or_else(|| broker.root())
+        self.damage_to("password").is_none().then(by_token).flatten().or_else(|| broker.root())
     }
 
     fn check_copies(&self) {
         let files = Snapshot::take(&self.node.root);
-        let mut destroyed = &self.required - &self.ledger.copies(&files);
+        let mut destroyed = &self.required - &self.ledger.messages_in(&files);
         if !self.set_aside.is_empty() {
-            destroyed.extend(&self.set_aside - &self.specimen.ledger.copies(&files));
+            destroyed.extend(&self.set_aside - &self.specimen.ledger.messages_in(&files));
         }
         assert!(destroyed.is_empty(), "the last sound copy is destroyed: {}", describe(&destroyed));
     }
@@ -331,9 +334,9 @@ impl<'a> Trial<'a> {
             [" ERROR ", "WARN corelog::damage"].iter().any(|it| transcript.contains(it))
         };
         assert!(!is_reported() || !self.case.faults.is_empty(), "a healthy node reports damage");
-        let unreported = &self.lost & &self.traceable();
+        let unreported = &self.lost & &self.traceable_messages();
         eventually("a loss is not reported", || {
-            let holds = unreported.is_empty() || is_reported() || !self.followed.is_empty();
+            let holds = unreported.is_empty() || is_reported() || !self.applied_remedies.is_empty();
             if holds { Ok(()) } else { Err(describe(&unreported)) }
         });
     }
@@ -341,24 +344,24 @@ impl<'a> Trial<'a> {
     /// Returns the messages whose existence is still recorded somewhere. Without such a record, the
     /// node is indistinguishable from one that never received them.
     fn traceable_messages(&self) -> Messages {
-        let held_by = |path| self.specimen.ledger.copies(&self.specimen.files.part(path));
+        let held_by = |path| self.specimen.ledger.messages_in(&self.specimen.files.subtree(path));
         let mut messages = Messages::new();
-        if self.damage("manifest").is_none() {
+        if self.damage_to("manifest").is_none() {
             messages.extend(&held_by("data/streams") | &held_by("bucket"));
         }
-        if self.damage("tier-manifest").and(self.damage("bucket-manifest")).is_none() {
+        if self.damage_to("tier-manifest").and(self.damage_to("bucket-manifest")).is_none() {
             messages.extend(held_by("bucket"));
         }
-        if self.damage("journal") != Some(Damage::Older) {
+        if self.damage_to("journal") != Some(Damage::Older) {
             messages.extend(held_by("data/journal"));
         }
         messages
     }
 
     fn check_users(&self, broker: &Broker) {
-        let in_bucket = self.damage("bucket-catalog").is_none();
-        let must_exist = match self.damage("users") {
-            None => in_bucket || !self.followed.contains(&Remedy::Restore),
+        let in_bucket = self.damage_to("bucket-catalog").is_none();
+        let must_exist = match self.damage_to("users") {
+            None => in_bucket || !self.applied_remedies.contains(&Remedy::Restore),
             // An operator may have restored the older file on purpose.
             Some(Damage::Older) => false,
             Some(_) => in_bucket,
@@ -368,10 +371,10 @@ impl<'a> Trial<'a> {
     }
 
     fn check_offset(&self, client: &mut Client) {
-        let in_bucket = self.damage("bucket-manifest").is_none();
-        let lowest = match self.damage("offsets") {
+        let in_bucket = self.damage_to("bucket-manifest").is_none();
+        let lowest = match self.damage_to("offsets") {
             _ if !self.required.contains(&(SUBJECT, OFFSET)) => None,
-            None if in_bucket || !self.followed.contains(&Remedy::Restore) => Some(OFFSET),
+            None if in_bucket || !self.applied_remedies.contains(&Remedy::Restore) => Some(OFFSET),
             Some(Damage::Lost) if in_bucket => Some(OFFSET),
             // An older offset table, or its other slot, is indistinguishable from a consumer that
             // has rewound.
@@ -388,10 +391,10 @@ impl<'a> Trial<'a> {
     /// delete objects.
     fn pass_grace_period(&mut self, client: &mut Client) {
         if !self.required.remove(&(SPARE, 0)) {
-            return expose(Instant::now());
+            return wait_for_side_effects(Instant::now());
         }
         client.delete_topic(SPARE.0);
-        let prefix = self.node.root.join(self.specimen.prefix(SPARE));
+        let prefix = self.node.root.join(self.specimen.bucket_prefix(SPARE));
         eventually("a deleted topic keeps its objects", || match segments(&prefix) {
             left if left.is_empty() => Ok(()),
             left => Err(format!("{left:?}")),
@@ -415,9 +418,9 @@ impl<'a> Trial<'a> {
         }
         eventually("not ready after a restart", || broker.ready());
         // A restore cannot repair an object whose only sound copy is in the directory that it replaces.
-        let uploaded = self.specimen.ledger.copies(&self.specimen.files.part("bucket"));
-        let is_abandoned =
-            self.followed.contains(&Remedy::Restore) && !self.set_aside.is_disjoint(&uploaded);
+        let uploaded = self.specimen.ledger.messages_in(&self.specimen.files.subtree("bucket"));
+        let is_abandoned = self.applied_remedies.contains(&Remedy::Restore)
+            && !self.set_aside.is_disjoint(&uploaded);
         if self.lost.is_empty() && !is_abandoned {
             let verify = || self.node.dump("bucket --verify", &self.node.bucket());
             eventually("the bucket is not repaired", verify);
@@ -448,5 +451,5 @@ fn eventually(violation: &str, check: impl FnMut() -> Result<(), String>) {
 
 /// Waits until `REMEDY_DELAY` has passed since `since`, which gives a damaged node time to do harm.
 fn wait_for_side_effects(since: Instant) {
-    std::thread::sleep(REACTION.saturating_sub(since.elapsed()));
+    std::thread::sleep(REMEDY_DELAY.saturating_sub(since.elapsed()));
 }

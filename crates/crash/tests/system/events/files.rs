@@ -9,15 +9,15 @@ use corelog::consumers::{ConsumerKey, ConsumerKind};
 use corelog::{Ack, Engine, Poll};
 use corelog_crash::hostile::{Answer, Kind, Op, Rule};
 
-use super::subscriber::{Told, await_told, told};
-use super::support::{P, batch, builder, log, partition, with_topic};
-use crate::mounted::{mounted, temp_dir};
+use super::subscriber::{LoggedEvent, await_event, events_named};
+use super::support::{P, batch, builder, open_with_topic, partition_dir, segment_path};
+use crate::mounted::{mount_disk, temp_dir};
 
 /// Asserts that the `partition_recovered` event agrees with the engine's report on its only
 /// partition.
-fn assert_matches_open_report(recovered: &Told, engine: &Engine) {
+fn assert_matches_open_report(recovered: &LoggedEvent, engine: &Engine) {
     let [(P, Ok(report))] = &engine.opened().not_clean[..] else { panic!("{:?}", engine.opened()) };
-    assert!(recovered.is("row", report.row), "{recovered:?}, {report:?}");
+    assert!(recovered.field_is("row", report.row), "{recovered:?}, {report:?}");
     for (field, value) in [
         ("recovered_batches", report.recovered_batches),
         ("rewritten_bytes", report.rewritten_bytes),
@@ -33,17 +33,17 @@ fn assert_matches_open_report(recovered: &Told, engine: &Engine) {
 fn recovery_of_an_unclosed_log_is_logged_with_its_statistics() {
     let dir = temp_dir();
     let data = dir.path().join("data");
-    let (engine, client) = with_topic(builder(&data));
+    let (engine, client) = open_with_topic(builder(&data));
     client.append_blocking(P, batch(100), Ack::Durable).expect("it fits");
-    let (manifest, older) = (partition(&data).join("manifest"), dir.path().join("older"));
+    let (manifest, older) = (partition_dir(&data).join("manifest"), dir.path().join("older"));
     fs::copy(&manifest, &older).expect("it is there");
     client.append_blocking(P, batch(5_000), Ack::Durable).expect("it fits");
     engine.close_blocking().expect("nothing is wrong");
     fs::copy(&older, &manifest).expect("a copy");
     let engine = builder(&data).open().expect("that stops no opening");
-    let recovered = await_told(&data, "partition_recovered");
-    is_as_reported(&recovered, &engine);
-    assert!(recovered.number("recovered_batches") >= 1 && recovered.is("cut_bytes", "0"));
+    let recovered = await_event(&data, "partition_recovered");
+    assert_matches_open_report(&recovered, &engine);
+    assert!(recovered.number("recovered_batches") >= 1 && recovered.field_is("cut_bytes", "0"));
     assert!(recovered.number("rewritten_bytes") > 5_000, "{recovered:?}");
     engine.close_blocking().expect("nothing is wrong");
 }
@@ -53,19 +53,19 @@ fn recovery_of_an_unclosed_log_is_logged_with_its_statistics() {
 fn damage_below_the_durable_mark_is_logged_with_its_position() {
     let dir = temp_dir();
     let data = dir.path().join("data");
-    let (engine, client) = with_topic(builder(&data));
+    let (engine, client) = open_with_topic(builder(&data));
     for _ in 0..2 {
         client.append_blocking(P, batch(5_000), Ack::Durable).expect("it fits");
     }
     engine.close_blocking().expect("nothing is wrong");
-    let file = OpenOptions::new().write(true).open(log(&data, 0)).expect("it is there");
+    let file = OpenOptions::new().write(true).open(segment_path(&data, 0)).expect("it is there");
     let last = batch(5_000).len() as u64;
     file.write_all_at(&[1, 2, 3], last + 2_000).expect("it can be written");
     let engine = builder(&data).open().expect("damage stops no opening");
-    let found = await_told(&data, "damage_found");
-    assert!(found.is("what", "corrupt") && found.is("segment", "0"), "{found:?}");
+    let found = await_event(&data, "damage_found");
+    assert!(found.field_is("what", "corrupt") && found.field_is("segment", "0"), "{found:?}");
     assert_eq!(found.number("position"), last, "{found:?}");
-    is_as_reported(&await_told(&data, "partition_recovered"), &engine);
+    assert_matches_open_report(&await_event(&data, "partition_recovered"), &engine);
     drop(engine);
 }
 
@@ -73,30 +73,32 @@ fn damage_below_the_durable_mark_is_logged_with_its_position() {
 fn damage_found_at_startup_and_by_a_poll_is_logged() {
     let dir = temp_dir();
     let data = dir.path().join("data");
-    let (engine, client) = with_topic(builder(&data));
+    let (engine, client) = open_with_topic(builder(&data));
     for _ in 0..5 {
         client.append_blocking(P, batch(300_000), Ack::Durable).expect("it fits");
     }
     engine.close_blocking().expect("nothing is wrong");
     // Damage the second batch of the sealed segment, and both slots of the manifest.
-    let file = OpenOptions::new().write(true).open(log(&data, 0)).expect("it is there");
+    let file = OpenOptions::new().write(true).open(segment_path(&data, 0)).expect("it is there");
     file.write_all_at(&[1, 2, 3], 400_000).expect("it can be written");
-    fs::write(partition(&data).join("manifest"), [0x55; 8192]).expect("it can be written");
+    fs::write(partition_dir(&data).join("manifest"), [0x55; 8192]).expect("it can be written");
 
     let engine = builder(&data).open().expect("damage stops no opening");
-    let found = await_told(&data, "damage_found");
-    assert!(["manifest", "corrupt"].iter().any(|what| found.is("what", what)), "{found:?}");
-    assert!(told(&data, "damage_found").iter().any(|told| told.is("what", "manifest")));
-    let recovered = await_told(&data, "partition_recovered");
-    assert!(recovered.is("reopened", "false"));
-    is_as_reported(&recovered, &engine);
+    let found = await_event(&data, "damage_found");
+    assert!(["manifest", "corrupt"].iter().any(|what| found.field_is("what", what)), "{found:?}");
+    assert!(
+        events_named(&data, "damage_found").iter().any(|told| told.field_is("what", "manifest"))
+    );
+    let recovered = await_event(&data, "partition_recovered");
+    assert!(recovered.field_is("reopened", "false"));
+    assert_matches_open_report(&recovered, &engine);
     let client = engine.client();
     client.poll_blocking(P, Poll::offset(1)).expect_err("it is damaged");
-    let read = await_told(&data, "damage_read");
-    assert!(read.is("what", "corrupt") && read.is("segment", "0"), "{read:?}");
+    let read = await_event(&data, "damage_read");
+    assert!(read.field_is("what", "corrupt") && read.field_is("segment", "0"), "{read:?}");
     let position = batch(300_000).len() as u64;
-    assert!(read.number("position") == position && read.is("resume_offset", "2"), "{read:?}");
-    assert!(read.has("error", &position.to_string()), "{read:?}");
+    assert!(read.number("position") == position && read.field_is("resume_offset", "2"), "{read:?}");
+    assert!(read.field_contains("error", &position.to_string()), "{read:?}");
     let counts = client.totals_blocking().expect("it lives").shards[0].counts;
     assert_eq!((counts.poll_errors, counts.corrupt_reads), (1, 1));
     drop(engine);
@@ -109,7 +111,7 @@ fn intact_batches_after_a_torn_one_are_quarantined_and_logged() {
     let dir = temp_dir();
     let written = |name: &str, batches: usize| {
         let data = dir.path().join(name);
-        let (engine, client) = with_topic(builder(&data));
+        let (engine, client) = open_with_topic(builder(&data));
         for _ in 0..batches {
             client.append_blocking(P, batch(5_000), Ack::Durable).expect("it fits");
         }
@@ -117,38 +119,41 @@ fn intact_batches_after_a_torn_one_are_quarantined_and_logged() {
         data
     };
     let (data, other) = (written("data", 2), written("other", 5));
-    let bytes = fs::read(log(&other, 0)).expect("it is there");
+    let bytes = fs::read(segment_path(&other, 0)).expect("it is there");
     // With padding, as in a segment that was still being written.
     let last = &[&bytes[bytes.len() / 5 * 4..], &[0; 512]].concat();
-    let mut file = OpenOptions::new().append(true).open(log(&data, 0)).expect("it is there");
+    let mut file =
+        OpenOptions::new().append(true).open(segment_path(&data, 0)).expect("it is there");
     let torn = [0x55; 5_000];
     file.write_all(&torn).and_then(|()| file.write_all(last)).expect("it can be written");
 
     let engine = builder(&data).open().expect("that stops no opening");
-    let altered = await_told(&data, "tail_altered");
+    let altered = await_event(&data, "tail_altered");
     assert!(fs::read(&altered.fields["path"]).expect("the copy is there").starts_with(&torn));
-    let kept = await_told(&data, "quarantined");
+    let kept = await_event(&data, "quarantined");
     assert!(fs::metadata(&kept.fields["path"]).expect("the copy is there").len() > 5_000);
-    let recovered = await_told(&data, "partition_recovered");
+    let recovered = await_event(&data, "partition_recovered");
     assert_eq!(recovered.number("cut_bytes"), (torn.len() + last.len()) as u64);
-    is_as_reported(&recovered, &engine);
+    assert_matches_open_report(&recovered, &engine);
     engine.close_blocking().expect("nothing is wrong");
 }
 
 #[test]
 fn a_partition_that_fails_to_open_is_logged() {
-    let mounted = mounted();
-    let (engine, client) = with_topic(builder(&mounted.data));
+    let mounted = mount_disk();
+    let (engine, client) = open_with_topic(builder(&mounted.data));
     client.append_blocking(P, batch(100), Ack::Durable).expect("it fits");
     drop(client);
     engine.close_blocking().expect("nothing is wrong");
     let refused = Rule::new(Op::Open, Kind::Log, Answer::Errno(libc::EACCES));
     mounted.disk.begin(&[refused]);
     let engine = builder(&mounted.data).open().expect("a partition stops no engine");
-    assert!(await_told(&mounted.data, "partition_not_opened").fields["error"].contains("os error"));
-    assert_eq!(await_told(&mounted.data, "engine_opened").number("not_clean"), 0);
-    assert_eq!(told(&mounted.data, "engine_opened")[1].number("not_clean"), 1);
-    assert_eq!(told(&mounted.data, "engine_opened")[1].number("partitions"), 0);
+    assert!(
+        await_event(&mounted.data, "partition_not_opened").fields["error"].contains("os error")
+    );
+    assert_eq!(await_event(&mounted.data, "engine_opened").number("not_clean"), 0);
+    assert_eq!(events_named(&mounted.data, "engine_opened")[1].number("not_clean"), 1);
+    assert_eq!(events_named(&mounted.data, "engine_opened")[1].number("partitions"), 0);
     assert_eq!(engine.client().totals_blocking().expect("it lives").shards[0].failed.len(), 1);
     mounted.disk.end();
     engine.client().reopen_partition_blocking(P).expect("it can be opened now");
@@ -160,9 +165,9 @@ fn a_partition_that_fails_to_open_is_logged() {
 fn a_locked_segment_is_reported_only_if_it_stays_locked() {
     let dir = temp_dir();
     let data = &dir.path().join("data");
-    with_topic(builder(data)).0.close_blocking().expect("it closes");
+    open_with_topic(builder(data)).0.close_blocking().expect("it closes");
     let lock = || {
-        let file = fs::File::open(log(data, 0)).expect("the segment exists");
+        let file = fs::File::open(segment_path(data, 0)).expect("the segment exists");
         file.lock().expect("it is not locked");
         file
     };
@@ -173,19 +178,19 @@ fn a_locked_segment_is_reported_only_if_it_stays_locked() {
         ControlFlow::Continue(())
     });
     release.open().expect("it opens").close_blocking().expect("it closes");
-    assert_eq!(told(data, "partition_not_opened").len(), 0);
+    assert_eq!(events_named(data, "partition_not_opened").len(), 0);
 
     let _held = lock();
     let _engine = builder(data).open().expect("it opens without the partition");
-    assert!(await_told(data, "partition_not_opened").fields["error"].contains("locked"));
-    assert_eq!(told(data, "partition_not_opened").len(), 1);
+    assert!(await_event(data, "partition_not_opened").fields["error"].contains("locked"));
+    assert_eq!(events_named(data, "partition_not_opened").len(), 1);
 }
 
 /// The consumers' stored offsets are unreadable at startup, and become readable later.
 #[test]
 fn unreadable_consumer_offsets_and_their_recovery_are_logged() {
-    let mounted = mounted();
-    let (engine, client) = with_topic(builder(&mounted.data));
+    let mounted = mount_disk();
+    let (engine, client) = open_with_topic(builder(&mounted.data));
     client.append_blocking(P, batch(100), Ack::Durable).expect("it fits");
     let me = ConsumerKey { kind: ConsumerKind::Consumer, id: 7 };
     client.store_offset(P, me, 0, Ack::Durable).wait().expect("it is there");
@@ -194,16 +199,17 @@ fn unreadable_consumer_offsets_and_their_recovery_are_logged() {
     let refused = Rule::new(Op::Open, Kind::Other, Answer::Errno(libc::EIO));
     mounted.disk.begin(&[Rule { partition: Some(0), ..refused }]);
     let engine = builder(&mounted.data).open().expect("that stops no opening");
-    let unread = await_told(&mounted.data, "offsets_unread");
+    let unread = await_event(&mounted.data, "offsets_unread");
     assert!(
-        unread.has("path", "consumer_offsets") && unread.has("error", "os error 5"),
+        unread.field_contains("path", "consumer_offsets")
+            && unread.field_contains("error", "os error 5"),
         "{unread:?}"
     );
-    assert!(told(&mounted.data, "offsets_read").is_empty());
+    assert!(events_named(&mounted.data, "offsets_read").is_empty());
     let client = engine.client();
     client.append_blocking(P, batch(100), Ack::Durable).expect_err("it might count as consumed");
     mounted.disk.end();
-    assert!(await_told(&mounted.data, "offsets_read").is("damaged", "false"));
+    assert!(await_event(&mounted.data, "offsets_read").field_is("damaged", "false"));
     client.append_blocking(P, batch(100), Ack::Durable).expect("they are known");
     engine.close_blocking().expect("nothing is wrong");
 }

@@ -8,49 +8,57 @@ use corelog::{Ack, TopicConfig};
 use corelog_crash::runtime;
 use corelog_testkit::wait::until;
 
-use super::subscriber::{Told, await_told, told};
-use super::support::{P, batch, builder, log, with_topic};
+use super::subscriber::{LoggedEvent, await_event, events_named};
+use super::support::{P, batch, builder, open_with_topic, segment_path};
 use crate::mounted::temp_dir;
 
 #[test]
 fn a_healthy_engine_logs_its_lifecycle_events() {
     let dir = temp_dir();
     let data = dir.path().join("data");
-    let (engine, client) = with_topic(builder(&data));
-    let opened = await_told(&data, "engine_opened");
+    let (engine, client) = open_with_topic(builder(&data));
+    let opened = await_event(&data, "engine_opened");
     assert!(
-        opened.is("shards", "1") && opened.is("partitions", "0") && opened.is("not_clean", "0")
+        opened.field_is("shards", "1")
+            && opened.field_is("partitions", "0")
+            && opened.field_is("not_clean", "0")
     );
-    assert!(opened.is("direct_io", "true") && opened.is("suppressed", "0"), "{opened:?}");
-    assert!(opened.is("runtime", runtime::chosen().name()) && opened.is_a_while(), "{opened:?}");
-    let created = await_told(&data, "partition_created");
+    assert!(
+        opened.field_is("direct_io", "true") && opened.field_is("suppressed", "0"),
+        "{opened:?}"
+    );
+    assert!(
+        opened.field_is("runtime", runtime::chosen().name()) && opened.has_plausible_duration(),
+        "{opened:?}"
+    );
+    let created = await_event(&data, "partition_created");
     for field in ["shard", "stream", "topic", "partition"] {
-        assert!(created.is(field, "0"), "{created:?}");
+        assert!(created.field_is(field, "0"), "{created:?}");
     }
 
     for _ in 0..3 {
         client.append_blocking(P, batch(600_000), Ack::Durable).expect("it fits");
     }
-    let sealed = await_told(&data, "segment_sealed");
-    assert!(sealed.is("segment", "0") && sealed.is("next", "2"), "{sealed:?}");
-    let sealed_bytes = fs::metadata(log(&data, 0)).expect("it is there").len();
+    let sealed = await_event(&data, "segment_sealed");
+    assert!(sealed.field_is("segment", "0") && sealed.field_is("next", "2"), "{sealed:?}");
+    let sealed_bytes = fs::metadata(segment_path(&data, 0)).expect("it is there").len();
     assert!(sealed_bytes > 1_200_000 && sealed.number("bytes") == sealed_bytes, "{sealed:?}");
     client.delete_segments(P, 1).wait().expect("there is one");
-    let dropped = await_told(&data, "segments_dropped");
-    assert!(dropped.is("segments", "1") && dropped.is("start", "2"), "{dropped:?}");
+    let dropped = await_event(&data, "segments_dropped");
+    assert!(dropped.field_is("segments", "1") && dropped.field_is("start", "2"), "{dropped:?}");
 
-    assert!(told(&data, "engine_closed").is_empty());
+    assert!(events_named(&data, "engine_closed").is_empty());
     engine.close_blocking().expect("nothing is wrong");
-    let closed = told(&data, "engine_closed");
-    assert!(closed.len() == 1 && closed[0].is_a_while(), "{closed:?}");
+    let closed = events_named(&data, "engine_closed");
+    assert!(closed.len() == 1 && closed[0].has_plausible_duration(), "{closed:?}");
 
     let engine = builder(&data).open().expect("it was closed");
-    let opened = await_told(&data, "partition_opened");
-    assert!(opened.is("row", "whole"), "{opened:?}");
+    let opened = await_event(&data, "partition_opened");
+    assert!(opened.field_is("row", "whole"), "{opened:?}");
     // Startup reads the active segment, which holds one batch.
     assert!((600_000..2_000_000).contains(&opened.number("bytes_read")), "{opened:?}");
-    assert!(told(&data, "partition_recovered").is_empty());
-    assert_eq!(told(&data, "engine_opened")[1].number("partitions"), 1);
+    assert!(events_named(&data, "partition_recovered").is_empty());
+    assert_eq!(events_named(&data, "engine_opened")[1].number("partitions"), 1);
     engine.close_blocking().expect("nothing is wrong");
 }
 
@@ -59,17 +67,18 @@ fn a_healthy_engine_logs_its_lifecycle_events() {
 fn partition_events_carry_the_stream_topic_and_partition_ids() {
     let dir = temp_dir();
     let data = dir.path().join("data");
-    let (engine, client) = with_topic(builder(&data));
+    let (engine, client) = open_with_topic(builder(&data));
     let catalog = client.catalog();
     catalog.create_stream("second").wait().expect("it is new");
     for (name, partitions) in [("a", 1), ("b", 1), ("c", 4)] {
         let config = TopicConfig { partitions, ..TopicConfig::default() };
         catalog.create_topic(1, name, config).wait().expect("it is new");
     }
-    let created = told(&data, "partition_created");
-    let numbers = |told: &Told| ["stream", "topic", "partition"].map(|field| told.number(field));
+    let created = events_named(&data, "partition_created");
+    let numbers =
+        |told: &LoggedEvent| ["stream", "topic", "partition"].map(|field| told.number(field));
     let last = created.iter().find(|told| numbers(told) == [1, 2, 3]);
-    assert!(last.expect("it was created").is("shard", "0"), "{created:?}");
+    assert!(last.expect("it was created").field_is("shard", "0"), "{created:?}");
     assert_eq!(created.len(), 7, "{created:?}");
     engine.close_blocking().expect("nothing is wrong");
 }
@@ -78,7 +87,7 @@ fn partition_events_carry_the_stream_topic_and_partition_ids() {
 fn a_task_panic_on_a_shard_is_logged_once() {
     let dir = temp_dir();
     let data = dir.path().join("data");
-    let (engine, client) = with_topic(builder(&data).shards(2));
+    let (engine, client) = open_with_topic(builder(&data).shards(2));
     let ended = engine.run_on_shard(1, |shard| async move {
         shard.spawn(async { panic!("a guest") });
         shard.yield_now().await;
@@ -86,13 +95,16 @@ fn a_task_panic_on_a_shard_is_logged_once() {
     let runtime = tokio::runtime::Builder::new_current_thread().build().expect("it is small");
     let ended: Result<(), RunError> = runtime.block_on(ended);
     ended.expect("the panic is the other task's");
-    let panicked = await_told(&data, "task_panicked");
-    assert!(panicked.is("shard", "1") && panicked.has("panic", "a guest"), "{panicked:?}");
+    let panicked = await_event(&data, "task_panicked");
+    assert!(
+        panicked.field_is("shard", "1") && panicked.field_contains("panic", "a guest"),
+        "{panicked:?}"
+    );
     until(
         "one panic",
         || client.totals_blocking().expect("it lives").panics,
         |panics| *panics == 1,
     );
-    assert_eq!(told(&data, "task_panicked").len(), 1);
+    assert_eq!(events_named(&data, "task_panicked").len(), 1);
     engine.close_blocking().expect("the shard lives");
 }

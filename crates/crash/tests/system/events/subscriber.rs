@@ -18,23 +18,24 @@ pub(crate) struct LoggedEvent {
     pub(crate) fields: BTreeMap<&'static str, String>,
 }
 
-static EVENTS: Mutex<Vec<Told>> = Mutex::new(Vec::new());
+static EVENTS: Mutex<Vec<LoggedEvent>> = Mutex::new(Vec::new());
 /// Descriptions of the events that do not match docs/operations.md.
 static DOC_MISMATCHES: Mutex<Vec<String>> = Mutex::new(Vec::new());
 
-fn lock_events() -> MutexGuard<'static, Vec<Told>> {
-    ALL.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock_events() -> MutexGuard<'static, Vec<LoggedEvent>> {
+    EVENTS.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Installs the subscriber, once per process.
 pub(crate) fn install() {
     static INSTALLED: Once = Once::new();
     INSTALLED.call_once(|| {
-        tracing::subscriber::set_global_default(Keeps).expect("nobody else installs one");
+        tracing::subscriber::set_global_default(RecordingSubscriber)
+            .expect("nobody else installs one");
     });
 }
 
-impl Told {
+impl LoggedEvent {
     pub(crate) fn field_is(&self, field: &str, value: &str) -> bool {
         self.fields.get(field).is_some_and(|found| found == value)
     }
@@ -56,35 +57,39 @@ impl Told {
 }
 
 /// Returns the events called `name` from the engine on `dir`.
-pub(crate) fn events_named(dir: &Path, name: &str) -> Vec<Told> {
-    of_engine(dir).into_iter().filter(|told| told.name == name).collect()
+pub(crate) fn events_named(dir: &Path, name: &str) -> Vec<LoggedEvent> {
+    engine_events(dir).into_iter().filter(|told| told.name == name).collect()
 }
 
-fn engine_events(dir: &Path) -> Vec<Told> {
-    let mismatch = WRONG.lock().unwrap_or_else(PoisonError::into_inner);
+fn engine_events(dir: &Path) -> Vec<LoggedEvent> {
+    let mismatch = DOC_MISMATCHES.lock().unwrap_or_else(PoisonError::into_inner);
     assert!(mismatch.is_empty(), "docs/operations.md says otherwise: {mismatch:?}");
     let engine = dir.display().to_string();
-    all().iter().filter(|event| event.is("engine", &engine)).cloned().collect()
+    lock_events().iter().filter(|event| event.field_is("engine", &engine)).cloned().collect()
 }
 
 /// Waits for the first event called `name` from the engine on `dir`.
 #[track_caller]
-pub(crate) fn await_event(dir: &Path, name: &str) -> Told {
-    await_told_that(dir, name, |_| true)
+pub(crate) fn await_event(dir: &Path, name: &str) -> LoggedEvent {
+    await_event_matching(dir, name, |_| true)
 }
 
 /// Waits for the first event called `name` from the engine on `dir` for which `accept` returns
 /// true.
 #[track_caller]
-pub(crate) fn await_event_matching(dir: &Path, name: &str, accept: impl Fn(&Told) -> bool) -> Told {
-    let is_match = |event: &Told| event.name == name && accept(event);
-    let events = until(name, || of_engine(dir), |events| events.iter().any(is_match));
+pub(crate) fn await_event_matching(
+    dir: &Path,
+    name: &str,
+    accept: impl Fn(&LoggedEvent) -> bool,
+) -> LoggedEvent {
+    let is_match = |event: &LoggedEvent| event.name == name && accept(event);
+    let events = until(name, || engine_events(dir), |events| events.iter().any(is_match));
     events.into_iter().find(is_match).expect("it was seen")
 }
 
 struct RecordingSubscriber;
 
-impl Subscriber for Keeps {
+impl Subscriber for RecordingSubscriber {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
         metadata.target().starts_with("corelog")
     }
@@ -100,18 +105,18 @@ impl Subscriber for Keeps {
 
     fn event(&self, event: &Event<'_>) {
         let metadata = event.metadata();
-        if let Err(mismatch) = is_listed(metadata) {
-            WRONG.lock().unwrap_or_else(PoisonError::into_inner).push(mismatch);
+        if let Err(mismatch) = check_documented(metadata) {
+            DOC_MISMATCHES.lock().unwrap_or_else(PoisonError::into_inner).push(mismatch);
         }
-        let mut fields = Fields(BTreeMap::new());
+        let mut fields = FieldCollector(BTreeMap::new());
         event.record(&mut fields);
-        all().push(Told { name: metadata.name(), fields: fields.0 });
+        lock_events().push(LoggedEvent { name: metadata.name(), fields: fields.0 });
     }
 }
 
 struct FieldCollector(BTreeMap<&'static str, String>);
 
-impl Visit for Fields {
+impl Visit for FieldCollector {
     fn record_str(&mut self, field: &Field, value: &str) {
         self.0.insert(field.name(), value.to_owned());
     }

@@ -45,7 +45,7 @@ pub(crate) fn batch(len: usize) -> Bytes {
 
 /// Returns the path of a segment's log file in [`P`].
 pub(crate) fn segment_path(data: &Path, segment: u64) -> PathBuf {
-    partition(data).join(format!("{segment:020}.log"))
+    partition_dir(data).join(format!("{segment:020}.log"))
 }
 
 /// The directory of [`P`].

@@ -9,18 +9,19 @@ use corelog::{Ack, Client, Limits, PartitionId, TopicConfig};
 use corelog_crash::content::{BatchKey, Content};
 use corelog_crash::hostile::{Answer, Kind, Op, Rule, When};
 
-use super::support::{Running, builder, create_topics, small, unhurt};
-use crate::mounted::mounted;
+use super::support::{RunningEngine, builder, create_topics, has_progressed, small_limits};
+use crate::mounted::mount_disk;
 
 /// Endless appends to a partition whose writes hang must fail with `Busy` at the limits, instead of
 /// using more memory. Another partition on the same shard works until then. Once the fault ends,
 /// every append gets a response.
 #[test]
 fn a_hung_partition_uses_no_more_memory_than_the_limits_allow() {
-    let mounted = mounted();
+    let mounted = mount_disk();
     let _watch = mounted.disk.watch(Duration::from_secs(100), "appends without end");
-    let limits = Limits { client_bytes_in_flight: 8 << 20, ..small() };
-    let engine = builder(&mounted.point).limits(limits.clone()).open().expect("a healthy disk");
+    let limits = Limits { client_bytes_in_flight: 8 << 20, ..small_limits() };
+    let engine =
+        builder(&mounted.mount_point).limits(limits.clone()).open().expect("a healthy disk");
     let client = engine.client();
     create_topics(&client);
     mounted.disk.begin(&[Rule::new(Op::Write, Kind::Log, Answer::Held { then: None }).of(0)]);
@@ -66,9 +67,9 @@ fn a_hung_partition_uses_no_more_memory_than_the_limits_allow() {
 /// finds exactly the acknowledged changes.
 #[test]
 fn catalog_changes_fail_during_write_errors_and_succeed_afterwards() {
-    let mounted = mounted();
+    let mounted = mount_disk();
     let _watch = mounted.disk.watch(Duration::from_secs(100), "a catalog that fails");
-    let running = Running::start(&mounted.point, 6);
+    let running = RunningEngine::start(&mounted.mount_point, 6);
     let client = running.engine.client();
     let (catalog, name) = (client.catalog(), |nth: usize, what: &str| format!("{what} {nth}"));
     let on = |op, errno| Rule::new(op, Kind::Catalog, Answer::Errno(errno));
@@ -99,7 +100,9 @@ fn catalog_changes_fail_during_write_errors_and_succeed_afterwards() {
         }
         assert!(catalog.topic(0, &*doomed).is_some() && catalog.topic(0, &*lost).is_none());
         let start = running.counts();
-        running.wait(&start, |_, new| unhurt(new, 2)).unwrap_or_else(|stalled| panic!("{stalled}"));
+        running
+            .wait(&start, |_, new| has_progressed(new, 2))
+            .unwrap_or_else(|stalled| panic!("{stalled}"));
         mounted.disk.end();
         create(&kept).unwrap_or_else(|error| panic!("the trouble is over: {rules:?}: {error}"));
         to_delete.push((doomed, lost));
@@ -114,8 +117,8 @@ fn catalog_changes_fail_during_write_errors_and_succeed_afterwards() {
     };
     let before = names(&client);
     drop(client);
-    running.end(&mounted.point, true);
-    let engine = builder(&mounted.point).open().expect("a healthy disk");
+    running.stop_and_verify(&mounted.mount_point, true);
+    let engine = builder(&mounted.mount_point).open().expect("a healthy disk");
     assert_eq!(names(&engine.client()), before);
     assert_eq!(before.iter().filter(|name| name.starts_with("kept")).count(), rule_sets.len());
     engine.close_blocking().expect("nothing is wrong");

@@ -10,7 +10,7 @@ use std::time::Duration;
 use corelog_crash::hostile::{Answer, Kind, Op, Rule, When};
 use corelog_testkit::wait::until;
 
-use crate::mounted::mounted;
+use crate::mounted::mount_disk;
 
 const BLOCK: usize = 4096;
 
@@ -30,12 +30,12 @@ fn open_direct(path: &Path) -> File {
 
 #[test]
 fn operations_without_a_rule_pass_through_to_the_backing_directory() {
-    let mounted = mounted();
-    let (point, backing) = (&mounted.point, &mounted.backing);
+    let mounted = mount_disk();
+    let (point, backing) = (&mounted.mount_point, &mounted.backing);
     fs::create_dir_all(point.join("a/b")).expect("directories can be made");
     let path = point.join("a/b/0.log");
-    let file = direct(&path);
-    let (memory, start) = blocks(3, 7);
+    let file = open_direct(&path);
+    let (memory, start) = aligned_buffer(3, 7);
     file.write_all_at(&memory[start..start + 3 * BLOCK], BLOCK as u64).expect("whole blocks");
     file.set_len(3 * BLOCK as u64).expect("it can be cut");
     file.sync_data().expect("it can be synced");
@@ -51,7 +51,7 @@ fn operations_without_a_rule_pass_through_to_the_backing_directory() {
     fs::write(point.join("c/b/name"), b"below the new name").expect("it is there");
     fs::rename(point.join("c/b/name"), point.join("c/b/0.log")).expect("it replaces");
     assert_eq!(fs::read(backing.join("c/b/0.log")).expect("it is there"), b"below the new name");
-    let (mut memory, start) = blocks(1, 0);
+    let (mut memory, start) = aligned_buffer(1, 0);
     file.read_exact_at(&mut memory[start..start + BLOCK], BLOCK as u64).expect("open, if nameless");
     assert!(memory[start..start + BLOCK].iter().all(|byte| *byte == 7));
     let names: Vec<_> = fs::read_dir(point.join("c/b")).expect("a directory").collect();
@@ -121,35 +121,35 @@ fn each_operation_fails_with_the_injected_errno_and_then_works_again() {
         Op::Rename,
         Op::Unlink,
     ];
-    let mounted = mounted();
+    let mounted = mount_disk();
     for name in ["0.log", "1.log"] {
         fs::write(mounted.backing.join(name), [3; 2 * BLOCK]).expect("it is writable");
     }
     for op in ops {
         if op == Op::Unlink {
-            fs::rename(mounted.point.join("renamed.log"), mounted.point.join("0.log"))
+            fs::rename(mounted.mount_point.join("renamed.log"), mounted.mount_point.join("0.log"))
                 .expect("it was renamed");
         }
         // The standard library retries opens and path lookups forever after EINTR.
         let repeats = matches!(op, Op::Lookup | Op::Open | Op::Create | Op::List);
         for errno in errors.into_iter().filter(|errno| *errno != libc::EINTR || !repeats) {
             mounted.disk.begin(&[Rule::any(op, Answer::Errno(errno))]);
-            let answered = attempt(op, &mounted.point).expect_err("there is a rule");
+            let answered = attempt(op, &mounted.mount_point).expect_err("there is a rule");
             mounted.disk.end();
             assert_eq!(answered.raw_os_error(), Some(errno), "{op:?}: {answered}");
         }
         let hits = mounted.disk.hits();
         let own: Vec<_> = hits.iter().filter(|(rule, _)| rule.op == op).collect();
         assert!(own.len() >= errors.len() - 1 && own.iter().all(|(_, hits)| *hits > 0), "{own:?}");
-        attempt(op, &mounted.point).unwrap_or_else(|error| panic!("{op:?}: {error}"));
+        attempt(op, &mounted.mount_point).unwrap_or_else(|error| panic!("{op:?}: {error}"));
     }
 }
 
 #[test]
 fn short_transfers_end_at_a_block_boundary_and_ragged_ones_inside_a_block() {
-    let mounted = mounted();
-    let file = direct(&mounted.point.join("0.log"));
-    let (mut memory, start) = blocks(8, 9);
+    let mounted = mount_disk();
+    let file = open_direct(&mounted.mount_point.join("0.log"));
+    let (mut memory, start) = aligned_buffer(8, 9);
     let bytes = &mut memory[start..start + 8 * BLOCK];
     for (answer, want) in [(Answer::Short, 4 * BLOCK), (Answer::Ragged, 4 * BLOCK + 512)] {
         mounted.disk.begin(&[
@@ -166,8 +166,11 @@ fn short_transfers_end_at_a_block_boundary_and_ragged_ones_inside_a_block() {
 
 #[test]
 fn held_and_slow_operations_block_no_others_and_finish_when_the_faults_end() {
-    let mounted = mounted();
-    let (held, free) = (direct(&mounted.point.join("0.log")), direct(&mounted.point.join("1.log")));
+    let mounted = mount_disk();
+    let (held, free) = (
+        open_direct(&mounted.mount_point.join("0.log")),
+        open_direct(&mounted.mount_point.join("1.log")),
+    );
     mounted.disk.begin(&[
         Rule::new(Op::Fdatasync, Kind::Log, Answer::Held { then: None }).when(When::Nth(0)),
         Rule::new(Op::Fdatasync, Kind::Log, Answer::Held { then: Some(libc::EIO) })
@@ -179,8 +182,8 @@ fn held_and_slow_operations_block_no_others_and_finish_when_the_faults_end() {
         let mut waiting = Vec::new();
         // Start the syncs one at a time, each on its own file, because a sync locks the inode.
         for number in 0..3 {
-            let path = mounted.point.join(format!("{number}.held.log"));
-            waiting.push(scope.spawn(move || direct(&path).sync_data()));
+            let path = mounted.mount_point.join(format!("{number}.held.log"));
+            waiting.push(scope.spawn(move || open_direct(&path).sync_data()));
             let hits = || mounted.disk.hits().iter().map(|(_, hits)| hits).sum::<u64>();
             until("the sync arrives", hits, |hits| *hits > number);
         }

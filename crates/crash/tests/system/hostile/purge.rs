@@ -7,17 +7,17 @@ use corelog::{Ack, Client, PartitionId, Poll};
 use corelog_crash::content::{BatchKey, Content};
 use corelog_crash::hostile::{Answer, Op, Rule};
 
-use super::support::{builder, create_topics, unmet};
-use crate::mounted::mounted;
+use super::support::{builder, create_topics, unused_rules};
+use crate::mounted::mount_disk;
 
 /// A purge fails if its directory operations fail. The old messages and stored offsets must stay
 /// invisible from then on, also after a restart.
 #[test]
 fn a_failed_purge_returns_an_error_and_old_data_does_not_reappear() {
     for op in [Op::SyncDir, Op::Rename, Op::MakeDir] {
-        let mounted = mounted();
+        let mounted = mount_disk();
         let _watch = mounted.disk.watch(Duration::from_secs(100), format!("a purge, {op:?} fails"));
-        let engine = builder(&mounted.point).open().expect("a healthy disk");
+        let engine = builder(&mounted.mount_point).open().expect("a healthy disk");
         let client = engine.client();
         create_topics(&client);
         let (id, consumer) = (PartitionId::new(0, 0, 0), ConsumerKey::group(7));
@@ -44,12 +44,12 @@ fn a_failed_purge_returns_an_error_and_old_data_does_not_reappear() {
             assert!(served.is_err() || served.is_ok_and(|got| got.is_empty()), "{op:?}, {what}");
         };
         forgotten(&client, "in trouble");
-        assert_eq!(unmet(&mounted.disk), []);
+        assert_eq!(unused_rules(&mounted.disk), []);
         mounted.disk.end();
         forgotten(&client, "behind it");
         engine.close_blocking().expect("what is open closes in order");
         for round in 0..2 {
-            let engine = builder(&mounted.point).open().expect("a healthy disk");
+            let engine = builder(&mounted.mount_point).open().expect("a healthy disk");
             let client = engine.client();
             if round == 0 {
                 forgotten(&client, "opened again");

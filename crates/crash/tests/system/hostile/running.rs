@@ -11,8 +11,10 @@ use corelog_crash::content::{BatchKey, Content};
 use corelog_crash::hostile::{Answer, Counts, Kind, Op, Rule, When};
 use corelog_testkit::wait::{LIMIT, until};
 
-use super::support::{FSYNC, PLAIN, Running, builder, create_topics, unhurt, unmet};
-use crate::mounted::mounted;
+use super::support::{
+    FSYNC_TOPIC, PLAIN_TOPIC, RunningEngine, builder, create_topics, has_progressed, unused_rules,
+};
+use crate::mounted::mount_disk;
 
 /// The effect of a fault on a partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -38,8 +40,12 @@ struct Scenario {
     fsync_effect: Effect,
 }
 
-fn scenario<const N: usize>(rules: [Rule; N], plain: Effect, fsync: Effect) -> Row {
-    Row { rules: rules.to_vec(), plain, fsync }
+fn scenario<const N: usize>(
+    rules: [Rule; N],
+    plain_effect: Effect,
+    fsync_effect: Effect,
+) -> Scenario {
+    Scenario { rules: rules.to_vec(), plain_effect, fsync_effect }
 }
 
 const fn errno_rule(op: Op, kind: Kind, errno: i32) -> Rule {
@@ -52,27 +58,28 @@ const fn hang_rule(op: Op, kind: Kind) -> Rule {
 
 /// Runs a scenario: a healthy period, the fault, and another healthy period. Then verifies all
 /// data.
-fn run(scenario: &Row) {
+fn run(scenario: &Scenario) {
     let names: Vec<_> = scenario.rules.iter().map(Rule::to_string).collect();
     let name = names.join(" + ");
     println!("{name}");
-    let mounted = mounted();
+    let mounted = mount_disk();
     let _watch = mounted.disk.watch(Duration::from_secs(150), name.clone());
-    let running = Running::start(&mounted.point, 1);
+    let running = RunningEngine::start(&mounted.mount_point, 1);
     let start = running.counts();
-    let healthy = running.wait(&start, |_, new| unhurt(new, 4));
-    let outcome = healthy.and_then(|()| trouble(scenario, &running, &mounted.disk));
+    let healthy = running.wait(&start, |_, new| has_progressed(new, 4));
+    let outcome =
+        healthy.and_then(|()| inject_and_await_effects(scenario, &running, &mounted.disk));
     // Release all hung operations, even if the scenario has failed.
     mounted.disk.end();
-    running.traffic.may_reopen(true);
+    running.traffic.allow_reopen(true);
     let ended = running.counts();
-    let after = outcome.and_then(|()| running.wait(&ended, |_, new| unhurt(new, 4)));
+    let after = outcome.and_then(|()| running.wait(&ended, |_, new| has_progressed(new, 4)));
     if let Err(stalled) = after {
         let violation = running.traffic.stop().err();
         panic!("{name}:\n{stalled}\n{violation:?}");
     }
-    for ((id, seen), counts) in running.seen.iter().zip(running.counts()) {
-        let effect = effect(scenario, *id);
+    for ((id, seen), counts) in running.counters.iter().zip(running.counts()) {
+        let effect = expected_effect(scenario, *id);
         assert_eq!(counts.poisoned > 0, effect == Poisoned, "{name}: {id}: {counts:?}");
         assert_eq!(counts.reopened > 0, effect == Poisoned, "{name}: {id}: {counts:?}");
         assert_eq!(counts.refused > 0, effect == Refused, "{name}: {id}: {counts:?}");
@@ -80,44 +87,44 @@ fn run(scenario: &Row) {
             assert_eq!(counts.poll_errors, 0, "{name}: {id}: {:?}", seen.messages());
         }
         if matches!(effect, Poisoned | Refused | PollErrors) {
-            says(scenario, *id, &seen.messages());
+            assert_errors_are_actionable(scenario, *id, &seen.messages());
         }
     }
-    running.end(&mounted.point, true);
+    running.stop_and_verify(&mounted.mount_point, true);
 }
 
 /// Returns the effect that the scenario must have on partition `id`.
-fn expected_effect(scenario: &Row, id: PartitionId) -> Effect {
+fn expected_effect(scenario: &Scenario, id: PartitionId) -> Effect {
     let about = |rule: &Rule| rule.partition.is_none_or(|number| number == id.partition);
     match scenario.rules.iter().any(about) {
-        true if id.topic == FSYNC => scenario.fsync,
-        true => scenario.plain,
+        true if id.topic == FSYNC_TOPIC => scenario.fsync_effect,
+        true => scenario.plain_effect,
         false => Nothing,
     }
 }
 
 /// Injects the faults, and waits until every partition has shown its expected effect.
 fn inject_and_await_effects(
-    scenario: &Row,
-    running: &Running,
+    scenario: &Scenario,
+    running: &RunningEngine,
     disk: &corelog_crash::hostile::Disk,
 ) -> Result<(), String> {
-    running.traffic.may_reopen(false);
+    running.traffic.allow_reopen(false);
     disk.begin(&scenario.rules);
     let start = running.counts();
-    let seen = |id: PartitionId, new: &Counts| match effect(scenario, id) {
-        Nothing => unhurt(new, 6),
+    let seen = |id: PartitionId, new: &Counts| match expected_effect(scenario, id) {
+        Nothing => has_progressed(new, 6),
         Refused => new.refused >= 3 && new.polls >= 3,
         Poisoned => new.poisoned >= 1,
         PollErrors => new.poll_errors >= 2 && new.acked.iter().all(|acked| *acked >= 3),
         Waits => true,
     };
-    running.wait(&start, |id, new| seen(id, new) && unmet(disk).is_empty())?;
+    running.wait(&start, |id, new| seen(id, new) && unused_rules(disk).is_empty())?;
     // While the faults are still active, unaffected partitions and operations must keep making
     // progress.
     let then = running.counts();
-    running.wait(&then, |id, new| match effect(scenario, id) {
-        Nothing => unhurt(new, 3),
+    running.wait(&then, |id, new| match expected_effect(scenario, id) {
+        Nothing => has_progressed(new, 3),
         Refused | Poisoned => new.polls >= 3,
         PollErrors => new.acked.iter().all(|acked| *acked >= 1),
         Waits => true,
@@ -125,7 +132,7 @@ fn inject_and_await_effects(
 }
 
 /// Asserts that an error message names each injected OS error, the partition's path and a remedy.
-fn assert_errors_are_actionable(scenario: &Row, id: PartitionId, messages: &[String]) {
+fn assert_errors_are_actionable(scenario: &Scenario, id: PartitionId, messages: &[String]) {
     let partition_path = format!("topics/{}/partitions/{}", id.topic, id.partition);
     let errors = scenario.rules.iter().filter_map(|rule| match rule.answer {
         Answer::Errno(errno) | Answer::Held { then: Some(errno) } => {
@@ -144,70 +151,74 @@ fn assert_errors_are_actionable(scenario: &Row, id: PartitionId, messages: &[Str
     }
 }
 
-fn run_all(scenarios: &[Row]) {
+fn run_all(scenarios: &[Scenario]) {
     scenarios.iter().for_each(run);
 }
 
 #[test]
 fn failed_writes_and_syncs_poison_their_partition_and_no_other() {
     run_all(&[
-        row([errno(Op::Write, Kind::Log, libc::EIO)], Poisoned, Poisoned),
-        row([errno(Op::Write, Kind::Log, libc::ENOSPC).when(When::From(2))], Poisoned, Poisoned),
-        row([errno(Op::Write, Kind::Log, libc::EDQUOT)], Poisoned, Poisoned),
-        row([errno(Op::Write, Kind::Log, libc::EROFS)], Poisoned, Poisoned),
-        row([errno(Op::Fdatasync, Kind::Log, libc::EIO)], Poisoned, Poisoned),
-        row([errno(Op::SyncDir, Kind::Dir, libc::EIO)], Poisoned, Poisoned),
+        scenario([errno_rule(Op::Write, Kind::Log, libc::EIO)], Poisoned, Poisoned),
+        scenario(
+            [errno_rule(Op::Write, Kind::Log, libc::ENOSPC).when(When::From(2))],
+            Poisoned,
+            Poisoned,
+        ),
+        scenario([errno_rule(Op::Write, Kind::Log, libc::EDQUOT)], Poisoned, Poisoned),
+        scenario([errno_rule(Op::Write, Kind::Log, libc::EROFS)], Poisoned, Poisoned),
+        scenario([errno_rule(Op::Fdatasync, Kind::Log, libc::EIO)], Poisoned, Poisoned),
+        scenario([errno_rule(Op::SyncDir, Kind::Dir, libc::EIO)], Poisoned, Poisoned),
     ]);
 }
 
 #[test]
 fn interrupted_and_short_io_is_retried_transparently() {
     run_all(&[
-        row(
+        scenario(
             [
-                errno(Op::Write, Kind::Log, libc::EINTR).when(When::Nth(1)),
-                errno(Op::Write, Kind::Log, libc::EAGAIN).when(When::Nth(2)),
-                errno(Op::Read, Kind::Log, libc::EINTR).when(When::Nth(0)),
-                errno(Op::Read, Kind::Log, libc::EAGAIN).when(When::Nth(1)),
+                errno_rule(Op::Write, Kind::Log, libc::EINTR).when(When::Nth(1)),
+                errno_rule(Op::Write, Kind::Log, libc::EAGAIN).when(When::Nth(2)),
+                errno_rule(Op::Read, Kind::Log, libc::EINTR).when(When::Nth(0)),
+                errno_rule(Op::Read, Kind::Log, libc::EAGAIN).when(When::Nth(1)),
             ],
             Nothing,
             Nothing,
         ),
-        row([Rule::new(Op::Read, Kind::Log, Answer::Short).of(0)], Nothing, Nothing),
-        row([Rule::new(Op::Read, Kind::Log, Answer::Ragged).of(0)], Nothing, Nothing),
+        scenario([Rule::new(Op::Read, Kind::Log, Answer::Short).of(0)], Nothing, Nothing),
+        scenario([Rule::new(Op::Read, Kind::Log, Answer::Ragged).of(0)], Nothing, Nothing),
     ]);
 }
 
 #[test]
 fn lack_of_space_or_descriptors_rejects_appends_only_while_it_lasts() {
     run_all(&[
-        row([errno(Op::Allocate, Kind::Log, libc::ENOSPC)], Refused, Refused),
-        row([errno(Op::Allocate, Kind::Log, libc::EDQUOT)], Refused, Refused),
-        row([errno(Op::Create, Kind::Log, libc::EMFILE)], Refused, Refused),
-        row([errno(Op::Create, Kind::Log, libc::EROFS)], Refused, Refused),
-        row([errno(Op::Create, Kind::Log, libc::ENOSPC)], Refused, Refused),
+        scenario([errno_rule(Op::Allocate, Kind::Log, libc::ENOSPC)], Refused, Refused),
+        scenario([errno_rule(Op::Allocate, Kind::Log, libc::EDQUOT)], Refused, Refused),
+        scenario([errno_rule(Op::Create, Kind::Log, libc::EMFILE)], Refused, Refused),
+        scenario([errno_rule(Op::Create, Kind::Log, libc::EROFS)], Refused, Refused),
+        scenario([errno_rule(Op::Create, Kind::Log, libc::ENOSPC)], Refused, Refused),
     ]);
 }
 
 #[test]
 fn index_and_manifest_write_errors_do_not_affect_appends_or_polls() {
     run_all(&[
-        row(
+        scenario(
             [
-                errno(Op::Write, Kind::Index, libc::ENOSPC).when(When::From(0)),
-                errno(Op::Write, Kind::Manifest, libc::ENOSPC),
+                errno_rule(Op::Write, Kind::Index, libc::ENOSPC).when(When::From(0)),
+                errno_rule(Op::Write, Kind::Manifest, libc::ENOSPC),
             ],
             Nothing,
             Nothing,
         ),
-        row([errno(Op::Create, Kind::Index, libc::EIO)], Nothing, Nothing),
-        row([errno(Op::Write, Kind::Manifest, libc::EIO)], Nothing, Nothing),
+        scenario([errno_rule(Op::Create, Kind::Index, libc::EIO)], Nothing, Nothing),
+        scenario([errno_rule(Op::Write, Kind::Manifest, libc::EIO)], Nothing, Nothing),
     ]);
 }
 
 #[test]
 fn read_errors_fail_polls_but_do_not_affect_appends() {
-    run_all(&[row([errno(Op::Read, Kind::Log, libc::EIO)], PollErrors, PollErrors)]);
+    run_all(&[scenario([errno_rule(Op::Read, Kind::Log, libc::EIO)], PollErrors, PollErrors)]);
 }
 
 /// Hangs of the log's `fdatasync` and `fallocate` are omitted. FUSE holds the inode's lock during
@@ -217,11 +228,11 @@ fn read_errors_fail_polls_but_do_not_affect_appends() {
 #[test]
 fn a_hung_operation_blocks_only_its_own_partition() {
     run_all(&[
-        row([held(Op::Write, Kind::Log)], Waits, Waits),
-        row([held(Op::Read, Kind::Log)], Waits, Waits),
-        row([held(Op::Create, Kind::Log)], Waits, Waits),
-        row([held(Op::SyncDir, Kind::Dir)], Waits, Waits),
-        row([held(Op::Write, Kind::Manifest)], Waits, Waits),
+        scenario([hang_rule(Op::Write, Kind::Log)], Waits, Waits),
+        scenario([hang_rule(Op::Read, Kind::Log)], Waits, Waits),
+        scenario([hang_rule(Op::Create, Kind::Log)], Waits, Waits),
+        scenario([hang_rule(Op::SyncDir, Kind::Dir)], Waits, Waits),
+        scenario([hang_rule(Op::Write, Kind::Manifest)], Waits, Waits),
     ]);
 }
 
@@ -230,17 +241,17 @@ fn a_hung_operation_blocks_only_its_own_partition() {
 /// or may not be stored.
 #[test]
 fn an_append_whose_sync_fails_is_not_acknowledged() {
-    let mounted = mounted();
+    let mounted = mount_disk();
     let _watch = mounted.disk.watch(Duration::from_secs(60), "a sync that fails");
-    let engine = builder(&mounted.point).sync_interval(None).open().expect("a healthy disk");
+    let engine = builder(&mounted.mount_point).sync_interval(None).open().expect("a healthy disk");
     let client = engine.client();
     create_topics(&client);
-    let id = PartitionId::new(0, PLAIN, 0);
+    let id = PartitionId::new(0, PLAIN_TOPIC, 0);
     let content = Content::new(9);
     let append =
         |nth, ack| client.append_blocking(id, content.batch(id, BatchKey::new(0, 0, nth)), ack);
     append(0, Ack::Durable).expect("the disk is healthy");
-    mounted.disk.begin(&[errno(Op::Fdatasync, Kind::Log, libc::EIO)]);
+    mounted.disk.begin(&[errno_rule(Op::Fdatasync, Kind::Log, libc::EIO)]);
     append(1, Ack::Written).expect("nothing is synced for it");
     let error = append(2, Ack::Durable).expect_err("its sync fails");
     let poisoned = matches!(error, AppendError::Storage(storage::AppendError::Poisoned(_)));
@@ -258,10 +269,10 @@ fn an_append_whose_sync_fails_is_not_acknowledged() {
 /// file's lock.
 #[test]
 fn a_write_after_a_hung_one_never_blocks_the_shard() {
-    let mounted = mounted();
+    let mounted = mount_disk();
     let _watch = mounted.disk.watch(Duration::from_secs(150), "writes after a hung one");
     // On FUSE, a sync would take the file's lock too.
-    let builder = builder(&mounted.point).sync_interval(None);
+    let builder = builder(&mounted.mount_point).sync_interval(None);
     let engine = builder.shards(1).limits(Limits::default()).open().unwrap();
     let client = engine.client();
     let config = TopicConfig { partitions: 2, ..TopicConfig::default() };
@@ -274,7 +285,7 @@ fn a_write_after_a_hung_one_never_blocks_the_shard() {
         client.append(PartitionId::new(0, 0, partition), batch.finish().unwrap(), Ack::Written)
     };
     for round in 0..40 {
-        mounted.disk.begin(&[held(Op::Write, Kind::Log)]);
+        mounted.disk.begin(&[hang_rule(Op::Write, Kind::Log)]);
         let first = append(0, 1);
         until("the write is held", || mounted.disk.held(), |held| *held > 0);
         let second = append(0, 300);

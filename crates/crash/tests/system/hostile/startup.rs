@@ -11,19 +11,19 @@ use corelog::{Client, Engine, PartitionId, Poll};
 use corelog_crash::history::{Crash, History};
 use corelog_crash::hostile::{Answer, Kind, Op, Rule, When};
 
-use super::support::{Running, builder, unhurt, unmet};
-use crate::mounted::{Mounted, mounted, temp_dir};
+use super::support::{RunningEngine, builder, has_progressed, unused_rules};
+use crate::mounted::{MountedDisk, mount_disk, temp_dir};
 
 /// The files that a killed engine has left, and their histories.
 struct CrashImage {
-    mounted: Mounted,
+    mounted: MountedDisk,
     histories: Vec<(PartitionId, History)>,
 }
 
 /// Returns a crash image whose recovery must write to a topic's partition 0. This may take several
 /// attempts: on a busy machine, the durable mark may reach the log's end before the copy is made.
-fn crash_image_needing_rewrite() -> Left {
-    let needs_a_write = |left: &Left| {
+fn crash_image_needing_rewrite() -> CrashImage {
+    let needs_a_write = |left: &CrashImage| {
         let trial = temp_dir();
         copy_files(&left.mounted.backing, trial.path());
         let engine = builder(trial.path()).open().expect("a healthy disk");
@@ -31,21 +31,23 @@ fn crash_image_needing_rewrite() -> Left {
             id.partition == 0 && report.as_ref().expect("it recovers").rewritten_bytes > 0
         })
     };
-    (0..10).map(|_| killed()).find(needs_a_write).expect("a copy has batches after its mark")
+    (0..10).map(|_| simulate_kill()).find(needs_a_write).expect("a copy has batches after its mark")
 }
 
 /// Runs traffic for a while, waits for all responses, and copies the files while the engine is
 /// still open. The copy is what a kill would leave.
-fn simulate_kill() -> Left {
-    let (mounted, copy) = (mounted(), mounted());
-    let running = Running::start(&mounted.point, 2);
+fn simulate_kill() -> CrashImage {
+    let (mounted, copy) = (mount_disk(), mount_disk());
+    let running = RunningEngine::start(&mounted.mount_point, 2);
     let start = running.counts();
-    running.wait(&start, |_, new| unhurt(new, 25)).unwrap_or_else(|stalled| panic!("{stalled}"));
-    let Running { engine, traffic, .. } = running;
+    running
+        .wait(&start, |_, new| has_progressed(new, 25))
+        .unwrap_or_else(|stalled| panic!("{stalled}"));
+    let RunningEngine { engine, traffic, .. } = running;
     let histories = traffic.stop().unwrap_or_else(|violation| panic!("{violation}"));
     copy_files(&mounted.backing, &copy.backing);
     engine.close_blocking().expect("nothing is wrong");
-    Left { mounted: copy, histories }
+    CrashImage { mounted: copy, histories }
 }
 
 fn copy_files(from: &Path, to: &Path) {
@@ -56,8 +58,8 @@ fn copy_files(from: &Path, to: &Path) {
 /// Reads and checks all of partition `id`. If a startup could not read everything, the log
 /// continues at a higher offset, so a poll after the last batch may report a gap.
 fn verify_log(client: &Client, id: PartitionId, history: &mut History) -> Result<(), String> {
-    history.crashed(Crash::Kill);
-    let mut verifier = history.reading(id, 0).map_err(|violation| violation.to_string())?;
+    history.record_crash(Crash::Kill);
+    let mut verifier = history.verify_log(id, 0).map_err(|violation| violation.to_string())?;
     loop {
         let next = verifier.next_offset();
         let records = match client.poll_blocking(id, Poll::offset(next)) {
@@ -76,14 +78,19 @@ fn verify_log(client: &Client, id: PartitionId, history: &mut History) -> Result
         }
         for batch in records.batches() {
             let batch = batch.map_err(|error| error.to_string())?;
-            verifier.batch(batch.bytes()).map_err(|violation| violation.to_string())?;
+            verifier.check_batch(batch.bytes()).map_err(|violation| violation.to_string())?;
         }
     }
 }
 
 /// Asserts that the engine serves all partitions that `rule` does not affect, and that an affected
 /// partition that failed to open names `error`.
-fn assert_other_partitions_are_served(engine: &Engine, rule: &Rule, image: &Left, error: &str) {
+fn assert_other_partitions_are_served(
+    engine: &Engine,
+    rule: &Rule,
+    image: &CrashImage,
+    error: &str,
+) {
     for (id, opened) in &engine.opened().not_clean {
         if rule.partition == Some(id.partition) {
             if let Err(why) = opened {
@@ -96,7 +103,7 @@ fn assert_other_partitions_are_served(engine: &Engine, rule: &Rule, image: &Left
     }
     for (id, history) in &image.histories {
         if rule.partition != Some(id.partition) {
-            let served = read(&engine.client(), *id, &mut history.clone());
+            let served = verify_log(&engine.client(), *id, &mut history.clone());
             served.unwrap_or_else(|violation| panic!("{rule}: {violation}"));
         }
     }
@@ -104,9 +111,9 @@ fn assert_other_partitions_are_served(engine: &Engine, rule: &Rule, image: &Left
 
 /// Opens a copy of the crash image with `rule` active, and then again without it. `opens` is
 /// whether the first startup must succeed.
-fn check_startup_with_fault(image: &Left, rule: Rule, opens: bool) {
+fn check_startup_with_fault(image: &CrashImage, rule: Rule, opens: bool) {
     println!("{rule}");
-    let mounted = mounted();
+    let mounted = mount_disk();
     let _watch = mounted.disk.watch(Duration::from_secs(60), format!("opening with {rule}"));
     copy_files(&image.mounted.backing, &mounted.backing);
     let error = match rule.answer {
@@ -114,10 +121,10 @@ fn check_startup_with_fault(image: &Left, rule: Rule, opens: bool) {
         _ => String::new(),
     };
     mounted.disk.begin(&[rule]);
-    match builder(&mounted.point).open() {
+    match builder(&mounted.mount_point).open() {
         Ok(engine) => {
             assert!(opens, "{rule}: it opens");
-            serves_the_rest(&engine, &rule, image, &error);
+            assert_other_partitions_are_served(&engine, &rule, image, &error);
             mounted.disk.end();
             // The close returns an error if partitions are poisoned.
             let _ = engine.close_blocking();
@@ -128,10 +135,10 @@ fn check_startup_with_fault(image: &Left, rule: Rule, opens: bool) {
             mounted.disk.end();
         }
     }
-    assert_eq!(unmet(&mounted.disk), []);
-    let engine = builder(&mounted.point).open().unwrap_or_else(|why| panic!("{rule}: {why}"));
+    assert_eq!(unused_rules(&mounted.disk), []);
+    let engine = builder(&mounted.mount_point).open().unwrap_or_else(|why| panic!("{rule}: {why}"));
     for (id, history) in &image.histories {
-        let served = read(&engine.client(), *id, &mut history.clone());
+        let served = verify_log(&engine.client(), *id, &mut history.clone());
         served.unwrap_or_else(|violation| panic!("{rule}, and gone: {id}: {violation}"));
     }
     engine.close_blocking().unwrap_or_else(|why| panic!("{rule}, and gone: {why}"));
@@ -143,42 +150,42 @@ const fn errno_rule(op: Op, kind: Kind, errno: i32) -> Rule {
 
 #[test]
 fn a_startup_fault_in_one_partition_does_not_affect_the_others() {
-    let left = left();
+    let left = crash_image_needing_rewrite();
     let rules = [
-        errno(Op::Read, Kind::Log, libc::EIO),
-        errno(Op::Read, Kind::Log, libc::EIO).when(When::Nth(0)),
-        errno(Op::Write, Kind::Log, libc::EIO),
-        errno(Op::Write, Kind::Log, libc::ENOSPC),
-        errno(Op::Open, Kind::Log, libc::EMFILE),
-        errno(Op::Open, Kind::Log, libc::EIO),
-        errno(Op::Truncate, Kind::Log, libc::EIO),
+        errno_rule(Op::Read, Kind::Log, libc::EIO),
+        errno_rule(Op::Read, Kind::Log, libc::EIO).when(When::Nth(0)),
+        errno_rule(Op::Write, Kind::Log, libc::EIO),
+        errno_rule(Op::Write, Kind::Log, libc::ENOSPC),
+        errno_rule(Op::Open, Kind::Log, libc::EMFILE),
+        errno_rule(Op::Open, Kind::Log, libc::EIO),
+        errno_rule(Op::Truncate, Kind::Log, libc::EIO),
         Rule::new(Op::Read, Kind::Log, Answer::Ragged),
-        errno(Op::Read, Kind::Manifest, libc::EIO),
-        errno(Op::Write, Kind::Manifest, libc::EROFS),
-        errno(Op::List, Kind::Dir, libc::EIO),
+        errno_rule(Op::Read, Kind::Manifest, libc::EIO),
+        errno_rule(Op::Write, Kind::Manifest, libc::EROFS),
+        errno_rule(Op::List, Kind::Dir, libc::EIO),
     ];
     for rule in rules {
-        run(&left, rule.of(0), true);
+        check_startup_with_fault(&left, rule.of(0), true);
     }
 }
 
 #[test]
 fn a_fault_in_a_file_that_the_engine_needs_fails_startup_with_a_clear_error() {
-    let left = left();
-    run(&left, errno(Op::Write, Kind::Lock, libc::ENOSPC), true);
-    run(&left, errno(Op::Write, Kind::Other, libc::ENOSPC), true);
+    let left = crash_image_needing_rewrite();
+    check_startup_with_fault(&left, errno_rule(Op::Write, Kind::Lock, libc::ENOSPC), true);
+    check_startup_with_fault(&left, errno_rule(Op::Write, Kind::Other, libc::ENOSPC), true);
     std::fs::write(left.mounted.backing.join("clock"), [0; 8192]).unwrap();
     let rules = [
-        errno(Op::Open, Kind::Lock, libc::EIO),
-        errno(Op::Write, Kind::Lock, libc::EIO),
-        errno(Op::Create, Kind::Other, libc::EROFS),
-        errno(Op::Write, Kind::Other, libc::EIO),
-        errno(Op::Open, Kind::Clock, libc::EMFILE),
-        errno(Op::Read, Kind::Clock, libc::EIO),
-        errno(Op::Open, Kind::Catalog, libc::EMFILE),
-        errno(Op::Read, Kind::Catalog, libc::EIO),
+        errno_rule(Op::Open, Kind::Lock, libc::EIO),
+        errno_rule(Op::Write, Kind::Lock, libc::EIO),
+        errno_rule(Op::Create, Kind::Other, libc::EROFS),
+        errno_rule(Op::Write, Kind::Other, libc::EIO),
+        errno_rule(Op::Open, Kind::Clock, libc::EMFILE),
+        errno_rule(Op::Read, Kind::Clock, libc::EIO),
+        errno_rule(Op::Open, Kind::Catalog, libc::EMFILE),
+        errno_rule(Op::Read, Kind::Catalog, libc::EIO),
     ];
     for rule in rules {
-        run(&left, rule, false);
+        check_startup_with_fault(&left, rule, false);
     }
 }

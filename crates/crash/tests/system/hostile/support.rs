@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use corelog::{Client, Engine, Limits, PartitionId};
 use corelog_crash::history::{Crash, History};
-use corelog_crash::hostile::{Counts, Disk, Rule, Seen, Traffic, read_all};
+use corelog_crash::hostile::{Counts, Disk, Rule, Traffic, TrafficCounters, verify_partition};
 use corelog_testkit::wait::{LIMIT, within};
 
-pub(crate) use corelog_crash::hostile::{FSYNC, PLAIN, builder};
+pub(crate) use corelog_crash::hostile::{FSYNC_TOPIC, PLAIN_TOPIC, builder};
 
 /// Returns limits small enough for many engines to run on one machine.
 pub(crate) fn small_limits() -> Limits {
@@ -28,21 +28,21 @@ pub(crate) fn create_topics(client: &Client) {
 pub(crate) struct RunningEngine {
     pub(crate) engine: Engine,
     pub(crate) traffic: Traffic,
-    pub(crate) counters: Vec<(PartitionId, Arc<Seen>)>,
+    pub(crate) counters: Vec<(PartitionId, Arc<TrafficCounters>)>,
 }
 
-impl Running {
-    pub(crate) fn start(dir: &std::path::Path, seed: u64) -> Running {
+impl RunningEngine {
+    pub(crate) fn start(dir: &std::path::Path, seed: u64) -> RunningEngine {
         let engine = builder(dir).open().expect("a healthy disk");
         let client = engine.client();
         create_topics(&client);
         let traffic = Traffic::start(&client, 0, histories(seed));
-        let counters = traffic.seen();
-        Running { engine, traffic, seen: counters }
+        let counters = traffic.counters();
+        RunningEngine { engine, traffic, counters }
     }
 
     pub(crate) fn counts(&self) -> Vec<Counts> {
-        self.seen.iter().map(|(_, counters)| counters.counts()).collect()
+        self.counters.iter().map(|(_, counters)| counters.counts()).collect()
     }
 
     /// Waits until `reached` is true for every partition, given its id and the increase of its
@@ -55,7 +55,7 @@ impl Running {
         let stalled = || -> Vec<_> {
             let now = self.counts();
             let new = now.iter().zip(since).map(|(now, then)| now.since(then));
-            self.seen
+            self.counters
                 .iter()
                 .zip(new)
                 .filter(|((id, _), new)| !reached(*id, new))
@@ -63,14 +63,14 @@ impl Running {
                 .collect()
         };
         let (Ok(stalled) | Err(stalled)) =
-            within(LIMIT, stalled, |stalled| stalled.is_empty() || !self.traffic.goes_on());
+            within(LIMIT, stalled, |stalled| stalled.is_empty() || !self.traffic.is_running());
         if stalled.is_empty() { Ok(()) } else { Err(stalled.join("\n")) }
     }
 
     /// Stops the traffic, closes the engine, reopens it and verifies all data. With `clean`, the
     /// shutdown and the startup must be clean.
     pub(crate) fn stop_and_verify(self, dir: &std::path::Path, clean: bool) {
-        let Running { engine, traffic, .. } = self;
+        let RunningEngine { engine, traffic, .. } = self;
         let histories = traffic.stop().unwrap_or_else(|violation| panic!("{violation}"));
         let stats = engine.client().stats_blocking().expect("shards answer");
         assert_eq!((stats.panics, stats.panic), (0, None));
@@ -78,7 +78,7 @@ impl Running {
         assert!(closed.is_ok() || !clean, "{closed:?}");
         let engine = builder(dir).open().expect("a healthy disk");
         assert!(engine.opened().not_clean.is_empty() || !clean, "{:?}", engine.opened());
-        serves_all(&engine, histories);
+        assert_serves_all(&engine, histories);
         engine.close_blocking().expect("nothing is wrong");
     }
 }
@@ -86,15 +86,15 @@ impl Running {
 /// Reads everything and checks it against `histories`.
 pub(crate) fn assert_serves_all(engine: &Engine, histories: Vec<(PartitionId, History)>) {
     for (id, mut history) in histories {
-        history.crashed(Crash::Kill);
-        let read = read_all(&mut history, &engine.client(), id);
+        history.record_crash(Crash::Kill);
+        let read = verify_partition(&mut history, &engine.client(), id);
         read.unwrap_or_else(|violation| panic!("{violation}"));
     }
 }
 
 /// Whether at least `times` polls, and `times` appends of each level, have succeeded.
 pub(crate) fn has_progressed(new: &Counts, times: u64) -> bool {
-    new.is_unhurt(times)
+    new.shows_progress(times)
 }
 
 /// Returns the fault rules that never matched an operation.
