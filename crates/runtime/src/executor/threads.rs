@@ -40,6 +40,7 @@ const START_ATTEMPTS: u32 = 5;
 /// The settings for running an engine's shards.
 #[derive(Clone)]
 pub struct RuntimeOptions {
+    /// The runtime on which the shards run.
     pub runtime: Runtime,
     /// An existing directory on the file system that will hold the data.
     pub data_dir: PathBuf,
