@@ -19,7 +19,7 @@ const PAYLOAD_BYTES: usize = 100;
 const PRODUCERS: u32 = 64;
 
 /// How long the shard busy-polls for work in the rows that test spinning.
-const SPIN: Duration = Duration::from_micros(100);
+const SPIN_TIME: Duration = Duration::from_micros(100);
 
 /// The topic with `enforce_fsync`, whose writes use O_DSYNC. A single producer uses partition 0,
 /// and concurrent producers share partition 1.
@@ -45,14 +45,16 @@ fn measure(run: &Run<'_>, _: &Options) -> Result<Vec<Table>, Failed> {
         engine.topic(topic, TopicConfig { partitions, enforce_fsync, ..TopicConfig::default() })?;
     }
     let batch = micro::batches(1, PAYLOAD_BYTES)?.remove(0);
-    let warm_up = Bench { run, engine: &engine, batch, phase_time: PHASE_TIME_MIN };
+    let warm_up = DurableBench { run, engine: &engine, batch, phase_time: PHASE_TIME_MIN };
     // The first appends open files and write the first blocks.
     for topic in [SYNCED_TOPIC, PLAIN_TOPIC, SPREAD_TOPIC] {
         warm_up.produce_on_shard(topic, 1)?;
         warm_up.produce_on_shard(topic, PRODUCERS)?;
     }
-    let bench =
-        Bench { phase_time: run.pick(Duration::from_millis(500), PHASE_TIME_MIN), ..warm_up };
+    let bench = DurableBench {
+        phase_time: run.pick(Duration::from_millis(500), PHASE_TIME_MIN),
+        ..warm_up
+    };
     let mut table = Table::new("durable append, one 100-byte message a batch");
     let mut sync_methods = Table::new("O_DSYNC writes beside write + fdatasync: the same appends");
     for round in run.rounds() {
@@ -65,7 +67,7 @@ fn measure(run: &Run<'_>, _: &Options) -> Result<Vec<Table>, Failed> {
     Ok(vec![table, sync_methods])
 }
 
-struct Bench<'a> {
+struct DurableBench<'a> {
     run: &'a Run<'a>,
     engine: &'a OneShard,
     batch: Bytes,
@@ -82,7 +84,7 @@ struct PhaseResult {
     cpu: Cpu,
 }
 
-impl Bench<'_> {
+impl DurableBench<'_> {
     /// Compares one producer, on the shard and on another thread, with one raw synced write at a
     /// time.
     fn measure_one_producer(&self, round: u32, table: &mut Table) -> Result<PhaseResult, Failed> {
@@ -111,17 +113,17 @@ impl Bench<'_> {
     fn measure_spinning_shard(&self, round: u32, table: &mut Table) -> Result<(), Failed> {
         let dir = self.run.fresh_dir(1)?;
         let interrupt = &self.run.interrupt;
-        let engine = OneShard::open_spinning(&dir, Limits::default(), SPIN, interrupt)?;
+        let engine = OneShard::open_spinning(&dir, Limits::default(), SPIN_TIME, interrupt)?;
         let config = TopicConfig { enforce_fsync: true, ..TopicConfig::default() };
         engine.topic(SYNCED_TOPIC, config)?;
-        let warm_up = Bench {
+        let warm_up = DurableBench {
             engine: &engine,
             batch: self.batch.clone(),
             phase_time: PHASE_TIME_MIN,
             ..*self
         };
         warm_up.produce_on_shard(SYNCED_TOPIC, 1)?;
-        let bench = Bench { phase_time: self.phase_time, ..warm_up };
+        let bench = DurableBench { phase_time: self.phase_time, ..warm_up };
         let ring = || Ok(self.run.ceiling.synced_once(u32::MAX, self.phase_time)?);
         let (synced, single) =
             self.run.pair(round, ring, || bench.produce_on_shard(SYNCED_TOPIC, 1))?;
@@ -246,12 +248,12 @@ impl Bench<'_> {
     /// `of`.
     fn measure_phase(
         &self,
-        of: PartitionId,
+        partition_id: PartitionId,
         producers: impl FnOnce(MeasurementWindow) -> Result<Vec<Latency>, Failed>,
     ) -> Result<PhaseResult, Failed> {
         let (latencies, cpu) =
             self.engine.metered(|| producers(MeasurementWindow::starting_soon(self.phase_time)))?;
-        let stats = self.engine.stats(of)?;
+        let stats = self.engine.stats(partition_id)?;
         let mut latency = Latency::default();
         latencies.iter().for_each(|one| latency.merge(one));
         Ok(PhaseResult {

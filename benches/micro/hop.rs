@@ -88,14 +88,13 @@ fn measure_scenario(run: &Run<'_>, scenario: Scenario) -> Result<RoundTripStats,
     // Partitions are assigned to shards round-robin, so each shard gets the same number.
     let config = TopicConfig { partitions: 2 * PRODUCERS as u32, ..TopicConfig::default() };
     catalog.create_topic(0, "busy", config).wait()?;
-    let (stop, appends_per_s) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
+    let (stop, appends) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
     if let Some(ack) = scenario.background_ack {
         let batch = micro::batches(1, 1000)?.remove(0);
         for shard in 0..2 {
-            let (stop, appends_per_s, batch) =
-                (Arc::clone(&stop), Arc::clone(&appends_per_s), batch.clone());
+            let (stop, appends, batch) = (Arc::clone(&stop), Arc::clone(&appends), batch.clone());
             let begun = engine.run_on_shard(shard, move |shard| async move {
-                start_producers(&shard, ack, &batch, &stop, &appends_per_s);
+                start_producers(&shard, ack, &batch, &stop, &appends);
             });
             run.interrupt.awaited(begun)??;
         }
@@ -106,16 +105,16 @@ fn measure_scenario(run: &Run<'_>, scenario: Scenario) -> Result<RoundTripStats,
     stop.store(true, Ordering::Relaxed);
     let (latency, took) = latency?;
     engine.close_blocking()?;
-    let appends_per_s = appends_per_s.load(Ordering::Relaxed) as f64 / took.as_secs_f64();
+    let appends = appends.load(Ordering::Relaxed) as f64 / took.as_secs_f64();
     Ok(RoundTripStats {
         p50: latency.percentile_us(50.0),
         p99: latency.percentile_us(99.0),
-        appends_per_s,
+        appends_per_s: appends,
     })
 }
 
 /// Returns the partitions that `shard` owns if `own` is true, and the other partitions otherwise.
-fn partitions(shard: &ShardContext, own: bool) -> impl Iterator<Item = PartitionId> {
+fn partitions_by_ownership(shard: &ShardContext, own: bool) -> impl Iterator<Item = PartitionId> {
     let all = (0..2 * PRODUCERS as u32).map(|number| partition(0, number));
     all.filter(move |id| shard.owns(*id) == own)
 }
@@ -128,7 +127,7 @@ fn start_producers(
     stop: &Arc<AtomicBool>,
     appends: &Arc<AtomicU64>,
 ) {
-    for to in partitions(shard, true) {
+    for to in partitions_by_ownership(shard, true) {
         let (producer, batch) = (shard.clone(), batch.clone());
         let (stop, appends) = (Arc::clone(stop), Arc::clone(appends));
         shard.spawn(async move {
@@ -149,7 +148,7 @@ async fn time_round_trips(
     shard: ShardContext,
     time: Duration,
 ) -> Result<(Latency, Duration), Failed> {
-    let others = Rc::new(partitions(&shard, false).collect::<Vec<_>>());
+    let others = Rc::new(partitions_by_ownership(&shard, false).collect::<Vec<_>>());
     let mut latency = Latency::default();
     // Warm up, and give the producers time to start.
     for to in others.iter().cycle().take(200) {

@@ -30,7 +30,7 @@ const BATCHES_PER_PARTITION: u32 = 10;
 /// their size keeps the batches out of it.
 const LARGE_PARTITIONS: u32 = 16;
 /// Disk space that a partition takes beyond its batches.
-const PARTITION_BYTES: u64 = 128 << 10;
+const PARTITION_OVERHEAD_BYTES: u64 = 128 << 10;
 /// After this time, a load that mostly bypasses the journal is an error, because it would never
 /// fill the journal often enough to finish.
 const BYPASS_TIMEOUT: Duration = Duration::from_secs(10);
@@ -46,7 +46,7 @@ struct Args {
 
     /// Run only these rows [default: all]
     #[arg(long, value_name = "ROW", value_delimiter = ',')]
-    rows: Vec<Case>,
+    rows: Vec<RowGroup>,
 
     /// Size of each shard's journal [default: the engine's]
     #[arg(long, value_name = "SIZE", value_parser = micro::journal_bytes)]
@@ -66,8 +66,8 @@ struct Args {
     open: Option<PathBuf>,
 
     /// What the measured process does
-    #[arg(long, hide = true, value_enum, default_value_t = Step::Prepare)]
-    step: Step,
+    #[arg(long, hide = true, value_enum, default_value_t = ChildStep::Prepare)]
+    step: ChildStep,
 
     /// Batches that each partition is known to have
     #[arg(long, hide = true, default_value_t = BATCHES_PER_PARTITION)]
@@ -76,7 +76,7 @@ struct Args {
 
 /// A group of rows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum Case {
+enum RowGroup {
     /// Durable 100 B appends from 64 producers over 64 and 1,000 partitions, against one partition
     Durable,
     /// 1 KB batches, one to each partition in turn
@@ -93,7 +93,7 @@ enum Case {
 
 /// A measured process, from its start to its end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum Step {
+enum ChildStep {
     /// Without the journal: creates and fills the partitions.
     Prepare,
     /// Without the journal: opens them and polls.
@@ -119,7 +119,7 @@ impl HasOptions for Args {
 }
 
 impl Args {
-    fn engine(&self, dir: &Path, has_journal: bool) -> EngineBuilder {
+    fn engine_builder(&self, dir: &Path, has_journal: bool) -> EngineBuilder {
         let mut builder = micro::engine(dir).journal(has_journal);
         if let Some(bytes) = self.journal_bytes {
             builder = builder.journal_bytes(bytes);
@@ -156,19 +156,19 @@ fn measure(run: &Run<'_>, args: &Args, has_failed: &Cell<bool>) -> Result<Vec<Ta
     let size = args.journal_bytes.map(|bytes| format!("{} MiB", mib(bytes as u64)));
     let size = size.unwrap_or_else(|| "the default size".to_owned());
     let mut table = Table::new(format!("journals of {size}, at most {OPEN_FILES_MAX} open files"));
-    let is_wanted = |case: &&Case| args.rows.is_empty() || args.rows.contains(case);
+    let is_wanted = |case: &&RowGroup| args.rows.is_empty() || args.rows.contains(case);
     for round in run.rounds() {
-        for case in Case::value_variants().iter().filter(is_wanted) {
-            let mut bench = Bench { run, args: &args, round, table: &mut table };
+        for case in RowGroup::value_variants().iter().filter(is_wanted) {
+            let mut bench = JournalBench { run, args: &args, round, table: &mut table };
             let measured = match case {
-                Case::Durable => bench
+                RowGroup::Durable => bench
                     .measure_durable(64)
                     .and_then(|()| bench.measure_durable(run.pick(1000, 20))),
-                Case::Scattered => bench.measure_scattered(),
-                Case::Large => bench.measure_large_batches(),
-                Case::Lone => bench.measure_single_producer(),
-                Case::Restart => bench.measure_restart(),
-                Case::Scale => bench.measure_scaling(),
+                RowGroup::Scattered => bench.measure_scattered(),
+                RowGroup::Large => bench.measure_large_batches(),
+                RowGroup::Lone => bench.measure_single_producer(),
+                RowGroup::Restart => bench.measure_restart(),
+                RowGroup::Scale => bench.measure_scaling(),
             };
             run.interrupt.check()?;
             if let Err(error) = measured {
@@ -183,7 +183,7 @@ fn measure(run: &Run<'_>, args: &Args, has_failed: &Cell<bool>) -> Result<Vec<Ta
 }
 
 /// The context of one round of measurements.
-struct Bench<'a> {
+struct JournalBench<'a> {
     run: &'a Run<'a>,
     args: &'a Args,
     round: u32,
@@ -212,7 +212,7 @@ impl LoadResult {
     }
 }
 
-impl Bench<'_> {
+impl JournalBench<'_> {
     fn measure_durable(&mut self, partitions: u32) -> Result<(), Failed> {
         let one =
             || Ok(self.produce(true, PRODUCERS, 1, self.stop_after_millis(2000))?.batches_per_s());
@@ -292,7 +292,7 @@ impl Bench<'_> {
         let batch = micro::batches(1, 1000)?.remove(0);
         let side = |has_journal, until| -> Result<LoadResult, Failed> {
             let is_new = !dir.exists();
-            let engine = self.args.engine(&dir, has_journal).open()?;
+            let engine = self.args.engine_builder(&dir, has_journal).open()?;
             let many = Many { client: &engine.client(), topic: 0, partitions };
             if is_new {
                 many.create(&TopicConfig::default())?;
@@ -323,13 +323,14 @@ impl Bench<'_> {
     fn measure_restart(&mut self) -> Result<(), Failed> {
         let (dir, partitions) = (self.run.fresh_dir(0)?, self.args.partitions);
         let observe = |step, batches| self.run_child(&dir, step, partitions, batches);
-        observe(Step::Prepare, BATCHES_PER_PARTITION)?;
-        let clean = || reported_value(&observe(Step::Clean, BATCHES_PER_PARTITION)?, "served");
+        observe(ChildStep::Prepare, BATCHES_PER_PARTITION)?;
+        let clean = || reported_value(&observe(ChildStep::Clean, BATCHES_PER_PARTITION)?, "served");
         let (clean, (killed, recovered)) = with_baseline_around(clean, || {
-            let killed = observe(Step::Kill, BATCHES_PER_PARTITION)?;
-            let recovered = observe(Step::Recover, reported_value(&killed, "batches")? as u32)?;
+            let killed = observe(ChildStep::Kill, BATCHES_PER_PARTITION)?;
+            let recovered =
+                observe(ChildStep::Recover, reported_value(&killed, "batches")? as u32)?;
             // This removes the journals, so that the next open is an ordinary one.
-            observe(Step::Clean, BATCHES_PER_PARTITION)?;
+            observe(ChildStep::Clean, BATCHES_PER_PARTITION)?;
             Ok((killed, recovered))
         })?;
         for (name, label, goal) in
@@ -353,14 +354,16 @@ impl Bench<'_> {
         let few = self.run.pick(self.args.partitions, 10);
         let all = 10 * few;
         self.run.fresh_dir(0)?;
-        self.run.place.need_space(u64::from(all) * PARTITION_BYTES, Some("--partitions"))?;
+        self.run
+            .place
+            .need_space(u64::from(all) * PARTITION_OVERHEAD_BYTES, Some("--partitions"))?;
         let side = |partitions| -> Result<child::Told, Failed> {
             let dir = self.run.fresh_dir(0)?;
             let mut reported =
-                self.run_child(&dir, Step::Write, partitions, BATCHES_PER_PARTITION)?;
+                self.run_child(&dir, ChildStep::Write, partitions, BATCHES_PER_PARTITION)?;
             reported.extend(self.run_child(
                 &dir,
-                Step::Reopen,
+                ChildStep::Reopen,
                 partitions,
                 BATCHES_PER_PARTITION,
             )?);
@@ -417,7 +420,7 @@ impl Bench<'_> {
         partitions: u32,
         enforce_fsync: bool,
     ) -> Result<OneShard, Failed> {
-        let builder = self.args.engine(&self.run.fresh_dir(0)?, has_journal);
+        let builder = self.args.engine_builder(&self.run.fresh_dir(0)?, has_journal);
         let engine = OneShard::open_with(builder, &self.run.interrupt)?;
         let many = Many { client: engine.client(), topic: 0, partitions };
         many.create(&TopicConfig { enforce_fsync, ..TopicConfig::default() })?;
@@ -462,7 +465,7 @@ impl Bench<'_> {
     fn run_child(
         &self,
         dir: &Path,
-        step: Step,
+        step: ChildStep,
         partitions: u32,
         batches: u32,
     ) -> Result<child::Told, Failed> {
@@ -564,12 +567,12 @@ fn child_main(args: &Args, dir: &Path) -> Result<(), Failed> {
     let (step, partitions) = (args.step, args.partitions);
     process::limit_descriptors(OPEN_FILES_MAX)?;
     let batch = micro::batches(1, 1000)?.remove(0);
-    let builder = args.engine(dir, !matches!(step, Step::Prepare | Step::Clean));
+    let builder = args.engine_builder(dir, !matches!(step, ChildStep::Prepare | ChildStep::Clean));
     let start = Instant::now();
-    let engine = builder.open_lazily(step == Step::Recover).open()?;
+    let engine = builder.open_lazily(step == ChildStep::Recover).open()?;
     let many = Many { client: &engine.client(), topic: 0, partitions };
     match step {
-        Step::Prepare | Step::Write => {
+        ChildStep::Prepare | ChildStep::Write => {
             many.create(&TopicConfig::default())?;
             child::say("create", ms(start.elapsed()));
             let start = Instant::now();
@@ -581,8 +584,8 @@ fn child_main(args: &Args, dir: &Path) -> Result<(), Failed> {
             child::say("peak_written", mib(process::peak_resident_bytes()?));
             return Ok(());
         }
-        Step::Kill => return fill_journals(many, &batch),
-        Step::Clean | Step::Recover | Step::Reopen => {}
+        ChildStep::Kill => return fill_journals(many, &batch),
+        ChildStep::Clean | ChildStep::Recover | ChildStep::Reopen => {}
     }
     let (last, offset) = (partition(0, partitions - 1), u64::from(args.batches) - 1);
     let records = many.client.poll_blocking(last, Poll::offset(offset).max_bytes(batch.len()))?;
@@ -591,7 +594,7 @@ fn child_main(args: &Args, dir: &Path) -> Result<(), Failed> {
         return Err(format!("{last} lacks the acknowledged message at offset {offset}").into());
     }
     drop(records);
-    while step == Step::Recover
+    while step == ChildStep::Recover
         && !journal_stats(many.client)?.iter().all(|journal| journal.is_active)
     {
         if start.elapsed() > RECOVERY_TIMEOUT {

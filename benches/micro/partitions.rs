@@ -59,13 +59,13 @@ struct Args {
     open: Option<PathBuf>,
 
     /// What the measured process does
-    #[arg(long, hide = true, value_enum, default_value_t = Step::Create)]
-    step: Step,
+    #[arg(long, hide = true, value_enum, default_value_t = ChildStep::Create)]
+    step: ChildStep,
 }
 
 /// A measured process, from its start to its end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum Step {
+enum ChildStep {
     /// Creates the partitions and appends to all of them; closes.
     Create,
     /// Opens them, idles, appends; closes.
@@ -102,7 +102,7 @@ fn measure(run: &Run<'_>, args: &Args) -> Result<Vec<Table>, Failed> {
     ));
     for _ in run.rounds() {
         let dir = run.fresh_dir(0)?;
-        let steps = [Step::Create, Step::Append, Step::Kill, Step::Recover];
+        let steps = [ChildStep::Create, ChildStep::Append, ChildStep::Kill, ChildStep::Recover];
         for step in &steps[..if args.no_kill { 2 } else { 4 }] {
             run.place.settle()?;
             let mut reported = run_child(run, args, &dir, *step, partitions)?;
@@ -178,7 +178,7 @@ fn child_main(args: &Args) -> Result<(), Failed> {
     let opened = start.elapsed();
     let batch = micro::batches(1, 1000)?.remove(0);
     match step {
-        Step::Create => {
+        ChildStep::Create => {
             measure_idle_cpu()?;
             child::say("empty", mib(process::resident_bytes()?));
             create_topics(&engine.client(), partitions)?;
@@ -189,7 +189,7 @@ fn child_main(args: &Args) -> Result<(), Failed> {
                 append(&client, partitions, 0..count, BATCHES_PER_PARTITION, &batch)?,
             );
         }
-        Step::Kill => {
+        ChildStep::Kill => {
             append(
                 &engine.client(),
                 partitions,
@@ -199,8 +199,8 @@ fn child_main(args: &Args) -> Result<(), Failed> {
             )?;
             return child::await_kill();
         }
-        Step::Append | Step::Recover => {
-            let after = if step == Step::Append { "clean" } else { "killed" };
+        ChildStep::Append | ChildStep::Recover => {
+            let after = if step == ChildStep::Append { "clean" } else { "killed" };
             let served = engine.opened().partitions;
             if served != (partitions + FEW_PARTITIONS) as usize {
                 let not = &engine.opened().not_clean;
@@ -212,7 +212,7 @@ fn child_main(args: &Args) -> Result<(), Failed> {
             child::say(&format!("open_{after}"), ms(opened));
             let busy = measure_idle_cpu()?;
             child::say(&format!("resident_{after}"), mib(process::resident_bytes()?));
-            if step == Step::Append {
+            if step == ChildStep::Append {
                 child::say("idle_cpu", busy * 100.0);
                 child::say("descriptors", process::open_descriptors()? as f64);
                 compare_append_rates(&engine.client(), partitions, &args.rows)?;
@@ -222,7 +222,7 @@ fn child_main(args: &Args) -> Result<(), Failed> {
     }
     let start = Instant::now();
     engine.close_blocking()?;
-    if step == Step::Create {
+    if step == ChildStep::Create {
         child::say("close", ms(start.elapsed()));
     }
     Ok(())
@@ -268,16 +268,18 @@ fn compare_append_rates(client: &Client, partitions: u32, rows: &[String]) -> Re
         append(client, partition_count, 0..partition_count, 1, &first)?;
     }
     let is_wanted = |name: &str| rows.is_empty() || rows.iter().any(|row| row == name);
-    for (name, messages, run, count) in cases.into_iter().filter(|case| is_wanted(case.0)) {
+    for (name, messages, consecutive, count) in cases.into_iter().filter(|case| is_wanted(case.0)) {
         let batch = micro::batches(messages, 1000)?.remove(0);
         let mut rates = [0.0, 0.0];
         for pair in 0..2 {
             // If one pass does not reach every partition, the second pass continues with the next
             // ones.
-            let visits = pair as u32 * count..(pair as u32 + 1) * count;
+            let batch_numbers = pair as u32 * count..(pair as u32 + 1) * count;
             for side in [pair, 1 - pair] {
                 let partition_count = if side == 0 { partitions } else { FEW_PARTITIONS };
-                rates[side] += append(client, partition_count, visits.clone(), run, &batch)? / 2.0;
+                rates[side] +=
+                    append(client, partition_count, batch_numbers.clone(), consecutive, &batch)?
+                        / 2.0;
             }
         }
         child::say(name, rates[0]);
@@ -292,7 +294,7 @@ fn append(
     client: &Client,
     partition_count: u32,
     numbers: Range<u32>,
-    run: u32,
+    consecutive: u32,
     batch: &Bytes,
 ) -> Result<f64, Failed> {
     Many {
@@ -300,7 +302,7 @@ fn append(
         topic: u32::from(partition_count == FEW_PARTITIONS),
         partitions: partition_count,
     }
-    .append(numbers, run, batch)
+    .append(numbers, consecutive, batch)
 }
 
 /// Runs one measured process on `dir`, and returns the values that it reported.
@@ -308,7 +310,7 @@ fn run_child(
     run: &Run<'_>,
     args: &Args,
     dir: &Path,
-    step: Step,
+    step: ChildStep,
     partitions: u32,
 ) -> Result<child::Told, Failed> {
     let value = step.to_possible_value().expect("no step is hidden");
@@ -319,7 +321,7 @@ fn run_child(
         program.arg("--rows").arg(args.rows.join(","));
     }
     let reported = child::observe(program)?;
-    if reported.is_empty() && step != Step::Kill {
+    if reported.is_empty() && step != ChildStep::Kill {
         return Err("the measured process printed no result".into());
     }
     Ok(reported)

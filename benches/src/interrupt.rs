@@ -41,11 +41,11 @@ impl Interrupt {
     /// engine work, such as opening a thousand partitions, cannot be cancelled, but the user can
     /// end the process with a second signal.
     pub(crate) fn on_slow_stop(&self, notify: impl FnOnce() + Send + 'static) -> SlowStopGuard {
-        let over = Arc::new(AtomicBool::new(false));
-        let (raised, is_over) = (self.clone(), Arc::clone(&over));
+        let cancelled = Arc::new(AtomicBool::new(false));
+        let (raised, is_cancelled) = (self.clone(), Arc::clone(&cancelled));
         thread::spawn(move || {
             let mut since = None;
-            while !is_over.load(Ordering::Relaxed) {
+            while !is_cancelled.load(Ordering::Relaxed) {
                 if raised.is_raised() {
                     let since = *since.get_or_insert_with(Instant::now);
                     if since.elapsed() > SLOW_STOP_THRESHOLD {
@@ -55,7 +55,7 @@ impl Interrupt {
                 thread::sleep(STOP_CHECK_INTERVAL);
             }
         });
-        SlowStopGuard(over)
+        SlowStopGuard(cancelled)
     }
 
     /// Whether the user has requested a stop.

@@ -8,7 +8,7 @@
 use std::time::{Duration, Instant};
 
 use crate::latency::Latency;
-use crate::stats::seconds::PerSecondLatencies;
+use crate::stats::per_second::PerSecondLatencies;
 use crate::stats::{median, median_interval};
 use crate::usage::{JournalUse, ResourceUsage};
 
@@ -256,7 +256,7 @@ impl Phase {
     }
 
     fn ratios(&self) -> Vec<f64> {
-        self.value_pairs().iter().map(|(engine, ceiling)| engine / ceiling).collect()
+        self.value_pairs().iter().map(|(engine, baseline)| engine / baseline).collect()
     }
 
     /// Bytes over all rounds.
@@ -335,10 +335,10 @@ impl ThroughputSeries {
         if self.buckets.len() <= index {
             self.buckets.resize(index + 1, IntervalTotals::default());
         }
-        let slot = &mut self.buckets[index];
-        slot.bytes += bytes;
-        slot.messages += messages;
-        slot.operations += 1;
+        let totals = &mut self.buckets[index];
+        totals.bytes += bytes;
+        totals.messages += messages;
+        totals.operations += 1;
     }
 
     /// Adds empty intervals up to `end`.
@@ -368,10 +368,10 @@ impl ThroughputSeries {
         elapsed: Duration,
     ) -> impl Iterator<Item = (Duration, Duration, IntervalTotals)> + '_ {
         let all = self.buckets.iter().zip(0_u32..);
-        all.map(move |(slot, number)| {
+        all.map(move |(totals, number)| {
             let begin = INTERVAL * number;
             let len = elapsed.saturating_sub(begin).clamp(Duration::from_nanos(1), INTERVAL);
-            (begin, len, *slot)
+            (begin, len, *totals)
         })
     }
 }
@@ -391,13 +391,13 @@ mod tests {
         other.record(at(250), 40, 4);
         series.merge(&other);
         let ms = Duration::from_millis;
-        let slot = |bytes, messages, operations| IntervalTotals { bytes, messages, operations };
+        let totals = |bytes, messages, operations| IntervalTotals { bytes, messages, operations };
         assert_eq!(
             series.intervals(ms(260)).collect::<Vec<_>>(),
             [
-                (ms(0), ms(100), slot(20, 2, 2)),
-                (ms(100), ms(100), slot(0, 0, 0)),
-                (ms(200), ms(60), slot(40, 4, 1)),
+                (ms(0), ms(100), totals(20, 2, 2)),
+                (ms(100), ms(100), totals(0, 0, 0)),
+                (ms(200), ms(60), totals(40, 4, 1)),
             ]
         );
     }

@@ -38,17 +38,17 @@ pub(crate) fn number_and_unit(value: f64, unit: &str) -> (String, &str) {
 }
 
 /// A value with its unit, such as `1,800 MB/s`; a dash if the value is not finite.
-pub(crate) fn quantity(value: f64, unit: &str) -> String {
+pub(crate) fn format_quantity(value: f64, unit: &str) -> String {
     let (number, unit) = number_and_unit(value, unit);
     if value.is_finite() { format!("{number} {unit}") } else { number }
 }
 
 /// Formats microseconds, for example 4563 as `4.56 ms`.
-pub(crate) fn time(us: f64) -> String {
-    quantity(us, "us")
+pub(crate) fn format_time(us: f64) -> String {
+    format_quantity(us, "us")
 }
 
 /// Formats a fraction as a percentage.
-pub(crate) fn percent(fraction: f64) -> String {
-    quantity(fraction * 100.0, "%")
+pub(crate) fn format_percent(fraction: f64) -> String {
+    format_quantity(fraction * 100.0, "%")
 }

@@ -32,7 +32,7 @@ const PERIODIC_TASK_FILES: [&str; 4] = [
 ];
 
 /// One combination of append options, which is tested on its own topic.
-struct Case {
+struct AppendCase {
     description: &'static str,
     enforce_fsync: bool,
     ack: Ack,
@@ -44,18 +44,23 @@ struct Case {
 }
 
 /// A case with `Ack::Written` comes first, because it fills the cache for all the others.
-const CASES: [Case; 5] = [
+const CASES: [AppendCase; 5] = [
     case("one message, written", Ack::Written, 1, 10_000),
     case("one message, appended", Ack::Appended, 1, 10_000),
-    Case { enforce_fsync: true, ..case("one message, durable", Ack::Durable, 1, 10_000) },
+    AppendCase { enforce_fsync: true, ..case("one message, durable", Ack::Durable, 1, 10_000) },
     // Each of these batches adds an index entry, and the list of entries doubles its capacity at
     // 1,024.
     case("a thousand messages, written", Ack::Written, 1_000, 1_100),
-    Case { on_shard: false, ..case("from another thread, written", Ack::Written, 1, 10_000) },
+    AppendCase { on_shard: false, ..case("from another thread, written", Ack::Written, 1, 10_000) },
 ];
 
-const fn case(description: &'static str, ack: Ack, messages: u32, warm_up_appends: u32) -> Case {
-    Case { description, enforce_fsync: false, ack, messages, on_shard: true, warm_up_appends }
+const fn case(
+    description: &'static str,
+    ack: Ack,
+    messages: u32,
+    warm_up_appends: u32,
+) -> AppendCase {
+    AppendCase { description, enforce_fsync: false, ack, messages, on_shard: true, warm_up_appends }
 }
 
 /// A directory that is removed on drop.
@@ -72,7 +77,7 @@ impl Drop for TempDir {
 fn append(
     engine: &OneShard,
     interrupt: &Interrupt,
-    (topic, case): (u32, &Case),
+    (topic, case): (u32, &AppendCase),
     count: u32,
     trace: bool,
 ) -> Result<(), Failed> {
@@ -99,10 +104,10 @@ fn append(
 
 /// Makes `count` appends, and returns the number of allocations on the shard's thread per Corelog
 /// call site.
-fn count_own_allocations(
+fn count_corelog_allocations(
     engine: &OneShard,
     interrupt: &Interrupt,
-    case: (u32, &Case),
+    case: (u32, &AppendCase),
     count: u32,
 ) -> Result<BTreeMap<Blamed, u32>, Failed> {
     append(engine, interrupt, case, count, true)?;
@@ -138,17 +143,17 @@ fn appends_in_steady_state_do_not_allocate_in_corelog_code() -> Result<(), Faile
     let engine = OneShard::open(&dir.0, Limits::default(), &interrupt)?;
     let mut wrong = Vec::new();
     for case in (0..).zip(&CASES) {
-        let (topic, Case { description, enforce_fsync, warm_up_appends, .. }) = case;
+        let (topic, AppendCase { description, enforce_fsync, warm_up_appends, .. }) = case;
         let config = TopicConfig { enforce_fsync: *enforce_fsync, ..TopicConfig::default() };
         engine.topic(topic, config)?;
         append(&engine, &interrupt, case, *warm_up_appends, false)?;
         // With no appends, this counts the overhead of submitting a task to the shard. It also
         // proves that allocations are attributed.
-        let overhead = count_own_allocations(&engine, &interrupt, case, 0)?;
+        let overhead = count_corelog_allocations(&engine, &interrupt, case, 0)?;
         assert!(!overhead.is_empty(), "{description}: nobody is blamed");
         let mut found = BTreeMap::new();
         for _ in 0..WINDOWS_MAX {
-            found = count_own_allocations(&engine, &interrupt, case, APPENDS_PER_WINDOW)?;
+            found = count_corelog_allocations(&engine, &interrupt, case, APPENDS_PER_WINDOW)?;
             found.retain(|call_site, count| *count > overhead.get(call_site).copied().unwrap_or(0));
             if found.is_empty() {
                 break;

@@ -4,8 +4,8 @@ use std::path::PathBuf;
 
 use clap::{Args, Parser, Subcommand};
 
-use crate::logs::Kind;
-use crate::workload::{Class, Size};
+use crate::logs::LogKind;
+use crate::workload::{Class, WorkloadSize};
 
 /// Compare Corelog with other embedded logs, using the same data and durability guarantee
 #[derive(Debug, Parser)]
@@ -36,14 +36,14 @@ pub(crate) struct RunArgs {
 
     /// Logs to measure [default: all]
     #[arg(long = "log", value_name = "LOG", value_delimiter = ',')]
-    pub(crate) logs: Vec<Kind>,
+    pub(crate) logs: Vec<LogKind>,
 
     /// Number of rounds; each measures every log in rotating order, and results are medians
     #[arg(long, value_name = "N", default_value_t = 5)]
     pub(crate) rounds: u32,
 
     #[command(flatten)]
-    pub(crate) size: Size,
+    pub(crate) size: WorkloadSize,
 
     /// Write the results of all rounds to FILE as JSON
     #[arg(long, value_name = "FILE")]
@@ -53,13 +53,13 @@ pub(crate) struct RunArgs {
 #[derive(Debug, Clone, Args)]
 pub(crate) struct ChildArgs {
     #[arg(long)]
-    pub(crate) log: Kind,
+    pub(crate) log: LogKind,
     #[arg(long)]
     pub(crate) class: Class,
     #[arg(long)]
     pub(crate) dir: PathBuf,
     #[command(flatten)]
-    pub(crate) size: Size,
+    pub(crate) size: WorkloadSize,
     /// Skip reading back, so that system call counts cover only the appends
     #[arg(long)]
     pub(crate) append_only: bool,

@@ -11,10 +11,10 @@ use serde_json::{Value, json};
 
 use crate::BoxError;
 use crate::args::RunArgs;
-use crate::logs::Kind;
+use crate::logs::LogKind;
 use crate::table::{self, Row};
 use crate::usage::has_ext4_journal;
-use crate::workload::{Class, Size};
+use crate::workload::{Class, WorkloadSize};
 
 /// Measures the selected classes and logs, and prints the tables.
 pub(crate) fn run(args: &RunArgs) -> Result<(), BoxError> {
@@ -34,7 +34,7 @@ pub(crate) fn run(args: &RunArgs) -> Result<(), BoxError> {
     }
     let mut tables = Vec::new();
     for class in classes {
-        let logs: Vec<Kind> =
+        let logs: Vec<LogKind> =
             selected_or_all(&args.logs).into_iter().filter(|log| log.supports(class)).collect();
         let rows = measure(args, class, &logs)?;
         print!("{}", table::markdown(class, class.workload(args.size), &rows));
@@ -60,7 +60,7 @@ fn selected_or_all<T: ValueEnum + Clone>(selected: &[T]) -> Vec<T> {
     if selected.is_empty() { T::value_variants().to_vec() } else { selected.to_vec() }
 }
 
-fn measure(args: &RunArgs, class: Class, logs: &[Kind]) -> Result<Vec<Row>, BoxError> {
+fn measure(args: &RunArgs, class: Class, logs: &[LogKind]) -> Result<Vec<Row>, BoxError> {
     let mut rows: Vec<Row> = logs.iter().map(|log| Row::new(*log)).collect();
     for round in 0..args.rounds as usize {
         for turn in 0..rows.len() {
@@ -80,7 +80,7 @@ fn measure(args: &RunArgs, class: Class, logs: &[Kind]) -> Result<Vec<Row>, BoxE
 fn run_child(
     args: &RunArgs,
     class: Class,
-    log: Kind,
+    log: LogKind,
     append_only: bool,
 ) -> Result<Value, BoxError> {
     let (dir, program) = (args.dir.join("log"), std::env::current_exe()?);
@@ -93,7 +93,7 @@ fn run_child(
 fn child_arguments(
     args: &RunArgs,
     class: Class,
-    log: Kind,
+    log: LogKind,
     dir: &Path,
     append_only: bool,
 ) -> Vec<String> {
@@ -111,7 +111,7 @@ fn child_arguments(
     arguments
 }
 
-fn run_and_clean_up(command: &mut Command, dir: &Path, log: Kind) -> Result<String, BoxError> {
+fn run_and_clean_up(command: &mut Command, dir: &Path, log: LogKind) -> Result<String, BoxError> {
     let parent = dir.parent().expect("a directory in the one of the run");
     rustix::fs::syncfs(fs::File::open(parent)?)?;
     command.env("WALRUS_QUIET", "1").env("WALRUS_DATA_DIR", dir);
@@ -128,8 +128,8 @@ fn run_and_clean_up(command: &mut Command, dir: &Path, log: Kind) -> Result<Stri
 
 /// Returns the system calls per batch, or `None` without `perf`. The count of a child that appends
 /// almost nothing is subtracted, to exclude startup and shutdown.
-fn syscalls_per_batch(args: &RunArgs, class: Class, log: Kind) -> Result<Option<f64>, BoxError> {
-    let least = RunArgs { size: Size { scale: 1, ..args.size }, ..args.clone() };
+fn syscalls_per_batch(args: &RunArgs, class: Class, log: LogKind) -> Result<Option<f64>, BoxError> {
+    let least = RunArgs { size: WorkloadSize { scale: 1, ..args.size }, ..args.clone() };
     let (all, minimal) = (count_syscalls(args, class, log)?, count_syscalls(&least, class, log)?);
     Ok(all.zip(minimal).and_then(|((calls, batches), (startup_calls, fewest))| {
         let more = batches - fewest;
@@ -138,7 +138,11 @@ fn syscalls_per_batch(args: &RunArgs, class: Class, log: Kind) -> Result<Option<
 }
 
 /// Runs an append-only child under `perf`, and returns its numbers of system calls and batches.
-fn count_syscalls(args: &RunArgs, class: Class, log: Kind) -> Result<Option<(f64, f64)>, BoxError> {
+fn count_syscalls(
+    args: &RunArgs,
+    class: Class,
+    log: LogKind,
+) -> Result<Option<(f64, f64)>, BoxError> {
     let (dir, perf_output) = (args.dir.join("log"), args.dir.join("perf"));
     let mut command = Command::new("perf");
     let event = ["stat", "-x,", "-e", "raw_syscalls:sys_enter", "-o"];

@@ -4,7 +4,7 @@ use std::fmt::Write;
 
 use serde_json::{Value, json};
 
-use crate::logs::Kind;
+use crate::logs::LogKind;
 use crate::workload::{Class, Workload};
 
 /// The JSON keys of the metrics whose medians are shown.
@@ -22,14 +22,14 @@ const METRIC_KEYS: [&str; 8] = [
 /// The results of all rounds for one log in one class.
 #[derive(Debug)]
 pub(crate) struct Row {
-    pub(crate) log: Kind,
+    pub(crate) log: LogKind,
     rounds: Vec<Value>,
     /// `None` if the system calls could not be counted.
     pub(crate) syscalls_per_batch: Option<f64>,
 }
 
 impl Row {
-    pub(crate) fn new(log: Kind) -> Row {
+    pub(crate) fn new(log: LogKind) -> Row {
         Row { log, rounds: Vec::new(), syscalls_per_batch: None }
     }
 

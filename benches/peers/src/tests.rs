@@ -6,12 +6,12 @@ use std::path::{Path, PathBuf};
 use clap::ValueEnum;
 use serde_json::json;
 
-use crate::logs::{self, Kind};
+use crate::logs::{self, LogKind};
 use crate::table::{self, Row};
-use crate::workload::{Checker, Class, RECORD_BYTES, Size, Workload, fill_record};
+use crate::workload::{Checker, Class, RECORD_BYTES, Workload, WorkloadSize, fill_record};
 
 const WORKLOAD: Workload = Workload::new(2, 3, 4);
-const FULL_SIZE: Size = Size { scale: 1000, partitions: None, journal_mib: 256 };
+const FULL_SIZE: WorkloadSize = WorkloadSize { scale: 1000, partitions: None, journal_mib: 256 };
 
 /// Creates an empty directory under the target directory.
 fn empty_dir(name: &str) -> PathBuf {
@@ -30,7 +30,7 @@ fn record(producer: u32, number: u64) -> Vec<u8> {
 }
 
 /// Appends the whole workload, one producer after another.
-fn append_workload(kind: Kind, class: Class, workload: Workload, dir: &Path) {
+fn append_workload(kind: LogKind, class: Class, workload: Workload, dir: &Path) {
     let log = logs::open(kind, class, workload, dir).unwrap();
     for producer in 0..workload.producers {
         for batch in 0..workload.batches_per_producer {
@@ -50,8 +50,8 @@ fn append_workload(kind: Kind, class: Class, workload: Workload, dir: &Path) {
 
 /// All logs except walrus, which reads its directory from the environment. Only the benchmark
 /// itself verifies walrus.
-fn testable_kinds() -> impl Iterator<Item = Kind> {
-    Kind::value_variants().iter().copied().filter(|kind| *kind != Kind::Walrus)
+fn testable_kinds() -> impl Iterator<Item = LogKind> {
+    LogKind::value_variants().iter().copied().filter(|kind| *kind != LogKind::Walrus)
 }
 
 #[test]
@@ -75,7 +75,7 @@ fn spread_workload_reads_back_and_missing_records_are_detected() {
     // batches.
     let workload = Workload {
         batches_per_producer: 3,
-        ..class.workload(Size { partitions: Some(70), journal_mib: 1, ..FULL_SIZE })
+        ..class.workload(WorkloadSize { partitions: Some(70), journal_mib: 1, ..FULL_SIZE })
     };
     assert_eq!([0, 1, 2].map(|batch| workload.locate_batch(5, batch)), [(5, 0), (69, 0), (5, 1)]);
     for kind in testable_kinds().filter(|kind| kind.supports(class)) {
@@ -135,7 +135,7 @@ fn record_contents_are_distinct_reproducible_and_random() {
 #[test]
 fn the_table_shows_medians_and_flags_failed_verification() {
     let workload = Class::Durable.workload(FULL_SIZE);
-    let mut row = Row::new(Kind::WalDb);
+    let mut row = Row::new(LogKind::WalDb);
     for (mb_per_s, compared) in [(10.0, 1), (1234.0, 1), (11.0, 1)] {
         row.add_round(json!({"mb_per_s": mb_per_s, "compared_bytes": compared,
                        "mb_per_s_until_durable": null}));
@@ -143,10 +143,10 @@ fn the_table_shows_medians_and_flags_failed_verification() {
     let other = table::markdown(Class::Durable, workload, &[row]);
     assert!(other.contains("| wal-db 1.1.0 | - | 11.0 |"), "{other}");
     assert!(other.contains("NOT equal"), "{other}");
-    let mut row = Row::new(Kind::WalDb);
+    let mut row = Row::new(LogKind::WalDb);
     row.add_round(json!({"compared_bytes": workload.payload_bytes()}));
     assert!(!table::markdown(Class::Durable, workload, &[row]).contains("NOT"));
-    let mut row = Row::new(Kind::WalDb);
+    let mut row = Row::new(LogKind::WalDb);
     row.add_round(json!({"compared_bytes": workload.payload_bytes()}));
     row.add_round(json!({"compared_bytes": null}));
     assert!(table::markdown(Class::Durable, workload, &[row]).contains("NOT"));
@@ -159,10 +159,12 @@ fn every_class_has_a_fixed_workload_and_several_logs() {
         assert_eq!(workload, class.workload(FULL_SIZE));
         assert!(workload.timed_bytes() < workload.payload_bytes() && workload.timed_bytes() > 0);
         assert_eq!(
-            class.workload(Size { scale: 0, journal_mib: 1, ..FULL_SIZE }).batches_per_producer,
+            class
+                .workload(WorkloadSize { scale: 0, journal_mib: 1, ..FULL_SIZE })
+                .batches_per_producer,
             2
         );
-        let logs = Kind::value_variants().iter().filter(|kind| kind.supports(*class)).count();
+        let logs = LogKind::value_variants().iter().filter(|kind| kind.supports(*class)).count();
         assert!(logs >= if *class == Class::DurableSpread { 3 } else { 4 }, "{class}: {logs}");
     }
 }

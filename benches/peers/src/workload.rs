@@ -24,7 +24,7 @@ const JOURNAL_LAPS: u64 = 5;
 
 /// The flags that say how much is appended, and where.
 #[derive(Debug, Clone, Copy, Args)]
-pub(crate) struct Size {
+pub(crate) struct WorkloadSize {
     /// Batches per log and round, in thousandths of the class's full count
     #[arg(long, value_name = "PERMILLE", default_value_t = 1000)]
     pub(crate) scale: u32,
@@ -86,12 +86,12 @@ impl Class {
         )
     }
 
-    pub(crate) fn is_small(self) -> bool {
+    pub(crate) fn has_small_records(self) -> bool {
         matches!(self, Class::AppendedSmall | Class::PipelinedSmall | Class::DurableSmall)
     }
 
     /// Returns the workload of this class at the given size.
-    pub(crate) fn workload(self, size: Size) -> Workload {
+    pub(crate) fn workload(self, size: WorkloadSize) -> Workload {
         let journal_bytes = u64::from(size.journal_mib) << 20;
         let (producers, batches, records) = match self {
             Class::Written => (1, 300, 1000),
@@ -108,7 +108,7 @@ impl Class {
         };
         let batches = (batches * u64::from(size.scale) / 1000).max(2);
         let workload = Workload::new(producers, batches, records);
-        if self.is_small() {
+        if self.has_small_records() {
             return Workload { record_bytes: SMALL_RECORD_BYTES, ..workload };
         }
         if self != Class::DurableSpread {

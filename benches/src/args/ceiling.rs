@@ -3,14 +3,14 @@
 use clap::Args;
 
 use super::units::DurationArg;
-use super::{BlockSize, PlaceArgs};
+use super::{BlockSize, WorkDirArgs};
 use crate::ceiling::{Layout, Many, Method, Shape};
 use crate::size::Size;
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct CeilingArgs {
     #[command(flatten)]
-    pub(crate) place: PlaceArgs,
+    pub(crate) work_dir: WorkDirArgs,
 
     /// Bytes per measurement, capped at 16,384 requests per ring
     #[arg(long, value_name = "SIZE", default_value = "512M")]
@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn the_sweep_is_every_block_at_every_depth() {
+    fn shapes_cover_every_block_size_at_every_queue_depth() {
         let words = ["corelog-bench", "ceiling", "--blocks", "4KiB,1MiB", "--depths", "1,8"];
         let cli = Cli::try_parse_from(words).unwrap();
         let Command::Ceiling(args) = cli.command else { unreachable!("ceiling was asked for") };

@@ -5,7 +5,7 @@ use std::time::Duration;
 use clap::Args;
 use corelog::machine::Runtime;
 
-use super::PlaceArgs;
+use super::WorkDirArgs;
 use super::journal::JournalArgs;
 use super::log::LogArgs;
 use super::run::{default_shards, sizes};
@@ -19,7 +19,7 @@ use crate::run::preset::Preset;
 #[derive(Debug, Clone, Args)]
 pub(crate) struct CrashArgs {
     #[command(flatten)]
-    pub(crate) place: PlaceArgs,
+    pub(crate) work_dir: WorkDirArgs,
 
     /// Number of writer processes to kill in sequence, all on the same data
     #[arg(long, value_name = "N", default_value_t = 20,

@@ -14,15 +14,16 @@ use crate::run::preset::Step;
 
 /// A space-separated list of options, whether they are ineffective in this invocation, and the
 /// warning that gives the reason and the remedy.
-type Rule<'a> = (&'a str, bool, &'a str);
+type WarningRule<'a> = (&'a str, bool, &'a str);
 
 /// Returns a rule for options that never cause a warning: they always take effect or are rejected.
-const fn always_effective(options: &str) -> Rule<'_> {
+const fn always_effective(options: &str) -> WarningRule<'_> {
     (options, false, "")
 }
 
-const COMMON_OPTIONS: Rule<'_> = always_effective("dir keep quiet json");
-const ENGINE_OPTIONS: Rule<'_> = always_effective("runtime shards seed journal journal-bytes");
+const COMMON_OPTIONS: WarningRule<'_> = always_effective("dir keep quiet json");
+const ENGINE_OPTIONS: WarningRule<'_> =
+    always_effective("runtime shards seed journal journal-bytes");
 
 const WORKLOAD_OPTIONS: &str = "partitions batch-messages message-size headers ack producers in-flight \
                         enforce-fsync segment-size messages-required-to-save \
@@ -177,10 +178,11 @@ impl GivenOptions {
     }
 
     /// One warning per rule that applies to a given option. An option is named only once.
-    fn warnings(&self, rules: &[Rule<'_>]) -> Vec<String> {
+    fn warnings(&self, rules: &[WarningRule<'_>]) -> Vec<String> {
         let mut named: Vec<(&str, Vec<String>)> = Vec::new();
         for (option, is_given) in &self.0 {
-            let lists = |rule: &&Rule<'_>| rule.0.split_whitespace().any(|name| name == option);
+            let lists =
+                |rule: &&WarningRule<'_>| rule.0.split_whitespace().any(|name| name == option);
             debug_assert!(rules.iter().any(|rule| lists(&rule)), "--{option} has no rule");
             let Some((.., why)) = rules.iter().filter(lists).find(|rule| *is_given && rule.1)
             else {
@@ -195,7 +197,7 @@ impl GivenOptions {
     }
 }
 
-fn acknowledgement_rules(settings: &Settings) -> [Rule<'static>; 2] {
+fn acknowledgement_rules(settings: &Settings) -> [WarningRule<'static>; 2] {
     let (ack, enforce_fsync) = (settings.ack, settings.log.enforce_fsync);
     [
         (

@@ -33,7 +33,7 @@ pub(crate) use self::percentiles::Percentiles;
 pub(crate) use self::run::RunArgs;
 pub(crate) use self::units::RangeArg;
 pub(crate) use self::verify::VerifyArgs;
-pub(crate) use self::work_dir::PlaceArgs;
+pub(crate) use self::work_dir::WorkDirArgs;
 use crate::crash::ChildArgs;
 
 /// Benchmark Corelog against the raw I/O baseline of the same disk, in one run

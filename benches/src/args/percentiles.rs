@@ -3,7 +3,7 @@
 use std::str::FromStr;
 
 use crate::latency::Latency;
-use crate::units::time;
+use crate::units::format_time;
 
 /// The maximum number of percentiles, which must fit on one line.
 const COUNT_MAX: usize = 12;
@@ -41,9 +41,11 @@ impl FromStr for Percentiles {
 impl Percentiles {
     /// Formats a line such as `p50 120 us, p99 480 us, max 1.20 ms`.
     pub(crate) fn format_line(&self, latency: &Latency) -> String {
-        let one = |percent: &f64| format!("p{percent} {}, ", time(latency.percentile_us(*percent)));
+        let one = |percent: &f64| {
+            format!("p{percent} {}, ", format_time(latency.percentile_us(*percent)))
+        };
         let all: String = self.0.iter().map(one).collect();
-        format!("{all}max {}", time(latency.max_us()))
+        format!("{all}max {}", format_time(latency.max_us()))
     }
 }
 

@@ -9,7 +9,7 @@ use corelog_format::{BATCH_HEADER_LEN, FRAME_HEADER_LEN};
 use super::journal::JournalArgs;
 use super::log::LogArgs;
 use super::units::{DurationArg, RangeArg};
-use super::{BlockSize, OutputArgs, Percentiles, PlaceArgs};
+use super::{BlockSize, OutputArgs, Percentiles, WorkDirArgs};
 use crate::ceiling::Shape;
 use crate::content::Sizes;
 use crate::engine_adapter::Ack;
@@ -29,7 +29,7 @@ pub(crate) struct RunArgs {
     pub(crate) preset: Preset,
 
     #[command(flatten)]
-    pub(crate) place: PlaceArgs,
+    pub(crate) work_dir: WorkDirArgs,
 
     #[command(flatten)]
     pub(crate) output: OutputArgs,
@@ -283,8 +283,8 @@ impl RunArgs {
     /// Returns the batch and message sizes, or an error if they exceed the batch limit.
     fn sizes(&self) -> Result<Sizes, String> {
         let workload = self.preset.workload();
-        let messages = self.batch_messages.clone().map_or(workload.batch_messages, |span| span.0);
-        let payload = self.message_size.clone().map_or(workload.message_bytes, |span| span.0);
+        let messages = self.batch_messages.clone().map_or(workload.batch_messages, |range| range.0);
+        let payload = self.message_size.clone().map_or(workload.message_bytes, |range| range.0);
         Ok(Sizes { entropy_percent: self.entropy, ..sizes(messages, payload, self.headers)? })
     }
 }
@@ -413,8 +413,8 @@ mod tests {
     #[test]
     fn run_without_arguments_uses_the_defaults() {
         let (args, settings) = parse_run("").unwrap();
-        assert_eq!((args.place.dir.as_ref(), args.place.json.as_ref()), (None, None));
-        assert!(!args.place.keep);
+        assert_eq!((args.work_dir.dir.as_ref(), args.work_dir.json.as_ref()), (None, None));
+        assert!(!args.work_dir.keep);
         assert_eq!((settings.partitions, settings.producers, settings.rounds), (4, 4, 9));
         assert_eq!(settings.total_bytes, 4_500_000_000);
         assert_eq!(settings.sizes, Sizes::fixed(1000, 1000));
@@ -436,9 +436,9 @@ mod tests {
                                     --rounds 7 --json out.json",
         )
         .unwrap();
-        assert_eq!(args.place.dir, Some("/x/y".into()));
-        assert!(args.place.keep);
-        assert_eq!(args.place.json, Some("out.json".into()));
+        assert_eq!(args.work_dir.dir, Some("/x/y".into()));
+        assert!(args.work_dir.keep);
+        assert_eq!(args.work_dir.json, Some("out.json".into()));
         assert_eq!((settings.shards, settings.partitions, settings.producers), (3, 5, 2));
         assert_eq!(settings.baseline_shape.rings, 3);
         assert_eq!((settings.total_bytes, settings.rounds), (64 << 20, 7));

@@ -6,7 +6,7 @@ use clap::Args;
 
 /// Where to work; both commands have these.
 #[derive(Debug, Clone, Args)]
-pub(crate) struct PlaceArgs {
+pub(crate) struct WorkDirArgs {
     /// Working directory: new, empty, or left by an earlier run [default: a temporary directory in
     /// the current one]
     #[arg(long, value_name = "DIR")]

@@ -81,9 +81,9 @@ impl MatchedBaseline {
             source,
         };
         let jobs: Vec<_> = (0..self.rings).map(job).collect();
-        let spans = parallel::run(&jobs, MatchedJob::prepare, MatchedJob::transfer)?;
+        let timings = parallel::run(&jobs, MatchedJob::prepare, MatchedJob::transfer)?;
         let bytes = self.rings * self.blocks_per_ring * self.block;
-        Ok(mb_per_s(bytes as u64, parallel::elapsed(&spans)))
+        Ok(mb_per_s(bytes as u64, parallel::elapsed(&timings)))
     }
 }
 
@@ -212,7 +212,7 @@ mod tests {
     const RAW_SHAPE: Shape = Shape { block: 4096, depth: 4, rings: 2 };
 
     #[test]
-    fn there_is_one_file_per_partition_up_to_a_limit() {
+    fn the_matched_baseline_has_one_file_per_partition_up_to_a_limit() {
         for (bytes, partitions, expected) in
             [(1 << 30, 1, (1, 1)), (1 << 30, 5, (5, 2)), (1 << 30, 999, (64, 2)), (9000, 9, (3, 2))]
         {

@@ -137,9 +137,9 @@ impl Ceiling {
         &self,
         bytes: u64,
         shape: Shape,
-        cadence: SyncPlan,
+        sync_plan: SyncPlan,
     ) -> Result<(Measured, u64), CeilingError> {
-        sequential::write_syncing(self, bytes, shape, cadence)
+        sequential::write_with_periodic_syncs(self, bytes, shape, sync_plan)
     }
 
     /// Returns the writes per second when each ring appends round-robin to `files` new,

@@ -11,32 +11,32 @@ use crate::place::{Place, PlaceError};
 pub(crate) fn run_pair<C, E, F: From<PlaceError>>(
     work_dir: &Place,
     round: u32,
-    ceiling: impl FnOnce() -> Result<C, F>,
+    baseline: impl FnOnce() -> Result<C, F>,
     engine: impl FnOnce() -> Result<E, F>,
 ) -> Result<(C, E), F> {
     work_dir.settle()?;
     if round.is_multiple_of(2) {
-        let measured = ceiling()?;
+        let measured = baseline()?;
         work_dir.settle()?;
         return Ok((measured, engine()?));
     }
     let measured = engine()?;
     work_dir.settle()?;
-    Ok((ceiling()?, measured))
+    Ok((baseline()?, measured))
 }
 
 /// Runs the baseline before and after the engine's phase, and flushes the file system before each.
 pub(crate) fn run_baseline_around<C, E, F: From<PlaceError>>(
     work_dir: &Place,
-    ceiling: impl Fn() -> Result<C, F>,
+    baseline: impl Fn() -> Result<C, F>,
     engine: impl FnOnce() -> Result<E, F>,
 ) -> Result<([C; 2], E), F> {
     work_dir.settle()?;
-    let before = ceiling()?;
+    let before = baseline()?;
     work_dir.settle()?;
     let measured = engine()?;
     work_dir.settle()?;
-    Ok(([before, ceiling()?], measured))
+    Ok(([before, baseline()?], measured))
 }
 
 #[cfg(test)]

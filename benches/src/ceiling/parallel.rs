@@ -42,9 +42,9 @@ pub(super) fn run<J: Sync>(
 }
 
 /// Returns the time from the earliest start to the latest end, which is never zero.
-pub(super) fn elapsed(spans: &[RingTiming]) -> Duration {
-    let start = spans.iter().map(|span| span.start).min().expect("at least one ring");
-    let end = spans.iter().map(|span| span.end).max().expect("at least one ring");
+pub(super) fn elapsed(timings: &[RingTiming]) -> Duration {
+    let start = timings.iter().map(|timing| timing.start).min().expect("at least one ring");
+    let end = timings.iter().map(|timing| timing.end).max().expect("at least one ring");
     end.duration_since(start).max(Duration::from_nanos(1))
 }
 

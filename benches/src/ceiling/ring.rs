@@ -15,7 +15,7 @@ use io_uring::squeue::Flags;
 use io_uring::{IoUring, opcode, types};
 
 use super::buffers::{BufferSlots, Pages};
-use super::threads::{self, BlockingIoPool, Request};
+use super::threads::{self, BlockingIoPool, BlockingRequest};
 
 /// Set in `user_data` for the fdatasync of a linked write and sync. The remaining bits are the slot
 /// number.
@@ -90,7 +90,7 @@ impl Ring {
         slots: BufferSlots,
         register_buffers: bool,
     ) -> io::Result<Ring> {
-        if threads::is_fallback() {
+        if threads::uses_blocking_threads() {
             return Ring::with_thread_pool(files, slots);
         }
         // Two entries per slot, because a write with a linked sync needs two.
@@ -206,7 +206,7 @@ impl Ring {
                 result: u32::try_from(completion.result())
                     .map_err(|_| io::Error::from_raw_os_error(-completion.result())),
             }),
-            Backend::Threads(threads) => threads.completion(),
+            Backend::Threads(threads) => threads.next_completion(),
         }?;
         let IoCompletion { slot, is_sync, .. } = done;
         // Decrement before anything can panic, because `Drop` waits until the count is zero.
@@ -220,18 +220,18 @@ impl Ring {
     }
 
     /// Queues a write, or a read if `write` is `None`.
-    fn push(&mut self, slot: usize, position: u64, write: Option<WriteSync>) {
+    fn push(&mut self, slot: usize, position: u64, write_sync: Option<WriteSync>) {
         assert!(!self.busy[slot], "slot {slot} already has a request in flight");
         self.busy[slot] = true;
         let (pointer, len, target) =
             (self.slots.pointer(slot), self.slots.slot_bytes(), self.slot_files[slot]);
-        let is_linked = write == Some(WriteSync::LinkedFdatasync);
+        let is_linked = write_sync == Some(WriteSync::LinkedFdatasync);
         match &mut self.backend {
             Backend::Uring(ring) => {
                 let len = u32::try_from(len).expect("a slot is at most 1 GiB");
                 let file = types::Fixed(u32::try_from(target).expect("files are few"));
-                let flags = if write == Some(WriteSync::Dsync) { libc::RWF_DSYNC } else { 0 };
-                let entry = match (write, self.granted.registered_buffers) {
+                let flags = if write_sync == Some(WriteSync::Dsync) { libc::RWF_DSYNC } else { 0 };
+                let entry = match (write_sync, self.granted.registered_buffers) {
                     (Some(_), true) => opcode::WriteFixed::new(file, pointer, len, 0)
                         .offset(position)
                         .rw_flags(flags)
@@ -258,10 +258,10 @@ impl Ring {
                     .expect("the ring has two entries per slot");
             }
             Backend::Threads(threads) => {
-                let memory = libc::iovec { iov_base: pointer.cast(), iov_len: len };
+                let buffer = libc::iovec { iov_base: pointer.cast(), iov_len: len };
                 let fd = self.files[target].as_raw_fd();
                 // SAFETY: as above.
-                unsafe { threads.push(Request { slot, fd, memory, position, write }) };
+                unsafe { threads.push(BlockingRequest { slot, fd, buffer, position, write_sync }) };
             }
         }
         self.in_flight += 1 + usize::from(is_linked);

@@ -18,13 +18,13 @@ const WRITES_PER_FILE: usize = 16;
 pub(super) fn measure(ceiling: &Ceiling, files: usize, shape: Shape) -> Result<f64, CeilingError> {
     let path = |number| ceiling.dir.join(format!("scattered-{number}"));
     let paths: Vec<PathBuf> = (0..files * shape.rings).map(path).collect();
-    let spans = parallel::run(
+    let timings = parallel::run(
         &paths.chunks(files).collect::<Vec<_>>(),
         |paths| prepare(paths, shape.block),
         |paths, ring| write_round_robin(ceiling, ring, paths, shape),
     );
     paths.iter().try_for_each(|path| file::remove(path))?;
-    Ok((paths.len() * WRITES_PER_FILE) as f64 / parallel::elapsed(&spans?).as_secs_f64())
+    Ok((paths.len() * WRITES_PER_FILE) as f64 / parallel::elapsed(&timings?).as_secs_f64())
 }
 
 /// Creates preallocated files and a ring with one buffer slot per file.

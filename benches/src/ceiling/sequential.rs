@@ -36,7 +36,7 @@ pub(super) fn write(
         job.source_blocks = vec![0; chores.sources * shape.block];
         Rng::new(u64::MAX).fill(&mut job.source_blocks);
     }
-    let measured = measured(bytes, shape, &run(ceiling, bytes, shape, &jobs)?);
+    let measured = combine_timings(bytes, shape, &run(ceiling, bytes, shape, &jobs)?);
     let written = Instant::now();
     // Always sync, so that the next phase does not wait for data that the device still caches.
     sync(&jobs)?;
@@ -45,20 +45,20 @@ pub(super) fn write(
 
 /// Measures sequential writes including all their syncs. Also returns the number of syncs before
 /// the final one.
-pub(super) fn write_syncing(
+pub(super) fn write_with_periodic_syncs(
     ceiling: &Ceiling,
     bytes: u64,
     shape: Shape,
-    cadence: SyncPlan,
+    sync_plan: SyncPlan,
 ) -> Result<(Measured, u64), CeilingError> {
     // A ring has capacity for one sync per slot.
-    let cadence =
-        SyncPlan { in_flight_max: cadence.in_flight_max.min(shape.depth as u64), ..cadence };
+    let sync_plan =
+        SyncPlan { in_flight_max: sync_plan.in_flight_max.min(shape.depth as u64), ..sync_plan };
     let mut jobs = jobs(shape, Direction::Write, |ring| ceiling.sequential_path(ring));
     for (ring, job) in jobs.iter_mut().enumerate() {
-        job.syncs = SyncSchedule::new(cadence, ring, shape.rings, blocks_per_ring(bytes, shape));
+        job.syncs = SyncSchedule::new(sync_plan, ring, shape.rings, blocks_per_ring(bytes, shape));
     }
-    let mut measured = measured(bytes, shape, &run(ceiling, bytes, shape, &jobs)?);
+    let mut measured = combine_timings(bytes, shape, &run(ceiling, bytes, shape, &jobs)?);
     let written = Instant::now();
     sync(&jobs)?;
     measured.elapsed += written.elapsed();
@@ -73,7 +73,7 @@ pub(super) fn read(
 ) -> Result<Measured, CeilingError> {
     let mut jobs = jobs(shape, Direction::Read, |ring| ceiling.sequential_path(ring));
     jobs.iter_mut().for_each(|job| job.slots = slots);
-    Ok(measured(bytes, shape, &run(ceiling, bytes, shape, &jobs)?))
+    Ok(combine_timings(bytes, shape, &run(ceiling, bytes, shape, &jobs)?))
 }
 
 /// Writes one set of files while reading another. Returns the write measurement and the read
@@ -88,9 +88,9 @@ pub(super) fn mixed(
     sync(&old)?;
     let mut both = jobs(shape, Direction::Write, |ring| ceiling.sequential_path(ring));
     both.extend(jobs(shape, Direction::Read, |ring| ceiling.mixed_read_path(ring)));
-    let spans = run(ceiling, bytes, shape, &both)?;
-    let (wrote, read) = spans.split_at(shape.rings);
-    Ok((measured(bytes, shape, wrote), measured(bytes, shape, read)))
+    let timings = run(ceiling, bytes, shape, &both)?;
+    let (wrote, read) = timings.split_at(shape.rings);
+    Ok((combine_timings(bytes, shape, wrote), combine_timings(bytes, shape, read)))
 }
 
 /// The work of one ring: a file to write or read.
@@ -154,11 +154,11 @@ fn blocks_per_ring(bytes: u64, shape: Shape) -> u64 {
 }
 
 /// Combines the time spans of rings that transferred `bytes` in total into one measurement.
-fn measured(bytes: u64, shape: Shape, spans: &[RingTiming]) -> Measured {
+fn combine_timings(bytes: u64, shape: Shape, timings: &[RingTiming]) -> Measured {
     Measured {
         bytes: blocks_per_ring(bytes, shape) * shape.block as u64 * shape.rings as u64,
-        elapsed: parallel::elapsed(spans),
-        granted: spans[0].granted,
+        elapsed: parallel::elapsed(timings),
+        granted: timings[0].granted,
     }
 }
 
@@ -281,15 +281,15 @@ impl JobRunner<'_> {
     ) -> Result<(), CeilingError> {
         let moved = result.map_err(|error| self.transfer_error(position, error))?;
         if u64::from(moved) != self.block {
-            let what = format!("only {moved} bytes of {} were transferred", self.block);
-            return Err(self.transfer_error(position, io::Error::other(what)));
+            let message = format!("only {moved} bytes of {} were transferred", self.block);
+            return Err(self.transfer_error(position, io::Error::other(message)));
         }
         if self.job.direction == Direction::Read
             && *position_stamp(self.ring.idle_slot(slot)) != position.to_le_bytes()
         {
-            let what = "the block read back differs from the block written";
+            let message = "the block read back differs from the block written";
             return Err(
-                self.transfer_error(position, io::Error::new(io::ErrorKind::InvalidData, what))
+                self.transfer_error(position, io::Error::new(io::ErrorKind::InvalidData, message))
             );
         }
         Ok(())
@@ -365,14 +365,14 @@ mod tests {
     }
 
     #[test]
-    fn the_rings_share_the_syncs_and_make_at_most_one_per_write() {
+    fn periodic_syncs_are_divided_among_rings_and_capped_at_one_per_write() {
         let dir = test_dir("sequential-syncing");
         let ceiling = Ceiling::new(dir.ceiling_dir().unwrap(), Interrupt::default());
         let shape = Shape { block: 4 * KIB, depth: 2, rings: 2 };
         for (syncs, in_flight_max, expected) in [(1, 1, 1), (5, 1, 5), (u64::MAX, 9, 10)] {
-            let cadence = SyncPlan { syncs, in_flight_max };
+            let sync_plan = SyncPlan { syncs, in_flight_max };
             assert_eq!(
-                ceiling.write_with_periodic_syncs(40 << 10, shape, cadence).unwrap().1,
+                ceiling.write_with_periodic_syncs(40 << 10, shape, sync_plan).unwrap().1,
                 expected
             );
             ceiling.read_once(40 << 10, shape).unwrap();

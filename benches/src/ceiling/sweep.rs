@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::threads::is_fallback;
+use super::threads::uses_blocking_threads;
 use super::{Ceiling, CeilingError, Granted, Many, Shape, Step, Synced};
 use crate::args::CeilingArgs;
 use crate::latency::Latency;
@@ -15,7 +15,7 @@ use crate::report::{SCHEMA_VERSION, end_reason_name, percentiles, program_json};
 use crate::run::RunEndReason;
 use crate::size;
 use crate::stats::{mb_per_s, median};
-use crate::units::{format_number, time};
+use crate::units::{format_number, format_time};
 
 /// The maximum number of requests per ring in one measurement. Small blocks need fewer bytes for a
 /// stable result.
@@ -28,14 +28,14 @@ const SYNCED_WRITES_TIME_LIMIT: Duration = Duration::from_secs(2);
 #[derive(Debug)]
 pub(crate) struct Sweep {
     pub(crate) sequential_cells: Vec<SequentialCell>,
-    pub(crate) synced: Synced,
+    pub(crate) synced_latencies: Synced,
     concurrent_cells: Vec<ConcurrentWriteCell>,
     /// The io_uring and memory features that the kernel granted. `None` if no measurement
     /// completed.
     pub(crate) granted: Option<Granted>,
     /// The number of completed rounds.
     rounds: u32,
-    pub(crate) ended: RunEndReason,
+    pub(crate) end_reason: RunEndReason,
 }
 
 /// The results of concurrent synced writes for one block size, queue depth and sync method.
@@ -84,21 +84,21 @@ pub(crate) fn measure(
         read_mb_per_s: Vec::new(),
     };
     let sequential_cells: Vec<SequentialCell> = args.shapes().into_iter().map(cell).collect();
-    let workload = |workload| ConcurrentWriteCell {
-        workload,
+    let concurrent = |concurrent| ConcurrentWriteCell {
+        workload: concurrent,
         writes_per_s: Vec::new(),
         latency: Latency::default(),
     };
-    let is_safe = |workload: &Many| ceiling.sync_methods().contains(&workload.method);
-    let workload: Vec<ConcurrentWriteCell> =
-        args.synced_cases().into_iter().filter(is_safe).map(workload).collect();
+    let is_safe = |concurrent: &Many| ceiling.sync_methods().contains(&concurrent.method);
+    let concurrent: Vec<ConcurrentWriteCell> =
+        args.synced_cases().into_iter().filter(is_safe).map(concurrent).collect();
     let mut sweep = Sweep {
         sequential_cells,
-        synced: Synced::default(),
-        concurrent_cells: workload,
+        synced_latencies: Synced::default(),
+        concurrent_cells: concurrent,
         granted: None,
         rounds: 0,
-        ended: RunEndReason::Complete,
+        end_reason: RunEndReason::Complete,
     };
     for round in 0..args.rounds {
         on_round(round);
@@ -106,7 +106,7 @@ pub(crate) fn measure(
             Ok(()) => sweep.rounds += 1,
             // Keep the results measured before the interrupt.
             Err(error) if error.step == Step::Interrupted => {
-                sweep.ended = RunEndReason::Interrupted;
+                sweep.end_reason = RunEndReason::Interrupted;
                 break;
             }
             Err(error) => return Err(error),
@@ -127,7 +127,8 @@ impl Sweep {
             self.granted = Some(wrote.granted);
         }
         if args.synced_samples > 0 {
-            self.synced.merge(&ceiling.synced_once(args.synced_samples, SYNCED_WRITES_TIME_LIMIT)?);
+            self.synced_latencies
+                .merge(&ceiling.synced_once(args.synced_samples, SYNCED_WRITES_TIME_LIMIT)?);
         }
         for cell in &mut self.concurrent_cells {
             let measured = ceiling.synced_many(cell.workload, args.synced_time.0)?;
@@ -149,10 +150,10 @@ impl Sweep {
             out,
             "raw {}, O_DIRECT, new preallocated files, one block per request; {}; medians \
              of {} rounds{}",
-            if is_fallback() { "I/O" } else { "io_uring" },
+            if uses_blocking_threads() { "I/O" } else { "io_uring" },
             self.granted.map_or_else(|| "nothing measured".to_owned(), describe_granted),
             self.rounds,
-            if self.ended == RunEndReason::Interrupted { " (interrupted)" } else { "" },
+            if self.end_reason == RunEndReason::Interrupted { " (interrupted)" } else { "" },
         )?;
         self.granted.map_or(Ok(()), |granted| write_fio_hint(out, granted))?;
         writeln!(out, "\n{:>9} {:>6} {:>14} {:>14}", "block", "depth", "write MB/s", "read MB/s")?;
@@ -166,16 +167,19 @@ impl Sweep {
                 format_number(median(&cell.read_mb_per_s).unwrap_or(0.0)),
             )?;
         }
-        if self.synced.linked.count() > 0 {
+        if self.synced_latencies.linked.count() > 0 {
             writeln!(out, "\n4 KiB synced overwrites, one at a time")?;
-            let all = [("RWF_DSYNC", &self.synced.dsync), ("write+fdatasync", &self.synced.linked)];
+            let all = [
+                ("RWF_DSYNC", &self.synced_latencies.dsync),
+                ("write+fdatasync", &self.synced_latencies.linked),
+            ];
             for (name, latency) in all.into_iter().filter(|(_, latency)| latency.count() > 0) {
                 writeln!(
                     out,
                     "{name:>16}  p50 {}  p99 {}  max {}  ({} samples)",
-                    time(latency.percentile_us(50.0)),
-                    time(latency.percentile_us(99.0)),
-                    time(latency.max_us()),
+                    format_time(latency.percentile_us(50.0)),
+                    format_time(latency.percentile_us(99.0)),
+                    format_time(latency.max_us()),
                     latency.count(),
                 )?;
             }
@@ -204,8 +208,8 @@ impl Sweep {
                 workload.method.name(),
                 format_number(writes_per_s),
                 format_number(writes_per_s * workload.block as f64 / 1e6),
-                time(latency.percentile_us(50.0)),
-                time(latency.percentile_us(99.0)),
+                format_time(latency.percentile_us(50.0)),
+                format_time(latency.percentile_us(99.0)),
             )?;
         }
         Ok(())
@@ -237,13 +241,13 @@ impl Sweep {
                 "rounds": { "writes_per_s": cell.writes_per_s },
             })
         };
-        let (method, best) = self.synced.best();
+        let (method, best) = self.synced_latencies.best();
         let measured = best.count() > 0;
         json!({
             "schema": SCHEMA_VERSION,
             "program": program_json(),
             "machine": machine.to_json(),
-            "ended": end_reason_name(self.ended),
+            "ended": end_reason_name(self.end_reason),
             "rounds": self.rounds,
             "granted": self.granted.map(granted_json),
             "sweep": self.sequential_cells.iter().map(cell).collect::<Vec<_>>(),
@@ -270,7 +274,7 @@ pub(crate) fn write_fio_hint(out: &mut dyn Write, granted: Granted) -> io::Resul
 /// Describes the io_uring and memory features that the kernel granted.
 pub(crate) fn describe_granted(granted: Granted) -> String {
     let Granted { deferred_taskrun, registered_buffers, pages } = granted;
-    if is_fallback() {
+    if uses_blocking_threads() {
         return format!("blocking threads instead of io_uring, buffers on {} pages", pages.name());
     }
     format!(
@@ -288,7 +292,7 @@ pub(crate) fn granted_json(granted: Granted) -> Value {
         "registered_buffers": granted.registered_buffers,
         "buffer_pages": granted.pages.name(),
     });
-    if is_fallback() {
+    if uses_blocking_threads() {
         json["fallback"] = "threads".into();
     }
     json

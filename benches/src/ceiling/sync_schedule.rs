@@ -51,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn syncs_are_evenly_spaced_and_only_a_due_sync_waits() {
+    fn syncs_are_evenly_spaced_and_a_due_sync_waits_for_the_previous_one() {
         let mut schedule = SyncSchedule::new(SyncPlan { syncs: 2, in_flight_max: 1 }, 0, 1, 6);
         let (plain, synced) = (Some(WriteSync::Unsynced), Some(WriteSync::LinkedFdatasync));
         assert_eq!(

@@ -53,7 +53,7 @@ impl Method {
         }
     }
 
-    pub(super) fn sync(self) -> WriteSync {
+    pub(super) fn write_sync(self) -> WriteSync {
         match self {
             Method::Dsync => WriteSync::Dsync,
             Method::LinkedFdatasync => WriteSync::LinkedFdatasync,
@@ -147,7 +147,7 @@ fn prepare(path: &Path) -> Result<Ring, CeilingError> {
 }
 
 fn write_durably(ring: &mut Ring, position: u64, method: Method) -> std::io::Result<()> {
-    write_and_wait(ring, position, method.sync())
+    write_and_wait(ring, position, method.write_sync())
 }
 
 /// Submits one write, with its linked sync if any, to an idle ring and waits for completion.
@@ -161,8 +161,8 @@ fn write_and_wait(ring: &mut Ring, position: u64, sync: WriteSync) -> std::io::R
             Some(done) => {
                 let moved = done.result?;
                 if !done.is_sync && moved as usize != BLOCK_BYTES {
-                    let what = format!("{moved} bytes of {BLOCK_BYTES} were written");
-                    return Err(std::io::Error::other(what));
+                    let message = format!("{moved} bytes of {BLOCK_BYTES} were written");
+                    return Err(std::io::Error::other(message));
                 }
             }
         }

@@ -92,11 +92,11 @@ pub(super) fn measure(
         let more = start.elapsed() < time;
         while let Some(done) = ring.next_completion() {
             let slot = &mut slots[done.slot];
-            let moved = done
+            let bytes_written = done
                 .result
                 .map_err(|error| failed(many.position(done.slot, slot.completed_writes), error))?;
             assert!(
-                done.is_sync || moved as usize == many.block,
+                done.is_sync || bytes_written as usize == many.block,
                 "a file system writes whole blocks"
             );
             slot.pending_completions -= 1;
@@ -130,7 +130,7 @@ impl SlotState {
             Method::Dsync => 1,
             Method::LinkedFdatasync => 2,
         };
-        ring.write(number, many.position(number, self.completed_writes), many.method.sync());
+        ring.write(number, many.position(number, self.completed_writes), many.method.write_sync());
     }
 }
 
@@ -238,15 +238,15 @@ mod tests {
     /// Asserts that each slot's blocks contain that slot's data.
     fn check_blocks(ceiling: &Ceiling, many: Many) {
         let Many { layout, block, depth, .. } = many;
-        let each = many.bytes() as usize / depth;
+        let bytes_per_slot = many.bytes() as usize / depth;
         let files = layout.file_count(depth);
         let path = |number: usize| {
             ceiling.synced_path().with_extension(format!("{block}-{files}-{number}"))
         };
         let all: Vec<u8> = (0..files).flat_map(|number| fs::read(path(number)).unwrap()).collect();
-        assert_eq!(all.len(), depth * each);
+        assert_eq!(all.len(), depth * bytes_per_slot);
         let mut expected = vec![0; block];
-        for (slot, bytes) in all.chunks(each).enumerate() {
+        for (slot, bytes) in all.chunks(bytes_per_slot).enumerate() {
             Rng::new(slot as u64).fill(&mut expected);
             assert!(bytes.chunks(block).all(|found| found == expected), "slot {slot}");
         }

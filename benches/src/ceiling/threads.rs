@@ -16,38 +16,38 @@ use super::ring::{IoCompletion, WriteSync};
 const THREADS_MAX: usize = 256;
 
 /// True if io_uring is denied or missing, so that the baseline uses threads.
-pub(super) fn is_fallback() -> bool {
+pub(super) fn uses_blocking_threads() -> bool {
     static IS_FALLBACK: LazyLock<bool> =
         LazyLock::new(|| Runtime::best_available() == Runtime::Epoll);
     *IS_FALLBACK
 }
 
-pub(super) struct Request {
+pub(super) struct BlockingRequest {
     pub(super) slot: usize,
     pub(super) fd: RawFd,
-    pub(super) memory: libc::iovec,
+    pub(super) buffer: libc::iovec,
     pub(super) position: u64,
     /// The sync mode of a write, or `None` for a read.
-    pub(super) write: Option<WriteSync>,
+    pub(super) write_sync: Option<WriteSync>,
 }
 
 // SAFETY: the memory is lent to the request until it completes.
-unsafe impl Send for Request {}
+unsafe impl Send for BlockingRequest {}
 
-impl Request {
+impl BlockingRequest {
     /// Makes the blocking calls and sends the same completions as io_uring would produce.
     ///
     /// # Safety
     ///
     /// As for [`BlockingIoPool::push`].
     unsafe fn perform(self, done: &Sender<IoCompletion>) {
-        let Request { slot, fd, memory, position, write } = self;
+        let BlockingRequest { slot, fd, buffer, position, write_sync } = self;
         let checked = |result: isize| u32::try_from(result).map_err(|_| io::Error::last_os_error());
-        let flags = if write == Some(WriteSync::Dsync) { libc::RWF_DSYNC } else { 0 };
-        let call = if write.is_some() { libc::pwritev2 } else { libc::preadv2 };
+        let flags = if write_sync == Some(WriteSync::Dsync) { libc::RWF_DSYNC } else { 0 };
+        let call = if write_sync.is_some() { libc::pwritev2 } else { libc::preadv2 };
         // SAFETY: guaranteed by the caller.
-        let result = checked(unsafe { call(fd, &memory, 1, position.cast_signed(), flags) });
-        let synced = (write == Some(WriteSync::LinkedFdatasync)).then(|| match result {
+        let result = checked(unsafe { call(fd, &buffer, 1, position.cast_signed(), flags) });
+        let synced = (write_sync == Some(WriteSync::LinkedFdatasync)).then(|| match result {
             // SAFETY: the descriptor is open, and no memory is passed.
             Ok(_) => checked(unsafe { libc::fdatasync(fd) } as isize),
             Err(_) => Err(io::Error::from_raw_os_error(libc::ECANCELED)),
@@ -63,10 +63,10 @@ impl Request {
 pub(super) struct BlockingIoPool {
     /// Each thread's request channel. Empty if there is only one slot: the caller then makes the
     /// blocking calls itself.
-    threads: Vec<Sender<Request>>,
-    queued: Vec<Request>,
+    request_senders: Vec<Sender<BlockingRequest>>,
+    queued: Vec<BlockingRequest>,
     completion_channel: (Sender<IoCompletion>, Receiver<IoCompletion>),
-    received: VecDeque<IoCompletion>,
+    received_completions: VecDeque<IoCompletion>,
 }
 
 impl BlockingIoPool {
@@ -74,43 +74,45 @@ impl BlockingIoPool {
         let completion_channel = channel();
         let start = |_| {
             let ((sender, requests), completion_channel) =
-                (channel::<Request>(), completion_channel.0.clone());
+                (channel::<BlockingRequest>(), completion_channel.0.clone());
             // SAFETY: by the contract of `push`.
             let serve =
                 move || requests.iter().for_each(|it| unsafe { it.perform(&completion_channel) });
             thread::Builder::new().name("baseline-io".to_owned()).spawn(serve).map(|_| sender)
         };
         let count = if slots == 1 { 0 } else { slots.min(THREADS_MAX) };
-        let threads = (0..count).map(start).collect::<io::Result<_>>()?;
+        let request_senders = (0..count).map(start).collect::<io::Result<_>>()?;
         Ok(BlockingIoPool {
-            threads,
+            request_senders,
             queued: Vec::new(),
             completion_channel,
-            received: VecDeque::new(),
+            received_completions: VecDeque::new(),
         })
     }
 
     /// # Safety
     ///
     /// The file stays open, and the memory mapped and otherwise unused, until the request completes.
-    pub(super) unsafe fn push(&mut self, request: Request) {
+    pub(super) unsafe fn push(&mut self, request: BlockingRequest) {
         self.queued.push(request);
     }
 
     /// Starts the queued requests, and waits until `count` completions are available.
     pub(super) fn submit(&mut self, count: usize) {
         for request in self.queued.drain(..) {
-            match request.slot.checked_rem(self.threads.len()) {
-                Some(thread) => self.threads[thread].send(request).expect("the thread is running"),
+            match request.slot.checked_rem(self.request_senders.len()) {
+                Some(thread) => {
+                    self.request_senders[thread].send(request).expect("the thread is running")
+                }
                 // SAFETY: by the contract of `push`.
                 None => unsafe { request.perform(&self.completion_channel.0) },
             }
         }
-        let missing = count.saturating_sub(self.received.len());
-        self.received.extend(self.completion_channel.1.iter().take(missing));
+        let missing = count.saturating_sub(self.received_completions.len());
+        self.received_completions.extend(self.completion_channel.1.iter().take(missing));
     }
 
-    pub(super) fn completion(&mut self) -> Option<IoCompletion> {
-        self.received.pop_front().or_else(|| self.completion_channel.1.try_recv().ok())
+    pub(super) fn next_completion(&mut self) -> Option<IoCompletion> {
+        self.received_completions.pop_front().or_else(|| self.completion_channel.1.try_recv().ok())
     }
 }

@@ -7,7 +7,7 @@ use clap::CommandFactory;
 use clap_complete::Shell;
 
 use crate::args::{Cli, SchemaArgs};
-use crate::cli::outputs::{print_json, to_stdout};
+use crate::cli::outputs::{print_json, write_stdout};
 
 pub(super) fn schema(args: &SchemaArgs) -> Result<ExitCode, Box<dyn Error>> {
     print_json(&args.of.schema())?;
@@ -23,7 +23,7 @@ pub(super) fn completions(shell: Shell) -> Result<ExitCode, Box<dyn Error>> {
     // The generators panic on a write error, so they write to memory first.
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut program, all.get_name(), &mut script);
-    to_stdout(&String::from_utf8_lossy(&script))?;
+    write_stdout(&String::from_utf8_lossy(&script))?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -37,6 +37,6 @@ pub(super) fn man(name: Option<&str>) -> Result<ExitCode, Box<dyn Error>> {
     }
     let mut page = Vec::new();
     clap_mangen::Man::new(command).render(&mut page)?;
-    to_stdout(&String::from_utf8_lossy(&page))?;
+    write_stdout(&String::from_utf8_lossy(&page))?;
     Ok(ExitCode::SUCCESS)
 }

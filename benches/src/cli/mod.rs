@@ -17,7 +17,7 @@ use serde_json::json;
 
 use crate::args::{
     BlockSize, CeilingArgs, Cli, Command, CrashArgs, GivenOptions, OutputArgs, Percentiles,
-    PlaceArgs, RunArgs, VerifyArgs,
+    RunArgs, VerifyArgs, WorkDirArgs,
 };
 use crate::ceiling::{Ceiling, CeilingError, Step, sweep};
 use crate::cli::outputs::{Outputs, notify, notify_unwrapped, notify_warnings, print};
@@ -53,7 +53,7 @@ pub fn main() -> ExitCode {
         Command::Run(args) => match args.preset {
             Preset::Sweep => run_series::<run::sweep::SweepPoint>(&args, &given),
             Preset::Scale => run_series::<run::scale::ScalePoint>(&args, &given),
-            _ => run_engine(&args, &given),
+            _ => run_engine_benchmark(&args, &given),
         },
         Command::Ceiling(args) => measure_baseline(&args, &given),
         Command::Crash(args) => run_crash_test(&args, &given),
@@ -79,42 +79,42 @@ pub fn main() -> ExitCode {
 }
 
 fn exit_code(error: &(dyn Error + 'static)) -> u8 {
-    let is_stop = |error: &CeilingError| error.step == Step::Interrupted;
+    let is_interrupted = |error: &CeilingError| error.step == Step::Interrupted;
     match error.downcast_ref::<RunError>() {
         Some(RunError::Mismatch(_)) => EXIT_MISMATCH,
         Some(error) if error.is_interrupt() => EXIT_INTERRUPTED,
-        _ if error.downcast_ref().is_some_and(is_stop) => EXIT_INTERRUPTED,
+        _ if error.downcast_ref().is_some_and(is_interrupted) => EXIT_INTERRUPTED,
         _ => EXIT_FAILED,
     }
 }
 
-fn run_engine(args: &RunArgs, given: &GivenOptions) -> Result<ExitCode, Box<dyn Error>> {
+fn run_engine_benchmark(args: &RunArgs, given: &GivenOptions) -> Result<ExitCode, Box<dyn Error>> {
     let cpus = thread::available_parallelism().map_or(1, usize::from);
     let mut settings = args.settings(cpus)?;
-    warn_about_block_sizes(&args.place, [&args.ceiling_block]);
+    warn_about_block_sizes(&args.work_dir, [&args.ceiling_block]);
     let interrupt = Interrupt::on_signals()?;
-    let outputs = Outputs::check(&args.place, &args.output)?;
+    let outputs = Outputs::check(&args.work_dir, &args.output)?;
     let quiet = outputs.is_quiet();
     notify_warnings(given.run_warnings(args, slice::from_ref(&settings), quiet));
     adapt_to_machine(settings.runtime, settings.shards, quiet);
     usage::open_hardware_counters();
     // Declared first so that it outlives the working directory, whose removal on drop can be slow.
-    let _slow = notify_on_slow_stop(&interrupt);
-    let mut work_dir = acquire_work_dir(&args.place)?;
+    let _slow_stop_guard = notify_on_slow_stop(&interrupt);
+    let mut work_dir = acquire_work_dir(&args.work_dir)?;
     let machine = Machine { load: Load::sample(), ..Machine::detect(work_dir.path()) };
-    let fitted = run::fit_to_disk(&mut settings, &work_dir, &interrupt)?;
+    let resize_notes = run::fit_to_disk(&mut settings, &work_dir, &interrupt)?;
     let progress = Progress::new("round", settings.rounds, quiet);
     let live = LiveCounters::default();
     let progress = progress.with_steps(settings.steps.len()).with_speed_of(&live);
     let started = SystemTime::now();
     let mut note = |round: u32, step: usize, name: &str| progress.begin_step(round, step, name);
-    let ran = run::run(&CorelogOpener, &settings, &work_dir, &interrupt, &live, &mut note);
+    let result = run::run(&CorelogOpener, &settings, &work_dir, &interrupt, &live, &mut note);
     drop(progress);
-    let mut outcome = keep_files_on_mismatch(ran, &mut work_dir)?;
-    outcome.notes.extend(fitted);
+    let mut outcome = keep_files_on_mismatch(result, &mut work_dir)?;
+    outcome.notes.extend(resize_notes);
     let percentiles = args.percentiles.clone().unwrap_or_default();
     let report =
-        Report { settings: &settings, machine: &machine, outcome: &outcome, started, percentiles };
+        Report { settings: &settings, machine: &machine, results: &outcome, started, percentiles };
     match outcome.is_empty() {
         true => notify(NOTHING_MEASURED),
         false if quiet => report_rounds_without_appends(&outcome),
@@ -130,7 +130,7 @@ fn run_series<R: SeriesRow>(
     args: &RunArgs,
     given: &GivenOptions,
 ) -> Result<ExitCode, Box<dyn Error>> {
-    if args.place.keep || args.output.hdr.is_some() || args.output.csv.is_some() {
+    if args.work_dir.keep || args.output.hdr.is_some() || args.output.csv.is_some() {
         let name = args.preset.name();
         return Err(format!(
             "the {name} preset does not support --keep, --hdr or --csv; use them with another \
@@ -139,37 +139,37 @@ fn run_series<R: SeriesRow>(
         .into());
     }
     let mut grid = R::run_settings(args, thread::available_parallelism().map_or(1, usize::from))?;
-    warn_about_block_sizes(&args.place, [&args.ceiling_block]);
+    warn_about_block_sizes(&args.work_dir, [&args.ceiling_block]);
     let interrupt = Interrupt::on_signals()?;
-    let outputs = Outputs::check(&args.place, &args.output)?;
+    let outputs = Outputs::check(&args.work_dir, &args.output)?;
     let quiet = outputs.is_quiet();
     notify_warnings(given.run_warnings(args, &grid, quiet));
     let print_line = |line: &str| if quiet { Ok(()) } else { print(|out| writeln!(out, "{line}")) };
     adapt_to_machine(args.runtime, grid[grid.len() - 1].shards, quiet);
     usage::open_hardware_counters();
-    let _slow = notify_on_slow_stop(&interrupt);
-    let mut work_dir = acquire_work_dir(&args.place)?;
+    let _slow_stop_guard = notify_on_slow_stop(&interrupt);
+    let mut work_dir = acquire_work_dir(&args.work_dir)?;
     let machine = &Machine { load: Load::sample(), ..Machine::detect(work_dir.path()) };
     print_line(&format!("{}\n{}", machine.summary_line(), R::heading(&grid[0])))?;
     let mut points = Vec::new();
     let mut run_all = || -> Result<RunEndReason, Box<dyn Error>> {
         for settings in &mut grid {
             work_dir.clear()?;
-            let fitted = run::fit_to_disk(settings, &work_dir, &interrupt)?;
+            let resize_notes = run::fit_to_disk(settings, &work_dir, &interrupt)?;
             let (started, live) = (SystemTime::now(), LiveCounters::default());
-            let ran =
+            let result =
                 run::run(&CorelogOpener, settings, &work_dir, &interrupt, &live, &mut |_, _, _| ());
-            let mut outcome = keep_files_on_mismatch(ran, &mut work_dir)?;
-            outcome.notes.extend(fitted);
+            let mut outcome = keep_files_on_mismatch(result, &mut work_dir)?;
+            outcome.notes.extend(resize_notes);
             if quiet {
                 report_rounds_without_appends(&outcome);
             }
             let row = R::new(settings, &outcome);
             let line = row.to_string();
             let percentiles = Percentiles::default();
-            let report = Report { settings, machine, outcome: &outcome, started, percentiles };
+            let report = Report { settings, machine, results: &outcome, started, percentiles };
             let mut point = serde_json::to_value(row)?;
-            for (key, value) in report.conditions_json() {
+            for (key, value) in report.metadata_json() {
                 point[key] = value;
             }
             points.push(point);
@@ -181,18 +181,18 @@ fn run_series<R: SeriesRow>(
         Ok(RunEndReason::Complete)
     };
     // The rows that were printed need their warnings even if a later run fails.
-    let ended = run_all();
-    if let Ok(ended) = ended {
-        let series = json!({"ended": end_reason_name(ended), "planned_rows": grid.len()});
+    let end_reason = run_all();
+    if let Ok(end_reason) = end_reason {
+        let series = json!({"ended": end_reason_name(end_reason), "planned_rows": grid.len()});
         points.iter_mut().for_each(|point| point["series"] = series.clone());
     }
     let warnings = warnings::series_warnings(&points);
     if !warnings.is_empty() {
         print_line(&format!("\n{}", warnings.join("\n")))?;
     }
-    let ended = ended?;
+    let end_reason = end_reason?;
     outputs.write_series(args.preset, &points)?;
-    Ok(exit_status_for(ended))
+    Ok(exit_status_for(end_reason))
 }
 
 /// Reports the rounds that measured no append, even with `--quiet`.
@@ -202,18 +202,18 @@ fn report_rounds_without_appends(outcome: &run::RunResults) {
 
 /// Acquires the working directory, reports the files of earlier runs, and warns if it is not on a
 /// disk.
-fn acquire_work_dir(args: &PlaceArgs) -> Result<Place, PlaceError> {
+fn acquire_work_dir(args: &WorkDirArgs) -> Result<Place, PlaceError> {
     let work_dir = Place::take(args.dir.as_deref(), args.keep)?;
     work_dir.leftover_notices().iter().filter(|_| !args.quiet).for_each(notify_unwrapped);
     warn(args, Mount::of(work_dir.path()).and_then(|mount| mount.memory_warning()).as_deref());
     Ok(work_dir)
 }
 
-fn warn_about_block_sizes<'a>(args: &PlaceArgs, blocks: impl IntoIterator<Item = &'a BlockSize>) {
+fn warn_about_block_sizes<'a>(args: &WorkDirArgs, blocks: impl IntoIterator<Item = &'a BlockSize>) {
     blocks.into_iter().for_each(|block| warn(args, block.warning.as_deref()));
 }
 
-fn warn(args: &PlaceArgs, warning: Option<&str>) {
+fn warn(args: &WorkDirArgs, warning: Option<&str>) {
     if let Some(warning) = warning.filter(|_| !args.quiet) {
         notify(format_args!("warning: {warning}"));
     }
@@ -240,30 +240,30 @@ fn run_crash_test(args: &CrashArgs, given: &GivenOptions) -> Result<ExitCode, Bo
     let cpus = thread::available_parallelism().map_or(1, usize::from);
     let settings = args.settings(cpus)?;
     let interrupt = Interrupt::on_signals()?;
-    let outputs = Outputs::check(&args.place, &OutputArgs::default())?;
+    let outputs = Outputs::check(&args.work_dir, &OutputArgs::default())?;
     notify_warnings(given.crash_warnings(&settings));
     adapt_to_machine(settings.runtime, settings.shards, outputs.is_quiet());
     // Declared first so that it outlives the working directory, whose removal on drop can be slow.
-    let _slow = notify_on_slow_stop(&interrupt);
-    let mut work_dir = acquire_work_dir(&args.place)?;
+    let _slow_stop_guard = notify_on_slow_stop(&interrupt);
+    let mut work_dir = acquire_work_dir(&args.work_dir)?;
     let quiet = outputs.is_quiet();
     let progress = Progress::new("process", args.lives, quiet);
     let mut note = |number: u32| progress.begin(number);
-    let ran = crash::run(&settings, args.lives, args.batches, &work_dir, &interrupt, &mut note);
+    let result = crash::run(&settings, args.lives, args.batches, &work_dir, &interrupt, &mut note);
     drop(progress);
-    let outcome = keep_files_on_mismatch(ran, &mut work_dir)?;
+    let outcome = keep_files_on_mismatch(result, &mut work_dir)?;
     if !quiet {
         print(|out| outcome.print(&settings, out))?;
     }
     outputs.write_json(&outcome.to_json(&settings))?;
     report_kept_files(&work_dir);
-    Ok(exit_status_for(outcome.ended))
+    Ok(exit_status_for(outcome.end_reason))
 }
 
 fn verify_kept_data(args: &VerifyArgs, given: &GivenOptions) -> Result<ExitCode, Box<dyn Error>> {
     let interrupt = Interrupt::on_signals()?;
     let VerifyArgs { dir, quiet, json, .. } = args.clone();
-    let place = PlaceArgs { dir: Some(dir), keep: true, quiet, json };
+    let place = WorkDirArgs { dir: Some(dir), keep: true, quiet, json };
     let outputs = Outputs::check(&place, &OutputArgs::default())?;
     let place = Place::revisit(&args.dir)?;
     let kept = KeptRoundRecord::load_all(&place)?;
@@ -286,14 +286,14 @@ fn verify_kept_data(args: &VerifyArgs, given: &GivenOptions) -> Result<ExitCode,
     let mut checked = VerifyResults::empty();
     for (number, round) in (0..).zip(kept) {
         progress.begin(number);
-        let moved = round.verify(&place, args.readers, &interrupt, &live)?;
+        let stats = round.verify(&place, args.readers, &interrupt, &live)?;
         if interrupt.is_raised() {
             checked.end_reason = RunEndReason::Interrupted;
             break;
         }
-        let one = checked.add(round.round, &moved);
+        let round_result = checked.add(round.round, &stats);
         if !quiet {
-            progress.suspend(|| print(|out| one.print(out)))?;
+            progress.suspend(|| print(|out| round_result.print(out)))?;
         }
     }
     drop(progress);
@@ -303,11 +303,11 @@ fn verify_kept_data(args: &VerifyArgs, given: &GivenOptions) -> Result<ExitCode,
 
 fn measure_baseline(args: &CeilingArgs, given: &GivenOptions) -> Result<ExitCode, Box<dyn Error>> {
     args.check()?;
-    warn_about_block_sizes(&args.place, args.blocks.iter().chain(&args.synced_blocks));
+    warn_about_block_sizes(&args.work_dir, args.blocks.iter().chain(&args.synced_blocks));
     let interrupt = Interrupt::on_signals()?;
-    let outputs = Outputs::check(&args.place, &OutputArgs::default())?;
+    let outputs = Outputs::check(&args.work_dir, &OutputArgs::default())?;
     notify_warnings(given.ceiling_warnings(args));
-    let work_dir = acquire_work_dir(&args.place)?;
+    let work_dir = acquire_work_dir(&args.work_dir)?;
     work_dir.need_space(sweep::space_needed(args), Some("--total"))?;
     let machine = Machine::detect(work_dir.path());
     let live = LiveCounters::default();
@@ -324,12 +324,12 @@ fn measure_baseline(args: &CeilingArgs, given: &GivenOptions) -> Result<ExitCode
     }
     outputs.write_json(&sweep.to_json(&machine))?;
     report_kept_files(&work_dir);
-    Ok(exit_status_for(sweep.ended))
+    Ok(exit_status_for(sweep.end_reason))
 }
 
 /// Returns the exit status. An interruption is reported even with `--quiet`.
-fn exit_status_for(ended: RunEndReason) -> ExitCode {
-    match ended {
+fn exit_status_for(end_reason: RunEndReason) -> ExitCode {
+    match end_reason {
         RunEndReason::Interrupted => {
             notify("interrupted, so any results are partial");
             ExitCode::from(EXIT_INTERRUPTED)
@@ -350,14 +350,14 @@ fn notify_on_slow_stop(interrupt: &Interrupt) -> SlowStopGuard {
 
 /// Returns `ran` unchanged. After a data mismatch, keeps the files for inspection.
 fn keep_files_on_mismatch<T>(
-    ran: Result<T, RunError>,
+    result: Result<T, RunError>,
     work_dir: &mut Place,
 ) -> Result<T, RunError> {
-    if let Err(RunError::Mismatch(_)) = ran {
+    if let Err(RunError::Mismatch(_)) = result {
         work_dir.keep_evidence();
         report_kept_files(work_dir);
     }
-    ran
+    result
 }
 
 fn report_kept_files(work_dir: &Place) {

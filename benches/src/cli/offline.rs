@@ -25,13 +25,13 @@ const EXIT_CHECK_FAILED: u8 = 1;
 
 /// Runs the `compare` command.
 pub(crate) fn compare(args: &CompareArgs) -> Result<ExitCode, Box<dyn Error>> {
-    check_inputs(args.a.0.iter().chain(&args.b.0))?;
-    let (a, b) = (load_side(&args.a)?, load_side(&args.b)?);
+    check_stdout_is_not_an_input(args.a.0.iter().chain(&args.b.0))?;
+    let (a, b) = (load_result_set(&args.a)?, load_result_set(&args.b)?);
     let mut comparison = compare::compare(&a, &b, args.confidence);
     if comparison.rows.is_empty() {
         return Err("neither side contains `run` metrics".into());
     }
-    let mut held = Vec::new();
+    let mut gate_results = Vec::new();
     for gate in &args.fail_if {
         let results = gate.evaluate(&comparison)?;
         let warnings: Vec<_> = gate
@@ -41,31 +41,33 @@ pub(crate) fn compare(args: &CompareArgs) -> Result<ExitCode, Box<dyn Error>> {
             .collect();
         notify_warnings(&warnings);
         comparison.warnings.extend(warnings.into_iter().filter(|_| args.json));
-        held.extend(results);
+        gate_results.extend(results);
     }
     match args.json {
-        true => print_json(&comparison.to_json(&held))?,
-        false => print(|out| comparison.print(&held, out))?,
+        true => print_json(&comparison.to_json(&gate_results))?,
+        false => print(|out| comparison.print(&gate_results, out))?,
     }
-    let fails = held.iter().any(|held| held.holds);
+    let fails = gate_results.iter().any(|gate_results| gate_results.holds);
     Ok(if fails { ExitCode::from(EXIT_CHECK_FAILED) } else { ExitCode::SUCCESS })
 }
 
 /// Fails if standard output is redirected to one of the input files.
-fn check_inputs<'a>(inputs: impl Iterator<Item = &'a PathBuf>) -> Result<(), String> {
+fn check_stdout_is_not_an_input<'a>(
+    inputs: impl Iterator<Item = &'a PathBuf>,
+) -> Result<(), String> {
     output_file::check(&[], &inputs.map(PathBuf::as_path).collect::<Vec<_>>(), None)
 }
 
-fn load_side(FileList(paths): &FileList) -> Result<ResultSet, String> {
+fn load_result_set(FileList(paths): &FileList) -> Result<ResultSet, String> {
     let runs = paths
         .iter()
-        .map(|path| check_run(path, parse_json(path)?))
+        .map(|path| validate_run_result(path, parse_json(path)?))
         .collect::<Result<Vec<_>, _>>()?;
     Ok(ResultSet { names: paths.iter().map(|path| path.display().to_string()).collect(), runs })
 }
 
 /// Accepts only a result of `run`. Another command's result would look like a run without metrics.
-fn check_run(path: &Path, json: Value) -> Result<Value, String> {
+fn validate_run_result(path: &Path, json: Value) -> Result<Value, String> {
     let run = check_schema(path, json)?;
     match run["phases"].is_array() {
         true => Ok(with_summaries(run)),
@@ -77,17 +79,21 @@ fn check_run(path: &Path, json: Value) -> Result<Value, String> {
 pub(crate) fn moved(args: &MovedArgs, given: &GivenOptions) -> Result<ExitCode, Box<dyn Error>> {
     let read = |files: &FileList| -> Result<Vec<Value>, String> {
         let paths = json_files(files)?;
-        check_inputs(paths.iter())?;
+        check_stdout_is_not_an_input(paths.iter())?;
         paths.iter().map(|path| read_json(path)).collect()
     };
     let (a, b) = (read(&args.a)?, read(&args.b)?);
-    let moved = compare::compare_micro_results(&a, &b, args.confidence, args.least / 100.0)?;
-    notify_warnings(given.moved_warnings(args).iter().chain(&moved.warnings));
+    let comparison = compare::compare_micro_results(&a, &b, args.confidence, args.least / 100.0)?;
+    notify_warnings(given.moved_warnings(args).iter().chain(&comparison.warnings));
     match args.json {
-        true => print_json(&moved.to_json())?,
-        false => print(|out| moved.print(out))?,
+        true => print_json(&comparison.to_json())?,
+        false => print(|out| comparison.print(out))?,
     }
-    Ok(if moved.has_regression() { ExitCode::from(EXIT_CHECK_FAILED) } else { ExitCode::SUCCESS })
+    Ok(if comparison.has_regression() {
+        ExitCode::from(EXIT_CHECK_FAILED)
+    } else {
+        ExitCode::SUCCESS
+    })
 }
 
 /// Returns the given paths, with each directory replaced by the `.json` files in it.
@@ -144,7 +150,7 @@ pub(crate) fn report(args: &ReportArgs) -> Result<ExitCode, Box<dyn Error>> {
             })?;
             html::series::page(preset, &points)
         }
-        json => html::page(&check_run(&args.result, json)?),
+        json => html::page(&validate_run_result(&args.result, json)?),
     };
     output_file::check(&[&args.html], &[&args.result], None)?;
     if args.html.as_os_str() == "-" {

@@ -10,7 +10,7 @@ use rustix::fs::{FileType, fstat};
 use serde_json::Value;
 
 use super::wrap::wrap;
-use crate::args::{OutputArgs, PlaceArgs};
+use crate::args::{OutputArgs, WorkDirArgs};
 use crate::output_file::{self, is_stdout, write};
 use crate::report::{Report, html};
 use crate::run::preset::Preset;
@@ -31,7 +31,7 @@ pub(crate) struct Outputs {
 impl Outputs {
     /// Checks before the run that the output files can be written and would not overwrite anything
     /// important.
-    pub(crate) fn check(args: &PlaceArgs, others: &OutputArgs) -> Result<Outputs, String> {
+    pub(crate) fn check(args: &WorkDirArgs, others: &OutputArgs) -> Result<Outputs, String> {
         let OutputArgs { hdr, csv, html } = others.clone();
         let mut outputs = Outputs { json: args.json.clone(), hdr, csv, html, is_quiet: false };
         let files = [&outputs.hdr, &outputs.csv, &outputs.html].map(|path| path.as_deref());
@@ -104,15 +104,15 @@ impl Outputs {
 pub(crate) fn print(render: impl FnOnce(&mut dyn Write) -> io::Result<()>) -> io::Result<()> {
     let mut text = Vec::new();
     render(&mut text)?;
-    to_stdout(&wrap(&String::from_utf8_lossy(&text)))
+    write_stdout(&wrap(&String::from_utf8_lossy(&text)))
 }
 
 pub(crate) fn print_json(value: &Value) -> io::Result<()> {
-    to_stdout(&format!("{value:#}\n"))
+    write_stdout(&format!("{value:#}\n"))
 }
 
 /// Writes `text` to standard output. A closed pipe or a terminal that has hung up is not an error.
-pub(super) fn to_stdout(text: &str) -> io::Result<()> {
+pub(super) fn write_stdout(text: &str) -> io::Result<()> {
     match io::stdout().write_all(text.as_bytes()) {
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
         Err(error) if error.raw_os_error() == Some(libc::EIO) && stdout_is_device() => Ok(()),
@@ -182,7 +182,7 @@ mod tests {
         let path = |name: &str| Some(dir.path().join(name));
         let with = |csv, html| OutputArgs { csv, html, ..OutputArgs::default() };
         let check = |json, others: &OutputArgs| {
-            Outputs::check(&PlaceArgs { dir: None, keep: false, quiet: false, json }, others)
+            Outputs::check(&WorkDirArgs { dir: None, keep: false, quiet: false, json }, others)
         };
         assert!(!check(path("a"), &with(path("b"), path("c"))).unwrap().is_quiet());
         assert!(check(Some("-".into()), &with(None, None)).unwrap().is_quiet());

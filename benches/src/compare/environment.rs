@@ -14,7 +14,7 @@ const VOLATILE_KEYS: [&str; 6] = [
 
 /// A machine property or setting that differs between the two sides.
 #[derive(Debug, Clone, PartialEq, serde::Serialize)]
-pub(crate) struct Difference {
+pub(crate) struct EnvironmentDifference {
     pub(crate) key: String,
     pub(crate) a: Value,
     pub(crate) b: Value,
@@ -22,13 +22,15 @@ pub(crate) struct Difference {
 
 /// Returns the machine properties and settings that differ between the first run of each side. A
 /// key that one side lacks counts as null.
-pub(super) fn differences(a: &[Value], b: &[Value]) -> Vec<Difference> {
+pub(super) fn differences(a: &[Value], b: &[Value]) -> Vec<EnvironmentDifference> {
     let (Some(first_a), Some(first_b)) = (a.first(), b.first()) else { return Vec::new() };
     let mut found = Vec::new();
     for area in ["machine", "settings"] {
         collect_differences(area, &first_a[area], &first_b[area], &mut found);
     }
-    found.retain(|difference: &Difference| !VOLATILE_KEYS.contains(&difference.key.as_str()));
+    found.retain(|difference: &EnvironmentDifference| {
+        !VOLATILE_KEYS.contains(&difference.key.as_str())
+    });
     // Results that predate `--journal` ran without the journal, so null equals false.
     found.retain(|one| one.key != "settings.journal" || one.a == true || one.b == true);
     // Older results do not record ext4's journal, and the note only repeats that fact.
@@ -39,7 +41,7 @@ pub(super) fn differences(a: &[Value], b: &[Value]) -> Vec<Difference> {
     found
 }
 
-fn collect_differences(key: &str, a: &Value, b: &Value, found: &mut Vec<Difference>) {
+fn collect_differences(key: &str, a: &Value, b: &Value, found: &mut Vec<EnvironmentDifference>) {
     let none = Map::new();
     if a.is_object() || b.is_object() {
         let (in_a, in_b) = (a.as_object().unwrap_or(&none), b.as_object().unwrap_or(&none));
@@ -50,6 +52,6 @@ fn collect_differences(key: &str, a: &Value, b: &Value, found: &mut Vec<Differen
         return;
     }
     if a != b {
-        found.push(Difference { key: key.to_owned(), a: a.clone(), b: b.clone() });
+        found.push(EnvironmentDifference { key: key.to_owned(), a: a.clone(), b: b.clone() });
     }
 }

@@ -3,7 +3,7 @@
 use std::str::FromStr;
 
 use super::metrics::FINAL_SYNC_KEY_PARTS;
-use super::{Comparison, Row};
+use super::{Comparison, MetricRow};
 
 /// The prefix of a condition on the second result's value.
 const VALUE_PREFIX: &str = "value:";
@@ -15,12 +15,12 @@ pub(crate) struct Gate {
     key: String,
     operator: Operator,
     limit: f64,
-    quantity: Quantity,
+    quantity: TestedQuantity,
 }
 
 /// What the limit applies to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Quantity {
+enum TestedQuantity {
     /// The change in percent of the first result.
     Percent,
     /// The change in the metric's unit.
@@ -79,9 +79,9 @@ impl FromStr for Gate {
                     "a `{VALUE_PREFIX}` limit is in the metric's unit; {SYNTAX_HINT}"
                 ));
             }
-            (Some(_), None) => Quantity::Value,
-            (None, Some(_)) => Quantity::Percent,
-            (None, None) => Quantity::Difference { has_sign: limit.starts_with(['+', '-']) },
+            (Some(_), None) => TestedQuantity::Value,
+            (None, Some(_)) => TestedQuantity::Percent,
+            (None, None) => TestedQuantity::Difference { has_sign: limit.starts_with(['+', '-']) },
         };
         Ok(Gate {
             text: text.to_owned(),
@@ -124,7 +124,7 @@ impl Gate {
     /// A warning if a limit on the change looks like an absolute limit.
     pub(crate) fn warning(&self) -> Option<String> {
         let Gate { text, limit, .. } = self;
-        (self.quantity == Quantity::Difference { has_sign: false }).then(|| {
+        (self.quantity == TestedQuantity::Difference { has_sign: false }).then(|| {
             format!(
                 "--fail-if '{text}' tests the change from A to B; write '{VALUE_PREFIX}{text}' for an \
                  absolute limit on B, or +{limit} if you mean the change"
@@ -135,7 +135,7 @@ impl Gate {
     /// Evaluates the condition for each metric whose key equals or ends with the condition's key.
     /// For example, `p99` matches the p99 of every phase.
     pub(crate) fn evaluate(&self, comparison: &Comparison) -> Result<Vec<GateResult>, GateError> {
-        let rows: Vec<&Row> =
+        let rows: Vec<&MetricRow> =
             comparison.rows.iter().filter(|row| self.matches_key(&row.key)).collect();
         if rows.is_empty() {
             let keys: Vec<&str> = comparison.rows.iter().map(|row| row.key.as_str()).collect();
@@ -159,7 +159,7 @@ impl Gate {
             && FINAL_SYNC_KEY_PARTS.iter().all(|part| key.contains(part) == self.key.contains(part))
     }
 
-    fn evaluate_row(&self, row: &Row) -> Result<GateResult, GateError> {
+    fn evaluate_row(&self, row: &MetricRow) -> Result<GateResult, GateError> {
         let missing = || {
             let side = if row.b.is_none() { "second" } else { "first" };
             let key = &row.key;
@@ -172,14 +172,14 @@ impl Gate {
             inconclusive: false,
             why,
         };
-        if self.quantity == Quantity::Value {
+        if self.quantity == TestedQuantity::Value {
             let b = row.b.ok_or_else(missing)?;
             return Ok(result(
                 self.operator.holds(b, self.limit),
                 format!("B is {}", row.format(b)),
             ));
         }
-        let is_percent = self.quantity == Quantity::Percent;
+        let is_percent = self.quantity == TestedQuantity::Percent;
         let (Some(a), Some(b)) = (row.a, row.b) else { return Err(missing()) };
         let change = if is_percent { row.change_percent() } else { Some(b - a) };
         let change = change.ok_or_else(|| {

@@ -37,7 +37,7 @@ enum SampleSource {
     /// The sample is the fraction of the raw I/O baseline that the engine reached. The fields are
     /// the round's keys for the engine and the baseline. The run's value cannot be derived from the
     /// samples.
-    Share(&'static str, &'static str),
+    ShareOfBaseline(&'static str, &'static str),
 }
 
 /// A metric's value and samples on one side.
@@ -57,8 +57,8 @@ pub(super) fn metrics(a: &[Value], b: &[Value]) -> Vec<Metric> {
         for name in phases {
             // Accept only plain names: they are printed to terminals, and a dot would split the
             // key.
-            let is_ours = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_';
-            let is_name = !name.is_empty() && name.chars().all(|c| is_ours(c) || c == '-');
+            let is_name_char = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_';
+            let is_name = !name.is_empty() && name.chars().all(|c| is_name_char(c) || c == '-');
             if is_name && !names.contains(&name) {
                 names.push(name);
             }
@@ -75,7 +75,7 @@ pub(super) fn metrics(a: &[Value], b: &[Value]) -> Vec<Metric> {
         key: share_key(name),
         lower_is_better: false,
         phase: (*name).to_owned(),
-        sample_source: SampleSource::Share("engine", "ceiling"),
+        sample_source: SampleSource::ShareOfBaseline("engine", "ceiling"),
     }));
     let has = |metric: &Metric, runs: &[Value]| runs.iter().any(|run| metric.value(run).is_some());
     metrics.retain(|metric| has(metric, a) || has(metric, b));
@@ -99,16 +99,16 @@ fn synced_append_metrics() -> Vec<Metric> {
         metric("with_sync.mb_per_s", SampleSource::Median(engine)),
         metric(
             "summary.with_sync.share",
-            SampleSource::Share(engine, "ceiling_with_sync_mb_per_s"),
+            SampleSource::ShareOfBaseline(engine, "ceiling_with_sync_mb_per_s"),
         ),
         metric(
             "summary.equal_syncs.share",
-            SampleSource::Share(engine, "ceiling_equal_syncs_mb_per_s"),
+            SampleSource::ShareOfBaseline(engine, "ceiling_equal_syncs_mb_per_s"),
         ),
     ]
 }
 
-fn measures_time(phase: &str) -> bool {
+fn is_latency_phase(phase: &str) -> bool {
     matches!(phase, "durable" | "open_clean" | "open_killed")
 }
 
@@ -141,7 +141,7 @@ fn phase_metrics(name: &str) -> Vec<Metric> {
         latency("p999"),
         latency("max"),
         metric(format!("{name}.usage.cpu_s_per_gb"), true, SampleSource::Total("cpu_s_per_gb")),
-        metric(format!("ratio.{ratio}"), measures_time(name), SampleSource::Ratio),
+        metric(format!("ratio.{ratio}"), is_latency_phase(name), SampleSource::Ratio),
     ]
 }
 
@@ -154,10 +154,10 @@ impl Metric {
 
     /// Returns the metric's value and samples on one side. The samples are the runs' values if
     /// `are_runs`, and otherwise the values of all their rounds.
-    pub(super) fn samples_in(&self, runs: &[Value], are_runs: bool) -> MetricSamples {
+    pub(super) fn samples_in(&self, runs: &[Value], runs_are_samples: bool) -> MetricSamples {
         let values: Vec<f64> = runs.iter().filter_map(|run| self.value(run)).collect();
         let Some(value) = median(&values) else { return MetricSamples::default() };
-        if are_runs {
+        if runs_are_samples {
             return MetricSamples { value: Some(value), samples: values, is_inconsistent: false };
         }
         let mut samples = Vec::new();
@@ -180,10 +180,10 @@ impl Metric {
         let one = |round: &Value| match self.sample_source {
             SampleSource::Median(key) | SampleSource::Total(key) => round[key].as_f64(),
             SampleSource::Percentile(key) => round["latency_us"][key].as_f64(),
-            SampleSource::Share(engine, raw) => Some(fraction_of_baseline(
+            SampleSource::ShareOfBaseline(engine, raw) => Some(fraction_of_baseline(
                 round[engine].as_f64()?,
                 round[raw].as_f64()?,
-                measures_time(&self.phase),
+                is_latency_phase(&self.phase),
             )),
             SampleSource::Ratio => Some(round["engine"].as_f64()? / round["ceiling"].as_f64()?),
         };
@@ -193,7 +193,7 @@ impl Metric {
     fn is_consistent(&self, rounds: &[f64], value: f64) -> bool {
         let is_near = |a: f64, b: f64| (a - b).abs() <= ROUNDING_TOLERANCE * a.abs().max(b.abs());
         match self.sample_source {
-            SampleSource::Share(..) => true,
+            SampleSource::ShareOfBaseline(..) => true,
             SampleSource::Median(_) | SampleSource::Ratio => {
                 median(rounds).is_some_and(|median| is_near(median, value))
             }

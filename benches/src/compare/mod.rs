@@ -17,12 +17,12 @@ use serde_json::{Value, json};
 
 use crate::report::SCHEMA_VERSION;
 use crate::report::warnings::{is_interrupted, run_warnings};
-use crate::stats::shift::estimate_ratio;
+use crate::stats::ratio::estimate_ratio;
 use crate::stats::widen_to_include;
-use crate::units::{format_number, percent, time};
+use crate::units::{format_number, format_percent, format_time};
 use crate::usage::STEADY_LAPS;
 
-pub(crate) use environment::Difference;
+pub(crate) use environment::EnvironmentDifference;
 pub(crate) use gate::{Gate, GateResult};
 pub(crate) use moved::compare_micro_results;
 
@@ -81,7 +81,7 @@ impl Verdict {
 
 /// The comparison of one metric.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct Row {
+pub(crate) struct MetricRow {
     /// The metric's path in the JSON result, which is also its name for `--fail-if`, such as
     /// `append.mb_per_s`.
     pub(crate) key: String,
@@ -93,12 +93,12 @@ pub(crate) struct Row {
     pub(crate) verdict: Verdict,
 }
 
-impl Row {
+impl MetricRow {
     /// Formats a value of this row as the report of a run does.
     fn format(&self, value: f64) -> String {
         match self.key.rsplit('.').next() {
-            Some("share") => percent(value),
-            _ if self.key.contains("_us") => time(value),
+            Some("share") => format_percent(value),
+            _ if self.key.contains("_us") => format_time(value),
             _ => format_number(value),
         }
     }
@@ -123,31 +123,34 @@ pub(crate) struct Comparison {
     confidence: f64,
     /// What the samples are: "rounds" or "runs".
     sample_kind: &'static str,
-    pub(crate) rows: Vec<Row>,
-    pub(crate) differences: Vec<Difference>,
+    pub(crate) rows: Vec<MetricRow>,
+    pub(crate) differences: Vec<EnvironmentDifference>,
     pub(crate) warnings: Vec<String>,
 }
 
 /// Compares all metrics that at least one side has.
 pub(crate) fn compare(a: &ResultSet, b: &ResultSet, confidence: f64) -> Comparison {
-    let are_runs = a.runs.len().min(b.runs.len()) >= MIN_RUNS_AS_SAMPLES;
+    let runs_are_samples = a.runs.len().min(b.runs.len()) >= MIN_RUNS_AS_SAMPLES;
     let mut warnings = Vec::new();
-    let mut edited = Vec::new();
+    let mut inconsistent_keys = Vec::new();
     let mut rows = Vec::new();
     for metric in metrics::metrics(&a.runs, &b.runs) {
-        let (of_a, of_b) =
-            (metric.samples_in(&a.runs, are_runs), metric.samples_in(&b.runs, are_runs));
-        edited.extend((of_a.is_inconsistent || of_b.is_inconsistent).then(|| metric.key.clone()));
-        let found = estimate_ratio(&of_a.samples, &of_b.samples, confidence);
-        let interval = found.and_then(|found| found.interval);
+        let (of_a, of_b) = (
+            metric.samples_in(&a.runs, runs_are_samples),
+            metric.samples_in(&b.runs, runs_are_samples),
+        );
+        inconsistent_keys
+            .extend((of_a.is_inconsistent || of_b.is_inconsistent).then(|| metric.key.clone()));
+        let estimate = estimate_ratio(&of_a.samples, &of_b.samples, confidence);
+        let interval = estimate.and_then(|estimate| estimate.interval);
         let ratio = of_a.value.zip(of_b.value).map(|(a, b)| b / a);
         let interval =
             interval.zip(ratio).map(|(interval, ratio)| widen_to_include(interval, ratio));
         let verdict = verdict(interval, metric.lower_is_better, NO_DIFFERENCE_MARGIN);
-        rows.push(Row { key: metric.key, a: of_a.value, b: of_b.value, interval, verdict });
+        rows.push(MetricRow { key: metric.key, a: of_a.value, b: of_b.value, interval, verdict });
     }
-    if !edited.is_empty() {
-        let keys = edited.join(", ");
+    if !inconsistent_keys.is_empty() {
+        let keys = inconsistent_keys.join(", ");
         warnings.push(format!("no per-round values, and therefore no interval, for: {keys}"));
     }
     warnings.extend(baseline_change_warning(&rows));
@@ -164,9 +167,10 @@ pub(crate) fn compare(a: &ResultSet, b: &ResultSet, confidence: f64) -> Comparis
         warnings.extend(journal_warning(side));
     }
     warnings.extend(stored_warnings([a, b]));
-    let sample_kind = if are_runs { "runs" } else { "rounds" };
+    let sample_kind = if runs_are_samples { "runs" } else { "rounds" };
     if rows.iter().all(|row| row.interval.is_none()) {
-        let more = if are_runs { "pass more results" } else { "measure with more --rounds" };
+        let more =
+            if runs_are_samples { "pass more results" } else { "measure with more --rounds" };
         warnings
             .push(format!("too few {sample_kind} for intervals: {more}, or lower --confidence"));
     }
@@ -203,14 +207,14 @@ fn stored_warnings(sides: [&ResultSet; 2]) -> Vec<String> {
 }
 
 /// Whether the interval of a ratio rules out a relative change larger than `margin`.
-fn is_within((low, high): (f64, f64), margin: f64) -> bool {
+fn is_within_margin((low, high): (f64, f64), margin: f64) -> bool {
     1.0 - margin <= low && high <= 1.0 + margin
 }
 
 fn verdict(interval: Option<(f64, f64)>, lower_is_better: bool, margin: f64) -> Verdict {
     let Some((low, high)) = interval else { return Verdict::NotKnown };
     match (low > 1.0, high < 1.0) {
-        (false, false) if is_within((low, high), margin) => Verdict::NoDifference,
+        (false, false) if is_within_margin((low, high), margin) => Verdict::NoDifference,
         (false, false) => Verdict::Noisy,
         (is_more, _) if is_more != lower_is_better => Verdict::Better,
         _ => Verdict::Worse,
@@ -238,7 +242,7 @@ fn journal_warning(side: &ResultSet) -> Option<String> {
 
 /// Returns a warning if the raw I/O baseline changed. The baseline does not involve the engine, so
 /// the disk is the cause.
-fn baseline_change_warning(rows: &[Row]) -> Option<String> {
+fn baseline_change_warning(rows: &[MetricRow]) -> Option<String> {
     let changed: Vec<&str> = rows
         .iter()
         .filter(|row| row.key.starts_with("ceiling."))
@@ -256,7 +260,7 @@ fn baseline_change_warning(rows: &[Row]) -> Option<String> {
 impl Comparison {
     /// Returns the comparison as JSON, including the results of the `--fail-if` conditions.
     pub(crate) fn to_json(&self, gates: &[GateResult]) -> Value {
-        let row = |row: &Row| {
+        let row = |row: &MetricRow| {
             json!({
                 "key": row.key,
                 "a": row.a,

@@ -11,10 +11,10 @@ use std::io::{self, Write};
 
 use serde_json::{Value, json};
 
-use super::environment::{self, Difference};
-use super::{NO_DIFFERENCE_MARGIN, Verdict, is_within, verdict};
+use super::environment::{self, EnvironmentDifference};
+use super::{NO_DIFFERENCE_MARGIN, Verdict, is_within_margin, verdict};
 use crate::report::SCHEMA_VERSION;
-use crate::stats::shift::estimate_ratio;
+use crate::stats::ratio::estimate_ratio;
 use crate::stats::{median, widen_to_include};
 
 /// The samples by row name. A name consists of the benchmark, table, case, allocator and runtime.
@@ -29,7 +29,7 @@ struct RowSamples {
 
 /// The comparison of one row, which may be missing on one side.
 #[derive(Debug, Clone, PartialEq)]
-struct Row {
+struct MicroRow {
     name: String,
     /// The median of the samples of each side, or `None` if that side has none.
     a: Option<f64>,
@@ -40,7 +40,7 @@ struct Row {
     verdict: Verdict,
 }
 
-impl Row {
+impl MicroRow {
     /// The change that the text shows: the quotient of the two medians.
     fn ratio_of_medians(&self) -> Option<f64> {
         Some(self.b? / self.a?)
@@ -50,8 +50,8 @@ impl Row {
 /// The result of comparing two sets of micro-benchmark results.
 #[derive(Debug)]
 pub(crate) struct MicroComparison {
-    rows: Vec<Row>,
-    differences: Vec<Difference>,
+    rows: Vec<MicroRow>,
+    differences: Vec<EnvironmentDifference>,
     confidence: f64,
     /// Relative changes smaller than this are ignored, even if they are statistically significant.
     min_change: f64,
@@ -89,18 +89,18 @@ fn compare_row(
     b: Option<&RowSamples>,
     confidence: f64,
     min_change: f64,
-) -> Row {
-    let middle = |side: Option<&RowSamples>| median(&side?.samples);
+) -> MicroRow {
+    let median_of = |side: Option<&RowSamples>| median(&side?.samples);
     let both = a.zip(b);
-    let found = both.and_then(|(a, b)| estimate_ratio(&a.samples, &b.samples, confidence));
-    let interval = found.and_then(|found| found.interval);
-    let change = found.map(|found| found.ratio);
+    let estimate = both.and_then(|(a, b)| estimate_ratio(&a.samples, &b.samples, confidence));
+    let interval = estimate.and_then(|estimate| estimate.interval);
+    let change = estimate.map(|estimate| estimate.ratio);
     let is_small = change.is_some_and(|change| (change - 1.0).abs() < min_change);
-    let (before, after) = (middle(a), middle(b));
+    let (before, after) = (median_of(a), median_of(b));
     let margin = NO_DIFFERENCE_MARGIN.max(min_change);
     let verdict = match both {
         Some(_) if is_small && interval.is_some() => {
-            let is_narrow = interval.is_some_and(|interval| is_within(interval, margin));
+            let is_narrow = interval.is_some_and(|interval| is_within_margin(interval, margin));
             if is_narrow { Verdict::NoDifference } else { Verdict::Noisy }
         }
         // A value of 0, which is common for allocation counts, has no ratio, so compare the medians
@@ -115,7 +115,7 @@ fn compare_row(
         Some((a, _)) => verdict(interval, a.lower_is_better, margin),
         None => Verdict::NotKnown,
     };
-    Row { name: name.to_owned(), a: before, b: after, change, interval, verdict }
+    MicroRow { name: name.to_owned(), a: before, b: after, change, interval, verdict }
 }
 
 fn rows(
@@ -162,15 +162,15 @@ fn printable(name: &str) -> String {
 }
 
 fn row_samples(row: &Value) -> RowSamples {
-    let figures = |key: &str| -> Vec<f64> {
+    let round_values = |key: &str| -> Vec<f64> {
         let all = row["rounds"][key].as_array().into_iter().flatten();
         all.filter_map(Value::as_f64).collect()
     };
-    let (engine, beside) = (figures("engine"), figures("beside"));
+    let (engine, baseline) = (round_values("engine"), round_values("beside"));
     // A row that shows its baseline only for information has no ratio.
-    let is_compared = row["ratio"].is_number() && engine.len() == beside.len();
+    let is_compared = row["ratio"].is_number() && engine.len() == baseline.len();
     let samples = match is_compared {
-        true => engine.iter().zip(&beside).map(|(engine, beside)| engine / beside).collect(),
+        true => engine.iter().zip(&baseline).map(|(engine, baseline)| engine / baseline).collect(),
         false => engine,
     };
     let unit = row["unit"].as_str().unwrap_or_default();
@@ -185,7 +185,7 @@ impl MicroComparison {
 
     /// Prints the rows that changed, then the number of unchanged rows.
     pub(crate) fn print(&self, out: &mut dyn Write) -> io::Result<()> {
-        for Difference { key, a, b } in &self.differences {
+        for EnvironmentDifference { key, a, b } in &self.differences {
             writeln!(out, "warning: {key} was {a} and is {b}")?;
         }
         let mut unchanged = 0;
@@ -228,7 +228,7 @@ impl MicroComparison {
 
     /// Returns the comparison as JSON.
     pub(crate) fn to_json(&self) -> Value {
-        let row = |row: &Row| {
+        let row = |row: &MicroRow| {
             json!({
                 "row": row.name,
                 "a": row.a,
@@ -263,58 +263,58 @@ mod tests {
 
     /// Returns a result with one row of nine rounds around `middle`. The baseline is 2,000 and
     /// varies by a third. If `is_compared`, the engine's values vary with it.
-    fn result(what: &str, unit: &str, middle: f64, is_compared: bool) -> Value {
+    fn micro_result(what: &str, unit: &str, middle: f64, is_compared: bool) -> Value {
         let swing = |n: i32| 1.0 + f64::from(n - 4) / 12.0;
         let noise = |n: i32| 1.0 + f64::from(n % 3 - 1) / 200.0;
         let engine: Vec<f64> =
             (0..9).map(|n| middle * noise(n) * if is_compared { swing(n) } else { 1.0 }).collect();
-        let beside: Vec<f64> = (0..9).map(|n| 2000.0 * swing(n)).collect();
+        let baseline: Vec<f64> = (0..9).map(|n| 2000.0 * swing(n)).collect();
         json!({"schema": 1, "bench": "append", "quick": false,
                "allocator": "own", "runtime": "ring", "machine": {"kernel": "6.18"},
                "tables": [{"title": "t", "rows": [{"what": what, "unit": unit,
                    "ratio": if is_compared { json!(0.5) } else { Value::Null },
-                   "rounds": {"engine": engine, "beside": beside}}]}]})
+                   "rounds": {"engine": engine, "beside": baseline}}]}]})
     }
 
     fn compare_and_print(a: &Value, b: &Value) -> (bool, String) {
-        let moved = compare_micro_results(from_ref(a), from_ref(b), 0.99, 0.03).unwrap();
+        let comparison = compare_micro_results(from_ref(a), from_ref(b), 0.99, 0.03).unwrap();
         let mut text = Vec::new();
-        moved.print(&mut text).unwrap();
-        assert_eq!(moved.to_json()["worse"], moved.has_regression());
-        (moved.has_regression(), String::from_utf8(text).unwrap())
+        comparison.print(&mut text).unwrap();
+        assert_eq!(comparison.to_json()["worse"], comparison.has_regression());
+        (comparison.has_regression(), String::from_utf8(text).unwrap())
     }
 
     #[test]
     fn rows_that_changed_beyond_the_noise_are_reported() {
-        let old = result("1 KB", "MB/s", 1000.0, true);
+        let old = micro_result("1 KB", "MB/s", 1000.0, true);
         let (worse, text) = compare_and_print(&old, &old);
         assert!(!worse && text.contains("1 rows: 1 unchanged, 0 unknown"), "{text}");
-        let (worse, text) = compare_and_print(&old, &result("1 KB", "MB/s", 900.0, true));
+        let (worse, text) = compare_and_print(&old, &micro_result("1 KB", "MB/s", 900.0, true));
         assert!(
             worse
                 && text.starts_with("worse   append: t: 1 KB (own, ring): 0.500 to 0.450, -10.0 %")
         );
-        let (worse, text) = compare_and_print(&old, &result("1 KB", "MB/s", 1100.0, true));
+        let (worse, text) = compare_and_print(&old, &micro_result("1 KB", "MB/s", 1100.0, true));
         assert!(!worse && text.starts_with("better  append: t: 1 KB (own, ring)"), "{text}");
         // The change is statistically significant, but below the minimum.
-        let (worse, text) = compare_and_print(&old, &result("1 KB", "MB/s", 980.0, true));
+        let (worse, text) = compare_and_print(&old, &micro_result("1 KB", "MB/s", 980.0, true));
         assert!(!worse && text.contains("1 unchanged"), "{text}");
     }
 
     #[test]
     fn a_longer_time_or_a_missing_row_is_a_regression() {
-        let old = result("p50", "us", 100.0, false);
-        let (worse, text) = compare_and_print(&old, &result("p50", "us", 120.0, false));
+        let old = micro_result("p50", "us", 100.0, false);
+        let (worse, text) = compare_and_print(&old, &micro_result("p50", "us", 120.0, false));
         assert!(worse && text.starts_with("worse   append: t: p50"), "{text}");
-        let (worse, text) = compare_and_print(&old, &result("p50", "us", 80.0, false));
+        let (worse, text) = compare_and_print(&old, &micro_result("p50", "us", 80.0, false));
         assert!(!worse && text.starts_with("better"), "{text}");
-        let (worse, text) = compare_and_print(&old, &result("p51", "us", 100.0, false));
+        let (worse, text) = compare_and_print(&old, &micro_result("p51", "us", 100.0, false));
         assert!(worse && text.contains("gone    append: t: p50") && text.contains("new     "));
     }
 
     #[test]
     fn different_runtimes_are_compared_as_separate_rows() {
-        let ring = result("p50", "us", 100.0, false);
+        let ring = micro_result("p50", "us", 100.0, false);
         let mut glommio = ring.clone();
         glommio["runtime"] = json!("glommio");
         let (worse, text) = compare_and_print(&ring, &glommio);
@@ -324,7 +324,8 @@ mod tests {
 
     #[test]
     fn a_change_from_or_to_zero_is_detected() {
-        let (none, some) = (result("all", "1", 0.0, false), result("all", "1", 3.0, false));
+        let (none, some) =
+            (micro_result("all", "1", 0.0, false), micro_result("all", "1", 3.0, false));
         let (worse, text) = compare_and_print(&none, &none);
         assert!(!worse && text.contains("1 unchanged"), "{text}");
         let (worse, text) = compare_and_print(&none, &some);
@@ -339,12 +340,12 @@ mod tests {
     #[test]
     fn a_slowdown_shared_with_the_baseline_is_not_a_regression() {
         let slower = |key: &str, result: &mut Value, by: f64| {
-            let figures = &mut result["tables"][0]["rows"][0]["rounds"][key];
-            for figure in figures.as_array_mut().unwrap() {
-                *figure = json!(figure.as_f64().unwrap() * by);
+            let values = &mut result["tables"][0]["rows"][0]["rounds"][key];
+            for value in values.as_array_mut().unwrap() {
+                *value = json!(value.as_f64().unwrap() * by);
             }
         };
-        let old = result("1 KB", "MB/s", 1000.0, true);
+        let old = micro_result("1 KB", "MB/s", 1000.0, true);
         let mut new = old.clone();
         slower("engine", &mut new, 0.5);
         slower("beside", &mut new, 0.5);
@@ -359,7 +360,7 @@ mod tests {
         let fault = |a: &Value, b: &Value| {
             compare_micro_results(from_ref(a), from_ref(b), 0.99, 0.03).unwrap_err()
         };
-        let old = result("1 KB", "MB/s", 1000.0, true);
+        let old = micro_result("1 KB", "MB/s", 1000.0, true);
         let mut quick = old.clone();
         quick["quick"] = json!(true);
         assert!(fault(&old, &quick).contains("--quick run"));

@@ -6,7 +6,7 @@ use corelog_io::sim::Rng;
 use super::*;
 
 /// Returns a result with these per-round append rates in MB/s and a raw I/O baseline of 2000.
-fn result(rounds: &[f64], p99: &[f64]) -> Value {
+fn run_result(rounds: &[f64], p99: &[f64]) -> Value {
     let each: Vec<Value> = rounds
         .iter()
         .zip(p99)
@@ -34,7 +34,7 @@ fn result(rounds: &[f64], p99: &[f64]) -> Value {
     })
 }
 
-fn side(name: &str, run: Value) -> ResultSet {
+fn single_run_set(name: &str, run: Value) -> ResultSet {
     ResultSet { names: vec![name.to_owned()], runs: vec![run] }
 }
 
@@ -43,7 +43,7 @@ fn noisy_samples(rng: &mut Rng, count: usize, middle: f64, noise: f64) -> Vec<f6
     (0..count).map(|_| middle * (1.0 + 2.0 * noise * uniform(rng))).collect()
 }
 
-fn row<'a>(comparison: &'a Comparison, key: &str) -> &'a Row {
+fn find_row<'a>(comparison: &'a Comparison, key: &str) -> &'a MetricRow {
     comparison.rows.iter().find(|row| row.key == key).unwrap_or_else(|| panic!("no row {key}"))
 }
 
@@ -52,47 +52,48 @@ fn a_real_difference_is_reported_as_better_or_worse() {
     let mut rng = Rng::new(1);
     for _ in 0..200 {
         let mut draw = |middle| noisy_samples(&mut rng, 9, middle, 0.03);
-        let a = result(&draw(1800.0), &draw(500.0));
-        let b = result(&draw(1620.0), &draw(400.0));
-        let comparison = compare(&side("a", a), &side("b", b), 0.99);
-        let throughput = row(&comparison, "append.mb_per_s");
+        let a = run_result(&draw(1800.0), &draw(500.0));
+        let b = run_result(&draw(1620.0), &draw(400.0));
+        let comparison = compare(&single_run_set("a", a), &single_run_set("b", b), 0.99);
+        let throughput = find_row(&comparison, "append.mb_per_s");
         assert_eq!(throughput.verdict, Verdict::Worse, "{throughput:?}");
         assert!((throughput.change_percent().unwrap() + 10.0).abs() < 4.0, "{throughput:?}");
-        assert_eq!(row(&comparison, "append.latency_us.p99").verdict, Verdict::Better);
-        assert_eq!(row(&comparison, "ratio.append").verdict, Verdict::Worse);
-        assert_eq!(row(&comparison, "ceiling.write_mb_per_s").verdict, Verdict::NoDifference);
+        assert_eq!(find_row(&comparison, "append.latency_us.p99").verdict, Verdict::Better);
+        assert_eq!(find_row(&comparison, "ratio.append").verdict, Verdict::Worse);
+        assert_eq!(find_row(&comparison, "ceiling.write_mb_per_s").verdict, Verdict::NoDifference);
     }
 }
 
 #[test]
 fn noise_is_rarely_reported_as_a_difference() {
     let mut rng = Rng::new(2);
-    let (mut rows, mut invented, mut failed) = (0, 0, 0);
+    let (mut rows, mut false_positives, mut failed) = (0, 0, 0);
     let gate: Gate = "append.mb_per_s<-5%".parse().unwrap();
     for _ in 0..500 {
         // The rounds vary by 20 %, as on a shared disk.
         let mut draw = |middle| noisy_samples(&mut rng, 9, middle, 0.2);
-        let a = result(&draw(1800.0), &draw(500.0));
-        let b = result(&draw(1800.0), &draw(500.0));
-        let comparison = compare(&side("a", a), &side("b", b), 0.99);
+        let a = run_result(&draw(1800.0), &draw(500.0));
+        let b = run_result(&draw(1800.0), &draw(500.0));
+        let comparison = compare(&single_run_set("a", a), &single_run_set("b", b), 0.99);
         for row in &comparison.rows {
             rows += 1;
-            invented += usize::from(matches!(row.verdict, Verdict::Better | Verdict::Worse));
+            false_positives += usize::from(matches!(row.verdict, Verdict::Better | Verdict::Worse));
         }
         failed += usize::from(
             gate.evaluate(&comparison).unwrap().iter().any(|evaluated| evaluated.holds),
         );
     }
-    let share = invented as f64 / rows as f64;
-    assert!(share <= 0.01, "{invented} of {rows}");
+    let share = false_positives as f64 / rows as f64;
+    assert!(share <= 0.01, "{false_positives} of {rows}");
     assert!(failed <= 5, "the gate failed {failed} of 500 comparisons of the same thing");
 }
 
 #[test]
-fn with_too_few_rounds_gates_use_the_change_without_an_interval() {
-    let few = |middle: f64| result(&[middle, middle * 1.01, middle * 0.99], &[5.0, 5.1, 4.9]);
-    let comparison = compare(&side("a", few(1000.0)), &side("b", few(900.0)), 0.99);
-    assert_eq!(row(&comparison, "append.mb_per_s").verdict, Verdict::NotKnown);
+fn with_too_few_rounds_fail_if_uses_the_change_without_an_interval() {
+    let few = |middle: f64| run_result(&[middle, middle * 1.01, middle * 0.99], &[5.0, 5.1, 4.9]);
+    let comparison =
+        compare(&single_run_set("a", few(1000.0)), &single_run_set("b", few(900.0)), 0.99);
+    assert_eq!(find_row(&comparison, "append.mb_per_s").verdict, Verdict::NotKnown);
     assert!(comparison.warnings.iter().any(|warning| warning.contains("too few rounds")));
     let evaluate = |text: &str| text.parse::<Gate>().unwrap().evaluate(&comparison).unwrap();
     assert!(evaluate("append.mb_per_s<-5%")[0].holds);
@@ -109,28 +110,29 @@ fn with_too_few_rounds_gates_use_the_change_without_an_interval() {
 #[test]
 fn results_without_consistent_rounds_are_compared_by_value_only() {
     let bare = |mb_per_s: f64| json!({"schema": 1, "append": {"mb_per_s": mb_per_s}});
-    let comparison = compare(&side("a", bare(1000.0)), &side("b", bare(800.0)), 0.99);
+    let comparison =
+        compare(&single_run_set("a", bare(1000.0)), &single_run_set("b", bare(800.0)), 0.99);
     assert_eq!(comparison.rows.len(), 1);
     assert_eq!(comparison.rows[0].change_percent().unwrap().round(), -20.0);
 
     let rounds = [1000.0, 1010.0, 990.0, 1005.0, 995.0, 1001.0, 999.0, 1002.0, 998.0];
-    let a = result(&rounds, &rounds);
+    let a = run_result(&rounds, &rounds);
     let mut b = a.clone();
     b["append"]["mb_per_s"] = json!(800.0);
     b["append"]["latency_us"]["p99"] = json!(2000.0);
-    let comparison = compare(&side("a", a), &side("b", b), 0.99);
+    let comparison = compare(&single_run_set("a", a), &single_run_set("b", b), 0.99);
     for key in ["append.mb_per_s", "append.latency_us.p99"] {
-        assert_eq!(row(&comparison, key).interval, None, "{key}");
+        assert_eq!(find_row(&comparison, key).interval, None, "{key}");
         assert!(comparison.warnings[0].contains(key), "{:?}", comparison.warnings);
     }
-    assert_eq!(row(&comparison, "append.latency_us.p50").verdict, Verdict::NoDifference);
+    assert_eq!(find_row(&comparison, "append.latency_us.p50").verdict, Verdict::NoDifference);
     let gate: Gate = "append.mb_per_s<-5%".parse().unwrap();
     assert!(gate.evaluate(&comparison).unwrap()[0].holds);
 }
 
 #[test]
 fn with_enough_runs_per_side_whole_runs_are_the_samples() {
-    let run = |middle: f64| result(&[middle; 3], &[500.0; 3]);
+    let run = |middle: f64| run_result(&[middle; 3], &[500.0; 3]);
     let runs = |name: &str, middles: [f64; 5]| ResultSet {
         names: vec![name.to_owned(); 5],
         runs: middles.map(run).to_vec(),
@@ -139,7 +141,7 @@ fn with_enough_runs_per_side_whole_runs_are_the_samples() {
     let b = runs("b", [1100.0, 1110.0, 1090.0, 1120.0, 1080.0]);
     let comparison = compare(&a, &b, 0.99);
     assert_eq!(comparison.sample_kind, "runs");
-    assert_eq!(row(&comparison, "append.mb_per_s").verdict, Verdict::Better);
+    assert_eq!(find_row(&comparison, "append.mb_per_s").verdict, Verdict::Better);
     // With too few runs, the rounds of all runs are pooled instead.
     let few = |side: &ResultSet| ResultSet {
         names: side.names[..2].to_vec(),
@@ -151,16 +153,16 @@ fn with_enough_runs_per_side_whole_runs_are_the_samples() {
 #[test]
 fn a_slower_disk_is_distinguished_from_a_slower_engine() {
     let rounds = [1000.0, 1010.0, 990.0, 1005.0, 995.0, 1001.0, 999.0, 1002.0, 998.0];
-    let a = result(&rounds, &rounds);
-    let mut b = result(&rounds.map(|one| one / 2.0), &rounds);
+    let a = run_result(&rounds, &rounds);
+    let mut b = run_result(&rounds.map(|one| one / 2.0), &rounds);
     for round in b["append"]["rounds"].as_array_mut().unwrap() {
         round["ceiling"] = json!(1000.0);
     }
     b["ceiling"]["write_mb_per_s"] = json!(1000.0);
     b["ratio"]["append"] = a["ratio"]["append"].clone();
-    let comparison = compare(&side("a", a), &side("b", b), 0.99);
-    assert_eq!(row(&comparison, "append.mb_per_s").verdict, Verdict::Worse);
-    assert_eq!(row(&comparison, "ratio.append").verdict, Verdict::NoDifference);
+    let comparison = compare(&single_run_set("a", a), &single_run_set("b", b), 0.99);
+    assert_eq!(find_row(&comparison, "append.mb_per_s").verdict, Verdict::Worse);
+    assert_eq!(find_row(&comparison, "ratio.append").verdict, Verdict::NoDifference);
     assert!(
         comparison.warnings.iter().any(|warning| warning.contains("the raw I/O baseline changed"))
     );
@@ -168,14 +170,14 @@ fn a_slower_disk_is_distinguished_from_a_slower_engine() {
 
 #[test]
 fn environment_differences_are_reported_by_key() {
-    let a = result(&[1000.0; 3], &[5.0; 3]);
+    let a = run_result(&[1000.0; 3], &[5.0; 3]);
     let mut b = a.clone();
     b["machine"]["kernel"] = json!("6.1\u{1b}[31m");
     b["machine"]["cgroup"]["cpus"] = json!(1.5);
     b["machine"]["governor"] = json!("powersave");
     b["machine"]["free_bytes"] = json!(2);
     b["settings"]["partitions"] = json!(8);
-    let comparison = compare(&side("a", a.clone()), &side("b", b), 0.99);
+    let comparison = compare(&single_run_set("a", a.clone()), &single_run_set("b", b), 0.99);
     let keys: Vec<_> = comparison.differences.iter().map(|one| one.key.as_str()).collect();
     assert_eq!(
         keys,
@@ -186,18 +188,22 @@ fn environment_differences_are_reported_by_key() {
     let text = String::from_utf8(text).unwrap();
     assert!(text.contains("warning: the environments differ:\n"), "{text}");
     assert!(!text.contains('\u{1b}') && text.contains("A max, B 1.5\n"), "{text}");
-    assert!(compare(&side("a", a.clone()), &side("b", a), 0.99).differences.is_empty());
+    assert!(
+        compare(&single_run_set("a", a.clone()), &single_run_set("b", a), 0.99)
+            .differences
+            .is_empty()
+    );
 }
 
 #[test]
-fn valid_conditions_are_evaluated_and_invalid_ones_are_rejected() {
+fn valid_fail_if_conditions_are_evaluated_and_invalid_ones_are_rejected() {
     let comparison = {
         let rounds = |middle: f64| -> Vec<f64> {
             (0..9).map(|n| middle * (1.0 + f64::from(n) / 1000.0)).collect()
         };
-        let a = result(&rounds(1000.0), &rounds(100.0));
-        let b = result(&rounds(900.0), &rounds(120.0));
-        compare(&side("a", a), &side("b", b), 0.99)
+        let a = run_result(&rounds(1000.0), &rounds(100.0));
+        let b = run_result(&rounds(900.0), &rounds(120.0));
+        compare(&single_run_set("a", a), &single_run_set("b", b), 0.99)
     };
     let holds = |text: &str| {
         let evaluated = text.parse::<Gate>().unwrap().evaluate(&comparison).unwrap();
@@ -226,16 +232,17 @@ fn valid_conditions_are_evaluated_and_invalid_ones_are_rejected() {
     for (text, word) in
         [("append.mb<5%", "neither result has"), ("mb_per<5%", "available metrics: append")]
     {
-        let undecided = text.parse::<Gate>().unwrap().evaluate(&comparison).unwrap_err();
-        assert!(undecided.to_string().contains(word), "{text}: {undecided}");
+        let gate_error = text.parse::<Gate>().unwrap().evaluate(&comparison).unwrap_err();
+        assert!(gate_error.to_string().contains(word), "{text}: {gate_error}");
     }
     let only_one = compare(
-        &side("a", result(&[1.0], &[1.0])),
-        &side("b", json!({"schema": 1, "ratio": {}})),
+        &single_run_set("a", run_result(&[1.0], &[1.0])),
+        &single_run_set("b", json!({"schema": 1, "ratio": {}})),
         0.99,
     );
-    let undecided = "append.mb_per_s<-5%".parse::<Gate>().unwrap().evaluate(&only_one).unwrap_err();
-    assert!(undecided.to_string().contains("second result has no"), "{undecided}");
+    let gate_error =
+        "append.mb_per_s<-5%".parse::<Gate>().unwrap().evaluate(&only_one).unwrap_err();
+    assert!(gate_error.to_string().contains("second result has no"), "{gate_error}");
 }
 
 #[test]
@@ -243,8 +250,8 @@ fn the_text_and_json_comparisons_agree() {
     let rounds = |middle: f64| -> Vec<f64> {
         (0..9).map(|n| middle * (1.0 + f64::from(n) / 1000.0)).collect()
     };
-    let a = side("a.json", result(&rounds(1000.0), &rounds(100.0)));
-    let b = side("b.json", result(&rounds(900.0), &rounds(100.0)));
+    let a = single_run_set("a.json", run_result(&rounds(1000.0), &rounds(100.0)));
+    let b = single_run_set("b.json", run_result(&rounds(900.0), &rounds(100.0)));
     let comparison = compare(&a, &b, 0.99);
     let gate: Gate = "append.mb_per_s<-5%".parse().unwrap();
     let evaluated = gate.evaluate(&comparison).unwrap();
@@ -261,11 +268,11 @@ fn the_text_and_json_comparisons_agree() {
 
 #[test]
 fn phases_with_invalid_names_are_ignored() {
-    let mut run = result(&[1000.0; 3], &[5.0; 3]);
+    let mut run = run_result(&[1000.0; 3], &[5.0; 3]);
     run["phases"] = json!(["append", "\u{1b}[2J", "a.b", "", "tail"]);
     run["tail"] = json!({"mb_per_s": 3.0});
     run["\u{1b}[2J"] = json!({"mb_per_s": 3.0});
-    let comparison = compare(&side("a", run.clone()), &side("b", run), 0.99);
+    let comparison = compare(&single_run_set("a", run.clone()), &single_run_set("b", run), 0.99);
     assert!(comparison.rows.iter().any(|row| row.key == "tail.mb_per_s"));
     assert!(comparison.rows.iter().all(|row| !row.key.contains('\u{1b}')));
 }

@@ -5,7 +5,7 @@ use std::io::{self, Write};
 use serde_json::Value;
 
 use super::metrics::share_key;
-use super::{Comparison, GateResult, Row};
+use super::{Comparison, GateResult, MetricRow};
 
 /// The maximum number of environment differences that are listed. The rest are only counted.
 const DIFFERENCES_SHOWN: usize = 12;
@@ -67,15 +67,16 @@ impl Comparison {
 
     /// Whether to print `row`. A phase's `ratio` row is hidden if the phase has a `share` row,
     /// unless a condition refers to the ratio.
-    fn is_row_shown(&self, row: &Row, gates: &[GateResult]) -> bool {
+    fn is_row_shown(&self, row: &MetricRow, gates: &[GateResult]) -> bool {
         let Some(phase) = row.key.strip_prefix("ratio.") else { return true };
         let share = share_key(phase.trim_end_matches("_p50"));
         gates.iter().any(|gate| gate.key == row.key) || self.rows.iter().all(|row| row.key != share)
     }
 }
 
-fn print_row(out: &mut dyn Write, row: &Row, width: usize) -> io::Result<()> {
-    let figure = |value: Option<f64>| value.map_or("not run".to_owned(), |value| row.format(value));
+fn print_row(out: &mut dyn Write, row: &MetricRow, width: usize) -> io::Result<()> {
+    let format_value =
+        |value: Option<f64>| value.map_or("not run".to_owned(), |value| row.format(value));
     let change = row.change_percent().map_or(String::new(), |change| format!("{change:+.1} %"));
     let interval = row.interval.map_or(String::new(), |(low, high)| {
         format!("{:+.1} % to {:+.1} %", (low - 1.0) * 100.0, (high - 1.0) * 100.0)
@@ -84,8 +85,8 @@ fn print_row(out: &mut dyn Write, row: &Row, width: usize) -> io::Result<()> {
         out,
         "{:<width$} {:>13} {:>13} {change:>10}   {interval:<20} {}",
         row.key,
-        figure(row.a),
-        figure(row.b),
+        format_value(row.a),
+        format_value(row.b),
         row.verdict.label()
     )
 }

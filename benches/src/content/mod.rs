@@ -208,7 +208,7 @@ impl Content {
 
 /// A number in `start..end`, which is not empty. A range of one number does not advance `rng`.
 /// `verify` recomputes the contents of kept files with this, so its results must never change.
-pub(crate) fn draw_in(rng: &mut corelog_io::sim::Rng, start: u64, end: u64) -> u64 {
+pub(crate) fn random_in_range(rng: &mut corelog_io::sim::Rng, start: u64, end: u64) -> u64 {
     assert!(start < end, "{start}..{end} is empty");
     if end - start == 1 { start } else { start + rng.next_u64() % (end - start) }
 }
@@ -261,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_in_use_is_never_changed() {
+    fn the_outbox_does_not_overwrite_a_batch_that_is_still_in_use() {
         let content = Content::new(5, 2, 30).unwrap();
         let mut outbox = Outbox::new(&content);
         let held: Vec<Bytes> = (0..10).map(|sequence| outbox.batch(id(sequence))).collect();
@@ -284,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn seeds_give_different_and_repeatable_bytes() {
+    fn content_is_repeatable_for_a_seed_and_differs_between_seeds() {
         let bytes = |seed| {
             let content = Content::new(seed, 2, 100).unwrap();
             Outbox::new(&content).batch(id(0)).to_vec()

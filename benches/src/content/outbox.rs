@@ -7,7 +7,7 @@ use bytes::Bytes;
 use corelog_format::BATCH_HEADER_LEN;
 use corelog_format::layout::batch_header;
 
-use super::template::put_id;
+use super::template::write_batch_id;
 use super::{BatchId, Content};
 
 /// A producer's buffer pool. A batch's buffer is reused once the engine has released it.
@@ -15,19 +15,19 @@ use super::{BatchId, Content};
 pub struct Outbox<'a> {
     content: &'a Content,
     /// For each template, the batches that were handed out, oldest first.
-    sent: Vec<VecDeque<Bytes>>,
+    issued_batches: Vec<VecDeque<Bytes>>,
 }
 
 impl<'a> Outbox<'a> {
     /// Creates an outbox without buffers.
     pub fn new(content: &'a Content) -> Outbox<'a> {
-        Outbox { content, sent: vec![VecDeque::new(); content.templates.len()] }
+        Outbox { content, issued_batches: vec![VecDeque::new(); content.templates.len()] }
     }
 
     /// Allocates buffers for `in_flight` batches, so that their page faults are not timed.
     pub(crate) fn prefault(&mut self, in_flight: usize) {
-        let each = in_flight.div_ceil(self.sent.len());
-        for (sent, template) in self.sent.iter_mut().zip(&self.content.templates) {
+        let each = in_flight.div_ceil(self.issued_batches.len());
+        for (sent, template) in self.issued_batches.iter_mut().zip(&self.content.templates) {
             sent.resize_with(each, || Bytes::copy_from_slice(template.bytes()));
         }
     }
@@ -35,7 +35,7 @@ impl<'a> Outbox<'a> {
     /// Returns batch `id`, ready to append.
     pub fn batch(&mut self, id: BatchId) -> Bytes {
         let template = self.content.template(id);
-        let sent = &mut self.sent[self.content.template_index(id)];
+        let sent = &mut self.issued_batches[self.content.template_index(id)];
         let reused = sent.pop_front().map(Bytes::try_into_mut);
         let mut bytes = match reused {
             Some(Ok(bytes)) => bytes,
@@ -47,7 +47,7 @@ impl<'a> Outbox<'a> {
             None => template.bytes().into(),
         };
         let first_frame = &mut bytes[BATCH_HEADER_LEN..][..template.first_frame_len()];
-        put_id(first_frame, id);
+        write_batch_id(first_frame, id);
         let count = template.message_count();
         let header = self.content.stored_header(id, 0, count, template.header());
         let sum_field = batch_header::BATCH_CHECKSUM;

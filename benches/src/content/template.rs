@@ -7,7 +7,7 @@ use corelog_format::{
 };
 use corelog_io::sim::Rng;
 
-use super::{BatchId, Sizes, draw_in};
+use super::{BatchId, Sizes, random_in_range};
 
 /// The total length of the header fields that a batch's checksum covers.
 const CHECKSUMMED_HEADER_LEN: usize = 44;
@@ -31,13 +31,14 @@ impl Template {
     /// Builds a batch with random sizes within `sizes`. Each payload is random bytes followed by
     /// zeros.
     pub(super) fn new(rng: &mut Rng, sizes: &Sizes) -> Result<Template, BuildError> {
-        let count = draw_in(rng, u64::from(sizes.messages.start), u64::from(sizes.messages.end));
+        let count =
+            random_in_range(rng, u64::from(sizes.messages.start), u64::from(sizes.messages.end));
         let mut builder = BatchBuilder::new();
         let mut payload = Vec::new();
         let mut frame_ends = Vec::new();
         let keys: Vec<String> = (0..sizes.headers).map(|number| format!("key-{number}")).collect();
         for message in 0..count {
-            let len = draw_in(rng, sizes.payload.start as u64, sizes.payload.end as u64);
+            let len = random_in_range(rng, sizes.payload.start as u64, sizes.payload.end as u64);
             payload.clear();
             payload.resize(len as usize, 0);
             let random = payload.len() * usize::from(sizes.entropy_percent) / 100;
@@ -97,7 +98,7 @@ impl Template {
     /// Returns the header that the first frame has in batch `id`.
     pub(super) fn first_frame_header(&self, id: BatchId) -> [u8; FRAME_HEADER_LEN] {
         let mut frame = self.frames()[..self.first_frame_len()].to_vec();
-        put_id(&mut frame, id);
+        write_batch_id(&mut frame, id);
         *frame.first_chunk().expect("a frame begins with its header")
     }
 
@@ -130,7 +131,7 @@ impl Template {
 }
 
 /// Writes `id` into a frame and updates the frame's checksum.
-pub(super) fn put_id(frame: &mut [u8], id: BatchId) {
+pub(super) fn write_batch_id(frame: &mut [u8], id: BatchId) {
     frame[frame_header::ID.at..frame_header::ID.end()].copy_from_slice(&id.encode().to_le_bytes());
     let sum = checksum::xxh3(&frame[frame_header::CHECKSUM.end()..]);
     frame[..frame_header::CHECKSUM.end()].copy_from_slice(&sum.to_le_bytes());

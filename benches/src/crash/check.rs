@@ -13,7 +13,7 @@ use crate::run_error::RunError;
 #[derive(Debug)]
 pub(crate) struct RecoveredData {
     /// The batch counts by partition and producer, which are at least the acknowledged counts.
-    pub(crate) sent: SentCounts,
+    pub(crate) batch_counts: SentCounts,
     pub(crate) messages: u64,
     pub(crate) bytes: u64,
 }
@@ -26,7 +26,7 @@ pub(crate) fn check<E: Engine>(
     acked: &SentCounts,
     partitions: u32,
 ) -> Result<RecoveredData, RunError> {
-    let mut found = RecoveredData { sent: acked.clone(), messages: 0, bytes: 0 };
+    let mut recovered = RecoveredData { batch_counts: acked.clone(), messages: 0, bytes: 0 };
     for partition in 0..partitions {
         let batches = acked.batches(partition);
         let producers = u16::try_from(batches.len()).expect("producers are counted by u16");
@@ -36,7 +36,7 @@ pub(crate) fn check<E: Engine>(
             let records = poll(engine, context, partition, offset)?;
             for slice in records.slices() {
                 checker.feed(slice)?;
-                found.bytes += slice.len() as u64;
+                recovered.bytes += slice.len() as u64;
             }
             if checker.next_offset() == offset {
                 break;
@@ -44,12 +44,12 @@ pub(crate) fn check<E: Engine>(
             checker.check_reply_end(records.next_offset())?;
         }
         checker.check_log_end_after_crash(batches)?;
-        found.messages += checker.messages_checked();
+        recovered.messages += checker.messages_checked();
         for (producer, batches) in (0..).zip(checker.sequences()) {
-            found.sent.raise_to(producer, partition, batches);
+            recovered.batch_counts.raise_to(producer, partition, batches);
         }
     }
-    Ok(found)
+    Ok(recovered)
 }
 
 fn poll<E: Engine>(

@@ -106,7 +106,7 @@ pub(crate) fn append_until_killed(args: &ChildArgs) -> Result<(), RunError> {
     let content = Content::of(args.seed, &args.sizes())?;
     let sent = read_sent(args, &mut io::stdin().lock()).map_err(read_counts_error)?;
     let in_flight = usize::from(args.producers) * usize::from(args.in_flight);
-    let demand = EngineRequirements {
+    let requirements = EngineRequirements {
         runtime: args.runtime,
         shards: args.shards,
         partitions: args.partitions,
@@ -122,7 +122,7 @@ pub(crate) fn append_until_killed(args: &ChildArgs) -> Result<(), RunError> {
     };
     let interrupt = Interrupt::default();
     let engine = CorelogOpener
-        .open(&args.data, demand, &interrupt)
+        .open(&args.data, requirements, &interrupt)
         .map_err(|source| RunError::open_failed(&args.data, source))?;
     let plan = Plan::shuffled(args.producers, args.partitions, args.batches, args.seed);
     let report_ack = |id: BatchId| {

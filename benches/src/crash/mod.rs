@@ -7,17 +7,17 @@
 //! data already passed to the device, so this tests the `written` guarantee. `corelog-powercut`
 //! tests power cuts.
 
-mod appender;
 mod check;
 mod child;
 mod report;
+mod writer_process;
 
 use std::path::Path;
 use std::time::Instant;
 
 use corelog_io::sim::Rng;
 
-use crate::content::{Content, draw_in};
+use crate::content::{Content, random_in_range};
 use crate::engine_adapter::engine::CorelogOpener;
 use crate::engine_adapter::{Engine, EngineOpener, EngineRequirements};
 use crate::interrupt::Interrupt;
@@ -30,9 +30,9 @@ use crate::run::kept_rounds::KeptRoundRecord;
 use crate::run::{RunEndReason, Settings};
 use crate::run_error::RunError;
 
-pub(crate) use self::appender::{KilledProcess, WriterProcess};
 pub(crate) use self::check::check;
 pub(crate) use self::child::{ChildArgs, append_until_killed};
+pub(crate) use self::writer_process::{KilledProcess, WriterProcess};
 
 /// The totals of a crash test.
 #[derive(Debug)]
@@ -40,17 +40,17 @@ pub(crate) struct CrashOutcome {
     /// The number of processes that were killed and whose data was verified.
     pub(crate) killed_processes: u32,
     /// The number of acknowledged batches, over all processes.
-    pub(crate) acked: u64,
+    pub(crate) acked_batches: u64,
     /// The number of batches that survived without having been acknowledged, which is allowed.
-    pub(crate) unacked_survivors: u64,
+    pub(crate) unacked_surviving_batches: u64,
     /// Batches that were copied from journals to segments after the kills.
-    pub(crate) replayed: u64,
+    pub(crate) replayed_batches: u64,
     /// The total number of messages, and of bytes, that were read back and verified.
     pub(crate) messages: u64,
     pub(crate) bytes: u64,
     /// The time taken to open the engine after each kill.
     pub(crate) recovery_latency: Latency,
-    pub(crate) ended: RunEndReason,
+    pub(crate) end_reason: RunEndReason,
 }
 
 /// Starts and kills `processes` processes that append up to `batches` batches each, and verifies
@@ -67,24 +67,24 @@ pub(crate) fn run(
     let content = Content::of(settings.seed, &settings.sizes)?;
     let data =
         batches.saturating_mul(content.batch_len_mean()).saturating_mul(u64::from(processes));
-    let lower = Some("--lives, --batches");
-    work_dir.need_space(data.saturating_add(settings.fixed_space(1)), lower)?;
+    let flags_to_lower = Some("--lives, --batches");
+    work_dir.need_space(data.saturating_add(settings.fixed_space(1)), flags_to_lower)?;
     let dir = work_dir.round_dir(0);
-    let demand = settings.engine_requirements(&content, usize::from(settings.in_flight));
+    let requirements = settings.engine_requirements(&content, usize::from(settings.in_flight));
     let mut outcome = CrashOutcome {
         killed_processes: 0,
-        acked: 0,
-        unacked_survivors: 0,
-        replayed: 0,
+        acked_batches: 0,
+        unacked_surviving_batches: 0,
+        replayed_batches: 0,
         messages: 0,
         bytes: 0,
         recovery_latency: Latency::default(),
-        ended: RunEndReason::Complete,
+        end_reason: RunEndReason::Complete,
     };
     // Creates the topics, which the child expects.
-    match open(&dir, demand.clone(), interrupt) {
+    match open_engine(&dir, requirements.clone(), interrupt) {
         Err(error) if error.is_interrupt() => {
-            return Ok(CrashOutcome { ended: RunEndReason::Interrupted, ..outcome });
+            return Ok(CrashOutcome { end_reason: RunEndReason::Interrupted, ..outcome });
         }
         engine => engine?.close().map_err(close_error)?,
     }
@@ -95,19 +95,20 @@ pub(crate) fn run(
         RoundContext { content: &content, round: 0, poll_bytes, interrupt, live: &unwatched };
     for process_number in 0..processes {
         on_process(process_number);
-        let after = draw_in(&mut rng, 1, batches.max(1) + 1);
-        let appender = WriterProcess { settings, data: &dir, round: 0, batches, kill_after: after };
-        match kill_and_verify(&appender, &demand, context, &sent, &mut outcome) {
+        let after = random_in_range(&mut rng, 1, batches.max(1) + 1);
+        let writer =
+            WriterProcess { settings, data_dir: &dir, round: 0, batches, kill_after_acks: after };
+        match kill_and_verify(&writer, &requirements, context, &sent, &mut outcome) {
             // Keep the results verified before the interrupt.
             Err(error) if error.is_interrupt() => {
-                outcome.ended = RunEndReason::Interrupted;
+                outcome.end_reason = RunEndReason::Interrupted;
                 break;
             }
             found => sent = found?,
         }
     }
     // After an interruption, the files hold batches that `sent` does not count.
-    if work_dir.keeps() && outcome.ended == RunEndReason::Complete {
+    if work_dir.keeps() && outcome.end_reason == RunEndReason::Complete {
         let (seed, sizes) = (settings.seed, settings.sizes.clone());
         KeptRoundRecord { round: 0, seed, sizes, has_retention: false, sent }.save(work_dir)?;
     }
@@ -117,36 +118,38 @@ pub(crate) fn run(
 /// Runs one process that continues after the batches in `sent`, kills it, and verifies its data.
 /// Returns the counts of the batches that are now stored.
 fn kill_and_verify(
-    appender: &WriterProcess<'_>,
-    demand: &EngineRequirements,
+    writer: &WriterProcess<'_>,
+    requirements: &EngineRequirements,
     context: RoundContext<'_>,
     sent: &SentCounts,
     outcome: &mut CrashOutcome,
 ) -> Result<SentCounts, RunError> {
-    let KilledProcess { acked } = appender.run_and_kill(sent, context.interrupt)?;
+    let KilledProcess { acked } = writer.run_and_kill(sent, context.interrupt)?;
     let start = Instant::now();
-    let demand = EngineRequirements { after_kill: true, ..demand.clone() };
-    let engine = open(appender.data, demand, context.interrupt)?;
+    let requirements = EngineRequirements { after_kill: true, ..requirements.clone() };
+    let engine = open_engine(writer.data_dir, requirements, context.interrupt)?;
     let recovery_time = start.elapsed();
-    let found = check(&engine, context, &acked, appender.settings.partitions)?;
+    let recovered = check(&engine, context, &acked, writer.settings.partitions)?;
     let replayed = engine.replayed_batches();
     engine.close().map_err(close_error)?;
     outcome.killed_processes += 1;
-    outcome.replayed += replayed;
+    outcome.replayed_batches += replayed;
     outcome.recovery_latency.record(recovery_time);
-    outcome.acked += acked.total() - sent.total();
-    outcome.unacked_survivors += found.sent.total() - acked.total();
-    outcome.messages += found.messages;
-    outcome.bytes += found.bytes;
-    Ok(found.sent)
+    outcome.acked_batches += acked.total() - sent.total();
+    outcome.unacked_surviving_batches += recovered.batch_counts.total() - acked.total();
+    outcome.messages += recovered.messages;
+    outcome.bytes += recovered.bytes;
+    Ok(recovered.batch_counts)
 }
 
-fn open(
+fn open_engine(
     dir: &Path,
-    demand: EngineRequirements,
+    requirements: EngineRequirements,
     interrupt: &Interrupt,
 ) -> Result<<CorelogOpener as EngineOpener>::Engine, RunError> {
-    CorelogOpener.open(dir, demand, interrupt).map_err(|source| RunError::open_failed(dir, source))
+    CorelogOpener
+        .open(dir, requirements, interrupt)
+        .map_err(|source| RunError::open_failed(dir, source))
 }
 
 fn close_error(source: crate::engine_adapter::EngineError) -> RunError {

@@ -8,7 +8,7 @@ use super::CrashOutcome;
 use crate::report::{SCHEMA_VERSION, end_reason_name, percentiles, program_json};
 use crate::run::{RunEndReason, Settings};
 use crate::size;
-use crate::units::time;
+use crate::units::format_time;
 
 impl CrashOutcome {
     /// Prints the outcome as text.
@@ -18,21 +18,21 @@ impl CrashOutcome {
             "{} processes killed{}, {} batches acknowledged when {}, none missing; {} \
              unacknowledged batches also survived",
             self.killed_processes,
-            if self.ended == RunEndReason::Interrupted { " (interrupted)" } else { "" },
-            self.acked,
+            if self.end_reason == RunEndReason::Interrupted { " (interrupted)" } else { "" },
+            self.acked_batches,
             settings.ack_description(),
-            self.unacked_survivors,
+            self.unacked_surviving_batches,
         )?;
         if settings.journal.is_some() {
-            writeln!(out, "{} batches replayed from the journal", self.replayed)?;
+            writeln!(out, "{} batches replayed from the journal", self.replayed_batches)?;
         }
         writeln!(
             out,
             "{} messages ({}) read back and verified; startup p50 {}, max {}",
             self.messages,
             size::format_bytes(self.bytes),
-            time(self.recovery_latency.percentile_us(50.0)),
-            time(self.recovery_latency.max_us()),
+            format_time(self.recovery_latency.percentile_us(50.0)),
+            format_time(self.recovery_latency.max_us()),
         )
     }
 
@@ -41,15 +41,15 @@ impl CrashOutcome {
         json!({
             "schema": SCHEMA_VERSION,
             "program": program_json(),
-            "ended": end_reason_name(self.ended),
+            "ended": end_reason_name(self.end_reason),
             "killed": self.killed_processes,
-            "answered_batches": self.acked,
+            "answered_batches": self.acked_batches,
             "answered_when": settings.ack_description(),
-            "unanswered_batches_found": self.unacked_survivors,
+            "unanswered_batches_found": self.unacked_surviving_batches,
             "missing_batches": 0,
             "journal": settings.journal.is_some(),
             "journal_bytes": settings.journal.and_then(|journal| journal.bytes),
-            "replayed_batches": self.replayed,
+            "replayed_batches": self.replayed_batches,
             "checked_messages": self.messages,
             "checked_bytes": self.bytes,
             "opening_us": percentiles(&self.recovery_latency),

@@ -4,7 +4,7 @@ use super::trial::RawIoResult;
 use super::{Check, CheckStatus, Observations};
 use crate::machine::{Limit, Load, Machine};
 use crate::size::{format_block_size, format_bytes};
-use crate::units::time;
+use crate::units::format_time;
 
 /// Locked memory below which the glommio runtime does not start. The ring runtime still does.
 const MEMLOCK_MIN: u64 = 512 * 1024;
@@ -59,104 +59,112 @@ pub(super) fn checks(facts: &Observations) -> Vec<Check> {
         check_load(machine),
     ];
     if let RawIoResult::Failed(error) = &facts.trial.raw_io {
-        let failed = check("raw I/O", CheckStatus::Unfit, error);
-        checks.push(failed.advise("fix the cause of this error, or choose another --dir"));
+        let failed = new_check("raw I/O", CheckStatus::Fail, error);
+        checks.push(failed.with_advice("fix the cause of this error, or choose another --dir"));
     }
     if facts.lacks_fallocate {
         let found = "not supported: the engine reserves space by writing zeros, which is slower";
-        checks.push(check("fallocate", CheckStatus::Poor, found).advise("use ext4 or XFS"));
+        checks.push(
+            new_check("fallocate", CheckStatus::Warning, found).with_advice("use ext4 or XFS"),
+        );
     }
     checks
 }
 
-fn check(name: &'static str, status: CheckStatus, found: impl Into<String>) -> Check {
+fn new_check(name: &'static str, status: CheckStatus, found: impl Into<String>) -> Check {
     Check { name, status, finding: found.into(), advice: None }
 }
 
 impl Check {
-    fn advise(mut self, advice: impl Into<String>) -> Check {
+    fn with_advice(mut self, advice: impl Into<String>) -> Check {
         self.advice = Some(advice.into());
         self
     }
 }
 
-fn unknown(name: &'static str) -> Check {
-    check(name, CheckStatus::Unknown, "not reported by the kernel")
+fn unknown_check(name: &'static str) -> Check {
+    new_check(name, CheckStatus::Unknown, "not reported by the kernel")
 }
 
 fn check_uring(machine: &Machine) -> Check {
     let name = "io_uring";
     let uring = &machine.uring;
     let Some(refusal) = &uring.setup_error else {
-        return match &uring.abilities {
-            Some(abilities) => {
-                let features = abilities.features.len();
-                check(name, CheckStatus::Fit, format!("allowed, {features} features"))
+        return match &uring.capabilities {
+            Some(capabilities) => {
+                let features = capabilities.features.len();
+                new_check(name, CheckStatus::Pass, format!("allowed, {features} features"))
             }
-            None => unknown(name),
+            None => unknown_check(name),
         };
     };
-    let refused = check(
+    let refused = new_check(
         name,
-        CheckStatus::Poor,
+        CheckStatus::Warning,
         format!("refused: {refusal}; only the slower epoll runtime works"),
     );
     match uring.disabled {
         Some(2) => refused
-            .advise("sysctl kernel.io_uring_disabled=0 (currently 2: disabled for all users)"),
-        Some(1) => refused.advise(
+            .with_advice("sysctl kernel.io_uring_disabled=0 (currently 2: disabled for all users)"),
+        Some(1) => refused.with_advice(
             "sysctl kernel.io_uring_disabled=0, or join the group of kernel.io_uring_group",
         ),
-        Some(_) => refused.advise(
+        Some(_) => refused.with_advice(
             "a seccomp profile, such as Docker's default, blocks it: allow io_uring_setup, \
              io_uring_enter and io_uring_register",
         ),
-        None => refused.advise("use Linux 5.8 or newer and a seccomp profile that allows io_uring"),
+        None => {
+            refused.with_advice("use Linux 5.8 or newer and a seccomp profile that allows io_uring")
+        }
     }
 }
 
 fn check_uring_operations(machine: &Machine) -> Check {
     let name = "io_uring operations";
-    let Some(abilities) = &machine.uring.abilities else { return unknown(name) };
-    let needed = abilities.needed_operations;
-    if abilities.missing_operations.is_empty() {
-        return check(
+    let Some(capabilities) = &machine.uring.capabilities else { return unknown_check(name) };
+    let needed = capabilities.needed_operations;
+    if capabilities.missing_operations.is_empty() {
+        return new_check(
             name,
-            CheckStatus::Fit,
+            CheckStatus::Pass,
             format!("all {needed} required operations supported"),
         );
     }
-    let missing = abilities.missing_operations.join(", ");
-    check(name, CheckStatus::Poor, format!("missing (of {needed} required): {missing}"))
-        .advise("use a newer kernel: Linux 5.8 supports all of them")
+    let missing = capabilities.missing_operations.join(", ");
+    new_check(name, CheckStatus::Warning, format!("missing (of {needed} required): {missing}"))
+        .with_advice("use a newer kernel: Linux 5.8 supports all of them")
 }
 
 fn check_deferred_taskrun(machine: &Machine) -> Check {
     let name = "io_uring completions";
-    let Some(abilities) = &machine.uring.abilities else { return unknown(name) };
-    if abilities.deferred_taskrun {
-        return check(name, CheckStatus::Fit, "DEFER_TASKRUN");
+    let Some(capabilities) = &machine.uring.capabilities else { return unknown_check(name) };
+    if capabilities.deferred_taskrun {
+        return new_check(name, CheckStatus::Pass, "DEFER_TASKRUN");
     }
-    check(name, CheckStatus::Poor, "no DEFER_TASKRUN: each completion interrupts the program")
-        .advise("use Linux 6.1 or newer")
+    new_check(
+        name,
+        CheckStatus::Warning,
+        "no DEFER_TASKRUN: each completion interrupts the program",
+    )
+    .with_advice("use Linux 6.1 or newer")
 }
 
 fn check_direct_io(facts: &Observations) -> Check {
     let name = "O_DIRECT";
     match &facts.trial.raw_io {
-        RawIoResult::Works { .. } => check(name, CheckStatus::Fit, "writes and reads work"),
-        RawIoResult::NoDirectIo(error) => check(name, CheckStatus::Unfit, error.clone())
-            .advise("choose a directory on ext4 or XFS"),
+        RawIoResult::Works { .. } => new_check(name, CheckStatus::Pass, "writes and reads work"),
+        RawIoResult::NoDirectIo(error) => new_check(name, CheckStatus::Fail, error.clone())
+            .with_advice("choose a directory on ext4 or XFS"),
         RawIoResult::Failed(_) | RawIoResult::NotTried => {
-            check(name, CheckStatus::Unknown, "not tested")
+            new_check(name, CheckStatus::Unknown, "not tested")
         }
     }
 }
 
 fn check_alignment(machine: &Machine) -> Check {
     let name = "alignment";
-    let Some(align) = machine.direct_io else {
-        return check(
+    let Some(align) = machine.direct_io_alignment else {
+        return new_check(
             name,
             CheckStatus::Unknown,
             "not reported by statx (needs Linux 6.1 and ext4 or XFS)",
@@ -168,10 +176,10 @@ fn check_alignment(machine: &Machine) -> Check {
         format_block_size(align.memory)
     );
     if align.offset.max(align.memory) <= BLOCK_BYTES {
-        return check(name, CheckStatus::Fit, found);
+        return new_check(name, CheckStatus::Pass, found);
     }
-    check(name, CheckStatus::Unfit, found)
-        .advise("the engine writes 4 KiB blocks: use a device with sectors of at most 4 KiB")
+    new_check(name, CheckStatus::Fail, found)
+        .with_advice("the engine writes 4 KiB blocks: use a device with sectors of at most 4 KiB")
 }
 
 fn check_file_system(machine: &Machine) -> Check {
@@ -182,52 +190,56 @@ fn check_file_system(machine: &Machine) -> Check {
 
 fn check_mount(machine: &Machine) -> Check {
     let name = "file system";
-    let Some(mount) = &machine.file_system else { return unknown(name) };
-    let found = format!("{} on {}", mount.kind, mount.source);
+    let Some(mount) = &machine.file_system else { return unknown_check(name) };
+    let found = format!("{} on {}", mount.fs_type, mount.source);
     let has = |option: &str| mount.options.split([',', ';']).any(|one| one == option);
-    let poor = |why: &str| check(name, CheckStatus::Poor, format!("{found}: {why}"));
-    match mount.kind.as_str() {
+    let poor = |why: &str| new_check(name, CheckStatus::Warning, format!("{found}: {why}"));
+    match mount.fs_type.as_str() {
         "ext4" | "xfs" if has("nobarrier") || has("barrier=0") => {
-            check(name, CheckStatus::Unfit, format!("{found}, mounted without barriers"))
-                .advise("remount with barriers: durability depends on them")
+            new_check(name, CheckStatus::Fail, format!("{found}, mounted without barriers"))
+                .with_advice("remount with barriers: durability depends on them")
         }
         "ext4" | "xfs" if has("sync") || has("dirsync") => poor("mounted with sync")
-            .advise("remount without sync and dirsync: the engine issues its own syncs"),
+            .with_advice("remount without sync and dirsync: the engine issues its own syncs"),
         "ext4" if has("data=journal") => {
             poor("data=journal writes all data twice and disables direct I/O")
-                .advise("remount with data=ordered")
+                .with_advice("remount with data=ordered")
         }
-        "ext4" | "xfs" => check(name, CheckStatus::Fit, found),
+        "ext4" | "xfs" => new_check(name, CheckStatus::Pass, found),
         "btrfs" | "zfs" | "bcachefs" => poor("copy-on-write allocates on every overwrite, and checksums can make the kernel buffer or copy O_DIRECT writes")
-            .advise("use ext4 or XFS; on btrfs, at least run chattr +C on the empty directory"),
+            .with_advice("use ext4 or XFS; on btrfs, at least run chattr +C on the empty directory"),
         "tmpfs" | "ramfs" => poor("memory-backed, so no data is durable")
-            .advise("measure on the disk that will be used"),
+            .with_advice("measure on the disk that will be used"),
         "overlay" => {
-            poor("a container's writable layer").advise("mount a volume and point --dir at it")
+            poor("a container's writable layer").with_advice("mount a volume and point --dir at it")
         }
         "nfs" | "nfs4" | "cifs" | "smb3" | "9p" | "virtiofs" | "fuse" | "fuseblk" | "ceph" => {
             poor("a network or user-space file system")
-                .advise("use a disk attached to this machine")
+                .with_advice("use a disk attached to this machine")
         }
-        _ => poor("untested file system").advise("use ext4 or XFS"),
+        _ => poor("untested file system").with_advice("use ext4 or XFS"),
     }
 }
 
 fn check_engine(facts: &Observations) -> Check {
     let name = "engine";
     match &facts.trial.engine {
-        Some(Ok(())) => check(name, CheckStatus::Fit, "stored a durable batch and read it back"),
-        Some(Err(error)) => check(name, CheckStatus::Unfit, error.clone()),
-        None => check(name, CheckStatus::Unknown, "not tested"),
+        Some(Ok(())) => {
+            new_check(name, CheckStatus::Pass, "stored a durable batch and read it back")
+        }
+        Some(Err(error)) => new_check(name, CheckStatus::Fail, error.clone()),
+        None => new_check(name, CheckStatus::Unknown, "not tested"),
     }
 }
 
 /// A failing runtime is only a warning. If it is the default runtime, the "engine" check fails too.
 fn check_runtime(name: &'static str, trial: Option<&Result<(), String>>, advice: &str) -> Check {
     match trial {
-        Some(Ok(())) => check(name, CheckStatus::Fit, "works"),
-        Some(Err(error)) => check(name, CheckStatus::Poor, error.clone()).advise(advice),
-        None => check(name, CheckStatus::Unknown, "not tested"),
+        Some(Ok(())) => new_check(name, CheckStatus::Pass, "works"),
+        Some(Err(error)) => {
+            new_check(name, CheckStatus::Warning, error.clone()).with_advice(advice)
+        }
+        None => new_check(name, CheckStatus::Unknown, "not tested"),
     }
 }
 
@@ -237,7 +249,7 @@ fn check_write_cache(facts: &Observations) -> Check {
     let cache = device.and_then(|device| device.write_cache.as_deref());
     let fua = device.and_then(|device| device.fua).map(|fua| fua > 0);
     let RawIoResult::Works { synced_p50_us, .. } = facts.trial.raw_io else {
-        return check(name, CheckStatus::Unknown, "not tested");
+        return new_check(name, CheckStatus::Unknown, "not tested");
     };
     let fua_words = match fua {
         Some(true) => "with FUA",
@@ -246,31 +258,31 @@ fn check_write_cache(facts: &Observations) -> Check {
     };
     let found = format!(
         "4 KiB durable in {}; write cache {}, {fua_words}",
-        time(synced_p50_us),
+        format_time(synced_p50_us),
         cache.unwrap_or("unknown")
     );
     if synced_p50_us < SYNC_SUSPICIOUS_US {
-        return check(name, CheckStatus::Poor, found).advise(
+        return new_check(name, CheckStatus::Warning, found).with_advice(
             "too fast for a real device: the storage is memory-backed or ignores syncs (such as \
              a virtual disk with cache=unsafe); do not rely on its durability",
         );
     }
     if cache == Some("write back") && fua == Some(false) {
-        return check(name, CheckStatus::Fit, found).advise(
+        return new_check(name, CheckStatus::Pass, found).with_advice(
             "each durable append needs a cache flush: a device with FUA or power-loss protection \
              is faster",
         );
     }
-    check(name, CheckStatus::Fit, found)
+    new_check(name, CheckStatus::Pass, found)
 }
 
 fn check_sync_methods(facts: &Observations) -> Check {
     let (name, mut medians) = ("sync methods", Vec::new());
     for (method, median_us) in &facts.trial.sync_methods {
         match median_us {
-            Ok(us) => medians.push(format!("{} {}", method.name(), time(*us))),
+            Ok(us) => medians.push(format!("{} {}", method.name(), format_time(*us))),
             Err(error) => {
-                return check(
+                return new_check(
                     name,
                     CheckStatus::Unknown,
                     format!("{} failed: {error}", method.name()),
@@ -279,31 +291,31 @@ fn check_sync_methods(facts: &Observations) -> Check {
         }
     }
     let found = match &medians[..] {
-        [] => return check(name, CheckStatus::Unknown, "not tested"),
+        [] => return new_check(name, CheckStatus::Unknown, "not tested"),
         [only] => format!("{only}; no other method is known to be safe on this file system"),
         several => several.join(", "),
     };
-    check(name, CheckStatus::Fit, format!("a durable append: {found}"))
+    new_check(name, CheckStatus::Pass, format!("a durable append: {found}"))
 }
 
 fn check_scheduler(machine: &Machine) -> Check {
     let name = "I/O scheduler";
     let Some(device) = &machine.device else {
-        return check(name, CheckStatus::Unknown, "no underlying block device");
+        return new_check(name, CheckStatus::Unknown, "no underlying block device");
     };
-    let Some(scheduler) = &device.scheduler else { return unknown(name) };
+    let Some(scheduler) = &device.scheduler else { return unknown_check(name) };
     let queue = device.name.as_deref().unwrap_or("DISK");
     match (scheduler.as_str(), device.rotational) {
-        ("bfq", Some(0)) | ("kyber", _) => check(name, CheckStatus::Poor, scheduler.clone())
-            .advise(format!("echo none > /sys/block/{queue}/queue/scheduler")),
-        _ => check(name, CheckStatus::Fit, scheduler.clone()),
+        ("bfq", Some(0)) | ("kyber", _) => new_check(name, CheckStatus::Warning, scheduler.clone())
+            .with_advice(format!("echo none > /sys/block/{queue}/queue/scheduler")),
+        _ => new_check(name, CheckStatus::Pass, scheduler.clone()),
     }
 }
 
 fn check_space(machine: &Machine) -> Check {
     let name = "space";
     let Some(space) = machine.space.filter(|space| space.total_bytes > 0) else {
-        return unknown(name);
+        return unknown_check(name);
     };
     let used = space.used_percent();
     let found = format!(
@@ -312,72 +324,72 @@ fn check_space(machine: &Machine) -> Check {
         format_bytes(space.total_bytes)
     );
     if space.available_bytes < SPACE_MIN {
-        return check(name, CheckStatus::Unfit, found)
-            .advise(format!("free at least {}", format_bytes(SPACE_MIN)));
+        return new_check(name, CheckStatus::Fail, found)
+            .with_advice(format!("free at least {}", format_bytes(SPACE_MIN)));
     }
     if space.available_bytes < SPACE_RECOMMENDED {
-        return check(name, CheckStatus::Poor, found)
-            .advise("use a larger volume, or segments smaller than the default of 1 GiB");
+        return new_check(name, CheckStatus::Warning, found)
+            .with_advice("use a larger volume, or segments smaller than the default of 1 GiB");
     }
     if used > USED_PERCENT_WARNING {
-        return check(name, CheckStatus::Poor, format!("{found}, {used:.0} % full"))
-            .advise("free some space: nearly full SSDs and file systems are slow");
+        return new_check(name, CheckStatus::Warning, format!("{found}, {used:.0} % full"))
+            .with_advice("free some space: nearly full SSDs and file systems are slow");
     }
-    check(name, CheckStatus::Fit, found)
+    new_check(name, CheckStatus::Pass, found)
 }
 
 fn check_memlock(facts: &Observations) -> Check {
     let name = "locked memory";
-    let Some(limit) = facts.machine.memory.memlock_bytes else { return unknown(name) };
+    let Some(limit) = facts.machine.memory.memlock_bytes else { return unknown_check(name) };
     let found = match limit {
         Limit::At(bytes) => format!("at most {}", format_block_size(bytes)),
         Limit::Max => "no limit".to_owned(),
     };
     if facts.machine.uring.setup_error.is_some() && facts.trial.engine == Some(Ok(())) {
-        return check(name, CheckStatus::Fit, format!("{found}: not needed without io_uring"));
+        return new_check(name, CheckStatus::Pass, format!("{found}: not needed without io_uring"));
     }
     let advice = "ulimit -l unlimited, LimitMEMLOCK=infinity, or docker run --ulimit memlock=-1";
     let refused =
         matches!(facts.trial.raw_io, RawIoResult::Works { registered_buffers: false, .. });
     if limit.is_below(MEMLOCK_MIN) {
         let needs_glommio = matches!(facts.trial.ring_runtime, Some(Err(_)));
-        let status = if needs_glommio { CheckStatus::Unfit } else { CheckStatus::Poor };
+        let status = if needs_glommio { CheckStatus::Fail } else { CheckStatus::Warning };
         let found = format!("{found}: too low for registered buffers and the glommio runtime");
-        return check(name, status, found).advise(advice);
+        return new_check(name, status, found).with_advice(advice);
     }
     if refused {
         let found = format!("{found}: buffers cannot be registered");
-        return check(name, CheckStatus::Poor, found).advise(advice);
+        return new_check(name, CheckStatus::Warning, found).with_advice(advice);
     }
     if limit.is_below(MEMLOCK_RECOMMENDED) {
-        return check(name, CheckStatus::Poor, found).advise(advice);
+        return new_check(name, CheckStatus::Warning, found).with_advice(advice);
     }
-    check(name, CheckStatus::Fit, found)
+    new_check(name, CheckStatus::Pass, found)
 }
 
 fn check_open_files(machine: &Machine) -> Check {
     let name = "open files";
     match machine.memory.open_files {
-        None => unknown(name),
-        Some(Limit::Max) => check(name, CheckStatus::Fit, "no limit"),
+        None => unknown_check(name),
+        Some(Limit::Max) => new_check(name, CheckStatus::Pass, "no limit"),
         Some(limit @ Limit::At(files)) if limit.is_below(OPEN_FILES_RECOMMENDED) => {
-            check(name, CheckStatus::Poor, format!("at most {files}")).advise(format!(
+            new_check(name, CheckStatus::Warning, format!("at most {files}")).with_advice(format!(
                 "set ulimit -n or LimitNOFILE to {OPEN_FILES_RECOMMENDED} or more: a lower limit works, but \
                  files are reopened more often"
             ))
         }
-        Some(Limit::At(files)) => check(name, CheckStatus::Fit, format!("at most {files}")),
+        Some(Limit::At(files)) => new_check(name, CheckStatus::Pass, format!("at most {files}")),
     }
 }
 
 fn check_huge_pages(machine: &Machine) -> Check {
     let name = "huge pages";
     match machine.memory.transparent_huge_pages.as_deref() {
-        None => unknown(name),
+        None => unknown_check(name),
         Some(choice @ ("always" | "madvise")) => {
-            check(name, CheckStatus::Fit, format!("transparent, {choice}"))
+            new_check(name, CheckStatus::Pass, format!("transparent, {choice}"))
         }
-        Some(choice) => check(name, CheckStatus::Poor, format!("transparent, {choice}")).advise(
+        Some(choice) => new_check(name, CheckStatus::Warning, format!("transparent, {choice}")).with_advice(
             "echo madvise > /sys/kernel/mm/transparent_hugepage/enabled, so that large requests \
              reach the device unsplit",
         ),
@@ -391,7 +403,9 @@ fn check_memory(machine: &Machine) -> Check {
         Some(Limit::At(bytes)) => Some(bytes),
         _ => None,
     };
-    let Some(bytes) = [total, group].into_iter().flatten().min() else { return unknown(name) };
+    let Some(bytes) = [total, group].into_iter().flatten().min() else {
+        return unknown_check(name);
+    };
     let found = match group {
         Some(group) if Some(group) == Some(bytes) => {
             format!("{} (control group)", format_bytes(bytes))
@@ -399,57 +413,57 @@ fn check_memory(machine: &Machine) -> Check {
         _ => format_bytes(bytes),
     };
     if bytes < MEMORY_RECOMMENDED {
-        return check(name, CheckStatus::Poor, found)
-            .advise("add memory, or run fewer shards (--shards)");
+        return new_check(name, CheckStatus::Warning, found)
+            .with_advice("add memory, or run fewer shards (--shards)");
     }
-    check(name, CheckStatus::Fit, found)
+    new_check(name, CheckStatus::Pass, found)
 }
 
 fn check_cpus(machine: &Machine) -> Check {
     let name = "CPUs";
-    let Some(cpus) = machine.cpu.cpus else { return unknown(name) };
+    let Some(cpus) = machine.cpu.cpus else { return unknown_check(name) };
     let quota = match machine.cgroup.cpus {
         Some(Limit::At(quota)) => Some(quota),
         _ => None,
     };
     if let Some(quota) = quota.filter(|quota| *quota < cpus as f64) {
-        return check(
+        return new_check(
             name,
-            CheckStatus::Poor,
+            CheckStatus::Warning,
             format!("{cpus}, limited to {quota} by the control group"),
         )
-        .advise("an exhausted quota pauses all shards: raise the quota or use cpusets");
+        .with_advice("an exhausted quota pauses all shards: raise the quota or use cpusets");
     }
     if cpus == 1 {
-        return check(name, CheckStatus::Poor, "1")
-            .advise("add a CPU: producers and the shard share one, so results include both");
+        return new_check(name, CheckStatus::Warning, "1")
+            .with_advice("add a CPU: producers and the shard share one, so results include both");
     }
-    check(name, CheckStatus::Fit, cpus.to_string())
+    new_check(name, CheckStatus::Pass, cpus.to_string())
 }
 
 fn check_governor(machine: &Machine) -> Check {
     let name = "CPU frequency";
     match machine.cpu.governor.as_deref() {
         None if machine.cpu.is_virtual == Some(true) => {
-            check(name, CheckStatus::Unknown, "controlled by the hypervisor")
+            new_check(name, CheckStatus::Unknown, "controlled by the hypervisor")
         }
-        None => unknown(name),
+        None => unknown_check(name),
         Some(governor @ ("powersave" | "conservative" | "ondemand")) => {
-            check(name, CheckStatus::Poor, governor)
-                .advise("cpupower frequency-set -g performance, for repeatable results")
+            new_check(name, CheckStatus::Warning, governor)
+                .with_advice("cpupower frequency-set -g performance, for repeatable results")
         }
-        Some(governor) => check(name, CheckStatus::Fit, governor),
+        Some(governor) => new_check(name, CheckStatus::Pass, governor),
     }
 }
 
 fn check_load(machine: &Machine) -> Check {
     let name = "load";
     match machine.load {
-        None => unknown(name),
+        None => unknown_check(name),
         Some(load) if load.is_busy() => {
-            check(name, CheckStatus::Poor, format!("the machine is busy: {load}"))
-                .advise(Load::ADVICE)
+            new_check(name, CheckStatus::Warning, format!("the machine is busy: {load}"))
+                .with_advice(Load::ADVICE)
         }
-        Some(load) => check(name, CheckStatus::Fit, load.to_string()),
+        Some(load) => new_check(name, CheckStatus::Pass, load.to_string()),
     }
 }

@@ -32,22 +32,22 @@ pub(crate) struct Observations {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum CheckStatus {
     /// No problem was found.
-    Fit,
+    Pass,
     /// The kernel does not report the information, or the test was not run.
     Unknown,
     /// The engine works, but measurements or throughput suffer.
-    Poor,
+    Warning,
     /// The engine cannot work like this.
-    Unfit,
+    Fail,
 }
 
 impl CheckStatus {
     fn label(self) -> &'static str {
         match self {
-            CheckStatus::Fit => "ok",
+            CheckStatus::Pass => "ok",
             CheckStatus::Unknown => "unknown",
-            CheckStatus::Poor => "poor",
-            CheckStatus::Unfit => "UNFIT",
+            CheckStatus::Warning => "poor",
+            CheckStatus::Fail => "UNFIT",
         }
     }
 }
@@ -84,7 +84,7 @@ pub(crate) fn examine(dir: &Path, work_dir: &Place, interrupt: &Interrupt) -> Di
 impl Diagnosis {
     /// Returns false if any check found a problem that prevents the engine from working.
     pub(crate) fn is_suitable(&self) -> bool {
-        self.checks.iter().all(|check| check.status != CheckStatus::Unfit)
+        self.checks.iter().all(|check| check.status != CheckStatus::Fail)
     }
 
     /// Prints one line per check, each followed by its advice, and then the verdict.
@@ -96,7 +96,7 @@ impl Diagnosis {
             }
         }
         let count = |status| self.checks.iter().filter(|one| one.status == status).count();
-        let verdict = match (count(CheckStatus::Unfit), count(CheckStatus::Poor)) {
+        let verdict = match (count(CheckStatus::Fail), count(CheckStatus::Warning)) {
             (0, 0) => "suitable".to_owned(),
             (0, poor) => {
                 format!("suitable, with warnings in {poor} of {} checks", self.checks.len())

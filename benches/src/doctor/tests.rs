@@ -20,7 +20,7 @@ fn suitable_machine() -> Observations {
         },
         uring: UringSupport {
             disabled: Some(0),
-            abilities: Some(UringCapabilities {
+            capabilities: Some(UringCapabilities {
                 features: vec!["nodrop"],
                 needed_operations: 23,
                 deferred_taskrun: true,
@@ -34,12 +34,12 @@ fn suitable_machine() -> Observations {
             cgroup
         },
         file_system: Some(Mount {
-            kind: "ext4".into(),
+            fs_type: "ext4".into(),
             options: "rw,relatime;rw,discard".into(),
             source: "/dev/nvme0n1".into(),
         }),
         space: Some(Space { total_bytes: 100 << 30, available_bytes: 50 << 30 }),
-        direct_io: Some(Alignment { offset: 512, memory: 4 }),
+        direct_io_alignment: Some(Alignment { offset: 512, memory: 4 }),
         device: Some(Device {
             scheduler: Some("none".into()),
             write_cache: Some("write through".into()),
@@ -47,7 +47,7 @@ fn suitable_machine() -> Observations {
             rotational: Some(0),
             ..Device::default()
         }),
-        load: Some(Load { cpu_share: 0.02, average: 0.5 }),
+        load: Some(Load { cpu_utilisation: 0.02, load_average: 0.5 }),
         ..Machine::default()
     };
     let raw_io = RawIoResult::Works { synced_p50_us: 40.0, registered_buffers: true };
@@ -78,7 +78,7 @@ fn checks_by_name(facts: &Observations) -> BTreeMap<&'static str, Check> {
 fn a_suitable_machine_passes_every_check_without_advice() {
     let facts = suitable_machine();
     for check in checks(&facts) {
-        assert_eq!((check.status, &check.advice), (CheckStatus::Fit, &None), "{check:?}");
+        assert_eq!((check.status, &check.advice), (CheckStatus::Pass, &None), "{check:?}");
     }
 }
 
@@ -87,11 +87,11 @@ fn ext4_without_a_journal_is_reported() {
     let mut facts = suitable_machine();
     facts.machine.ext4_journal = Some(false);
     let check = &checks_by_name(&facts)["file system"];
-    assert!(check.status == CheckStatus::Fit && check.finding.contains("no journal"), "{check:?}");
+    assert!(check.status == CheckStatus::Pass && check.finding.contains("no journal"), "{check:?}");
 }
 
 #[test]
-fn sync_methods_are_shown_side_by_side() {
+fn the_sync_methods_check_lists_the_latency_of_each_method() {
     let found = &checks_by_name(&suitable_machine())["sync methods"].finding;
     assert_eq!(found, "a durable append: dsync 4 ms, write+fdatasync 4.10 ms, thread 300 us");
 }
@@ -108,55 +108,70 @@ fn checks_without_information_are_unknown_rather_than_failed() {
 #[test]
 fn each_fault_is_reported_only_by_its_own_check() {
     type InjectFault = fn(&mut Observations);
-    use CheckStatus::{Poor, Unfit};
+    use CheckStatus::{Fail, Warning};
     let cases: [(InjectFault, &str, CheckStatus, &str); 27] = [
-        (|f| f.machine.load.as_mut().unwrap().cpu_share = 1.0, "load", Poor, "idle"),
-        (|f| deny_io_uring(f, Some(2)), "io_uring", Poor, "io_uring_disabled=0"),
-        (|f| deny_io_uring(f, Some(1)), "io_uring", Poor, "io_uring_group"),
-        (|f| deny_io_uring(f, Some(0)), "io_uring", Poor, "seccomp"),
-        (|f| deny_io_uring(f, None), "io_uring", Poor, "Linux 5.8"),
+        (|f| f.machine.load.as_mut().unwrap().cpu_utilisation = 1.0, "load", Warning, "idle"),
+        (|f| deny_io_uring(f, Some(2)), "io_uring", Warning, "io_uring_disabled=0"),
+        (|f| deny_io_uring(f, Some(1)), "io_uring", Warning, "io_uring_group"),
+        (|f| deny_io_uring(f, Some(0)), "io_uring", Warning, "seccomp"),
+        (|f| deny_io_uring(f, None), "io_uring", Warning, "Linux 5.8"),
         (
-            |f| abilities(f).missing_operations = vec!["STATX", "OPENAT"],
+            |f| capabilities_mut(f).missing_operations = vec!["STATX", "OPENAT"],
             "io_uring operations",
-            Poor,
+            Warning,
             "newer kernel",
         ),
-        (|f| abilities(f).deferred_taskrun = false, "io_uring completions", Poor, "6.1"),
+        (|f| capabilities_mut(f).deferred_taskrun = false, "io_uring completions", Warning, "6.1"),
         (
             |f| f.trial.raw_io = RawIoResult::NoDirectIo("no".into()),
             "O_DIRECT",
-            Unfit,
+            Fail,
             "ext4 or XFS",
         ),
-        (|f| f.trial.raw_io = RawIoResult::Failed("no".into()), "raw I/O", Unfit, "--dir"),
-        (|f| align(f).offset = 16_384, "alignment", Unfit, "4 KiB"),
-        (|f| mount(f).options.push_str(",nobarrier"), "file system", Unfit, "barriers"),
-        (|f| mount(f).options.push_str(",data=journal"), "file system", Poor, "ordered"),
-        (|f| mount(f).kind = "tmpfs".into(), "file system", Poor, "disk that will be used"),
-        (|f| mount(f).kind = "overlay".into(), "file system", Poor, "volume"),
-        (|f| mount(f).kind = "btrfs".into(), "file system", Poor, "chattr"),
-        (|f| mount(f).kind = "nfs4".into(), "file system", Poor, "this machine"),
-        (|f| set_sync_latency(f, 2.0), "syncs", Poor, "cache=unsafe"),
-        (|f| device(f).scheduler = Some("bfq".into()), "I/O scheduler", Poor, "echo none"),
-        (|f| space(f).available_bytes = 1 << 20, "space", Unfit, "free at least"),
-        (|f| space(f).available_bytes = 1 << 30, "space", Poor, "larger volume"),
-        (|f| space(f).available_bytes = 5 << 30, "space", Poor, "nearly full"),
-        (|f| f.machine.memory.memlock_bytes = limit_of(65_536), "locked memory", Poor, "ulimit -l"),
+        (|f| f.trial.raw_io = RawIoResult::Failed("no".into()), "raw I/O", Fail, "--dir"),
+        (|f| alignment_mut(f).offset = 16_384, "alignment", Fail, "4 KiB"),
+        (|f| mount_mut(f).options.push_str(",nobarrier"), "file system", Fail, "barriers"),
+        (|f| mount_mut(f).options.push_str(",data=journal"), "file system", Warning, "ordered"),
+        (
+            |f| mount_mut(f).fs_type = "tmpfs".into(),
+            "file system",
+            Warning,
+            "disk that will be used",
+        ),
+        (|f| mount_mut(f).fs_type = "overlay".into(), "file system", Warning, "volume"),
+        (|f| mount_mut(f).fs_type = "btrfs".into(), "file system", Warning, "chattr"),
+        (|f| mount_mut(f).fs_type = "nfs4".into(), "file system", Warning, "this machine"),
+        (|f| set_sync_latency(f, 2.0), "syncs", Warning, "cache=unsafe"),
+        (|f| device_mut(f).scheduler = Some("bfq".into()), "I/O scheduler", Warning, "echo none"),
+        (|f| space_mut(f).available_bytes = 1 << 20, "space", Fail, "free at least"),
+        (|f| space_mut(f).available_bytes = 1 << 30, "space", Warning, "larger volume"),
+        (|f| space_mut(f).available_bytes = 5 << 30, "space", Warning, "nearly full"),
+        (
+            |f| f.machine.memory.memlock_bytes = limit_of(65_536),
+            "locked memory",
+            Warning,
+            "ulimit -l",
+        ),
         (
             |f| f.machine.memory.memlock_bytes = limit_of(1 << 20),
             "locked memory",
-            Poor,
+            Warning,
             "memlock=-1",
         ),
-        (|f| f.machine.memory.open_files = limit_of(1024), "open files", Poor, "ulimit -n"),
+        (|f| f.machine.memory.open_files = limit_of(1024), "open files", Warning, "ulimit -n"),
         (
             |f| f.machine.memory.transparent_huge_pages = Some("never".into()),
             "huge pages",
-            Poor,
+            Warning,
             "madvise",
         ),
-        (|f| f.machine.cgroup.cpus = Some(Limit::At(1.5)), "CPUs", Poor, "quota"),
-        (|f| f.machine.cpu.governor = Some("powersave".into()), "CPU frequency", Poor, "cpupower"),
+        (|f| f.machine.cgroup.cpus = Some(Limit::At(1.5)), "CPUs", Warning, "quota"),
+        (
+            |f| f.machine.cpu.governor = Some("powersave".into()),
+            "CPU frequency",
+            Warning,
+            "cpupower",
+        ),
     ];
     for (number, (change, name, status, advice)) in cases.into_iter().enumerate() {
         let mut facts = suitable_machine();
@@ -167,7 +182,7 @@ fn each_fault_is_reported_only_by_its_own_check() {
         assert!(found.advice.as_ref().unwrap().contains(advice), "case {number}: {found:?}");
         for other in results.values().filter(|other| other.name != name) {
             // Other checks may become unknown if the fault prevents the trial from running.
-            let may = [CheckStatus::Fit, CheckStatus::Unknown].contains(&other.status);
+            let may = [CheckStatus::Pass, CheckStatus::Unknown].contains(&other.status);
             assert!(may, "case {number}: {other:?}");
         }
         let diagnosis = Diagnosis {
@@ -175,7 +190,7 @@ fn each_fault_is_reported_only_by_its_own_check() {
             checks: checks(&facts),
             machine: facts.machine.clone(),
         };
-        assert_eq!(diagnosis.is_suitable(), status != CheckStatus::Unfit, "case {number}");
+        assert_eq!(diagnosis.is_suitable(), status != CheckStatus::Fail, "case {number}");
     }
 }
 
@@ -184,27 +199,27 @@ fn low_locked_memory_fails_only_if_the_ring_runtime_is_unavailable() {
     let mut facts = suitable_machine();
     facts.machine.memory.memlock_bytes = limit_of(65_536);
     facts.trial.glommio_runtime = Some(Err("RLIMIT_MEMLOCK is 65536 bytes".into()));
-    assert!(checks(&facts).iter().all(|check| check.status != CheckStatus::Unfit));
-    assert_eq!(checks_by_name(&facts)["runtime glommio"].status, CheckStatus::Poor);
+    assert!(checks(&facts).iter().all(|check| check.status != CheckStatus::Fail));
+    assert_eq!(checks_by_name(&facts)["runtime glommio"].status, CheckStatus::Warning);
     facts.trial.ring_runtime = Some(Err("unsupported".into()));
-    assert_eq!(checks_by_name(&facts)["locked memory"].status, CheckStatus::Unfit);
+    assert_eq!(checks_by_name(&facts)["locked memory"].status, CheckStatus::Fail);
 }
 
 #[test]
 fn a_write_back_cache_without_fua_passes_with_advice() {
     let mut facts = suitable_machine();
-    device(&mut facts).write_cache = Some("write back".into());
+    device_mut(&mut facts).write_cache = Some("write back".into());
     let syncs = checks_by_name(&facts).remove("syncs").unwrap();
-    assert_eq!(syncs.status, CheckStatus::Fit);
+    assert_eq!(syncs.status, CheckStatus::Pass);
     assert!(syncs.advice.unwrap().contains("flush"));
-    device(&mut facts).fua = Some(1);
+    device_mut(&mut facts).fua = Some(1);
     assert_eq!(checks_by_name(&facts)["syncs"].advice, None);
 }
 
 #[test]
 fn the_text_and_json_diagnoses_agree() {
     let mut facts = suitable_machine();
-    space(&mut facts).available_bytes = 1 << 20;
+    space_mut(&mut facts).available_bytes = 1 << 20;
     facts.machine.memory.open_files = limit_of(1024);
     let checks = checks(&facts);
     let diagnosis = Diagnosis { dir: "/data".into(), checks, machine: facts.machine };
@@ -230,7 +245,7 @@ fn the_text_and_json_diagnoses_agree() {
 /// Runs the whole diagnosis on the build directory's disk, which must be suitable for the engine's
 /// tests anyway.
 #[test]
-fn the_build_disk_passes_and_no_files_are_left_behind() {
+fn the_build_directory_passes_doctor_and_no_files_are_left_behind() {
     let dir = crate::place::tests::test_dir("doctor");
     let names = || std::fs::read_dir(dir.path()).unwrap().count();
     let before = names();
@@ -242,33 +257,33 @@ fn the_build_disk_passes_and_no_files_are_left_behind() {
         ["io_uring", "io_uring operations", "O_DIRECT", "engine"].into_iter().chain(runtimes)
     {
         let check = diagnosis.checks.iter().find(|check| check.name == name).unwrap();
-        assert_eq!(check.status, CheckStatus::Fit, "{check:?}");
+        assert_eq!(check.status, CheckStatus::Pass, "{check:?}");
     }
     assert_eq!(names(), before);
 }
 
 fn deny_io_uring(facts: &mut Observations, disabled: Option<u64>) {
     let setup_error = Some("Operation not permitted".to_owned());
-    facts.machine.uring = UringSupport { disabled, abilities: None, setup_error };
+    facts.machine.uring = UringSupport { disabled, capabilities: None, setup_error };
 }
 
-fn abilities(facts: &mut Observations) -> &mut UringCapabilities {
-    facts.machine.uring.abilities.as_mut().unwrap()
+fn capabilities_mut(facts: &mut Observations) -> &mut UringCapabilities {
+    facts.machine.uring.capabilities.as_mut().unwrap()
 }
 
-fn align(facts: &mut Observations) -> &mut Alignment {
-    facts.machine.direct_io.as_mut().unwrap()
+fn alignment_mut(facts: &mut Observations) -> &mut Alignment {
+    facts.machine.direct_io_alignment.as_mut().unwrap()
 }
 
-fn mount(facts: &mut Observations) -> &mut Mount {
+fn mount_mut(facts: &mut Observations) -> &mut Mount {
     facts.machine.file_system.as_mut().unwrap()
 }
 
-fn device(facts: &mut Observations) -> &mut Device {
+fn device_mut(facts: &mut Observations) -> &mut Device {
     facts.machine.device.as_mut().unwrap()
 }
 
-fn space(facts: &mut Observations) -> &mut Space {
+fn space_mut(facts: &mut Observations) -> &mut Space {
     facts.machine.space.as_mut().unwrap()
 }
 

@@ -112,7 +112,7 @@ fn try_engine(
     interrupt: &Interrupt,
 ) -> Result<(), EngineError> {
     let content = Content::new(1, 1, 100)?;
-    let demand = EngineRequirements {
+    let requirements = EngineRequirements {
         runtime,
         shards: 1,
         partitions: 1,
@@ -125,12 +125,12 @@ fn try_engine(
         poll_bytes: 1 << 20,
         after_kill: false,
     };
-    let engine = CorelogOpener.open(&work_dir.round_dir(number), demand, interrupt)?;
+    let engine = CorelogOpener.open(&work_dir.round_dir(number), requirements, interrupt)?;
     let id = BatchId { round: 0, producer: 0, partition: 0, sequence: 0 };
     let batch = Outbox::new(&content).batch(id);
     let stopped = |_| EngineError::from("stopped");
-    wait(interrupt, engine.append(Topic::Durable, 0, batch)).map_err(stopped)??;
-    let records = wait(interrupt, engine.poll(Topic::Durable, 0, 0, 1 << 20, Duration::ZERO))
+    block_on(interrupt, engine.append(Topic::Durable, 0, batch)).map_err(stopped)??;
+    let records = block_on(interrupt, engine.poll(Topic::Durable, 0, 0, 1 << 20, Duration::ZERO))
         .map_err(stopped)??;
     let bytes: usize = records.slices().iter().map(bytes::Bytes::len).sum();
     drop(records);
@@ -164,7 +164,7 @@ fn durable_p50_us(
     Ok(latency.percentile_us(50.0))
 }
 
-fn wait<F: Future>(
+fn block_on<F: Future>(
     interrupt: &Interrupt,
     future: F,
 ) -> Result<F::Output, crate::interrupt::Interrupted> {

@@ -22,7 +22,7 @@ mod tests {
     use crate::machine::Limit;
 
     #[test]
-    fn a_limit_is_serialised_as_a_number_or_max() {
+    fn a_cgroup_limit_is_serialised_as_a_number_or_max() {
         let mut cgroup = Cgroup::default();
         (cgroup.memory_bytes, cgroup.memory_high_bytes) = (Some(Limit::At(1000)), Some(Limit::Max));
         let json = to_json(&cgroup);

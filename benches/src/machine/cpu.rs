@@ -6,7 +6,7 @@ use std::thread;
 
 use serde_json::{Map, Value, json};
 
-use super::text::{Limit, field, limit_json, parse_kib, read, read_number, selected_option};
+use super::text::{Limit, field_value, limit_json, parse_kib, read, read_number, selected_option};
 
 /// The processors and their frequency settings.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -28,10 +28,10 @@ impl Cpu {
     pub(super) fn detect() -> Cpu {
         let info = read("/proc/cpuinfo");
         Cpu {
-            model: info.as_deref().and_then(|text| field(text, "model name")),
+            model: info.as_deref().and_then(|text| field_value(text, "model name")),
             cpus: thread::available_parallelism().ok().map(|cpus| cpus.get() as u64),
             is_virtual: info.as_deref().and_then(|text| {
-                let flags = field(text, "flags")?;
+                let flags = field_value(text, "flags")?;
                 Some(flags.split(' ').any(|flag| flag == "hypervisor"))
             }),
             ..Cpu::from_sysfs(Path::new("/sys/devices/system"))
@@ -92,10 +92,11 @@ impl Memory {
         let info = read("/proc/meminfo").unwrap_or_default();
         let limit = |of| Some(getrlimit(of).current.map_or(Limit::Max, Limit::At));
         Memory {
-            total_bytes: field(&info, "MemTotal").and_then(|text| parse_kib(&text)),
+            total_bytes: field_value(&info, "MemTotal").and_then(|text| parse_kib(&text)),
             transparent_huge_pages: read("/sys/kernel/mm/transparent_hugepage/enabled")
                 .and_then(|text| selected_option(&text)),
-            huge_pages_free: field(&info, "HugePages_Free").and_then(|text| text.parse().ok()),
+            huge_pages_free: field_value(&info, "HugePages_Free")
+                .and_then(|text| text.parse().ok()),
             memlock_bytes: limit(Resource::Memlock),
             open_files: limit(Resource::Nofile),
         }

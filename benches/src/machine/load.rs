@@ -14,9 +14,9 @@ const BUSY_CPU_THRESHOLD: f64 = 0.3;
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) struct Load {
     /// The used share of the CPUs that this process may run on, including stolen time.
-    pub(crate) cpu_share: f64,
+    pub(crate) cpu_utilisation: f64,
     /// The one-minute load average, for information only: it covers the past and other CPUs.
-    pub(crate) average: f64,
+    pub(crate) load_average: f64,
 }
 
 impl Load {
@@ -50,13 +50,13 @@ impl Load {
         let (first, last) = (sum(before), sum(after));
         let all = last.1.checked_sub(first.1).filter(|all| *all > 0)?;
         Some(Load {
-            cpu_share: last.0.saturating_sub(first.0) as f64 / all as f64,
-            average: average.split_whitespace().next()?.parse().ok()?,
+            cpu_utilisation: last.0.saturating_sub(first.0) as f64 / all as f64,
+            load_average: average.split_whitespace().next()?.parse().ok()?,
         })
     }
 
     pub(crate) fn is_busy(self) -> bool {
-        self.cpu_share >= BUSY_CPU_THRESHOLD
+        self.cpu_utilisation >= BUSY_CPU_THRESHOLD
     }
 
     pub(crate) fn warning(self) -> Option<String> {
@@ -67,7 +67,12 @@ impl Load {
 
 impl fmt::Display for Load {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "CPUs {:.0} % used, load average {:.1}", self.cpu_share * 100.0, self.average)
+        write!(
+            f,
+            "CPUs {:.0} % used, load average {:.1}",
+            self.cpu_utilisation * 100.0,
+            self.load_average
+        )
     }
 }
 
@@ -93,7 +98,7 @@ mod tests {
         let load =
             |allowed_cpu, average| Load::parse(before, after, average, |cpu| cpu == allowed_cpu);
         let used = load(0, "0.25 9 9 1/9 9").unwrap();
-        assert_eq!(used, Load { cpu_share: 0.5, average: 0.25 });
+        assert_eq!(used, Load { cpu_utilisation: 0.5, load_average: 0.25 });
         assert!(used.is_busy());
         assert!(!load(1, "15.0").unwrap().is_busy());
         assert_eq!(load(2, "1.0"), None);

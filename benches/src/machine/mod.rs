@@ -34,7 +34,7 @@ pub(crate) struct Machine {
     /// Whether ext4 has a journal; None if unknown, and on other file systems.
     pub(crate) ext4_journal: Option<bool>,
     pub(crate) space: Option<Space>,
-    pub(crate) direct_io: Option<Alignment>,
+    pub(crate) direct_io_alignment: Option<Alignment>,
     pub(crate) device: Option<Device>,
     /// Sampling the load takes time, so `detect` leaves this `None`. Commands that warn about load
     /// fill it in.
@@ -48,7 +48,7 @@ pub(crate) struct UringSupport {
     /// disables it.
     pub(crate) disabled: Option<u64>,
     /// `None` if the kernel refused to create a ring. `setup_error` then holds the reason.
-    pub(crate) abilities: Option<UringCapabilities>,
+    pub(crate) capabilities: Option<UringCapabilities>,
     pub(crate) setup_error: Option<String>,
 }
 
@@ -65,7 +65,7 @@ impl Machine {
             file_system: Mount::of(dir),
             ext4_journal: mount::ext4_journal(Path::new("/sys"), dir),
             space: mount::space(dir),
-            direct_io: mount::alignment(dir),
+            direct_io_alignment: mount::alignment(dir),
             device: device_dir(dir).map(|disk| Device::read(&disk)),
             load: None,
         }
@@ -90,7 +90,7 @@ impl Machine {
         facts.insert("architecture".into(), json!(std::env::consts::ARCH));
         facts.insert("io_uring".into(), self.uring.to_json());
         facts.insert("cgroup".into(), cgroup::to_json(&self.cgroup));
-        facts.insert("file_system".into(), json!(mount.map(|mount| &mount.kind)));
+        facts.insert("file_system".into(), json!(mount.map(|mount| &mount.fs_type)));
         facts.insert("ext4_journal".into(), json!(self.ext4_journal));
         facts.insert("file_system_note".into(), json!(self.file_system_note()));
         facts.insert("mount_options".into(), json!(mount.map(|mount| &mount.options)));
@@ -98,7 +98,7 @@ impl Machine {
         facts.insert("total_bytes".into(), json!(self.space.map(|space| space.total_bytes)));
         facts.insert("free_bytes".into(), json!(self.space.map(|space| space.available_bytes)));
         facts.insert("used_percent".into(), json!(self.space.map(|space| space.used_percent())));
-        let direct_io = self.direct_io;
+        let direct_io = self.direct_io_alignment;
         facts.insert("direct_io_align_bytes".into(), json!(direct_io.map(|align| align.offset)));
         facts.insert(
             "direct_io_memory_align_bytes".into(),
@@ -120,7 +120,7 @@ impl Machine {
             "{} x {cpu_model}, Linux {}; {} on {} (scheduler {}, write cache {}, FUA {}){}",
             or_unknown(self.cpu.cpus),
             or_unknown(self.kernel.as_deref()),
-            or_unknown(mount.map(|mount| &mount.kind)),
+            or_unknown(mount.map(|mount| &mount.fs_type)),
             or_unknown(mount.map(|mount| &mount.source)),
             or_unknown(device.and_then(|device| device.scheduler.as_deref())),
             or_unknown(device.and_then(|device| device.write_cache.as_deref())),
@@ -134,23 +134,23 @@ impl UringSupport {
     fn detect() -> UringSupport {
         let disabled = text::read_number("/proc/sys/kernel/io_uring_disabled");
         match uring_capabilities() {
-            Ok(abilities) => {
-                UringSupport { disabled, abilities: Some(abilities), setup_error: None }
+            Ok(capabilities) => {
+                UringSupport { disabled, capabilities: Some(capabilities), setup_error: None }
             }
             Err(error) => {
-                UringSupport { disabled, abilities: None, setup_error: Some(error.to_string()) }
+                UringSupport { disabled, capabilities: None, setup_error: Some(error.to_string()) }
             }
         }
     }
 
     fn to_json(&self) -> Value {
-        let abilities = self.abilities.as_ref();
+        let capabilities = self.capabilities.as_ref();
         json!({
             "disabled": self.disabled,
             "refusal": self.setup_error,
-            "features": abilities.map(|abilities| &abilities.features),
-            "missing_operations": abilities.map(|abilities| &abilities.missing_operations),
-            "deferred_taskrun": abilities.map(|abilities| abilities.deferred_taskrun),
+            "features": capabilities.map(|capabilities| &capabilities.features),
+            "missing_operations": capabilities.map(|capabilities| &capabilities.missing_operations),
+            "deferred_taskrun": capabilities.map(|capabilities| capabilities.deferred_taskrun),
         })
     }
 }

@@ -11,7 +11,7 @@ use super::text::read;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Mount {
     /// The file system type, such as `ext4` or `xfs`.
-    pub(crate) kind: String,
+    pub(crate) fs_type: String,
     /// The mount options and then the file system's options, as the kernel lists them.
     pub(crate) options: String,
     /// The mounted device or other source, such as `/dev/vda`.
@@ -29,11 +29,11 @@ impl Mount {
 
     /// The warning for a file system that keeps its files in memory.
     pub(crate) fn memory_warning(&self) -> Option<String> {
-        matches!(self.kind.as_str(), "tmpfs" | "ramfs" | "devtmpfs").then(|| {
+        matches!(self.fs_type.as_str(), "tmpfs" | "ramfs" | "devtmpfs").then(|| {
             format!(
                 "The directory is on {}, which is memory: no disk is measured and nothing is \
                  durable. Point --dir at a disk.",
-                self.kind
+                self.fs_type
             )
         })
     }
@@ -77,7 +77,7 @@ fn find_mount(mountinfo: &str, number: (u32, u32), dir: &Path) -> Option<Mount> 
         let point = point.replace("\\040", " ");
         let holds_dir = dir.starts_with(&point);
         let mount = Mount {
-            kind: (*right.first()?).to_owned(),
+            fs_type: (*right.first()?).to_owned(),
             source: (*right.get(1)?).to_owned(),
             options: format!("{options};{}", right.get(2)?),
         };
@@ -135,18 +135,18 @@ mod tests {
     fn a_directory_is_matched_to_the_mount_that_contains_it() {
         let find = |number, dir| find_mount(MOUNTINFO, number, Path::new(dir)).unwrap();
         let root = find((254, 0), "/srv/x");
-        assert_eq!((root.kind.as_str(), root.source.as_str()), ("ext4", "/dev/vda"));
+        assert_eq!((root.fs_type.as_str(), root.source.as_str()), ("ext4", "/dev/vda"));
         assert_eq!(root.options, "rw,relatime;rw,discard");
         // On btrfs, the directory's device number does not appear in mountinfo.
-        assert_eq!(find((0, 41), "/data/x").kind, "btrfs");
-        assert_eq!(find((259, 3), "/data/with space/x").kind, "xfs");
+        assert_eq!(find((0, 41), "/data/x").fs_type, "btrfs");
+        assert_eq!(find((259, 3), "/data/with space/x").fs_type, "xfs");
         // `/database` shares a prefix with the mount point `/data`, but is not below it.
-        assert_eq!(find((254, 0), "/database").kind, "ext4");
+        assert_eq!(find((254, 0), "/database").fs_type, "ext4");
         assert_eq!(super::find_mount("", (1, 2), Path::new("/")), None);
     }
 
     #[test]
-    fn the_journal_of_ext4_is_read_from_sysfs() {
+    fn whether_ext4_has_a_journal_is_read_from_sysfs() {
         let temp_dir = crate::place::tests::test_dir("machine-journal");
         let (dir, sys) = (temp_dir.path(), temp_dir.path().join("sys"));
         for folder in ["dev/block", "fs/ext4/sda2"] {

@@ -18,7 +18,7 @@ pub(super) fn read_number(path: impl AsRef<Path>) -> Option<u64> {
 }
 
 /// The value after `name:` on the first line that begins with it.
-pub(super) fn field(text: &str, name: &str) -> Option<String> {
+pub(super) fn field_value(text: &str, name: &str) -> Option<String> {
     text.lines().find_map(|line| {
         let (key, value) = line.split_once(':')?;
         (key.trim() == name).then(|| value.trim().to_owned())
@@ -49,17 +49,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn kernel_text_formats_are_parsed() {
+    fn options_sizes_and_fields_are_parsed_from_kernel_files() {
         assert_eq!(selected_option("always [madvise] never").as_deref(), Some("madvise"));
         assert_eq!(selected_option("none"), None);
         assert_eq!(parse_kib("24684096 kB"), Some(25_276_514_304));
-        assert_eq!(field("a : 1\nmodel name\t: X Y\n", "model name").as_deref(), Some("X Y"));
-        assert_eq!(field("model names: X", "model name"), None);
+        assert_eq!(field_value("a : 1\nmodel name\t: X Y\n", "model name").as_deref(), Some("X Y"));
+        assert_eq!(field_value("model names: X", "model name"), None);
         assert_eq!(read("/no/such/file"), None);
     }
 
     #[test]
-    fn the_stricter_limit_wins() {
+    fn the_minimum_of_two_limits_is_the_stricter_one() {
         assert_eq!(Limit::At(3).min(Limit::At(2)), Limit::At(2));
         assert_eq!(Limit::Max.min(Limit::At(2)), Limit::At(2));
         assert_eq!(Limit::<u64>::Max.min(Limit::Max), Limit::Max);

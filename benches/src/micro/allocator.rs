@@ -24,12 +24,12 @@ pub struct BenchAlloc;
 /// such allocation.
 static POOL_ALLOCATOR: AtomicU8 = AtomicU8::new(UNDECIDED);
 const UNDECIDED: u8 = 0;
-const HUGE: u8 = 1;
-const SYSTEM: u8 = 2;
+const HUGE_PAGE_ALLOCATOR: u8 = 1;
+const SYSTEM_ALLOCATOR: u8 = 2;
 
 thread_local! {
     static ALLOCATION_COUNT: Cell<u64> = const { Cell::new(0) };
-    static IS_TRACED: Cell<bool> = const { Cell::new(false) };
+    static IS_TRACING: Cell<bool> = const { Cell::new(false) };
 }
 
 /// The backtraces of traced allocations. Not thread-local, because that would need a destructor.
@@ -37,9 +37,13 @@ static TRACES: Mutex<Vec<Backtrace>> = Mutex::new(Vec::new());
 
 /// Makes the system allocator serve all allocations. Panics if a buffer pool was already allocated.
 pub(super) fn use_system_allocator_only() {
-    let decided =
-        POOL_ALLOCATOR.compare_exchange(UNDECIDED, SYSTEM, Ordering::Relaxed, Ordering::Relaxed);
-    assert!(decided != Err(HUGE), "a pool was made before the flags were read");
+    let decided = POOL_ALLOCATOR.compare_exchange(
+        UNDECIDED,
+        SYSTEM_ALLOCATOR,
+        Ordering::Relaxed,
+        Ordering::Relaxed,
+    );
+    assert!(decided != Err(HUGE_PAGE_ALLOCATOR), "a pool was made before the flags were read");
 }
 
 /// Returns the number of allocations, including reallocations, that the calling thread has made.
@@ -51,7 +55,7 @@ pub fn counted() -> u64 {
 /// `false`, stops and returns the backtraces. Tracing is slow, so do not time anything while it is
 /// on.
 pub fn traced(on: bool) -> Vec<Backtrace> {
-    IS_TRACED.set(on);
+    IS_TRACING.set(on);
     match on {
         true => Vec::new(),
         false => std::mem::take(&mut *TRACES.lock().unwrap_or_else(PoisonError::into_inner)),
@@ -60,12 +64,12 @@ pub fn traced(on: bool) -> Vec<Backtrace> {
 
 fn record_allocation() {
     ALLOCATION_COUNT.set(ALLOCATION_COUNT.get() + 1);
-    if IS_TRACED.get() {
+    if IS_TRACING.get() {
         // Do not trace the allocations made by tracing itself.
-        IS_TRACED.set(false);
+        IS_TRACING.set(false);
         let trace = Backtrace::force_capture();
         TRACES.lock().unwrap_or_else(PoisonError::into_inner).push(trace);
-        IS_TRACED.set(true);
+        IS_TRACING.set(true);
     }
 }
 
@@ -76,13 +80,13 @@ fn uses_huge_pages() -> bool {
         UNDECIDED => {
             let decided = POOL_ALLOCATOR.compare_exchange(
                 UNDECIDED,
-                HUGE,
+                HUGE_PAGE_ALLOCATOR,
                 Ordering::Relaxed,
                 Ordering::Relaxed,
             );
-            decided != Err(SYSTEM)
+            decided != Err(SYSTEM_ALLOCATOR)
         }
-        decided => decided == HUGE,
+        decided => decided == HUGE_PAGE_ALLOCATOR,
     }
 }
 
@@ -161,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_is_made_while_tracing_is_remembered() {
+    fn only_allocations_made_while_tracing_are_recorded() {
         let layout = Layout::from_size_align(64, 8).expect("valid");
         let one = || {
             // SAFETY: allocated and freed with the same layout.
@@ -175,6 +179,6 @@ mod tests {
         one();
         assert_eq!(traces.len(), 2);
         assert!(traced(false).is_empty());
-        assert!(traces[0].to_string().contains("only_what_is_made_while_tracing"));
+        assert!(traces[0].to_string().contains("only_allocations_made_while_tracing"));
     }
 }

@@ -39,8 +39,8 @@ pub fn say(name: &str, value: f64) {
 }
 
 /// Returns the value named `name`, if the child reported it.
-pub fn find(told: &Told, name: &str) -> Option<f64> {
-    told.iter().find(|(told, _)| told == name).map(|(_, value)| *value)
+pub fn find(reported: &Told, name: &str) -> Option<f64> {
+    reported.iter().find(|(reported, _)| reported == name).map(|(_, value)| *value)
 }
 
 /// Waits to be killed. Returns only if the parent process has died.
@@ -102,7 +102,7 @@ impl Drop for KillOnDrop {
 mod tests {
     use super::*;
 
-    fn shell(script: &str) -> Result<Told, Failed> {
+    fn observe_shell_script(script: &str) -> Result<Told, Failed> {
         let mut command = Command::new("sh");
         command.arg("-c").arg(script);
         observe(command)
@@ -110,9 +110,10 @@ mod tests {
 
     #[test]
     fn reported_values_are_collected_and_a_waiting_child_is_killed() {
-        let measurements = shell("echo a 1.5; echo b 2; echo ready; read never; echo c 3").unwrap();
+        let measurements =
+            observe_shell_script("echo a 1.5; echo b 2; echo ready; read never; echo c 3").unwrap();
         assert_eq!(measurements, [("a".to_owned(), 1.5), ("b".to_owned(), 2.0)]);
-        assert_eq!(shell("true").unwrap(), []);
+        assert_eq!(observe_shell_script("true").unwrap(), []);
     }
 
     #[test]
@@ -122,7 +123,7 @@ mod tests {
             ("echo nonsense; read never", "`nonsense`"),
             ("echo a b; read never", "invalid float"),
         ] {
-            let error = shell(script).unwrap_err().to_string();
+            let error = observe_shell_script(script).unwrap_err().to_string();
             assert!(error.contains(words), "{script}: {error}");
         }
     }

@@ -87,12 +87,12 @@ impl Many<'_> {
 /// Makes the calls with `outstanding` in flight, and waits for them in order.
 fn wait_for_all<V, E: From<Unavailable> + std::error::Error + Send + Sync + 'static>(
     calls: impl Iterator<Item = Call<V, E>>,
-    outstanding: usize,
+    in_flight_limit: usize,
 ) -> Result<(), Failed> {
     let mut in_flight = VecDeque::new();
     for call in calls {
         in_flight.push_back(call);
-        if in_flight.len() > outstanding
+        if in_flight.len() > in_flight_limit
             && let Some(oldest) = in_flight.pop_front()
         {
             oldest.wait()?;

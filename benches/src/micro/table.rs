@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::Cpu;
 use crate::stats::{median, median_interval, widen_to_include};
-use crate::units::{format_number, quantity, time};
+use crate::units::{format_number, format_quantity, format_time};
 
 /// The unit of a row's values.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -152,8 +152,8 @@ impl Row {
         self.samples.push(sample);
     }
 
-    fn per_round(&self, figure: impl Fn(&Sample) -> Option<f64>) -> Vec<f64> {
-        self.samples.iter().filter_map(figure).collect()
+    fn per_round(&self, value_of: impl Fn(&Sample) -> Option<f64>) -> Vec<f64> {
+        self.samples.iter().filter_map(value_of).collect()
     }
 
     /// Returns the ratio of engine to baseline for each round.
@@ -170,8 +170,8 @@ impl Row {
             text if text.is_empty() => String::new(),
             text => format!("{text} ({})", self.beside),
         };
-        let share = |figure: &dyn Fn(Cpu) -> f64| {
-            let values = self.per_round(|sample| sample.cpu.map(figure));
+        let share = |value_of: &dyn Fn(Cpu) -> f64| {
+            let values = self.per_round(|sample| sample.cpu.map(value_of));
             median(&values).map_or(String::new(), |value| format!("{:.0} %", value * 100.0))
         };
         let shard_idle = share(&|cpu| (1.0 - cpu.shard).max(0.0));
@@ -190,8 +190,8 @@ impl Row {
         match self.unit {
             Unit::MbPerS => format!("{} MB/s", format_number(estimate)),
             Unit::PerS => format!("{} /s", format_number(estimate)),
-            Unit::Us => time(estimate),
-            Unit::Ms => quantity(estimate, "ms"),
+            Unit::Us => format_time(estimate),
+            Unit::Ms => format_quantity(estimate, "ms"),
             Unit::Mib => format!("{} MiB", format_number(estimate)),
             Unit::Number => format!("{estimate:.2}"),
         }
@@ -261,7 +261,7 @@ impl Row {
 mod tests {
     use super::*;
 
-    fn table() -> Table {
+    fn sample_table() -> Table {
         let mut table = Table::new("append");
         for round in 1..=6 {
             let sample = Sample {
@@ -282,7 +282,7 @@ mod tests {
     #[test]
     fn a_printed_row_shows_the_medians_of_its_rounds() {
         let mut text = Vec::new();
-        table().print("no allocator", &mut text).unwrap();
+        sample_table().print("no allocator", &mut text).unwrap();
         let text = String::from_utf8(text).unwrap();
         let row =
             "| one | 1,004 MB/s | 2,007 MB/s (ring) | 50 % (50 to 50) | 90 % | 75 % | 150 % |";
@@ -291,8 +291,8 @@ mod tests {
     }
 
     #[test]
-    fn json_keeps_every_round() {
-        let json = table().to_json();
+    fn the_json_table_contains_the_samples_of_every_round() {
+        let json = sample_table().to_json();
         assert_eq!(json["rows"][0]["rounds"]["engine"].as_array().unwrap().len(), 6);
         assert_eq!(json["rows"][0]["ratio"], 0.5);
         assert_eq!(json["rows"][0]["ratio_of_medians"], 0.5);

@@ -4,7 +4,7 @@
 use std::time::{Duration, Instant};
 
 use super::phase_stats::{Operation, PhaseStats};
-use super::poll::{PartitionRange, read_log};
+use super::poll::{PartitionRange, read_and_check_partition};
 use super::produce::{self, ProducerLoad, StartBarrier};
 use super::{INTERRUPT_CHECK_INTERVAL, RoundContext};
 use crate::check::Checker;
@@ -89,7 +89,7 @@ pub(crate) fn verify<E: Engine>(
         let log = PartitionRange { topic: Topic::Durable, partition, end_offset };
         let checker = Checker::new(context.content, context.round, partition, sent.producers());
         let mut read = PhaseStats::new(Instant::now());
-        if let Some(checker) = read_log(engine, context, log, checker, &mut read)? {
+        if let Some(checker) = read_and_check_partition(engine, context, log, checker, &mut read)? {
             checker.check_log_end(batches)?;
         }
     }
@@ -108,15 +108,15 @@ fn append<E: Engine>(
     let (bytes, messages) = (batch.len() as u64, u64::from(context.content.message_count(id)));
     let sent_at = Instant::now();
     let mut outstanding = Outstanding::on_this_thread();
-    let mut ended = outstanding.push(sent_at, engine.append(Topic::Durable, 0, batch));
+    let mut completed = outstanding.push(sent_at, engine.append(Topic::Durable, 0, batch));
     let result = loop {
         if let Some((result, _)) =
-            ended.or_else(|| outstanding.wait_until(Instant::now() + INTERRUPT_CHECK_INTERVAL))
+            completed.or_else(|| outstanding.wait_until(Instant::now() + INTERRUPT_CHECK_INTERVAL))
         {
             break result;
         }
         context.interrupt.check()?;
-        ended = None;
+        completed = None;
     };
     let acked_at = Instant::now();
     let doing = || "appending durably".to_owned();

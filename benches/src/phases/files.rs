@@ -180,9 +180,9 @@ impl SegmentReader<'_> {
             let operation =
                 Operation { scheduled_at: None, sent_at, bytes: bytes.len() as u64, messages: 0 };
             stats.record(operation, Instant::now());
-            let seen = self.checker.messages_checked();
+            let checked_before = self.checker.messages_checked();
             self.feed(bytes, len)?;
-            context.live.add(operation.bytes, self.checker.messages_checked() - seen);
+            context.live.add(operation.bytes, self.checker.messages_checked() - checked_before);
             let next = block + depth as u64;
             if next < blocks {
                 slots[slot] = (Instant::now(), None);
@@ -251,8 +251,8 @@ impl SegmentReader<'_> {
         Ok(())
     }
 
-    fn mismatch(&self, what: MismatchKind) -> ReadError {
-        self.with_file_position(self.checker.mismatch(what))
+    fn mismatch(&self, kind: MismatchKind) -> ReadError {
+        self.with_file_position(self.checker.mismatch(kind))
     }
 
     fn with_file_position(&self, mismatch: Mismatch) -> ReadError {

@@ -108,8 +108,8 @@ impl<'a, E: Engine> Consumer<'a, E> {
                 catch_up_offset: end,
             }
         };
-        let mine = (number..setup.partitions).step_by(setup.consumers.max(1) as usize);
-        Consumer { engine, context, setup, cursors: mine.map(cursor).collect() }
+        let own_partitions = (number..setup.partitions).step_by(setup.consumers.max(1) as usize);
+        Consumer { engine, context, setup, cursors: own_partitions.map(cursor).collect() }
     }
 
     fn run(mut self) -> Result<Option<PhaseStats>, RunError> {
@@ -148,19 +148,19 @@ impl<'a, E: Engine> Consumer<'a, E> {
 
     fn poll(&self, number: usize) -> PendingPoll<'a, E::Records> {
         let cursor = &self.cursors[number];
-        let is_last = self.producers_done();
-        let wait = if is_last { Duration::ZERO } else { POLL_WAIT };
+        let producers_were_done = self.producers_done();
+        let wait = if producers_were_done { Duration::ZERO } else { POLL_WAIT };
         let (offset, bytes) = (cursor.checker.next_offset(), self.context.poll_bytes);
         let call = self.engine.poll(Topic::Written, cursor.partition, offset, bytes, wait);
         let sent = Instant::now();
-        Box::pin(async move { (number, sent, is_last, call.await) })
+        Box::pin(async move { (number, sent, producers_were_done, call.await) })
     }
 
     /// Checks and records a reply. Returns the cursor's index if its partition must be polled
     /// again.
     fn handle_reply(
         &mut self,
-        (number, sent_at, is_last, records): PollReply<E::Records>,
+        (number, sent_at, producers_were_done, records): PollReply<E::Records>,
         stats: &mut PhaseStats,
     ) -> Result<Option<usize>, RunError> {
         let received_at = Instant::now();
@@ -176,7 +176,7 @@ impl<'a, E: Engine> Consumer<'a, E> {
             bytes += slice.len() as u64;
         }
         if bytes == 0 {
-            return Ok((!is_last).then_some(number));
+            return Ok((!producers_were_done).then_some(number));
         }
         checker.check_reply_end(records.next_offset())?;
         let messages = checker.next_offset() - before;

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use crate::latency::Latency;
 use crate::results::ThroughputSeries;
-use crate::stats::seconds::PerSecondLatencies;
+use crate::stats::per_second::PerSecondLatencies;
 
 /// An operation that was sent.
 #[derive(Debug, Clone, Copy)]
@@ -29,7 +29,7 @@ pub(crate) struct PhaseStats {
     /// The time from the scheduled start until completion. `None` until a scheduled operation is
     /// recorded.
     pub(crate) response_time: Option<Latency>,
-    pub(crate) series: ThroughputSeries,
+    pub(crate) throughput_series: ThroughputSeries,
     /// The user-visible latency for each second: the response time of scheduled operations, and
     /// otherwise the service time.
     pub(crate) latency_by_second: PerSecondLatencies,
@@ -48,7 +48,7 @@ impl PhaseStats {
             messages: 0,
             service_time: Latency::default(),
             response_time: None,
-            series: ThroughputSeries::new(start),
+            throughput_series: ThroughputSeries::new(start),
             latency_by_second: PerSecondLatencies::new(start),
             exhausted_plan: false,
         }
@@ -68,7 +68,7 @@ impl PhaseStats {
             let response = self.response_time.get_or_insert_default();
             response.record(completed_at.saturating_duration_since(scheduled_at));
         }
-        self.series.record(completed_at, bytes, messages);
+        self.throughput_series.record(completed_at, bytes, messages);
         let user_latency = completed_at.saturating_duration_since(scheduled_at.unwrap_or(sent_at));
         self.latency_by_second.record(completed_at, user_latency);
     }
@@ -82,7 +82,7 @@ impl PhaseStats {
     /// Counts the idle time up to `end` as part of the phase.
     pub(crate) fn extend_to(&mut self, end: Instant) {
         self.end = self.end.max(end);
-        self.series.extend_to(end);
+        self.throughput_series.extend_to(end);
     }
 
     /// Merges another thread's statistics for the same phase.
@@ -95,7 +95,7 @@ impl PhaseStats {
         if let Some(response) = &other.response_time {
             self.response_time.get_or_insert_default().merge(response);
         }
-        self.series.merge(&other.series);
+        self.throughput_series.merge(&other.throughput_series);
         self.latency_by_second.merge(&other.latency_by_second);
     }
 

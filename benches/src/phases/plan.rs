@@ -3,7 +3,7 @@
 
 use corelog_io::sim::Rng;
 
-use crate::content::{BatchId, Content, draw_in};
+use crate::content::{BatchId, Content, random_in_range};
 
 /// The batches that one producer appends to one partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -83,13 +83,13 @@ impl Plan {
         weight: impl Fn(u32) -> f64,
     ) -> Plan {
         let all: f64 = pairs.iter().map(|(_, partition)| weight(*partition)).sum();
-        let (mut weighed, mut shared) = (0.0, 0);
+        let (mut cumulative_weight, mut assigned) = (0.0, 0);
         let assignment = |(producer, partition): (u16, u32)| {
-            weighed += weight(partition);
+            cumulative_weight += weight(partition);
             // Round the cumulative total, so that the shares add up to `batches` despite rounding.
-            let until = (batches as f64 * (weighed / all)).round() as u64;
-            let timed = (until - shared).clamp(1, u64::from(u32::MAX - 1));
-            shared = until;
+            let until = (batches as f64 * (cumulative_weight / all)).round() as u64;
+            let timed = (until - assigned).clamp(1, u64::from(u32::MAX - 1));
+            assigned = until;
             Assignment { producer, partition, batches: timed as u32 + 1 }
         };
         let assignments = pairs.into_iter().map(assignment).collect();
@@ -186,7 +186,7 @@ fn pick_weighted(assignments: &[SequenceRange], rng: &mut Rng) -> usize {
     if all == 0 {
         return 0;
     }
-    let mut number = draw_in(rng, 0, all);
+    let mut number = random_in_range(rng, 0, all);
     let holds = |assignment: &SequenceRange| match number.checked_sub(left(assignment)) {
         Some(less) => {
             number = less;
@@ -360,8 +360,9 @@ mod tests {
         assert!((2930..2960).contains(&of(0)) && (1465..1485).contains(&of(1)), "{sent:?}");
         assert!((1..8).all(|partition| of(partition) < of(partition - 1)), "{sent:?}");
         let mut cursor = plan.cursor_for(0, &SentCounts::empty(2, 8));
-        let dealt: Vec<u32> = std::iter::from_fn(|| cursor.next()).map(|batch| batch.0).collect();
-        for part in dealt.chunks_exact(1000) {
+        let partition_order: Vec<u32> =
+            std::iter::from_fn(|| cursor.next()).map(|batch| batch.0).collect();
+        for part in partition_order.chunks_exact(1000) {
             let hot = part.iter().filter(|partition| **partition == 0).count();
             assert!((300..450).contains(&hot), "{hot} of {}", part.len());
         }

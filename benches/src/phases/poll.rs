@@ -26,7 +26,7 @@ pub(crate) fn run<E: Engine>(
     sent: &SentCounts,
     partitions: u32,
     consumers: u32,
-    is_retained: bool,
+    has_retention: bool,
 ) -> Result<PhaseStats, RunError> {
     let consumers = consumers.clamp(1, partitions.max(1));
     let start = Instant::now();
@@ -37,7 +37,7 @@ pub(crate) fn run<E: Engine>(
                 let batches = sent.batches(partition);
                 let producers = u16::try_from(batches.len()).expect("producers are counted by u16");
                 let RoundContext { content, round, .. } = context;
-                let checker = if is_retained {
+                let checker = if has_retention {
                     Checker::with_unknown_start(content, round, partition, producers)
                         .allowing_gaps()
                 } else {
@@ -45,7 +45,9 @@ pub(crate) fn run<E: Engine>(
                 };
                 let end_offset = sent.end_offset(partition, content, round);
                 let log = PartitionRange { topic: Topic::Written, partition, end_offset };
-                if let Some(checker) = read_log(engine, context, log, checker, &mut stats)? {
+                if let Some(checker) =
+                    read_and_check_partition(engine, context, log, checker, &mut stats)?
+                {
                     checker.check_log_end(batches)?;
                 }
             }
@@ -72,7 +74,7 @@ pub(crate) struct PartitionRange {
 }
 
 /// Reads a partition from the checker's next offset to the end. Returns `None` if interrupted.
-pub(crate) fn read_log<'a, E: Engine>(
+pub(crate) fn read_and_check_partition<'a, E: Engine>(
     engine: &E,
     context: RoundContext<'_>,
     log: PartitionRange,
@@ -89,26 +91,26 @@ pub(crate) fn read_log<'a, E: Engine>(
     if checker.next_offset() >= end_offset {
         return Ok(Some(checker));
     }
-    let mut ended = outstanding.push(Instant::now(), poll(checker.next_offset()));
+    let mut completed = outstanding.push(Instant::now(), poll(checker.next_offset()));
     while checker.next_offset() < end_offset {
         if context.interrupt.is_raised() {
             return Ok(None);
         }
-        let Some(((sent_at, records), _)) = ended
+        let Some(((sent_at, records), _)) = completed
             .take()
             .or_else(|| outstanding.wait_until(Instant::now() + INTERRUPT_CHECK_INTERVAL))
         else {
             continue;
         };
         let received_at = Instant::now();
-        let (before, seen) = (checker.next_offset(), checker.messages_checked());
+        let (before, checked_before) = (checker.next_offset(), checker.messages_checked());
         let records = records.map_err(|source| RunError::Engine {
             doing: format!("polling partition {partition} at offset {before}"),
             source,
         })?;
         let next = records.next_offset();
         if next < end_offset {
-            ended = outstanding.push(Instant::now(), poll(next));
+            completed = outstanding.push(Instant::now(), poll(next));
         }
         for slice in records.slices() {
             checker.feed(slice)?;
@@ -119,7 +121,7 @@ pub(crate) fn read_log<'a, E: Engine>(
         }
         checker.check_reply_end(next)?;
         let bytes = records.slices().iter().map(|slice| slice.len() as u64).sum();
-        let messages = checker.messages_checked() - seen;
+        let messages = checker.messages_checked() - checked_before;
         context.live.add(bytes, messages);
         stats.record(Operation { scheduled_at: None, sent_at, bytes, messages }, received_at);
     }

@@ -52,8 +52,8 @@ pub(crate) struct SendTimes(Mutex<SendTimeMap>);
 type SendTimeMap = HashMap<(u16, u32, u32), (Option<Instant>, Instant)>;
 
 impl SendTimes {
-    fn record(&self, id: BatchId, intended: Option<Instant>, sent: Instant) {
-        self.lock().insert((id.producer, id.partition, id.sequence), (intended, sent));
+    fn record(&self, id: BatchId, scheduled_at: Option<Instant>, sent: Instant) {
+        self.lock().insert((id.producer, id.partition, id.sequence), (scheduled_at, sent));
     }
 
     /// Removes and returns a batch's scheduled and actual send times, if they were recorded.
@@ -230,18 +230,19 @@ impl<'a, E: Engine> Producer<'a, E> {
         let producers = self.load.plan.producers;
         let mut starts =
             self.load.schedule.map(|schedule| schedule.start_times(start, self.number, producers));
-        let late = self.load.schedule.map_or(Duration::ZERO, |schedule| schedule.grace_period);
+        let grace_period =
+            self.load.schedule.map_or(Duration::ZERO, |schedule| schedule.grace_period);
         while let Some(batch) = cursor.next() {
-            let intended = starts.as_mut().map(StartTimes::next);
-            let wanted = intended.unwrap_or_else(Instant::now);
-            let over = end.filter(|end| wanted >= *end || Instant::now() >= *end + late);
-            let until = over.unwrap_or(wanted);
+            let scheduled_at = starts.as_mut().map(StartTimes::next);
+            let due_at = scheduled_at.unwrap_or_else(Instant::now);
+            let over = end.filter(|end| due_at >= *end || Instant::now() >= *end + grace_period);
+            let until = over.unwrap_or(due_at);
             self.wait_until(until, stats)?;
             if over.is_some() || self.context.interrupt.is_raised() {
                 stats.extend_to(until.min(Instant::now()));
                 return Ok(());
             }
-            self.send(outbox, batch, intended, stats)?;
+            self.send(outbox, batch, scheduled_at, stats)?;
             self.wait_for_capacity(stats)?;
         }
         stats.exhausted_plan = true;
@@ -256,8 +257,8 @@ impl<'a, E: Engine> Producer<'a, E> {
         stats: &mut PhaseStats,
     ) -> Result<(), RunError> {
         let RoundContext { round, content, .. } = self.context;
-        let of_topic = self.load.first_partition + partition;
-        let id = BatchId { round, producer: self.number, partition: of_topic, sequence };
+        let topic_partition = self.load.first_partition + partition;
+        let id = BatchId { round, producer: self.number, partition: topic_partition, sequence };
         let batch = outbox.batch(id);
         let (bytes, messages) = (batch.len() as u64, u64::from(content.message_count(id)));
         let sent_at = Instant::now();
@@ -266,7 +267,7 @@ impl<'a, E: Engine> Producer<'a, E> {
         }
         let operation = Operation { scheduled_at, sent_at, bytes, messages };
         // The call itself fixes the append's order. The future only waits for the acknowledgement.
-        let call = self.engine.append(self.load.topic, of_topic, batch);
+        let call = self.engine.append(self.load.topic, topic_partition, batch);
         self.sent.add(self.number, partition);
         let completion: PendingAppend<'a> = Box::pin(async move { (id, operation, call.await) });
         match self.outstanding.push(sent_at, completion) {
@@ -302,11 +303,11 @@ impl<'a, E: Engine> Producer<'a, E> {
     }
 
     /// Processes acknowledgements until the time `wanted`, or until the run is interrupted.
-    fn wait_until(&mut self, wanted: Instant, stats: &mut PhaseStats) -> Result<(), RunError> {
+    fn wait_until(&mut self, deadline: Instant, stats: &mut PhaseStats) -> Result<(), RunError> {
         while !self.context.interrupt.is_raised() {
             self.call_on_begin_if_due();
             let now = Instant::now();
-            let left = wanted.saturating_duration_since(now);
+            let left = deadline.saturating_duration_since(now);
             if left.is_zero() {
                 break;
             }

@@ -106,7 +106,7 @@ impl StartTimes {
 mod tests {
     use super::*;
 
-    const EVEN: Schedule = Schedule {
+    const EVEN_SCHEDULE: Schedule = Schedule {
         appends_per_s: 100.0,
         arrivals: Arrivals::Even,
         burst: 1,
@@ -114,7 +114,7 @@ mod tests {
         grace_period: Duration::ZERO,
     };
 
-    fn starts(schedule: Schedule, number: u16, producers: u16, count: usize) -> Vec<f64> {
+    fn start_seconds(schedule: Schedule, number: u16, producers: u16, count: usize) -> Vec<f64> {
         let start = Instant::now();
         let mut starts = schedule.start_times(start, number, producers);
         (0..count).map(|_| (starts.next() - start).as_secs_f64()).collect()
@@ -129,7 +129,7 @@ mod tests {
         // 100 per second from four producers: each sends every 40 ms, 10 ms after the previous
         // producer.
         for number in 0..4 {
-            for (nth, at) in starts(EVEN, number, 4, 5).into_iter().enumerate() {
+            for (nth, at) in start_seconds(EVEN_SCHEDULE, number, 4, 5).into_iter().enumerate() {
                 assert!(is_near(at, 0.01 * f64::from(number) + 0.04 * nth as f64), "{at}");
             }
         }
@@ -137,22 +137,22 @@ mod tests {
 
     #[test]
     fn a_burst_is_due_at_once_without_changing_the_mean_rate() {
-        let starts = starts(Schedule { burst: 5, ..EVEN }, 0, 1, 100);
+        let starts = start_seconds(Schedule { burst: 5, ..EVEN_SCHEDULE }, 0, 1, 100);
         assert!(starts[..5].iter().all(|at| *at == 0.0) && is_near(starts[5], 0.05), "{starts:?}");
         assert!(is_near(starts[99], 0.95), "{starts:?}");
     }
 
     #[test]
     fn poisson_gaps_have_the_expected_mean_and_standard_deviation() {
-        let poisson = Schedule { arrivals: Arrivals::Poisson, ..EVEN };
-        let all = starts(poisson, 0, 1, 20_000);
+        let poisson = Schedule { arrivals: Arrivals::Poisson, ..EVEN_SCHEDULE };
+        let all = start_seconds(poisson, 0, 1, 20_000);
         let gaps: Vec<f64> = all.windows(2).map(|pair| pair[1] - pair[0]).collect();
         let mean = gaps.iter().sum::<f64>() / gaps.len() as f64;
         let variance = gaps.iter().map(|gap| (gap - mean).powi(2)).sum::<f64>() / gaps.len() as f64;
         assert!((0.0097..0.0103).contains(&mean), "{mean}");
         // The standard deviation of an exponential distribution is its mean.
         assert!((0.95..1.05).contains(&(variance.sqrt() / mean)), "{variance}");
-        assert_eq!(all[..50], starts(poisson, 0, 1, 50), "a seed is a schedule");
-        assert_ne!(all[..50], starts(poisson, 1, 1, 50), "producers have their own");
+        assert_eq!(all[..50], start_seconds(poisson, 0, 1, 50), "a seed is a schedule");
+        assert_ne!(all[..50], start_seconds(poisson, 1, 1, 50), "producers have their own");
     }
 }

@@ -147,7 +147,7 @@ fn a_stall_raises_the_response_time_of_every_delayed_append() {
 }
 
 #[test]
-fn a_closed_loop_has_service_times_only() {
+fn a_closed_loop_records_service_times_but_no_response_times() {
     let stats = run_with_stall(None);
     assert!(stats.response_time.is_none());
     assert!(stats.service_time.max_us() >= 395_000.0);
@@ -157,9 +157,9 @@ fn a_closed_loop_has_service_times_only() {
 fn a_timed_phase_stops_sending_and_collects_all_acknowledgements() {
     let plan = Plan::new(2, 3, 1).endless();
     let engine = StallingEngine::default();
-    let times =
+    let load =
         ProducerLoad { duration: Some(Duration::from_millis(60)), ..closed_loop_load(&plan) };
-    let (stats, sent) = run_producers(&engine, &plan, times).unwrap();
+    let (stats, sent) = run_producers(&engine, &plan, load).unwrap();
     // Warm-up batches were sent and are not counted.
     assert_eq!(stats.messages + 3, sent.total());
 }

@@ -26,7 +26,7 @@ fn is_generated_name(name: &str) -> bool {
 
 /// Removes the temporary directories of killed runs from `parent`. Returns a notice for each of
 /// them, and for each unused directory that stays.
-pub(super) fn clean(parent: &Path) -> Vec<String> {
+pub(super) fn remove_abandoned_dirs(parent: &Path) -> Vec<String> {
     let entries = fs::read_dir(parent).into_iter().flatten().flatten();
     let generated =
         entries.filter(|entry| entry.file_name().to_str().is_some_and(is_generated_name));

@@ -47,8 +47,8 @@ impl Place {
     pub fn take(dir: Option<&Path>, keep: bool) -> Result<Place, PlaceError> {
         let Some(dir) = dir else { return Place::create_in(Path::new("."), keep) };
         let path = std::path::absolute(dir)
-            .map_err(|source| PlaceError::new(dir, FailureReason::Create(source)))?;
-        let mut leftovers = leftovers::clean(dir);
+            .map_err(|source| PlaceError::new(dir, WorkDirFailure::Create(source)))?;
+        let mut leftovers = leftovers::remove_abandoned_dirs(dir);
         let created_directory = match fs::read_dir(&path) {
             Ok(mut entries) => {
                 let is_empty =
@@ -56,17 +56,17 @@ impl Place {
                 if !is_empty && read_marker(&path).is_none() {
                     return Err(PlaceError::new(
                         &path,
-                        FailureReason::NotEmptyAndUnmarked { leftovers },
+                        WorkDirFailure::NotEmptyAndUnmarked { leftovers },
                     ));
                 }
                 false
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 fs::create_dir_all(&path)
-                    .map_err(|source| PlaceError::new(&path, FailureReason::Create(source)))?;
+                    .map_err(|source| PlaceError::new(&path, WorkDirFailure::Create(source)))?;
                 true
             }
-            Err(source) => return Err(PlaceError::new(&path, FailureReason::Read(source))),
+            Err(source) => return Err(PlaceError::new(&path, WorkDirFailure::Read(source))),
         };
         if read_marker(&path).is_some() {
             leftovers.push(format!("removed the files of an earlier run from {}", dir.display()));
@@ -77,12 +77,12 @@ impl Place {
     /// Creates and locks a new directory in `parent`, after removing any directories that killed
     /// runs left there.
     pub(crate) fn create_in(parent: &Path, keep: bool) -> Result<Place, PlaceError> {
-        let leftovers = leftovers::clean(parent);
+        let leftovers = leftovers::remove_abandoned_dirs(parent);
         let dir = parent.join(leftovers::unique_dir_name());
         let path = std::path::absolute(&dir)
-            .map_err(|source| PlaceError::new(&dir, FailureReason::Create(source)))?;
+            .map_err(|source| PlaceError::new(&dir, WorkDirFailure::Create(source)))?;
         fs::create_dir(&path)
-            .map_err(|source| PlaceError::new(&path, FailureReason::Create(source)))?;
+            .map_err(|source| PlaceError::new(&path, WorkDirFailure::Create(source)))?;
         lock_and_mark(path, true, keep)?.prepare_for_run(leftovers)
     }
 
@@ -90,7 +90,7 @@ impl Place {
         self.leftover_notices = leftovers;
         self.clear()?;
         self.record_keep_in_marker()
-            .map_err(|source| PlaceError::new(&self.path, FailureReason::Create(source)))?;
+            .map_err(|source| PlaceError::new(&self.path, WorkDirFailure::Create(source)))?;
         Ok(self)
     }
 
@@ -112,15 +112,15 @@ impl Place {
     /// Removes the data of all rounds and baselines.
     pub(crate) fn clear(&self) -> Result<(), PlaceError> {
         remove_run_dirs(&self.path)
-            .map_err(|source| PlaceError::new(&self.path, FailureReason::CleanUp(source)))
+            .map_err(|source| PlaceError::new(&self.path, WorkDirFailure::CleanUp(source)))
     }
 
     /// Locks a directory that an earlier run kept, without changing its contents.
     pub fn revisit(dir: &Path) -> Result<Place, PlaceError> {
         let path = std::path::absolute(dir)
-            .map_err(|source| PlaceError::new(dir, FailureReason::Read(source)))?;
+            .map_err(|source| PlaceError::new(dir, WorkDirFailure::Read(source)))?;
         if read_marker(&path).is_none() {
-            return Err(PlaceError::new(&path, FailureReason::MarkerMissing));
+            return Err(PlaceError::new(&path, WorkDirFailure::MarkerMissing));
         }
         lock_and_mark(path, false, true)
     }
@@ -129,7 +129,7 @@ impl Place {
     pub fn contents_dir(&self) -> Result<PathBuf, PlaceError> {
         let path = self.path.join("contents");
         fs::create_dir_all(&path)
-            .map_err(|source| PlaceError::new(&path, FailureReason::Create(source)))?;
+            .map_err(|source| PlaceError::new(&path, WorkDirFailure::Create(source)))?;
         Ok(path)
     }
 
@@ -155,7 +155,7 @@ impl Place {
     pub fn ceiling_dir(&self) -> Result<PathBuf, PlaceError> {
         let path = self.path.join("ceiling");
         fs::create_dir_all(&path)
-            .map_err(|source| PlaceError::new(&path, FailureReason::Create(source)))?;
+            .map_err(|source| PlaceError::new(&path, WorkDirFailure::Create(source)))?;
         Ok(path)
     }
 
@@ -170,14 +170,14 @@ impl Place {
             return Ok(());
         }
         let path = self.round_dir(round);
-        remove_tree(&path).map_err(|source| PlaceError::new(&path, FailureReason::CleanUp(source)))
+        remove_tree(&path).map_err(|source| PlaceError::new(&path, WorkDirFailure::CleanUp(source)))
     }
 
     /// Syncs the file system, so that the next phase starts on an idle device. The previous phase's
     /// pending write-back, journalling and discards then do not count towards any measurement.
     pub fn settle(&self) -> Result<(), PlaceError> {
         rustix::fs::syncfs(&self.marker)
-            .map_err(|error| PlaceError::new(&self.path, FailureReason::Flush(error.into())))
+            .map_err(|error| PlaceError::new(&self.path, WorkDirFailure::Flush(error.into())))
     }
 
     /// Fails if the file system has less than `bytes` available. `lower` is the flag, if any, that
@@ -190,7 +190,7 @@ impl Place {
         let available = self.available()?;
         // Some file systems, such as ramfs and many FUSE ones, report no size.
         if available < bytes && fstatvfs(&self.marker).is_ok_and(|stat| stat.f_blocks > 0) {
-            let reason = FailureReason::NoSpace { needed: bytes, available, flag_to_lower };
+            let reason = WorkDirFailure::NoSpace { needed: bytes, available, flag_to_lower };
             return Err(PlaceError::new(&self.path, reason));
         }
         Ok(())
@@ -199,7 +199,7 @@ impl Place {
     /// Bytes that the file system has available.
     pub fn available(&self) -> Result<u64, PlaceError> {
         let stat = fstatvfs(&self.marker)
-            .map_err(|error| PlaceError::new(&self.path, FailureReason::Read(error.into())))?;
+            .map_err(|error| PlaceError::new(&self.path, WorkDirFailure::Read(error.into())))?;
         Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
     }
 
@@ -241,7 +241,7 @@ fn remove_run_dirs_and_marker(path: &Path) -> io::Result<()> {
 }
 
 fn lock_and_mark(path: PathBuf, created_directory: bool, keep: bool) -> Result<Place, PlaceError> {
-    let failed = |source| PlaceError::new(&path, FailureReason::Create(source));
+    let failed = |source| PlaceError::new(&path, WorkDirFailure::Create(source));
     let mut marker = File::options()
         .read(true)
         .append(true)
@@ -250,10 +250,10 @@ fn lock_and_mark(path: PathBuf, created_directory: bool, keep: bool) -> Result<P
         .map_err(failed)?;
     match flock(&marker, FlockOperation::NonBlockingLockExclusive) {
         Err(rustix::io::Errno::WOULDBLOCK) => {
-            return Err(PlaceError::new(&path, FailureReason::InUse));
+            return Err(PlaceError::new(&path, WorkDirFailure::InUse));
         }
         locked => {
-            locked.map_err(|error| PlaceError::new(&path, FailureReason::Create(error.into())))?
+            locked.map_err(|error| PlaceError::new(&path, WorkDirFailure::Create(error.into())))?
         }
     }
     if marker.metadata().map_err(failed)?.len() == 0 {
@@ -307,11 +307,11 @@ fn read_marker(dir: &Path) -> Option<MarkerState> {
 #[derive(Debug)]
 pub struct PlaceError {
     path: PathBuf,
-    reason: FailureReason,
+    reason: WorkDirFailure,
 }
 
 #[derive(Debug)]
-enum FailureReason {
+enum WorkDirFailure {
     NotEmptyAndUnmarked { leftovers: Vec<String> },
     MarkerMissing,
     InUse,
@@ -323,7 +323,7 @@ enum FailureReason {
 }
 
 impl PlaceError {
-    fn new(path: &Path, reason: FailureReason) -> PlaceError {
+    fn new(path: &Path, reason: WorkDirFailure) -> PlaceError {
         PlaceError { path: path.to_owned(), reason }
     }
 }
@@ -332,7 +332,7 @@ impl fmt::Display for PlaceError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let path = self.path.display();
         match &self.reason {
-            FailureReason::NotEmptyAndUnmarked { leftovers } => {
+            WorkDirFailure::NotEmptyAndUnmarked { leftovers } => {
                 write!(
                     f,
                     "{path} is not empty and not a corelog-bench directory (no {MARKER} file); use \
@@ -340,23 +340,23 @@ impl fmt::Display for PlaceError {
                 )?;
                 leftovers.iter().try_for_each(|notice| write!(f, " ({notice})"))
             }
-            FailureReason::MarkerMissing => write!(
+            WorkDirFailure::MarkerMissing => write!(
                 f,
                 "{path} is not a corelog-bench directory (no {MARKER} file); pass the --dir of a \
                  run with --keep"
             ),
-            FailureReason::InUse => write!(
+            WorkDirFailure::InUse => write!(
                 f,
                 "{path} is in use by another corelog-bench; wait for it to finish or use another \
                  --dir"
             ),
-            FailureReason::Create(source) => write!(f, "cannot create {path}: {source}"),
-            FailureReason::Read(source) => write!(f, "cannot read {path}: {source}"),
-            FailureReason::CleanUp(source) => write!(f, "cannot clean up {path}: {source}"),
-            FailureReason::Flush(source) => {
+            WorkDirFailure::Create(source) => write!(f, "cannot create {path}: {source}"),
+            WorkDirFailure::Read(source) => write!(f, "cannot read {path}: {source}"),
+            WorkDirFailure::CleanUp(source) => write!(f, "cannot clean up {path}: {source}"),
+            WorkDirFailure::Flush(source) => {
                 write!(f, "cannot flush the file system of {path}: {source}")
             }
-            FailureReason::NoSpace { needed, available, flag_to_lower } => write!(
+            WorkDirFailure::NoSpace { needed, available, flag_to_lower } => write!(
                 f,
                 "at least {} needed in {path} but only {} available; {}use another --dir",
                 crate::size::format_bytes(*needed),
@@ -370,14 +370,14 @@ impl fmt::Display for PlaceError {
 impl std::error::Error for PlaceError {
     fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
         match &self.reason {
-            FailureReason::Create(source)
-            | FailureReason::Read(source)
-            | FailureReason::CleanUp(source)
-            | FailureReason::Flush(source) => Some(source),
-            FailureReason::NotEmptyAndUnmarked { .. }
-            | FailureReason::MarkerMissing
-            | FailureReason::InUse
-            | FailureReason::NoSpace { .. } => None,
+            WorkDirFailure::Create(source)
+            | WorkDirFailure::Read(source)
+            | WorkDirFailure::CleanUp(source)
+            | WorkDirFailure::Flush(source) => Some(source),
+            WorkDirFailure::NotEmptyAndUnmarked { .. }
+            | WorkDirFailure::MarkerMissing
+            | WorkDirFailure::InUse
+            | WorkDirFailure::NoSpace { .. } => None,
         }
     }
 }
@@ -427,7 +427,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn an_empty_directory_is_left_empty() {
+    fn an_existing_empty_directory_is_left_empty_after_the_run() {
         let path = empty_dir("place-empty");
         let work_dir = Place::take(Some(&path), false).unwrap();
         create_run_files(&work_dir);
@@ -450,7 +450,7 @@ pub(crate) mod tests {
         fs::write(path.join(MARKER), "mine").unwrap();
         assert!(matches!(
             Place::take(Some(&path), false).unwrap_err().reason,
-            FailureReason::NotEmptyAndUnmarked { .. }
+            WorkDirFailure::NotEmptyAndUnmarked { .. }
         ));
         assert_eq!(fs::read_to_string(path.join(MARKER)).unwrap(), "mine");
     }
@@ -461,7 +461,7 @@ pub(crate) mod tests {
         fs::write(&path, "x").unwrap();
         assert!(matches!(
             Place::take(Some(&path), false).unwrap_err().reason,
-            FailureReason::Read(_)
+            WorkDirFailure::Read(_)
         ));
     }
 
@@ -503,7 +503,7 @@ pub(crate) mod tests {
         let work_dir = Place::take(Some(&path), false).unwrap();
         assert!(matches!(
             Place::take(Some(&path), false).unwrap_err().reason,
-            FailureReason::InUse
+            WorkDirFailure::InUse
         ));
         drop(work_dir);
         Place::take(Some(&path), false).unwrap();

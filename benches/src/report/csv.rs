@@ -13,24 +13,24 @@ impl Report<'_> {
     /// Writes all rows, in the order in which the phases ran.
     pub(crate) fn write_csv(&self, out: &mut dyn Write) -> io::Result<()> {
         writeln!(out, "{HEADER}")?;
-        let rounds = self.outcome.phases.iter().flat_map(|phase| {
+        let rounds = self.results.phases.iter().flat_map(|phase| {
             phase.rounds.iter().enumerate().map(move |(number, round)| (phase.name, number, round))
         });
         let mut rounds: Vec<_> = rounds.collect();
         rounds.sort_by_key(|(_, _, round)| round.started_after);
         for (name, number, round) in rounds {
-            for (begin, length, slot) in round.series.intervals(round.elapsed) {
+            for (begin, length, totals) in round.series.intervals(round.elapsed) {
                 let seconds = length.as_secs_f64();
                 writeln!(
                     out,
                     "{name},{number},{:.6},{seconds:.6},{},{},{},{:.3},{:.3},{:.3}",
                     (round.started_after + begin).as_secs_f64(),
-                    slot.bytes,
-                    slot.messages,
-                    slot.operations,
-                    mb_per_s(slot.bytes, length),
-                    slot.messages as f64 / seconds,
-                    slot.operations as f64 / seconds,
+                    totals.bytes,
+                    totals.messages,
+                    totals.operations,
+                    mb_per_s(totals.bytes, length),
+                    totals.messages as f64 / seconds,
+                    totals.operations as f64 / seconds,
                 )?;
             }
         }

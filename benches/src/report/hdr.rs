@@ -19,7 +19,7 @@ use super::Report;
 use crate::run::RunEndReason;
 
 /// Converts an interval's maximum from nanoseconds to milliseconds.
-const MAX_DIVISOR: f64 = 1e6;
+const NANOS_PER_MILLI: f64 = 1e6;
 
 /// One line of the log: a histogram with its tag and time range.
 struct Interval {
@@ -33,7 +33,7 @@ impl Report<'_> {
     /// Writes the whole log.
     pub(crate) fn write_hdr(&self, out: &mut dyn Write) -> io::Result<()> {
         let mut intervals = Vec::new();
-        for phase in &self.outcome.phases {
+        for phase in &self.results.phases {
             for round in &phase.rounds {
                 let seconds = round.latency_by_second.histograms(round.elapsed).into_iter();
                 intervals.extend(seconds.map(|(begin, elapsed, histogram_ns)| Interval {
@@ -52,7 +52,7 @@ impl Report<'_> {
         }
         intervals.sort_by_key(|interval| interval.start);
         write_interval_log(out, self.started, &intervals)?;
-        if self.outcome.end_reason == RunEndReason::Interrupted {
+        if self.results.end_reason == RunEndReason::Interrupted {
             writeln!(out, "#corelog-bench: the run was interrupted, so this log is partial")?;
         }
         Ok(())
@@ -62,7 +62,7 @@ impl Report<'_> {
 fn write_interval_log(
     mut out: &mut dyn Write,
     started: SystemTime,
-    all: &[Interval],
+    intervals: &[Interval],
 ) -> io::Result<()> {
     let mut serializer = V2DeflateSerializer::new();
     let mut log: IntervalLogWriter<'_, '_, _, _> = IntervalLogWriterBuilder::new()
@@ -70,9 +70,9 @@ fn write_interval_log(
         .add_comment("corelog-bench: values in nanoseconds, Interval_Max in milliseconds")
         .with_start_time(started)
         .with_base_time(started)
-        .with_max_value_divisor(MAX_DIVISOR)
+        .with_max_value_divisor(NANOS_PER_MILLI)
         .begin_log_with(&mut out, &mut serializer)?;
-    for Interval { tag, start, elapsed, histogram_ns } in all {
+    for Interval { tag, start, elapsed, histogram_ns } in intervals {
         let tag = Tag::new(tag).expect("names of phases have neither commas nor spaces");
         log.write_histogram(histogram_ns, *start, *elapsed, Some(tag)).map_err(
             |error| match error {

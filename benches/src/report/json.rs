@@ -15,34 +15,34 @@ use crate::usage::ResourceUsage;
 
 impl Report<'_> {
     /// Returns the JSON keys that describe the run's machine, settings and warnings.
-    pub(crate) fn conditions_json(&self) -> Map<String, Value> {
-        let Report { settings, machine, outcome, started, .. } = self;
+    pub(crate) fn metadata_json(&self) -> Map<String, Value> {
+        let Report { settings, machine, results, started, .. } = self;
         let mut json = Map::new();
         let mut put = |key: &str, value: Value| json.insert(key.to_owned(), value);
         put("schema", json!(SCHEMA_VERSION));
         put("program", program_json());
         put("machine", machine.to_json());
-        put("settings", settings.to_json(outcome.batch_bytes));
+        put("settings", settings.to_json(results.batch_bytes));
         let since = started.duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO);
         put("started_unix_s", json!(since.as_secs_f64()));
-        put("ended", json!(end_reason_name(outcome.end_reason)));
-        put("notes", json!(outcome.notes));
+        put("ended", json!(end_reason_name(results.end_reason)));
+        put("notes", json!(results.notes));
         put("doubts", json!(self.validity_warnings()));
         json
     }
 
     /// Returns the complete JSON report.
     pub(crate) fn to_json(&self) -> Value {
-        let (outcome, mut json) = (self.outcome, self.conditions_json());
+        let (results, mut json) = (self.results, self.metadata_json());
         let mut put = |key: &str, value: Value| json.insert(key.to_owned(), value);
-        let names: Vec<_> = outcome.phases.iter().map(|phase| phase.name).collect();
+        let names: Vec<_> = results.phases.iter().map(|phase| phase.name).collect();
         put("phases", json!(names));
         // Scripts rely on these three keys, so they are present even if the workload lacks the
         // phases.
         for name in ["append", "poll", "durable"] {
             put(name, Value::Null);
         }
-        for phase in outcome.phases.iter().filter(|phase| !phase.rounds.is_empty()) {
+        for phase in results.phases.iter().filter(|phase| !phase.rounds.is_empty()) {
             let mut json = phase_json(phase);
             json["limit"] = self.utilisation(phase).to_json();
             put(phase.name, json);
@@ -51,22 +51,22 @@ impl Report<'_> {
         put("ratio", self.per_phase_json(|phase| json!(phase.ratio())));
         put(
             "ratio_interval_95",
-            self.per_phase_json(|phase| interval_json(phase.ratio_interval())),
+            self.per_phase_json(|phase| confidence_interval_json(phase.ratio_interval())),
         );
-        let rounds = 0..outcome.rounds as usize;
+        let rounds = 0..results.rounds as usize;
         put("rounds", rounds.map(|number| self.round_overview_json(number)).collect());
         with_summaries(Value::Object(json))
     }
 
     /// Returns an object with the value of `of` for each phase. The key of the durable phase is
     /// `durable_p50`.
-    fn per_phase_json(&self, of: impl Fn(&Phase) -> Value) -> Value {
+    fn per_phase_json(&self, value_of: impl Fn(&Phase) -> Value) -> Value {
         let mut values = Map::new();
         for name in ["append", "poll", "durable"] {
             values.insert(ratio_key(name), Value::Null);
         }
-        for phase in &self.outcome.phases {
-            values.insert(ratio_key(phase.name), of(phase));
+        for phase in &self.results.phases {
+            values.insert(ratio_key(phase.name), value_of(phase));
         }
         Value::Object(values)
     }
@@ -80,11 +80,11 @@ impl Report<'_> {
             ("durable", "durable_p50_us", "ceiling_sync_write_p50_us"),
         ];
         let mut pairs = Map::new();
-        for (name, engine_key, ceiling_key) in keys {
+        for (name, engine_key, baseline_key) in keys {
             let round = self.phase(name).and_then(|phase| phase.rounds.get(number));
             pairs.insert(engine_key.to_owned(), json!(round.map(|round| round.engine_value)));
             pairs.insert(
-                ceiling_key.to_owned(),
+                baseline_key.to_owned(),
                 json!(round.and_then(|round| round.baseline_value)),
             );
         }
@@ -92,14 +92,14 @@ impl Report<'_> {
     }
 
     fn baseline_json(&self) -> Value {
-        let (settings, outcome) = (self.settings, self.outcome);
-        let figure = |name| self.phase(name).and_then(Phase::baseline_median);
-        let (method, synced) = outcome.synced_write_latencies.best();
+        let (settings, results) = (self.settings, self.results);
+        let baseline_median = |name| self.phase(name).and_then(Phase::baseline_median);
+        let (method, synced) = results.synced_write_latencies.best();
         let has_synced = synced.count() > 0;
         json!({
-            "write_mb_per_s": figure("append"),
-            "read_mb_per_s": figure("poll"),
-            "sync_write_p50_us": figure("durable"),
+            "write_mb_per_s": baseline_median("append"),
+            "read_mb_per_s": baseline_median("poll"),
+            "sync_write_p50_us": baseline_median("durable"),
             "sync_write_latency_us": has_synced.then(|| percentiles(synced)),
             "sync_write_percentiles_us": has_synced.then(|| curve_points(synced)),
             "sync_write_method": has_synced.then(|| method.name()),
@@ -107,10 +107,10 @@ impl Report<'_> {
             "block_bytes": settings.baseline_shape.block,
             "depth": settings.baseline_shape.depth,
             "rings": settings.baseline_shape.rings,
-            "matched_files": outcome.matched_files,
-            "read_iops": outcome.iops.map(|iops| iops.read),
-            "write_iops": outcome.iops.map(|iops| iops.write),
-            "granted": outcome.granted_features.map(granted_json),
+            "matched_files": results.matched_files,
+            "read_iops": results.iops.map(|iops| iops.read),
+            "write_iops": results.iops.map(|iops| iops.write),
+            "granted": results.granted_features.map(granted_json),
         })
     }
 }
@@ -130,8 +130,8 @@ pub(super) fn ratio_key(phase: &str) -> String {
 }
 
 /// Returns the median of `of` over the phase's rounds.
-fn median_over_rounds(phase: &Phase, of: impl Fn(&PhaseRound) -> f64) -> Option<f64> {
-    median(&phase.rounds.iter().map(of).collect::<Vec<_>>())
+fn median_over_rounds(phase: &Phase, value_of: impl Fn(&PhaseRound) -> f64) -> Option<f64> {
+    median(&phase.rounds.iter().map(value_of).collect::<Vec<_>>())
 }
 
 fn phase_json(phase: &Phase) -> Value {
@@ -181,7 +181,7 @@ fn phase_json(phase: &Phase) -> Value {
 
 fn equal_syncs_json(phase: &Phase) -> Option<Value> {
     let mut json = json!(phase.equal_syncs()?);
-    json["ratio_interval_95"] = interval_json(phase.equal_syncs_interval());
+    json["ratio_interval_95"] = confidence_interval_json(phase.equal_syncs_interval());
     Some(json)
 }
 
@@ -236,13 +236,13 @@ fn series_json(series: &ThroughputSeries, elapsed: Duration) -> Value {
     })
 }
 
-fn interval_json(interval: Option<(f64, f64)>) -> Value {
+fn confidence_interval_json(interval: Option<(f64, f64)>) -> Value {
     interval.map_or(Value::Null, |(low, high)| json!([low, high]))
 }
 
 /// Returns the value of the JSON key `ended`.
-pub(crate) fn end_reason_name(ended: RunEndReason) -> &'static str {
-    match ended {
+pub(crate) fn end_reason_name(reason: RunEndReason) -> &'static str {
+    match reason {
         RunEndReason::Complete => "complete",
         RunEndReason::TimeLimit => "time_limit",
         RunEndReason::Interrupted => "interrupted",

@@ -9,10 +9,10 @@ mod curve;
 pub(crate) mod hdr;
 pub(crate) mod html;
 mod json;
-mod limit;
 pub(crate) mod schema;
 mod summary;
 mod text;
+mod utilisation;
 mod validity;
 pub(crate) mod warnings;
 
@@ -36,7 +36,7 @@ pub(crate) const SCHEMA_VERSION: u32 = 1;
 pub(crate) struct Report<'a> {
     pub(crate) settings: &'a Settings,
     pub(crate) machine: &'a Machine,
-    pub(crate) outcome: &'a RunResults,
+    pub(crate) results: &'a RunResults,
     /// The wall-clock time at which the run started.
     pub(crate) started: SystemTime,
     /// The percentiles that the text report shows. The file formats use a fixed set.
@@ -45,7 +45,7 @@ pub(crate) struct Report<'a> {
 
 impl Report<'_> {
     fn phase(&self, name: &str) -> Option<&Phase> {
-        self.outcome.phase(name)
+        self.results.phase(name)
     }
 }
 

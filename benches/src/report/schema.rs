@@ -128,10 +128,10 @@ mod tests {
             &live,
             &mut |_, _, _| {},
         );
-        let outcome = ran.unwrap();
+        let results = ran.unwrap();
         let started = SystemTime::now();
         let percentiles = Percentiles::default();
-        Report { settings: &settings, machine: &machine, outcome: &outcome, started, percentiles }
+        Report { settings: &settings, machine: &machine, results: &results, started, percentiles }
             .to_json()
     }
 

@@ -15,7 +15,7 @@ use crate::ceiling::{Granted, Iops, Pages, Synced};
 use crate::latency::Latency;
 use crate::results::{EqualSyncBaseline, Pacing, PhaseRound, ThroughputSeries};
 use crate::run::RunEndReason;
-use crate::stats::seconds::PerSecondLatencies;
+use crate::stats::per_second::PerSecondLatencies;
 use crate::usage::ResourceUsage;
 
 /// Returns a histogram with one sample for each millisecond from 1 to 1000.
@@ -29,7 +29,7 @@ fn sample_latency() -> Latency {
 /// divided evenly among them.
 fn add_sample_rounds(phase: &mut Phase, bytes: u64, messages: u64, pairs: [(f64, f64); 3]) {
     let start = Instant::now();
-    for (number, (engine_value, ceiling)) in pairs.into_iter().enumerate() {
+    for (number, (engine_value, baseline)) in pairs.into_iter().enumerate() {
         let mut series = ThroughputSeries::new(start);
         // Record in the first and third of the three intervals. The third is shortened by the end
         // of the round.
@@ -52,8 +52,8 @@ fn add_sample_rounds(phase: &mut Phase, bytes: u64, messages: u64, pairs: [(f64,
             latency_by_second,
             usage: ResourceUsage::sample(bytes / 2),
             engine_value,
-            baseline_value: Some(ceiling),
-            matched_mb_per_s: (phase.name != "durable").then_some(ceiling * 0.9375),
+            baseline_value: Some(baseline),
+            matched_mb_per_s: (phase.name != "durable").then_some(baseline * 0.9375),
             synced_mb_per_s: (phase.name == "append").then_some((450.0, 600.0)),
             equal_syncs: None,
         });
@@ -64,20 +64,20 @@ fn sample_results() -> RunResults {
     let mut phases = Settings::sample().phases(None);
     // The median ratio of `append` and `poll` is in the second round, and that of `durable` in the
     // third.
-    let ring = |figures: [f64; 3], ceiling| figures.map(|figure| (figure, ceiling));
+    let with_baseline = |values: [f64; 3], baseline| values.map(|value| (value, baseline));
     add_sample_rounds(
         &mut phases[0],
         3_000_000_000,
         3_000_000,
-        ring([1900.0, 1800.0, 1700.0], 2000.0),
+        with_baseline([1900.0, 1800.0, 1700.0], 2000.0),
     );
     add_sample_rounds(
         &mut phases[1],
         3_001_500_000,
         3_001_500,
-        ring([800.0, 900.0, 950.0], 1000.0),
+        with_baseline([800.0, 900.0, 950.0], 1000.0),
     );
-    add_sample_rounds(&mut phases[2], 480_000, 900, ring([150.0, 130.0, 140.0], 100.0));
+    add_sample_rounds(&mut phases[2], 480_000, 900, with_baseline([150.0, 130.0, 140.0], 100.0));
     let mut synced_write_latencies = Synced::default();
     synced_write_latencies.dsync.record(Duration::from_micros(100));
     synced_write_latencies.linked.record(Duration::from_micros(130));
@@ -98,19 +98,19 @@ fn sample_results() -> RunResults {
     }
 }
 
-fn with_report<T>(outcome: &RunResults, inspect: impl FnOnce(&Report<'_>) -> T) -> T {
+fn with_report<T>(results: &RunResults, inspect: impl FnOnce(&Report<'_>) -> T) -> T {
     let (settings, machine) = (Settings::sample(), Machine::default());
     let started = UNIX_EPOCH + Duration::from_millis(1_796_035_699_500);
     let percentiles = Percentiles::default();
-    inspect(&Report { settings: &settings, machine: &machine, outcome, started, percentiles })
+    inspect(&Report { settings: &settings, machine: &machine, results, started, percentiles })
 }
 
 fn render_to_string(
-    outcome: &RunResults,
+    results: &RunResults,
     render: impl FnOnce(&Report<'_>, &mut Vec<u8>) -> io::Result<()>,
 ) -> String {
     let mut text = Vec::new();
-    with_report(outcome, |report| render(report, &mut text)).unwrap();
+    with_report(results, |report| render(report, &mut text)).unwrap();
     String::from_utf8(text).unwrap()
 }
 
@@ -167,8 +167,8 @@ fn parse_hdr_log(text: &str) -> Vec<(String, Duration, Duration, Histogram<u64>)
 
 #[test]
 fn the_histogram_log_is_readable_by_the_hdrhistogram_parser() {
-    let mut outcome = sample_results();
-    let round = &mut outcome.phases[0].rounds[1];
+    let mut results = sample_results();
+    let round = &mut results.phases[0].rounds[1];
     // A round of 2.5 s that is slow in its last half second.
     let start = Instant::now();
     let at = |ms| start + Duration::from_millis(ms);
@@ -176,7 +176,7 @@ fn the_histogram_log_is_readable_by_the_hdrhistogram_parser() {
     round.latency_by_second = PerSecondLatencies::new(start);
     round.latency_by_second.record(at(100), Duration::from_millis(7));
     round.latency_by_second.record(at(2400), Duration::from_millis(900));
-    let text = render_to_string(&outcome, |report, out| report.write_hdr(out));
+    let text = render_to_string(&results, |report, out| report.write_hdr(out));
     let head: Vec<&str> = text.lines().take_while(|line| line.starts_with('#')).collect();
     assert_eq!(
         head,
@@ -212,8 +212,8 @@ fn the_histogram_log_is_readable_by_the_hdrhistogram_parser() {
 
 #[test]
 fn an_open_loop_reports_response_time_as_latency_alongside_service_time() {
-    let mut outcome = sample_results();
-    let phase = &mut outcome.phases[0];
+    let mut results = sample_results();
+    let phase = &mut results.phases[0];
     phase.pacing = crate::results::Pacing::OpenLoop { operations_per_s: 1000.0 };
     // The load generator stalled for a second, so every operation started late.
     for round in &mut phase.rounds {
@@ -221,7 +221,7 @@ fn an_open_loop_reports_response_time_as_latency_alongside_service_time() {
         (1..=1000).for_each(|ms| late.record(Duration::from_millis(1000 + ms)));
         round.response_time = Some(late);
     }
-    let json = with_report(&outcome, |report| report.to_json());
+    let json = with_report(&results, |report| report.to_json());
     assert_eq!(
         (&json["append"]["loop"], &json["poll"]["loop"]),
         (&json!("open"), &json!("closed"))
@@ -233,22 +233,22 @@ fn an_open_loop_reports_response_time_as_latency_alongside_service_time() {
     assert!(json["poll"]["response_latency_us"].is_null());
 
     let tags: Vec<String> =
-        parse_hdr_log(&render_to_string(&outcome, |report, out| report.write_hdr(out)))
+        parse_hdr_log(&render_to_string(&results, |report, out| report.write_hdr(out)))
             .into_iter()
             .map(|(tag, ..)| tag)
             .collect();
     assert_eq!(tags[..4], ["append", "append.service", "poll", "durable"]);
-    let text = render_to_string(&outcome, |report, out| report.print(out));
+    let text = render_to_string(&results, |report, out| report.print(out));
     assert!(text.contains("from its intended start") && text.contains("real start"), "{text}");
 }
 
 #[test]
 fn a_round_shorter_than_50_ms_causes_a_warning() {
     let text_with_round_of_ms = |ms| {
-        let mut outcome = sample_results();
-        outcome.phases[1].rounds[2].elapsed = Duration::from_millis(ms);
-        let text = render_to_string(&outcome, |report, out| report.print(out));
-        let json = with_report(&outcome, |report| report.to_json());
+        let mut results = sample_results();
+        results.phases[1].rounds[2].elapsed = Duration::from_millis(ms);
+        let text = render_to_string(&results, |report, out| report.print(out));
+        let json = with_report(&results, |report| report.to_json());
         assert_eq!(json["doubts"].as_array().unwrap().len(), text.matches("too short").count());
         text
     };
@@ -259,15 +259,15 @@ fn a_round_shorter_than_50_ms_causes_a_warning() {
 
 #[test]
 fn the_short_round_warning_names_the_setting_that_limited_the_round() {
-    let mut outcome = sample_results();
-    outcome.phases[1].rounds[2].elapsed = Duration::from_millis(49);
+    let mut results = sample_results();
+    results.phases[1].rounds[2].elapsed = Duration::from_millis(49);
     for (duration, advice) in [
         (None, "Raise --total."),
         (Some(Duration::from_millis(1)), "Raise --duration."),
         (Some(Duration::from_secs(60)), "Raise the free space."),
     ] {
         let settings = Settings { duration, ..Settings::sample() };
-        let warnings = with_report(&outcome, |report| {
+        let warnings = with_report(&results, |report| {
             let percentiles = Percentiles::default();
             Report { settings: &settings, percentiles, ..*report }.validity_warnings()
         });
@@ -277,13 +277,13 @@ fn the_short_round_warning_names_the_setting_that_limited_the_round() {
 
 #[test]
 fn a_baseline_that_varies_between_rounds_causes_a_warning() {
-    let warnings = |ceilings: [f64; 5]| {
-        let mut outcome = sample_results();
-        let sample = outcome.phases[1].rounds[0].clone();
-        outcome.phases[1].rounds = ceilings
-            .map(|ceiling| PhaseRound { baseline_value: Some(ceiling), ..sample.clone() })
+    let warnings = |baselines: [f64; 5]| {
+        let mut results = sample_results();
+        let sample = results.phases[1].rounds[0].clone();
+        results.phases[1].rounds = baselines
+            .map(|baseline| PhaseRound { baseline_value: Some(baseline), ..sample.clone() })
             .into();
-        with_report(&outcome, |report| report.validity_warnings())
+        with_report(&results, |report| report.validity_warnings())
     };
     let swung = warnings([1000.0, 500.0, 1500.0, 1000.0, 400.0]);
     assert!(swung.len() == 1 && swung[0].contains("baseline of poll varied by 50 %"), "{swung:?}");
@@ -294,9 +294,9 @@ fn a_baseline_that_varies_between_rounds_causes_a_warning() {
 #[test]
 fn throughput_that_drifts_during_a_round_causes_a_warning() {
     let paced = |pacing, mb_per_s: [u64; 3], seconds: u64| {
-        let mut outcome = sample_results();
-        outcome.phases[0].pacing = pacing;
-        let round = &mut outcome.phases[0].rounds[1];
+        let mut results = sample_results();
+        results.phases[0].pacing = pacing;
+        let round = &mut results.phases[0].rounds[1];
         let start = Instant::now();
         let mut series = ThroughputSeries::new(start);
         for interval in 0..seconds * 10 {
@@ -304,7 +304,7 @@ fn throughput_that_drifts_during_a_round_causes_a_warning() {
             series.record(start + Duration::from_millis(interval * 100), rate * 100_000, 1);
         }
         (round.elapsed, round.series) = (Duration::from_secs(seconds), series);
-        with_report(&outcome, |report| report.validity_warnings())
+        with_report(&results, |report| report.validity_warnings())
     };
     let warnings =
         |mb_per_s, seconds| paced(Pacing::ClosedLoop { outstanding: 1 }, mb_per_s, seconds);
@@ -322,9 +322,9 @@ fn throughput_that_drifts_during_a_round_causes_a_warning() {
 fn falling_behind_the_schedule_causes_a_warning() {
     // 1000 acknowledgements in 750 ms are 1333 per second.
     let warnings = |operations_per_s| {
-        let mut outcome = sample_results();
-        outcome.phases[0].pacing = Pacing::OpenLoop { operations_per_s };
-        with_report(&outcome, |report| report.validity_warnings())
+        let mut results = sample_results();
+        results.phases[0].pacing = Pacing::OpenLoop { operations_per_s };
+        with_report(&results, |report| report.validity_warnings())
     };
     assert!(warnings(1400.0).is_empty());
     let behind = warnings(3000.0);
@@ -337,8 +337,8 @@ fn falling_behind_the_schedule_causes_a_warning() {
 #[test]
 fn durable_appends_without_a_device_flush_cause_a_warning() {
     let warnings = |write_cache: Option<&str>, fua, flushes| {
-        let mut outcome = sample_results();
-        for round in &mut outcome.phases[2].rounds {
+        let mut results = sample_results();
+        for round in &mut results.phases[2].rounds {
             round.usage = ResourceUsage::sample(1);
             round.usage.device.as_mut().unwrap().flushes = flushes;
         }
@@ -350,7 +350,7 @@ fn durable_appends_without_a_device_flush_cause_a_warning() {
         let machine = Machine { device: Some(device), ..Machine::default() };
         let (settings, started) = (Settings::sample(), UNIX_EPOCH);
         let percentiles = Percentiles::default();
-        Report { settings: &settings, machine: &machine, outcome: &outcome, started, percentiles }
+        Report { settings: &settings, machine: &machine, results: &results, started, percentiles }
             .validity_warnings()
     };
     let reported = warnings(Some("write back"), Some(0), 0);
@@ -392,10 +392,10 @@ fn the_json_has_the_keys_that_scripts_rely_on() {
 
 #[test]
 fn a_phase_that_did_not_run_is_null_in_the_json() {
-    let mut outcome = sample_results();
-    outcome.phases.pop();
-    outcome.synced_write_latencies = Synced::default();
-    let json = with_report(&outcome, |report| report.to_json());
+    let mut results = sample_results();
+    results.phases.pop();
+    results.synced_write_latencies = Synced::default();
+    let json = with_report(&results, |report| report.to_json());
     for pointer in [
         "/durable",
         "/ratio/durable_p50",
@@ -411,7 +411,7 @@ fn a_phase_that_did_not_run_is_null_in_the_json() {
 
 #[test]
 fn a_run_without_a_complete_round_reports_null_results() {
-    let outcome = RunResults {
+    let results = RunResults {
         phases: Settings::sample().phases(None),
         synced_write_latencies: Synced::default(),
         granted_features: None,
@@ -422,7 +422,7 @@ fn a_run_without_a_complete_round_reports_null_results() {
         end_reason: RunEndReason::Interrupted,
         notes: Vec::new(),
     };
-    let json = with_report(&outcome, |report| report.to_json());
+    let json = with_report(&results, |report| report.to_json());
     assert_eq!(json["ratio"], json!({ "append": null, "poll": null, "durable_p50": null }));
     for pointer in ["/append", "/poll", "/durable", "/ceiling/write_mb_per_s"] {
         assert_eq!(json.pointer(pointer), Some(&Value::Null), "{pointer}");
@@ -452,7 +452,7 @@ fn json_numbers_are_non_negative_and_time_keys_include_a_unit() {
 }
 
 #[test]
-fn the_saturated_resource_is_reported_as_the_limit() {
+fn the_saturated_resource_is_reported_as_the_bottleneck() {
     // Rounds of 1.5 s on a disk that can do 360 writes and 2,000 MB per second.
     for (writes, mb, thread_ms, elapsed_ms, expected) in [
         (500, 100, 100, 1500, "iops"),
@@ -461,25 +461,25 @@ fn the_saturated_resource_is_reported_as_the_limit() {
         (10, 100, 100, 1500, "unknown"),
         (500, 100, 100, 10, "unknown"),
     ] {
-        let mut outcome = sample_results();
-        for round in &mut outcome.phases[0].rounds {
+        let mut results = sample_results();
+        for round in &mut results.phases[0].rounds {
             round.elapsed = Duration::from_millis(elapsed_ms);
             round.usage = ResourceUsage::sample(mb * 1_000_000);
             round.usage.device.as_mut().unwrap().writes = writes;
             round.usage.busiest_thread = Some(Duration::from_millis(thread_ms));
         }
-        let limit = &with_report(&outcome, |report| report.to_json())["append"]["limit"];
+        let limit = &with_report(&results, |report| report.to_json())["append"]["limit"];
         assert_eq!(limit["resource"], expected, "{limit}");
-        outcome.phases[0].pacing = Pacing::ClosedLoop { outstanding: 1 };
-        let lone = &with_report(&outcome, |report| report.to_json())["append"]["limit"];
+        results.phases[0].pacing = Pacing::ClosedLoop { outstanding: 1 };
+        let lone = &with_report(&results, |report| report.to_json())["append"]["limit"];
         assert_eq!(lone["resource"], expected.replace("cpu", "unknown"), "{lone}");
     }
 }
 
 #[test]
 fn a_busy_machine_causes_a_warning() {
-    let warnings = |cpu_share| {
-        let load = Some(crate::machine::Load { cpu_share, average: 15.0 });
+    let warnings = |cpu_utilisation| {
+        let load = Some(crate::machine::Load { cpu_utilisation, load_average: 15.0 });
         let machine = &Machine { load, ..Machine::default() };
         let percentiles = Percentiles::default();
         with_report(&sample_results(), |report| {
@@ -492,30 +492,30 @@ fn a_busy_machine_causes_a_warning() {
 
 #[test]
 fn a_printed_percentage_is_the_quotient_of_the_printed_rates() {
-    let mut outcome = sample_results();
+    let mut results = sample_results();
     // The median of the ratios is 50 %.
     let pairs = [(300.0, 600.0), (713.0, 1470.0), (900.0, 739.0)];
-    for (round, (engine, baseline)) in outcome.phases[0].rounds.iter_mut().zip(pairs) {
+    for (round, (engine, baseline)) in results.phases[0].rounds.iter_mut().zip(pairs) {
         (round.engine_value, round.baseline_value, round.matched_mb_per_s) =
             (engine, Some(baseline), Some(baseline));
     }
-    let text = render_to_string(&outcome, |report, out| report.print(out));
+    let text = render_to_string(&results, |report, out| report.print(out));
     assert!(text.contains("713 MB/s, 96.5 % of raw (sequential write: 739 MB/s)"), "{text}");
     assert!(text.contains("96.5 % of matched (739 MB/s)"), "{text}");
-    assert_eq!(with_report(&outcome, |report| report.to_json())["ratio"]["append"], 0.5);
+    assert_eq!(with_report(&results, |report| report.to_json())["ratio"]["append"], 0.5);
 }
 
 /// Returns the text report and the HTML page, with non-breaking spaces replaced by ordinary ones.
-fn text_and_page(report: &Report<'_>) -> [String; 2] {
+fn render_text_and_html(report: &Report<'_>) -> [String; 2] {
     let mut text = Vec::new();
     report.print(&mut text).unwrap();
     [String::from_utf8(text).unwrap(), html::page(&report.to_json()).replace('\u{a0}', " ")]
 }
 
 #[test]
-fn the_page_shows_the_synced_rate_first_and_labels_the_burst_rate() {
-    let mut outcome = sample_results();
-    let [_, page] = with_report(&outcome, text_and_page);
+fn the_html_page_shows_the_synced_rate_first_and_labels_the_burst_rate() {
+    let mut results = sample_results();
+    let [_, page] = with_report(&results, render_text_and_html);
     for words in [
         "450 <small>MB/s with the final sync",
         "75 % of raw speed with its sync (600 MB/s)",
@@ -524,8 +524,8 @@ fn the_page_shows_the_synced_rate_first_and_labels_the_burst_rate() {
     ] {
         assert!(page.contains(words), "{words}");
     }
-    outcome.phases[0].rounds.iter_mut().for_each(|round| round.synced_mb_per_s = None);
-    let [text, page] = with_report(&outcome, text_and_page);
+    results.phases[0].rounds.iter_mut().for_each(|round| round.synced_mb_per_s = None);
+    let [text, page] = with_report(&results, render_text_and_html);
     assert!(text.contains("append   burst: 1,800") && page.contains("1,800 <small>MB/s, burst"));
 }
 
@@ -535,8 +535,8 @@ fn reports_state_how_often_the_engine_and_the_baseline_synced() {
         (0, "engine 0 in 6.00 GB, raw 0 in 3.00 GB"),
         (2, "engine 12 in 6.00 GB, raw 6 in 3.00 GB"),
     ] {
-        let mut outcome = sample_results();
-        for round in &mut outcome.phases[0].rounds {
+        let mut results = sample_results();
+        for round in &mut results.phases[0].rounds {
             round.equal_syncs = Some(EqualSyncBaseline {
                 ceiling_mb_per_s: 500.0,
                 ceiling_syncs: syncs,
@@ -546,7 +546,7 @@ fn reports_state_how_often_the_engine_and_the_baseline_synced() {
                 capped: false,
             });
         }
-        for shown in with_report(&outcome, text_and_page) {
+        for shown in with_report(&results, render_text_and_html) {
             assert!(shown.contains(counts), "{shown}");
             assert_eq!(shown.contains("90 % of raw that syncs as often (500 MB/s)"), syncs > 0);
         }
@@ -559,7 +559,7 @@ fn a_missing_ext4_journal_is_reported_only_when_confirmed() {
         let machine = &Machine { ext4_journal, ..Machine::default() };
         let percentiles = Percentiles::default();
         for shown in with_report(&sample_results(), |it| {
-            text_and_page(&Report { machine, percentiles, ..*it })
+            render_text_and_html(&Report { machine, percentiles, ..*it })
         }) {
             assert_eq!(shown.contains("ext4 has no journal"), ext4_journal == Some(false));
         }

@@ -11,24 +11,24 @@ use crate::latency::Latency;
 use crate::results::{Phase, PhaseMetric};
 use crate::run::RunEndReason;
 use crate::size;
-use crate::units::{format_number, percent, quantity, time};
+use crate::units::{format_number, format_percent, format_quantity, format_time};
 use crate::usage::ResourceUsage;
 
 impl Report<'_> {
     /// Writes the text report.
     pub(crate) fn print(&self, out: &mut dyn Write) -> io::Result<()> {
-        let Report { settings, machine, outcome, .. } = self;
+        let Report { settings, machine, results, .. } = self;
         writeln!(out, "{}", machine.summary_line())?;
         writeln!(
             out,
             "{}, runtime {}{}, rounds {}{}",
-            settings.summary_line(outcome.batch_bytes),
+            settings.summary_line(results.batch_bytes),
             settings.runtime,
             settings.journal_heading_suffix(),
-            outcome.rounds,
-            end_reason_suffix(outcome.end_reason),
+            results.rounds,
+            end_reason_suffix(results.end_reason),
         )?;
-        if let Some(granted) = outcome.granted_features {
+        if let Some(granted) = results.granted_features {
             writeln!(
                 out,
                 "raw I/O baseline: rings {}, requests {} x {} each, O_DIRECT, new preallocated \
@@ -40,16 +40,16 @@ impl Report<'_> {
             )?;
             write_fio_hint(out, granted)?;
         }
-        if let Some(files) = outcome.matched_files {
+        if let Some(files) = results.matched_files {
             let work = "every byte copied before a write and checksummed after a read";
             writeln!(out, "matched baseline: files {files}, {work}")?;
         }
         writeln!(out)?;
         let json = self.to_json();
-        for phase in &outcome.phases {
+        for phase in &results.phases {
             self.print_phase(out, phase, &json)?;
         }
-        for note in outcome.notes.iter().chain(&self.validity_warnings()) {
+        for note in results.notes.iter().chain(&self.validity_warnings()) {
             writeln!(out, "\n{note}")?;
         }
         Ok(())
@@ -61,12 +61,12 @@ impl Report<'_> {
         let Some(engine) = summary.engine else {
             return writeln!(out, "{name:<8} not run");
         };
-        let value = |value| quantity(value, phase.metric.unit());
+        let value = |value| format_quantity(value, phase.metric.unit());
         let compared = |share: &BaselineComparison, baseline: &str, method: &str| {
             let interval = share.interval_95.map_or(String::new(), |(low, high)| {
-                format!(", 95 % interval {} to {}", percent(low), percent(high))
+                format!(", 95 % interval {} to {}", format_percent(low), format_percent(high))
             });
-            let (fraction, value) = (percent(share.fraction), value(share.baseline));
+            let (fraction, value) = (format_percent(share.fraction), value(share.baseline));
             format!("{fraction} of {baseline} ({method}{value}){interval}")
         };
         let raw = match &summary.raw {
@@ -107,7 +107,7 @@ impl Report<'_> {
 impl Report<'_> {
     /// Describes a phase's raw I/O baseline. For synced writes, this includes the sync method.
     fn describe_baseline(&self, phase: &Phase) -> String {
-        let (method, synced) = self.outcome.synced_write_latencies.best();
+        let (method, synced) = self.results.synced_write_latencies.best();
         if phase.name == "durable" && synced.count() > 0 {
             return format!("{}, {}", phase.baseline_name, method.name());
         }
@@ -134,34 +134,37 @@ fn print_usage(out: &mut dyn Write, phase: &Phase) -> io::Result<()> {
     let Some(used) = ResourceUsage::merged(phase.rounds.iter().map(|round| &round.usage)) else {
         return Ok(());
     };
-    let mut words = Vec::new();
+    let mut parts = Vec::new();
     if let (Some(percent), Some(cpu)) = (used.cpu_percent(), used.cpu()) {
         let operations = phase.service_time().count().max(1);
         let cost = match used.cpu_s_per_gb(phase.bytes()) {
             Some(per_gb) if phase.metric == PhaseMetric::MbPerS => {
                 format!("{} s/GB", format_number(per_gb))
             }
-            _ => format!("{} per operation", time(cpu.as_secs_f64() * 1e6 / operations as f64)),
+            _ => format!(
+                "{} per operation",
+                format_time(cpu.as_secs_f64() * 1e6 / operations as f64)
+            ),
         };
-        words.push(format!("CPU {} % of a core, {cost}", format_number(percent)));
+        parts.push(format!("CPU {} % of a core, {cost}", format_number(percent)));
     }
     if !phase.ack_level.is_empty()
         && let Some(times) = used.write_amplification(phase.bytes())
     {
-        words.push(format!("{} device bytes per byte appended", format_number(times)));
+        parts.push(format!("{} device bytes per byte appended", format_number(times)));
     }
     if matches!(phase.name, "poll" | "catch_up")
         && let Some(times) = used.read_amplification(phase.bytes())
     {
-        words.push(format!("{} bytes read per byte served", format_number(times)));
+        parts.push(format!("{} bytes read per byte served", format_number(times)));
     }
     if let Some(peak) = used.peak_rss_bytes {
-        words.push(format!("peak memory {}", size::format_bytes(peak)));
+        parts.push(format!("peak memory {}", size::format_bytes(peak)));
     }
-    if words.is_empty() {
+    if parts.is_empty() {
         return Ok(());
     }
-    writeln!(out, "{:<8} {}", "", words.join("; "))
+    writeln!(out, "{:<8} {}", "", parts.join("; "))
 }
 
 fn print_journal(out: &mut dyn Write, phase: &Phase) -> io::Result<()> {
@@ -181,8 +184,8 @@ fn print_journal(out: &mut dyn Write, phase: &Phase) -> io::Result<()> {
     }
 }
 
-fn end_reason_suffix(ended: RunEndReason) -> &'static str {
-    match ended {
+fn end_reason_suffix(reason: RunEndReason) -> &'static str {
+    match reason {
         RunEndReason::Complete => "",
         RunEndReason::TimeLimit => " (time limit reached; set --rounds or --total to override it)",
         RunEndReason::Interrupted => " (interrupted)",

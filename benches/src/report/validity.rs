@@ -7,7 +7,7 @@ use crate::machine::{Load, Mount};
 use crate::results::{IntervalTotals, PHASE_MIN, Pacing, Phase, PhaseMetric};
 use crate::run::RunEndReason;
 use crate::stats::{mb_per_s, median};
-use crate::units::{format_number, time};
+use crate::units::{format_number, format_time};
 use crate::usage::{ResourceUsage, STEADY_LAPS};
 
 /// The largest median deviation of the rounds' raw I/O baselines that causes no warning, as a
@@ -36,27 +36,30 @@ impl Report<'_> {
         warnings.extend(self.shared_cpus_warning());
         // `--total` is divided among the rounds, so raising only `--rounds` makes each round
         // shorter.
-        let (length, more_rounds) = match self.settings.duration {
+        let (length_setting, more_rounds) = match self.settings.duration {
             Some(duration) if self.ran_out_of_space(duration) => ("the free space", "--rounds"),
             Some(_) => ("--duration", "--rounds"),
             None if self.phase("append").is_none() => ("--durable-time", "--rounds"),
             None => ("--total", "--rounds together with --total"),
         };
-        warnings.extend(self.short_round_warning(length));
+        warnings.extend(self.short_round_warning(length_setting));
         let unsteady = |phase| unsteady_baseline_warning(phase, more_rounds);
-        warnings.extend(self.outcome.phases.iter().filter_map(unsteady));
+        warnings.extend(self.results.phases.iter().filter_map(unsteady));
         warnings.extend(
-            self.outcome
+            self.results
                 .phases
                 .iter()
-                .filter_map(|phase| unsteady_throughput_warning(phase, length)),
+                .filter_map(|phase| unsteady_throughput_warning(phase, length_setting)),
         );
         let burst = f64::from(self.settings.burst);
         let behind = |phase| behind_schedule_warning(phase, burst);
-        warnings.extend(self.outcome.phases.iter().filter_map(behind));
+        warnings.extend(self.results.phases.iter().filter_map(behind));
         warnings.extend(self.missing_flush_warning());
         warnings.extend(
-            self.outcome.phases.iter().filter_map(|phase| few_journal_laps_warning(phase, length)),
+            self.results
+                .phases
+                .iter()
+                .filter_map(|phase| few_journal_laps_warning(phase, length_setting)),
         );
         warnings.extend(self.unused_journal_warning());
         warnings
@@ -74,12 +77,12 @@ impl Report<'_> {
 
     fn ran_out_of_space(&self, duration: Duration) -> bool {
         let is_short = |phase: &Phase| phase.rounds.iter().any(|round| round.elapsed < duration);
-        self.outcome.end_reason != RunEndReason::Interrupted
+        self.results.end_reason != RunEndReason::Interrupted
             && self.phase("append").is_some_and(is_short)
     }
 
     fn unused_journal_warning(&self) -> Option<String> {
-        let journals = self.outcome.phases.iter().filter_map(Phase::journal);
+        let journals = self.results.phases.iter().filter_map(Phase::journal);
         (journals.map(|journal| journal.batches).max()? == 0).then(|| {
             "No batch went through the journal. It takes batches below 16 KiB (8 KiB with \
              --ack appended, 64 KiB if durable) \
@@ -91,16 +94,16 @@ impl Report<'_> {
 
     /// Warns if a round was too short to measure throughput. `length` is the flag that makes a
     /// round longer.
-    fn short_round_warning(&self, length: &str) -> Option<String> {
+    fn short_round_warning(&self, length_setting: &str) -> Option<String> {
         let throughput =
-            self.outcome.phases.iter().filter(|phase| phase.metric == PhaseMetric::MbPerS);
+            self.results.phases.iter().filter(|phase| phase.metric == PhaseMetric::MbPerS);
         let rounds = throughput
             .flat_map(|phase| phase.rounds.iter().map(|round| (round.elapsed, phase.name)));
         let (shortest, name) = rounds.min()?;
         (shortest < PHASE_MIN).then(|| {
             format!(
-                "A round of {name} took {}: too short for reliable MB/s. Raise {length}.",
-                time(shortest.as_nanos() as f64 / 1e3),
+                "A round of {name} took {}: too short for reliable MB/s. Raise {length_setting}.",
+                format_time(shortest.as_nanos() as f64 / 1e3),
             )
         })
     }
@@ -126,13 +129,13 @@ impl Report<'_> {
 
 /// Warns if the journal wrapped around too few times. It can absorb a short burst and drain it
 /// after the measurement has ended. `length` is the flag that makes the append phase longer.
-fn few_journal_laps_warning(phase: &Phase, length: &str) -> Option<String> {
+fn few_journal_laps_warning(phase: &Phase, length_setting: &str) -> Option<String> {
     let journal = phase.journal().filter(|journal| journal.batches > 0)?;
-    let length = if phase.name == "append" { length } else { "--durable-time" };
+    let length_setting = if phase.name == "append" { length_setting } else { "--durable-time" };
     (journal.laps < STEADY_LAPS).then(|| {
         format!(
             "A round of {} made {} laps of the journal: with fewer than {STEADY_LAPS}, the \
-             result omits much of the cost of draining. Raise {length} or lower --journal-bytes.",
+             result omits much of the cost of draining. Raise {length_setting} or lower --journal-bytes.",
             phase.name,
             format_number(journal.laps),
         )
@@ -140,7 +143,7 @@ fn few_journal_laps_warning(phase: &Phase, length: &str) -> Option<String> {
 }
 
 /// Warns if the throughput changed during a round, which makes its average unrepresentative.
-fn unsteady_throughput_warning(phase: &Phase, length: &str) -> Option<String> {
+fn unsteady_throughput_warning(phase: &Phase, length_setting: &str) -> Option<String> {
     let longest = phase.rounds.iter().max_by_key(|round| round.elapsed)?;
     // In an open loop the schedule determines the throughput; see `behind_schedule_warning`.
     let is_closed = matches!(phase.pacing, Pacing::ClosedLoop { .. });
@@ -166,7 +169,7 @@ fn unsteady_throughput_warning(phase: &Phase, length: &str) -> Option<String> {
     ((first - last).abs() > THROUGHPUT_DRIFT_MAX * first.max(last)).then(|| {
         format!(
             "{} was not steady: {first:.0} MB/s in the first third of its longest round, \
-             {last:.0} in the last. Raise {length}{warm_up}.",
+             {last:.0} in the last. Raise {length_setting}{warm_up}.",
             phase.name,
         )
     })

@@ -40,8 +40,8 @@ pub(crate) fn fit_to_disk(
         // Too little space for a trial. The run itself will report how much space it needs.
         return Ok(None);
     }
-    let ceiling = Ceiling::new(work_dir.ceiling_dir()?, interrupt.clone());
-    let bytes_per_s = match measure_write_speed(&ceiling, free / 2).map_err(RunError::from) {
+    let baseline = Ceiling::new(work_dir.ceiling_dir()?, interrupt.clone());
+    let bytes_per_s = match measure_write_speed(&baseline, free / 2).map_err(RunError::from) {
         Err(error) if error.is_interrupt() => return Ok(None),
         speed => speed?,
     };
@@ -63,17 +63,17 @@ pub(crate) fn fit_to_disk(
 }
 
 /// Estimates the disk's write speed in bytes per second, with trial writes of at most `bytes_max`.
-fn measure_write_speed(ceiling: &Ceiling, bytes_max: u64) -> Result<f64, CeilingError> {
+fn measure_write_speed(baseline: &Ceiling, bytes_max: u64) -> Result<f64, CeilingError> {
     let shape = Shape { block: 1 << 20, depth: 4, rings: 1 };
     let mut speed = 0.0;
     for bytes in TRIAL_BYTES.into_iter().filter(|bytes| *bytes <= bytes_max) {
-        let trial = ceiling.write_durably(bytes, shape)?;
+        let trial = baseline.write_durably(bytes, shape)?;
         speed = trial.bytes as f64 / trial.elapsed.as_secs_f64();
         if trial.elapsed >= TRIAL_TIME {
             break;
         }
     }
-    ceiling.remove_files(shape.rings)?;
+    baseline.remove_files(shape.rings)?;
     Ok(speed)
 }
 

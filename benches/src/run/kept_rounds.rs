@@ -73,9 +73,9 @@ impl KeptRoundRecord {
         live: &LiveCounters,
     ) -> Result<PhaseStats, RunError> {
         let content = Content::of(self.seed, &self.sizes)?;
-        let stage =
+        let context =
             RoundContext { content: &content, round: self.round, poll_bytes: 1, interrupt, live };
-        let written = StoredTopic {
+        let topic = StoredTopic {
             dir: &topic_dir(&work_dir.round_dir(self.round), 0, 0),
             partitions: self.sent.partitions(),
             readers,
@@ -83,7 +83,7 @@ impl KeptRoundRecord {
             producers: self.sent.producers(),
             has_retention: self.has_retention,
         };
-        files::run(stage, written)
+        files::run(context, topic)
     }
 
     fn to_json(&self) -> Value {
@@ -171,9 +171,9 @@ impl VerifyResults {
     }
 
     /// Adds a verified round and returns its entry.
-    pub(crate) fn add(&mut self, round: u32, moved: &PhaseStats) -> &VerifiedRound {
-        let PhaseStats { messages, bytes, .. } = *moved;
-        self.rounds.push(VerifiedRound { round, messages, bytes, elapsed: moved.elapsed() });
+    pub(crate) fn add(&mut self, round: u32, stats: &PhaseStats) -> &VerifiedRound {
+        let PhaseStats { messages, bytes, .. } = *stats;
+        self.rounds.push(VerifiedRound { round, messages, bytes, elapsed: stats.elapsed() });
         self.rounds.last().expect("one was added")
     }
 

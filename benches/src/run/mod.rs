@@ -124,7 +124,7 @@ pub(crate) fn run<O: EngineOpener>(
         (is_detailed && settings.has_step(Step::Append) && has_space_for_matched).then(|| {
             MatchedBaseline::new(baseline_bytes, settings.partitions, settings.baseline_shape)
         });
-    let mut outcome = RunResults {
+    let mut results = RunResults {
         phases: settings.phases(batches_per_s),
         synced_write_latencies: Synced::default(),
         granted_features: None,
@@ -137,12 +137,12 @@ pub(crate) fn run<O: EngineOpener>(
     };
     if !has_space_for_matched {
         let note = "The matched baseline was skipped: free some disk space to measure it.";
-        outcome.notes.push(note.to_owned());
+        results.notes.push(note.to_owned());
     }
     if work_dir.lacks_fallocate() {
         let note = "The file system lacks fallocate: the engine reserves space by writing zeros, \
                     and the baselines do not preallocate. Point --dir at ext4 or XFS.";
-        outcome.notes.push(note.to_owned());
+        results.notes.push(note.to_owned());
     }
     let run_start = Instant::now();
     let baseline =
@@ -166,31 +166,31 @@ pub(crate) fn run<O: EngineOpener>(
         let spent = run_start.elapsed();
         let next_end = spent + spent / number.max(1);
         if number > 0 && settings.time_limit.is_some_and(|limit| next_end > limit) {
-            outcome.end_reason = RunEndReason::TimeLimit;
+            results.end_reason = RunEndReason::TimeLimit;
             break;
         }
-        match runner.run_round(number, &mut outcome, &mut |step, name| note(number, step, name)) {
-            Ok(()) => outcome.rounds += 1,
+        match runner.run_round(number, &mut results, &mut |step, name| note(number, step, name)) {
+            Ok(()) => results.rounds += 1,
             Err(error) if error.is_interrupt() => {
-                outcome.end_reason = RunEndReason::Interrupted;
+                results.end_reason = RunEndReason::Interrupted;
                 break;
             }
             Err(error) => return Err(error),
         }
     }
-    if is_detailed && !interrupt.is_raised() && outcome.phases.iter().any(Phase::is_long_enough) {
+    if is_detailed && !interrupt.is_raised() && results.phases.iter().any(Phase::is_long_enough) {
         work_dir.settle()?;
         match Iops::measure(&runner.baseline, settings.baseline_shape.rings).map_err(RunError::from)
         {
-            Err(error) if error.is_interrupt() => outcome.end_reason = RunEndReason::Interrupted,
+            Err(error) if error.is_interrupt() => results.end_reason = RunEndReason::Interrupted,
             Err(RunError::Baseline(error)) if error.source.kind() == ErrorKind::StorageFull => {
                 let note = "The IOPS probe was skipped: free some disk space to measure it.";
-                outcome.notes.push(note.to_owned());
+                results.notes.push(note.to_owned());
             }
-            iops => outcome.iops = Some(iops?),
+            iops => results.iops = Some(iops?),
         }
     }
-    Ok(outcome)
+    Ok(results)
 }
 
 /// The amount of data that the engine and the baselines transfer in a round.
@@ -224,26 +224,26 @@ fn choose_round_size(
     }
     // Catch-up consumers need a backlog, which doubles the data of both the engine and the
     // baseline.
-    let times = if settings.catch_up_consumers > 0 { 2 } else { 1 };
+    let backlog_factor = if settings.catch_up_consumers > 0 { 2 } else { 1 };
     // The process that `recovery` kills appends up to as much again.
-    let logs = times + u64::from(settings.has_step(Step::Startup));
+    let log_copies = backlog_factor + u64::from(settings.has_step(Step::Startup));
     let free = work_dir.available()?.saturating_sub(fixed);
     if let Some(duration) = settings.duration {
         let scaled = (duration.as_secs_f64() * BASELINE_BYTES_PER_S) as u64;
-        let fitting = (free / (4 * times)).max(settings.baseline_shape.block as u64);
+        let fitting = (free / (4 * backlog_factor)).max(settings.baseline_shape.block as u64);
         let baseline_bytes = scaled.clamp(BASELINE_BYTES_MIN, BASELINE_BYTES_MAX).min(fitting);
         // Plan as many batches as fit on the disk. With size-based retention there is no limit,
         // because old segments are deleted.
-        let space = free.saturating_sub(times * baseline_bytes);
+        let space = free.saturating_sub(backlog_factor * baseline_bytes);
         let has_space_for_matched = space >= 2 * baseline_bytes + settings.headroom(0);
         let space = if has_space_for_matched { space - baseline_bytes } else { space };
         let batches = match settings.log.max_topic_size {
             Some(_) => u64::from(u32::MAX),
-            None => settings.data_capacity(space) / (kept_rounds * logs) / batch_bytes,
+            None => settings.data_capacity(space) / (kept_rounds * log_copies) / batch_bytes,
         };
         let plan = plan(batches);
         work_dir.need_space(
-            fixed + times * baseline_bytes + plan.assignment_count() * batch_bytes,
+            fixed + backlog_factor * baseline_bytes + plan.assignment_count() * batch_bytes,
             None,
         )?;
         return Ok(RoundSize { plan, baseline_bytes, has_space_for_matched });
@@ -256,9 +256,9 @@ fn choose_round_size(
     let data = bytes.saturating_mul(kept_rounds).saturating_add(baseline_bytes);
     let lower =
         if settings.log.preallocate_segments { "--segment-size, --total" } else { "--total" };
-    work_dir.need_space(data.saturating_mul(times).saturating_add(fixed), Some(lower))?;
-    let has_space_for_matched = free.saturating_sub(data.saturating_mul(logs))
-        >= settings.headroom(bytes.saturating_mul(logs)).saturating_add(baseline_bytes);
+    work_dir.need_space(data.saturating_mul(backlog_factor).saturating_add(fixed), Some(lower))?;
+    let has_space_for_matched = free.saturating_sub(data.saturating_mul(log_copies))
+        >= settings.headroom(bytes.saturating_mul(log_copies)).saturating_add(baseline_bytes);
     Ok(RoundSize { plan, baseline_bytes, has_space_for_matched })
 }
 

@@ -7,7 +7,7 @@ use serde::Serialize;
 use super::series::{LEGEND, PhaseThroughput, SeriesRow};
 use super::{RunResults, Settings};
 use crate::args::RunArgs;
-use crate::units::{format_number, percent};
+use crate::units::{format_number, format_percent};
 
 const ROUNDS: u32 = 3;
 /// The largest shard count that the engine supports.
@@ -34,8 +34,8 @@ struct ShardedThroughput {
 }
 
 /// Returns the powers of two below `most`, followed by `most`.
-fn shard_counts(most: u16) -> impl Iterator<Item = u16> {
-    (0..u16::BITS).map(|shift| 1 << shift).take_while(move |count| *count < most).chain([most])
+fn shard_counts(max: u16) -> impl Iterator<Item = u16> {
+    (0..u16::BITS).map(|shift| 1 << shift).take_while(move |count| *count < max).chain([max])
 }
 
 impl SeriesRow for ScalePoint {
@@ -72,10 +72,10 @@ impl SeriesRow for ScalePoint {
         )
     }
 
-    fn new(settings: &Settings, outcome: &RunResults) -> ScalePoint {
+    fn new(settings: &Settings, results: &RunResults) -> ScalePoint {
         let Settings { shards, partitions, producers, total_bytes, .. } = *settings;
         let throughput = |name| {
-            let total = PhaseThroughput::from_results(outcome, name);
+            let total = PhaseThroughput::from_results(results, name);
             ShardedThroughput { mb_per_s_per_shard: total.mb_per_s / f64::from(shards), total }
         };
         let (append, poll) = (throughput("append"), throughput("poll"));
@@ -89,11 +89,11 @@ impl fmt::Display for ScalePoint {
             let per_shard = speed.mb_per_s / f64::from(self.shards);
             let [total, each, raw] =
                 [speed.mb_per_s, per_shard, speed.ceiling_mb_per_s].map(format_number);
-            format!("{total:>13}{each:>11}{raw:>10} {:>7}", percent(speed.share))
+            format!("{total:>13}{each:>11}{raw:>10} {:>7}", format_percent(speed.share))
         };
         let append = &self.append.total;
         write!(f, "{:6}{}", self.shards, columns(&append.including_final_sync()))?;
-        write!(f, "{:>12} {:>7}", format_number(append.mb_per_s), percent(append.share))?;
+        write!(f, "{:>12} {:>7}", format_number(append.mb_per_s), format_percent(append.share))?;
         f.write_str(&columns(&self.poll.total))
     }
 }

@@ -20,7 +20,7 @@ pub(crate) trait SeriesRow: Display + Serialize {
     /// The text above the table.
     fn heading(first: &Settings) -> String;
 
-    fn new(settings: &Settings, outcome: &RunResults) -> Self;
+    fn new(settings: &Settings, results: &RunResults) -> Self;
 }
 
 /// A phase's throughput and that of the raw I/O baseline. Unmeasured values are NaN.
@@ -38,11 +38,11 @@ pub(super) struct PhaseThroughput {
 }
 
 impl PhaseThroughput {
-    pub(super) fn from_results(outcome: &RunResults, phase: &str) -> PhaseThroughput {
+    pub(super) fn from_results(results: &RunResults, phase: &str) -> PhaseThroughput {
         let [mb_per_s, ceiling_mb_per_s, of_ceiling] =
             [Phase::engine_median, Phase::baseline_median, Phase::ratio]
-                .map(|value| outcome.phase(phase).and_then(value).unwrap_or(f64::NAN));
-        let synced = outcome.phase(phase).and_then(Phase::synced_throughput);
+                .map(|value| results.phase(phase).and_then(value).unwrap_or(f64::NAN));
+        let synced = results.phase(phase).and_then(Phase::synced_throughput);
         let with_sync = synced
             .map(|it| Box::new(PhaseThroughput::new(it.mb_per_s, it.ceiling_mb_per_s, it.ratio)));
         PhaseThroughput {

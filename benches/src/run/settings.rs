@@ -174,10 +174,10 @@ impl Settings {
             pacing: Pacing::ClosedLoop { outstanding: consumers },
             ..empty_phase(name, operation, PhaseMetric::MbPerS, "sequential read")
         };
-        let durable = |name, operation, figure, ceiling, outstanding| Phase {
+        let durable = |name, operation, metric, baseline_name, outstanding| Phase {
             ack_level: "durable (enforce_fsync)",
             pacing: Pacing::ClosedLoop { outstanding },
-            ..empty_phase(name, operation, figure, ceiling)
+            ..empty_phase(name, operation, metric, baseline_name)
         };
         let many = usize::from(self.durable_producers);
         match step {

@@ -8,7 +8,7 @@ use serde::Serialize;
 use super::series::{LEGEND, PhaseThroughput, SeriesRow};
 use super::{RunResults, Settings};
 use crate::args::{RangeArg, RunArgs};
-use crate::units::{format_number, percent};
+use crate::units::{format_number, format_percent};
 use crate::usage::ResourceUsage;
 
 const BATCH_MESSAGES: [u32; 3] = [10, 100, 1000];
@@ -74,8 +74,8 @@ impl SeriesRow for SweepPoint {
         )
     }
 
-    fn new(settings: &Settings, outcome: &RunResults) -> SweepPoint {
-        let amplification = outcome.phase("poll").and_then(|phase| {
+    fn new(settings: &Settings, results: &RunResults) -> SweepPoint {
+        let amplification = results.phase("poll").and_then(|phase| {
             ResourceUsage::merged(phase.rounds.iter().map(|round| &round.usage))?
                 .read_amplification(phase.bytes())
         });
@@ -83,10 +83,10 @@ impl SeriesRow for SweepPoint {
             batch_messages: settings.sizes.messages.start,
             partitions: settings.partitions,
             readers: settings.consumers,
-            append: PhaseThroughput::from_results(outcome, "append"),
-            poll: PhaseThroughput::from_results(outcome, "poll"),
+            append: PhaseThroughput::from_results(results, "append"),
+            poll: PhaseThroughput::from_results(results, "poll"),
             read_amplification: amplification.unwrap_or(f64::NAN),
-            journal_laps: outcome.phase("append").and_then(|phase| Some(phase.journal()?.laps)),
+            journal_laps: results.phase("append").and_then(|phase| Some(phase.journal()?.laps)),
         }
     }
 }
@@ -97,7 +97,12 @@ impl fmt::Display for SweepPoint {
         for (speed, width) in
             [(&self.append.including_final_sync(), 13), (&self.append, 12), (&self.poll, 11)]
         {
-            write!(f, "{:>width$} {:>7}", format_number(speed.mb_per_s), percent(speed.share))?;
+            write!(
+                f,
+                "{:>width$} {:>7}",
+                format_number(speed.mb_per_s),
+                format_percent(speed.share)
+            )?;
         }
         write!(f, "{:>15}", format_number(self.read_amplification))?;
         self.journal_laps.map_or(Ok(()), |laps| write!(f, "  {} journal laps", format_number(laps)))

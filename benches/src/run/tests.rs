@@ -34,11 +34,11 @@ enum Fault {
 
 /// Maps (data directory, is durable topic, partition) to the stored batches, each with its message
 /// count.
-type Logs = HashMap<(PathBuf, bool, u32), Vec<(u64, Vec<u8>)>>;
+type InMemoryLogs = HashMap<(PathBuf, bool, u32), Vec<(u64, Vec<u8>)>>;
 
 /// Opens in-memory engines. Like files, their logs survive a close.
 struct InMemoryOpener {
-    logs: Arc<Mutex<Logs>>,
+    logs: Arc<Mutex<InMemoryLogs>>,
     fault: Fault,
     interrupt: Interrupt,
     open_count: AtomicU32,
@@ -56,7 +56,7 @@ impl InMemoryOpener {
 }
 
 struct InMemoryEngine {
-    logs: Arc<Mutex<Logs>>,
+    logs: Arc<Mutex<InMemoryLogs>>,
     fault: Fault,
     interrupt: Interrupt,
     dir: PathBuf,
@@ -209,12 +209,12 @@ fn run_with_fault(name: &str, settings: &Settings, fault: Fault) -> Result<RunRe
     let opener = InMemoryOpener::new(fault, &interrupt);
     let result =
         run(&opener, settings, &work_dir, &interrupt, &LiveCounters::default(), &mut |_, _, _| {});
-    if let (Ok(outcome), Fault::None) = (&result, fault) {
+    if let (Ok(results), Fault::None) = (&result, fault) {
         // The engine must be reopened before the polls, and before a catch-up, so that reads do not
         // come from its memory.
         let opened = opener.open_count.load(Ordering::Relaxed);
         let each = if settings.catch_up_consumers > 0 { 3 } else { 2 };
-        assert_eq!(opened, outcome.rounds * each);
+        assert_eq!(opened, results.rounds * each);
         let left: Vec<_> = work_dir
             .ceiling_dir()
             .unwrap()
@@ -230,19 +230,19 @@ fn run_with_fault(name: &str, settings: &Settings, fault: Fault) -> Result<RunRe
 
 #[test]
 fn every_phase_of_every_round_is_measured() {
-    let outcome = run_with_fault("run-all", &small_settings(), Fault::None).unwrap();
-    assert_eq!(outcome.end_reason, RunEndReason::Complete);
-    assert_eq!(outcome.rounds, 2);
-    for phase in &outcome.phases {
+    let results = run_with_fault("run-all", &small_settings(), Fault::None).unwrap();
+    assert_eq!(results.end_reason, RunEndReason::Complete);
+    assert_eq!(results.rounds, 2);
+    for phase in &results.phases {
         let pairs = phase.value_pairs();
         assert_eq!(pairs.len(), 2, "{}", phase.name);
         let mut values = pairs.iter().flat_map(|pair| [pair.0, pair.1]);
-        assert!(values.all(|figure| figure.is_finite() && figure > 0.0), "{pairs:?}");
+        assert!(values.all(|value| value.is_finite() && value > 0.0), "{pairs:?}");
     }
     // 20,000 bytes per round are 22 batches of 942 bytes. Each of the 3 producer-partition pairs
     // also sends one warm-up batch.
-    assert_eq!(outcome.batch_bytes, 942);
-    let [append, poll, durable] = &outcome.phases[..] else { panic!("{:?}", outcome.phases) };
+    assert_eq!(results.batch_bytes, 942);
+    let [append, poll, durable] = &results.phases[..] else { panic!("{:?}", results.phases) };
     assert_eq!((append.bytes(), append.messages()), (44 * 942, 44 * 7));
     assert_eq!(append.latency().count(), 44);
     assert_eq!((poll.bytes(), poll.messages()), (50 * 942, 50 * 7));
@@ -251,7 +251,7 @@ fn every_phase_of_every_round_is_measured() {
     let syncs = |phase: &Phase| phase.rounds[1].usage.engine_syncs;
     assert_eq!((syncs(append), syncs(poll), syncs(durable)), (Some(22), Some(0), Some(3)));
     assert_eq!((durable.messages(), durable.latency().count()), (6, 6));
-    assert_eq!(outcome.synced_write_latencies.linked.count(), 6);
+    assert_eq!(results.synced_write_latencies.linked.count(), 6);
 }
 
 #[test]
@@ -259,8 +259,8 @@ fn the_baseline_syncs_as_often_as_the_engine_did() {
     // The in-memory engine counts one sync per batch, and a batch is longer than two blocks.
     let large =
         Settings { sizes: Sizes::fixed(10, 1000), total_bytes: 100_000, ..small_settings() };
-    let outcome = run_with_fault("run-equal-syncs", &large, Fault::None).unwrap();
-    let equal = outcome.phase("append").unwrap().equal_syncs().unwrap();
+    let results = run_with_fault("run-equal-syncs", &large, Fault::None).unwrap();
+    let equal = results.phase("append").unwrap().equal_syncs().unwrap();
     assert_eq!((equal.engine_syncs, equal.ceiling_syncs), (Some(10), 10));
 }
 
@@ -295,9 +295,9 @@ fn a_refused_append_is_reported_as_an_engine_error() {
 
 #[test]
 fn an_interrupted_run_keeps_its_measurements() {
-    let outcome = run_with_fault("run-stop", &small_settings(), Fault::InterruptRun).unwrap();
-    assert_eq!((outcome.end_reason, outcome.rounds), (RunEndReason::Interrupted, 1));
-    let [append, poll, durable] = &outcome.phases[..] else { panic!("{:?}", outcome.phases) };
+    let results = run_with_fault("run-stop", &small_settings(), Fault::InterruptRun).unwrap();
+    assert_eq!((results.end_reason, results.rounds), (RunEndReason::Interrupted, 1));
+    let [append, poll, durable] = &results.phases[..] else { panic!("{:?}", results.phases) };
     assert_eq!((append.rounds.len(), poll.rounds.len(), durable.rounds.len()), (2, 1, 1));
     // The last round was interrupted, so it has fewer appends, but its measurements are valid.
     let (whole, interrupted) = (&append.rounds[0], &append.rounds[1]);
@@ -311,23 +311,23 @@ fn an_interrupted_run_keeps_its_measurements() {
 #[test]
 fn a_time_limit_ends_a_run_between_rounds() {
     let short = Settings { time_limit: Some(Duration::ZERO), ..small_settings() };
-    let outcome = run_with_fault("run-time", &short, Fault::None).unwrap();
-    assert_eq!((outcome.end_reason, outcome.rounds), (RunEndReason::TimeLimit, 1));
+    let results = run_with_fault("run-time", &short, Fault::None).unwrap();
+    assert_eq!((results.end_reason, results.rounds), (RunEndReason::TimeLimit, 1));
 }
 
 #[test]
 fn durable_phases_can_be_left_out() {
     let fewer = Settings { steps: vec![Step::Append, Step::Poll], ..small_settings() };
-    let outcome = run_with_fault("run-written", &fewer, Fault::None).unwrap();
-    assert!(outcome.phase("durable").is_none());
-    assert_eq!(outcome.synced_write_latencies.linked.count(), 0);
+    let results = run_with_fault("run-written", &fewer, Fault::None).unwrap();
+    assert!(results.phase("durable").is_none());
+    assert_eq!(results.synced_write_latencies.linked.count(), 0);
 }
 
 #[test]
 fn tail_and_catch_up_consumers_are_measured_and_detect_damage() {
     let mixed = Settings { tail_consumers: 2, catch_up_consumers: 3, ..small_settings() };
-    let outcome = run_with_fault("run-mixed", &mixed, Fault::None).unwrap();
-    let phase = |name| outcome.phase(name).unwrap();
+    let results = run_with_fault("run-mixed", &mixed, Fault::None).unwrap();
+    let phase = |name| results.phase(name).unwrap();
     for name in ["append", "tail", "catch_up", "poll"] {
         assert_eq!(phase(name).value_pairs().len(), 2, "{name}");
     }
@@ -348,25 +348,25 @@ fn tail_and_catch_up_consumers_are_measured_and_detect_damage() {
 
 #[test]
 fn a_run_with_random_sizes_and_shuffled_partitions_passes_verification() {
-    let drawn = Settings {
+    let randomised = Settings {
         shuffle: true,
         sizes: Sizes { messages: 1..9, payload: 0..90, headers: 2, entropy_percent: 50 },
         ..small_settings()
     };
-    let outcome = run_with_fault("run-drawn", &drawn, Fault::None).unwrap();
-    let (append, poll) = (outcome.phase("append").unwrap(), outcome.phase("poll").unwrap());
+    let results = run_with_fault("run-drawn", &randomised, Fault::None).unwrap();
+    let (append, poll) = (results.phase("append").unwrap(), results.phase("poll").unwrap());
     // In both rounds, each of the six producer-partition pairs sends one extra batch as a warm-up.
-    assert_eq!(append.latency().count() + 12, expected_batch_count(&drawn, &outcome));
+    assert_eq!(append.latency().count() + 12, expected_batch_count(&randomised, &results));
     assert!(poll.messages() > append.messages());
 }
 
 /// Returns the number of batches that the run should have appended, including the warm-up.
-fn expected_batch_count(settings: &Settings, outcome: &RunResults) -> u64 {
+fn expected_batch_count(settings: &Settings, results: &RunResults) -> u64 {
     let content = Content::of(settings.seed, &settings.sizes).unwrap();
     let round_bytes = settings.total_bytes.div_ceil(u64::from(settings.rounds));
     let timed = round_bytes.div_ceil(content.batch_len_mean());
     let lanes = u64::from(settings.producers) * u64::from(settings.partitions);
-    u64::from(outcome.rounds) * (timed + lanes)
+    u64::from(results.rounds) * (timed + lanes)
 }
 
 #[test]
@@ -381,12 +381,12 @@ fn multi_producer_durable_phases_are_measured_in_operations_per_second() {
     let work_dir = test_dir("run-fsync");
     let interrupt = Interrupt::default();
     let opener = InMemoryOpener::new(Fault::None, &interrupt);
-    let outcome =
+    let results =
         run(&opener, &fsync, &work_dir, &interrupt, &LiveCounters::default(), &mut |_, _, _| {})
             .unwrap();
-    for phase in &outcome.phases {
+    for phase in &results.phases {
         assert!(phase.engine_median().unwrap() > 0.0 && phase.baseline_median().unwrap() > 0.0);
         assert_eq!(phase.metric, PhaseMetric::OperationsPerS);
     }
-    assert_eq!(outcome.phases.len(), 2);
+    assert_eq!(results.phases.len(), 2);
 }

@@ -1,8 +1,8 @@
 //! Statistics: medians and confidence intervals of paired rounds, per-second histograms (`seconds`)
 //! and the ratio between two samples (`shift`).
 
-pub(crate) mod seconds;
-pub(crate) mod shift;
+pub(crate) mod per_second;
+pub(crate) mod ratio;
 
 /// Returns the median, which for an even count is the mean of the two middle values. Returns None
 /// if `values` is empty.

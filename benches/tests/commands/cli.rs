@@ -43,7 +43,7 @@ fn the_ceiling_command_writes_its_results_and_cleans_up() {
 }
 
 #[test]
-fn a_run_writes_the_stable_json_keys_and_honours_keep() {
+fn a_run_writes_the_stable_json_keys_and_honours_the_keep_flag() {
     let dir = empty_test_dir("run");
     let flags = "run --dir here --keep --shards 2 --partitions 3 --total 1MiB --producers 2 \
                  --batch-messages 20 --message-size 500 --rounds 2 --durable-samples 5 \
@@ -72,8 +72,8 @@ fn a_run_writes_the_stable_json_keys_and_honours_keep() {
         keys.extend(rates.iter().chain(&latencies).map(|key| format!("/{phase}/{key}")));
     }
     for pointer in &keys {
-        let figure = json.pointer(pointer).and_then(Value::as_f64);
-        assert!(figure.is_some_and(|figure| figure > 0.0), "{pointer}: {figure:?}");
+        let value = json.pointer(pointer).and_then(Value::as_f64);
+        assert!(value.is_some_and(|value| value > 0.0), "{pointer}: {value:?}");
     }
     assert!(json["machine"]["kernel"].is_string(), "{}", json["machine"]);
     assert_eq!(json["rounds"].as_array().unwrap().len(), 2);

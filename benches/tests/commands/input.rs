@@ -53,7 +53,7 @@ fn an_ambiguous_or_invalid_value_is_refused_with_the_reason() {
 }
 
 #[test]
-fn block_sizes_are_read_as_in_fio_unless_the_decimal_size_is_valid() {
+fn block_size_suffixes_are_binary_unless_the_decimal_size_is_valid() {
     let dir = empty_test_dir("input-blocks");
     let flags = "--blocks 4k,64KB,1m,512k,8KiB --synced-blocks 8k --synced-depths 1 \
                  --synced-time 1ms --json out.json";

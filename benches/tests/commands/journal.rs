@@ -12,16 +12,12 @@ const JOURNALLED_LOAD_FLAGS: &str = "--rounds 1 --shards 1 --partitions 64 --in-
                       --durable-samples 0 --dir here";
 const SMALL_JOURNAL_FLAGS: &str = "--journal --journal-bytes 256KiB";
 
-fn has_warning(run: &Value, words: &str) -> bool {
-    run["doubts"]
-        .as_array()
-        .unwrap()
-        .iter()
-        .any(|warning| warning.as_str().unwrap().contains(words))
+fn has_warning(run: &Value, text: &str) -> bool {
+    run["doubts"].as_array().unwrap().iter().any(|warning| warning.as_str().unwrap().contains(text))
 }
 
 #[test]
-fn a_journalled_run_reports_its_laps_and_loses_no_batches() {
+fn a_journalled_run_reports_journal_wraparounds_and_loses_no_batches() {
     let dir = empty_test_dir("journal-laps");
     let outputs = "--verify --keep --json out.json --html out.html";
     let printed = run_bench(
@@ -53,7 +49,7 @@ fn a_journalled_run_reports_its_laps_and_loses_no_batches() {
 }
 
 #[test]
-fn too_few_journal_laps_cause_a_warning_in_run_and_compare() {
+fn too_few_journal_wraparounds_cause_a_warning_in_run_and_compare() {
     let dir = empty_test_dir("journal-compare");
     run_bench(&dir, &format!("run {JOURNALLED_LOAD_FLAGS} --total 300K --json off.json"), 0);
     run_bench(
@@ -94,7 +90,7 @@ fn an_unused_journal_causes_a_warning() {
 }
 
 #[test]
-fn crash_replays_batches_from_the_journal_and_loses_none() {
+fn the_crash_command_replays_journalled_batches_and_loses_none() {
     let dir = empty_test_dir("journal-crash");
     let flags = "crash --lives 2 --batches 300 --shards 1 --json out.json";
     let printed = run_bench(&dir, &format!("{flags} --journal --journal-bytes 8MiB --dir here"), 0);

@@ -8,9 +8,9 @@ use serde_json::json;
 use crate::support::{bench_command, describe_output, empty_test_dir};
 
 /// Runs the command and returns the options that it warns about, in alphabetical order.
-fn options_warned_about(dir: &Path, words: &str, code: i32) -> String {
-    let output = bench_command(dir).args(words.split_whitespace()).output().unwrap();
-    assert_eq!(output.status.code(), Some(code), "`{words}`: {}", describe_output(&output));
+fn options_warned_about(dir: &Path, args: &str, code: i32) -> String {
+    let output = bench_command(dir).args(args.split_whitespace()).output().unwrap();
+    assert_eq!(output.status.code(), Some(code), "`{args}`: {}", describe_output(&output));
     let stderr = String::from_utf8(output.stderr).unwrap();
     let warnings = stderr.lines().filter_map(|line| line.strip_prefix("corelog-bench: warning: "));
     let subjects = warnings.filter_map(|line| Some(line.split_once(": ")?.0));
@@ -24,7 +24,7 @@ fn options_without_effect_are_named_in_a_warning() {
     let dir = empty_test_dir("options");
     // The warnings precede the refusal of this directory, so nothing is measured.
     fs::write(dir.join("foreign"), "").unwrap();
-    for (words, options) in [
+    for (args, options) in [
         ("run --ack appended --flush-after 1ms --consumers 4 --percentiles 50 --verify", ""),
         ("run fsync --durable-time 1s --durable-producers 2 --journal --seed 2", ""),
         (
@@ -50,7 +50,7 @@ fn options_without_effect_are_named_in_a_warning() {
         ("ceiling --synced-time 0s --synced-depths 1", "--synced-depths"),
         ("ceiling --blocks 4k --total 1G", "--total"),
     ] {
-        assert_eq!(options_warned_about(&dir, &format!("{words} --dir ."), 2), options, "{words}");
+        assert_eq!(options_warned_about(&dir, &format!("{args} --dir ."), 2), options, "{args}");
     }
 }
 

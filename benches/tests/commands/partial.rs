@@ -42,10 +42,13 @@ fn compare_reports_noisy_runs_as_inconclusive_and_repeats_their_warnings() {
     let output = bench_command(&dir).args(words.split(' ')).arg("--json").output().unwrap();
     let result: Value = serde_json::from_slice(&output.stdout).unwrap();
     assert_matches_schema("compare", &result);
-    let (row, gates) = (&result["rows"][0], &result["fail_if"]);
+    let (row, conditions) = (&result["rows"][0], &result["fail_if"]);
     assert!(row["verdict"] == "not known" && row["noisy"] == true, "{row}");
-    assert!(gates[0]["holds"] == false && gates[0]["inconclusive"] == true, "{gates}");
-    assert_eq!(gates[1]["inconclusive"], false);
+    assert!(
+        conditions[0]["holds"] == false && conditions[0]["inconclusive"] == true,
+        "{conditions}"
+    );
+    assert_eq!(conditions[1]["inconclusive"], false);
     assert!(result["warnings"].to_string().contains("was busy"), "{result}");
 }
 

@@ -19,8 +19,8 @@ const SMALL_BATCH_FLAGS: &str = "--batch-messages 10 --message-size 400";
 
 /// Asserts that the JSON has a positive number at `pointer`.
 fn assert_positive(json: &Value, pointer: &str) {
-    let figure = json.pointer(pointer).and_then(Value::as_f64);
-    assert!(figure.is_some_and(|figure| figure > 0.0), "{pointer}: {figure:?} in {json:#}");
+    let value = json.pointer(pointer).and_then(Value::as_f64);
+    assert!(value.is_some_and(|value| value > 0.0), "{pointer}: {value:?} in {json:#}");
 }
 
 fn run_preset(preset: &str, flags: &str) -> (Value, String) {

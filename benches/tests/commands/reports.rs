@@ -11,17 +11,17 @@ fn report_test_dir(name: &str) -> PathBuf {
     support::empty_test_dir(&format!("reports-{name}"))
 }
 
-fn run_with_args(working_dir: &Path, words: &[&str]) -> Output {
-    support::bench_command(working_dir).args(words).output().unwrap()
+fn run_with_args(working_dir: &Path, args: &[&str]) -> Output {
+    support::bench_command(working_dir).args(args).output().unwrap()
 }
 
 /// Runs the binary and asserts its exit status. Returns stderr if the status is 2, and otherwise
 /// stdout.
-fn run_and_capture(working_dir: &Path, status: i32, words: &str) -> String {
-    let output = run_with_args(working_dir, &words.split_whitespace().collect::<Vec<_>>());
+fn run_and_capture(working_dir: &Path, status: i32, args: &str) -> String {
+    let output = run_with_args(working_dir, &args.split_whitespace().collect::<Vec<_>>());
     let stdout = String::from_utf8(output.stdout).unwrap();
     let stderr = String::from_utf8(output.stderr).unwrap();
-    assert_eq!(output.status.code(), Some(status), "`{words}`:\n{stdout}{stderr}");
+    assert_eq!(output.status.code(), Some(status), "`{args}`:\n{stdout}{stderr}");
     if status == 2 { stderr } else { stdout }
 }
 
@@ -125,7 +125,7 @@ fn write_result(path: &Path, middle: f64) {
 }
 
 #[test]
-fn compare_reports_changes_and_fails_when_a_condition_holds() {
+fn compare_reports_changes_and_fails_when_a_fail_if_condition_holds() {
     let dir = report_test_dir("compare");
     write_result(&dir.join("a"), 1000.0);
     write_result(&dir.join("b"), 900.0);
@@ -252,7 +252,7 @@ fn the_schema_command_prints_the_schema_of_each_document() {
 }
 
 #[test]
-fn scale_reports_and_draws_throughput_per_shard() {
+fn the_scale_preset_reports_and_charts_throughput_per_shard() {
     let dir = report_test_dir("scale");
     let text = run_and_capture(
         &dir,
@@ -276,7 +276,7 @@ fn scale_reports_and_draws_throughput_per_shard() {
 }
 
 #[test]
-fn a_sweep_reports_and_draws_every_point() {
+fn the_sweep_preset_reports_and_charts_every_run() {
     let dir = report_test_dir("sweep");
     let line = "run sweep --total 8M --partitions 4 --json - --html sweep.html";
     let output = run_with_args(&dir, &line.split_whitespace().collect::<Vec<_>>());
@@ -290,7 +290,7 @@ fn a_sweep_reports_and_draws_every_point() {
 }
 
 #[test]
-fn the_matched_baseline_and_the_limit_are_reported_and_optional() {
+fn matched_baseline_and_bottleneck_are_reported_but_optional_in_older_results() {
     fn remove_keys(value: &mut Value, keys: &[&str]) {
         match value {
             Value::Object(map) => {

@@ -8,7 +8,7 @@ use serde_json::json;
 use crate::support::{empty_test_dir, read_json, run_bench};
 
 #[test]
-fn a_series_names_the_machine_and_keeps_its_warnings() {
+fn scale_and_sweep_results_record_the_machine_and_their_warnings() {
     let dir = empty_test_dir("series");
     for preset in ["scale --shards 2", "sweep --shards 1"] {
         // Two partitions never use the journal, which causes a warning.
@@ -29,7 +29,7 @@ fn a_series_names_the_machine_and_keeps_its_warnings() {
 }
 
 #[test]
-fn report_reads_older_series_and_refuses_other_arrays() {
+fn report_reads_older_scale_and_sweep_results_but_refuses_other_arrays() {
     let dir = empty_test_dir("series-older");
     let (speed, none) = (json!({"mb_per_s": 244.2}), json!({"mb_per_s": null}));
     let scale = json!({"shards": 1, "partitions": 4, "append": speed, "poll": none});

@@ -34,9 +34,9 @@ pub(crate) fn bench_command(working_dir: &Path) -> Command {
 
 /// Runs the binary with the whitespace-separated arguments `words`, and asserts that it exits with
 /// `code`. Returns stdout followed by stderr.
-pub(crate) fn run_bench(working_dir: &Path, words: &str, code: i32) -> String {
-    let output = bench_command(working_dir).args(words.split_whitespace()).output().unwrap();
-    assert_eq!(output.status.code(), Some(code), "`{words}`: {}", describe_output(&output));
+pub(crate) fn run_bench(working_dir: &Path, args: &str, code: i32) -> String {
+    let output = bench_command(working_dir).args(args.split_whitespace()).output().unwrap();
+    assert_eq!(output.status.code(), Some(code), "`{args}`: {}", describe_output(&output));
     format!(
         "{}{}",
         String::from_utf8(output.stdout).unwrap(),
@@ -52,14 +52,14 @@ pub(crate) struct BenchProcess {
 
 impl BenchProcess {
     /// Starts the binary with the whitespace-separated arguments `words`.
-    pub(crate) fn start(working_dir: &Path, words: &str) -> BenchProcess {
-        BenchProcess::spawn(bench_command(working_dir), working_dir, words)
+    pub(crate) fn start(working_dir: &Path, args: &str) -> BenchProcess {
+        BenchProcess::spawn(bench_command(working_dir), working_dir, args)
     }
 
     /// Like `start`, with a command that executes the binary.
-    pub(crate) fn spawn(mut command: Command, working_dir: &Path, words: &str) -> BenchProcess {
+    pub(crate) fn spawn(mut command: Command, working_dir: &Path, args: &str) -> BenchProcess {
         let path = working_dir.with_extension("stderr");
-        command.args(words.split_whitespace()).stdout(Stdio::null());
+        command.args(args.split_whitespace()).stdout(Stdio::null());
         let child = command.stderr(fs::File::create(&path).unwrap()).spawn().unwrap();
         BenchProcess { child, stderr_path: path }
     }

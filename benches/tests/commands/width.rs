@@ -44,7 +44,7 @@ fn help_fits_the_terminal() {
 }
 
 #[test]
-fn a_long_path_of_kept_files_is_not_wrapped() {
+fn the_printed_path_of_kept_files_is_not_line_wrapped() {
     let dir = empty_test_dir("width-kept").join("a long name with spaces".repeat(5));
     fs::create_dir(&dir).unwrap();
     let printed = run_bench(&dir, "crash --lives 1 --batches 5 --keep", 0);

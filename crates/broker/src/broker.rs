@@ -43,7 +43,7 @@ const DRAIN_CHECK_INTERVAL: Duration = Duration::from_millis(5);
 const RESIGN_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The upper bound on queued logins. Each connection queues at most one.
-const LOGINS_WAITING_MAX: usize = 1 << 16;
+const QUEUED_LOGINS_MAX: usize = 1 << 16;
 
 /// The configuration of a broker.
 #[derive(Debug, Clone)]
@@ -219,7 +219,7 @@ pub struct Broker {
     users_writer: users::WriteGuard,
     engine: Engine,
     shared: Arc<SharedState>,
-    exporter: Option<MetricsServer>,
+    metrics_server: Option<MetricsServer>,
     generated_password: Option<RootPassword>,
     /// One sender per shard. Sending makes that shard stop accepting connections.
     stop_senders: Vec<oneshot::Sender<()>>,
@@ -299,22 +299,24 @@ impl Broker {
         }
         changes.extend(client_limits.reserve_descriptors(&mut resources));
         changes.iter().for_each(|change| Events::default().limit_adjusted(change));
-        let refused = |address, option| move |error| StartError::Listen { address, option, error };
-        let port = BoundPort::bind(config.listen).map_err(refused(config.listen, "listen"))?;
-        let bind = |address| TcpListener::bind(address).map_err(refused(address, "metrics"));
+        let listen_error =
+            |address, option| move |error| StartError::Listen { address, option, error };
+        let port = BoundPort::bind(config.listen).map_err(listen_error(config.listen, "listen"))?;
+        let bind = |address| TcpListener::bind(address).map_err(listen_error(address, "metrics"));
         let metrics = config.metrics.map(bind).transpose()?;
-        let exporter = metrics.map(MetricsServer::start).transpose().map_err(StartError::Thread)?;
+        let metrics_server =
+            metrics.map(MetricsServer::start).transpose().map_err(StartError::Thread)?;
         // This may wait for a leader, so `/health` must already respond.
         cluster::restore(&config, credentials.clone()).map_err(StartError::Cluster)?;
         let bind = |(address, credentials)| {
             let listener =
-                TcpListener::bind(address).map_err(refused(address, "cluster-listen"))?;
+                TcpListener::bind(address).map_err(listen_error(address, "cluster-listen"))?;
             Ok(PendingNode { listener, credentials })
         };
         let bound = config.cluster.listen.zip(credentials).map(bind).transpose()?;
         let builder =
             tier.iter().cloned().fold(config.engine_builder(resources), EngineBuilder::tier);
-        let builder = exporter
+        let builder = metrics_server
             .iter()
             .map(MetricsServer::on_progress)
             .fold(builder, EngineBuilder::on_progress);
@@ -328,7 +330,9 @@ impl Broker {
             open,
         )
         .map_err(StartError::Engine)?;
-        exporter.iter().for_each(|exporter| exporter.set_recovered(engine.opened().partitions));
+        metrics_server
+            .iter()
+            .for_each(|metrics_server| metrics_server.set_recovered(engine.opened().partitions));
         data_location::check(&config.data, is_new);
         if is_new && config.journal_on_demand.is_none() {
             auto_journal::mark(&config.data);
@@ -348,26 +352,33 @@ impl Broker {
         // password is used until the node has recovered the cluster's.
         let is_lost = !config.data.join(credentials::FILE_NAME).exists();
         let given = config.password.as_ref().filter(|_| !is_member || is_lost);
-        let settled = credentials::resolve_root_password(&config.data, given, &mut hasher)
+        let root_password = credentials::resolve_root_password(&config.data, given, &mut hasher)
             .map_err(StartError::Password)?;
         let ignored = config.password.as_ref().filter(|_| is_member);
-        if ignored.is_some_and(|ignored| !hasher.verify(Some(&settled.hash), ignored.bytes())) {
+        if ignored.is_some_and(|ignored| !hasher.verify(Some(&root_password.hash), ignored.bytes()))
+        {
             Events::default().password_ignored();
         }
         let (generated_password, is_changed) =
-            (settled.generated.filter(|_| !is_member), settled.is_changed);
-        let table = table.with_root_password(settled.hash);
+            (root_password.generated.filter(|_| !is_member), root_password.is_changed);
+        let table = table.with_root_password(root_password.hash);
         let (users, users_writer) =
             UserStore::start(&config.data, table).map_err(StartError::Thread)?;
         let start = |bound: PendingNode| {
-            bound.start(&config, port.address, engine.client(), tls.clone(), users.record())
+            bound.start(
+                &config,
+                port.address,
+                engine.client(),
+                tls.clone(),
+                users.replicated_record(),
+            )
         };
         let node = bound.map(start).transpose().map_err(StartError::Cluster)?;
         node.iter().for_each(|node| users.replicate(node.cluster()));
         let authenticator = Authenticator::start(
             hasher,
             client_limits.failed_logins,
-            client_limits.connections.min(LOGINS_WAITING_MAX),
+            client_limits.connections.min(QUEUED_LOGINS_MAX),
         );
         let security =
             Security { authenticator: authenticator.map_err(StartError::Thread)?, users, tls };
@@ -387,7 +398,7 @@ impl Broker {
         let mut shared =
             SharedState::new(port.address, config.data, security, client_limits, budgets, shards);
         shared.is_tiered = config.tier.location.is_some();
-        shared.metrics_topics = exporter.as_ref().map(|_| config.metrics_topics);
+        shared.metrics_topics = metrics_server.as_ref().map(|_| config.metrics_topics);
         shared.tier = tier;
         shared.tier_poll_timeout = config.tier_poll_timeout;
         shared.advertised_address = config.cluster.client_address;
@@ -418,19 +429,19 @@ impl Broker {
             users_writer,
             engine,
             shared,
-            exporter,
+            metrics_server,
             generated_password,
             stop_senders: Vec::new(),
         };
         if let Some(root) = broker.shared.users.table().get(ROOT_ID).filter(|_| is_changed) {
             broker.shared.events.password_changed(&root.name, root.tokens.len());
         }
-        let sockets = port.listen(shards).map_err(refused(config.listen, "listen"))?;
+        let sockets = port.listen(shards).map_err(listen_error(config.listen, "listen"))?;
         for (shard, socket) in sockets.into_iter().enumerate() {
             broker.listen_on(shard, socket)?;
         }
-        if let Some(exporter) = &broker.exporter {
-            exporter.set_started(broker.engine.client(), Arc::clone(&broker.shared));
+        if let Some(metrics_server) = &broker.metrics_server {
+            metrics_server.set_started(broker.engine.client(), Arc::clone(&broker.shared));
         }
         match &broker.shared.tls {
             Some(certificate) => certificate.log_loaded(&broker.shared.events),
@@ -460,7 +471,7 @@ impl Broker {
 
     /// The address that serves metrics, if that is enabled.
     pub fn metrics(&self) -> Option<SocketAddr> {
-        self.exporter.as_ref().map(MetricsServer::address)
+        self.metrics_server.as_ref().map(MetricsServer::address)
     }
 
     /// The root password that was generated because none was configured or stored. Only its hash is
@@ -499,8 +510,10 @@ impl Broker {
     /// See [`CloseError`].
     pub fn stop(self) -> Result<(), CloseError> {
         self.scrubber.stop();
-        let Broker { engine, exporter, supervisor, control_server, node, users_writer, .. } = self;
-        drop((exporter, supervisor, node, users_writer));
+        let Broker {
+            engine, metrics_server, supervisor, control_server, node, users_writer, ..
+        } = self;
+        drop((metrics_server, supervisor, node, users_writer));
         match control_server {
             Some(control_server) => control_server.stop_then(|| engine.close_blocking()),
             None => engine.close_blocking(),
@@ -513,8 +526,8 @@ impl Broker {
         self.stop_senders.push(stop);
         let address = shared.listen;
         let started = self.engine.run_on_shard(shard, move |shard: ShardContext| async move {
-            let sockets = SocketPoller::start(&shard)?;
-            let server = ShardServer::new(shard, client, sockets, shared);
+            let poller = SocketPoller::start(&shard)?;
+            let server = ShardServer::new(shard, client, poller, shared);
             if server.shard.index() == 0 {
                 listener::spawn_member_expiry_task(&server);
             }

@@ -264,13 +264,13 @@ impl Registration {
     /// the group or was evicted from it. No client can join a group while `act` runs.
     pub(crate) fn unless_group_member<T>(
         &self,
-        who: Member,
+        member: Member,
         act: impl FnOnce() -> Option<T>,
     ) -> Option<T> {
         let table = self.clients.lock();
         let is_outsider =
-            |number| table.connections.get(number).is_some_and(|it| !it.has_joined(who.group));
-        (is_outsider(&self.number) && is_outsider(table.latest_connection.get(&who.client)?))
+            |number| table.connections.get(number).is_some_and(|it| !it.has_joined(member.group));
+        (is_outsider(&self.number) && is_outsider(table.latest_connection.get(&member.client)?))
             .then(act)?
     }
 }

@@ -344,7 +344,7 @@ fn run(
     let log = log_to_stderr(settings.log_level, settings.log_format)?;
     unknown.drain(..).for_each(|variable| variable.log());
     let back_up = if settings.self_contained { back_up_self_contained } else { back_up };
-    let ended = match &settings.backup {
+    let result = match &settings.backup {
         Some(to) => back_up(&settings.broker, to)
             .map(|report| println!("{}", escape_control_chars(&report)))
             .map_err(Into::into),
@@ -352,7 +352,7 @@ fn run(
         None => serve(settings),
     };
     log.finish();
-    ended
+    result
 }
 
 /// Serves until SIGINT or SIGTERM arrives, then shuts down gracefully: see [`Broker::drain`].

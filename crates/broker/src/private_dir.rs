@@ -12,7 +12,7 @@ pub(crate) const MODE: u32 = 0o750;
 
 /// Returns the mode for a new copy of `data`, which is at least as restrictive as the original's.
 pub(crate) fn mode_of_copy(data: &Path) -> u32 {
-    fs::metadata(data).map_or(0, |about| about.mode() & 0o070) | 0o700
+    fs::metadata(data).map_or(0, |metadata| metadata.mode() & 0o070) | 0o700
 }
 
 /// Durably creates `dir` with `mode` unless it exists, then runs `fill`. After an error, the directories that

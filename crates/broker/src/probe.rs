@@ -4,8 +4,8 @@
 use crate::users::Permissions;
 use crate::wire::command::{
     self, ChangePassword, CreateGroup, CreateStream, CreateToken, CreateTopic, CreateUser,
-    DeleteSegments, Flush, GroupPath, Login, OffsetPath, Partitions, PollMessages, SendMessages,
-    StoreOffset, TopicPath, UpdatePermissions, UpdateStream, UpdateTopic, UpdateUser,
+    DeleteSegments, Flush, GroupPath, Login, OffsetPath, PartitionsChange, PollMessages,
+    SendMessages, StoreOffset, TopicPath, UpdatePermissions, UpdateStream, UpdateTopic, UpdateUser,
 };
 use crate::wire::frame::{FRAME_MAX, HEADER_LEN, Request, frame_len};
 use crate::wire::response;
@@ -39,7 +39,7 @@ fn count_accepting_decoders(body: &[u8]) -> usize {
         UpdateTopic::decode(body).is_ok_and(|it| assert_valid_name(it.name)),
         CreateGroup::decode(body).is_ok_and(|it| assert_valid_name(it.name)),
         TopicPath::decode(body).is_ok(),
-        Partitions::decode(body).is_ok(),
+        PartitionsChange::decode(body).is_ok(),
         DeleteSegments::decode(body).is_ok(),
         GroupPath::decode(body).is_ok(),
         command::decode_stream_id(body).is_ok(),
@@ -60,20 +60,20 @@ fn count_accepting_decoders(body: &[u8]) -> usize {
     ];
     let users = [
         CreateUser::decode(body)
-            .is_ok_and(|it| assert_valid_name(it.name) && assert_round_trip(it.read_permissions)),
+            .is_ok_and(|it| assert_valid_name(it.name) && assert_round_trip(it.permissions)),
         UpdateUser::decode(body).is_ok_and(|it| it.name.is_none_or(assert_valid_name)),
-        UpdatePermissions::decode(body).is_ok_and(|it| assert_round_trip(it.read_permissions)),
+        UpdatePermissions::decode(body).is_ok_and(|it| assert_round_trip(it.permissions)),
         ChangePassword::decode(body).is_ok(),
         CreateToken::decode(body).is_ok_and(|it| assert_valid_name(it.name)),
         crate::users::file::decode(body).is_ok(),
     ];
-    catalog.into_iter().chain(others).chain(users).filter(|is_one| *is_one).count()
+    catalog.into_iter().chain(others).chain(users).filter(|is_accepted| *is_accepted).count()
 }
 
 fn assert_round_trip(permissions: Option<Permissions>) -> bool {
     let mut body = vec![2, 1, b'u'];
     response::encode_permissions(&mut body, permissions.as_ref());
-    assert_eq!(UpdatePermissions::decode(&body).map(|it| it.read_permissions), Ok(permissions));
+    assert_eq!(UpdatePermissions::decode(&body).map(|it| it.permissions), Ok(permissions));
     true
 }
 
@@ -140,9 +140,9 @@ mod tests {
                 }
             }
             take_apart(&body);
-            let is_one =
+            let is_accepted =
                 CreateUser::decode(&body).is_ok() || UpdatePermissions::decode(&body).is_ok();
-            accepted += usize::from(is_one);
+            accepted += usize::from(is_accepted);
         }
         assert!((10_000..90_000).contains(&accepted), "{accepted} were commands");
     }

@@ -25,9 +25,9 @@ pub(crate) type Members = BTreeMap<u64, Addresses>;
 pub(crate) async fn search(node: &RunningNode) {
     loop {
         tokio::time::sleep(SEARCH_INTERVAL).await;
-        let (status, taken) = (node.shared.status(), reachable_addresses(node));
+        let (status, responding) = (node.shared.status(), reachable_addresses(node));
         let recorded = status.members.iter().map(|member| member.addresses.peer.clone());
-        let vacant: Vec<_> = recorded.filter(|address| !taken.contains(address)).collect();
+        let vacant: Vec<_> = recorded.filter(|address| !responding.contains(address)).collect();
         node.store.peers.locate(&vacant).await;
     }
 }
@@ -85,18 +85,18 @@ pub(crate) fn recorded_addresses(node: &RunningNode) -> Members {
 
 fn current_addresses(node: &RunningNode, recorded: &Members) -> Members {
     let (id, mut own) = (node.shared.status().id, node.shared.options.addresses.clone());
-    let seen = recorded
+    let observed = recorded
         .iter()
         .filter_map(|(id, it)| Some((*id, node.store.peers.observed_addresses(*id, it)?)));
-    let (seen, mut members) = (seen.collect::<Members>(), recorded.clone());
+    let (observed, mut members) = (observed.collect::<Members>(), recorded.clone());
     let Some(before) = recorded.get(&id) else { return members };
     // Keep the recorded address unless there is evidence of a move. It may be an alias of the
     // advertised one.
     let has = |members: &Members, peer: &str| members.values().any(|it| it.peer == peer);
-    if !has(recorded, &own.peer) && !has(&seen, &before.peer) {
+    if !has(recorded, &own.peer) && !has(&observed, &before.peer) {
         own.peer.clone_from(&before.peer);
     }
-    for (id, addresses) in [(id, own)].into_iter().chain(seen) {
+    for (id, addresses) in [(id, own)].into_iter().chain(observed) {
         set_addresses(&mut members, id, addresses);
     }
     members

@@ -10,7 +10,7 @@ use openraft::ChangeMembers;
 use openraft::async_runtime::WatchReceiver;
 
 use crate::action::{Action, AttemptOutcome};
-use crate::entry::{ClusterLevel, Command, Outcome};
+use crate::entry::{ApplyOutcome, ClusterLevel, Command};
 use crate::net::{Reply, Request, query_levels, request};
 use crate::shared::{RunningNode, Shared};
 use crate::store::WAITING_FOR_PEER;
@@ -79,7 +79,7 @@ pub(crate) async fn handle_command(shared: &Shared, action: Action, is_repeated:
 fn report_status(node: Option<&RunningNode>, status: &Status) -> AttemptResult {
     let mut status = status.clone();
     if let Some(problem) = &mut status.problem
-        && let Some(last) = node.and_then(|node| node.store.state().last())
+        && let Some(last) = node.and_then(|node| node.store.state().last_log_id())
     {
         *problem +=
             &format!("; its log ends in term {} with entry {}", last.leader_id.term, last.index);
@@ -235,7 +235,7 @@ async fn upgrade(node: &RunningNode, status: &Status) -> AttemptResult {
         let mut others = Vec::new();
         for id in node.store.peers.ids() {
             match node.store.peers.stored_ranges(id).await {
-                Ok(holdings) => others.extend(holdings),
+                Ok(ranges) => others.extend(ranges),
                 Err(error) => return Ok(AttemptOutcome::Blocked(format!("node {id}: {error}"))),
             }
         }
@@ -250,7 +250,7 @@ async fn amend(node: &RunningNode, status: &Status, request: &[u8]) -> AttemptRe
     let (version, state) = node.store.state().record.clone();
     let amended = node.store.record.amend(&state, request).map_err(|error| error.to_string())?;
     Ok(match node.shared.propose(Command::Record(version, amended.into())).await {
-        Ok(Outcome::Done) => AttemptOutcome::Done(status.clone()),
+        Ok(ApplyOutcome::Done) => AttemptOutcome::Done(status.clone()),
         _ => AttemptOutcome::Blocked("the change is not committed yet".to_owned()),
     })
 }
@@ -366,8 +366,8 @@ fn has_caught_up(node: &RunningNode, learner: &Member) -> bool {
     let matched =
         metrics.borrow_watched().replication.as_ref().and_then(|it| *it.get(&learner.id)?);
     let has_log = matched.is_some() && !node.store.peers.is_exhausted(learner.id);
-    let keeps_up =
-        learner.lag == Some(0) || node.store.peers.report(learner.id).is_none_or(|it| it.is_fit);
+    let keeps_up = learner.lag == Some(0)
+        || node.store.peers.report(learner.id).is_none_or(|it| it.is_fit_to_lead);
     has_log
         && keeps_up
         && !learner.is_silent

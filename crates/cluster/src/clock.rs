@@ -54,7 +54,7 @@ mod tests {
     const HOUR: u64 = 3_600_000_000;
 
     #[test]
-    fn a_minority_cannot_advance_the_time() {
+    fn a_minority_of_fast_clocks_cannot_advance_the_agreed_time() {
         assert_eq!(reached_by_majority(vec![5, 900, 6], 3), Some(6));
         assert_eq!(reached_by_majority(vec![5, 900], 3), Some(5));
         assert_eq!(reached_by_majority(vec![900, 901, 5, 6], 4), Some(6));

@@ -99,7 +99,7 @@ async fn read(
     let (store, began) = (&node.store, Instant::now());
     // Above this offset, the peers may have committed batches that differ from those in this node's
     // entries.
-    let committed = store.with_progress(partition, |progress| progress.committed);
+    let committed = store.with_progress(partition, |progress| progress.committed_end);
     if offset >= committed {
         return Err(SourceError::Behind);
     }

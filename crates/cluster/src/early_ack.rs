@@ -11,7 +11,7 @@ use crate::shared::Shared;
 pub(crate) async fn early_ack(shared: &Shared, send: &UnstampedBatch) -> Option<u64> {
     crate::canary::is_enabled("early-ack").then_some(())?;
     let node = shared.running().filter(|_| shared.is_serving())?;
-    let first = node.store.state().last().map_or(0, |last| last.index + 1);
+    let first = node.store.state().last_log_id().map_or(0, |last| last.index + 1);
     let (responder, mut response) = ProgressResponder::complete_only();
     let mut flushed = node.store.flushed.subscribe();
     node.raft.write(Command::Send(Box::new(send.clone()))).responder(responder).await.ok()?;
@@ -29,7 +29,7 @@ pub(crate) async fn early_ack(shared: &Shared, send: &UnstampedBatch) -> Option<
         tokio::select! {
             _ = flushed.changed() => {}
             response = &mut response => return match response.ok()?.ok()?.data {
-                crate::entry::Outcome::Stored(base) => Some(base),
+                crate::entry::ApplyOutcome::Stored(base) => Some(base),
                 _ => None,
             },
         }

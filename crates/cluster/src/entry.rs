@@ -12,7 +12,7 @@ use openraft::EntryPayload;
 use openraft::type_config::alias;
 use serde::{Deserialize, Serialize};
 
-openraft::declare_raft_types!(pub(crate) Types: D = Command, R = Outcome, Node = Addresses);
+openraft::declare_raft_types!(pub(crate) Types: D = Command, R = ApplyOutcome, Node = Addresses);
 
 pub(crate) type Entry = alias::EntryOf<Types>;
 pub(crate) type LogId = alias::LogIdOf<Types>;
@@ -181,7 +181,7 @@ impl ClusterLevel {
 
 /// The result of applying a command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Outcome {
+pub(crate) enum ApplyOutcome {
     Done,
     /// The batch was stored at this base offset.
     Stored(u64),

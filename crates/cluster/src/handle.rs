@@ -13,7 +13,7 @@ use corelog::format::admit;
 use corelog::streams::Catalog;
 use tokio::sync::oneshot;
 
-use crate::entry::{Command, Outcome, PartitionIncarnation, UnstampedBatch};
+use crate::entry::{ApplyOutcome, Command, PartitionIncarnation, UnstampedBatch};
 use crate::error::{COMMAND_BYTES_MAX, WriteError};
 use crate::shared::Shared;
 use crate::sync::lock;
@@ -77,7 +77,7 @@ impl Cluster {
                 return Ok(base);
             }
             match self.0.propose(Command::Send(Box::new(send))).await? {
-                Outcome::Stored(base) => Ok(base),
+                ApplyOutcome::Stored(base) => Ok(base),
                 _ => Err(WriteError::UnknownPartition),
             }
         });
@@ -205,7 +205,7 @@ impl Cluster {
             return Err(WriteError::TooLarge);
         }
         match self.0.propose(Command::Record(version, bytes.into())).await? {
-            Outcome::Done => Ok(()),
+            ApplyOutcome::Done => Ok(()),
             _ => Err(WriteError::NotAccepted),
         }
     }

@@ -140,12 +140,13 @@ impl Health {
         let is_stuck = self.replication_timer.update(committed, next, now) > STALL_TIMEOUT
             && self.replication_timer.0.is_some();
         let has_fit_successor = successor(&view.status, &view.reports).is_some_and(|it| it.1);
-        let impairment = view.reason_not_to_lead().filter(|_| view.is_serving && has_fit_successor);
+        let reason_not_to_lead =
+            view.reason_not_to_lead().filter(|_| view.is_serving && has_fit_successor);
         HealthDecision {
             problem: view.problem(self.update_caught_up(view, now) || leads),
             is_needed_for_commit: committing > COMMIT_WAIT && !leads && role != Role::None,
             should_clear_suspect: view.is_suspect && has_entries && !view.is_receiving_snapshot,
-            handover_reason: is_stalled.then_some("its disk is stalled").or(impairment),
+            handover_reason: is_stalled.then_some("its disk is stalled").or(reason_not_to_lead),
             is_stuck,
             should_step_down: is_stuck && view.has_blocked_send,
         }
@@ -167,11 +168,14 @@ impl Health {
 
     fn update_caught_up(&mut self, view: &NodeView, now: Instant) -> bool {
         let Status { applied, lag, lag_bytes, .. } = view.status;
-        let is_known = view.is_commit_known && view.status.leader().is_some();
-        let delay =
-            self.catch_up_timer.update(applied, if is_known { applied + lag } else { 0 }, now);
-        let has_arrived = self.is_caught_up || self.catch_up_timer.0.is_none();
-        self.is_caught_up = is_known && has_arrived && delay <= LAG_TIME_MAX;
+        let is_commit_known = view.is_commit_known && view.status.leader().is_some();
+        let delay = self.catch_up_timer.update(
+            applied,
+            if is_commit_known { applied + lag } else { 0 },
+            now,
+        );
+        let has_reached_target = self.is_caught_up || self.catch_up_timer.0.is_none();
+        self.is_caught_up = is_commit_known && has_reached_target && delay <= LAG_TIME_MAX;
         self.is_caught_up
             && (lag_bytes <= LAG_BYTES_MAX || lag == 0)
             && !view.are_start_offsets_unchecked
@@ -186,8 +190,9 @@ pub(crate) fn successor(
     let report = |it: &Member| reports.get(&it.id).copied().unwrap_or_default();
     let can_lead =
         |it: &&Member| it.role == Role::Follower && !it.is_silent && !report(it).is_suspect;
-    let best = status.voters().filter(can_lead).min_by_key(|it| (!report(it).is_fit, it.lag))?;
-    Some((best.id, report(best).is_fit))
+    let best =
+        status.voters().filter(can_lead).min_by_key(|it| (!report(it).is_fit_to_lead, it.lag))?;
+    Some((best.id, report(best).is_fit_to_lead))
 }
 
 impl NodeView {

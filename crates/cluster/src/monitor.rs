@@ -35,7 +35,7 @@ type Metrics = RaftMetrics<Types>;
 pub(crate) async fn watch(node: &RunningNode) -> io::Result<()> {
     let (shared, began) = (&node.shared, Instant::now());
     let (mut health, mut warned) = (Health::default(), LoggedWarnings::default());
-    let (mut served, mut clearing_suspect, mut is_stuck) = (began, None, false);
+    let (mut last_served_at, mut clearing_suspect, mut is_stuck) = (began, None, false);
     let mut checkpoints = CheckpointScheduler {
         requested_at: began,
         last_index: None,
@@ -54,8 +54,8 @@ pub(crate) async fn watch(node: &RunningNode) -> io::Result<()> {
         shared.set_lease_end(lease_end(node, &metrics).filter(|_| !is_stuck));
         node.raft.runtime_config().elect(!node.store.is_suspect());
         if shared.is_serving() {
-            served = Instant::now();
-        } else if served.elapsed() > shared.timing().unreachable_timeout() {
+            last_served_at = Instant::now();
+        } else if last_served_at.elapsed() > shared.timing().unreachable_timeout() {
             shared.writes_abandoned.send_replace(());
         }
         let view = collect_view(node, &metrics, limit == 0);
@@ -82,8 +82,8 @@ pub(crate) async fn watch(node: &RunningNode) -> io::Result<()> {
             .iter()
             .flatten()
             .filter(|(id, _)| !is_unresponsive(node, &metrics, **id));
-        let wanted = matched.map(|(_, matched)| matched.map_or(0, |it| it.index)).min();
-        node.store.evict_cached_batches(wanted.unwrap_or(u64::MAX).min(status.applied) + 1);
+        let lowest_matched = matched.map(|(_, matched)| matched.map_or(0, |it| it.index)).min();
+        node.store.evict_cached_batches(lowest_matched.unwrap_or(u64::MAX).min(status.applied) + 1);
         checkpoints.update(node, &metrics, status.applied).await;
         publish_status(node, status);
         tokio::time::sleep(CHECK_INTERVAL).await;
@@ -173,10 +173,11 @@ struct LoggedWarnings {
 
 impl LoggedWarnings {
     fn update(&mut self, view: &NodeView) {
-        let (impairment, is_full, slow) =
+        let (reason_not_to_lead, is_full, slow) =
             (view.reason_not_to_lead(), view.is_majority_full, view.slow_network_advice());
-        if std::mem::replace(&mut self.reason_not_to_lead, impairment) != impairment {
-            impairment.into_iter().for_each(events::node_impaired);
+        if std::mem::replace(&mut self.reason_not_to_lead, reason_not_to_lead) != reason_not_to_lead
+        {
+            reason_not_to_lead.into_iter().for_each(events::node_impaired);
         }
         if !std::mem::replace(&mut self.is_majority_full, is_full) && is_full {
             events::sends_refused(health::MAJORITY_FULL_MESSAGE);
@@ -185,7 +186,8 @@ impl LoggedWarnings {
             slow.as_deref().into_iter().for_each(events::network_slow);
         }
         let (Status { level, members, .. }, highest) = (&view.status, ClusterLevel::HIGHEST as u32);
-        let supporting = 1 + view.reports.values().filter(|it| it.supported >= highest).count();
+        let supporting =
+            1 + view.reports.values().filter(|it| it.supported_level >= highest).count();
         let can_upgrade = *level < highest && view.is_serving && supporting == members.len();
         if !std::mem::replace(&mut self.can_upgrade, can_upgrade) && can_upgrade {
             events::upgrade_available(highest);
@@ -205,11 +207,11 @@ fn track_peers(node: &RunningNode, metrics: &Metrics) {
 
 /// Returns the highest value that a majority of every voter set has reached. `granted` gives each
 /// voter's value.
-fn quorum_value<T: Ord>(metrics: &Metrics, granted: impl Fn(u64) -> Option<T>) -> Option<T> {
+fn quorum_value<T: Ord>(metrics: &Metrics, value_of: impl Fn(u64) -> Option<T>) -> Option<T> {
     let configs = [&metrics.membership_config, &metrics.committed_membership_config];
     let sets = configs.into_iter().flat_map(|config| config.get_joint_config());
-    let grants = |voters: &BTreeSet<u64>| voters.iter().filter_map(|id| granted(*id)).collect();
-    sets.map(|voters| reached_by_majority(grants(voters), voters.len())).min()?
+    let values = |voters: &BTreeSet<u64>| voters.iter().filter_map(|id| value_of(*id)).collect();
+    sets.map(|voters| reached_by_majority(values(voters), voters.len())).min()?
 }
 
 /// On a leader, returns when it sent the last request that the node `id` has acknowledged.
@@ -255,13 +257,13 @@ pub(crate) fn is_sole_voter(metrics: &Metrics) -> bool {
 }
 
 fn is_unresponsive(node: &RunningNode, metrics: &Metrics, id: u64) -> bool {
-    let silence = node.shared.timing().unreachable_timeout();
+    let timeout = node.shared.timing().unreachable_timeout();
     match &metrics.heartbeat {
         _ if id == metrics.id => false,
-        Some(_) => last_acknowledged_at(metrics, id).is_none_or(|sent| sent.elapsed() > silence),
+        Some(_) => last_acknowledged_at(metrics, id).is_none_or(|sent| sent.elapsed() > timeout),
         None if metrics.current_leader != Some(id) => false,
         None => Instant::now()
-            .checked_sub(silence)
+            .checked_sub(timeout)
             .is_some_and(|since| !node.shared.has_heard_leader_since(since)),
     }
 }
@@ -317,7 +319,7 @@ fn collect_view(node: &RunningNode, metrics: &Metrics, is_majority_full: bool) -
     let uncommitted = state.slots.range(status.applied + status.lag + 1..).map(|it| &it.1.entry);
     let has_send = || uncommitted.clone().any(|it| batch_of(it).is_some());
     let other_vote = |id| node.store.peers.report(id).filter(|it| !it.is_suspect).map(drop);
-    let has_holes = state.level >= ClusterLevel::Two;
+    let level_allows_holes = state.level >= ClusterLevel::Two;
     let applied_by = |id| Some((id, node.store.peers.progress(id)?.0.applied?));
     NodeView {
         status,
@@ -334,7 +336,7 @@ fn collect_view(node: &RunningNode, metrics: &Metrics, is_majority_full: bool) -
             .cluster_committed
             .is_some_and(|it| it.leader_id == metrics.vote.leader_id),
         is_receiving_snapshot,
-        are_start_offsets_unchecked: state.are_start_offsets_unchecked && has_holes,
+        are_start_offsets_unchecked: state.are_start_offsets_unchecked && level_allows_holes,
         missing_messages: state.missing_messages,
         full_disk: node.shared.space.capacity().full_dir,
         is_majority_full,

@@ -15,7 +15,7 @@ use corelog::{Client, Engine, durable};
 use tokio::sync::{mpsc, watch};
 
 use crate::coordinator::NodeCoordinator;
-use crate::entry::{Command, Outcome};
+use crate::entry::{ApplyOutcome, Command};
 use crate::error::COMMAND_BYTES_MAX;
 use crate::net::peers::Peers;
 use crate::replicate::peer::Network;
@@ -38,12 +38,12 @@ const PROPOSALS_MAX: usize = 256;
 #[must_use = "dropping the node stops it"]
 pub struct Node {
     cluster: Cluster,
-    phase: watch::Sender<Phase>,
+    requested_state: watch::Sender<RequestedState>,
     thread: Option<JoinHandle<()>>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Phase {
+enum RequestedState {
     Run,
     Resign,
     Stop,
@@ -54,7 +54,7 @@ struct NodeThread {
     record: Arc<dyn Record>,
     listener: TcpListener,
     proposals: mpsc::Receiver<Proposal>,
-    phase: watch::Receiver<Phase>,
+    requested_state: watch::Receiver<RequestedState>,
 }
 
 impl Node {
@@ -84,18 +84,23 @@ impl Node {
         // contain credentials.
         durable::create_dir(&dir, 0o700)?;
         let wal = open_wal(&dir, &options)?;
-        let ((propose, proposals), (phase, phases)) =
-            (mpsc::channel(PROPOSALS_MAX), watch::channel(Phase::Run));
+        let ((propose, proposals), (requested_state, state_receiver)) =
+            (mpsc::channel(PROPOSALS_MAX), watch::channel(RequestedState::Run));
         let shared = Arc::new(Shared::new(options, client, propose));
         if !canary::is_enabled("local-retention") {
             shared.client.set_coordinator(Arc::new(NodeCoordinator(Arc::downgrade(&shared))));
         }
-        let thread =
-            NodeThread { shared: Arc::clone(&shared), record, listener, proposals, phase: phases };
+        let thread = NodeThread {
+            shared: Arc::clone(&shared),
+            record,
+            listener,
+            proposals,
+            requested_state: state_receiver,
+        };
         let thread = thread::Builder::new()
             .name("corelog-cluster".to_owned())
             .spawn(|| thread.run_until_stopped(wal))?;
-        Ok(Node { cluster: Cluster(shared), phase, thread: Some(thread) })
+        Ok(Node { cluster: Cluster(shared), requested_state, thread: Some(thread) })
     }
 
     /// Returns the handle through which changes are made.
@@ -107,7 +112,7 @@ impl Node {
     /// that stopping it does not cost an election timeout. Blocks for up to `timeout`.
     pub fn resign(&self, timeout: Duration) {
         let began = Instant::now();
-        self.phase.send_replace(Phase::Resign);
+        self.requested_state.send_replace(RequestedState::Resign);
         let can_hand_over = |status: &Status| {
             status.role == Role::Leader
                 && self.cluster.0.running().is_some_and(|node| monitor::successor(&node).is_some())
@@ -129,7 +134,7 @@ impl Node {
 
 impl Drop for Node {
     fn drop(&mut self) {
-        self.phase.send_replace(Phase::Stop);
+        self.requested_state.send_replace(RequestedState::Stop);
         if let Some(thread) = self.thread.take() {
             let _ = thread.join();
         }
@@ -139,7 +144,7 @@ impl Drop for Node {
 impl NodeThread {
     fn run_until_stopped(mut self, wal: Engine) {
         let (mut wal, mut pause) = (Some(wal), RESTART_DELAY_MIN);
-        while *self.phase.borrow() != Phase::Stop {
+        while *self.requested_state.borrow() != RequestedState::Stop {
             let began = Instant::now();
             let ended = catch_unwind(AssertUnwindSafe(|| self.run_once(wal.take())));
             self.end_run();
@@ -187,14 +192,14 @@ impl NodeThread {
             .enable_all()
             .max_blocking_threads(4)
             .build()?;
-        let mut phase = self.phase.clone();
+        let mut requested_state = self.requested_state.clone();
         runtime.block_on(async {
             let listener = tokio::net::TcpListener::from_std(self.listener.try_clone()?)?;
             tokio::spawn(accept_all(listener, Arc::clone(&self.shared)));
             let shared = Arc::clone(&self.shared);
             let result = tokio::select! {
                 result = work(self) => result,
-                _ = phase.wait_for(|phase| *phase == Phase::Stop) => Ok(()),
+                _ = requested_state.wait_for(|requested_state| *requested_state == RequestedState::Stop) => Ok(()),
             };
             shared.set_lease_end(None);
             result
@@ -206,19 +211,20 @@ impl NodeThread {
     fn run_once(&mut self, wal: Option<Engine>) -> io::Result<()> {
         // Reset the flag first, so that a failed run does not leave the `force-init` request to a
         // later run.
-        let is_forced = self.shared.is_force_init_requested.swap(false, Ordering::Relaxed);
+        let is_force_init = self.shared.is_force_init_requested.swap(false, Ordering::Relaxed);
         let dir = self.shared.options.data.join(DIRECTORY);
         let wal = wal.map_or_else(|| open_wal(&dir, &self.shared.options), Ok)?;
         self.with_listener(async |this| {
             let shared = Arc::clone(&this.shared);
             let peers = Peers::new(shared.options.credentials.clone(), shared.timing());
             let (client, record) = (shared.client.clone(), Arc::clone(&this.record));
-            let store = Store::open(client, wal.client(), &dir, record, peers, is_forced).await?;
-            if is_forced && store.is_receiving_snapshot() && !store.is_suspect() {
+            let store =
+                Store::open(client, wal.client(), &dir, record, peers, is_force_init).await?;
+            if is_force_init && store.is_receiving_snapshot() && !store.is_suspect() {
                 return Err(io::Error::other(
                     "it has not caught up from a snapshot; choose another",
                 ));
-            } else if is_forced {
+            } else if is_force_init {
                 return store.force_new_cluster(shared.options.addresses.clone()).await;
             }
             let disk_monitor =
@@ -239,7 +245,7 @@ impl NodeThread {
                 () = address_changes::commit_changes(&node) => Ok(()),
                 () = retention::run(&node) => Ok(()),
                 () = propose_catalog_changes(&node, &mut this.proposals) => Ok(()),
-                () = resign_on_request(&node, &mut this.phase) => Ok(()),
+                () = resign_on_request(&node, &mut this.requested_state) => Ok(()),
             }
         })
     }
@@ -281,7 +287,7 @@ async fn propose_catalog_changes(node: &RunningNode, proposals: &mut mpsc::Recei
         }
         let result =
             match shared.propose(Command::Catalog(Bytes::copy_from_slice(planned.rows()))).await {
-                Ok(Outcome::Done) => Ok(()),
+                Ok(ApplyOutcome::Done) => Ok(()),
                 Err(WriteError::Unknown) => Err(ChangeError::Closed),
                 _ => Err(ChangeError::Busy),
             };
@@ -289,8 +295,12 @@ async fn propose_catalog_changes(node: &RunningNode, proposals: &mut mpsc::Recei
     }
 }
 
-async fn resign_on_request(node: &RunningNode, phase: &mut watch::Receiver<Phase>) {
-    let _ = phase.wait_for(|phase| *phase != Phase::Run).await;
+async fn resign_on_request(
+    node: &RunningNode,
+    requested_state: &mut watch::Receiver<RequestedState>,
+) {
+    let _ =
+        requested_state.wait_for(|requested_state| *requested_state != RequestedState::Run).await;
     loop {
         if node.shared.is_serving() {
             monitor::hand_over(node, "it is stopping").await;

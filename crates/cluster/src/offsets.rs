@@ -27,7 +27,7 @@ const OFFSETS_PER_ENTRY: usize = 1 << 16;
 
 /// Synchronises the offsets until the engine fails. It also marks a new leader as ready to serve.
 pub(crate) async fn synchronise(node: &RunningNode) -> io::Result<()> {
-    let (mut proposed, mut settled) = (Instant::now(), Instant::now());
+    let (mut proposed_at, mut settled_at) = (Instant::now(), Instant::now());
     loop {
         let is_due =
             tokio::time::timeout(CHECK_INTERVAL, node.shared.offsets_due.notified()).await.is_ok();
@@ -37,9 +37,9 @@ pub(crate) async fn synchronise(node: &RunningNode) -> io::Result<()> {
             node.leadership().filter(|leader| Some(*leader) == applied && !node.store.is_suspect());
         let ready = *lock(&node.ready_term);
         match leader.filter(|_| ready == leader) {
-            Some(_) if !is_due && proposed.elapsed() < COALESCE_INTERVAL => {}
+            Some(_) if !is_due && proposed_at.elapsed() < COALESCE_INTERVAL => {}
             Some(leader) => {
-                proposed = Instant::now();
+                proposed_at = Instant::now();
                 propose_changed_offsets(node, leader).await?;
             }
             None => {
@@ -49,17 +49,17 @@ pub(crate) async fn synchronise(node: &RunningNode) -> io::Result<()> {
                 // The engine rejects a consumer offset until its batch has reached the partition,
                 // so wait for that.
                 let is_settled = leader.is_none() || node.store.state().stale_offsets.is_empty();
-                settled = if is_settled { Instant::now() } else { settled };
+                settled_at = if is_settled { Instant::now() } else { settled_at };
                 *lock(&node.ready_term) =
-                    leader.filter(|_| is_settled || settled.elapsed() > SYNC_TIMEOUT);
+                    leader.filter(|_| is_settled || settled_at.elapsed() > SYNC_TIMEOUT);
             }
         }
     }
 }
 
 async fn propose_changed_offsets(node: &RunningNode, leader: LeaderId) -> io::Result<()> {
-    let moved: ChangedOffsets = std::mem::take(&mut *lock(&node.shared.changed_offsets));
-    let (keys, mut offsets) = (moved.keys().copied().collect::<Vec<_>>(), Vec::new());
+    let changed: ChangedOffsets = std::mem::take(&mut *lock(&node.shared.changed_offsets));
+    let (keys, mut offsets) = (changed.keys().copied().collect::<Vec<_>>(), Vec::new());
     for keys in keys.chunks(CONCURRENT_CALLS_MAX) {
         let read = |&(partition, consumer): &(PartitionIncarnation, Consumer)| async move {
             let found = call_if_current(node, partition, |client| async move {
@@ -72,13 +72,13 @@ async fn propose_changed_offsets(node: &RunningNode, leader: LeaderId) -> io::Re
     for offsets in offsets.chunks(OFFSETS_PER_ENTRY) {
         if node.write(Command::Offsets(offsets.to_vec()), leader).await.is_err() {
             let mut again = lock(&node.shared.changed_offsets);
-            moved
+            changed
                 .into_iter()
                 .for_each(|(key, waiters)| again.entry(key).or_default().extend(waiters));
             return Ok(());
         }
     }
-    for waiter in moved.into_values().flatten() {
+    for waiter in changed.into_values().flatten() {
         let _ = waiter.send(());
     }
     Ok(())

@@ -24,16 +24,19 @@ pub(crate) fn report(node: &RunningNode, applied: u64) -> Response {
     let steps = node.store.apply_steps();
     let (leader, status, state) = (node.leadership(), node.shared.status(), node.store.state());
     let report = NodeReport {
-        supported: ClusterLevel::HIGHEST as u32,
+        supported_level: ClusterLevel::HIGHEST as u32,
         clock_us: now_us(),
         election_timeout_ms: node.shared.options.election_timeout.as_millis() as u64,
         is_suspect: state.hard_state.is_suspect,
-        is_fit: node.is_fit_to_lead.load(Ordering::Relaxed),
-        last: state.last().filter(|last| Some(last.leader_id) == leader),
+        is_fit_to_lead: node.is_fit_to_lead.load(Ordering::Relaxed),
+        last: state.last_log_id().filter(|last| Some(last.leader_id) == leader),
         ahead_bytes: leader.map_or(0, |_| state.applied_bytes_from(applied)),
     };
-    let staged =
-        state.partitions.values().take_while(|_| is_receiving).map(|progress| progress.committed);
+    let staged = state
+        .partitions
+        .values()
+        .take_while(|_| is_receiving)
+        .map(|progress| progress.committed_end);
     let membership = &state.applied.last_membership;
     let details = ReportDetails {
         spare_bytes: capacity.spare_bytes(),

@@ -7,7 +7,7 @@ use futures_util::future::join_all;
 
 use crate::WriteError;
 use crate::clock::{now_us, reached_by_majority};
-use crate::entry::{ClusterLevel, Command, Outcome, PartitionIncarnation};
+use crate::entry::{ApplyOutcome, ClusterLevel, Command, PartitionIncarnation};
 use crate::shared::RunningNode;
 use crate::store::retry;
 use crate::sync::lock;
@@ -66,7 +66,7 @@ pub(crate) async fn delete_segments(
         };
         let outcome = node.shared.propose(Command::Delete(planned_at, vec![plan])).await?;
         drop(planning);
-        if outcome == Outcome::Done {
+        if outcome == ApplyOutcome::Done {
             // If this fails, the engine deletes the segments later.
             let _ = client.trim_to(partition.id(), plan.1.offset).await;
             return Ok(());

@@ -13,7 +13,7 @@ use openraft::raft::ClientWriteResult;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 
 use crate::append_budget::AppendBudget;
-use crate::entry::{Command, Consumer, LeaderId, Outcome, PartitionIncarnation, Types};
+use crate::entry::{ApplyOutcome, Command, Consumer, LeaderId, PartitionIncarnation, Types};
 use crate::events::Events;
 use crate::group_commit::GroupCommit;
 use crate::space::DiskSpace;
@@ -146,7 +146,7 @@ impl Shared {
     }
 
     /// Proposes `command` if this node is the serving leader, and waits until it is applied here.
-    pub(crate) async fn propose(&self, command: Command) -> Result<Outcome, WriteError> {
+    pub(crate) async fn propose(&self, command: Command) -> Result<ApplyOutcome, WriteError> {
         let mut abandoned = self.writes_abandoned.subscribe();
         let node = self.running().filter(|_| self.is_serving()).ok_or(WriteError::NotAccepted)?;
         let leader = (*lock(&node.ready_term)).ok_or(WriteError::NotAccepted)?;
@@ -200,7 +200,7 @@ impl RunningNode {
         &self,
         command: Command,
         leader: LeaderId,
-    ) -> Result<Outcome, WriteError> {
+    ) -> Result<ApplyOutcome, WriteError> {
         let (responder, response) = ProgressResponder::complete_only();
         let (writes, is_send) = (self.writes.clone(), matches!(command, Command::Send(_)));
         writes.send((command, leader, responder)).await.map_err(|_| WriteError::NotAccepted)?;

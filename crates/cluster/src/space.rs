@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn sends_count_against_a_limit_until_a_later_measurement_includes_them() {
+    fn a_send_counts_against_the_disk_space_limit_until_a_later_measurement_includes_it() {
         let space = DiskSpace { own_limit: u64::MAX.into(), ..DiskSpace::default() };
         let measure = |spare| space.set_majority_limit(send_limit(space.completed_bytes(), spare));
         measure(1000);

@@ -166,14 +166,14 @@ fn check_startup_reports(history: &History, engine: &Engine) -> Result<CheckStat
     let replayed = JournalStats::at_startup(engine).replayed;
     let mut stats = CheckStats { replayed, ..CheckStats::default() };
     for (id, opened) in &engine.opened().not_clean {
-        let of = |violation| Violation { partition: Some(*id), ..violation };
+        let in_partition = |violation| Violation { partition: Some(*id), ..violation };
         let report = opened.as_ref().map_err(|error| {
-            of(history.violation("a partition that opens after a crash", error))
+            in_partition(history.violation("a partition that opens after a crash", error))
         })?;
         if !report.damage.is_empty() || report.altered.is_some() || report.read_only {
-            return Err(
-                of(history.violation("no corruption after a crash", format!("{report:?}"))),
-            );
+            return Err(in_partition(
+                history.violation("no corruption after a crash", format!("{report:?}")),
+            ));
         }
         stats.recovered += u64::from(report.recovered_batches > 0);
         stats.truncated_bytes += report.cut_bytes;
@@ -201,9 +201,9 @@ fn served_partitions(history: &History, client: &Client) -> Result<Vec<Partition
 
 /// Takes a snapshot of the operator's stream and checks it against the history.
 fn check_operator_stream(history: &mut History, client: &Client) -> Result<(), Violation> {
-    let shown = "a state consistent with the changes made";
-    let found =
-        read_snapshot(client, history.content()).map_err(|what| history.violation(shown, what))?;
+    let expected = "a state consistent with the changes made";
+    let found = read_snapshot(client, history.generator())
+        .map_err(|what| history.violation(expected, what))?;
     history.check_snapshot(&found)
 }
 
@@ -214,26 +214,26 @@ fn check_partition(
     id: PartitionId,
 ) -> Result<u64, Violation> {
     let template = history.violation("everything readable after startup", "");
-    let unserved = |offset, error: &dyn fmt::Display| Violation {
+    let read_violation = |offset, error: &dyn fmt::Display| Violation {
         partition: Some(id),
         offset,
         found: error.to_string(),
         ..template.clone()
     };
-    let marks = client.watermarks_blocking(id).map_err(|error| unserved(None, &error))?;
+    let marks = client.watermarks_blocking(id).map_err(|error| read_violation(None, &error))?;
     if marks.durable() != marks.appended() {
-        return Err(unserved(None, &format!("not fully durable: {marks:?}")));
+        return Err(read_violation(None, &format!("not fully durable: {marks:?}")));
     }
     let mut verifier = history.verify_log(id, marks.start())?;
     loop {
         let next = verifier.next_offset();
         let polled = client.poll_blocking(id, Poll::offset(next).max_bytes(POLL_BYTES));
-        let records = polled.map_err(|error| unserved(Some(next), &error))?;
+        let records = polled.map_err(|error| read_violation(Some(next), &error))?;
         if records.is_empty() {
             return verifier.finish(marks.appended());
         }
         for batch in records.batches() {
-            let batch = batch.map_err(|error| unserved(Some(next), &error))?;
+            let batch = batch.map_err(|error| read_violation(Some(next), &error))?;
             verifier.check_batch(batch.bytes())?;
         }
     }
@@ -249,12 +249,12 @@ fn check_appends(
 ) -> Result<(), Violation> {
     let (key, level) = (history.next_key(CHECKER_PRODUCER_ID), Ack::Durable);
     for &partition in partitions {
-        history.record_event(&Event::Offered { partition, key, level })?;
+        history.record_event(&Event::Submitted { partition, key, level })?;
     }
     on_progress(history);
     let mut calls = Vec::new();
     for &partition in partitions {
-        let batch = history.content().batch(partition, key);
+        let batch = history.generator().batch(partition, key);
         calls.push((partition, client.append(partition, batch, level)));
     }
     for (partition, call) in calls {
@@ -273,7 +273,7 @@ fn check_appends(
         let records = client.poll_blocking(partition, Poll::offset(end));
         let records = records.map_err(|error| violation(works, &error))?;
         let first = records.batches().next().and_then(Result::ok);
-        let first = first.map(|batch| history.content().identify(partition, batch.bytes()));
+        let first = first.map(|batch| history.generator().identify(partition, batch.bytes()));
         match first {
             Some(Ok(stored)) if stored.key == key && stored.header.base_offset == end => {}
             other => return Err(violation(works, &format!("{other:?}"))),

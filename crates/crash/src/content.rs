@@ -46,9 +46,9 @@ impl BatchKey {
 /// A deterministic generator of batches: their bytes depend only on the seed, the size limit, the
 /// partition and the key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Content {
+pub struct BatchGenerator {
     seed: u64,
-    bytes_max: usize,
+    max_batch_bytes: usize,
 }
 
 /// A stored batch whose frames match those generated for `key`, byte for byte.
@@ -69,16 +69,16 @@ pub struct Mismatch {
     pub found: String,
 }
 
-impl Content {
+impl BatchGenerator {
     /// Returns a generator for `seed`, with batches of up to about 300 KiB.
-    pub fn new(seed: u64) -> Content {
-        Content { seed, bytes_max: DEFAULT_MAX_BATCH_BYTES }
+    pub fn new(seed: u64) -> BatchGenerator {
+        BatchGenerator { seed, max_batch_bytes: DEFAULT_MAX_BATCH_BYTES }
     }
 
     /// Limits batches to about `bytes`. Small batches remain as frequent as before.
     #[must_use]
-    pub fn bytes_max(self, bytes: usize) -> Content {
-        Content { bytes_max: bytes.max(1 << 10), ..self }
+    pub fn max_batch_bytes(self, bytes: usize) -> BatchGenerator {
+        BatchGenerator { max_batch_bytes: bytes.max(1 << 10), ..self }
     }
 
     /// Returns the seed.
@@ -111,17 +111,17 @@ impl Content {
     /// Picks the payload lengths of one batch. They vary where batches begin and end: inside a
     /// block, at a sector or block boundary, or across several buffers.
     fn payload_lengths(&self, random: &mut Rng) -> Vec<usize> {
-        let (frames, each) = match random.below(16) {
+        let (frames, max_len) = match random.below(16) {
             0..=4 => (1, 200),
             5..=8 => (random.between(1, 20), 1_000),
             9..=10 => (random.between(100, 400), 40),
             11..=12 => return vec![boundary_payload_len(random)],
             13 => (random.between(1, 8), 8 << 10),
-            14 => (random.between(1, 3), self.bytes_max as u64 / 3),
-            _ => (1, self.bytes_max as u64),
+            14 => (random.between(1, 3), self.max_batch_bytes as u64 / 3),
+            _ => (1, self.max_batch_bytes as u64),
         };
-        let each = each.min(self.bytes_max as u64 / frames);
-        (0..frames).map(|_| random.below(each + 1) as usize).collect()
+        let max_len = max_len.min(self.max_batch_bytes as u64 / frames);
+        (0..frames).map(|_| random.below(max_len + 1) as usize).collect()
     }
 
     /// Checks that `bytes`, one batch read from `partition`, is complete, valid and identical to
@@ -145,21 +145,21 @@ impl Content {
             let of = format!("{key:?} stamped as of partition {}", header.partition_id);
             return Err(mismatch("a batch of this partition", of));
         }
-        let offered = self.batch(partition, key);
-        let sent = BatchHeader::parse(&offered).expect("it was built");
+        let generated = self.batch(partition, key);
+        let sent = BatchHeader::parse(&generated).expect("it was built");
         let BatchHeader { partition_id, base_offset, base_timestamp, batch_checksum, .. } = header;
         let stamped =
             BatchHeader { partition_id, base_offset, base_timestamp, batch_checksum, ..sent };
         if header != stamped {
             return Err(mismatch(&format!("{key:?} with {stamped:?}"), format!("{header:?}")));
         }
-        if bytes[BATCH_HEADER_LEN..] == offered[BATCH_HEADER_LEN..] {
+        if bytes[BATCH_HEADER_LEN..] == generated[BATCH_HEADER_LEN..] {
             return Ok(IdentifiedBatch { key, header });
         }
-        match (BATCH_HEADER_LEN..bytes.len()).find(|at| bytes[*at] != offered[*at]) {
+        match (BATCH_HEADER_LEN..bytes.len()).find(|at| bytes[*at] != generated[*at]) {
             None => Ok(IdentifiedBatch { key, header }),
             Some(at) => {
-                let expected = format!("{key:?} with {:#04x} at its byte {at}", offered[at]);
+                let expected = format!("{key:?} with {:#04x} at its byte {at}", generated[at]);
                 Err(mismatch(&expected, format!("{:#04x}", bytes[at])))
             }
         }
@@ -210,23 +210,23 @@ mod tests {
 
     #[test]
     fn a_batch_depends_only_on_seed_partition_and_key() {
-        let (content, key) = (Content::new(7), BatchKey::new(3, 1, 4));
-        assert_eq!(content.batch(P, key), content.batch(P, key));
+        let (generator, key) = (BatchGenerator::new(7), BatchKey::new(3, 1, 4));
+        assert_eq!(generator.batch(P, key), generator.batch(P, key));
         let others = [
-            Content::new(8).batch(P, key),
-            content.batch(PartitionId::new(0, 1, 3), key),
-            content.batch(P, BatchKey::new(3, 1, 5)),
-            content.batch(P, BatchKey::new(3, 2, 4)),
-            content.batch(P, BatchKey::new(4, 1, 4)),
+            BatchGenerator::new(8).batch(P, key),
+            generator.batch(PartitionId::new(0, 1, 3), key),
+            generator.batch(P, BatchKey::new(3, 1, 5)),
+            generator.batch(P, BatchKey::new(3, 2, 4)),
+            generator.batch(P, BatchKey::new(4, 1, 4)),
         ];
-        assert!(others.iter().all(|other| *other != content.batch(P, key)));
+        assert!(others.iter().all(|other| *other != generator.batch(P, key)));
     }
 
     #[test]
     fn batch_sizes_cover_small_large_and_sector_boundary_cases() {
-        let content = Content::new(1);
+        let generator = BatchGenerator::new(1);
         let lens: Vec<usize> =
-            (0..400).map(|nth| content.batch(P, BatchKey::new(0, 0, nth)).len()).collect();
+            (0..400).map(|nth| generator.batch(P, BatchKey::new(0, 0, nth)).len()).collect();
         assert!(lens.iter().any(|len| *len < 400));
         assert!(lens.iter().any(|len| *len > 200 << 10));
         assert!(lens.iter().all(|len| *len < 320 << 10));
@@ -237,18 +237,18 @@ mod tests {
 
     #[test]
     fn identify_accepts_a_generated_batch_and_rejects_any_changed_byte() {
-        let content = Content::new(1);
+        let generator = BatchGenerator::new(1);
         for nth in 0..40 {
             let key = BatchKey::new(0, 0, nth);
-            let stored = stamped(&content.batch(P, key));
-            let recognised = content.identify(P, &stored).expect("nothing was changed");
+            let stored = stamped(&generator.batch(P, key));
+            let recognised = generator.identify(P, &stored).expect("nothing was changed");
             assert_eq!((recognised.key, recognised.header.base_offset), (key, 17));
         }
-        let stored = stamped(&content.batch(P, BatchKey::new(0, 0, 0)));
+        let stored = stamped(&generator.batch(P, BatchKey::new(0, 0, 0)));
         for at in 0..stored.len() {
             let mut changed = stored.clone();
             changed[at] ^= 0x10;
-            assert!(content.identify(P, &changed).is_err(), "byte {at} was changed");
+            assert!(generator.identify(P, &changed).is_err(), "byte {at} was changed");
         }
     }
 
@@ -256,12 +256,14 @@ mod tests {
     #[test]
     fn identify_rejects_valid_batches_of_another_seed_or_partition() {
         let key = BatchKey::new(0, 0, 0);
-        let other = stamped(&Content::new(2).batch(P, key));
-        let mismatch = Content::new(1).identify(P, &other).expect_err("it is another seed's");
+        let other = stamped(&BatchGenerator::new(2).batch(P, key));
+        let mismatch =
+            BatchGenerator::new(1).identify(P, &other).expect_err("it is another seed's");
         assert!(mismatch.expected.contains("number: 0"), "{mismatch:?}");
-        let here = stamped(&Content::new(1).batch(P, key));
+        let here = stamped(&BatchGenerator::new(1).batch(P, key));
         let there = PartitionId::new(0, 1, 3);
-        let mismatch = Content::new(1).identify(there, &here).expect_err("it is of partition 2");
+        let mismatch =
+            BatchGenerator::new(1).identify(there, &here).expect_err("it is of partition 2");
         assert!(mismatch.found.contains("partition 2"), "{mismatch:?}");
     }
 }

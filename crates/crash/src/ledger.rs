@@ -42,7 +42,7 @@ pub enum Event {
     /// The engine is open, and the workload may start.
     Opened,
     /// A batch is about to be submitted. From now on it may be stored.
-    Offered {
+    Submitted {
         /// The target partition.
         partition: PartitionId,
         /// The batch's key.
@@ -76,7 +76,7 @@ pub enum Event {
         key: BatchKey,
     },
     /// A flush or a watermark confirmed that everything below `end` has reached `level`.
-    Reached {
+    LevelReached {
         /// The partition.
         partition: PartitionId,
         /// The offset after the last message that has reached `level`.
@@ -193,7 +193,7 @@ impl fmt::Display for Entry {
         match &self.event {
             Event::Opening => f.write_str("opening"),
             Event::Opened => f.write_str("opened"),
-            Event::Offered { partition, key, level } => {
+            Event::Submitted { partition, key, level } => {
                 let (level, BatchKey { producer, number }) = (name(*level), key);
                 write!(f, "offered {} {producer} {number} {level}", of(partition))
             }
@@ -209,7 +209,7 @@ impl fmt::Display for Entry {
             Event::Failed { partition, key: BatchKey { producer, number } } => {
                 write!(f, "failed {} {producer} {number}", of(partition))
             }
-            Event::Reached { partition, end, level } => {
+            Event::LevelReached { partition, end, level } => {
                 write!(f, "reached {} {end} {}", of(partition), name(*level))
             }
             Event::Recovered { partition, end } => {
@@ -282,12 +282,12 @@ fn parse_partition_event<'a>(
         return match verb {
             "recovered" => Some(Event::Recovered { partition, end }),
             "served" => Some(Event::Served { partition, end }),
-            _ => Some(Event::Reached { partition, end, level: level(words.next()?)? }),
+            _ => Some(Event::LevelReached { partition, end, level: level(words.next()?)? }),
         };
     }
     let key = BatchKey { producer: number(words)?, number: number(words)? };
     match verb {
-        "offered" => Some(Event::Offered { partition, key, level: level(words.next()?)? }),
+        "offered" => Some(Event::Submitted { partition, key, level: level(words.next()?)? }),
         "refused" => Some(Event::Refused { partition, key }),
         "failed" => Some(Event::Failed { partition, key }),
         "acked" => {
@@ -338,13 +338,13 @@ mod tests {
             Event::Opening,
             Event::Recovered { partition, end: 17 },
             Event::Opened,
-            Event::Offered { partition, key, level: Ack::Appended },
+            Event::Submitted { partition, key, level: Ack::Appended },
             Event::Acked { partition, key, level: Ack::Written, appended },
             Event::Refused { partition, key },
             Event::Failed { partition, key },
-            Event::Reached { partition, end: 19, level },
+            Event::LevelReached { partition, end: 19, level },
             Event::Served { partition, end: 19 },
-            Event::Changing(Change::Purge { topic: 3 }),
+            Event::Changing(Change::PurgeTopic { topic: 3 }),
             Event::Changed { change: Change::Trim { partition, count: 1 }, start: 17 },
             Event::StreamObserved(StreamSnapshot::default()),
             Event::StreamImported(StreamSnapshot::default()),

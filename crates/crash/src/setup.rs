@@ -8,7 +8,7 @@ use std::time::Duration;
 use corelog::{Client, Engine, EngineBuilder};
 use corelog_io::sim::Rng;
 
-use crate::content::Content;
+use crate::content::BatchGenerator;
 use crate::ledger::Event;
 
 /// Journal sizes small enough to wrap around within a short run. One size is not a power of two.
@@ -70,8 +70,9 @@ impl Setup {
 
 /// Returns the batch generator of `seed` for a run with journals. A large batch makes its partition
 /// bypass the journal for a second, so three seeds in four generate only small batches.
-pub fn journal_content(seed: u64) -> Content {
-    Content::new(seed).bytes_max([4 << 10, 30 << 10, 4 << 10, 150 << 10][(seed % 4) as usize])
+pub fn generator_for_journals(seed: u64) -> BatchGenerator {
+    BatchGenerator::new(seed)
+        .max_batch_bytes([4 << 10, 30 << 10, 4 << 10, 150 << 10][(seed % 4) as usize])
 }
 
 /// Counters of journal use. If they are zero, the run has not tested the journals.
@@ -105,9 +106,9 @@ impl JournalStats {
     }
 
     /// Prints each increase of the counters to the ledger, until `is_over` returns true.
-    pub fn report(client: &Client, is_over: impl Fn() -> bool) {
+    pub fn report(client: &Client, should_stop: impl Fn() -> bool) {
         let mut reported = JournalStats::default();
-        while !is_over() {
+        while !should_stop() {
             thread::sleep(REPORT_INTERVAL);
             if let Some(now) = JournalStats::current(client).filter(|now| *now != reported) {
                 let (batches, laps) = (now.batches - reported.batches, now.laps - reported.laps);

@@ -69,13 +69,13 @@ impl Failure {
 
     /// Copies the failure. `Clone` cannot be derived, because `io::Error` does not implement it.
     pub(crate) fn duplicate(&self) -> Failure {
-        let same = |error: &io::Error| match error.raw_os_error() {
+        let copy_error = |error: &io::Error| match error.raw_os_error() {
             Some(code) => io::Error::from_raw_os_error(code),
             None => io::Error::new(error.kind(), error.to_string()),
         };
         match self {
             Failure::Io { path, operation, source } => {
-                Failure::Io { path: path.clone(), operation, source: same(source) }
+                Failure::Io { path: path.clone(), operation, source: copy_error(source) }
             }
             Failure::UnusablePath { path, why } => {
                 Failure::UnusablePath { path: path.clone(), why: why.clone() }
@@ -87,8 +87,8 @@ impl Failure {
                 Failure::PipeCommand { command: command.clone(), why: why.clone() }
             }
             Failure::Store(why) => Failure::Store(why.clone()),
-            Failure::Stdin(source) => Failure::Stdin(same(source)),
-            Failure::Stdout(source) => Failure::Stdout(same(source)),
+            Failure::Stdin(source) => Failure::Stdin(copy_error(source)),
+            Failure::Stdout(source) => Failure::Stdout(copy_error(source)),
         }
     }
 

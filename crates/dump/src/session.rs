@@ -38,7 +38,7 @@ pub(crate) struct Session {
     damage_found: bool,
     failed: bool,
     refused: bool,
-    has_replaced_bytes: bool,
+    has_warned_of_lossy_payload: bool,
     /// Collects failure messages in a silent session. `None` if they are printed immediately.
     failures: Option<Vec<String>>,
     /// The messages printed so far. `None` unless duplicates are being suppressed.
@@ -53,8 +53,8 @@ impl Session {
 
     /// Creates a session that prints nothing and collects its failures.
     pub(crate) fn silent(access: AccessOptions) -> Session {
-        let nowhere = Session::with_output(Box::new(io::sink()), access, Style::default());
-        Session { failures: Some(Vec::new()), ..nowhere }
+        let session = Session::with_output(Box::new(io::sink()), access, Style::default());
+        Session { failures: Some(Vec::new()), ..session }
     }
 
     fn with_output(out: Box<dyn Write>, access: AccessOptions, style: Style) -> Session {
@@ -70,7 +70,7 @@ impl Session {
             damage_found,
             failed,
             refused,
-            has_replaced_bytes: false,
+            has_warned_of_lossy_payload: false,
             failures: None,
             printed_messages: None,
         }
@@ -144,8 +144,8 @@ impl Session {
     /// Warns about the first JSON row whose `payload` differs from the stored bytes.
     pub(crate) fn warn_if_lossy(&mut self, row: RowStatus) -> Result<(), Failure> {
         match row {
-            RowStatus::Lossy { offset } if !self.has_replaced_bytes => {
-                self.has_replaced_bytes = true;
+            RowStatus::Lossy { offset } if !self.has_warned_of_lossy_payload => {
+                self.has_warned_of_lossy_payload = true;
                 self.report(format_args!(
                     "warning: --payload text: the payload at offset {offset} is not UTF-8; such \
                      messages have U+FFFD in \"payload\" and their exact bytes in \"payload_base64\""

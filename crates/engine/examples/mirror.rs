@@ -29,7 +29,8 @@ pub(crate) fn run(source_dir: &Path, mirror_dir: &Path) -> Result<u64> {
         .shards(1)
         .replica(true)
         .open()?;
-    let (from, to) = (orders(&source.client())?, orders(&mirror.client())?);
+    let (from, to) =
+        (ensure_orders_partition(&source.client())?, ensure_orders_partition(&mirror.client())?);
     for order in 0..100 {
         let mut batch = BatchBuilder::new();
         batch.push(Message::new(format!("order {order:20000}").as_bytes()))?;
@@ -65,7 +66,7 @@ fn catch_up(source: &Log, mirror: &Log) -> Result<u64> {
 }
 
 /// The partition of the topic `shop/orders`, which is created if it is missing.
-fn orders(client: &Client) -> Result<PartitionId> {
+fn ensure_orders_partition(client: &Client) -> Result<PartitionId> {
     // With equal segment sizes, the files are equal too.
     let config = TopicConfig { segment_bytes: 1 << 20, ..TopicConfig::default() };
     Ok(client.catalog().ensure_topic("shop", "orders", config).wait()?[0])

@@ -18,12 +18,12 @@ use corelog::error::{PollError, storage};
 use corelog::machine::Runtime;
 use corelog::{Ack, BatchBuilder, Client, Engine, Message, PartitionId, Poll, TopicConfig};
 
-pub(crate) type Failure = Box<dyn Error + Send + Sync>;
+pub(crate) type BoxedError = Box<dyn Error + Send + Sync>;
 
 /// The environment variable that marks the child process, which writes and then aborts.
 const CHILD_VARIABLE: &str = "CORELOG_EXAMPLE_VICTIM";
 
-fn main() -> Result<(), Failure> {
+fn main() -> Result<(), BoxedError> {
     let temporary = tempfile::Builder::new().prefix(".recover-").tempdir_in(".")?;
     let given = std::env::args_os().nth(1).map(PathBuf::from);
     let dir = given.clone().unwrap_or_else(|| temporary.path().into());
@@ -31,17 +31,17 @@ fn main() -> Result<(), Failure> {
         return write_and_abort(&dir);
     }
     if given.is_none() {
-        let mut victim = Command::new(std::env::current_exe()?);
-        let died = victim.arg(&dir).env(CHILD_VARIABLE, "1").status()?;
-        println!("the writer has ended: {died}");
+        let mut child = Command::new(std::env::current_exe()?);
+        let exit_status = child.arg(&dir).env(CHILD_VARIABLE, "1").status()?;
+        println!("the writer has ended: {exit_status}");
     }
-    let found = run(&dir)?;
-    println!("{} messages, {} places stepped over", found.messages, found.damaged.len());
+    let summary = run(&dir)?;
+    println!("{} messages, {} places stepped over", summary.messages, summary.damaged.len());
     Ok(())
 }
 
 /// Appends many batches, then aborts the process without closing the engine.
-fn write_and_abort(dir: &Path) -> Result<(), Failure> {
+fn write_and_abort(dir: &Path) -> Result<(), BoxedError> {
     let engine = Engine::builder(dir).runtime(Runtime::best_available()).shards(1).open()?;
     let client = engine.client();
     client.catalog().ensure_topic("shop", "orders", TopicConfig::default()).wait()?;
@@ -62,7 +62,7 @@ pub(crate) struct ReadSummary {
 }
 
 /// Opens `dir`, prints the recovery report and reads every partition.
-pub(crate) fn run(dir: &Path) -> Result<ReadSummary, Failure> {
+pub(crate) fn run(dir: &Path) -> Result<ReadSummary, BoxedError> {
     let engine = Engine::builder(dir)
         .runtime(Runtime::best_available())
         .on_progress(|progress| {
@@ -82,32 +82,32 @@ pub(crate) fn run(dir: &Path) -> Result<ReadSummary, Failure> {
             Err(error) => println!("{partition} is not served: {error}"),
         }
     }
-    let mut found = ReadSummary::default();
+    let mut summary = ReadSummary::default();
     let catalog = engine.client().catalog();
     for stream in catalog.streams() {
         for topic in catalog.topics(stream.id).unwrap_or_default() {
             for number in 0..topic.partitions.len() as u32 {
                 let partition = PartitionId::new(stream.id, topic.id, number);
-                read_partition(&engine.client(), partition, &mut found)?;
+                read_partition(&engine.client(), partition, &mut summary)?;
             }
         }
     }
     engine.close_blocking()?;
-    Ok(found)
+    Ok(summary)
 }
 
 /// Reads a partition from its first message to its last, skipping damaged ranges.
 fn read_partition(
     client: &Client,
     partition: PartitionId,
-    found: &mut ReadSummary,
-) -> Result<(), Failure> {
+    summary: &mut ReadSummary,
+) -> Result<(), BoxedError> {
     let mut poll = Poll::first();
     loop {
         match client.poll_blocking(partition, poll) {
             Ok(records) if records.is_empty() => return Ok(()),
             Ok(records) => {
-                found.messages += u64::from(records.messages());
+                summary.messages += u64::from(records.messages());
                 poll = Poll::offset(records.next_offset());
             }
             Err(error) => {
@@ -121,7 +121,7 @@ fn read_partition(
                     _ => return Err(error.into()),
                 };
                 println!("{partition}: {error}");
-                found.damaged.push((partition, error));
+                summary.damaged.push((partition, error));
                 match resume {
                     Some(offset) => poll = Poll::offset(offset),
                     None => return Ok(()),

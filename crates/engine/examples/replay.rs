@@ -54,10 +54,10 @@ fn replay(segment: &[u8]) -> Result<Vec<String>, Box<dyn Error>> {
     let start = Instant::now();
     append(&client, &source.batches)?;
     client.flush_blocking(PARTITION, Ack::Durable)?;
-    let appended = start.elapsed();
+    let append_time = start.elapsed();
     let start = Instant::now();
     let stored = poll(&client)?;
-    let polled = start.elapsed();
+    let poll_time = start.elapsed();
     engine.close_blocking()?;
 
     let bytes = source.batches.iter().map(Bytes::len).sum();
@@ -68,8 +68,8 @@ fn replay(segment: &[u8]) -> Result<Vec<String>, Box<dyn Error>> {
             source.renumbered
         );
     }
-    println!("append (until durable): {}", format_throughput(bytes, appended));
-    println!("poll: {}", format_throughput(bytes, polled));
+    println!("append (until durable): {}", format_throughput(bytes, append_time));
+    println!("poll: {}", format_throughput(bytes, poll_time));
     let differences = compare(&source, &stored)?;
     if differences.is_empty() {
         println!("every frame came back byte for byte");

@@ -16,14 +16,14 @@ use corelog::consumers::{ConsumerKey, ConsumerKind};
 use corelog::machine::Runtime;
 use corelog::{Ack, BatchBuilder, Client, Engine, Message, PartitionId, Poll, TopicConfig};
 
-pub(crate) type Failure = Box<dyn Error + Send + Sync>;
+pub(crate) type BoxedError = Box<dyn Error + Send + Sync>;
 
 const PARTITION: PartitionId = PartitionId::new(0, 0, 0);
 const MESSAGES: u64 = 20;
 /// The consumer key under which the reader stores its offset.
 const READER: ConsumerKey = ConsumerKey { kind: ConsumerKind::Consumer, id: 1 };
 
-fn main() -> Result<(), Failure> {
+fn main() -> Result<(), BoxedError> {
     let temporary = tempfile::Builder::new().prefix(".tail-").tempdir_in(".")?;
     let dir = std::env::args_os().nth(1).map_or_else(|| temporary.path().into(), PathBuf::from);
     for line in run(&dir)? {
@@ -33,7 +33,7 @@ fn main() -> Result<(), Failure> {
 }
 
 /// Runs the example, and returns the lines that were read.
-pub(crate) fn run(dir: &Path) -> Result<Vec<String>, Failure> {
+pub(crate) fn run(dir: &Path) -> Result<Vec<String>, BoxedError> {
     let engine = Engine::builder(dir).runtime(Runtime::best_available()).shards(1).open()?;
     let client = engine.client();
     client.catalog().ensure_topic("shop", "orders", TopicConfig::default()).wait()?;
@@ -52,7 +52,7 @@ pub(crate) fn run(dir: &Path) -> Result<Vec<String>, Failure> {
 }
 
 /// Appends one message every few milliseconds.
-fn write(client: &Client) -> Result<(), Failure> {
+fn write(client: &Client) -> Result<(), BoxedError> {
     let mut batch = BatchBuilder::new();
     for number in 0..MESSAGES {
         batch.push(Message::new(format!("order {number}").as_bytes()))?;

@@ -71,10 +71,10 @@ struct DescriptorSampler {
 impl DescriptorSampler {
     fn start() -> DescriptorSampler {
         let (should_stop, peak) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicUsize::new(0)));
-        let (ends, seen) = (Arc::clone(&should_stop), Arc::clone(&peak));
+        let (stop_flag, shared_peak) = (Arc::clone(&should_stop), Arc::clone(&peak));
         let thread = thread::spawn(move || {
-            while !ends.load(Ordering::Relaxed) {
-                seen.fetch_max(open_descriptors(), Ordering::Relaxed);
+            while !stop_flag.load(Ordering::Relaxed) {
+                shared_peak.fetch_max(open_descriptors(), Ordering::Relaxed);
                 thread::sleep(Duration::from_millis(2));
             }
         });
@@ -88,7 +88,7 @@ impl DescriptorSampler {
     }
 }
 
-fn id(topic: u32, partition: u32) -> PartitionId {
+fn partition_id(topic: u32, partition: u32) -> PartitionId {
     PartitionId::new(0, topic, partition)
 }
 
@@ -106,7 +106,8 @@ fn flood_with_appends(client: &Client, topic: u32, partitions: u32, rounds: u32)
     for round in 0..rounds {
         for partition in 0..partitions {
             loop {
-                let call = client.append(id(topic, partition), batch(round), Ack::Written);
+                let call =
+                    client.append(partition_id(topic, partition), batch(round), Ack::Written);
                 match call.refusal() {
                     None => break calls.push_back(call),
                     Some(AppendError::Busy) => busy += 1,
@@ -134,7 +135,7 @@ fn poll_with_retry(client: &Client, id: PartitionId) -> corelog::Records {
 /// Reads every partition of a topic and verifies its batches.
 fn verify_topic(client: &Client, topic: u32, partitions: u32, rounds: u32) {
     for partition in 0..partitions {
-        let records = poll_with_retry(client, id(topic, partition));
+        let records = poll_with_retry(client, partition_id(topic, partition));
         assert_eq!((records.first_offset(), records.messages()), (Some(0), rounds), "{partition}");
         for batch in records.batches() {
             batch.expect("whole").verify().expect("as it was sent");
@@ -147,7 +148,7 @@ fn verify_topic(client: &Client, topic: u32, partitions: u32, rounds: u32) {
 fn flood_with_long_polls(client: &Client, topic: u32, partitions: u32) -> usize {
     let start_poll = |number| {
         let poll = Poll::offset(1 << 40).max_wait(Duration::from_secs(3600));
-        client.poll(id(topic, number % partitions), poll)
+        client.poll(partition_id(topic, number % partitions), poll)
     };
     let calls: Vec<_> = (0..4 * (POLLS_IN_FLIGHT * SHARDS) as u32).map(start_poll).collect();
     let refused = calls.iter().filter_map(|call| call.refusal()).inspect(|refusal| {
@@ -171,12 +172,12 @@ fn two_thousand_partitions_stay_within_the_memory_and_descriptor_limits() {
     // Allow for the append and read handles, and for the descriptors of the runtime. A file briefly
     // counts twice while it is being opened or closed.
     let others = open_descriptors() + 64;
-    let most = others + SHARDS * (ACTIVE_FILES + OPEN_FILES + 4 * MAX_CONCURRENT_OPENS);
+    let max_descriptors = others + SHARDS * (ACTIVE_FILES + OPEN_FILES + 4 * MAX_CONCURRENT_OPENS);
     let maximum = getrlimit(Resource::Nofile).maximum;
     // This limit is too low for one descriptor per partition.
-    let current = Some(most as u64 + 100);
+    let current = Some(max_descriptors as u64 + 100);
     setrlimit(Resource::Nofile, Rlimit { current, maximum }).expect("lowered");
-    let watch = DescriptorSampler::start();
+    let sampler = DescriptorSampler::start();
 
     let engine = builder(&dir).open();
     let engine = engine.expect("a fresh directory opens");
@@ -215,6 +216,6 @@ fn two_thousand_partitions_stay_within_the_memory_and_descriptor_limits() {
     assert!(engine.opened().not_clean.is_empty(), "{:?}", engine.opened().not_clean);
     verify_topic(&engine.client(), 1, PARTITIONS, 3);
     engine.close_blocking().expect("nothing was in the way");
-    let seen = watch.stop();
-    assert!(seen <= most, "{seen} descriptors, {most} allowed");
+    let seen = sampler.stop();
+    assert!(seen <= max_descriptors, "{seen} descriptors, {max_descriptors} allowed");
 }

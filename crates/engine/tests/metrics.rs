@@ -187,7 +187,7 @@ fn the_operations_guide_lists_exactly_the_published_metrics() {
 }
 
 #[test]
-fn publishing_records_only_the_changes_since_the_last_time() {
+fn publishing_records_only_the_changes_since_the_previous_publication() {
     let (engine, client) = open("new");
     let (recorder, mut publisher) = (TestRecorder::default(), Publisher::new());
     let mut publish = || {
@@ -252,7 +252,7 @@ fn journal_metrics_show_its_usage_and_drain_lag() {
 }
 
 #[test]
-fn without_a_journal_only_deferred_partitions_add_a_series() {
+fn without_a_journal_no_journal_metrics_are_published() {
     let (engine, client) = open("plain");
     let mut totals = client.totals_blocking().unwrap();
     engine.close_blocking().unwrap();

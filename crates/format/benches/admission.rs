@@ -38,7 +38,7 @@ const SHAPES: [BatchShape; 5] = [
 
 fn main() {
     for shape in &SHAPES {
-        let batch = build(shape);
+        let batch = build_batch(shape);
         report(shape, "hot", &measure(cases(&[&batch]), Duration::from_micros(500)));
         let copies = (COLD_BYTES / batch.len()).clamp(1, 50_000);
         let cold: Vec<Vec<u8>> = vec![batch; copies];
@@ -47,7 +47,7 @@ fn main() {
     }
 }
 
-fn build(shape: &BatchShape) -> Vec<u8> {
+fn build_batch(shape: &BatchShape) -> Vec<u8> {
     let payload: Vec<u8> = (0..shape.payload).map(|i| (i * 7) as u8).collect();
     let headers = [("trace", HeaderValue::Uint64(7)), ("source", HeaderValue::String("sensor-17"))];
     let headers = if shape.headers { &headers[..] } else { &[] };
@@ -65,14 +65,14 @@ type BatchOperation = Box<dyn FnMut(&[u8])>;
 /// Returns the benchmark cases for one shape. Each case cycles through `batches`.
 fn cases<'a>(batches: &[&'a Vec<u8>]) -> Vec<Case<'a>> {
     let mut scratch = Vec::new();
-    let mut reused = move |bytes: &[u8]| {
+    let mut admit_reusing_scratch = move |bytes: &[u8]| {
         let admitted = admit_with(bytes, std::mem::take(&mut scratch)).expect("a good batch");
         scratch = admitted.into_scratch();
     };
     let operations: Vec<(&str, BatchOperation)> = vec![
-        ("plain read", Box::new(|bytes| _ = black_box(read(bytes)))),
+        ("plain read", Box::new(|bytes| _ = black_box(read_all_bytes(bytes)))),
         ("admit", Box::new(|bytes| _ = black_box(admit(bytes).expect("a good batch")))),
-        ("admit_with", Box::new(move |bytes| reused(bytes))),
+        ("admit_with", Box::new(move |bytes| admit_reusing_scratch(bytes))),
         ("verify", Box::new(|bytes| verify_batch(bytes, UnverifiedBatch::verify))),
         ("verify_stored", Box::new(|bytes| verify_batch(bytes, UnverifiedBatch::verify_stored))),
         ("verify_layout", Box::new(|bytes| verify_batch(bytes, UnverifiedBatch::verify_layout))),
@@ -103,14 +103,14 @@ fn verify_batch<'a>(
 }
 
 /// Reads every byte, in a loop that the compiler can vectorise.
-fn read(bytes: &[u8]) -> u64 {
+fn read_all_bytes(bytes: &[u8]) -> u64 {
     let (words, _) = bytes.as_chunks::<8>();
     words.iter().fold(0, |all, word| all ^ u64::from_le_bytes(*word))
 }
 
-fn report(shape: &BatchShape, cache_state: &str, timed: &[Measurement]) {
-    println!("{}, {cache_state}, batch of {} bytes", shape.name, timed[0].bytes);
-    for case in timed {
+fn report(shape: &BatchShape, cache_state: &str, measurements: &[Measurement]) {
+    println!("{}, {cache_state}, batch of {} bytes", shape.name, measurements[0].bytes);
+    for case in measurements {
         let m_frames_per_s = f64::from(shape.messages) * 1000.0 / case.median_ns;
         println!("  {:<14} {} {m_frames_per_s:>8.2} M frames/s", case.name, case.summary());
     }

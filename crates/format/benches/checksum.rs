@@ -31,8 +31,8 @@ fn main() {
     for length in LENGTHS {
         let cases = IMPLEMENTATIONS.iter().map(|&(name, hash)| case(name, hash, &input, length));
         println!("{length} bytes");
-        for timed in measure(cases.collect(), Duration::from_micros(500)) {
-            println!("  {:<14} {}", timed.name, timed.summary());
+        for measurement in measure(cases.collect(), Duration::from_micros(500)) {
+            println!("  {:<14} {}", measurement.name, measurement.summary());
         }
     }
 }

@@ -69,14 +69,14 @@ impl BufferedXxh3 {
     pub(crate) fn push<const N: usize>(&mut self, piece: &[u8; N]) {
         const { assert!(N <= BUFFER_BYTES) };
         if self.filled + N > BUFFER_BYTES {
-            self.spill();
+            self.flush_to_stream();
         }
         self.buffer[self.filled..self.filled + N].copy_from_slice(piece);
         self.filled += N;
     }
 
     #[cold]
-    fn spill(&mut self) {
+    fn flush_to_stream(&mut self) {
         let stream = self.stream.get_or_insert_with(Xxh3::new);
         stream.update(&self.buffer[..self.filled]);
         self.filled = 0;
@@ -87,7 +87,7 @@ impl BufferedXxh3 {
         if self.stream.is_none() {
             return xxh3(&self.buffer[..self.filled]);
         }
-        self.spill();
+        self.flush_to_stream();
         self.stream.map_or(0, |stream| stream.digest())
     }
 }

@@ -24,23 +24,23 @@ pub(crate) fn array<const N: usize>(
 /// Reads the u32 at position `at` of a fixed-size record.
 #[inline(always)]
 pub(crate) fn get_u32<const N: usize>(record: &[u8; N], at: usize) -> u32 {
-    u32::from_le_bytes(get(record, at))
+    u32::from_le_bytes(get_array(record, at))
 }
 
 /// Reads the u64 at position `at` of a fixed-size record.
 #[inline(always)]
 pub(crate) fn get_u64<const N: usize>(record: &[u8; N], at: usize) -> u64 {
-    u64::from_le_bytes(get(record, at))
+    u64::from_le_bytes(get_array(record, at))
 }
 
 /// Reads the u128 at position `at` of a fixed-size record.
 #[inline(always)]
 pub(crate) fn get_u128<const N: usize>(record: &[u8; N], at: usize) -> u128 {
-    u128::from_le_bytes(get(record, at))
+    u128::from_le_bytes(get_array(record, at))
 }
 
 #[inline(always)]
-fn get<const N: usize, const W: usize>(record: &[u8; N], at: usize) -> [u8; W] {
+fn get_array<const N: usize, const W: usize>(record: &[u8; N], at: usize) -> [u8; W] {
     let mut out = [0; W];
     out.copy_from_slice(&record[at..at + W]);
     out

@@ -27,9 +27,9 @@ mod user_headers;
 // Batches and the files made of them.
 mod batch;
 pub mod checksum;
+mod file_names;
 mod index;
 pub mod layout;
-mod names;
 mod resync;
 mod scan;
 
@@ -62,12 +62,12 @@ pub use batch::{
     FRAME_HEADER_LEN, Frame, Frames, Message, Slice, UnverifiedBatch, admit, admit_with,
     build_admitted,
 };
-pub use index::{INDEX_ENTRY_LEN, IndexEntry};
-pub use names::{
+pub use file_names::{
     ACCEPT_LOSS, FileKind, INCOMPLETE_BACKUP_FILE, QUARANTINE_DIR, QuarantineKind, SegmentNote,
     altered_file_name, earlier_altered_stem, gap_file_name, generation_file_name, index_file_name,
     parse_file_name, parse_gap_file_name, parse_generation_file_name, segment_file_name,
 };
+pub use index::{INDEX_ENTRY_LEN, IndexEntry};
 pub use resync::{
     Anchor, Continuity, SearchBudget, may_be_payload, may_follow, next_any_header, next_header,
     skip_sound_frames,

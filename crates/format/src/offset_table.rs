@@ -239,11 +239,11 @@ mod tests {
     #[test]
     fn a_torn_slot_falls_back_to_the_other_slot() {
         let (old, new) = (slot(&table(4, 200), 4096), slot(&table(5, 201), 4096));
-        for cut in (0..4096).step_by(512).skip(1) {
-            let torn = [&new[..cut], &old[cut..]].concat();
+        for torn_at in (0..4096).step_by(512).skip(1) {
+            let torn = [&new[..torn_at], &old[torn_at..]].concat();
             let found = OffsetTable::pick(&[&old[..], &torn[..]].concat()).unwrap().unwrap();
             // If the write is torn after the last changed byte, the new slot is complete.
-            assert!(found.0.sequence == 4 || torn == new, "cut at {cut}");
+            assert!(found.0.sequence == 4 || torn == new, "cut at {torn_at}");
             assert!(OffsetTable::pick(&[&torn[..], &[0; 4096]].concat()).is_err() || torn == new);
         }
     }

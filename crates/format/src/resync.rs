@@ -14,7 +14,7 @@
 //! | the engine's quarantine | no offset | accepts it: the caller confirms each run of batches by its last batch |
 //! | `corelog-dump` | perhaps not even the partition | picks the likeliest: it also salvages files with bytes removed or inserted |
 
-use crate::batch::newer::PRODUCER_SECTION_END;
+use crate::batch::newer_format::PRODUCER_SECTION_END;
 use crate::scan::first_nonzero;
 use crate::{BATCH_BYTES_MAX, BATCH_HEADER_LEN, BatchHeader, FRAME_HEADER_LEN, FormatError, Frame};
 

@@ -6,7 +6,7 @@
 
 mod expect;
 
-use crate::batch::newer;
+use crate::batch::newer_format;
 use crate::layout::batch_header;
 use crate::{BATCH_HEADER_LEN, Batch, BatchHeader, FormatError, FormatErrorKind, UnverifiedBatch};
 
@@ -85,8 +85,8 @@ pub struct Scan {
     file_len: u64,
     durable_to: u64,
     expect: Expect,
-    checks: VerifyLevel,
-    state: State,
+    verify_level: VerifyLevel,
+    state: ScanState,
 }
 
 /// Selects the checksums to verify. The layout and the continuity of the log are always checked.
@@ -101,7 +101,7 @@ enum VerifyLevel {
 }
 
 #[derive(Clone, Copy, Debug)]
-enum State {
+enum ScanState {
     /// `position` is at a batch boundary: a batch, zeros or the end of the file come next.
     Batches,
     /// The scan is skipping zeros. All bytes from `from` up to `position` are zero.
@@ -137,15 +137,15 @@ impl Scan {
             file_len,
             durable_to,
             expect,
-            checks: VerifyLevel::All,
-            state: State::Batches,
+            verify_level: VerifyLevel::All,
+            state: ScanState::Batches,
         }
     }
 
     /// Disables checksum verification. Only the layout and the continuity of the log are checked.
     #[must_use]
     pub fn layout_only(mut self) -> Self {
-        self.checks = VerifyLevel::Layout;
+        self.verify_level = VerifyLevel::Layout;
         self
     }
 
@@ -153,7 +153,7 @@ impl Scan {
     /// The frames are not hashed, so damage to their contents is not detected.
     #[must_use]
     pub fn batch_checksum_only(mut self) -> Self {
-        self.checks = VerifyLevel::Batch;
+        self.verify_level = VerifyLevel::Batch;
         self
     }
 
@@ -165,7 +165,7 @@ impl Scan {
     /// Skips to `to`, the end of a file system hole, if the scan is passing over zeros. It has no
     /// effect otherwise, and never moves backwards.
     pub fn pass_hole(&mut self, to: u64) {
-        if let State::Zeros { .. } = self.state {
+        if let ScanState::Zeros { .. } = self.state {
             self.position = to.clamp(self.position, self.file_len.max(self.position));
         }
     }
@@ -177,15 +177,15 @@ impl Scan {
         let left = self.file_len.saturating_sub(self.position);
         let window = clip_to_file(window, left);
         match self.state {
-            State::Batches => self.next_batch(window, left),
-            State::Zeros { from } => self.skip_zeros(window, left, from),
-            State::Damaged { at, why } => self.stop_at_damage(at, why),
-            State::Ended { at } => Step::End { at },
+            ScanState::Batches => self.next_batch(window, left),
+            ScanState::Zeros { from } => self.skip_zeros(window, left, from),
+            ScanState::Damaged { at, why } => self.stop_at_damage(at, why),
+            ScanState::Ended { at } => Step::End { at },
         }
     }
 
     fn next_batch<'a>(&mut self, window: &'a [u8], left: u64) -> Step<'a> {
-        match parse_window(window, left, self.checks) {
+        match parse_window(window, left, self.verify_level) {
             ParseOutcome::NeedBytes(len) => Step::NeedBytes { len },
             ParseOutcome::Zeros => self.skip_zeros(window, left, self.position),
             ParseOutcome::End => self.stop_at_end(self.position),
@@ -225,7 +225,7 @@ impl Scan {
         if left == 0 {
             return self.stop_at_end(from);
         }
-        self.state = State::Zeros { from };
+        self.state = ScanState::Zeros { from };
         Step::NeedBytes { len: left.min(ZEROS_WINDOW_BYTES) }
     }
 
@@ -236,19 +236,19 @@ impl Scan {
             let kind = FormatErrorKind::Truncated { needed: durable_to - at, have: 0 };
             return self.stop_at_damage(at, FormatError::new(at, "batch_header", kind));
         }
-        self.state = State::Ended { at };
+        self.state = ScanState::Ended { at };
         Step::End { at }
     }
 
     fn stop_at_damage<'a>(&mut self, at: u64, why: FormatError) -> Step<'a> {
-        self.state = State::Damaged { at, why };
+        self.state = ScanState::Damaged { at, why };
         if at < self.durable_to { Step::Corrupt { at, why } } else { Step::Torn { at, why } }
     }
 }
 
 /// Parses a window that begins at a batch boundary. `left` is the number of bytes remaining in the
 /// file.
-fn parse_window(window: &[u8], left: u64, checks: VerifyLevel) -> ParseOutcome<'_> {
+fn parse_window(window: &[u8], left: u64, verify_level: VerifyLevel) -> ParseOutcome<'_> {
     let have = window.len() as u64;
     let header_need = left.min(BATCH_HEADER_LEN as u64);
     if left == 0 {
@@ -274,7 +274,7 @@ fn parse_window(window: &[u8], left: u64, checks: VerifyLevel) -> ParseOutcome<'
     if have < header.batch_length {
         return ParseOutcome::NeedBytes(header.batch_length);
     }
-    let verified = UnverifiedBatch::split_first(window).and_then(|(batch, _)| match checks {
+    let verified = UnverifiedBatch::split_first(window).and_then(|(batch, _)| match verify_level {
         VerifyLevel::Layout => batch.verify_layout(),
         VerifyLevel::Batch => batch.verify_batch_checksum(),
         VerifyLevel::All => batch.verify_stored(),
@@ -292,7 +292,7 @@ fn classify_rejected_header(window: &[u8], left: u64, why: FormatError) -> Parse
     let Some(header) = header else { return ParseOutcome::Damage(why) };
     match window.get(..header.batch_length as usize) {
         Some(batch) => {
-            ParseOutcome::Damage(newer::detect_newer_format(&header, batch).unwrap_or(why))
+            ParseOutcome::Damage(newer_format::detect_newer_format(&header, batch).unwrap_or(why))
         }
         None => ParseOutcome::NeedBytes(header.batch_length),
     }

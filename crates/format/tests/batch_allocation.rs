@@ -14,11 +14,11 @@ use counting::measure_allocations;
 /// Returns a valid batch with the given number of 100-byte messages.
 fn batch(messages: u32) -> Vec<u8> {
     let mut builder = BatchBuilder::new();
-    fill(&mut builder, messages);
+    push_messages(&mut builder, messages);
     builder.finish().expect("not empty")
 }
 
-fn fill(builder: &mut BatchBuilder, messages: u32) {
+fn push_messages(builder: &mut BatchBuilder, messages: u32) {
     for id in 0..messages {
         builder.push(Message::new(&[7; 100]).id(id.into())).expect("it fits");
     }
@@ -30,9 +30,9 @@ fn batches_with_false_lengths() -> Vec<Vec<u8>> {
     let counts = [0, 1, 10, 0x7fff_ffff, u32::MAX];
     let mut all = Vec::new();
     for (length, count) in lengths.into_iter().flat_map(|l| counts.map(|c| (l, c))) {
-        for honest_length in [false, true] {
+        for keep_real_length in [false, true] {
             let mut bytes = batch(3);
-            if !honest_length {
+            if !keep_real_length {
                 bytes[32..40].copy_from_slice(&length.to_le_bytes());
             }
             bytes[48..52].copy_from_slice(&count.to_le_bytes());
@@ -101,10 +101,10 @@ fn admit_allocates_once_and_not_at_all_with_a_reused_buffer() {
 #[test]
 fn a_builder_allocates_once_per_batch_and_never_with_finish_into() {
     let mut builder = BatchBuilder::new();
-    fill(&mut builder, 300);
+    push_messages(&mut builder, 300);
     black_box(builder.finish().expect("not empty"));
     let second = measure_allocations(|| {
-        fill(&mut builder, 300);
+        push_messages(&mut builder, 300);
         black_box(builder.finish().expect("not empty"));
     });
     assert_eq!(second.count, 1, "the memory of the next batch");
@@ -112,7 +112,7 @@ fn a_builder_allocates_once_per_batch_and_never_with_finish_into() {
     let mut out = Vec::new();
     for round in 0..3 {
         let swapped = measure_allocations(|| {
-            fill(&mut builder, 300);
+            push_messages(&mut builder, 300);
             builder.finish_into(&mut out).expect("not empty");
         });
         // The first two rounds grow both buffers to their final size.
@@ -124,7 +124,7 @@ fn a_builder_allocates_once_per_batch_and_never_with_finish_into() {
 fn a_builder_that_is_used_once_allocates_only_its_batch() {
     let once = measure_allocations(|| {
         let mut builder = BatchBuilder::new();
-        fill(&mut builder, 1);
+        push_messages(&mut builder, 1);
         black_box(builder.finish().expect("not empty"));
     });
     assert_eq!(once.count, 1);

@@ -87,7 +87,7 @@ impl Ring {
 }
 
 /// Returns the base offsets of the intact records, and those of the damaged or torn records.
-fn offsets(scan: &JournalScan) -> (Vec<u64>, Vec<u64>) {
+fn intact_and_damaged_offsets(scan: &JournalScan) -> (Vec<u64>, Vec<u64>) {
     let of = |intact| scan.records.iter().filter(move |record| record.is_intact == intact);
     (of(true).map(|r| r.base_offset).collect(), of(false).map(|r| r.base_offset).collect())
 }
@@ -103,7 +103,7 @@ const RECORD_LEN: u64 = RECORD_HEADER_LEN + 256 + 48 + 5;
 fn every_record_is_found_with_its_batch() {
     let ring = Ring::with_three_groups(3);
     let scan = ring.scan();
-    assert_eq!(offsets(&scan), (vec![0, 1, 2, 3, 4, 5], vec![]));
+    assert_eq!(intact_and_damaged_offsets(&scan), (vec![0, 1, 2, 3, 4, 5], vec![]));
     assert_eq!((lost_ranges(&scan), scan.synced, scan.end), (vec![], 3 * BLOCK, 3 * BLOCK));
     let record = &scan.records[3];
     assert_eq!((record.position, record.incarnation), (BLOCK + GROUP_HEADER_LEN + RECORD_LEN, 7));
@@ -120,14 +120,17 @@ fn a_torn_write_is_not_reported_as_lost() {
     ring.put(BLOCK, &[0; BLOCK as usize]);
     let scan = ring.scan();
     assert_eq!(
-        (offsets(&scan), lost_ranges(&scan), scan.synced),
+        (intact_and_damaged_offsets(&scan), lost_ranges(&scan), scan.synced),
         ((vec![0, 1, 4, 5], vec![]), vec![], BLOCK)
     );
     assert_eq!((scan.torn_from, Ring::with_three_groups(1).scan().torn_from), (BLOCK, 3 * BLOCK));
     let mut ring = Ring::with_three_groups(2);
     ring.put(2 * BLOCK + 512, &[0; 512]);
     let scan = ring.scan();
-    assert_eq!((offsets(&scan), lost_ranges(&scan)), ((vec![0, 1, 2, 3, 4], vec![5]), vec![]));
+    assert_eq!(
+        (intact_and_damaged_offsets(&scan), lost_ranges(&scan)),
+        ((vec![0, 1, 2, 3, 4], vec![5]), vec![])
+    );
     assert!(scan.records[5].position >= scan.synced);
     assert_eq!(scan.torn_from, scan.records[5].position);
 }
@@ -152,7 +155,7 @@ fn a_flipped_synced_byte_is_detected_and_other_groups_survive() {
             ),
             Some((_, false)) => ((vec![0, 1, 2, 4, 5], vec![3]), vec![]),
         };
-        assert_eq!((offsets(&scan), lost_ranges(&scan)), expected, "byte {at}");
+        assert_eq!((intact_and_damaged_offsets(&scan), lost_ranges(&scan)), expected, "byte {at}");
     }
     assert_eq!(
         ring.clone().with_flipped_bit(BLOCK + len).scan(),
@@ -187,13 +190,13 @@ fn records_from_before_a_wrap_around_or_another_journal_are_ignored() {
     ring.push(&[b"first"], RING_SIZE);
     let scan = ring.scan();
     assert_eq!(
-        (offsets(&scan), lost_ranges(&scan), scan.end),
+        (intact_and_damaged_offsets(&scan), lost_ranges(&scan), scan.end),
         ((vec![100], vec![]), vec![], RING_SIZE + BLOCK)
     );
     // Only the headers were written, and they are followed by a stale valid batch of the same
     // length.
     ring.put(RING_SIZE + GROUP_HEADER_LEN + RECORD_HEADER_LEN, &batch(0, b"first"));
-    assert_eq!(offsets(&ring.scan()), (vec![], vec![100]));
+    assert_eq!(intact_and_damaged_offsets(&ring.scan()), (vec![], vec![100]));
 
     let mut other = Ring::with_three_groups(0);
     other.head.salt += 1;
@@ -203,7 +206,7 @@ fn records_from_before_a_wrap_around_or_another_journal_are_ignored() {
 #[test]
 fn a_group_embedded_in_a_payload_is_ignored() {
     // The payload embeds a complete group with the correct position, aligned to the second block.
-    let with_imitation = |salt: u64| {
+    let with_embedded_group = |salt: u64| {
         let mut inner = Ring { next_offset: 666, ..Ring::starting_at(BLOCK) };
         inner.head.salt = salt;
         inner.push(&[b"forged"], BLOCK);
@@ -213,11 +216,14 @@ fn a_group_embedded_in_a_payload_is_ignored() {
         ring
     };
     let salt = Ring::starting_at(0).head.salt;
-    assert_eq!(offsets(&with_imitation(salt).scan()), (vec![0], vec![]));
-    assert_eq!(with_imitation(0).with_flipped_bit(0).scan().records, []);
+    assert_eq!(intact_and_damaged_offsets(&with_embedded_group(salt).scan()), (vec![0], vec![]));
+    assert_eq!(with_embedded_group(0).with_flipped_bit(0).scan().records, []);
     // Control case: with the outer header damaged, an embedded group with the correct salt is
     // accepted. Only the salt prevents this.
-    assert_eq!(offsets(&with_imitation(salt).with_flipped_bit(0).scan()), (vec![666], vec![]));
+    assert_eq!(
+        intact_and_damaged_offsets(&with_embedded_group(salt).with_flipped_bit(0).scan()),
+        (vec![666], vec![])
+    );
 }
 
 #[test]
@@ -231,10 +237,13 @@ fn the_scan_wraps_around_the_end_of_the_ring() {
     let groups: Vec<_> =
         scan.records.iter().map(|record| record.position - GROUP_HEADER_LEN).collect();
     assert_eq!(groups, [start, start + BLOCK, 3 * RING_SIZE, 3 * RING_SIZE + BLOCK]);
-    assert_eq!((offsets(&scan), lost_ranges(&scan)), ((vec![0, 1, 2, 3], vec![]), vec![]));
+    assert_eq!(
+        (intact_and_damaged_offsets(&scan), lost_ranges(&scan)),
+        ((vec![0, 1, 2, 3], vec![]), vec![])
+    );
     let scan = ring.with_flipped_bit(start + BLOCK).scan();
     assert_eq!(
-        (offsets(&scan).0, lost_ranges(&scan)),
+        (intact_and_damaged_offsets(&scan).0, lost_ranges(&scan)),
         (vec![0, 2, 3], vec![(start + BLOCK, 3 * RING_SIZE)])
     );
 }
@@ -243,7 +252,7 @@ fn the_scan_wraps_around_the_end_of_the_ring() {
 fn a_closed_journal_is_scanned_only_from_start_to_synced() {
     let mut ring = Ring::with_three_groups(2);
     (ring.head.start, ring.head.is_closed) = (BLOCK, true);
-    assert_eq!(offsets(&ring.scan()), (vec![2, 3], vec![]));
+    assert_eq!(intact_and_damaged_offsets(&ring.scan()), (vec![2, 3], vec![]));
     assert!(!ring.head.is_empty() && JournalHead { start: 2 * BLOCK, ..ring.head }.is_empty());
 }
 
@@ -262,7 +271,7 @@ fn an_unreadable_block_is_lost_if_it_could_hold_a_group() {
     ring.push(&[&[1; 9000]], 0);
     ring.put(BLOCK, &[0xff; BLOCK as usize]);
     let scan = scan_journal(&ring.head, &ring.bytes, &[BLOCK]);
-    assert_eq!(offsets(&scan), (vec![], vec![0]));
+    assert_eq!(intact_and_damaged_offsets(&scan), (vec![], vec![0]));
     assert!(scan.records[0].position < scan.synced, "it does not pass for torn");
 }
 
@@ -270,7 +279,7 @@ fn an_unreadable_block_is_lost_if_it_could_hold_a_group() {
 fn groups_missing_from_a_truncated_file_are_reported_as_lost() {
     let ring = Ring::with_three_groups(0);
     let scan = scan_journal(&ring.head, &ring.bytes[..BLOCK as usize], &[]);
-    assert_eq!((offsets(&scan).0, scan.lost[0].start), (vec![0, 1], BLOCK));
+    assert_eq!((intact_and_damaged_offsets(&scan).0, scan.lost[0].start), (vec![0, 1], BLOCK));
 }
 
 #[test]
@@ -315,7 +324,7 @@ fn the_newer_valid_head_is_picked_and_impossible_values_are_implausible() {
     let new = JournalHead { sequence: 2, start: BLOCK, shards: 3, is_closed: true, ..old };
     let picked = |b: &[u8]| JournalHead::pick(&old.encode(), b).unwrap().unwrap().0;
     assert_eq!((picked(&new.encode()), picked(&[7; 4096])), (new, old));
-    for odd in [
+    for implausible in [
         JournalHead { size: 0, ..old },
         JournalHead { size: RING_SIZE + 1, ..old },
         JournalHead { size: 8 << 30, ..old },
@@ -324,7 +333,7 @@ fn the_newer_valid_head_is_picked_and_impossible_values_are_implausible() {
         JournalHead { start: 1 << 63, synced: 1 << 63, ..old },
         JournalHead { shards: 0, ..old },
     ] {
-        assert!(!odd.is_plausible(), "{odd:?}");
+        assert!(!implausible.is_plausible(), "{implausible:?}");
     }
 }
 

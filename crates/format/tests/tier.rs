@@ -129,9 +129,9 @@ fn segment() -> (Vec<u8>, Vec<IndexEntry>) {
 
 /// Walks `log` and returns the offsets of the verified batches. Asserts that they and the lost
 /// ranges cover all offsets exactly once.
-fn verified_offsets(log: &[u8], len: usize, index: &[IndexEntry], piece: usize) -> Vec<u64> {
+fn verified_offsets(log: &[u8], len: usize, index: &[IndexEntry], chunk: usize) -> Vec<u64> {
     let (mut verified, mut next) = (Vec::new(), 0);
-    let mut note = |found| {
+    let mut record_item = |found| {
         let offsets = match found {
             Found::Batch(header, _) => {
                 verified.push(header.base_offset);
@@ -143,8 +143,8 @@ fn verified_offsets(log: &[u8], len: usize, index: &[IndexEntry], piece: usize) 
         next = offsets.end;
     };
     let mut walk = Walk::new(1, 0..8, 0..len as u64, index.to_vec());
-    log.chunks(piece).for_each(|piece| walk.feed(piece, &mut note));
-    walk.finish(&mut note);
+    log.chunks(chunk).for_each(|chunk| walk.feed(chunk, &mut record_item));
+    walk.finish(&mut record_item);
     assert_eq!(next, 8);
     verified
 }
@@ -165,7 +165,7 @@ fn a_flipped_bit_loses_exactly_one_batch_for_any_chunk_size() {
 }
 
 #[test]
-fn a_walk_resumes_after_zeroed_bytes_at_a_batch_that_leads_to_the_next_entry() {
+fn a_walk_resumes_only_at_a_batch_that_reaches_the_next_index_entry() {
     let (mut log, index) = segment();
     let (at, next) = (index[2].position as usize, index[3].position as usize);
     let header_of_5 = at + 256 + 48 + 200;
@@ -191,7 +191,7 @@ fn a_walk_does_not_resume_inside_an_intact_message() {
 }
 
 #[test]
-fn a_walk_does_not_wait_for_more_bytes_after_a_damaged_payload() {
+fn a_walk_does_not_wait_for_more_bytes_after_a_damaged_frame() {
     let (mut log, _) = segment();
     log[300] ^= 1;
     let mut found = Vec::new();

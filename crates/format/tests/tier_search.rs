@@ -54,16 +54,16 @@ fn lost_ranges(found: &[Found]) -> Vec<(u64, u64)> {
 
 #[test]
 fn a_walk_gives_the_same_result_for_any_chunk_size() {
-    let sound = batches(0..12);
+    let intact = batches(0..12);
     let hint =
         IndexEntry { base_offset: 6, base_timestamp: 7, position: batches(0..6).len() as u64 };
-    for at in (0..sound.len()).step_by(61) {
+    for at in (0..intact.len()).step_by(61) {
         for (len, byte) in [(1, 0xff), (BOTH_HEADERS_LEN, 0), (700, 0xa5), (5_000, 0)] {
-            let mut log = sound.clone();
-            log[at..sound.len().min(at + len)].fill(byte);
-            log[at * 7 % sound.len()] ^= 1;
+            let mut log = intact.clone();
+            log[at..intact.len().min(at + len)].fill(byte);
+            log[at * 7 % intact.len()] ^= 1;
             // Append zeros, as in a preallocated file.
-            log.resize(sound.len() + at % 3 * 200, 0);
+            log.resize(intact.len() + at % 3 * 200, 0);
             for hints in [&[][..], &[hint]] {
                 walk(&log, 12, hints, &[1, 47, 255, 256, 257, 4_096, at + 1]);
             }
@@ -100,13 +100,13 @@ fn a_search_without_an_index_reaches_the_end_of_a_long_segment() {
 /// followed by `padding`. Asserts that only batch 1 is lost and that no embedded batch is reported.
 fn assert_embedded_batches_are_skipped(embedded: Range<u64>, padding: &[u8]) {
     let payload = [&[7; 2_000][..], &batches(embedded.clone()), padding].concat();
-    let sound = [batches(0..1), stamped_batch(1, &payload), batches(2..6)].concat();
+    let intact = [batches(0..1), stamped_batch(1, &payload), batches(2..6)].concat();
     for zeroed in [BATCH_HEADER_LEN, BOTH_HEADERS_LEN] {
-        let mut log = sound.clone();
+        let mut log = intact.clone();
         log[batches(0..1).len()..][..zeroed].fill(0);
         let found = walk(&log, 6, &[], &[1, 300]);
         assert_eq!(lost_ranges(&found), [(1, 2)], "{embedded:?}");
-        assert_eq!(found[2..], walk(&sound, 6, &[], &[])[2..], "{embedded:?}");
+        assert_eq!(found[2..], walk(&intact, 6, &[], &[])[2..], "{embedded:?}");
     }
 }
 

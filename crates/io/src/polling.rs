@@ -16,20 +16,20 @@ use std::time::Duration;
 const RESPONSE_POLL_NS: u64 = 400_000;
 const REQUEST_POLL_NS: u64 = 50_000;
 /// The time between two yields.
-const SPIN_NS: u64 = 2_000;
+const YIELD_INTERVAL_NS: u64 = 2_000;
 /// The assumed cost of a sleep and a wake-up.
 const WAKE_UP_COST_NS: i64 = 30_000;
 /// A longer pause between two checks means that another thread has had the CPU.
 const PREEMPTION_GAP_NS: u64 = 200_000;
 /// The initial credit for a trial period of polling, and the maximum credit that a thread can
 /// accumulate.
-const TRIAL_CREDIT_NS: i64 = 300_000;
+const INITIAL_CREDIT_NS: i64 = 300_000;
 const CREDIT_MAX_NS: i64 = 10_000_000;
 /// How long a thread does not poll after its credit is used up. This doubles with every failed trial.
 const PAUSE_MIN_NS: u64 = 8_000_000;
 const PAUSE_MAX_NS: u64 = 2_000_000_000;
 /// A pause lasts at least this many times as long as the amount by which the credit was overdrawn.
-const PAUSE_PER_DEBT: u64 = 100;
+const PAUSE_TO_DEBT_RATIO: u64 = 100;
 
 thread_local! {
     static POLLING_ACCOUNT: Cell<PollingAccount> = const { Cell::new(PollingAccount::NEW) };
@@ -44,7 +44,7 @@ struct PollingAccount {
 
 impl PollingAccount {
     const NEW: PollingAccount = PollingAccount {
-        credit_ns: TRIAL_CREDIT_NS,
+        credit_ns: INITIAL_CREDIT_NS,
         paused_until_ns: 0,
         next_pause_ns: PAUSE_MIN_NS,
     };
@@ -52,11 +52,11 @@ impl PollingAccount {
     fn with_gain(self, gain_ns: i64, now_ns: u64) -> PollingAccount {
         match self.credit_ns.saturating_add(gain_ns) {
             debt_ns @ ..=0 => PollingAccount {
-                credit_ns: TRIAL_CREDIT_NS,
+                credit_ns: INITIAL_CREDIT_NS,
                 paused_until_ns: now_ns
                     + debt_ns
                         .unsigned_abs()
-                        .saturating_mul(PAUSE_PER_DEBT)
+                        .saturating_mul(PAUSE_TO_DEBT_RATIO)
                         .clamp(self.next_pause_ns, PAUSE_MAX_NS),
                 next_pause_ns: (2 * self.next_pause_ns).min(PAUSE_MAX_NS),
             },
@@ -138,8 +138,8 @@ impl PollingPeriod<'_> {
     /// Polls until the wait is over, and returns whether it has paid off.
     pub fn finish(mut self, is_done: impl Fn() -> bool) -> bool {
         loop {
-            if let Some(has_paid) = self.step(&is_done) {
-                return has_paid;
+            if let Some(saved_time) = self.step(&is_done) {
+                return saved_time;
             }
         }
     }
@@ -149,11 +149,10 @@ impl PollingPeriod<'_> {
         let mut yield_ns = None;
         loop {
             let now_ns = (self.scheduler.ticks)();
-            let pause_ns =
-                now_ns.saturating_sub(std::mem::replace(&mut self.last_check_ns, now_ns));
+            let gap_ns = now_ns.saturating_sub(std::mem::replace(&mut self.last_check_ns, now_ns));
             let polled_ns = now_ns.saturating_sub(self.began_ns);
-            let gain_ns = if pause_ns > PREEMPTION_GAP_NS && !self.is_forced {
-                -(pause_ns as i64)
+            let gain_ns = if gap_ns > PREEMPTION_GAP_NS && !self.is_forced {
+                -(gap_ns as i64)
             } else if is_done() {
                 if self.counts_polling_time {
                     WAKE_UP_COST_NS - polled_ns as i64
@@ -164,7 +163,8 @@ impl PollingPeriod<'_> {
                 // The timeout wasted CPU time but delayed nothing, so only a quarter of it is
                 // charged.
                 -(self.limit_ns as i64 / 4)
-            } else if self.is_forced || now_ns < *yield_ns.get_or_insert(now_ns + SPIN_NS) {
+            } else if self.is_forced || now_ns < *yield_ns.get_or_insert(now_ns + YIELD_INTERVAL_NS)
+            {
                 std::hint::spin_loop();
                 continue;
             } else {

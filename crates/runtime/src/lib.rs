@@ -33,7 +33,8 @@ pub use executor::clock::{RealClock, ticks};
 pub use executor::placement::{CpuPlacement, Pinning};
 pub use executor::spawn::{PanicHook, RealSpawn};
 pub use executor::threads::{
-    RuntimeFacts, RuntimeOptions, ShardExit, ShardFacts, ShardMain, ShardThreads, usable_cpus,
+    RuntimeOptions, RuntimeProperties, ShardExit, ShardMain, ShardProperties, ShardThreads,
+    usable_cpus,
 };
 pub use executor::uring::{Facts as UringFacts, URING_OPERATIONS, UringError};
 pub use fs::direct::{DirectIo, DirectIoError, ProbeFallback};
@@ -46,7 +47,7 @@ pub use memory::buffer::{RealBuf, RealBytes};
 pub use memory::heap::trim_heap;
 pub use memory::huge_alloc::HugePageAlloc;
 pub use memory::pages::{PoolPages, SmallBecause};
-pub use observer::{IoObserver, Operation};
+pub use observer::{IoObserver, ObservedOperation};
 pub use platform::RealPlatform;
 pub use polling::{Polling, SCHEDULER};
 pub use start_error::StartError;

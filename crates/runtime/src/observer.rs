@@ -31,21 +31,21 @@ pub trait IoObserver: Any {
 }
 
 /// A file operation in flight. Dropping it reports its end.
-pub struct Operation {
+pub struct ObservedOperation {
     observer: Rc<dyn IoObserver>,
     id: usize,
     failed: bool,
 }
 
-impl Operation {
+impl ObservedOperation {
     /// Reports the start of an operation to `observer`.
     pub fn begin(
         observer: Rc<dyn IoObserver>,
         op: IoOp,
         path: &Rc<Path>,
         position: Option<u64>,
-    ) -> Operation {
-        Operation { id: observer.begin(op, path, position), observer, failed: false }
+    ) -> ObservedOperation {
+        ObservedOperation { id: observer.begin(op, path, position), observer, failed: false }
     }
 
     /// Reports the end of the operation, and whether it failed.
@@ -54,7 +54,7 @@ impl Operation {
     }
 }
 
-impl Drop for Operation {
+impl Drop for ObservedOperation {
     fn drop(&mut self) {
         self.observer.end(self.id, self.failed);
     }
@@ -79,8 +79,8 @@ impl IoMonitor {
         op: IoOp,
         path: &Rc<Path>,
         position: Option<u64>,
-    ) -> Operation {
-        let operation = Operation::begin(Rc::clone(&self.observer), op, path, position);
+    ) -> ObservedOperation {
+        let operation = ObservedOperation::begin(Rc::clone(&self.observer), op, path, position);
         if !self.is_stopped.get() && !self.is_checking.replace(true) {
             runtime.queue_task(then(catch_panic(Rc::clone(self).check_for_hangs(runtime)), drop));
         }

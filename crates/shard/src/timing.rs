@@ -197,8 +197,8 @@ impl Sampler {
             return None;
         }
         let now = ticks();
-        let apart = now.saturating_sub(self.last_sample_ns) / u64::from(self.skips_total + 1);
-        let skips_total = if apart < BUSY_GAP_NS { SAMPLE_EVERY - 1 } else { 0 };
+        let gap_ns = now.saturating_sub(self.last_sample_ns) / u64::from(self.skips_total + 1);
+        let skips_total = if gap_ns < BUSY_GAP_NS { SAMPLE_EVERY - 1 } else { 0 };
         *self = Sampler { last_sample_ns: now, skips_total, skips_left: skips_total };
         NonZeroU64::new(now << 1 | u64::from(skips_total > 0))
     }
@@ -212,9 +212,9 @@ mod tests {
     fn sample_weights_add_up_to_the_request_count_at_high_and_low_rates() {
         let (mut now, mut sampler) =
             (1 << 40, Sampler { last_sample_ns: 0, skips_total: 0, skips_left: 0 });
-        for apart in [10, 10 * BUSY_GAP_NS, 10] {
+        for gap_ns in [10, 10 * BUSY_GAP_NS, 10] {
             let samples = (0..8000).filter_map(|_| {
-                now += apart;
+                now += gap_ns;
                 sampler.sample(|| now)
             });
             let total: u32 = samples.map(|sample| SampledStart(sample).weight()).sum();
@@ -223,10 +223,10 @@ mod tests {
     }
 
     /// Issues `requests` requests, `apart` nanoseconds apart, and returns how many were timed.
-    fn count_samples(sampler: &mut Sampler, now: &mut u64, requests: u64, apart: u64) -> u64 {
+    fn count_samples(sampler: &mut Sampler, now: &mut u64, requests: u64, gap_ns: u64) -> u64 {
         let mut timed = 0;
         for _ in 0..requests {
-            *now += apart;
+            *now += gap_ns;
             timed += u64::from(sampler.sample(|| *now).is_some());
         }
         timed
@@ -237,11 +237,11 @@ mod tests {
         let (mut now, mut sampler) =
             (1 << 40, Sampler { last_sample_ns: 0, skips_total: 0, skips_left: 0 });
         assert_eq!(count_samples(&mut sampler, &mut now, 1000, BUSY_GAP_NS), 1000);
-        let busy = count_samples(&mut sampler, &mut now, 8000, BUSY_GAP_NS - 1);
-        assert!((1000..=1001).contains(&busy), "{busy}");
+        let high_rate_samples = count_samples(&mut sampler, &mut now, 8000, BUSY_GAP_NS - 1);
+        assert!((1000..=1001).contains(&high_rate_samples), "{high_rate_samples}");
         // The sampler notices the lower rate only at its next sample.
-        let calm = count_samples(&mut sampler, &mut now, 1000, BUSY_GAP_NS);
-        assert!((1000 - 7..=1000).contains(&calm), "{calm}");
+        let low_rate_samples = count_samples(&mut sampler, &mut now, 1000, BUSY_GAP_NS);
+        assert!((1000 - 7..=1000).contains(&low_rate_samples), "{low_rate_samples}");
         assert_eq!(count_samples(&mut sampler, &mut now, 1000, BUSY_GAP_NS), 1000);
     }
 

@@ -12,11 +12,11 @@ const HEADER_LEN: usize = 256;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct BatchSizes {
     /// The maximum number of messages in a batch. The minimum is 1.
-    pub(crate) messages: u64,
+    pub(crate) max_messages: u64,
     /// The approximate maximum of payload bytes in a batch.
-    pub(crate) bytes: u64,
+    pub(crate) max_bytes: u64,
     /// One batch in this many is up to sixteen times as large.
-    pub(crate) giant_in: u64,
+    pub(crate) large_one_in: u64,
 }
 
 /// A batch as a producer sent it.
@@ -30,15 +30,16 @@ impl ProducerBatch {
     /// Generates batch `number` with random content. Each message id holds `number` and the
     /// message's index in the batch.
     pub(crate) fn random(number: u64, sizes: BatchSizes, rng: &mut Rng) -> Self {
-        let count = rng.between(1, sizes.messages) as usize;
-        let most = if rng.chance(1, sizes.giant_in) { sizes.bytes * 16 } else { sizes.bytes };
-        let each = (most / count as u64).max(1);
+        let count = rng.between(1, sizes.max_messages) as usize;
+        let max_bytes =
+            if rng.chance(1, sizes.large_one_in) { sizes.max_bytes * 16 } else { sizes.max_bytes };
+        let max_payload_len = (max_bytes / count as u64).max(1);
         let mut builder = BatchBuilder::with_capacity(HEADER_LEN);
         let mut payload = Vec::new();
         let mut frame_ends = Vec::with_capacity(count);
         for index in 0..count {
             payload.clear();
-            let len = rng.below(each + 1) as usize;
+            let len = rng.below(max_payload_len + 1) as usize;
             // Runs of zeros resemble the unwritten end of a log, and must not be mistaken for it.
             let zeros = rng.chance(1, 16);
             payload.resize(len, 0);

@@ -10,15 +10,15 @@ use crate::{Failure, Probes, Scenario};
 #[derive(Debug, Clone)]
 pub struct Campaign {
     /// The first seed.
-    pub from: u64,
+    pub first_seed: u64,
     /// The maximum number of seeds.
     pub count: u64,
     /// No seed is started after this deadline.
-    pub until: Option<Instant>,
+    pub deadline: Option<Instant>,
     /// The number of threads.
     pub threads: usize,
     /// The number of most recent events that a failure report includes.
-    pub events: usize,
+    pub events_shown: usize,
 }
 
 /// The result of a campaign.
@@ -40,24 +40,24 @@ impl Campaign {
 
     /// [`Campaign::run`] for any scenario.
     pub fn run_scenario(&self, scenario: Scenario) -> CampaignResult {
-        let next = AtomicU64::new(self.from);
+        let next = AtomicU64::new(self.first_seed);
         let stop = AtomicBool::new(false);
         let outcome = Mutex::new(CampaignResult {
             probes: Probes::new(scenario),
             ..CampaignResult::default()
         });
-        let end = self.from.saturating_add(self.count);
+        let end = self.first_seed.saturating_add(self.count);
         std::thread::scope(|scope| {
             for _ in 0..self.threads.max(1) {
                 scope.spawn(|| {
                     while !stop.load(Ordering::Relaxed)
-                        && self.until.is_none_or(|until| Instant::now() < until)
+                        && self.deadline.is_none_or(|deadline| Instant::now() < deadline)
                     {
                         let seed = next.fetch_add(1, Ordering::Relaxed);
                         if seed >= end {
                             break;
                         }
-                        let result = scenario.run_after(|| {}, seed, self.events);
+                        let result = scenario.run_after(|| {}, seed, self.events_shown);
                         let mut outcome = outcome.lock().expect("nobody panics with it");
                         outcome.seeds += 1;
                         match result {

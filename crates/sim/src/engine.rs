@@ -109,7 +109,7 @@ impl Engine {
         // A newly opened partition has no retention rule until it is sent one again.
         world.partitions[partition].has_retention_rule.set(false);
         let mut opened = self.open_once(world, partition).await;
-        if let Err(ControlFailure::OtherLife(found)) = opened
+        if let Err(ControlFailure::OtherIncarnation(found)) = opened
             && found < incarnation(world, partition)
         {
             // A crash interrupted a purge and left the old directory in place.
@@ -130,7 +130,7 @@ impl Engine {
     ) -> Result<(PartitionHandle, OpenReport), ControlFailure> {
         let params = world.params.partition(partition);
         let (place, config) = (location(world, partition), params.config.clone());
-        match params.way {
+        match params.access_path {
             AccessPath::Direct => {
                 let shared = self.shared.clone();
                 let opened = match self.journals.direct.clone() {
@@ -146,7 +146,7 @@ impl Engine {
                 .shards
                 .open(partition_id(partition), place, config)
                 .await
-                .map(|report| (self.shard_handle(params.way, partition), report))
+                .map(|report| (self.shard_handle(params.access_path, partition), report))
                 .map_err(|error| classify_control_error(&error)),
         }
     }
@@ -173,7 +173,7 @@ impl Engine {
             }
             // If damage is possible, the oracle needs the final durable mark, which cannot be read
             // during a shard's reopen.
-            _ if world.params.wrongs.rot || world.params.wrongs.lies => {
+            _ if world.params.faults.bit_flips || world.params.faults.bad_writes => {
                 *part.handle.borrow_mut() = Some(handle);
                 return Err(ControlFailure::Refused);
             }
@@ -226,8 +226,9 @@ impl Engine {
             part.oracle.borrow_mut().infer_skipped_bytes(marks.appended(), &report.earlier_damage);
         }
         // After an injected read error, a slot of the consumer offsets file may count as damaged.
-        let lost = world.injected_faults.borrow().has_errors_in(IoOp::Read);
-        let checked = part.oracle.borrow_mut().record_open(marks, lost, world.latest_us());
+        let had_read_errors = world.injected_faults.borrow().has_errors_in(IoOp::Read);
+        let checked =
+            part.oracle.borrow_mut().record_open(marks, had_read_errors, world.latest_us());
         // This must follow the check of the log's start, because the previous process may have
         // moved the start based on older consumer offsets.
         if !part.has_retention_rule.get() {
@@ -236,10 +237,10 @@ impl Engine {
         match checked {
             Ok(losses) => {
                 if losses.lost_batches > 0 {
-                    world.hit(Probe::AnsweredLost);
+                    world.hit(Probe::AcknowledgedBatchLost);
                 }
                 if losses.lowered_offsets > 0 {
-                    world.hit(Probe::PutDown);
+                    world.hit(Probe::OffsetLowered);
                 }
             }
             Err(violation) => world.fail(format!("partition {partition}: {violation}")),
@@ -250,9 +251,9 @@ impl Engine {
         *part.handle.borrow_mut() = Some(handle);
     }
 
-    fn shard_handle(&self, way: AccessPath, partition: usize) -> PartitionHandle {
+    fn shard_handle(&self, access_path: AccessPath, partition: usize) -> PartitionHandle {
         let id = partition_id(partition);
-        match way {
+        match access_path {
             AccessPath::Context => {
                 PartitionHandle::Context(self.contexts[self.shards.owner(id)].clone(), id)
             }
@@ -358,7 +359,7 @@ fn check_reported_damage(world: &World, partition: usize, report: &OpenReport) {
             {
                 oracle.borrow_mut().record_damage(*segment, *position..u64::MAX);
             }
-            OpenDamage::Journal if world.partitions[partition].in_doubt.get() => {}
+            OpenDamage::Journal if world.partitions[partition].has_unaccepted_loss.get() => {}
             OpenDamage::JournaledBatches { start, end } if expects_damage => {
                 oracle.borrow_mut().record_replay_gap(*start..*end);
             }
@@ -412,17 +413,17 @@ fn summarize_report(report: &OpenReport) -> String {
 fn hit_open_probes(world: &World, report: &OpenReport) {
     world.hit_if(report.replayed_batches > 0, Probe::Replayed);
     let is_stray = |path: &PathBuf| path.to_string_lossy().contains(".journal-");
-    world.hit_if(report.quarantined.iter().any(is_stray), Probe::StrayQuarantined);
+    world.hit_if(report.quarantined.iter().any(is_stray), Probe::JournaledBatchQuarantined);
     let is_gap = |damage: &OpenDamage| matches!(damage, OpenDamage::JournaledBatches { .. });
     world.hit_if(report.damage.iter().any(is_gap), Probe::JournalGap);
     if report.cut_bytes > 0 {
-        world.hit(Probe::TornTailCut);
+        world.hit(Probe::TornTailTruncated);
     }
     if !report.quarantined.is_empty() {
         world.hit(Probe::Quarantined);
     }
     if report.damage.iter().any(|damage| matches!(damage, OpenDamage::Corrupt { .. })) {
-        world.hit(Probe::DamageAtOpening);
+        world.hit(Probe::CorruptionAtRecovery);
     }
 }
 
@@ -434,14 +435,16 @@ pub(crate) fn check_control_failure(
     error: &ControlFailure,
 ) -> bool {
     let allowed = match error {
-        ControlFailure::Io(cause) | ControlFailure::Unremoved(_, cause) => {
+        ControlFailure::Io(cause) | ControlFailure::RemovalFailed(_, cause) => {
             world.injected_faults.borrow().explains_error(*cause)
                 || is_concurrent_bit_flip(world, partition, *cause)
         }
         ControlFailure::Poisoned(cause) => world.may_poison(partition, *cause),
         ControlFailure::Refused | ControlFailure::Busy => true,
         // `Locked` is never valid, because a close releases the lock before it returns.
-        ControlFailure::Locked | ControlFailure::OtherLife(_) | ControlFailure::Bug(_) => false,
+        ControlFailure::Locked | ControlFailure::OtherIncarnation(_) | ControlFailure::Bug(_) => {
+            false
+        }
     };
     match (operation, error) {
         ("open", ControlFailure::Io(_)) => world.hit(Probe::OpenError),
@@ -458,8 +461,8 @@ pub(crate) fn check_control_failure(
 
 /// Whether recovery failed because a bit flipped between two of its reads of the same bytes.
 fn is_concurrent_bit_flip(world: &World, partition: usize, cause: IoCause) -> bool {
-    let differs = IoCause { op: IoOp::Read, errno: None, kind: std::io::ErrorKind::Other };
-    cause == differs && world.partitions[partition].oracle.borrow().expects_damage()
+    let mismatch = IoCause { op: IoOp::Read, errno: None, kind: std::io::ErrorKind::Other };
+    cause == mismatch && world.partitions[partition].oracle.borrow().expects_damage()
 }
 
 /// Returns the virtual time as the partitions see it, in microseconds since the epoch.

@@ -43,13 +43,13 @@ pub(crate) fn update_oracles(world: &World) {
     for partition in 0..world.partitions.len() {
         let logs = files(world, partition, FileKind::Log);
         if logs.len() > 1 {
-            world.hit(Probe::Rolled);
+            world.hit(Probe::SegmentRolled);
         }
         let segments: BTreeSet<u64> = logs.into_iter().map(|(first, _)| first).collect();
         world.partitions[partition].oracle.borrow_mut().set_segments(segments);
     }
     for harm in world.sim.disk().take_harm() {
-        world.hit(Probe::WriteLied);
+        world.hit(Probe::WriteLostOrMisdirected);
         let name = harm.path.file_name().and_then(|name| name.to_str());
         let Some((segment, FileKind::Log)) = name.and_then(parse_file_name) else { continue };
         let Some(partition) = (0..world.partitions.len())
@@ -87,7 +87,7 @@ pub(crate) fn flip_log_bit(world: &World, partition: usize, rng: &mut Rng) {
         world.log_event(&format!(
             "p{partition} bit {bit} of byte {byte} of segment {segment} flips"
         ));
-        world.hit(Probe::Rotted);
+        world.hit(Probe::BitFlipped);
         let part = &world.partitions[partition];
         let mut oracle = part.oracle.borrow_mut();
         oracle.record_damage(*segment, byte..byte + 1);
@@ -149,7 +149,7 @@ fn corrupt_index(
         "p{partition} the index of {segment} is bent ({how}), {} bytes",
         after.len()
     ));
-    world.hit(Probe::IndexLied);
+    world.hit(Probe::IndexCorrupted);
     disk.put(path, &after).expect("a file beside the log");
 }
 

@@ -47,17 +47,17 @@ impl From<&IoError> for IoCause {
 pub(crate) enum AppendOutcome<T> {
     Ok(T),
     /// The disk is full. Nothing was stored.
-    Full(IoCause),
-    NoSegment(IoCause),
-    NoFile(IoCause),
+    StorageFull(IoCause),
+    SegmentCreationFailed(IoCause),
+    FileReopenFailed(IoCause),
     /// The stored consumer offsets could not be read.
-    NoOffsets(IoCause),
+    OffsetsUnreadable(IoCause),
     Closed,
     Busy,
     OutOfTurn,
     /// The partition is poisoned. The batch may or may not be stored.
     Poisoned(IoCause),
-    Gone,
+    ShardClosed,
     /// The partition failed to open, so it is not served.
     Unopened(IoCause),
     /// The directory still holds this other incarnation, so nothing was stored.
@@ -83,11 +83,11 @@ pub(crate) enum PollOutcome {
 pub(crate) enum ControlFailure {
     Io(IoCause),
     /// A trim has moved the start to this offset, but could not remove every file.
-    Unremoved(u64, IoCause),
+    RemovalFailed(u64, IoCause),
     Poisoned(IoCause),
     Locked,
     /// The directory holds the files of this other incarnation of the partition.
-    OtherLife(u64),
+    OtherIncarnation(u64),
     /// Nothing was done, and the request can be retried.
     Busy,
     /// The partition is not in the required state: for example, it is in use or not open.
@@ -217,16 +217,21 @@ impl PartitionHandle {
 
     /// Returns the offsets up to which a poll must and may serve now. With `faults`, the partition
     /// may be poisoned during the poll, and then serves only written batches.
-    pub(crate) fn poll_bounds(&self, marks: Watermarks, fsync: bool, faults: bool) -> PollBounds {
-        let (must, may) = match fsync {
+    pub(crate) fn poll_bounds(
+        &self,
+        marks: Watermarks,
+        fsync: bool,
+        has_faults: bool,
+    ) -> PollBounds {
+        let (required_end, allowed_end) = match fsync {
             true => (marks.durable(), marks.durable()),
             false => (marks.written(), marks.appended()),
         };
-        let must = match self {
-            PartitionHandle::Direct(log) if !faults => log.readable_end(),
-            _ => must,
+        let required_end = match self {
+            PartitionHandle::Direct(log) if !has_faults => log.readable_end(),
+            _ => required_end,
         };
-        PollBounds { start: marks.start(), must, may }
+        PollBounds { start: marks.start(), required_end, allowed_end }
     }
 }
 
@@ -234,10 +239,12 @@ impl PartitionHandle {
 fn classify_append<T>(result: Result<T, AppendError>) -> AppendOutcome<T> {
     match result {
         Ok(value) => AppendOutcome::Ok(value),
-        Err(AppendError::StorageFull(error)) => AppendOutcome::Full(error.as_ref().into()),
-        Err(AppendError::NoSegment(error)) => AppendOutcome::NoSegment(error.as_ref().into()),
-        Err(AppendError::NoFile(error)) => AppendOutcome::NoFile(error.as_ref().into()),
-        Err(AppendError::Offsets(error)) => AppendOutcome::NoOffsets(error.as_ref().into()),
+        Err(AppendError::StorageFull(error)) => AppendOutcome::StorageFull(error.as_ref().into()),
+        Err(AppendError::NoSegment(error)) => {
+            AppendOutcome::SegmentCreationFailed(error.as_ref().into())
+        }
+        Err(AppendError::NoFile(error)) => AppendOutcome::FileReopenFailed(error.as_ref().into()),
+        Err(AppendError::Offsets(error)) => AppendOutcome::OffsetsUnreadable(error.as_ref().into()),
         Err(AppendError::Poisoned(fault)) => AppendOutcome::Poisoned((&fault.error).into()),
         Err(AppendError::Closed) => AppendOutcome::Closed,
         Err(other) => AppendOutcome::Bug(other.to_string()),
@@ -255,7 +262,7 @@ pub(crate) fn classify_shard_append<T>(
         Err(E::Busy) => AppendOutcome::Busy,
         Err(E::OutOfTurn) => AppendOutcome::OutOfTurn,
         Err(E::UnknownPartition(_)) => AppendOutcome::Closed,
-        Err(E::Closed) => AppendOutcome::Gone,
+        Err(E::Closed) => AppendOutcome::ShardClosed,
         Err(E::PartitionFailed(failure))
             if let FailureReason::Open(error) = &failure.reason
                 && let OpenError::OtherIncarnation { found, .. } = **error =>
@@ -284,15 +291,15 @@ pub(crate) fn open_failure_cause(reason: &FailureReason) -> Option<IoCause> {
 fn response_from_polled<B: corelog_io::SharedBytes>(polled: Polled<B>) -> PollResponse {
     let bytes = polled.pieces.iter().map(AsRef::as_ref).collect::<Vec<&[u8]>>().concat();
     let Polled { messages, first_offset, next_offset, .. } = polled;
-    PollResponse { bytes, messages, first: first_offset, next: next_offset }
+    PollResponse { bytes, messages, first_offset, next_offset }
 }
 
 fn response_from_records(records: &Records) -> PollResponse {
     PollResponse {
         bytes: records.slices().concat(),
         messages: records.messages(),
-        first: records.first_offset(),
-        next: records.next_offset(),
+        first_offset: records.first_offset(),
+        next_offset: records.next_offset(),
     }
 }
 
@@ -300,7 +307,7 @@ fn classify_poll(result: Result<PollResponse, PollError>) -> PollOutcome {
     match result {
         Ok(response) => PollOutcome::Ok(response),
         Err(PollError::Corrupt { segment, position, resume_offset, why }) => {
-            let reported = CorruptionReport { segment, position, resume: resume_offset };
+            let reported = CorruptionReport { segment, position, resume_offset };
             PollOutcome::Corrupt(reported, why.to_string())
         }
         Err(PollError::Io(error) | PollError::Unreadable { error, .. }) => {
@@ -331,7 +338,7 @@ pub(crate) fn classify_open_error(error: &OpenError) -> ControlFailure {
     match error {
         OpenError::Io(error) => ControlFailure::Io(error.into()),
         OpenError::Locked { .. } => ControlFailure::Locked,
-        OpenError::OtherIncarnation { found, .. } => ControlFailure::OtherLife(*found),
+        OpenError::OtherIncarnation { found, .. } => ControlFailure::OtherIncarnation(*found),
         other => ControlFailure::Bug(other.to_string()),
     }
 }

@@ -28,12 +28,14 @@ pub(crate) async fn check_idle_state(world: &World, engine: &Engine) {
 async fn check_memory(world: &World, engine: &Engine) {
     let Some(cached) = engine.cached_bytes().await else { return };
     let (buffers, read) = (world.sim.disk().buffers(), world.sim.disk().read_bytes_held());
-    let caches = world.params.limits.cache_bytes * (world.params.shards + 1);
-    if cached > caches || read > caches {
-        world.fail(format!("idle, but the caches of {caches} bytes hold {cached}, reads {read}"));
+    let cache_limit = world.params.limits.cache_bytes * (world.params.shards + 1);
+    if cached > cache_limit || read > cache_limit {
+        world.fail(format!(
+            "idle, but the caches of {cache_limit} bytes hold {cached}, reads {read}"
+        ));
     }
     if buffers.peak() + BLOCK > world.params.pool_bytes {
-        world.hit(Probe::PoolEmpty);
+        world.hit(Probe::BufferPoolExhausted);
     }
 }
 
@@ -79,7 +81,7 @@ pub(crate) async fn check_retention(world: &World, partition: usize) {
     // Files that could not be removed stay until the partition is next opened.
     segments.retain(|(first, _)| *first >= marks.start());
     // A failed roll may leave an empty file. Journaled appends do not complete the roll.
-    if world.params.journal && world.injected_faults.borrow().has_faults() {
+    if world.params.uses_journals && world.injected_faults.borrow().has_faults() {
         segments.pop_if(|(_, len)| *len == 0);
     }
     let now_us = world.platform().clock().now_us().saturating_sub(RETENTION_PASS_MAX_US);
@@ -95,8 +97,8 @@ pub(crate) async fn check_retention(world: &World, partition: usize) {
 /// closed.
 async fn check_disk_space(world: &World) {
     let disk = world.sim.disk();
-    let (used, named) = (disk.used(), disk.named_bytes());
-    if used != named {
-        world.fail(format!("idle, and {used} bytes are taken, but files have only {named}"));
+    let (used, file_bytes) = (disk.used(), disk.named_bytes());
+    if used != file_bytes {
+        world.fail(format!("idle, and {used} bytes are taken, but files have only {file_bytes}"));
     }
 }

@@ -36,7 +36,7 @@ impl InjectedFaults {
         let may_lack_buffers = params.pool_bytes < SMALL_POOL_BYTES;
         InjectedFaults {
             may_lack_buffers,
-            has_journals: params.journal,
+            has_journals: params.uses_journals,
             ..InjectedFaults::default()
         }
     }

@@ -53,7 +53,7 @@ pub(crate) fn damage_journal(world: &World, rng: &mut Rng) {
         _ => vec![rng.between(start, end - 1)],
     };
     world.log_event(&format!("journal {number} is damaged at {bytes:?}"));
-    world.hit(Probe::JournalRotted);
+    world.hit(Probe::JournalDamaged);
     let disk = world.sim.disk();
     if bytes.is_empty() {
         disk.delete(path(*number)).expect("it was read");
@@ -78,8 +78,8 @@ pub(crate) fn damage_journal(world: &World, rng: &mut Rng) {
 pub(crate) fn report_losses(world: &World, number: u32) -> bool {
     let now = scan(world, number);
     let (has_head, now) = (now.is_some(), now.unwrap_or_default());
-    let harm = world.journal_ledger.lost_records.borrow();
-    let lost_records = harm.get(&number);
+    let all_lost_records = world.journal_ledger.lost_records.borrow();
+    let lost_records = all_lost_records.get(&number);
     for (partition, part) in world.partitions.iter().enumerate() {
         let incarnation_id = incarnation(world, partition);
         let is_own = |record: &&JournalRecord| record.incarnation == incarnation_id;
@@ -90,7 +90,7 @@ pub(crate) fn report_losses(world: &World, number: u32) -> bool {
             .iter()
             .skip(1)
             .any(|record| record.position < now.synced && !ends.contains(&record.base_offset));
-        world.hit_if(has_gap && lost_records.is_none(), Probe::PathSwitched);
+        world.hit_if(has_gap && lost_records.is_none(), Probe::WritePathSwitched);
         let Some(lost_records) = lost_records else { continue };
         let mut oracle = part.oracle.borrow_mut();
         oracle.set_incarnation(world.partitions[partition].incarnation.get());

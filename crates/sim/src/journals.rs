@@ -66,7 +66,7 @@ pub(crate) fn files(world: &World) -> BTreeSet<u32> {
 
 /// Returns the number of the journal that a partition uses with the given shard count.
 fn journal_of(world: &World, partition: usize, shards: usize) -> u32 {
-    match world.params.partition(partition).way {
+    match world.params.partition(partition).access_path {
         AccessPath::Direct => DIRECT_JOURNAL,
         _ => partition_id(partition).owner(shards) as u32,
     }
@@ -145,13 +145,13 @@ impl Journals {
                 if is_affected && !accepts_loss {
                     let why = IoError::new(IoOp::Read, path(number), io::Error::other("in doubt"));
                     replay = replay.in_doubt(Arc::new(why));
-                    part.in_doubt.set(true);
+                    part.has_unaccepted_loss.set(true);
                 }
                 let now = journal_of(world, partition, self.setup.shards);
                 if replay.batches() > 0 {
                     world.log_event(&format!("p{partition} has {} to replay", replay.batches()));
-                    world.hit_if(now != number, Probe::ReplayedElsewhere);
-                    world.hit_if(self.setup.journal_bytes.is_none(), Probe::ReplayedWithout);
+                    world.hit_if(now != number, Probe::ReplayedOnOtherShard);
+                    world.hit_if(self.setup.journal_bytes.is_none(), Probe::ReplayedWithJournalOff);
                 }
                 match now {
                     DIRECT_JOURNAL => direct.restore(incarnation_id, replay),
@@ -268,7 +268,7 @@ impl Journals {
         for number in self.numbers() {
             let mut config = JournalConfig::new(path(number), bytes, rng.next_u64());
             config.shards = self.setup.shards as u32;
-            config.direct_partitions = self.setup.direct_partitions;
+            config.direct_partitions = self.setup.journal_threshold;
             let create = || self.shards.create_journal(number as usize, config.clone());
             match number {
                 DIRECT_JOURNAL => direct.create(&config).await.map_err(io_failure)?,
@@ -278,11 +278,11 @@ impl Journals {
         world.journal_ledger.catalog.replace(self.numbers().collect());
         world.journal_ledger.shard_count.set(self.setup.shards);
         direct.start();
-        if self.setup.is_automatic {
+        if self.setup.is_journal_automatic {
             direct.automate(|| {});
         }
         for shard in 0..self.setup.shards {
-            if self.setup.is_automatic {
+            if self.setup.is_journal_automatic {
                 retry_while_busy(world, || {
                     self.shards.automate_journal(shard, std::sync::Arc::new(|| {}))
                 })
@@ -325,7 +325,7 @@ impl Journals {
             if stats.backlog_bytes > stats.capacity_bytes {
                 world.fail(format!("the backlogs exceed their journal: {stats:?}"));
             }
-            world.hit_if(stats.bytes_written > stats.capacity_bytes, Probe::JournalLapped);
+            world.hit_if(stats.bytes_written > stats.capacity_bytes, Probe::JournalWrapped);
             world.hit_if(stats.faults > 0, Probe::JournalRepaired);
             world.hit_if(stats.waits > 0, Probe::JournalFull);
         }

@@ -52,13 +52,13 @@ fn main() -> ExitCode {
         (None, None) => 100,
     };
     let campaign = Campaign {
-        from: args.seed.unwrap_or(args.from),
+        first_seed: args.seed.unwrap_or(args.from),
         count: args.count.unwrap_or(count),
-        until: args
+        deadline: args
             .minutes
             .map(|minutes| begin + Duration::from_secs_f64(0_f64.max(minutes * 60.0).min(1e9))),
         threads: args.threads.unwrap_or(cpus),
-        events: args.events,
+        events_shown: args.events,
     };
     let scenario = match (args.replica, args.journal) {
         (true, _) => Scenario::Replica,

@@ -15,9 +15,9 @@ pub(crate) enum OffsetOutcome<T> {
     /// The offset is not in the log. Nothing was changed.
     OutOfRange,
     NothingStored,
-    TooMany,
+    TooManyConsumers,
     Busy,
-    Away,
+    UnknownPartition,
     /// The stored offsets could not be read. Nothing was changed.
     Unreadable(IoCause),
     /// The change took effect, but is not durable.
@@ -152,7 +152,7 @@ impl PartitionHandle {
 fn classify_trim_error(error: &TrimError) -> ControlFailure {
     match error {
         TrimError::Manifest(error) => ControlFailure::Io(error.into()),
-        TrimError::Remove { start, error } => ControlFailure::Unremoved(*start, error.into()),
+        TrimError::Remove { start, error } => ControlFailure::RemovalFailed(*start, error.into()),
         TrimError::Poisoned(fault) => ControlFailure::Poisoned((&fault.error).into()),
         TrimError::Closed => ControlFailure::Refused,
         other => ControlFailure::Bug(other.to_string()),
@@ -164,7 +164,7 @@ fn classify_offset_result<T>(result: Result<T, OffsetError>) -> OffsetOutcome<T>
         Ok(value) => OffsetOutcome::Ok(value),
         Err(OffsetError::OutOfRange { .. }) => OffsetOutcome::OutOfRange,
         Err(OffsetError::NothingStored) => OffsetOutcome::NothingStored,
-        Err(OffsetError::TooMany { .. }) => OffsetOutcome::TooMany,
+        Err(OffsetError::TooMany { .. }) => OffsetOutcome::TooManyConsumers,
         Err(OffsetError::Unreadable(error)) => OffsetOutcome::Unreadable(error.as_ref().into()),
         Err(OffsetError::Io(error)) => OffsetOutcome::NotDurable((&error).into()),
         Err(OffsetError::Closed) => OffsetOutcome::Closed,
@@ -180,7 +180,7 @@ fn classify_shard_offset_result<T>(
         Ok(value) => OffsetOutcome::Ok(value),
         Err(E::Storage(error)) => classify_offset_result(Err(error)),
         Err(E::Unavailable(Unavailable::Busy)) => OffsetOutcome::Busy,
-        Err(E::Unavailable(Unavailable::UnknownPartition(_))) => OffsetOutcome::Away,
+        Err(E::Unavailable(Unavailable::UnknownPartition(_))) => OffsetOutcome::UnknownPartition,
         Err(E::Unavailable(Unavailable::Closed)) => OffsetOutcome::Closed,
         Err(E::Unavailable(Unavailable::PartitionFailed(failure))) => {
             match open_failure_cause(&failure.reason) {

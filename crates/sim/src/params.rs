@@ -29,15 +29,15 @@ pub(crate) enum AccessPath {
 /// The parameters of one partition.
 #[derive(Debug, Clone)]
 pub(crate) struct PartitionParams {
-    pub(crate) way: AccessPath,
+    pub(crate) access_path: AccessPath,
     pub(crate) config: LogConfig,
     pub(crate) producers: usize,
     pub(crate) readers: usize,
     /// The number of appends per producer and process.
     pub(crate) appends: u64,
-    pub(crate) sizes: BatchSizes,
+    pub(crate) batch_sizes: BatchSizes,
     /// Longest pause between two actions of one actor, microseconds.
-    pub(crate) pause_us: u64,
+    pub(crate) max_pause_us: u64,
     /// The number of actors that store offsets. They alternate between consumers and consumer
     /// groups.
     pub(crate) consumers: usize,
@@ -53,41 +53,41 @@ pub(crate) struct PartitionParams {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct FaultParams {
     /// The number of faults to inject per process.
-    pub(crate) actions: u64,
-    pub(crate) slow: bool,
-    pub(crate) stall: bool,
-    pub(crate) errors: bool,
-    pub(crate) full: bool,
-    pub(crate) descriptors: bool,
-    pub(crate) buffers: bool,
-    pub(crate) clock: bool,
+    pub(crate) count: u64,
+    pub(crate) slow_io: bool,
+    pub(crate) stalled_io: bool,
+    pub(crate) io_errors: bool,
+    pub(crate) disk_full: bool,
+    pub(crate) descriptor_shortage: bool,
+    pub(crate) buffer_shortage: bool,
+    pub(crate) clock_jumps: bool,
     /// Bits are flipped in log files.
-    pub(crate) rot: bool,
+    pub(crate) bit_flips: bool,
     /// Writes are lost or misdirected.
-    pub(crate) lies: bool,
+    pub(crate) bad_writes: bool,
     /// Journals are damaged between processes.
-    pub(crate) journal_rot: bool,
+    pub(crate) journal_damage: bool,
     /// Index files are corrupted between processes.
-    pub(crate) indexes: bool,
+    pub(crate) index_damage: bool,
 }
 
 /// Every parameter of one run.
 #[derive(Debug, Clone)]
 pub(crate) struct Params {
-    pub(crate) lives: u64,
+    pub(crate) processes: u64,
     pub(crate) partitions: Vec<PartitionParams>,
     /// The number of shards. With journals, it varies by process and this is the maximum.
     pub(crate) shards: usize,
     /// Whether this is the journal scenario, in which most processes use journals.
-    pub(crate) journal: bool,
+    pub(crate) uses_journals: bool,
     pub(crate) limits: SharedLimits,
     pub(crate) shard_limits: ShardLimits,
     pub(crate) client_limits: ClientLimits,
     /// Memory of all tail buffers, bytes.
     pub(crate) pool_bytes: usize,
     /// The minimum and maximum latency of a disk operation, in microseconds.
-    pub(crate) delay_us: (u64, u64),
-    pub(crate) wrongs: FaultParams,
+    pub(crate) disk_latency_us: (u64, u64),
+    pub(crate) faults: FaultParams,
 }
 
 /// The engine's configuration for one process.
@@ -96,8 +96,8 @@ pub(crate) struct ProcessSetup {
     pub(crate) shards: usize,
     /// `None` with the journal off.
     pub(crate) journal_bytes: Option<u64>,
-    pub(crate) direct_partitions: usize,
-    pub(crate) is_automatic: bool,
+    pub(crate) journal_threshold: usize,
+    pub(crate) is_journal_automatic: bool,
 }
 
 pub(crate) fn one_of<T: Copy>(rng: &mut Rng, list: &[T]) -> T {
@@ -110,8 +110,8 @@ impl Params {
         let count = one_of(rng, &[1, 1, 2, 3]);
         let mut partitions: Vec<PartitionParams> =
             (0..count).map(|_| PartitionParams::random(rng)).collect();
-        let wrongs = FaultParams::random(rng);
-        if wrongs.rot || wrongs.lies || wrongs.errors {
+        let faults = FaultParams::random(rng);
+        if faults.bit_flips || faults.bad_writes || faults.io_errors {
             // Bytes that recovery could not read may be torn, and stay in the log. Without
             // `verify_reads`, polls are allowed to serve such damage.
             partitions.iter_mut().for_each(|partition| partition.config.verify_reads = true);
@@ -122,14 +122,15 @@ impl Params {
         // A partition needs a minimum of buffers to make progress. Add all caches, because the
         // simulated shards share one pool and cannot evict from each other's caches. Real shards
         // have a pool each.
-        let least = count * (8 << 10) + if count > 1 { (shards + 1) * cache_bytes } else { 0 };
-        let lives = rng.between(2, 4);
+        let min_pool_bytes =
+            count * (8 << 10) + if count > 1 { (shards + 1) * cache_bytes } else { 0 };
+        let processes = rng.between(2, 4);
         let open_files = one_of(rng, &[1, 2, 256]);
         Params {
-            lives,
+            processes,
             partitions,
             shards,
-            journal: false,
+            uses_journals: false,
             limits: SharedLimits {
                 cache_bytes,
                 open_files,
@@ -157,15 +158,15 @@ impl Params {
                 requests_in_flight: one_of(rng, &[1, 4, 64]),
                 bytes_in_flight: one_of(rng, &[1, 200 << 10, 16 << 20]),
             },
-            pool_bytes: one_of(rng, &[16 << 10, 96 << 10, 1 << 20, 16 << 20]).max(least),
-            delay_us: one_of(rng, &[(1, 10), (10, 400), (10, 400), (200, 5_000)]),
-            wrongs,
+            pool_bytes: one_of(rng, &[16 << 10, 96 << 10, 1 << 20, 16 << 20]).max(min_pool_bytes),
+            disk_latency_us: one_of(rng, &[(1, 10), (10, 400), (10, 400), (200, 5_000)]),
+            faults,
         }
     }
 
     /// Chooses the parameters of a run with journals: more partitions, and mostly small batches.
     pub(crate) fn random_journaled(rng: &mut Rng) -> Self {
-        let mut params = Params { journal: true, shards: 3, ..Params::random(rng) };
+        let mut params = Params { uses_journals: true, shards: 3, ..Params::random(rng) };
         let count = one_of(rng, &[1, 2, 2, 3, 3, 5]);
         // Direct partitions never share a journal with partitions on a shard, so most runs use only
         // one of the two kinds.
@@ -174,23 +175,24 @@ impl Params {
             2 | 3 => &[AccessPath::Client, AccessPath::Producer, AccessPath::Context],
             _ => &[AccessPath::Direct, AccessPath::Client],
         };
-        params.wrongs.journal_rot = params.wrongs.actions > 0 && rng.chance(1, 3);
-        let FaultParams { rot, lies, errors, .. } = params.wrongs;
+        params.faults.journal_damage = params.faults.count > 0 && rng.chance(1, 3);
+        let FaultParams { bit_flips, bad_writes, io_errors, .. } = params.faults;
         let draw = |_| {
             let mut partition = PartitionParams::random(rng);
-            partition.way = one_of(rng, access_paths);
-            partition.config.verify_reads |= rot || lies || errors;
-            partition.sizes = match rng.below(8) {
-                0 => partition.sizes,
-                1..4 => BatchSizes { messages: 5, bytes: 1_500, giant_in: 50 },
-                4 => BatchSizes { messages: 5, bytes: 10_000, giant_in: 30 },
-                5 => BatchSizes { messages: 5, bytes: 20_000, giant_in: 1_000 },
-                _ => BatchSizes { messages: 2, bytes: 60_000, giant_in: 1_000 },
+            partition.access_path = one_of(rng, access_paths);
+            partition.config.verify_reads |= bit_flips || bad_writes || io_errors;
+            partition.batch_sizes = match rng.below(8) {
+                0 => partition.batch_sizes,
+                1..4 => BatchSizes { max_messages: 5, max_bytes: 1_500, large_one_in: 50 },
+                4 => BatchSizes { max_messages: 5, max_bytes: 10_000, large_one_in: 30 },
+                5 => BatchSizes { max_messages: 5, max_bytes: 20_000, large_one_in: 1_000 },
+                _ => BatchSizes { max_messages: 2, max_bytes: 60_000, large_one_in: 1_000 },
             };
             // After a burst, a partition bypasses the journal for a second, so larger batches need
             // longer pauses.
-            let least_us = if partition.sizes.bytes > 1_500 { 10_000 } else { 300 };
-            partition.pause_us = one_of(rng, &[300, 3_000, 10_000, 30_000, 60_000]).max(least_us);
+            let min_pause_us = if partition.batch_sizes.max_bytes > 1_500 { 10_000 } else { 300 };
+            partition.max_pause_us =
+                one_of(rng, &[300, 3_000, 10_000, 30_000, 60_000]).max(min_pause_us);
             partition
         };
         params.partitions = (0..count).map(draw).collect();
@@ -201,20 +203,20 @@ impl Params {
 
     /// Chooses the configuration of one process. Does not advance `rng` in a run without journals.
     pub(crate) fn random_setup(&self, rng: &mut Rng) -> ProcessSetup {
-        if !self.journal {
+        if !self.uses_journals {
             return ProcessSetup {
                 shards: self.shards,
                 journal_bytes: None,
-                direct_partitions: 0,
-                is_automatic: false,
+                journal_threshold: 0,
+                is_journal_automatic: false,
             };
         }
         let bytes = one_of(rng, &[256 << 10, 256 << 10, 256 << 10, 300 << 10, 1 << 20]);
         ProcessSetup {
             shards: one_of(rng, &[1, 1, 1, 2, self.shards]),
             journal_bytes: rng.chance(7, 8).then_some(bytes),
-            direct_partitions: one_of(rng, &[0, 0, 0, 0, 1, 2]).min(self.partitions.len() - 1),
-            is_automatic: rng.chance(1, 4),
+            journal_threshold: one_of(rng, &[0, 0, 0, 0, 1, 2]).min(self.partitions.len() - 1),
+            is_journal_automatic: rng.chance(1, 4),
         }
     }
 
@@ -232,14 +234,14 @@ impl PartitionParams {
             AccessPath::Producer,
             AccessPath::Context,
         ];
-        let sizes = match rng.below(8) {
-            0 => BatchSizes { messages: 1, bytes: 0, giant_in: 1_000 },
-            1 | 2 => BatchSizes { messages: 20, bytes: 1_500, giant_in: 50 },
-            3 | 4 => BatchSizes { messages: 8, bytes: 16_000, giant_in: 40 },
-            _ => BatchSizes { messages: 10, bytes: 80_000, giant_in: 30 },
+        let batch_sizes = match rng.below(8) {
+            0 => BatchSizes { max_messages: 1, max_bytes: 0, large_one_in: 1_000 },
+            1 | 2 => BatchSizes { max_messages: 20, max_bytes: 1_500, large_one_in: 50 },
+            3 | 4 => BatchSizes { max_messages: 8, max_bytes: 16_000, large_one_in: 40 },
+            _ => BatchSizes { max_messages: 10, max_bytes: 80_000, large_one_in: 30 },
         };
         PartitionParams {
-            way: one_of(rng, &access_paths),
+            access_path: one_of(rng, &access_paths),
             config: LogConfig {
                 segment_bytes: SEGMENT_BYTES_MIN,
                 enforce_fsync: rng.chance(2, 5),
@@ -253,8 +255,8 @@ impl PartitionParams {
             producers: rng.between(1, 3) as usize,
             readers: rng.between(0, 2) as usize,
             appends: one_of(rng, &[5, 30, 60]),
-            sizes,
-            pause_us: one_of(rng, &[1, 300, 3_000, 30_000]),
+            batch_sizes,
+            max_pause_us: one_of(rng, &[1, 300, 3_000, 30_000]),
             consumers: one_of(rng, &[0, 1, 2, 2]),
             rewinds: rng.chance(1, 2),
             retention: Retention {
@@ -270,28 +272,28 @@ impl PartitionParams {
 
 impl FaultParams {
     fn random(rng: &mut Rng) -> Self {
-        let indexes = rng.chance(1, 2);
+        let index_damage = rng.chance(1, 2);
         // A third of the runs have an honest disk: there everything but the crash must succeed.
         if rng.chance(1, 3) {
-            return FaultParams { indexes, ..FaultParams::default() };
+            return FaultParams { index_damage, ..FaultParams::default() };
         }
-        let actions = rng.between(1, 8);
+        let count = rng.between(1, 8);
         // Damage excuses a loss, so most runs have none.
-        let (rot, lies) = (rng.chance(1, 6), rng.chance(1, 6));
-        let mut each = || rng.chance(1, 2);
+        let (bit_flips, bad_writes) = (rng.chance(1, 6), rng.chance(1, 6));
+        let mut coin_flip = || rng.chance(1, 2);
         FaultParams {
-            actions,
-            slow: each(),
-            stall: each(),
-            errors: each(),
-            full: each(),
-            descriptors: each(),
-            buffers: each(),
-            clock: each(),
-            rot,
-            lies,
-            journal_rot: false,
-            indexes,
+            count,
+            slow_io: coin_flip(),
+            stalled_io: coin_flip(),
+            io_errors: coin_flip(),
+            disk_full: coin_flip(),
+            descriptor_shortage: coin_flip(),
+            buffer_shortage: coin_flip(),
+            clock_jumps: coin_flip(),
+            bit_flips,
+            bad_writes,
+            journal_damage: false,
+            index_damage,
         }
     }
 }

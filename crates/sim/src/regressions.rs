@@ -21,9 +21,9 @@ use crate::world::World;
 fn world_with_sealed_segments() -> (Rc<World>, impl Fn(&Rc<World>)) {
     let rng = &mut Rng::new(1);
     let mut params =
-        Params { pool_bytes: 64 << 20, wrongs: FaultParams::default(), ..Params::random(rng) };
+        Params { pool_bytes: 64 << 20, faults: FaultParams::default(), ..Params::random(rng) };
     let part = &mut params.partitions[0];
-    part.way = AccessPath::Direct;
+    part.access_path = AccessPath::Direct;
     part.config = LogConfig { segment_bytes: SEGMENT_BYTES_MIN, ..LogConfig::default() };
     part.retention = Retention { expiry: None, sealed_bytes: Some(1) };
     let (setup, world) = (params.random_setup(rng), World::new(1, params, 0));
@@ -33,12 +33,12 @@ fn world_with_sealed_segments() -> (Rc<World>, impl Fn(&Rc<World>)) {
     };
     open(&world);
     while file_damage::segments(&world, 0).len() < 4 {
-        let sizes = BatchSizes { messages: 1, bytes: 10_000, giant_in: 1 };
+        let sizes = BatchSizes { max_messages: 1, max_bytes: 10_000, large_one_in: 1 };
         let batch = ProducerBatch::random(oracle.borrow().next_batch_number() as u64, sizes, rng);
-        let (bytes, call) =
+        let (bytes, batch_number) =
             (batch.bytes.clone(), oracle.borrow_mut().record_append(batch, Ack::Durable));
         let outcome = sim.run(async { world.handle(0).unwrap().append(bytes, Ack::Durable).await });
-        record_append_outcome(&world, 0, call, outcome);
+        record_append_outcome(&world, 0, batch_number, outcome);
         assert_eq!(world.take_failure(), None);
     }
     (world, open)

@@ -201,7 +201,7 @@ pub(crate) fn panic_message(payload: &(dyn Any + Send)) -> String {
 }
 
 fn run_processes(world: &Rc<World>, rng: &mut Rng) {
-    for number in 0..world.params.lives {
+    for number in 0..world.params.processes {
         world.log_event(&format!("life {number} begins"));
         *world.injected_faults.borrow_mut() = InjectedFaults::from_params(&world.params);
         run_process_and_crash(world, &mut rng.fork());
@@ -238,12 +238,12 @@ impl ProcessEnd {
             (IoOp::Remove, ".journal", 3),
             (IoOp::Sync, ".log", 20),
         ];
-        let (op, file, most) = ops[rng.index(ops.len())];
+        let (op, file, max_nth) = ops[rng.index(ops.len())];
         match rng.below(8) {
             0..3 => ProcessEnd::random(rng),
             3 | 4 => ProcessEnd::AtStep(rng.between(200, 8_000)),
             _ => ProcessEnd::AtOperation(
-                Fault::halt().of(op).on(file).from_nth(rng.between(1, most)),
+                Fault::halt().of(op).on(file).from_nth(rng.between(1, max_nth)),
             ),
         }
     }
@@ -268,8 +268,8 @@ impl ProcessEnd {
                     (IoOp::Rename, "consumer_offsets", 1),
                     (IoOp::Rename, "trash", 1),
                 ];
-                let (op, file, most) = ops[rng.index(ops.len())];
-                let nth = rng.between(1, most);
+                let (op, file, max_nth) = ops[rng.index(ops.len())];
+                let nth = rng.between(1, max_nth);
                 ProcessEnd::AtOperation(Fault::halt().of(op).on(file).from_nth(nth))
             }
         }
@@ -278,7 +278,7 @@ impl ProcessEnd {
 
 /// Runs one process, crashes it, and injects the damage that occurs between processes.
 fn run_process_and_crash(world: &Rc<World>, rng: &mut Rng) {
-    let end = if world.params.journal {
+    let end = if world.params.uses_journals {
         ProcessEnd::random_journaled(rng)
     } else {
         ProcessEnd::random(rng)
@@ -325,26 +325,26 @@ fn run_process_and_crash(world: &Rc<World>, rng: &mut Rng) {
     for part in &world.partitions {
         *part.handle.borrow_mut() = None;
         part.is_reopening.set(false);
-        part.in_doubt.set(false);
+        part.has_unaccepted_loss.set(false);
         part.had_read_faults.set(world.injected_faults.borrow().has_errors_in(IoOp::Read));
         let mut oracle = part.oracle.borrow_mut();
         if world.is_fault_free() {
             oracle.mark_old_offsets_durable(now_us);
         }
         if part.incarnation.get() > oracle.incarnation() {
-            world.hit(Probe::PurgeCut);
+            world.hit(Probe::CrashInPurge);
         }
         oracle.record_crash(crash);
     }
     lift_faults(world);
     world.hash_disk_trace();
-    if world.params.wrongs.indexes {
+    if world.params.faults.index_damage {
         file_damage::corrupt_indexes(world, rng);
     }
-    if world.params.wrongs.rot && rng.chance(1, 2) {
+    if world.params.faults.bit_flips && rng.chance(1, 2) {
         file_damage::flip_log_bit(world, rng.index(world.partitions.len()), rng);
     }
-    if world.params.wrongs.journal_rot && rng.chance(3, 4) {
+    if world.params.faults.journal_damage && rng.chance(3, 4) {
         journal_damage::damage_journal(world, rng);
     }
     world.latest_us();
@@ -360,7 +360,7 @@ fn run_process_and_crash(world: &Rc<World>, rng: &mut Rng) {
 /// Hits a probe for each kind of operation that was in flight at a crash.
 fn hit_crash_probes(world: &World, opened: bool) {
     if !opened {
-        world.hit(Probe::CrashInOpening);
+        world.hit(Probe::CrashInOpen);
     }
     let trace = world.sim.disk().trace();
     let in_flight = |op: IoOp, file: &str| {
@@ -369,23 +369,23 @@ fn hit_crash_probes(world: &World, opened: bool) {
         };
         trace.iter().filter(is).count()
     };
-    let note = |is: bool, probe: Probe| {
+    let hit_if = |is: bool, probe: Probe| {
         if is {
             world.hit(probe);
         }
     };
-    note(in_flight(IoOp::Write, ".log") > 0, Probe::CrashInWrite);
-    note(in_flight(IoOp::Write, ".log") > 1, Probe::CrashInTwoWrites);
-    note(in_flight(IoOp::Sync, ".log") > 0, Probe::CrashInSync);
-    note(in_flight(IoOp::Write, "manifest") > 0, Probe::CrashInManifest);
-    note(in_flight(IoOp::SetLen, ".log") > 0, Probe::CrashInCut);
-    note(in_flight(IoOp::Remove, ".log") > 0, Probe::CrashInRemoval);
-    note(in_flight(IoOp::Write, "consumer_offsets") > 0, Probe::CrashInOffsets);
-    note(in_flight(IoOp::SyncDir, "/") > 0, Probe::CrashInDirSync);
-    note(in_flight(IoOp::Allocate, ".log") > 0, Probe::CrashInAllocation);
-    note(in_flight(IoOp::Write, ".journal") > 0, Probe::CrashInJournalWrite);
-    note(in_flight(IoOp::Sync, ".journal") > 0, Probe::CrashInJournalSync);
-    note(world.journal_ledger.is_replacing.take(), Probe::CrashInReplacement);
+    hit_if(in_flight(IoOp::Write, ".log") > 0, Probe::CrashInWrite);
+    hit_if(in_flight(IoOp::Write, ".log") > 1, Probe::CrashInTwoWrites);
+    hit_if(in_flight(IoOp::Sync, ".log") > 0, Probe::CrashInSync);
+    hit_if(in_flight(IoOp::Write, "manifest") > 0, Probe::CrashInManifest);
+    hit_if(in_flight(IoOp::SetLen, ".log") > 0, Probe::CrashInFileTruncation);
+    hit_if(in_flight(IoOp::Remove, ".log") > 0, Probe::CrashInRemoval);
+    hit_if(in_flight(IoOp::Write, "consumer_offsets") > 0, Probe::CrashInOffsetsWrite);
+    hit_if(in_flight(IoOp::SyncDir, "/") > 0, Probe::CrashInDirSync);
+    hit_if(in_flight(IoOp::Allocate, ".log") > 0, Probe::CrashInAllocation);
+    hit_if(in_flight(IoOp::Write, ".journal") > 0, Probe::CrashInJournalWrite);
+    hit_if(in_flight(IoOp::Sync, ".journal") > 0, Probe::CrashInJournalSync);
+    hit_if(world.journal_ledger.is_replacing.take(), Probe::CrashInReplacement);
 }
 
 /// The body of a process: opens the partitions, runs the actors, winds down, checks everything
@@ -396,12 +396,12 @@ async fn run_process(world: &Rc<World>, opened: &Cell<bool>, rng: &mut Rng) {
     if rng.chance(1, 2) {
         purge::empty_trash(world).await;
     }
-    engine.journals.restore(world, world.params.journal && rng.chance(1, 2)).await;
+    engine.journals.restore(world, world.params.uses_journals && rng.chance(1, 2)).await;
     if !open_all(world, &engine).await {
         return;
     }
     opened.set(true);
-    if world.partitions.iter().any(|part| part.in_doubt.get()) {
+    if world.partitions.iter().any(|part| part.has_unaccepted_loss.get()) {
         return run_with_unaccepted_loss(world, &engine, rng).await;
     }
     replace_journals(world, &engine, rng).await;
@@ -411,13 +411,14 @@ async fn run_process(world: &Rc<World>, opened: &Cell<bool>, rng: &mut Rng) {
         }
     }
     let actors = ActorSet::spawn_all(world, &engine, rng);
-    let most_us = world.params.partitions.iter().map(|p| p.appends * (p.pause_us + 300)).max();
-    let mut left_us = most_us.unwrap_or(0).min(3_000_000);
+    let max_duration_us =
+        world.params.partitions.iter().map(|p| p.appends * (p.max_pause_us + 300)).max();
+    let mut remaining_us = max_duration_us.unwrap_or(0).min(3_000_000);
     // Operators and readers never finish by themselves, so the wait has a time limit.
-    while actors.running() > 0 && left_us > 0 {
-        let step = left_us.min(5_000);
+    while actors.running() > 0 && remaining_us > 0 {
+        let step = remaining_us.min(5_000);
         world.sleep_us(step).await;
-        left_us -= step;
+        remaining_us -= step;
     }
     if !wind_down(world, &engine, &actors, rng).await {
         return;
@@ -433,7 +434,7 @@ async fn run_process(world: &Rc<World>, opened: &Cell<bool>, rng: &mut Rng) {
 
 fn start_engine(world: &Rc<World>, rng: &mut Rng) -> Rc<Engine> {
     let setup = world.params.random_setup(rng);
-    if world.params.journal {
+    if world.params.uses_journals {
         world.log_event(&format!("{setup:?}"));
     }
     Engine::start(world, setup)
@@ -444,11 +445,11 @@ async fn replace_journals(world: &Rc<World>, engine: &Rc<Engine>, rng: &mut Rng)
     if engine.journals.is_replaced() {
         return;
     }
-    let (of, by, fork) = (Rc::clone(world), Rc::clone(engine), rng.fork());
+    let (task_world, task_engine, fork) = (Rc::clone(world), Rc::clone(engine), rng.fork());
     world
         .platform()
         .spawn()
-        .spawn(async move { by.journals.replace_when_drained(&of, fork).await });
+        .spawn(async move { task_engine.journals.replace_when_drained(&task_world, fork).await });
     for _ in 0..if rng.chance(3, 4) { 40 } else { 0 } {
         if !engine.journals.is_replaced() {
             world.sleep_us(5_000).await;
@@ -461,13 +462,17 @@ async fn replace_journals(world: &Rc<World>, engine: &Rc<Engine>, rng: &mut Rng)
 async fn run_with_unaccepted_loss(world: &Rc<World>, engine: &Engine, rng: &mut Rng) {
     for (partition, part) in world.partitions.iter().enumerate() {
         read_all(world, partition, rng).await;
-        let Some(handle) = world.handle(partition).filter(|_| part.in_doubt.get()) else {
+        let Some(handle) = world.handle(partition).filter(|_| part.has_unaccepted_loss.get())
+        else {
             continue;
         };
-        let batch =
-            ProducerBatch::random(u32::MAX.into(), world.params.partition(partition).sizes, rng);
+        let batch = ProducerBatch::random(
+            u32::MAX.into(),
+            world.params.partition(partition).batch_sizes,
+            rng,
+        );
         match handle.append(batch.bytes, Ack::Durable).await {
-            AppendOutcome::Poisoned(_) => world.hit(Probe::InDoubt),
+            AppendOutcome::Poisoned(_) => world.hit(Probe::RefusedAfterJournalLoss),
             AppendOutcome::Busy => {}
             other => {
                 world.fail(format!("partition {partition} is in doubt, but answers {other:?}"))
@@ -511,7 +516,7 @@ async fn wind_down(
     rng: &mut Rng,
 ) -> bool {
     world.winding_down.set(true);
-    if world.params.journal && rng.chance(3, 4) {
+    if world.params.uses_journals && rng.chance(3, 4) {
         // Long enough for a full journal to stall, and for drains to be retried.
         world.sleep_us(5_000_000).await;
         engine.journals.probe_stalls(world).await;
@@ -552,12 +557,12 @@ async fn append_until_success(
             continue;
         };
         let oracle = &world.partitions[partition].oracle;
-        let sizes = world.params.partition(partition).sizes;
+        let sizes = world.params.partition(partition).batch_sizes;
         let batch = ProducerBatch::random(oracle.borrow().next_batch_number() as u64, sizes, rng);
         let bytes = batch.bytes.clone();
-        let call = oracle.borrow_mut().record_append(batch, Ack::Durable);
+        let batch_number = oracle.borrow_mut().record_append(batch, Ack::Durable);
         let outcome = handle.append(bytes, Ack::Durable).await;
-        record_append_outcome(world, partition, call, outcome.clone());
+        record_append_outcome(world, partition, batch_number, outcome.clone());
         match outcome {
             AppendOutcome::Ok(_) => return,
             AppendOutcome::Poisoned(_) => reopen(world, engine, partition).await,

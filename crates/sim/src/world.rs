@@ -48,7 +48,7 @@ pub(crate) struct PartitionState {
     pub(crate) read_only: Cell<bool>,
     /// A damaged journal may have lost the partition's last batches, and the operator has not
     /// accepted the loss.
-    pub(crate) in_doubt: Cell<bool>,
+    pub(crate) has_unaccepted_loss: Cell<bool>,
 }
 
 /// The shared state of one run.
@@ -75,7 +75,7 @@ impl World {
     pub(crate) fn new(seed: u64, params: Params, recent_max: usize) -> Rc<Self> {
         let sim = Sim::new(seed);
         sim.disk().buffers().set_limit(params.pool_bytes);
-        sim.disk().set_delay_us(params.delay_us.0..=params.delay_us.1);
+        sim.disk().set_delay_us(params.disk_latency_us.0..=params.disk_latency_us.1);
         if seed.is_multiple_of(6) {
             sim.disk().set_throughput(3_000, 40 << 20);
         }
@@ -91,7 +91,7 @@ impl World {
             full: Cell::new(false),
             had_read_faults: Cell::new(false),
             read_only: Cell::new(false),
-            in_doubt: Cell::new(false),
+            has_unaccepted_loss: Cell::new(false),
         };
         Rc::new(World {
             eager_retention: seed.is_multiple_of(2),
@@ -137,17 +137,17 @@ impl World {
     /// Whether `cause` is a valid reason for the partition to be poisoned. That includes a recovery
     /// error that left it read-only, and an unaccepted journal loss.
     pub(crate) fn may_poison(&self, partition: usize, cause: IoCause) -> bool {
-        let allowed = self.injected_faults.borrow();
+        let injected_faults = self.injected_faults.borrow();
         let part = &self.partitions[partition];
-        allowed.explains_poisoning(cause)
-            || part.read_only.get() && allowed.explains_error(cause)
-            || part.in_doubt.get() && cause.op == IoOp::Read && cause.errno.is_none()
+        injected_faults.explains_poisoning(cause)
+            || part.read_only.get() && injected_faults.explains_error(cause)
+            || part.has_unaccepted_loss.get() && cause.op == IoOp::Read && cause.errno.is_none()
     }
 
     /// Whether the run has no faults other than crashes and corrupt indexes, and enough buffers.
     pub(crate) fn is_fault_free(&self) -> bool {
-        let indexes = self.params.wrongs.indexes;
-        self.params.wrongs == FaultParams { indexes, ..FaultParams::default() }
+        let index_damage = self.params.faults.index_damage;
+        self.params.faults == FaultParams { index_damage, ..FaultParams::default() }
             && !self.injected_faults.borrow().may_lack_buffers
     }
 
@@ -169,7 +169,7 @@ impl World {
             .borrow_mut()
             .check_watermarks(marks, known, latest_us);
         if marks.start() > before && self.partitions[partition].has_retention_rule.get() {
-            self.hit(Probe::Retained);
+            self.hit(Probe::RetentionAdvancedStart);
         }
         if let Err(violation) = &checked {
             self.fail(format!("partition {partition}: {violation}"));
@@ -242,9 +242,9 @@ impl World {
     }
 
     /// Sleeps for up to `most_us`. A third of the calls do not sleep at all.
-    pub(crate) async fn pause(&self, rng: &mut Rng, most_us: u64) {
+    pub(crate) async fn pause(&self, rng: &mut Rng, max_us: u64) {
         if rng.chance(2, 3) {
-            self.sleep_us(rng.below(most_us + 1)).await;
+            self.sleep_us(rng.below(max_us + 1)).await;
         }
     }
 

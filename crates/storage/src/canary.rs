@@ -61,18 +61,18 @@ pub enum Canary {
 
 #[cfg(feature = "canary")]
 thread_local! {
-    static SET: std::cell::Cell<Option<Canary>> = const { std::cell::Cell::new(None) };
+    static ACTIVE_CANARY: std::cell::Cell<Option<Canary>> = const { std::cell::Cell::new(None) };
 }
 
 /// Switches one canary on for this thread, or all of them off with `None`.
 #[cfg(feature = "canary")]
 pub fn set(canary: Option<Canary>) {
-    SET.set(canary);
+    ACTIVE_CANARY.set(canary);
 }
 
 #[cfg(feature = "canary")]
 pub(crate) fn is(canary: Canary) -> bool {
-    SET.get() == Some(canary)
+    ACTIVE_CANARY.get() == Some(canary)
 }
 
 #[cfg(not(feature = "canary"))]

@@ -213,12 +213,12 @@ impl PollError {
     /// Returns false for bytes that are corrupt, unreadable or truncated inside a batch.
     pub fn is_hole(&self) -> bool {
         let PollError::Corrupt { why, .. } = self else { return false };
-        why.field == HOLE_FIELD || why.kind == SEGMENT_ENDED_EARLY
+        why.field == MISSING_SEGMENT_FIELD || why.kind == SEGMENT_ENDED_EARLY
     }
 }
 
 /// The `field` of the `FormatError` that reports a missing segment.
-pub(crate) const HOLE_FIELD: &str = "first_offset";
+pub(crate) const MISSING_SEGMENT_FIELD: &str = "first_offset";
 /// The error for a file that ends between two batches, before the next segment begins.
 pub(crate) const SEGMENT_ENDED_EARLY: FormatErrorKind =
     FormatErrorKind::Truncated { needed: 1, have: 0 };
@@ -305,7 +305,7 @@ pub enum OpenError {
 }
 
 /// The error for a batch in the file at `path` that only a newer server can read.
-pub(crate) fn newer_format(path: PathBuf, why: FormatError) -> IoError {
+pub(crate) fn newer_format_error(path: PathBuf, why: FormatError) -> IoError {
     IoError::new(IoOp::Read, path, std::io::Error::new(std::io::ErrorKind::Unsupported, why))
 }
 

@@ -71,7 +71,7 @@ impl Future for SignalWait {
         if state.raise_count != self.initial_raise_count {
             return Poll::Ready(());
         }
-        match state.wakers.iter_mut().find(|(number, _)| *number == self.waiter_id) {
+        match state.wakers.iter_mut().find(|(waiter_id, _)| *waiter_id == self.waiter_id) {
             Some((_, waker)) => waker.clone_from(cx.waker()),
             None => state.wakers.push((self.waiter_id, cx.waker().clone())),
         }
@@ -82,7 +82,9 @@ impl Future for SignalWait {
 impl Drop for SignalWait {
     fn drop(&mut self) {
         let mut state = self.signal.inner.borrow_mut();
-        if let Some(index) = state.wakers.iter().position(|(number, _)| *number == self.waiter_id) {
+        if let Some(index) =
+            state.wakers.iter().position(|(waiter_id, _)| *waiter_id == self.waiter_id)
+        {
             let waker = state.wakers.swap_remove(index);
             // Release the borrow first, because dropping a waker may run the task's code.
             drop(state);

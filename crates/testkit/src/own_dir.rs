@@ -15,8 +15,8 @@ pub fn process_dir(base: &Path) -> PathBuf {
         for entry in fs::read_dir(base).into_iter().flatten().flatten() {
             let name = entry.file_name();
             // An earlier process may have had the same id as this process.
-            let is_over = |pid: &str| pid == own || !Path::new("/proc").join(pid).exists();
-            if name.to_str().is_some_and(|name| name.parse::<u32>().is_ok() && is_over(name)) {
+            let is_stale = |pid: &str| pid == own || !Path::new("/proc").join(pid).exists();
+            if name.to_str().is_some_and(|name| name.parse::<u32>().is_ok() && is_stale(name)) {
                 // This may fail: another run may be deleting it too, or a killed run may have left
                 // a mount there.
                 let _ = fs::remove_dir_all(entry.path());

@@ -32,6 +32,6 @@ pub(crate) fn assert_no_findings(findings: impl IntoIterator<Item = Finding>) {
 }
 
 /// The line numbers of `findings`, for the rules' own tests.
-pub(crate) fn lines(findings: &[Finding]) -> Vec<usize> {
+pub(crate) fn line_numbers(findings: &[Finding]) -> Vec<usize> {
     findings.iter().map(|finding| finding.line).collect()
 }

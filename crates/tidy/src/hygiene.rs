@@ -4,7 +4,7 @@ use crate::finding::Finding;
 use crate::source::{Source, starts_with_pattern};
 
 /// A source file starts with `//!`. A fuzz target may start with `#![no_main]`.
-pub(crate) fn length_and_header(source: &Source) -> Vec<Finding> {
+pub(crate) fn missing_header(source: &Source) -> Vec<Finding> {
     let Source { path, text, .. } = source;
     let mut findings = Vec::new();
     let is_fuzz_target = path.contains("/fuzz/") && text.starts_with("#![no_main]");
@@ -71,11 +71,11 @@ pub(crate) fn machine_paths_and_hosts(path: &str, text: &str) -> Vec<Finding> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::finding::lines;
+    use crate::finding::line_numbers;
 
     #[test]
     fn a_missing_header_is_reported() {
-        let check = |path, text: &str| lines(&length_and_header(&Source::new(path, text)));
+        let check = |path, text: &str| line_numbers(&missing_header(&Source::new(path, text)));
         assert!(check("a.rs", "//! x\n").is_empty());
         assert!(check("crates/a/fuzz/fuzz_targets/x.rs", "#![no_main]\n").is_empty());
         for text in ["", "// a\n", "//!\n", "#![no_main]\n", "\n//! a\n"] {
@@ -86,14 +86,14 @@ mod tests {
     #[test]
     fn an_ignored_test_is_reported() {
         let text = "// #[ignore]\n#[ignore]\n#[ignore = \"x\"]\n";
-        assert_eq!(lines(&ignored_tests(&Source::new("a.rs", text))), [2, 3]);
+        assert_eq!(line_numbers(&ignored_tests(&Source::new("a.rs", text))), [2, 3]);
     }
 
     #[test]
     fn machine_paths_and_registry_hosts_are_reported() {
         for pattern in MACHINE_PATHS.iter().chain(REGISTRY_HOSTS) {
             assert_eq!(
-                lines(&machine_paths_and_hosts("a.md", &format!("a\nsee \"{pattern}x\"\n"))),
+                line_numbers(&machine_paths_and_hosts("a.md", &format!("a\nsee \"{pattern}x\"\n"))),
                 [2],
                 "{pattern}"
             );

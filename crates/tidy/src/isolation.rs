@@ -14,7 +14,7 @@ const FILE_LENGTH_READERS: &[&str] = &[
     "resources/scheduler/file.rs", // forwards the call on behalf of the other entries
     "dir/segment.rs",    // an existing file may be reused for a new segment if it is empty
     "segment/index/load.rs", // bounds the read of an index, which is only a hint
-    "dir/copy.rs",       // bounds the read of a record that has its own checksum
+    "dir/manifest_copy.rs", // bounds the read of a record that has its own checksum
 ];
 
 /// Calls that the simulator cannot intercept, as token patterns.
@@ -30,12 +30,12 @@ const DIRECT_OS_CALLS: &[&str] = &[
 
 /// Checks that storage and shard use none of [`DIRECT_OS_CALLS`] outside their tests.
 pub(crate) fn direct_os_calls(source: &Source) -> Vec<Finding> {
-    let above = ["crates/storage/src/", "crates/shard/src/"];
-    if source.is_test() || !above.iter().any(|path| source.path.starts_with(path)) {
+    let checked_crates = ["crates/storage/src/", "crates/shard/src/"];
+    if source.is_test() || !checked_crates.iter().any(|path| source.path.starts_with(path)) {
         return vec![];
     }
-    let shipped = source.without_test_items();
-    let tokens = shipped.tokens();
+    let non_test_code = source.without_test_items();
+    let tokens = non_test_code.tokens();
     let mut findings = Vec::new();
     for (i, token) in tokens.iter().enumerate() {
         for pattern in
@@ -51,7 +51,7 @@ pub(crate) fn direct_os_calls(source: &Source) -> Vec<Finding> {
 
 /// Checks that only the modules that own a partition's directory or a journal's file create,
 /// rename, remove or sync directory entries.
-pub(crate) fn directory_changes(source: &Source) -> Vec<Finding> {
+pub(crate) fn misplaced_directory_changes(source: &Source) -> Vec<Finding> {
     let file = source.path.strip_prefix("crates/storage/src/");
     if source.is_test()
         || file.is_none_or(|file| file.starts_with("dir/") || file == "journal/file.rs")
@@ -68,8 +68,8 @@ pub(crate) fn directory_changes(source: &Source) -> Vec<Finding> {
         "disk ( ) . rename",
         "disk ( ) . remove",
     ];
-    let shipped = source.without_test_items();
-    let tokens = shipped.tokens();
+    let non_test_code = source.without_test_items();
+    let tokens = non_test_code.tokens();
     let changes = (0..tokens.len())
         .filter(|i| calls.iter().any(|call| starts_with_pattern(&tokens[*i..], call)));
     let what = "only PartitionDir may create, rename, remove or sync a name";
@@ -77,7 +77,7 @@ pub(crate) fn directory_changes(source: &Source) -> Vec<Finding> {
 }
 
 /// Checks that recovery's survey phase never writes, and that its planning phase does no I/O.
-pub(crate) fn recovery_phases(source: &Source) -> Vec<Finding> {
+pub(crate) fn recovery_phase_violations(source: &Source) -> Vec<Finding> {
     let forbidden: &[&str] = match source.path.strip_prefix("crates/storage/src/recover/") {
         Some(file) if file.starts_with("plan/") => &["async", "Platform"],
         Some(file) if file.starts_with("survey/") => &[
@@ -100,8 +100,8 @@ pub(crate) fn recovery_phases(source: &Source) -> Vec<Finding> {
         ],
         _ => return vec![],
     };
-    let shipped = source.without_test_items();
-    let found = shipped.tokens().into_iter().filter(|token| forbidden.contains(&token.text));
+    let non_test_code = source.without_test_items();
+    let found = non_test_code.tokens().into_iter().filter(|token| forbidden.contains(&token.text));
     found
         .map(|token| {
             Finding::new(&source.path, source.line(token.at), "this belongs to recovery's executor")
@@ -110,7 +110,7 @@ pub(crate) fn recovery_phases(source: &Source) -> Vec<Finding> {
 }
 
 /// Checks that storage reads file lengths only in [`FILE_LENGTH_READERS`].
-pub(crate) fn file_lengths(source: &Source) -> Vec<Finding> {
+pub(crate) fn unlisted_length_reads(source: &Source) -> Vec<Finding> {
     let path = source.path.as_str();
     let Some(file) = path.strip_prefix("crates/storage/src/") else { return vec![] };
     let in_folder = |reader: &&str| reader.ends_with('/') && file.starts_with(reader);
@@ -118,8 +118,8 @@ pub(crate) fn file_lengths(source: &Source) -> Vec<Finding> {
         return vec![];
     }
     let allowed = usize::from(FILE_LENGTH_READERS.contains(&file));
-    let shipped = source.without_test_items();
-    let tokens = shipped.tokens();
+    let non_test_code = source.without_test_items();
+    let tokens = non_test_code.tokens();
     let length_reads = tokens.iter().enumerate().filter(|(i, token)| {
         starts_with_pattern(&tokens[*i..], ". len ( ) . await") || token.text == "metadata"
     });
@@ -133,13 +133,13 @@ pub(crate) fn file_lengths(source: &Source) -> Vec<Finding> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::finding::lines;
+    use crate::finding::line_numbers;
 
     #[test]
     fn a_direct_os_call_in_storage_or_shard_is_reported() {
         let text = "use std::fs;\nfn f() { std::time::Instant::now(); }\n\
             #[cfg(test)]\nmod tests { use std::fs; }\n";
-        let check = |path| lines(&direct_os_calls(&Source::new(path, text)));
+        let check = |path| line_numbers(&direct_os_calls(&Source::new(path, text)));
         assert_eq!(check("crates/storage/src/a.rs"), [1, 2]);
         assert_eq!(check("crates/shard/src/a/b.rs"), [1, 2]);
         assert!(check("crates/engine/src/a.rs").is_empty());
@@ -150,18 +150,21 @@ mod tests {
     fn a_file_change_outside_the_owning_module_is_reported() {
         let text = "async fn f() {\ndisk.remove(p).await;\nx.disk().sync_dir(p).await;\ndir.sync().await; }";
         let source = |file| Source::new(&format!("crates/storage/src/{file}"), text);
-        assert_eq!(lines(&directory_changes(&source("partition/a.rs"))), [2, 3]);
-        assert!(directory_changes(&source("dir/a.rs")).is_empty());
-        assert_eq!(lines(&recovery_phases(&source("recover/plan/a.rs"))), [1]);
-        assert_eq!(lines(&recovery_phases(&source("recover/survey/a.rs"))), [2, 4]);
-        assert!(recovery_phases(&source("recover/execute/a.rs")).is_empty());
+        assert_eq!(line_numbers(&misplaced_directory_changes(&source("partition/a.rs"))), [2, 3]);
+        assert!(misplaced_directory_changes(&source("dir/a.rs")).is_empty());
+        assert_eq!(line_numbers(&recovery_phase_violations(&source("recover/plan/a.rs"))), [1]);
+        assert_eq!(
+            line_numbers(&recovery_phase_violations(&source("recover/survey/a.rs"))),
+            [2, 4]
+        );
+        assert!(recovery_phase_violations(&source("recover/execute/a.rs")).is_empty());
     }
 
     #[test]
     fn a_file_length_read_in_an_unlisted_module_is_reported() {
         let length_read = "async fn end(f: &F) { f\n.len()\n.await }\n";
         let check = |path: &str, text: &str| {
-            file_lengths(&Source::new(&format!("crates/storage/{path}"), text)).len()
+            unlisted_length_reads(&Source::new(&format!("crates/storage/{path}"), text)).len()
         };
         assert_eq!(check("src/recover/scan.rs", &length_read.repeat(3)), 0);
         assert_eq!(check("src/dir/segment.rs", length_read), 0);

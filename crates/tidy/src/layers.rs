@@ -9,7 +9,7 @@ use crate::finding::Finding;
 use crate::source::{Source, Token, starts_with_pattern};
 
 /// The source folder of each layered crate and its top-level modules, lowest first.
-pub(crate) const CRATES: &[(&str, &[&str])] = &[
+pub(crate) const LAYERED_CRATES: &[(&str, &[&str])] = &[
     (
         "crates/storage/src/",
         &[
@@ -105,8 +105,8 @@ pub(crate) fn check(src: &str, order: &[&str], sources: &[Source]) -> Vec<Findin
             continue;
         }
         let depth = file.trim_end_matches("/mod").split('/').count();
-        let shipped = source.without_test_items();
-        for name in root_names(&shipped.tokens(), depth) {
+        let non_test_code = source.without_test_items();
+        for name in crate_root_segments(&non_test_code.tokens(), depth) {
             let used = exports.get(name.text).map_or(name.text, String::as_str);
             if layer(used) > layer(own) {
                 let what = format!("{own} may not use {used}, which is a higher layer");
@@ -138,7 +138,7 @@ fn reexports(lib: &Source) -> HashMap<String, String> {
 
 /// The first segment of every path that starts at the crate root, either with `crate` or with as
 /// many `super`s as the file's module is deep. A group gives one name for each of its entries.
-fn root_names<'a>(tokens: &[Token<'a>], depth: usize) -> Vec<Token<'a>> {
+fn crate_root_segments<'a>(tokens: &[Token<'a>], depth: usize) -> Vec<Token<'a>> {
     let supers = vec!["super : :"; depth].join(" ");
     let mut names = Vec::new();
     for i in 0..tokens.len() {
@@ -167,7 +167,7 @@ fn root_names<'a>(tokens: &[Token<'a>], depth: usize) -> Vec<Token<'a>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::finding::lines;
+    use crate::finding::line_numbers;
 
     fn reported_lines(file: &str, text: &str) -> Vec<usize> {
         let sources = [
@@ -176,7 +176,7 @@ mod tests {
             Source::new("src/high/other.rs", ""),
             Source::new(&format!("src/{file}"), text),
         ];
-        lines(&check("src/", &["low", "high"], &sources))
+        line_numbers(&check("src/", &["low", "high"], &sources))
     }
 
     #[test]
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn tests_comments_and_inner_names_are_exempt() {
+    fn test_code_comments_and_nested_names_are_exempt_from_layering() {
         for text in [
             "#[cfg(test)]\nmod tests { use crate::high::X; }",
             "/// [`crate::high`]",
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn an_outdated_list_is_reported() {
+    fn unlisted_and_nonexistent_modules_are_reported() {
         assert_eq!(reported_lines("unlisted/a.rs", ""), [1]);
         assert_eq!(check("src/", &["gone"], &[]).len(), 1);
     }

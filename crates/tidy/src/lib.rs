@@ -5,54 +5,60 @@
 //! module. This package depends on none of our crates, so it runs even when they do not compile.
 #![cfg(test)]
 
-mod failures;
 mod finding;
 mod hygiene;
 mod isolation;
+mod known_failures;
 mod layers;
 mod manifest;
 mod markdown;
+mod repository;
 mod source;
-mod tree;
 mod unsafe_list;
 mod waiting;
 
 use finding::{Finding, assert_no_findings};
+use repository::{REPOSITORY, exists};
 use source::Source;
-use tree::{TREE, exists};
 
 fn check_every_source(rule: impl Fn(&Source) -> Vec<Finding>) {
-    assert_no_findings(TREE.sources.iter().flat_map(rule));
+    assert_no_findings(REPOSITORY.sources.iter().flat_map(rule));
 }
 
 fn document(path: &str) -> &'static str {
-    TREE.document(path).unwrap_or_else(|| panic!("{path} is missing"))
+    REPOSITORY.document(path).unwrap_or_else(|| panic!("{path} is missing"))
 }
 
 #[test]
-fn the_tree_is_loaded() {
-    let has = |path: &str| TREE.sources.iter().any(|source| source.path == path);
+fn repository_sources_and_documents_are_loaded() {
+    let has = |path: &str| REPOSITORY.sources.iter().any(|source| source.path == path);
     assert!(has("crates/tidy/src/lib.rs") && has("crates/io/src/disk.rs"));
-    assert!(TREE.document("crates/format/Cargo.toml").is_some());
-    assert!(TREE.document(".ci/run").is_some() && TREE.document("README.md").is_some());
+    assert!(REPOSITORY.document("crates/format/Cargo.toml").is_some());
+    assert!(REPOSITORY.document(".ci/run").is_some() && REPOSITORY.document("README.md").is_some());
 }
 
 #[test]
 fn manifests_declare_only_allowed_dependencies() {
-    let manifests = TREE.with_extension("Cargo.toml");
-    assert_no_findings(manifests.flat_map(|file| manifest::dependencies(&file.path, &file.text)));
+    let manifests = REPOSITORY.documents_ending_with("Cargo.toml");
+    assert_no_findings(
+        manifests.flat_map(|file| manifest::forbidden_dependencies(&file.path, &file.text)),
+    );
 }
 
 #[test]
 fn members_inherit_the_workspace_lints() {
-    let manifests = TREE.with_extension("Cargo.toml");
-    assert_no_findings(manifests.flat_map(|file| manifest::lints(&file.path, &file.text)));
+    let manifests = REPOSITORY.documents_ending_with("Cargo.toml");
+    assert_no_findings(
+        manifests.flat_map(|file| manifest::missing_workspace_lints(&file.path, &file.text)),
+    );
 }
 
 #[test]
 fn modules_import_only_from_lower_layers() {
     assert_no_findings(
-        layers::CRATES.iter().flat_map(|(src, order)| layers::check(src, order, &TREE.sources)),
+        layers::LAYERED_CRATES
+            .iter()
+            .flat_map(|(src, order)| layers::check(src, order, &REPOSITORY.sources)),
     );
 }
 
@@ -63,18 +69,21 @@ fn storage_and_shard_make_no_direct_os_calls() {
 
 #[test]
 fn only_designated_modules_modify_partition_files() {
-    check_every_source(isolation::directory_changes);
-    check_every_source(isolation::recovery_phases);
+    check_every_source(isolation::misplaced_directory_changes);
+    check_every_source(isolation::recovery_phase_violations);
 }
 
 #[test]
 fn file_lengths_are_read_only_in_listed_modules() {
-    check_every_source(isolation::file_lengths);
+    check_every_source(isolation::unlisted_length_reads);
 }
 
 #[test]
 fn unsafe_code_is_documented() {
-    assert_no_findings(unsafe_list::list_matches(&TREE.sources, document("docs/unsafe.md")));
+    assert_no_findings(unsafe_list::list_mismatches(
+        &REPOSITORY.sources,
+        document("docs/unsafe.md"),
+    ));
 }
 
 #[test]
@@ -84,7 +93,7 @@ fn crates_that_need_no_unsafe_code_forbid_it() {
 
 #[test]
 fn source_files_have_a_header() {
-    check_every_source(hygiene::length_and_header);
+    check_every_source(hygiene::missing_header);
 }
 
 #[test]
@@ -94,19 +103,20 @@ fn no_test_is_ignored() {
 
 #[test]
 fn tests_sleep_only_in_listed_files() {
-    assert_no_findings(waiting::sleeps(&TREE.sources, waiting::ALLOWED_SLEEPS));
+    assert_no_findings(waiting::unexpected_sleeps(&REPOSITORY.sources, waiting::ALLOWED_SLEEPS));
 }
 
 #[test]
 fn tests_start_the_broker_only_through_the_launcher() {
-    check_every_source(waiting::broker_starts);
+    check_every_source(waiting::starts_outside_launcher);
 }
 
 #[test]
 fn no_file_names_a_machine_path_or_a_registry_host() {
     check_every_source(|source| hygiene::machine_paths_and_hosts(&source.path, &source.text));
     assert_no_findings(
-        TREE.documents
+        REPOSITORY
+            .documents
             .iter()
             .flat_map(|file| hygiene::machine_paths_and_hosts(&file.path, &file.text)),
     );
@@ -114,17 +124,17 @@ fn no_file_names_a_machine_path_or_a_registry_host() {
 
 #[test]
 fn markdown_links_resolve() {
-    let texts = |path: &str| TREE.document(path).map(String::from);
-    let pages = TREE.with_extension(".md");
+    let texts = |path: &str| REPOSITORY.document(path).map(String::from);
+    let pages = REPOSITORY.documents_ending_with(".md");
     assert_no_findings(
-        pages.flat_map(|file| markdown::links(&file.path, &file.text, &exists, &texts)),
+        pages.flat_map(|file| markdown::broken_links(&file.path, &file.text, &exists, &texts)),
     );
 }
 
 #[test]
 fn tests_named_for_known_failures_exist() {
-    assert_no_findings(failures::missing_tests(
-        document(failures::KNOWN_FAILURES_PAGE),
-        &TREE.sources,
+    assert_no_findings(known_failures::missing_tests(
+        document(known_failures::KNOWN_FAILURES_PAGE),
+        &REPOSITORY.sources,
     ));
 }

@@ -7,7 +7,7 @@ use crate::finding::Finding;
 
 /// Each workspace crate, and the workspace crates that it may depend on. Dev-dependencies are
 /// unrestricted.
-const OURS: &[(&str, &[&str])] = &[
+const ALLOWED_CRATE_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("corelog-format", &[]),
     ("corelog-io", &[]),
     ("corelog-storage", &["corelog-format", "corelog-io"]),
@@ -112,7 +112,7 @@ fn declared_dependencies<'a>(manifest: &'a DeValue<'_>, text: &str) -> Vec<Depen
 }
 
 /// Checks one manifest against [`OURS`] and [`HEAVY_DEPENDENCIES`].
-pub(crate) fn dependencies(path: &str, text: &str) -> Vec<Finding> {
+pub(crate) fn forbidden_dependencies(path: &str, text: &str) -> Vec<Finding> {
     let manifest = parse(path, text);
     let declared = declared_dependencies(&manifest, text);
     // A renamed dependency would evade both lists.
@@ -125,11 +125,15 @@ pub(crate) fn dependencies(path: &str, text: &str) -> Vec<Finding> {
     };
     // A fuzz crate may use the crate that it tests, and that crate's allowed dependencies.
     let host = package.strip_suffix("-fuzz").unwrap_or(package);
-    let Some(allowed) = lookup(OURS, host) else {
-        return vec![Finding::new(path, 1, format!("add {package} to OURS in {}", file!()))];
+    let Some(allowed) = lookup(ALLOWED_CRATE_DEPENDENCIES, host) else {
+        return vec![Finding::new(
+            path,
+            1,
+            format!("add {package} to ALLOWED_CRATE_DEPENDENCIES in {}", file!()),
+        )];
     };
     for Dependency { name, line, is_dev, .. } in declared {
-        let is_allowed = match lookup(OURS, name) {
+        let is_allowed = match lookup(ALLOWED_CRATE_DEPENDENCIES, name) {
             Some(_) => is_dev || name == host || allowed.contains(&name),
             None => lookup(HEAVY_DEPENDENCIES, name).is_none_or(|users| users.contains(&host)),
         };
@@ -142,7 +146,7 @@ pub(crate) fn dependencies(path: &str, text: &str) -> Vec<Finding> {
 }
 
 /// Every member inherits the workspace's lints, which include the ban on unsafe code.
-pub(crate) fn lints(path: &str, text: &str) -> Vec<Finding> {
+pub(crate) fn missing_workspace_lints(path: &str, text: &str) -> Vec<Finding> {
     let manifest = parse(path, text);
     let inherits = get(&manifest, &["lints", "workspace"]).and_then(DeValue::as_bool);
     if inherits == Some(true) || manifest.get("workspace").is_some() {
@@ -154,12 +158,12 @@ pub(crate) fn lints(path: &str, text: &str) -> Vec<Finding> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::finding::lines;
+    use crate::finding::line_numbers;
 
     /// The lines reported in the manifest of `corelog-{name}`. `tables` starts on line 3.
     fn check(name: &str, tables: &str) -> Vec<usize> {
         let text = format!("[package]\nname = \"corelog-{name}\"\n{tables}");
-        lines(&dependencies("x/Cargo.toml", &text))
+        line_numbers(&forbidden_dependencies("x/Cargo.toml", &text))
     }
 
     #[test]
@@ -192,12 +196,13 @@ mod tests {
         assert_eq!(check("io", "[dependencies]\nlight = { package = 'redb' }"), [4]);
         assert_eq!(check("io", "[dependencies.light]\npackage = 'redb'"), [3]);
         let workspace = "[workspace.dependencies]\nlight = { package = 'redb' }";
-        assert_eq!(lines(&dependencies("Cargo.toml", workspace)), [2]);
+        assert_eq!(line_numbers(&forbidden_dependencies("Cargo.toml", workspace)), [2]);
     }
 
     #[test]
     fn a_member_without_the_workspace_lints_is_reported() {
-        let found = |tables| lints("x/Cargo.toml", &format!("[package]\n{tables}")).len();
+        let found =
+            |tables| missing_workspace_lints("x/Cargo.toml", &format!("[package]\n{tables}")).len();
         assert_eq!(found("[lints]\nworkspace = true"), 0);
         assert_eq!(found("[workspace]"), 0);
         assert_eq!(found("[lints]\nworkspace = false"), 1);

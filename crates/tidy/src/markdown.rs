@@ -28,7 +28,7 @@ pub(crate) fn code_spans(cell: &str) -> Vec<String> {
 
 /// Checks that every relative link resolves. `exists` tests a path relative to the repository root.
 /// `document` returns another document's text, for links to its headings.
-pub(crate) fn links(
+pub(crate) fn broken_links(
     path: &str,
     text: &str,
     exists: &dyn Fn(&str) -> bool,
@@ -100,7 +100,7 @@ mod tests {
         let exists = |path: &str| ["docs/b.md", "README.md"].contains(&path);
         let document =
             |path: &str| (path == "docs/b.md").then(|| "# B\n## The end, again\n".into());
-        let check = |text| links("docs/a.md", text, &exists, &document).len();
+        let check = |text| broken_links("docs/a.md", text, &exists, &document).len();
         assert_eq!(check("# A\n[b](b.md) [r](../README.md) [w](https://x.y/z) `[c](c.md)`"), 0);
         assert_eq!(check("# A\n[b](b.md#the-end-again) [a](#a)\n```\n[c](c.md)\n```"), 0);
         assert_eq!(check("# A\n[c](c.md)\n[up](../../x)"), 2);

@@ -253,8 +253,8 @@ mod tests {
     fn test_only_items_are_removed() {
         let text =
             "use a;\n#[cfg(test)]\nmod tests { fn x() { y } }\nuse b;\n#[cfg(test)] mod t;\nz";
-        let shipped = Source::new("x.rs", text).without_test_items();
-        let words: Vec<_> = shipped.tokens().iter().map(|token| token.text).collect();
+        let non_test_code = Source::new("x.rs", text).without_test_items();
+        let words: Vec<_> = non_test_code.tokens().iter().map(|token| token.text).collect();
         assert_eq!(words, ["use", "a", ";", "use", "b", ";", "z"]);
     }
 

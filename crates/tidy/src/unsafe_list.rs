@@ -12,9 +12,9 @@ const SAFE_CRATES: &[&str] = &["format", "storage", "shard", "engine"];
 pub(crate) fn first_unsafe(source: &Source) -> Option<usize> {
     let tokens = source.tokens();
     let found = tokens.iter().enumerate().find(|(i, token)| {
-        let lets_in = ["allow ( unsafe_code", "expect ( unsafe_code"];
+        let allow_patterns = ["allow ( unsafe_code", "expect ( unsafe_code"];
         token.text == "unsafe"
-            || lets_in.iter().any(|pattern| starts_with_pattern(&tokens[*i..], pattern))
+            || allow_patterns.iter().any(|pattern| starts_with_pattern(&tokens[*i..], pattern))
     });
     found.map(|(_, token)| source.line(token.at))
 }
@@ -27,7 +27,7 @@ pub(crate) fn listed_files(document: &str) -> BTreeSet<String> {
 }
 
 /// Checks that the document lists exactly the files that contain unsafe code.
-pub(crate) fn list_matches(sources: &[Source], document: &str) -> Vec<Finding> {
+pub(crate) fn list_mismatches(sources: &[Source], document: &str) -> Vec<Finding> {
     let listed = listed_files(document);
     let mut findings = Vec::new();
     let mut seen = BTreeSet::new();
@@ -42,8 +42,8 @@ pub(crate) fn list_matches(sources: &[Source], document: &str) -> Vec<Finding> {
             ));
         }
     }
-    let gone = listed.difference(&seen);
-    findings.extend(gone.map(|path| {
+    let stale_rows = listed.difference(&seen);
+    findings.extend(stale_rows.map(|path| {
         Finding::new("docs/unsafe.md", 1, format!("{path} has no unsafe code; remove its row"))
     }));
     findings
@@ -71,7 +71,7 @@ mod tests {
 
     fn check(files: &[(&str, &str)]) -> Vec<String> {
         let sources: Vec<_> = files.iter().map(|(path, text)| Source::new(path, text)).collect();
-        list_matches(&sources, LIST).into_iter().map(|finding| finding.path).collect()
+        list_mismatches(&sources, LIST).into_iter().map(|finding| finding.path).collect()
     }
 
     #[test]

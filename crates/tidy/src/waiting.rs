@@ -55,7 +55,10 @@ const SIMULATED_CRATES: &[&str] =
 const LAUNCHER: &str = "crates/broker/tests/support/launch.rs";
 
 /// Checks that each test file pauses exactly as often as `allowed` lists.
-pub(crate) fn sleeps(sources: &[Source], allowed: &[(&str, usize, &str)]) -> Vec<Finding> {
+pub(crate) fn unexpected_sleeps(
+    sources: &[Source],
+    allowed: &[(&str, usize, &str)],
+) -> Vec<Finding> {
     let mut findings = Vec::new();
     for source in sources.iter().filter(|source| allowed.iter().all(|it| it.0 != source.path)) {
         let what = format!("a test sleeps; use corelog_testkit::wait::until, or see {}", file!());
@@ -84,8 +87,9 @@ fn pause_lines(source: &Source) -> Vec<usize> {
     let is_all_test = path.contains("/tests/")
         || path.ends_with("/tests.rs")
         || path.starts_with("crates/testkit/");
-    let (tokens, shipped) = (source.tokens(), source.without_test_items());
-    let is_test = |token: &Token<'_>| is_all_test || shipped.code.as_bytes()[token.at] == b' ';
+    let (tokens, non_test_code) = (source.tokens(), source.without_test_items());
+    let is_test =
+        |token: &Token<'_>| is_all_test || non_test_code.code.as_bytes()[token.at] == b' ';
     let is_simulated = SIMULATED_CRATES.iter().any(|folder| path.starts_with(folder));
     let is_pause = |i: &usize| {
         let rest = &tokens[*i..];
@@ -106,7 +110,7 @@ fn imports_sleep(tokens: &[Token<'_>]) -> bool {
 }
 
 /// Checks that only [`LAUNCHER`] names the broker's executable, and only once.
-pub(crate) fn broker_starts(source: &Source) -> Vec<Finding> {
+pub(crate) fn starts_outside_launcher(source: &Source) -> Vec<Finding> {
     // The string is split so that this file does not match it.
     let uses = source.text.match_indices(concat!("CARGO_BIN_EXE_", "corelog-broker"));
     let what = format!("start the broker through {LAUNCHER}");
@@ -117,10 +121,10 @@ pub(crate) fn broker_starts(source: &Source) -> Vec<Finding> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::finding::lines;
+    use crate::finding::line_numbers;
 
     fn reported_lines(path: &str, text: &str) -> Vec<usize> {
-        lines(&sleeps(&[Source::new(path, text)], &[]))
+        line_numbers(&unexpected_sleeps(&[Source::new(path, text)], &[]))
     }
 
     #[test]
@@ -154,15 +158,19 @@ mod tests {
     #[test]
     fn a_listed_sleep_count_must_match_exactly() {
         let sources = [Source::new("a/tests/b.rs", "sleep(d); sleep(d);")];
-        let findings = |path, count| sleeps(&sources, &[(path, count, "a reason")]).len();
+        let findings =
+            |path, count| unexpected_sleeps(&sources, &[(path, count, "a reason")]).len();
         assert_eq!([1, 2, 3].map(|count| findings("a/tests/b.rs", count)), [1, 0, 1]);
         assert_eq!(findings("a/tests/gone.rs", 1), 3);
     }
 
     #[test]
-    fn a_second_way_to_start_the_broker_is_reported() {
+    fn starting_the_broker_outside_the_launcher_is_reported() {
         let text = concat!("env!(\"CARGO_BIN_EXE_", "corelog-broker\")\n").repeat(2);
-        assert_eq!(lines(&broker_starts(&Source::new(LAUNCHER, &text))), [2]);
-        assert_eq!(lines(&broker_starts(&Source::new("crates/broker/tests/a.rs", &text))), [1, 2]);
+        assert_eq!(line_numbers(&starts_outside_launcher(&Source::new(LAUNCHER, &text))), [2]);
+        assert_eq!(
+            line_numbers(&starts_outside_launcher(&Source::new("crates/broker/tests/a.rs", &text))),
+            [1, 2]
+        );
     }
 }

@@ -128,7 +128,7 @@ impl Bench {
     }
 
     /// Polls 1 MiB at a time. If `compares` is set, it also verifies every payload.
-    fn read(&self, client: &Client, batches: std::ops::Range<u64>, compares: bool) {
+    fn read(&self, client: &Client, batches: std::ops::Range<u64>, verifies: bool) {
         let (mut next, end) =
             (batches.start * MESSAGES_PER_BATCH, batches.end * MESSAGES_PER_BATCH);
         while next < end {
@@ -140,7 +140,7 @@ impl Bench {
                 }
                 records => records.unwrap(),
             };
-            for (offset, record) in (next..).zip(records.iter()).take_while(|_| compares) {
+            for (offset, record) in (next..).zip(records.iter()).take_while(|_| verifies) {
                 assert!(record.unwrap().payload() == self.payload(offset));
             }
             next = records.next_offset();

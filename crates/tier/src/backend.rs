@@ -153,7 +153,7 @@ impl Backend {
             directory::check_mounted(root)?;
             is_record.then(|| directory::lock(object)).transpose()
         };
-        let _lock = self.in_directory(key, lock).await?;
+        let _lock = self.run_if_directory(key, lock).await?;
         self.objects.put(&self.path(key), bytes.into()).await.map(drop)
     }
 
@@ -181,7 +181,7 @@ impl Backend {
             if is_at_top { directory::create(root) } else { directory::check_mounted(root) }?;
             directory::lock(object)
         };
-        let _lock = self.in_directory(key, lock).await?;
+        let _lock = self.run_if_directory(key, lock).await?;
         let stored = match self.get(key).await {
             Err(Error::NotFound { .. }) => None,
             stored => Some(stored?.1),
@@ -193,20 +193,22 @@ impl Backend {
             });
         }
         let version = self.version(&bytes, None)?;
-        self.in_directory(key, |root, _| directory::check_mounted(root)).await?;
+        self.run_if_directory(key, |root, _| directory::check_mounted(root)).await?;
         self.objects.put(&self.path(key), bytes.into()).await.map(|_| version)
     }
 
     pub(crate) async fn upload(&self, key: &str) -> Result<Box<dyn MultipartUpload>, Error> {
-        self.in_directory(key, |root, _| directory::check_mounted(root)).await?;
+        self.run_if_directory(key, |root, _| directory::check_mounted(root)).await?;
         self.objects.put_multipart(&self.path(key)).await
     }
 
     pub(crate) async fn remove_unfinished(&self, generation: u64) -> Result<(), Error> {
         let opened = self.opened_at;
-        self.in_directory("", move |root, _| directory::remove_unfinished(root, generation, opened))
-            .await
-            .map(drop)
+        self.run_if_directory("", move |root, _| {
+            directory::remove_unfinished(root, generation, opened)
+        })
+        .await
+        .map(drop)
     }
 
     pub(crate) async fn delete(&self, key: &str) -> Result<(), Error> {
@@ -217,7 +219,7 @@ impl Backend {
     }
 
     pub(crate) async fn list(&self, directory: &str) -> Result<Vec<(String, u64)>, Error> {
-        if let Some(objects) = self.in_directory(directory, directory::list).await? {
+        if let Some(objects) = self.run_if_directory(directory, directory::list).await? {
             return Ok(objects);
         }
         let skipped = self.prefix.as_ref().len();
@@ -230,7 +232,7 @@ impl Backend {
 
     /// If the store is a local directory, calls `work` with the root and the path of `key` on a
     /// thread that may block. Otherwise returns `None`.
-    async fn in_directory<T: Send + 'static>(
+    async fn run_if_directory<T: Send + 'static>(
         &self,
         key: &str,
         work: impl FnOnce(&FilePath, &FilePath) -> io::Result<T> + Send + 'static,

@@ -20,7 +20,7 @@ impl BufferPool {
         if !POOLED_LENGTHS.contains(&len) {
             return Vec::with_capacity(len);
         }
-        let (mut idle, capacity) = (self.idle(), len.next_multiple_of(CAPACITY_STEP));
+        let (mut idle, capacity) = (self.idle_buffers(), len.next_multiple_of(CAPACITY_STEP));
         match idle.iter().rposition(|buffer| buffer.capacity() == capacity) {
             Some(at) => idle.remove(at),
             None => Vec::with_capacity(capacity),
@@ -29,14 +29,14 @@ impl BufferPool {
 
     /// Wraps `buffer` in `Bytes`. A buffer of a pooled length returns to the pool when the last
     /// reference is dropped.
-    pub(crate) fn lend(&self, buffer: Vec<u8>) -> Bytes {
+    pub(crate) fn wrap_in_bytes(&self, buffer: Vec<u8>) -> Bytes {
         match POOLED_LENGTHS.contains(&buffer.len()) {
             true => Bytes::from_owner(PooledBuffer { buffer, pool: self.clone() }),
             false => buffer.into(),
         }
     }
 
-    fn idle(&self) -> MutexGuard<'_, Vec<Vec<u8>>> {
+    fn idle_buffers(&self) -> MutexGuard<'_, Vec<Vec<u8>>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -55,7 +55,7 @@ impl AsRef<[u8]> for PooledBuffer {
 impl Drop for PooledBuffer {
     fn drop(&mut self) {
         self.buffer.clear();
-        let mut idle = self.pool.idle();
+        let mut idle = self.pool.idle_buffers();
         idle.push(std::mem::take(&mut self.buffer));
         let oldest = (idle.len() > IDLE_BUFFERS_MAX).then(|| idle.remove(0));
         drop((idle, oldest));
@@ -72,15 +72,15 @@ mod tests {
         let filled = || {
             let mut buffer = buffers.take(3 << 20);
             buffer.resize(3 << 20, 7);
-            buffers.lend(buffer)
+            buffers.wrap_in_bytes(buffer)
         };
         let slice = filled().slice(..1);
         let address = slice.as_ptr();
-        assert!(buffers.idle().is_empty());
+        assert!(buffers.idle_buffers().is_empty());
         drop(slice);
         let again = buffers.take((3 << 20) - 1);
         assert_eq!((again.as_ptr(), again.len()), (address, 0));
         drop((0..2 * IDLE_BUFFERS_MAX).map(|_| filled()).collect::<Vec<_>>());
-        assert_eq!(buffers.idle().len(), IDLE_BUFFERS_MAX);
+        assert_eq!(buffers.idle_buffers().len(), IDLE_BUFFERS_MAX);
     }
 }

@@ -75,7 +75,7 @@ impl Downloader {
                     buffer.extend_from_slice(&chunk);
                 }
                 Ok(Ok(None)) | Err(_) if buffer.len() == len => {
-                    return Ok(self.buffers.lend(buffer));
+                    return Ok(self.buffers.wrap_in_bytes(buffer));
                 }
                 // Fail, because the caller would take a short result to mean that the object is
                 // truncated.

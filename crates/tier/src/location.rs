@@ -32,7 +32,7 @@ pub(crate) enum LocationKind {
 pub(crate) struct Bucket {
     pub(crate) name: String,
     pub(crate) prefix: Path,
-    pub(crate) parse_endpoint: Option<String>,
+    pub(crate) endpoint: Option<String>,
     pub(crate) region: Option<String>,
     pub(crate) uses_role: bool,
 }
@@ -119,7 +119,7 @@ fn parse_bucket(url: &Url) -> Result<Bucket, OpenError> {
     let mut bucket = Bucket { name: name.to_owned(), prefix, ..Bucket::default() };
     for (key, value) in url.query_pairs() {
         match &*key {
-            "endpoint" => bucket.parse_endpoint = Some(parse_endpoint(&value)?),
+            "endpoint" => bucket.endpoint = Some(parse_endpoint(&value)?),
             "region" if is_word(&value) => bucket.region = Some(value.into_owned()),
             "credentials" if value == "role" => bucket.uses_role = true,
             _ => {

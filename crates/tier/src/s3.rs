@@ -68,7 +68,7 @@ pub(crate) fn build_client(
     let inherited =
         [Key::S3Endpoint, Key::Endpoint].iter().find_map(|key| builder.get_config_value(key));
     let mut is_http = false;
-    if let Some(url) = bucket.parse_endpoint.clone().or(inherited) {
+    if let Some(url) = bucket.endpoint.clone().or(inherited) {
         let url = parse_endpoint(&url)?;
         is_http = url.starts_with("http:");
         builder = builder.with_allow_http(is_http).with_config(Key::S3Endpoint, url);

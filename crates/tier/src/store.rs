@@ -29,9 +29,9 @@ const THREADS_MAX: usize = 8;
 /// The base timeout of a request. Time for transferring its bytes is added to it.
 const BASE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The lowest speed at which a request does not time out, in bytes per second.
-const SPEED_MIN: u64 = 64 << 10;
+const BYTES_PER_SECOND_MIN: u64 = 64 << 10;
 /// The length that is assumed for a listing, a whole object or the completion of an upload.
-pub(crate) const UNKNOWN_BYTES: u64 = 4 << 20;
+pub(crate) const ASSUMED_TRANSFER_BYTES: u64 = 4 << 20;
 /// Shorter writes bypass the [`Window`]: their duration shows the latency, not the speed.
 const WINDOWED_BYTES_MIN: usize = 64 << 10;
 /// How long a request may wait for a connection, or for the upload window while no earlier upload
@@ -58,7 +58,7 @@ impl Transfer {
             Transfer::Fetch(bytes) | Transfer::Other(bytes) => bytes,
             Transfer::Upload(bytes) => bytes as u64,
         };
-        BASE_TIMEOUT + Duration::from_secs(bytes.min(WHOLE_OBJECT_BYTES_MAX) / SPEED_MIN)
+        BASE_TIMEOUT + Duration::from_secs(bytes.min(WHOLE_OBJECT_BYTES_MAX) / BYTES_PER_SECOND_MIN)
     }
 }
 
@@ -174,29 +174,30 @@ impl Store {
             (oneshot::channel(), Arc::clone(backend), key.to_owned());
         runtime.spawn(async move {
             let failed = |error| backend.store_error(verb, &key, &error);
-            let late = || Err(failed(generic_error("timed out")));
+            let timeout_error = || Err(failed(generic_error("timed out")));
             let slot = match transfer {
                 Transfer::Upload(bytes @ WINDOWED_BYTES_MIN..) => {
-                    let Some(slot) = window.enter(bytes, QUEUE_TIMEOUT).await else {
-                        return drop(done.send(late()));
+                    let Some(slot) = window.reserve(bytes, QUEUE_TIMEOUT).await else {
+                        return drop(done.send(timeout_error()));
                     };
                     Some(slot)
                 }
                 _ => None,
             };
             let Ok(_permit) = timeout(QUEUE_TIMEOUT, permits.acquire()).await else {
-                return drop(done.send(late()));
+                return drop(done.send(timeout_error()));
             };
             let mut work = pin!(work(Arc::clone(&backend), key.clone()));
-            let ended = timeout(transfer.timeout(), &mut work).await;
+            let outcome = timeout(transfer.timeout(), &mut work).await;
             if let Some(slot) = slot {
-                slot.finish(matches!(ended, Ok(Ok(_))));
+                slot.finish(matches!(outcome, Ok(Ok(_))));
             }
-            let is_late = ended.is_err();
-            let _ = done.send(ended.map_or_else(|_| late(), |ended| ended.map_err(failed)));
+            let has_timed_out = outcome.is_err();
+            let _ = done
+                .send(outcome.map_or_else(|_| timeout_error(), |outcome| outcome.map_err(failed)));
             // A write to a directory cannot be cancelled, so it must keep its lock until it
             // completes.
-            if is_late && backend.is_directory() {
+            if has_timed_out && backend.is_directory() {
                 let _ = work.await;
             }
         });
@@ -226,7 +227,7 @@ impl ObjectStore for Store {
     }
 
     fn get(&self, key: &str) -> Request<(Bytes, Version)> {
-        self.request("read", key, Transfer::Other(UNKNOWN_BYTES), async |backend, key| {
+        self.request("read", key, Transfer::Other(ASSUMED_TRANSFER_BYTES), async |backend, key| {
             backend.get(&key).await
         })
     }
@@ -267,15 +268,21 @@ impl ObjectStore for Store {
     }
 
     fn list(&self, directory: &str) -> Request<Vec<(String, u64)>> {
-        self.request("list", directory, Transfer::Other(UNKNOWN_BYTES), async |backend, key| {
-            backend.list(&key).await
-        })
+        self.request(
+            "list",
+            directory,
+            Transfer::Other(ASSUMED_TRANSFER_BYTES),
+            async |backend, key| backend.list(&key).await,
+        )
     }
 
     fn remove_unfinished(&self, generation: u64) -> Request<()> {
-        self.request("clean", "", Transfer::Other(UNKNOWN_BYTES), async move |backend, _| {
-            backend.remove_unfinished(generation).await
-        })
+        self.request(
+            "clean",
+            "",
+            Transfer::Other(ASSUMED_TRANSFER_BYTES),
+            async move |backend, _| backend.remove_unfinished(generation).await,
+        )
     }
 }
 

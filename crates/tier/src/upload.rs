@@ -4,7 +4,7 @@ use bytes::Bytes;
 use corelog_io::store::{Request, Upload};
 use object_store::MultipartUpload;
 
-use crate::store::{Store, Transfer, UNKNOWN_BYTES};
+use crate::store::{ASSUMED_TRANSFER_BYTES, Store, Transfer};
 
 pub(crate) struct PartUploader {
     store: Store,
@@ -21,21 +21,26 @@ impl PartUploader {
 
 impl Upload for PartUploader {
     fn part(&mut self, bytes: Bytes) -> Request<()> {
-        let load = Transfer::Upload(bytes.len());
+        let transfer = Transfer::Upload(bytes.len());
         // `put_part` assigns the part number now, and its future sends the part later.
         let part = self.upload.as_mut().expect("finishing consumes it").put_part(bytes.into());
-        self.store.request("write", &self.key, load, |_, _| part)
+        self.store.request("write", &self.key, transfer, |_, _| part)
     }
 
     fn finish(mut self: Box<Self>) -> Request<()> {
         let mut upload = self.upload.take().expect("finishing consumes it");
-        self.store.request("write", &self.key, Transfer::Other(UNKNOWN_BYTES), async move |_, _| {
-            let completed = upload.complete().await.map(drop);
-            if completed.is_err() {
-                let _ = upload.abort().await;
-            }
-            completed
-        })
+        self.store.request(
+            "write",
+            &self.key,
+            Transfer::Other(ASSUMED_TRANSFER_BYTES),
+            async move |_, _| {
+                let completed = upload.complete().await.map(drop);
+                if completed.is_err() {
+                    let _ = upload.abort().await;
+                }
+                completed
+            },
+        )
     }
 }
 

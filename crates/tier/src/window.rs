@@ -38,7 +38,7 @@ impl WindowState {
 }
 
 /// A request in the window.
-pub(crate) struct Slot<'a> {
+pub(crate) struct WindowSlot<'a> {
     window: &'a Window,
     bytes: usize,
     began: Instant,
@@ -56,7 +56,11 @@ impl Window {
 
     /// Waits until `bytes` fit into the window, or nothing else is in flight. Returns `None` if no
     /// request succeeds for `stall`.
-    pub(crate) async fn enter(&self, bytes: usize, stall: Duration) -> Option<Slot<'_>> {
+    pub(crate) async fn reserve(
+        &self,
+        bytes: usize,
+        stall_timeout: Duration,
+    ) -> Option<WindowSlot<'_>> {
         let mut admitted = std::pin::pin!(async {
             let _first = self.queue.lock().await;
             let fits = |state: &WindowState| {
@@ -69,11 +73,11 @@ impl Window {
                 state.requests_in_flight += 1;
             });
             let busy_time_at_start = self.state.borrow().busy_time;
-            Slot { window: self, bytes, began: Instant::now(), busy_time_at_start }
+            WindowSlot { window: self, bytes, began: Instant::now(), busy_time_at_start }
         });
         loop {
             let successes = self.state.borrow().successes;
-            let slot = timeout(stall, &mut admitted).await.ok();
+            let slot = timeout(stall_timeout, &mut admitted).await.ok();
             if slot.is_some() || self.state.borrow().successes == successes {
                 return slot;
             }
@@ -81,16 +85,16 @@ impl Window {
     }
 }
 
-impl Slot<'_> {
+impl WindowSlot<'_> {
     /// Resizes the window from this request's speed. It assumes that concurrent requests had the
     /// same speed.
     pub(crate) fn finish(self, has_succeeded: bool) {
         let took = self.began.elapsed();
         self.window.state.send_modify(|state| {
             state.update_busy_time(self.began + took);
-            let sharing = (state.busy_time - self.busy_time_at_start).div_duration_f64(took);
+            let concurrency = (state.busy_time - self.busy_time_at_start).div_duration_f64(took);
             let limit =
-                (self.bytes as f64 * sharing * TARGET_DURATION.div_duration_f64(took)) as usize;
+                (self.bytes as f64 * concurrency * TARGET_DURATION.div_duration_f64(took)) as usize;
             // A request can fail quickly on a slow link too, so a failure never enlarges the
             // window.
             state.limit_bytes = if has_succeeded { limit } else { limit.min(state.limit_bytes) };
@@ -99,7 +103,7 @@ impl Slot<'_> {
     }
 }
 
-impl Drop for Slot<'_> {
+impl Drop for WindowSlot<'_> {
     fn drop(&mut self) {
         self.window.state.send_modify(|state| {
             state.update_busy_time(Instant::now());
@@ -118,11 +122,11 @@ mod tests {
     #[tokio::test]
     async fn the_window_follows_the_speed_of_the_link() {
         let window = Window::new();
-        let enter = || window.enter(8 << 20, Duration::from_millis(1));
-        for (sharing, seconds, has_succeeded, parts) in
+        let enter = || window.reserve(8 << 20, Duration::from_millis(1));
+        for (concurrency, seconds, has_succeeded, parts) in
             [(4, 33.6, true, 2), (1, 0.1, false, 2), (2, 6.2, true, 6), (6, 188.0, false, 1)]
         {
-            let slots = join_all((0..sharing).map(|_| enter())).await;
+            let slots = join_all((0..concurrency).map(|_| enter())).await;
             let began = Instant::now() - Duration::from_secs_f64(seconds);
             window.state.send_modify(|state| state.counted_until = Some(began));
             for mut slot in slots.into_iter().map(Option::unwrap) {

@@ -13,7 +13,7 @@ use ::corelog::format::{BatchBuilder, UnverifiedBatch};
 use rustix::fs::{Advice, OFlags, fadvise};
 
 use super::corelog::messages;
-use super::plain_file::{BLOCK, with_gathered, write_zeros};
+use super::plain_file::{BLOCK, with_padded_copy, write_zeros};
 use super::{Log, RecordSink};
 use crate::BoxError;
 use crate::workload::{Class, Workload};
@@ -51,7 +51,7 @@ impl Log for Baseline {
             return Ok((&self.file).write_all(&batch)?);
         }
         let padded = batch.len().next_multiple_of(BLOCK);
-        Ok(with_gathered(&[&batch], padded, |blocks| (&self.file).write_all(blocks))?)
+        Ok(with_padded_copy(&[&batch], padded, |blocks| (&self.file).write_all(blocks))?)
     }
 
     fn sync(&self) -> Result<bool, BoxError> {

@@ -15,7 +15,7 @@ use corelog::machine::Runtime;
 use corelog::{Ack, Client, Engine, Message, PartitionId, Poll, TopicConfig};
 use futures_lite::future::block_on;
 
-use super::{Kind, Log, RecordSink};
+use super::{Log, LogKind, RecordSink};
 use crate::BoxError;
 use crate::producer::{self, Timings};
 use crate::workload::{Class, Workload};
@@ -50,12 +50,12 @@ struct CorelogAdapter {
 
 pub(super) fn open(
     dir: &Path,
-    kind: Kind,
+    kind: LogKind,
     class: Class,
     workload: Workload,
 ) -> Result<Box<dyn Log>, BoxError> {
-    let runtime = if kind == Kind::Corelog { Runtime::Glommio } else { Runtime::Ring };
-    let enforce_fsync = class.is_durable() && kind != Kind::CorelogAsked;
+    let runtime = if kind == LogKind::Corelog { Runtime::Glommio } else { Runtime::Ring };
+    let enforce_fsync = class.is_durable() && kind != LogKind::CorelogAsked;
     let mut builder = Engine::builder(dir.join("data")).shards(1).pin(true).runtime(runtime);
     if let Some(bytes) = workload.journal_bytes {
         builder = builder.journal(true).journal_bytes(bytes);
@@ -82,11 +82,11 @@ pub(super) fn open(
         _ => Ack::Written,
     };
     let in_flight_max = match (kind, class) {
-        (Kind::CorelogPipelined, _) => 2,
+        (LogKind::CorelogPipelined, _) => 2,
         (_, Class::PipelinedSmall) => IN_FLIGHT,
         _ => 1,
     };
-    let (is_on_shard, in_flight) = (kind == Kind::CorelogOnShard, Mutex::default());
+    let (is_on_shard, in_flight) = (kind == LogKind::CorelogOnShard, Mutex::default());
     Ok(Box::new(CorelogAdapter {
         engine,
         client,

@@ -52,7 +52,7 @@ pub(crate) trait Log: Send + Sync {
 
 /// Which log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, ValueEnum)]
-pub(crate) enum Kind {
+pub(crate) enum LogKind {
     Corelog,
     CorelogRing,
     /// Durability requested per append, on a topic without enforce_fsync.
@@ -74,55 +74,55 @@ pub(crate) enum Kind {
     Walrus,
 }
 
-impl Kind {
+impl LogKind {
     /// Returns the name shown in results, with the version of a third-party log.
     pub(crate) fn name(self) -> &'static str {
         match self {
-            Kind::Corelog => "corelog",
-            Kind::CorelogRing => "corelog on ring",
-            Kind::CorelogAsked => "corelog on ring, a topic without enforce_fsync",
-            Kind::CorelogPipelined => "corelog on ring, two batches in flight",
-            Kind::CorelogOnShard => "corelog on ring, producer on the shard",
-            Kind::Baseline => "a file with Corelog's batches",
-            Kind::RawDirect => "a file, O_DIRECT, allocated before",
-            Kind::RawBuffered => "a file, pwrite (and fdatasync)",
-            Kind::Commitlog => "commitlog 0.2.0",
-            Kind::Fjall => "fjall 3.1.13 (an LSM, not a log)",
-            Kind::Okaywal => "okaywal 0.3.1",
-            Kind::OpenWal => "open-wal 0.2.1",
-            Kind::RaftEngine => "raft-engine 0.4.2",
-            Kind::WalDb => "wal-db 1.1.0",
-            Kind::Walrus => "walrus-rust 0.2.0",
+            LogKind::Corelog => "corelog",
+            LogKind::CorelogRing => "corelog on ring",
+            LogKind::CorelogAsked => "corelog on ring, a topic without enforce_fsync",
+            LogKind::CorelogPipelined => "corelog on ring, two batches in flight",
+            LogKind::CorelogOnShard => "corelog on ring, producer on the shard",
+            LogKind::Baseline => "a file with Corelog's batches",
+            LogKind::RawDirect => "a file, O_DIRECT, allocated before",
+            LogKind::RawBuffered => "a file, pwrite (and fdatasync)",
+            LogKind::Commitlog => "commitlog 0.2.0",
+            LogKind::Fjall => "fjall 3.1.13 (an LSM, not a log)",
+            LogKind::Okaywal => "okaywal 0.3.1",
+            LogKind::OpenWal => "open-wal 0.2.1",
+            LogKind::RaftEngine => "raft-engine 0.4.2",
+            LogKind::WalDb => "wal-db 1.1.0",
+            LogKind::Walrus => "walrus-rust 0.2.0",
         }
     }
 
     /// Whether opening the log fills its files with zeros. The open is then timed, because
     /// Corelog's zero-fill is timed too.
     pub(crate) fn zero_fills_on_open(self, class: Class) -> bool {
-        self == Kind::Okaywal || (self == Kind::RawDirect && class.is_durable())
+        self == LogKind::Okaywal || (self == LogKind::RawDirect && class.is_durable())
     }
 
     /// Whether the log offers the durability and the number of producers that the class requires.
     pub(crate) fn supports(self, class: Class) -> bool {
         match self {
-            Kind::Corelog | Kind::CorelogRing | Kind::RaftEngine => true,
-            Kind::CorelogPipelined => class == Class::Written,
-            Kind::CorelogOnShard => matches!(class, Class::Durable | Class::DurableSmall),
-            Kind::Baseline => {
+            LogKind::Corelog | LogKind::CorelogRing | LogKind::RaftEngine => true,
+            LogKind::CorelogPipelined => class == Class::Written,
+            LogKind::CorelogOnShard => matches!(class, Class::Durable | Class::DurableSmall),
+            LogKind::Baseline => {
                 !matches!(class, Class::WrittenMany | Class::DurableMany | Class::DurableSpread)
             }
             // The remaining logs have no partitions. `CorelogAsked` would add nothing, because with
             // the journal enforce_fsync changes no write.
             _ if class == Class::DurableSpread => false,
-            Kind::Okaywal | Kind::CorelogAsked => class.is_durable(),
-            _ if class.is_small() => false,
+            LogKind::Okaywal | LogKind::CorelogAsked => class.is_durable(),
+            _ if class.has_small_records() => false,
             // commitlog never syncs data, and allows only one writer.
-            Kind::Commitlog => class == Class::Written,
+            LogKind::Commitlog => class == Class::Written,
             // walrus syncs every batch, and concurrent single entries do not share a sync.
-            Kind::Walrus => class.is_durable(),
+            LogKind::Walrus => class.is_durable(),
             // open-wal keeps appends in memory until the commit, which syncs. It allows only one
             // writer.
-            Kind::OpenWal => class == Class::Durable,
+            LogKind::OpenWal => class == Class::Durable,
             _ => true,
         }
     }
@@ -130,33 +130,33 @@ impl Kind {
 
 /// Opens a new log in `dir`, which must be empty.
 pub(crate) fn open(
-    kind: Kind,
+    kind: LogKind,
     class: Class,
     workload: Workload,
     dir: &Path,
 ) -> Result<Box<dyn Log>, BoxError> {
     match kind {
-        Kind::Corelog
-        | Kind::CorelogRing
-        | Kind::CorelogAsked
-        | Kind::CorelogPipelined
-        | Kind::CorelogOnShard => corelog::open(dir, kind, class, workload),
-        Kind::Baseline => baseline::open(dir, class, workload),
-        Kind::RawDirect => raw::open(dir, class, workload, true),
-        Kind::RawBuffered => raw::open(dir, class, workload, false),
-        Kind::Commitlog => commitlog::open(dir),
-        Kind::Fjall => fjall::open(dir, class),
-        Kind::Okaywal => okaywal::open(dir, workload),
-        Kind::OpenWal => open_wal::open(dir),
-        Kind::RaftEngine => raft_engine::open(dir, class),
-        Kind::WalDb => wal_db::open(dir, class),
-        Kind::Walrus => walrus::open(),
+        LogKind::Corelog
+        | LogKind::CorelogRing
+        | LogKind::CorelogAsked
+        | LogKind::CorelogPipelined
+        | LogKind::CorelogOnShard => corelog::open(dir, kind, class, workload),
+        LogKind::Baseline => baseline::open(dir, class, workload),
+        LogKind::RawDirect => raw::open(dir, class, workload, true),
+        LogKind::RawBuffered => raw::open(dir, class, workload, false),
+        LogKind::Commitlog => commitlog::open(dir),
+        LogKind::Fjall => fjall::open(dir, class),
+        LogKind::Okaywal => okaywal::open(dir, workload),
+        LogKind::OpenWal => open_wal::open(dir),
+        LogKind::RaftEngine => raft_engine::open(dir, class),
+        LogKind::WalDb => wal_db::open(dir, class),
+        LogKind::Walrus => walrus::open(),
     }
 }
 
 /// Reopens the log and verifies all its records. Returns the number of payload bytes verified.
 pub(crate) fn read_and_verify(
-    kind: Kind,
+    kind: LogKind,
     class: Class,
     workload: Workload,
     dir: &Path,
@@ -164,21 +164,21 @@ pub(crate) fn read_and_verify(
 ) -> Result<Option<u64>, BoxError> {
     let mut sink = |record: &[u8]| checker.feed(record);
     match kind {
-        Kind::Corelog
-        | Kind::CorelogRing
-        | Kind::CorelogAsked
-        | Kind::CorelogPipelined
-        | Kind::CorelogOnShard => corelog::read(dir, workload, &mut sink)?,
-        Kind::Baseline => baseline::read(dir, class, &mut sink)?,
-        Kind::RawDirect => raw::read(dir, workload, true, &mut sink)?,
-        Kind::RawBuffered => raw::read(dir, workload, false, &mut sink)?,
-        Kind::Commitlog => commitlog::read(dir, &mut sink)?,
-        Kind::Fjall => fjall::read(dir, &mut sink)?,
-        Kind::Okaywal => okaywal::read(dir, workload, &mut sink)?,
-        Kind::OpenWal => open_wal::read(dir, &mut sink)?,
-        Kind::RaftEngine => raft_engine::read(dir, class, workload, &mut sink)?,
-        Kind::WalDb => wal_db::read(dir, &mut sink)?,
-        Kind::Walrus => walrus::read(&mut sink)?,
+        LogKind::Corelog
+        | LogKind::CorelogRing
+        | LogKind::CorelogAsked
+        | LogKind::CorelogPipelined
+        | LogKind::CorelogOnShard => corelog::read(dir, workload, &mut sink)?,
+        LogKind::Baseline => baseline::read(dir, class, &mut sink)?,
+        LogKind::RawDirect => raw::read(dir, workload, true, &mut sink)?,
+        LogKind::RawBuffered => raw::read(dir, workload, false, &mut sink)?,
+        LogKind::Commitlog => commitlog::read(dir, &mut sink)?,
+        LogKind::Fjall => fjall::read(dir, &mut sink)?,
+        LogKind::Okaywal => okaywal::read(dir, workload, &mut sink)?,
+        LogKind::OpenWal => open_wal::read(dir, &mut sink)?,
+        LogKind::RaftEngine => raft_engine::read(dir, class, workload, &mut sink)?,
+        LogKind::WalDb => wal_db::read(dir, &mut sink)?,
+        LogKind::Walrus => walrus::read(&mut sink)?,
     }
     checker.finish().map(Some)
 }

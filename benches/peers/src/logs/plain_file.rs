@@ -25,7 +25,11 @@ fn map_buffer() -> MmapMut {
 
 /// Copies `parts` into this thread's reused buffer, pads them with zeros to `len` bytes, and passes
 /// them to `write`.
-pub(super) fn with_gathered<T>(parts: &[&[u8]], len: usize, write: impl FnOnce(&[u8]) -> T) -> T {
+pub(super) fn with_padded_copy<T>(
+    parts: &[&[u8]],
+    len: usize,
+    write: impl FnOnce(&[u8]) -> T,
+) -> T {
     MAPPING.with_borrow_mut(|mapping| {
         let start = mapping.as_ptr().align_offset(BUFFER_BYTES);
         let (buffer, mut filled) = (&mut mapping[start..][..len], 0);
@@ -40,7 +44,7 @@ pub(super) fn with_gathered<T>(parts: &[&[u8]], len: usize, write: impl FnOnce(&
 
 /// Writes `len` zeros, so that later synced writes need no metadata update.
 pub(super) fn write_zeros(file: &File, len: usize) -> io::Result<()> {
-    with_gathered(&[], BUFFER_BYTES, |zeros| {
+    with_padded_copy(&[], BUFFER_BYTES, |zeros| {
         let write = |at: usize| file.write_all_at(&zeros[..zeros.len().min(len - at)], at as u64);
         (0..len).step_by(zeros.len()).try_for_each(write)
     })

@@ -13,9 +13,9 @@ use crate::workload::{Class, Workload};
 /// Tells raft-engine the entry type, a protobuf message, and derives an entry's index from its
 /// record number.
 #[derive(Clone)]
-struct Record;
+struct RecordEntryType;
 
-impl MessageExt for Record {
+impl MessageExt for RecordEntryType {
     type Entry = BytesValue;
 
     fn index(entry: &BytesValue) -> u64 {
@@ -29,7 +29,7 @@ impl MessageExt for Record {
 const SYNC_MARKER_GROUP: u64 = u64::MAX;
 
 struct RaftEngineAdapter {
-    open_engine: Engine,
+    engine: Engine,
     is_durable: bool,
 }
 
@@ -43,10 +43,7 @@ fn open_engine(dir: &Path) -> Result<Engine, BoxError> {
 }
 
 pub(super) fn open(dir: &Path, class: Class) -> Result<Box<dyn Log>, BoxError> {
-    Ok(Box::new(RaftEngineAdapter {
-        open_engine: open_engine(dir)?,
-        is_durable: class.is_durable(),
-    }))
+    Ok(Box::new(RaftEngineAdapter { engine: open_engine(dir)?, is_durable: class.is_durable() }))
 }
 
 impl Log for RaftEngineAdapter {
@@ -58,8 +55,8 @@ impl Log for RaftEngineAdapter {
         };
         let entries: Vec<BytesValue> = records.iter().map(entry).collect();
         let mut batch = LogBatch::default();
-        batch.add_entries::<Record>(u64::from(lane) + 1, &entries)?;
-        self.open_engine.write(&mut batch, self.is_durable)?;
+        batch.add_entries::<RecordEntryType>(u64::from(lane) + 1, &entries)?;
+        self.engine.write(&mut batch, self.is_durable)?;
         Ok(())
     }
 
@@ -67,7 +64,7 @@ impl Log for RaftEngineAdapter {
         // `Engine::sync` is an empty write, which syncs nothing, so write a marker instead.
         let mut end = LogBatch::default();
         end.put(SYNC_MARKER_GROUP, b"end".to_vec(), b"end".to_vec())?;
-        self.open_engine.write(&mut end, true)?;
+        self.engine.write(&mut end, true)?;
         Ok(true)
     }
 
@@ -90,7 +87,7 @@ pub(super) fn read(
         while next < end {
             let mut entries = Vec::new();
             let upto = end.min(next + ENTRIES_PER_FETCH);
-            engine.fetch_entries_to::<Record>(group, next, upto, None, &mut entries)?;
+            engine.fetch_entries_to::<RecordEntryType>(group, next, upto, None, &mut entries)?;
             entries.iter().try_for_each(|entry| sink(&entry.value))?;
             next = upto;
         }

@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use nix::libc::{O_DIRECT, O_DSYNC};
 use rustix::fs::{FallocateFlags, fallocate};
 
-use super::plain_file::{BLOCK, with_gathered, write_zeros};
+use super::plain_file::{BLOCK, with_padded_copy, write_zeros};
 use super::{Log, RecordSink};
 use crate::BoxError;
 use crate::workload::{Class, RECORD_BYTES, Workload};
@@ -66,7 +66,7 @@ pub(super) fn open(
 
 impl Log for RawFile {
     fn append(&self, _: u32, _: u64, records: &[&[u8]]) -> Result<(), BoxError> {
-        with_gathered(records, self.bytes_per_batch, |batch| {
+        with_padded_copy(records, self.bytes_per_batch, |batch| {
             self.file.write_all_at(
                 batch,
                 self.next_position.fetch_add(self.bytes_per_batch as u64, Ordering::Relaxed),

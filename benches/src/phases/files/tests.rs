@@ -63,11 +63,11 @@ impl SegmentFixture {
     ) -> Result<PhaseStats, RunError> {
         let (interrupt, live) = (Interrupt::default(), LiveCounters::default());
         let content = &self.content;
-        let stage =
+        let context =
             RoundContext { content, round: 0, poll_bytes: 1, interrupt: &interrupt, live: &live };
         let dir = &self.work_dir.round_dir(0);
         run(
-            stage,
+            context,
             StoredTopic { dir, partitions: 2, readers: 2, sent, producers: 2, has_retention },
         )
     }
@@ -83,15 +83,15 @@ impl SegmentFixture {
 #[test]
 fn undamaged_segment_files_pass_verification() {
     let fixture = SegmentFixture::new("files-good");
-    let moved = fixture.verify(Some(&fixture.sent), false).unwrap();
+    let stats = fixture.verify(Some(&fixture.sent), false).unwrap();
     let messages: u64 =
         (0..2).map(|partition| fixture.sent.end_offset(partition, &fixture.content, 0)).sum();
-    assert_eq!(moved.messages, messages);
+    assert_eq!(stats.messages, messages);
     let dirs = (0..2)
         .flat_map(|one| fs::read_dir(fixture.work_dir.round_dir(0).join(one.to_string())).unwrap());
     let bytes: u64 = dirs.map(|entry| entry.unwrap().metadata().unwrap().len()).sum();
     // Each segment is larger than a block, so it takes several reads.
-    assert!(moved.bytes == bytes && bytes > 4 * READ_BYTES as u64, "{} of {bytes}", moved.bytes);
+    assert!(stats.bytes == bytes && bytes > 4 * READ_BYTES as u64, "{} of {bytes}", stats.bytes);
 }
 
 #[test]

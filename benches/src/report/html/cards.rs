@@ -8,7 +8,7 @@ use serde_json::Value;
 use super::charts::PhaseView;
 use super::markup::{escape, format_number, quantity, string_at};
 use crate::report::summary::{BaselineComparison, Summary, burst_prefix, sync_counts_line};
-use crate::units::{number_and_unit, percent};
+use crate::units::{format_percent, number_and_unit};
 
 const FOOTNOTE_HTML: &str = "<p class=\"note\">Rates and baselines are medians over the rounds. \
                     A higher percentage is better.</p>\n";
@@ -44,7 +44,7 @@ fn card(run: &Value, phase: &PhaseView<'_>) -> String {
     let compared = |prefix: &str, share: &BaselineComparison, baseline: &str| {
         format!(
             "<p>{prefix}{} of {baseline} ({}){}</p>{}\n",
-            percent(share.fraction),
+            format_percent(share.fraction),
             quantity(Some(share.baseline), unit),
             if json["loop"] == "open" { ", limited by --rate" } else { "" },
             share.interval_95.map(confidence_interval_note).unwrap_or_default(),
@@ -65,7 +65,8 @@ fn card(run: &Value, phase: &PhaseView<'_>) -> String {
         card += &compared(&rate.unwrap_or_default(), raw, "raw speed");
     }
     if let Some(matched) = &summary.matched {
-        let (share, rate) = (percent(matched.fraction), quantity(Some(matched.baseline), unit));
+        let (share, rate) =
+            (format_percent(matched.fraction), quantity(Some(matched.baseline), unit));
         let _ = writeln!(card, "<p>{burst}{share} of matched ({rate})</p>");
     }
     if let Some(resource) = json["limit"]["resource"].as_str() {
@@ -96,6 +97,6 @@ fn confidence_interval_note((low, high): (f64, f64)) -> String {
     format!(
         "<p class=\"note\">95 % interval: {} to {}</p>",
         format_number(low * 100.0),
-        percent(high)
+        format_percent(high)
     )
 }

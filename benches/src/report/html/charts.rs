@@ -60,13 +60,13 @@ impl PhaseView<'_> {
 
 /// Returns a round's throughput as a step line that starts at time `begun`, with one horizontal
 /// segment per interval.
-fn throughput_steps(round: &Value, begun: f64) -> Points {
+fn throughput_steps(round: &Value, round_start: f64) -> Points {
     let interval = number_at(round, "/series/interval_s").unwrap_or(0.1);
     let slots = round["series"]["bytes"].as_array();
     let bytes: Vec<f64> = slots.into_iter().flatten().filter_map(Value::as_f64).collect();
     let last = number_at(round, "/series/last_interval_s").unwrap_or(interval);
     let mut points = Vec::new();
-    for (slot, moved) in bytes.iter().enumerate() {
+    for (slot, interval_bytes) in bytes.iter().enumerate() {
         let is_last = slot + 1 == bytes.len();
         let length = if is_last { last } else { interval };
         // Skip a very short last interval. Its operations mostly ran earlier, so its rate would be
@@ -74,8 +74,8 @@ fn throughput_steps(round: &Value, begun: f64) -> Points {
         if is_last && slot > 0 && length < interval / 4.0 {
             continue;
         }
-        let start = begun + slot as f64 * interval;
-        let rate = moved / 1e6 / length.max(1e-9);
+        let start = round_start + slot as f64 * interval;
+        let rate = interval_bytes / 1e6 / length.max(1e-9);
         points.extend([(start, rate), (start + length, rate)]);
     }
     points
@@ -84,14 +84,14 @@ fn throughput_steps(round: &Value, begun: f64) -> Points {
 /// Returns the throughput lines of the engine and of the raw I/O baseline for a phase. The rounds
 /// are concatenated, omitting the time spent on baselines and other phases.
 fn concatenate_rounds(phase: &PhaseView<'_>) -> [Points; 2] {
-    let (mut engine, mut baselines, mut begun) = (Vec::new(), Vec::new(), 0.0);
+    let (mut engine, mut baselines, mut round_start) = (Vec::new(), Vec::new(), 0.0);
     for round in phase.rounds() {
         let Some(elapsed) = number_at(round, "/elapsed_s") else { continue };
-        engine.extend(throughput_steps(round, begun));
-        if let Some(ceiling) = number_at(round, "/ceiling") {
-            baselines.extend([(begun, ceiling), (begun + elapsed, ceiling)]);
+        engine.extend(throughput_steps(round, round_start));
+        if let Some(baseline) = number_at(round, "/ceiling") {
+            baselines.extend([(round_start, baseline), (round_start + elapsed, baseline)]);
         }
-        begun += elapsed;
+        round_start += elapsed;
     }
     [engine, baselines]
 }
@@ -116,8 +116,8 @@ pub(super) fn throughput_chart(phases: &[PhaseView<'_>]) -> Option<String> {
         plot.line(&dashed, baselines);
         plot.line(&phase.css_class(), engine);
         plot.add_legend_entry(&phase.css_class(), &phase.unsynced_label());
-        let ceiling = string_at(phase.json, "/figure/ceiling_is");
-        plot.add_legend_entry(&dashed, &format!("raw I/O baseline: {ceiling}"));
+        let baseline_name = string_at(phase.json, "/figure/ceiling_is");
+        plot.add_legend_entry(&dashed, &format!("raw I/O baseline: {baseline_name}"));
     }
     Some(plot.draw("Throughput over time, with the raw I/O baseline of each round"))
 }

@@ -28,7 +28,7 @@ pub(super) fn escape(text: &str) -> String {
 /// Formats a value and its unit as escaped text with non-breaking spaces. Returns a dash if there
 /// is no value.
 pub(super) fn quantity(value: Option<f64>, unit: &str) -> String {
-    escape(&units::quantity(value.unwrap_or(f64::NAN), unit)).replace(' ', "\u{a0}")
+    escape(&units::format_quantity(value.unwrap_or(f64::NAN), unit)).replace(' ', "\u{a0}")
 }
 
 /// Returns the finite number at the JSON pointer `path`, if there is one.
@@ -43,9 +43,9 @@ pub(super) fn string_at<'a>(value: &'a Value, path: &str) -> &'a str {
 
 /// Formats a JSON value as escaped, readable text. The parameter `null` is the text to show for a
 /// JSON null.
-pub(super) fn format_value(value: &Value, null: &str) -> String {
+pub(super) fn format_value(value: &Value, null_text: &str) -> String {
     match value {
-        Value::Null => format!("<span class=\"unknown\">{null}</span>"),
+        Value::Null => format!("<span class=\"unknown\">{null_text}</span>"),
         Value::Bool(true) => "yes".to_owned(),
         Value::Bool(false) => "no".to_owned(),
         Value::Number(number) => number
@@ -55,7 +55,7 @@ pub(super) fn format_value(value: &Value, null: &str) -> String {
         Value::String(text) => escape(text),
         Value::Array(all) if all.is_empty() => "none".to_owned(),
         Value::Array(all) => {
-            all.iter().map(|value| format_value(value, null)).collect::<Vec<_>>().join(", ")
+            all.iter().map(|value| format_value(value, null_text)).collect::<Vec<_>>().join(", ")
         }
         Value::Object(_) => escape(&value.to_string()),
     }
@@ -63,17 +63,17 @@ pub(super) fn format_value(value: &Value, null: &str) -> String {
 
 /// Renders a JSON object as a table with one row per leaf value. The keys of nested objects are
 /// joined with dots. The parameter `null` is the text to show for a JSON null.
-pub(super) fn key_value_table(value: &Value, null: &str) -> String {
+pub(super) fn key_value_table(value: &Value, null_text: &str) -> String {
     let mut rows = String::new();
-    write_key_value_rows(&mut rows, "", value, null);
+    write_key_value_rows(&mut rows, "", value, null_text);
     format!("<table class=\"facts\"><tbody>{rows}</tbody></table>\n")
 }
 
-fn write_key_value_rows(rows: &mut String, prefix: &str, value: &Value, null: &str) {
+fn write_key_value_rows(rows: &mut String, prefix: &str, value: &Value, null_text: &str) {
     for (key, value) in value.as_object().into_iter().flatten() {
         let name = if prefix.is_empty() { key.clone() } else { format!("{prefix}.{key}") };
         if value.is_object() {
-            write_key_value_rows(rows, &name, value, null);
+            write_key_value_rows(rows, &name, value, null_text);
             continue;
         }
         // An array of arrays is a curve, which is shown in a chart instead.
@@ -82,9 +82,9 @@ fn write_key_value_rows(rows: &mut String, prefix: &str, value: &Value, null: &s
         }
         let time = value.as_f64().filter(|_| name.contains("_us") && key != "count");
         let shown = time
-            .map(units::time)
+            .map(units::format_time)
             .or_else(|| format_large_bytes(key, value))
-            .unwrap_or_else(|| format_value(value, null));
+            .unwrap_or_else(|| format_value(value, null_text));
         let _ = write!(rows, "<tr><th>{}</th><td>{shown}</td></tr>", escape(&name));
     }
 }

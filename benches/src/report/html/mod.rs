@@ -45,9 +45,9 @@ include other processes. System call counts exclude operations submitted through
 
 /// Renders the complete page from the JSON of a run.
 pub(crate) fn page(run: &Value) -> String {
-    let run = &without_duplicates(run);
+    let run = &without_redundant_values(run);
     let phases = measured_phases(run);
-    let mut body = header(&title(run), run) + &cards::cards(run, &phases);
+    let mut body = page_header(&title(run), run) + &cards::cards(run, &phases);
     if is_interrupted(run) {
         body += &warning_paragraph("The run was interrupted, so its results are partial.");
     }
@@ -67,12 +67,12 @@ pub(crate) fn page(run: &Value) -> String {
     section("Raw I/O baseline", Some(key_value_table(&run["ceiling"], "not measured")));
     section("Machine", Some(key_value_table(&run["machine"], "unknown")));
     section("Methodology", Some(METHODOLOGY_HTML.to_owned()));
-    document(&title(run), &body)
+    html_document(&title(run), &body)
 }
 
 /// Returns the result with only one value per quantity. The JSON has two medians of the raw synced
 /// write, and in a closed loop its service times repeat the latencies.
-fn without_duplicates(run: &Value) -> Value {
+fn without_redundant_values(run: &Value) -> Value {
     let mut shown = super::with_summaries(run.clone());
     for PhaseView { name, json, .. } in measured_phases(run) {
         if json["loop"] == "closed" {
@@ -89,7 +89,7 @@ fn warning_paragraph(sentence: &str) -> String {
     format!("<p class=\"doubt\">{}</p>\n", escape(sentence))
 }
 
-fn document(title: &str, body: &str) -> String {
+fn html_document(title: &str, body: &str) -> String {
     let title = escape(title);
     format!(
         "<!DOCTYPE html>\n<html lang=\"en\">\n<head>\n<meta charset=\"utf-8\">\n<meta \
@@ -112,7 +112,7 @@ fn title(run: &Value) -> String {
     )
 }
 
-fn header(title: &str, run: &Value) -> String {
+fn page_header(title: &str, run: &Value) -> String {
     let mut header = format!("<header><h1>{}</h1>\n", escape(title));
     let known = |words: String| (!words.trim().is_empty()).then_some(words);
     let machine = &run["machine"];
@@ -221,8 +221,8 @@ fn table(phases: &[PhaseView<'_>], rows: &[TableRow]) -> String {
     // Omit rows for which no phase has a value.
     let is_known =
         |row: &&TableRow| phases.iter().any(|phase| number_at(phase.json, row.1).is_some());
-    for (words, path) in rows.iter().filter(is_known) {
-        let _ = write!(table, "<tr><th>{words}</th>");
+    for (label, path) in rows.iter().filter(is_known) {
+        let _ = write!(table, "<tr><th>{label}</th>");
         for phase in phases {
             let cell = match number_at(phase.json, path) {
                 value if path.contains("latency_us") => quantity(value, "us"),

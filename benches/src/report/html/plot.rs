@@ -138,8 +138,8 @@ impl Plot {
     }
 
     /// Adds a legend entry for the lines or dots of a CSS class.
-    pub(super) fn add_legend_entry(&mut self, class: &str, words: &str) {
-        self.legend.push((class.to_owned(), words.to_owned()));
+    pub(super) fn add_legend_entry(&mut self, class: &str, label: &str) {
+        self.legend.push((class.to_owned(), label.to_owned()));
     }
 
     /// Returns the finished SVG and its legend. `description` is the label for screen readers.
@@ -150,7 +150,7 @@ impl Plot {
             escape(description)
         );
         let (right, bottom) = (WIDTH - RIGHT_MARGIN, HEIGHT - BOTTOM_MARGIN);
-        for (value, words) in &self.y.ticks {
+        for (value, label) in &self.y.ticks {
             let (_, y) = self.svg_coordinates((self.x.low, *value));
             let _ = writeln!(
                 svg,
@@ -158,17 +158,17 @@ impl Plot {
                  x=\"{:.1}\" y=\"{:.1}\">{}</text>",
                 LEFT_MARGIN - 8.0,
                 y + 4.0,
-                escape(words)
+                escape(label)
             );
         }
-        for (value, words) in &self.x.ticks {
+        for (value, label) in &self.x.ticks {
             let (x, _) = self.svg_coordinates((*value, self.y.low));
             let _ = writeln!(
                 svg,
                 "<path class=\"grid\" d=\"M{x:.1} {TOP_MARGIN}V{bottom}\"/><text class=\"tick middle\" \
                  x=\"{x:.1}\" y=\"{:.1}\">{}</text>",
                 bottom + 18.0,
-                escape(words)
+                escape(label)
             );
         }
         let middle = f64::midpoint(LEFT_MARGIN, right);
@@ -187,11 +187,11 @@ impl Plot {
     }
 
     fn legend(&self) -> String {
-        let entry = |(class, words): &(String, String)| {
+        let entry = |(class, label): &(String, String)| {
             format!(
                 "<li><svg class=\"key\" viewBox=\"0 0 26 10\" aria-hidden=\"true\"><path \
                  class=\"line {class}\" d=\"M1 5H25\"/></svg>{}</li>",
-                escape(words)
+                escape(label)
             )
         };
         let entries: String = self.legend.iter().map(entry).collect();

@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use super::markup::key_value_table;
-use super::{document, header, scale, sweep, warning_paragraph};
+use super::{html_document, page_header, scale, sweep, warning_paragraph};
 use crate::report::warnings;
 use crate::run::preset::Preset;
 
@@ -33,5 +33,5 @@ pub(crate) fn page(preset: Preset, points: &[Value]) -> String {
             format!("<section><h2>Machine</h2>\n{}</section>\n", key_value_table(known, "unknown"))
         }
     };
-    document(title, &[header(title, first), charts, warnings, machine].concat())
+    html_document(title, &[page_header(title, first), charts, warnings, machine].concat())
 }

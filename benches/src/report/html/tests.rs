@@ -43,8 +43,8 @@ fn check_well_formed(page: &str) -> Result<(), String> {
 
 fn check_text(text: &str) -> Result<(), String> {
     let entities = ["amp;", "lt;", "gt;", "quot;", "#39;"];
-    let is_fit = |after: &str| entities.iter().any(|entity| after.starts_with(entity));
-    match text.split('&').skip(1).find(|after| !is_fit(after)) {
+    let starts_with_entity = |after: &str| entities.iter().any(|entity| after.starts_with(entity));
+    match text.split('&').skip(1).find(|after| !starts_with_entity(after)) {
         Some(bad) => Err(format!("a bare & before {bad:.20}")),
         None if text.contains('>') => Err(format!("a bare > in {text:.60}")),
         None => Ok(()),

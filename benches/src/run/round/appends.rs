@@ -49,7 +49,7 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
     pub(super) fn run_append_phase(
         &self,
         state: &mut RoundState<O::Engine>,
-        outcome: &mut RunResults,
+        results: &mut RunResults,
     ) -> Result<(), RunError> {
         let settings = self.settings;
         if settings.catch_up_consumers > 0 {
@@ -59,9 +59,9 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
             // backlog.
             let load =
                 ProducerLoad { schedule: None, warm_up: Duration::ZERO, ..self.producer_load() };
-            let stage = self.stage(state.number, &self.content);
+            let context = self.round_context(state.number, &self.content);
             let engine = state.engine.as_ref().expect("opened above");
-            produce::run(engine, stage, load, &StartBarrier::new(&load), None, &mut state.sent)?;
+            produce::run(engine, context, load, &StartBarrier::new(&load), None, &mut state.sent)?;
             self.close_engine(state)?;
             self.interrupt.check()?;
         }
@@ -87,8 +87,8 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
             || {
                 let RoundState { number, engine, sent, .. } = state;
                 let engine = engine.as_ref().expect("opened before");
-                let measured = self.measure_usage(Some(engine), |begin| {
-                    self.run_producers_and_consumers(engine, *number, sent, begin)
+                let measured = self.measure_usage(Some(engine), |start_accounting| {
+                    self.run_producers_and_consumers(engine, *number, sent, start_accounting)
                 })?;
                 let doing = "syncing".to_owned();
                 engine
@@ -99,7 +99,7 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
         )?;
         let ((AppendMeasurements { append, tail, catch_up }, used), synced_at) = appended;
         if let Some(raw) = baseline_runs.first() {
-            outcome.granted_features = Some(raw.written.granted);
+            results.granted_features = Some(raw.written.granted);
         }
         let rates = |of: fn(&BaselineRun) -> Option<Measured>| -> Vec<f64> {
             baseline_runs
@@ -109,8 +109,8 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
                 .collect()
         };
         let written =
-            combine_baseline_rates("append", &rates(|raw| Some(raw.written)), &mut outcome.notes);
-        let read = combine_baseline_rates("catch_up", &rates(|raw| raw.read), &mut outcome.notes);
+            combine_baseline_rates("append", &rates(|raw| Some(raw.written)), &mut results.notes);
+        let read = combine_baseline_rates("catch_up", &rates(|raw| raw.read), &mut results.notes);
         let synced = overall_rate(&rates(|raw| raw.synced)).map(|raw| {
             (mb_per_s(append.bytes, append.elapsed().max(synced_at - append.start())), raw)
         });
@@ -122,24 +122,25 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
         };
         let round = state.number + 1;
         if settings.duration.is_some() && append.exhausted_plan {
-            outcome.notes.push(format!(
+            results.notes.push(format!(
                 "In round {round}, producers stopped early so as not to fill the disk. Free \
                  some space or use another --dir."
             ));
         }
         if append.service_time.count() == 0 && !self.interrupt.is_raised() {
             let length = if settings.duration.is_some() { "--duration" } else { "--total" };
-            outcome.notes.push(format!("In round {round}, {NO_APPEND_NOTE}. Raise {length}."));
+            results.notes.push(format!("In round {round}, {NO_APPEND_NOTE}. Raise {length}."));
         }
         // The matched writes had the disk to themselves, unlike appends during a catch-up.
         let matched = matched.filter(|_| settings.catch_up_consumers == 0);
-        if let Some(round) = self.record_phase(outcome, "append", (append, used.clone()), written) {
+        if let Some(round) = self.record_phase(results, "append", (append, used.clone()), written) {
             (round.matched_mb_per_s, round.synced_mb_per_s, round.equal_syncs) =
                 (matched, synced, equal_syncs);
         }
-        for (name, moved, ceiling) in [("tail", tail, written), ("catch_up", catch_up, read)] {
-            if let Some(moved) = moved {
-                self.record_phase(outcome, name, (moved, used.clone()), ceiling);
+        for (name, stats, baseline_rate) in [("tail", tail, written), ("catch_up", catch_up, read)]
+        {
+            if let Some(stats) = stats {
+                self.record_phase(results, name, (stats, used.clone()), baseline_rate);
             }
         }
         Ok(())
@@ -193,11 +194,11 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
         engine: &O::Engine,
         round: u32,
         sent: &mut SentCounts,
-        begin: StartAccounting<'_>,
+        start_accounting: StartAccounting<'_>,
     ) -> Result<AppendMeasurements, RunError> {
-        let stage = self.stage(round, &self.content);
-        let load = ProducerLoad { on_begin: Some(begin), ..self.producer_load() };
-        let (go, times, is_over) =
+        let context = self.round_context(round, &self.content);
+        let load = ProducerLoad { on_begin: Some(start_accounting), ..self.producer_load() };
+        let (barrier, times, is_over) =
             (StartBarrier::new(&load), SendTimes::default(), AtomicBool::new(false));
         let before = sent.clone();
         let follow = |start_position, consumers| ConsumerSetup {
@@ -205,7 +206,7 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
             consumers,
             partitions: self.settings.partitions,
             sent_before: &before,
-            start_barrier: &go,
+            start_barrier: &barrier,
             send_times: &times,
             producers_done: &is_over,
         };
@@ -214,11 +215,11 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
             let followers = [(StartPosition::End, tail), (StartPosition::Start, catch_up)].map(
                 |(start_position, count)| {
                     let follow = follow(start_position, count);
-                    (count > 0).then(|| scope.spawn(move || follow::run(engine, stage, follow)))
+                    (count > 0).then(|| scope.spawn(move || follow::run(engine, context, follow)))
                 },
             );
-            let noted = (tail > 0).then_some(&times);
-            let append = produce::run(engine, stage, load, &go, noted, sent);
+            let recorded_times = (tail > 0).then_some(&times);
+            let append = produce::run(engine, context, load, &barrier, recorded_times, sent);
             is_over.store(true, Ordering::Release);
             let [tail, catch_up] = followers.map(|one| match one {
                 Some(thread) => thread.join().expect("a consumer panicked"),

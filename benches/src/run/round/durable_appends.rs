@@ -18,10 +18,10 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
     pub(super) fn run_durable_phase(
         &self,
         state: &mut RoundState<O::Engine>,
-        outcome: &mut RunResults,
+        results: &mut RunResults,
     ) -> Result<(), RunError> {
         let samples = self.settings.durable_samples;
-        let stage = self.stage(state.number, &self.durable_content);
+        let context = self.round_context(state.number, &self.durable_content);
         let number = state.number;
         let engine = self.ensure_engine_open(state)?;
         let (synced, durable) = run_pair(
@@ -29,28 +29,34 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
             number,
             || none_if_interrupted(self.baseline.synced_once(samples, SINGLE_PRODUCER_TIME_LIMIT)),
             || {
-                self.measure_usage(Some(engine), |begin| {
-                    durable::run(engine, stage, samples, SINGLE_PRODUCER_TIME_LIMIT, begin)
+                self.measure_usage(Some(engine), |start_accounting| {
+                    durable::run(
+                        engine,
+                        context,
+                        samples,
+                        SINGLE_PRODUCER_TIME_LIMIT,
+                        start_accounting,
+                    )
                 })
             },
         )?;
-        let ((moved, sent), used) = durable;
-        durable::verify(engine, stage, 0, &sent)?;
-        let ceiling = synced.as_ref().map(|synced| synced.best().1.percentile_us(50.0));
-        self.record_phase(outcome, "durable", (moved, used), ceiling);
-        outcome.synced_write_latencies.merge(&synced.unwrap_or_default());
+        let ((stats, sent), used) = durable;
+        durable::verify(engine, context, 0, &sent)?;
+        let baseline_p50_us = synced.as_ref().map(|synced| synced.best().1.percentile_us(50.0));
+        self.record_phase(results, "durable", (stats, used), baseline_p50_us);
+        results.synced_write_latencies.merge(&synced.unwrap_or_default());
         Ok(())
     }
 
     pub(super) fn run_durable_shared_phase(
         &self,
         state: &mut RoundState<O::Engine>,
-        outcome: &mut RunResults,
+        results: &mut RunResults,
     ) -> Result<(), RunError> {
         let plan = Plan::new(self.settings.durable_producers, 1, 1).endless();
         self.run_durable_producers(
             state,
-            outcome,
+            results,
             "durable_shared",
             1,
             &plan,
@@ -61,13 +67,13 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
     pub(super) fn run_durable_spread_phase(
         &self,
         state: &mut RoundState<O::Engine>,
-        outcome: &mut RunResults,
+        results: &mut RunResults,
     ) -> Result<(), RunError> {
         let producers = self.settings.durable_producers;
         let plan = Plan::new(producers, u32::from(producers), 1).endless();
         let raw_baseline = (usize::from(producers), &[Layout::Files, Layout::Regions][..]);
         let first = self.settings.first_spread_partition();
-        self.run_durable_producers(state, outcome, "durable_spread", first, &plan, raw_baseline)
+        self.run_durable_producers(state, results, "durable_spread", first, &plan, raw_baseline)
     }
 
     /// Runs many producers on the partitions from `first` onwards. The baseline is the fastest of
@@ -75,13 +81,13 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
     fn run_durable_producers(
         &self,
         state: &mut RoundState<O::Engine>,
-        outcome: &mut RunResults,
+        results: &mut RunResults,
         name: &str,
         first: u32,
         plan: &Plan,
         (depth, layouts): (usize, &[Layout]),
     ) -> Result<(), RunError> {
-        let stage = self.stage(state.number, &self.durable_content);
+        let context = self.round_context(state.number, &self.durable_content);
         let number = state.number;
         let engine = self.ensure_engine_open(state)?;
         let whole = self.settings.durable_time.unwrap_or(DEFAULT_DURABLE_TIME);
@@ -95,14 +101,14 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
             let rates = rates.collect::<Result<Vec<f64>, CeilingError>>();
             none_if_interrupted(rates.map(|rates| rates.into_iter().fold(0.0, f64::max)))
         };
-        let (ceiling, ((moved, sent), used)) =
+        let (baseline_rate, ((stats, sent), used)) =
             run_pair(self.work_dir, number, raw_baseline, || {
-                self.measure_usage(Some(engine), |begin| {
-                    durable::run_concurrent(engine, stage, first, plan, whole, begin)
+                self.measure_usage(Some(engine), |start_accounting| {
+                    durable::run_concurrent(engine, context, first, plan, whole, start_accounting)
                 })
             })?;
-        durable::verify(engine, stage, first, &sent)?;
-        self.record_phase(outcome, name, (moved, used), ceiling);
+        durable::verify(engine, context, first, &sent)?;
+        self.record_phase(results, name, (stats, used), baseline_rate);
         Ok(())
     }
 }

@@ -70,8 +70,8 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
     pub(super) fn run_round(
         &self,
         number: u32,
-        outcome: &mut RunResults,
-        note: &mut dyn FnMut(usize, &str),
+        results: &mut RunResults,
+        on_step: &mut dyn FnMut(usize, &str),
     ) -> Result<(), RunError> {
         let mut state = RoundState {
             number,
@@ -80,15 +80,15 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
             sent: SentCounts::empty(self.settings.producers, self.settings.partitions),
         };
         for (step_index, step) in self.settings.steps.iter().enumerate() {
-            note(step_index, step.name());
+            on_step(step_index, step.name());
             match step {
-                Step::Append => self.run_append_phase(&mut state, outcome)?,
-                Step::Poll => self.run_poll_phase(&mut state, outcome)?,
-                Step::Durable => self.run_durable_phase(&mut state, outcome)?,
-                Step::DurableShared => self.run_durable_shared_phase(&mut state, outcome)?,
-                Step::DurableSpread => self.run_durable_spread_phase(&mut state, outcome)?,
-                Step::Startup => self.run_startup_phases(&mut state, outcome)?,
-                Step::Verify => self.run_verify_phase(&mut state, outcome)?,
+                Step::Append => self.run_append_phase(&mut state, results)?,
+                Step::Poll => self.run_poll_phase(&mut state, results)?,
+                Step::Durable => self.run_durable_phase(&mut state, results)?,
+                Step::DurableShared => self.run_durable_shared_phase(&mut state, results)?,
+                Step::DurableSpread => self.run_durable_spread_phase(&mut state, results)?,
+                Step::Startup => self.run_startup_phases(&mut state, results)?,
+                Step::Verify => self.run_verify_phase(&mut state, results)?,
             }
             self.interrupt.check()?;
         }
@@ -120,11 +120,11 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
     fn run_poll_phase(
         &self,
         state: &mut RoundState<O::Engine>,
-        outcome: &mut RunResults,
+        results: &mut RunResults,
     ) -> Result<(), RunError> {
         self.close_engine(state)?;
         let settings = self.settings;
-        let stage = self.stage(state.number, &self.content);
+        let context = self.round_context(state.number, &self.content);
         self.ensure_engine_open(state)?;
         let RoundState { number, engine, sent, .. } = state;
         let engine = engine.as_ref().expect("opened before");
@@ -133,16 +133,16 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
             MatchedBaseline::read,
             || self.measure_baseline_read(),
             || {
-                self.measure_usage(Some(engine), |begin| {
-                    begin();
+                self.measure_usage(Some(engine), |start_accounting| {
+                    start_accounting();
                     let (partitions, consumers) = (settings.partitions, settings.consumers);
                     let is_retained = settings.log.has_retention();
-                    poll::run(engine, stage, sent, partitions, consumers, is_retained)
+                    poll::run(engine, context, sent, partitions, consumers, is_retained)
                 })
             },
         )?;
-        let ceiling = combine_baseline_rates("poll", &read, &mut outcome.notes);
-        if let Some(round) = self.record_phase(outcome, "poll", polled, ceiling) {
+        let baseline_rate = combine_baseline_rates("poll", &read, &mut results.notes);
+        if let Some(round) = self.record_phase(results, "poll", polled, baseline_rate) {
             round.matched_mb_per_s = matched;
         }
         Ok(())
@@ -152,12 +152,12 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
     fn run_verify_phase(
         &self,
         state: &mut RoundState<O::Engine>,
-        outcome: &mut RunResults,
+        results: &mut RunResults,
     ) -> Result<(), RunError> {
         self.close_engine(state)?;
         let settings = self.settings;
-        let stage = self.stage(state.number, &self.content);
-        let written = StoredTopic {
+        let context = self.round_context(state.number, &self.content);
+        let topic = StoredTopic {
             dir: &topic_dir(&state.dir, 0, 0),
             partitions: settings.partitions,
             readers: settings.baseline_shape.rings as u32,
@@ -169,14 +169,14 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
             state.number,
             || self.measure_baseline_read(),
             || {
-                self.measure_usage(None, |begin| {
-                    begin();
-                    files::run(stage, written)
+                self.measure_usage(None, |start_accounting| {
+                    start_accounting();
+                    files::run(context, topic)
                 })
             },
         )?;
-        let ceiling = combine_baseline_rates("verify", &read, &mut outcome.notes);
-        self.record_phase(outcome, "verify", verified, ceiling);
+        let baseline_rate = combine_baseline_rates("verify", &read, &mut results.notes);
+        self.record_phase(results, "verify", verified, baseline_rate);
         Ok(())
     }
 
@@ -243,10 +243,10 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
         let (begun, dir) = (OnceLock::new(), self.work_dir.path());
         let syncs = || engine.and_then(Engine::sync_count);
         let journal = || engine.and_then(Engine::journal_usage);
-        let begin = || {
+        let start_accounting = || {
             begun.get_or_init(|| (syncs(), journal(), UsageMeter::start(dir)));
         };
-        let measured = phase(&begin)?;
+        let measured = phase(&start_accounting)?;
         let used = begun.get().map(|(synced, journaled, meter): &(_, _, UsageMeter)| {
             let used = meter.stop();
             let journal = journal().zip(*journaled).map(|(after, before)| after.since(before));
@@ -255,7 +255,7 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
         Ok((measured, used.unwrap_or_default()))
     }
 
-    fn stage<'b>(&'b self, round: u32, content: &'b Content) -> RoundContext<'b> {
+    fn round_context<'b>(&'b self, round: u32, content: &'b Content) -> RoundContext<'b> {
         let poll_bytes = self.settings.poll_bytes;
         RoundContext { content, round, poll_bytes, interrupt: self.interrupt, live: self.live }
     }
@@ -292,35 +292,35 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
     /// no operation completed.
     fn record_phase<'b>(
         &self,
-        outcome: &'b mut RunResults,
+        results: &'b mut RunResults,
         name: &str,
-        (moved, usage): (PhaseStats, ResourceUsage),
+        (stats, usage): (PhaseStats, ResourceUsage),
         baseline_value: Option<f64>,
     ) -> Option<&'b mut PhaseRound> {
-        let mut phases = outcome.phases.iter_mut();
+        let mut phases = results.phases.iter_mut();
         let phase = phases.find(|phase| phase.name == name).expect("the workload has the phase");
-        if moved.service_time.count() == 0 {
+        if stats.service_time.count() == 0 {
             return None;
         }
-        let elapsed = moved.elapsed();
+        let elapsed = stats.elapsed();
         let engine_value = match phase.metric {
-            PhaseMetric::MbPerS => mb_per_s(moved.bytes, elapsed),
+            PhaseMetric::MbPerS => mb_per_s(stats.bytes, elapsed),
             PhaseMetric::OperationsPerS => {
-                moved.service_time.count() as f64 / elapsed.as_secs_f64()
+                stats.service_time.count() as f64 / elapsed.as_secs_f64()
             }
-            PhaseMetric::P50Us => moved.service_time.percentile_us(50.0),
+            PhaseMetric::P50Us => stats.service_time.percentile_us(50.0),
             PhaseMetric::Ms => elapsed.as_secs_f64() * 1e3,
         };
-        let started_after = moved.start().saturating_duration_since(self.run_start);
+        let started_after = stats.start().saturating_duration_since(self.run_start);
         let PhaseStats {
             bytes,
             messages,
             service_time,
             response_time,
-            series,
+            throughput_series,
             latency_by_second,
             ..
-        } = moved;
+        } = stats;
         phase.rounds.push(PhaseRound {
             started_after,
             elapsed,
@@ -328,7 +328,7 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
             messages,
             service_time,
             response_time,
-            series,
+            series: throughput_series,
             latency_by_second,
             usage,
             engine_value,

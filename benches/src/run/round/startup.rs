@@ -15,34 +15,34 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
     pub(super) fn run_startup_phases(
         &self,
         state: &mut RoundState<O::Engine>,
-        outcome: &mut RunResults,
+        results: &mut RunResults,
     ) -> Result<(), RunError> {
         self.close_engine(state)?;
-        self.measure_startup(state, outcome, "open_clean", false)?;
+        self.measure_startup(state, results, "open_clean", false)?;
         self.close_engine(state)?;
         // With --duration the plan would fill the disk, so append no more than was sent before.
         let batches = self.plan.timed_batches().min(state.sent.total());
         let appender = WriterProcess {
             settings: self.settings,
-            data: &state.dir,
+            data_dir: &state.dir,
             round: state.number,
             batches,
             // Kill the process while it is still appending.
-            kill_after: batches.div_ceil(4),
+            kill_after_acks: batches.div_ceil(4),
         };
         let KilledProcess { acked } = appender.run_and_kill(&state.sent, self.interrupt)?;
-        self.measure_startup(state, outcome, "open_killed", true)?;
-        let stage = self.stage(state.number, &self.content);
+        self.measure_startup(state, results, "open_killed", true)?;
+        let context = self.round_context(state.number, &self.content);
         let engine = state.engine.as_ref().expect("opened before");
-        let found = crash::check(engine, stage, &acked, self.settings.partitions)?;
-        state.sent = found.sent;
+        let found = crash::check(engine, context, &acked, self.settings.partitions)?;
+        state.sent = found.batch_counts;
         Ok(())
     }
 
     fn measure_startup(
         &self,
         state: &mut RoundState<O::Engine>,
-        outcome: &mut RunResults,
+        results: &mut RunResults,
         name: &str,
         after_kill: bool,
     ) -> Result<(), RunError> {
@@ -51,9 +51,9 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
         let meter = UsageMeter::start(self.work_dir.path());
         let start = Instant::now();
         state.engine = Some(self.open_engine(&state.dir, after_kill)?);
-        let mut moved = PhaseStats::new(start);
+        let mut stats = PhaseStats::new(start);
         let bytes = bytes_read().saturating_sub(read_before);
-        moved.record_single_operation(bytes, Instant::now());
+        stats.record_single_operation(bytes, Instant::now());
         let used = meter.stop();
         self.work_dir.settle()?;
         let bytes = bytes.max(4096);
@@ -62,7 +62,7 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
             let read = self.baseline.read_once(bytes, shape)?;
             Ok(read.elapsed.as_secs_f64() * 1e3)
         });
-        self.record_phase(outcome, name, (moved, used), none_if_interrupted(baseline_ms)?);
+        self.record_phase(results, name, (stats, used), none_if_interrupted(baseline_ms)?);
         Ok(())
     }
 }

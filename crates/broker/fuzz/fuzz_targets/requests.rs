@@ -17,7 +17,7 @@ use tempfile::TempDir;
 const HEADER: usize = 256;
 const PASSWORD: &str = "iggy";
 
-struct Target {
+struct FuzzClient {
     _broker: Broker,
     _directory: TempDir,
     socket: TcpStream,
@@ -27,10 +27,10 @@ struct Target {
     token: Vec<u8>,
 }
 
-static TARGET: OnceLock<Mutex<Target>> = OnceLock::new();
+static TARGET: OnceLock<Mutex<FuzzClient>> = OnceLock::new();
 
 fuzz_target!(|input: &[u8]| {
-    let mut target = TARGET.get_or_init(|| Mutex::new(Target::start())).lock().unwrap();
+    let mut target = TARGET.get_or_init(|| Mutex::new(FuzzClient::start())).lock().unwrap();
     target.ensure_logged_in();
     let mut rest = input;
     // Limits the disk space that one input can use.
@@ -46,8 +46,8 @@ fuzz_target!(|input: &[u8]| {
     }
 });
 
-impl Target {
-    fn start() -> Target {
+impl FuzzClient {
+    fn start() -> FuzzClient {
         // The directory is not dropped when the fuzzer exits, so put it below `target`.
         let builds = concat!(env!("CARGO_MANIFEST_DIR"), "/target");
         std::fs::create_dir_all(builds).unwrap();
@@ -61,7 +61,7 @@ impl Target {
         let broker = Broker::start(config).unwrap();
         let socket = TcpStream::connect(broker.listen()).unwrap();
         socket.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
-        let mut target = Target {
+        let mut target = FuzzClient {
             _broker: broker,
             _directory: directory,
             socket,
@@ -111,11 +111,11 @@ impl Target {
         self.request_number += 1;
         let mut frames = self.frame(operation, code, body);
         let mut ping = self.frame(2, 1, &[]);
-        let mark = (1 << 50) + self.request_number;
-        ping[160..168].copy_from_slice(&mark.to_le_bytes());
+        let marker = (1 << 50) + self.request_number;
+        ping[160..168].copy_from_slice(&marker.to_le_bytes());
         frames.extend(ping);
         let mut reply = self.exchange(&frames);
-        while reply[192..200] != mark.to_le_bytes() {
+        while reply[192..200] != marker.to_le_bytes() {
             reply = self.receive();
         }
     }

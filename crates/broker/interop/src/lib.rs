@@ -46,14 +46,14 @@ impl Broker {
     /// # Panics
     /// When it cannot be started.
     pub fn start() -> Broker {
-        Broker::start_over(Transport::Tcp)
+        Broker::start_with_transport(Transport::Tcp)
     }
 
     /// Like [`Broker::start`], with or without TLS.
     ///
     /// # Panics
     /// When it cannot be started.
-    pub fn start_over(transport: Transport) -> Broker {
+    pub fn start_with_transport(transport: Transport) -> Broker {
         Broker::start_with(&program("CORELOG_BROKER"), transport, &["--shards", "2"])
     }
 

@@ -17,13 +17,13 @@ use tokio::time::timeout;
 over_tcp_and_tls!(a_client_of_a_follower_finds_the_leader, a_producer_and_a_group_survive_a_kill);
 
 /// A cluster with the topic `shop/orders`.
-struct ShopCluster {
+struct ClusterWithTopic {
     cluster: Cluster,
     directory: TempDir,
 }
 
-impl ShopCluster {
-    async fn open(transport: Transport, partitions: u32) -> ShopCluster {
+impl ClusterWithTopic {
+    async fn open(transport: Transport, partitions: u32) -> ClusterWithTopic {
         let directory = tempfile::tempdir_in(directory_for_data()).unwrap();
         let mut cluster = Cluster::new(&program("CORELOG_BROKER"), directory.path(), transport);
         cluster.form(&["--shards", "1"]).unwrap();
@@ -32,7 +32,7 @@ impl ShopCluster {
             TopicCreateOptions { partitions_count: Some(partitions), ..Default::default() };
         client.create_stream("shop").await.unwrap();
         client.create_topic(&id("shop"), "orders", &options).await.unwrap();
-        ShopCluster { cluster, directory }
+        ClusterWithTopic { cluster, directory }
     }
 
     /// A running follower, once there is a leader.
@@ -49,7 +49,7 @@ impl ShopCluster {
 }
 
 async fn a_client_of_a_follower_finds_the_leader(transport: Transport) {
-    let shop = ShopCluster::open(transport, 1).await;
+    let shop = ClusterWithTopic::open(transport, 1).await;
     let client = shop.follower().root_client().await;
     let leader = shop.cluster.endpoint(shop.cluster.await_ready().unwrap()).address;
     assert_eq!(client.get_connection_info().await.server_address, leader);
@@ -77,7 +77,7 @@ async fn a_client_of_a_follower_finds_the_leader(transport: Transport) {
 /// Delivery is at least once, so messages may repeat, but none may be missing.
 async fn a_producer_and_a_group_survive_a_kill(transport: Transport) {
     const MESSAGE_COUNT: usize = 200;
-    let mut shop = ShopCluster::open(transport, 2).await;
+    let mut shop = ClusterWithTopic::open(transport, 2).await;
     let (sending, receiving) =
         (shop.follower().root_client().await, shop.follower().root_client().await);
     let producer = sending.producer("shop", "orders").unwrap();
@@ -126,8 +126,8 @@ async fn a_producer_and_a_group_survive_a_kill(transport: Transport) {
 
 #[tokio::test]
 async fn the_command_line_client_works_through_a_follower_and_after_a_kill() {
-    let mut shop = ShopCluster::open(Transport::Tcp, 1).await;
-    let iggy = |shop: &ShopCluster, args: &str| {
+    let mut shop = ClusterWithTopic::open(Transport::Tcp, 1).await;
+    let iggy = |shop: &ClusterWithTopic, args: &str| {
         let home = shop.directory.path();
         let mut command = Command::new(program("CORELOG_IGGY_CLI"));
         command.env_clear().env("HOME", home);
@@ -151,10 +151,10 @@ async fn the_command_line_client_works_through_a_follower_and_after_a_kill() {
 
 #[tokio::test]
 async fn the_python_client_works_through_a_follower_and_after_a_kill() {
-    let mut shop = ShopCluster::open(Transport::Tcp, 1).await;
+    let mut shop = ClusterWithTopic::open(Transport::Tcp, 1).await;
     // The scenario sends its first argument, and asserts that the partition then holds the other
     // arguments followed by the first.
-    let send_and_poll = |shop: &ShopCluster, payloads: &[&str]| {
+    let send_and_poll = |shop: &ClusterWithTopic, payloads: &[&str]| {
         let mut command = Command::new(program("CORELOG_PYTHON"));
         command.args(["-I", concat!(env!("CARGO_MANIFEST_DIR"), "/python/scenarios.py")]);
         command.env("BROKER_ADDRESS", shop.follower().address).env("BROKER_PASSWORD", PASSWORD);

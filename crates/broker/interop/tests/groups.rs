@@ -44,7 +44,7 @@ async fn partitions_are_rebalanced_when_one_of_three_members_leaves() {
 /// Each message is delivered exactly once across the members, although one member leaves midway.
 async fn nothing_is_lost_or_seen_twice_when_a_member_leaves(transport: Transport) {
     const MESSAGES_PER_PARTITION: u64 = 20;
-    let broker = Broker::start_over(transport);
+    let broker = Broker::start_with_transport(transport);
     let a = create_group(&broker, 3).await;
     let (b, c) = (broker.client().await, broker.client().await);
     for client in [&a, &b, &c] {

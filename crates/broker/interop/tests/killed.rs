@@ -23,7 +23,7 @@ struct Progress {
     stored: AtomicU64,
 }
 
-fn text(partition: u32, number: u64) -> String {
+fn payload_text(partition: u32, number: u64) -> String {
     format!("{partition}/{number}")
 }
 
@@ -33,7 +33,8 @@ async fn produce(client: IggyClient, partition: u32, recorded: Arc<Progress>) {
     for round in 0_u64.. {
         let from = recorded.sent.load(Ordering::Relaxed);
         let end = from + 1 + (round * 7 + u64::from(partition)) % 50;
-        let texts: Vec<String> = (from..end).map(|number| text(partition, number)).collect();
+        let texts: Vec<String> =
+            (from..end).map(|number| payload_text(partition, number)).collect();
         let texts: Vec<&str> = texts.iter().map(String::as_str).collect();
         let mut batch = corelog_interop::messages(&texts);
         recorded.sent.store(end, Ordering::Relaxed);
@@ -73,12 +74,12 @@ async fn poll(client: &IggyClient, partition: u32, from: u64) -> Result<PolledMe
 fn check(polled: &PolledMessages, partition: u32, from: u64) {
     for (offset, message) in (from..).zip(&polled.messages) {
         assert_eq!(message.header.offset, offset, "partition {partition}");
-        assert_eq!(message.payload, text(partition, offset), "at {offset} of {partition}");
+        assert_eq!(message.payload, payload_text(partition, offset), "at {offset} of {partition}");
     }
 }
 
 /// Checks a partition's messages and stored offset against the progress that its clients recorded.
-async fn compare(client: &IggyClient, partition: u32, recorded: &Progress) {
+async fn check_against_progress(client: &IggyClient, partition: u32, recorded: &Progress) {
     let mut found = 0;
     loop {
         let polled = poll(client, partition, found).await.unwrap();
@@ -155,7 +156,7 @@ async fn acknowledged_messages_and_offsets_survive_kills() {
         }
         let client = broker.client().await;
         for (partition, recorded) in (0..).zip(&all) {
-            compare(&client, partition, recorded).await;
+            check_against_progress(&client, partition, recorded).await;
         }
         before = sum(|recorded| &recorded.acknowledged);
     }

@@ -10,7 +10,7 @@ over_tcp_and_tls!(
 );
 
 async fn users_and_permissions_survive_a_kill(transport: Transport) {
-    let mut broker = Broker::start_over(transport);
+    let mut broker = Broker::start_with_transport(transport);
     broker.run_python("users_before_a_kill", &[]);
     broker.kill_and_restart();
     broker.run_python("users_after_a_kill", &[]);
@@ -18,7 +18,7 @@ async fn users_and_permissions_survive_a_kill(transport: Transport) {
 
 /// The Python client can log in with a token, but has no methods to manage tokens.
 async fn only_an_existing_token_logs_in(transport: Transport) {
-    let broker = Broker::start_over(transport);
+    let broker = Broker::start_with_transport(transport);
     let root = broker.client().await;
     let create = |name| root.create_personal_access_token(name, IggyExpiry::NeverExpire);
     let (kept, deleted) = (create("kept").await.unwrap(), create("deleted").await.unwrap());
@@ -27,10 +27,10 @@ async fn only_an_existing_token_logs_in(transport: Transport) {
 }
 
 async fn messages_can_be_sent_and_consumed_in_a_group(transport: Transport) {
-    Broker::start_over(transport).run_python("messages_and_a_group", &[]);
+    Broker::start_with_transport(transport).run_python("messages_and_a_group", &[]);
 }
 
 #[test]
 fn the_python_client_rejects_an_untrusted_certificate() {
-    Broker::start_over(Transport::Tls).run_python("an_untrusted_certificate", &[]);
+    Broker::start_with_transport(Transport::Tls).run_python("an_untrusted_certificate", &[]);
 }

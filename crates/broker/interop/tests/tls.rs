@@ -8,7 +8,7 @@ use iggy::prelude::*;
 over_tcp_and_tls!(a_large_batch_comes_back_unchanged);
 
 async fn a_large_batch_comes_back_unchanged(transport: Transport) {
-    let broker = Broker::start_over(transport);
+    let broker = Broker::start_with_transport(transport);
     let client = broker.client().await;
     let (stream, topic) = (id("shop"), id("orders"));
     client.create_stream("shop").await.unwrap();
@@ -38,7 +38,7 @@ async fn a_large_batch_comes_back_unchanged(transport: Transport) {
 
 #[tokio::test]
 async fn only_a_client_that_trusts_the_certificate_can_connect() {
-    let broker = Broker::start_over(Transport::Tls);
+    let broker = Broker::start_with_transport(Transport::Tls);
     let trusting = broker.endpoint();
     let directory = tempfile::tempdir().unwrap();
     let other_ca = Some(Certificate::generate(directory.path()).ca);

@@ -36,7 +36,7 @@ async fn retry<T: Debug>(request: impl AsyncFn() -> Result<T, IggyError>) -> T {
 }
 
 /// A client that generates load, and the record of its acknowledged requests.
-struct Load {
+struct LoadGenerator {
     client: IggyClient,
     rounds: u64,
     /// The message numbers by offset, as last read.
@@ -45,13 +45,13 @@ struct Load {
     start: Cell<u64>,
 }
 
-impl Load {
+impl LoadGenerator {
     /// Generates load until `audits` is closed, and runs an audit for each request on that channel.
     #[tokio::main(flavor = "current_thread")]
     async fn run(endpoint: Endpoint, audits: mpsc::Receiver<mpsc::Sender<u64>>) {
         let client = endpoint.root_client().await;
         let mut load =
-            Load { client, rounds: 0, last_read: RefCell::default(), start: Cell::new(0) };
+            LoadGenerator { client, rounds: 0, last_read: RefCell::default(), start: Cell::new(0) };
         load.client.create_stream("s").await.unwrap();
         load.create("lasting", "none").await;
         load.create("held", "2s").await;
@@ -192,11 +192,11 @@ impl MixedCluster {
         leader
     }
 
-    fn restart(&mut self, node: usize, release: &'static str, away: Duration) {
+    fn restart(&mut self, node: usize, release: &'static str, downtime: Duration) {
         self.cluster.nodes[node].signal(Signal::TERM);
         self.cluster.nodes[node].await_stopped().unwrap();
         self.cluster.await_ready().unwrap();
-        std::thread::sleep(away);
+        std::thread::sleep(downtime);
         select_release(&self.link, release);
         self.releases[node] = release;
         self.cluster.nodes[node].spawn(&OPTIONS);
@@ -249,7 +249,7 @@ fn a_cluster_is_upgraded_one_node_at_a_time() {
     let mut cluster = Cluster::new(link.to_str().unwrap(), &directory, Transport::Tcp);
     cluster.form(&OPTIONS).unwrap();
     let (endpoint, (audits, requests)) = (cluster.endpoint(0), mpsc::channel());
-    let load = std::thread::spawn(|| Load::run(endpoint, requests));
+    let load = std::thread::spawn(|| LoadGenerator::run(endpoint, requests));
     let is_level_one = !cluster.command(0, &["status"]).unwrap().contains("Level 2");
     let mut mixed = MixedCluster { cluster, link, releases: [OLD; 3], is_level_one, audits };
     mixed.audit();

@@ -29,7 +29,7 @@ async fn update(root: &IggyClient, user: &str, name: Option<&str>, status: Optio
 }
 
 async fn a_user_can_be_created_updated_and_deleted(transport: Transport) {
-    let mut broker = Broker::start_over(transport);
+    let mut broker = Broker::start_with_transport(transport);
     let root = broker.client().await;
     let made = root.create_user("ada", "first", UserStatus::Active, None).await.unwrap();
     assert_eq!(error_code(root.create_user("ada", "other", UserStatus::Active, None).await), 46);
@@ -76,7 +76,7 @@ async fn poll(client: &IggyClient, topic: &str) -> Result<Vec<String>, u32> {
 }
 
 async fn permissions_apply_at_once(transport: Transport) {
-    let mut broker = Broker::start_over(transport);
+    let mut broker = Broker::start_with_transport(transport);
     let root = broker.client().await;
     let stream = root.create_stream("shop").await.unwrap().id as usize;
     let options = TopicCreateOptions { partitions_count: Some(1), ..TopicCreateOptions::default() };
@@ -112,7 +112,7 @@ async fn permissions_apply_at_once(transport: Transport) {
 }
 
 async fn tokens_survive_a_kill_and_work_until_deleted(transport: Transport) {
-    let mut broker = Broker::start_over(transport);
+    let mut broker = Broker::start_with_transport(transport);
     let root = broker.client().await;
     let global = GlobalPermissions { read_streams: true, ..Default::default() };
     let reads = Some(Permissions { global, streams: None });

@@ -111,7 +111,7 @@ impl Drop for ControlServer {
 
 impl ControlContext {
     /// Computes a reply on another thread. `None` means that the broker is stopping.
-    fn reply_later(
+    fn spawn_reply(
         self: &Arc<Self>,
         peer: &UnixStream,
         reply: impl FnOnce(&ControlContext) -> Option<String> + Send + 'static,
@@ -142,7 +142,7 @@ impl ControlContext {
             Ok(ControlCommand::Scrub) => {
                 let reply =
                     |context: &ControlContext| context.scrubber.scrub_now().map(scrub::encode);
-                return self.reply_later(&peer, reply).unwrap_or_else(|error| refuse(&peer, error));
+                return self.spawn_reply(&peer, reply).unwrap_or_else(|error| refuse(&peer, error));
             }
             Ok(ControlCommand::Losses(request)) => {
                 let reply = move |context: &ControlContext| {
@@ -150,7 +150,7 @@ impl ControlContext {
                     let reply = execute(&context.client, cluster.as_ref(), data, &request);
                     Some(serde_json::to_string(&reply).ok()? + "\n")
                 };
-                return self.reply_later(&peer, reply).unwrap_or_else(|error| refuse(&peer, error));
+                return self.spawn_reply(&peer, reply).unwrap_or_else(|error| refuse(&peer, error));
             }
             Err(error) => return refuse(&peer, error),
         };

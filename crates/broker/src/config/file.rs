@@ -13,7 +13,7 @@ use super::options::{self, OPTIONS};
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// A value in the file.
-pub(super) struct Entry {
+pub(super) struct FileEntry {
     /// The option's index in the option table.
     pub(super) option: usize,
     pub(super) line: usize,
@@ -24,7 +24,7 @@ pub(super) struct Entry {
 ///
 /// # Errors
 /// The file is unreadable, is not valid TOML, or has an unknown key or a value of the wrong type.
-pub(super) fn read(path: &Path) -> Result<Vec<Entry>, ConfigError> {
+pub(super) fn read(path: &Path) -> Result<Vec<FileEntry>, ConfigError> {
     let failed = |line, why| ConfigError::File { path: path.to_owned(), line, why };
     let mut bytes = Vec::new();
     let file =
@@ -47,7 +47,7 @@ fn line_at(text: &[u8], at: usize) -> usize {
     text.iter().take(at).filter(|byte| **byte == b'\n').count() + 1
 }
 
-fn parse(text: &str) -> Result<Vec<Entry>, (usize, String)> {
+fn parse(text: &str) -> Result<Vec<FileEntry>, (usize, String)> {
     let line_at = |at| line_at(text.as_bytes(), at);
     let table = DeTable::parse(text).map_err(|error| {
         let at = error.span().map_or(0, |span| span.start);
@@ -56,7 +56,7 @@ fn parse(text: &str) -> Result<Vec<Entry>, (usize, String)> {
     let mut pairs: Vec<_> = table.get_ref().iter().collect();
     // Sort by position, so that the first mistake in the file is reported.
     pairs.sort_unstable_by_key(|(key, _)| key.span().start);
-    let mut entries: Vec<Entry> = Vec::new();
+    let mut entries: Vec<FileEntry> = Vec::new();
     for (key, value) in pairs {
         let (line, key, value) = (line_at(key.span().start), key.get_ref(), value.get_ref());
         let option = options::find(&canonical_key(key))
@@ -67,12 +67,12 @@ fn parse(text: &str) -> Result<Vec<Entry>, (usize, String)> {
         let text = match (value, OPTIONS[option].value_name) {
             (DeValue::Boolean(flag), "BOOL") => Ok(flag.to_string()),
             (DeValue::Array(items), "LIST") => {
-                let items = items.iter().map(|item| scalar(item.get_ref()));
+                let items = items.iter().map(|item| scalar_to_text(item.get_ref()));
                 items.collect::<Result<Vec<_>, _>>().map(|items| items.join(","))
             }
-            _ => scalar(value),
+            _ => scalar_to_text(value),
         };
-        entries.push(Entry {
+        entries.push(FileEntry {
             option,
             line,
             text: text.map_err(|why| (line, format!("{key}: {why}")))?,
@@ -82,7 +82,7 @@ fn parse(text: &str) -> Result<Vec<Entry>, (usize, String)> {
 }
 
 /// A string or a whole number, as it would be written in a flag.
-fn scalar(value: &DeValue<'_>) -> Result<String, String> {
+fn scalar_to_text(value: &DeValue<'_>) -> Result<String, String> {
     let wrong = || format!("expected a string or an integer, found {}", value.type_str());
     match value {
         DeValue::String(text) => Ok(text.to_string()),

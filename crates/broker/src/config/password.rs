@@ -42,8 +42,8 @@ pub(super) fn resolve(
 fn read(path: &Path) -> io::Result<RootPassword> {
     let malformed =
         || io::Error::other("expected a regular file with only the password, on one line");
-    let about = fs::metadata(path)?;
-    if !about.is_file() || about.len() > FILE_BYTES_MAX {
+    let metadata = fs::metadata(path)?;
+    if !metadata.is_file() || metadata.len() > FILE_BYTES_MAX {
         return Err(malformed());
     }
     let text = io::read_to_string(File::open(path)?.take(FILE_BYTES_MAX))?;

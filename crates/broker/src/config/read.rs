@@ -35,7 +35,7 @@ pub fn read(
         set(&mut settings, &OPTIONS[index], text, variable("HOME"))
     };
     if let Some(path) = named.transpose()? {
-        for file::Entry { option, line, text } in file::read(&path)? {
+        for file::FileEntry { option, line, text } in file::read(&path)? {
             set(option, OptionSource::File { line }, text.as_ref()).map_err(|why| {
                 ConfigError::File {
                     path: path.clone(),

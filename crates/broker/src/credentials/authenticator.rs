@@ -28,7 +28,7 @@ const CACHE_CLEAR_INTERVAL: Duration = Duration::from_secs(60);
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(25);
 
 /// The memory for hashes is released after this long without a job.
-const IDLE_AFTER: Duration = Duration::from_millis(500);
+const RELEASE_MEMORY_AFTER: Duration = Duration::from_millis(500);
 
 type Job = Box<dyn FnOnce(&mut HashWorker) + Send>;
 
@@ -83,15 +83,13 @@ impl Authenticator {
         let (queue, jobs) = sync_channel(waiting_max);
         let rate_limiter = Arc::new(Mutex::new(LoginRateLimiter::new(failed_logins)));
         let key = hmac::Key::new(hmac::HMAC_SHA256, &random_bytes::<32>()?);
-        let checker = HashWorker {
+        let worker = HashWorker {
             hasher,
             rate_limiter: Arc::clone(&rate_limiter),
             key,
             verified: HashSet::new(),
         };
-        thread::Builder::new()
-            .name("broker-logins".to_owned())
-            .spawn(move || checker.run(&jobs))?;
+        thread::Builder::new().name("broker-logins".to_owned()).spawn(move || worker.run(&jobs))?;
         Ok(Authenticator { queue, rate_limiter })
     }
 
@@ -109,27 +107,27 @@ impl Authenticator {
     ) -> Result<bool, ThrottleReason> {
         check_rate_limit(&self.rate_limiter, from)?;
         let (stored, password) = (stored.map(str::to_owned), password.to_vec());
-        self.submit(move |checker| checker.check(from, stored.as_deref(), &password)).await?
+        self.submit(move |worker| worker.check(from, stored.as_deref(), &password)).await?
     }
 
     /// The hash to store for a new password.
     pub(crate) async fn hash(&self, password: &[u8]) -> Result<io::Result<String>, ThrottleReason> {
         let password = password.to_vec();
-        self.submit(move |checker| checker.hasher.hash(&password)).await
+        self.submit(move |worker| worker.hasher.hash(&password)).await
     }
 
     async fn submit<T: Send + 'static>(
         &self,
         job: impl FnOnce(&mut HashWorker) -> T + Send + 'static,
     ) -> Result<T, ThrottleReason> {
-        let ((answer, answered), began) = (oneshot::channel(), Instant::now());
-        let job = move |checker: &mut HashWorker| {
-            if !answer.is_closed() && began.elapsed() < QUEUE_TIMEOUT {
-                let _ = answer.send(job(checker));
+        let ((sender, receiver), began) = (oneshot::channel(), Instant::now());
+        let job = move |worker: &mut HashWorker| {
+            if !sender.is_closed() && began.elapsed() < QUEUE_TIMEOUT {
+                let _ = sender.send(job(worker));
             }
         };
         self.queue.try_send(Box::new(job)).map_err(|_| ThrottleReason::Busy)?;
-        answered.await.map_err(|_| ThrottleReason::Busy)
+        receiver.await.map_err(|_| ThrottleReason::Busy)
     }
 }
 
@@ -137,7 +135,7 @@ impl HashWorker {
     fn run(mut self, jobs: &Receiver<Job>) {
         let mut cleared = Instant::now();
         loop {
-            let job = jobs.recv_timeout(IDLE_AFTER).or_else(|_| {
+            let job = jobs.recv_timeout(RELEASE_MEMORY_AFTER).or_else(|_| {
                 self.hasher.release();
                 jobs.recv_timeout(CACHE_CLEAR_INTERVAL.saturating_sub(cleared.elapsed()))
             });
@@ -163,12 +161,12 @@ impl HashWorker {
         check_rate_limit(&self.rate_limiter, from)?;
         let both = [stored.unwrap_or_default().as_bytes(), b"\n", password].concat();
         let tag = hmac::sign(&self.key, &both).as_ref().to_vec();
-        let is_right = self.verified.contains(&tag) || self.hasher.verify(stored, password);
-        match is_right {
+        let is_correct = self.verified.contains(&tag) || self.hasher.verify(stored, password);
+        match is_correct {
             true => drop(self.verified.insert(tag)),
             false => lock(&self.rate_limiter).record_failure(from, Instant::now()),
         }
-        Ok(is_right)
+        Ok(is_correct)
     }
 }
 
@@ -191,49 +189,51 @@ mod tests {
 
     /// Returns an authenticator, and the hash of "secret".
     fn start_authenticator() -> (Authenticator, String) {
-        let gate = Authenticator::start(Hasher::default(), 8, WAITING_MAX).unwrap();
-        let hash = block_on(gate.hash(b"secret")).unwrap().unwrap();
-        (gate, hash)
+        let authenticator = Authenticator::start(Hasher::default(), 8, WAITING_MAX).unwrap();
+        let hash = block_on(authenticator.hash(b"secret")).unwrap().unwrap();
+        (authenticator, hash)
     }
 
-    fn hash_count(gate: &Authenticator) -> usize {
-        block_on(gate.submit(|checker| checker.hasher.hash_count)).unwrap()
+    fn hash_count(authenticator: &Authenticator) -> usize {
+        block_on(authenticator.submit(|worker| worker.hasher.hash_count)).unwrap()
     }
 
     #[test]
     fn a_correct_password_is_hashed_once_and_a_wrong_one_every_time() {
-        let (gate, hash) = start_authenticator();
-        let other = block_on(gate.hash(b"other")).unwrap().unwrap();
-        let admits =
-            |hash, password: &[u8]| block_on(gate.verify(LOCAL_ADDRESS, hash, password)).unwrap();
+        let (authenticator, hash) = start_authenticator();
+        let other = block_on(authenticator.hash(b"other")).unwrap().unwrap();
+        let admits = |hash, password: &[u8]| {
+            block_on(authenticator.verify(LOCAL_ADDRESS, hash, password)).unwrap()
+        };
         assert!((0..100).all(|_| admits(Some(&hash), b"secret")));
-        assert_eq!(hash_count(&gate), 3);
+        assert_eq!(hash_count(&authenticator), 3);
         for wrong in [&b""[..], b"secre", b"secreT", b"secrets", b"secrets"] {
             assert!(!admits(Some(&hash), wrong), "{wrong:?}");
         }
         assert!(!admits(Some(&other), b"secret") && !admits(None, b"secret"));
-        assert_eq!(hash_count(&gate), 10);
+        assert_eq!(hash_count(&authenticator), 10);
     }
 
     #[test]
     fn a_login_flood_is_bounded_by_the_queue_and_the_rate_limit() {
-        let (gate, hash) = start_authenticator();
+        let (authenticator, hash) = start_authenticator();
         let (resume, paused) = std::sync::mpsc::channel::<()>();
-        let mut pause = Box::pin(gate.submit(move |_| paused.recv()));
+        let mut pause = Box::pin(authenticator.submit(move |_| paused.recv()));
         assert!(block_on(poll_once(&mut pause)).is_none());
-        let guess = |_| Box::pin(gate.verify(LOCAL_ADDRESS, Some(&hash), b"wrong"));
+        let guess = |_| Box::pin(authenticator.verify(LOCAL_ADDRESS, Some(&hash), b"wrong"));
         let mut all: Vec<_> = (0..4 * WAITING_MAX).map(guess).collect();
         all.retain_mut(|attempt| block_on(poll_once(attempt)) != Some(Err(ThrottleReason::Busy)));
         assert!((WAITING_MAX - 1..=WAITING_MAX).contains(&all.len()), "{} wait", all.len());
         drop(resume);
-        let checked = all.into_iter().map(block_on).filter(|answer| *answer == Ok(false)).count();
-        assert_eq!((checked, hash_count(&gate)), (8, 9));
+        let checked = all.into_iter().map(block_on).filter(|result| *result == Ok(false)).count();
+        assert_eq!((checked, hash_count(&authenticator)), (8, 9));
     }
 
     #[test]
     fn only_the_address_with_failed_logins_is_throttled() {
-        let (gate, hash) = start_authenticator();
-        let admits = |from, password: &[u8]| block_on(gate.verify(from, Some(&hash), password));
+        let (authenticator, hash) = start_authenticator();
+        let admits =
+            |from, password: &[u8]| block_on(authenticator.verify(from, Some(&hash), password));
         for _ in 0..8 {
             assert_eq!(admits(LOCAL_ADDRESS, b"guess"), Ok(false));
             assert_eq!(

@@ -23,7 +23,7 @@ use crate::shared::SharedState;
 const INTERVAL: Duration = Duration::from_secs(1);
 const BACKOFF_MAX: Duration = Duration::from_secs(16);
 /// The limit on concurrent reopens, each of which needs a few descriptors.
-const REOPENINGS_MAX: usize = 32;
+const CONCURRENT_REOPENS_MAX: usize = 32;
 /// A consumer that keeps blocking a topic's retention is logged again after this long.
 const REMIND_AFTER: Duration = Duration::from_secs(600);
 
@@ -40,7 +40,7 @@ struct SupervisorState {
     backoff: HashMap<PartitionId, (Instant, Duration)>,
     /// The reopens in flight. They are polled without blocking, so that a hung one does not delay
     /// the others.
-    reopenings: HashMap<PartitionId, ReopenFuture>,
+    reopens_in_flight: HashMap<PartitionId, ReopenFuture>,
     logged_blockers: HashMap<(u32, u32, ConsumerKey), Instant>,
     /// The partitions whose lost journal was logged.
     read_only: HashSet<PartitionId>,
@@ -53,7 +53,9 @@ impl Supervisor {
             let mut state = SupervisorState::default();
             while stopped.recv_timeout(state.interval()) == Err(RecvTimeoutError::Timeout) {
                 // The engine logs the outcome of each reopening.
-                state.reopenings.retain(|_, reopening| block_on(poll_once(reopening)).is_none());
+                state
+                    .reopens_in_flight
+                    .retain(|_, reopening| block_on(poll_once(reopening)).is_none());
                 if let Ok(stats) = client.stats_blocking() {
                     state.log_lost_journals(&shared, &stats);
                     state.reopen(&client, &stats);
@@ -69,7 +71,7 @@ impl Supervisor {
 
 impl SupervisorState {
     fn interval(&self) -> Duration {
-        if self.reopenings.is_empty() { INTERVAL } else { INTERVAL / 10 }
+        if self.reopens_in_flight.is_empty() { INTERVAL } else { INTERVAL / 10 }
     }
 
     fn log_lost_journals(&mut self, shared: &SharedState, stats: &EngineStats) {
@@ -94,10 +96,10 @@ impl SupervisorState {
             let failed = shard.failed.iter().filter(|failure| is_transient(&failure.reason));
             for id in poisoned.map(|(id, _)| *id).chain(failed.map(|failure| failure.partition)) {
                 let (due, delay) = self.backoff.entry(id).or_insert((now, INTERVAL / 2));
-                if *due <= now && self.reopenings.len() < REOPENINGS_MAX {
+                if *due <= now && self.reopens_in_flight.len() < CONCURRENT_REOPENS_MAX {
                     *delay = (*delay * 2).min(BACKOFF_MAX);
                     *due = now + *delay;
-                    self.reopenings
+                    self.reopens_in_flight
                         .entry(id)
                         .or_insert_with(|| Box::pin(client.reopen_partition(id)));
                 }

@@ -134,10 +134,10 @@ impl BudgetPermit {
     /// waiting, because that memory is already allocated.
     pub(crate) fn settle(&mut self, bytes: usize) {
         self.clear_provisional();
-        let promised = std::mem::replace(&mut self.bytes, bytes);
-        match bytes.checked_sub(promised) {
+        let reserved = std::mem::replace(&mut self.bytes, bytes);
+        match bytes.checked_sub(reserved) {
             Some(more) => self.budget.charge(more),
-            None => self.budget.release(promised - bytes),
+            None => self.budget.release(reserved - bytes),
         }
     }
 

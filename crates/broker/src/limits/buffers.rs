@@ -22,10 +22,10 @@ const SPARES_MAX: usize = 64;
 pub(super) struct BufferPool {
     pub(super) budget: Rc<Budget>,
     /// The spare buffers, with the most recently used one last.
-    spares: RefCell<VecDeque<Spare>>,
+    spares: RefCell<VecDeque<SpareBuffer>>,
 }
 
-struct Spare {
+struct SpareBuffer {
     buffer: BytesMut,
     /// True if it has not been used since the last call of [`BufferPool::free_idle`].
     is_idle: bool,
@@ -79,12 +79,12 @@ impl BufferPool {
         BytesMut::zeroed(size)
     }
 
-    fn give_back(&self, buffer: BytesMut) {
+    fn recycle(&self, buffer: BytesMut) {
         let mut spares = self.spares.borrow_mut();
         if spares.len() == SPARES_MAX {
             spares.pop_front();
         }
-        spares.push_back(Spare { buffer, is_idle: false });
+        spares.push_back(SpareBuffer { buffer, is_idle: false });
     }
 }
 
@@ -108,7 +108,7 @@ impl Drop for BodyMemory<'_> {
     fn drop(&mut self) {
         // A body that is still referenced, for example by a queued append, is freed by its last owner.
         if let Some(Ok(buffer)) = self.reusable.take().map(Bytes::try_into_mut) {
-            self.buffers.give_back(buffer);
+            self.buffers.recycle(buffer);
         }
     }
 }

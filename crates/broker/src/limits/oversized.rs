@@ -21,7 +21,7 @@ pub(crate) struct OversizedBudget {
     bytes: usize,
     free: Arc<Semaphore>,
     /// The longest batch that a poll's reply memory covers; `None` if any batch fits anyway.
-    ordinary_bytes: Option<usize>,
+    ordinary_batch_max: Option<usize>,
     /// Cloned by each waiting request, so that its reference count is the number of waiters plus
     /// one.
     waiters: Arc<()>,
@@ -80,11 +80,11 @@ impl AsRef<[u8]> for ReservedView {
 }
 
 impl OversizedBudget {
-    pub(crate) fn new(bytes: usize, ordinary_bytes: Option<usize>) -> OversizedBudget {
+    pub(crate) fn new(bytes: usize, ordinary_batch_max: Option<usize>) -> OversizedBudget {
         OversizedBudget {
             bytes,
             free: Arc::new(Semaphore::new(bytes)),
-            ordinary_bytes,
+            ordinary_batch_max,
             waiters: Arc::default(),
             transfers: Arc::default(),
         }
@@ -98,7 +98,7 @@ impl OversizedBudget {
     /// The longest batch that a poll with `claim` may load.
     pub(crate) fn batch_max(&self, claim: &PollClaim) -> usize {
         let held = claim.permit.as_ref().map_or(0, OwnedSemaphorePermit::num_permits);
-        match self.ordinary_bytes {
+        match self.ordinary_batch_max {
             Some(ordinary) if held < self.bytes => {
                 ordinary.max(held / OversizedBudget::poll_cost(1))
             }
@@ -107,8 +107,8 @@ impl OversizedBudget {
     }
 
     /// True if a poll's reply memory does not cover a batch of `len` bytes.
-    fn exceeds_a_poll(&self, len: usize) -> bool {
-        self.ordinary_bytes.is_some_and(|ordinary| len > ordinary)
+    fn is_oversized(&self, len: usize) -> bool {
+        self.ordinary_batch_max.is_some_and(|ordinary| len > ordinary)
     }
 
     /// Reserves memory to receive a frame. Cancel-safe.
@@ -120,7 +120,7 @@ impl OversizedBudget {
     /// Makes `claim` cover a poll of a batch of `longest` bytes, or defers it.
     pub(crate) fn reserve_for_poll(&self, claim: &mut PollClaim, longest: usize) {
         let held = std::mem::take(claim).permit;
-        if self.exceeds_a_poll(longest) {
+        if self.is_oversized(longest) {
             let bytes = self.permits(OversizedBudget::poll_cost(longest));
             let held = held.and_then(|mut permit| permit.split(bytes as usize));
             claim.permit =
@@ -130,7 +130,7 @@ impl OversizedBudget {
     }
 
     /// Waits for the share of a deferred poll. Cancel-safe.
-    pub(crate) async fn grant(&self, claim: &mut PollClaim, stats: &BudgetStats) {
+    pub(crate) async fn acquire_deferred(&self, claim: &mut PollClaim, stats: &BudgetStats) {
         if let Some(bytes) = claim.deferred_bytes {
             *claim =
                 PollClaim { permit: Some(self.acquire(bytes, stats).await), deferred_bytes: None };
@@ -140,7 +140,7 @@ impl OversizedBudget {
     /// Releases a poll's reservation, except for what an oversized reply occupies until it is sent.
     pub(crate) fn settle(&self, claim: PollClaim, views: &mut [Bytes]) {
         let len = views.iter().map(Bytes::len).sum();
-        if self.exceeds_a_poll(len)
+        if self.is_oversized(len)
             && let Some((mut permit, last)) = claim.permit.zip(views.last_mut())
         {
             let permit = permit.split(len).unwrap_or(permit);
@@ -206,7 +206,7 @@ mod tests {
         budget.settle(claim(&budget, 100), &mut long);
         assert_eq!(budget.free.available_permits(), 110);
         let mut deferred = claim(&budget, 90);
-        let mut next = Box::pin(budget.grant(&mut deferred, &stats));
+        let mut next = Box::pin(budget.acquire_deferred(&mut deferred, &stats));
         assert!(block_on(poll_once(&mut next)).is_none() && budget.is_exhausted());
         drop(long);
         block_on(next);

@@ -8,17 +8,17 @@ use super::{ClientsMay, MIB, OversizedBudget};
 use crate::Config;
 
 /// The estimated memory of the program, its threads, the catalog and one password hash.
-const PROCESS_BYTES: usize = 32 * MIB;
+const PROCESS_OVERHEAD_BYTES: usize = 32 * MIB;
 /// The estimated memory of a shard's stack, queues and tables.
-const SHARD_BYTES: usize = 2 * MIB;
+const SHARD_OVERHEAD_BYTES: usize = 2 * MIB;
 /// The default frame and reply memory grow to this much per shard.
 const SHARD_FRAME_BYTES: usize = 64 * MIB;
 const SHARD_REPLY_BYTES: usize = 128 * MIB;
 /// The default size of a poll shrinks, down to the minimum, until a shard can run this many at once.
-const SHARD_POLLS: usize = 4;
+const CONCURRENT_POLLS_PER_SHARD: usize = 4;
 const POLL_BYTES_MIN: usize = 2 * MIB;
 /// See [`corelog::EngineBuilder::journal_bytes`].
-const JOURNAL_BYTES: usize = 256 * MIB;
+const DEFAULT_JOURNAL_BYTES_MAX: usize = 256 * MIB;
 
 /// The division of memory that is decided before the engine opens.
 pub(crate) struct MemoryPlan {
@@ -53,7 +53,8 @@ pub(crate) struct MemoryShortage {
 impl MemoryPlan {
     pub(crate) fn new(config: &Config, machine: &Resources, tier: Option<&Tier>) -> MemoryPlan {
         let limit = machine.memory_bytes.min(config.memory_limit.unwrap_or(usize::MAX));
-        let reserved = PROCESS_BYTES + OversizedBudget::poll_cost(config.clients.frame_bytes);
+        let reserved =
+            PROCESS_OVERHEAD_BYTES + OversizedBudget::poll_cost(config.clients.frame_bytes);
         let rest = limit.saturating_sub(reserved).max(limit / 4);
         let trim_above = rest.min(limit / 2);
         let for_engine = |rest: usize| (rest + rest / 3).min(limit - limit / 4);
@@ -96,21 +97,21 @@ impl MemoryPlan {
         let (mut poll_bytes, replies) = (engine.poll_bytes, limits.reply_memory / shards);
         let wanted = match is_default("engine_poll_bytes", poll_bytes, Limits::default().poll_bytes)
         {
-            true => (replies / SHARD_POLLS).max(POLL_BYTES_MIN).min(poll_bytes),
+            true => (replies / CONCURRENT_POLLS_PER_SHARD).max(POLL_BYTES_MIN).min(poll_bytes),
             false => poll_bytes,
         };
         set("engine_poll_bytes", &mut poll_bytes, wanted.min(replies));
 
         let buffers = engine.registered_bytes.max(engine.write_bytes + engine.cache_bytes);
         let journal = match config.journal || config.journal_on_demand != Some(false) {
-            true => {
-                config.journal_bytes.unwrap_or(JOURNAL_BYTES.min(self.engine_bytes / 8 / shards))
-            }
+            true => config
+                .journal_bytes
+                .unwrap_or(DEFAULT_JOURNAL_BYTES_MAX.min(self.engine_bytes / 8 / shards)),
             false => 0,
         };
         let one_batch = OversizedBudget::poll_cost(limits.frame_bytes);
         let uses = [
-            ("the process and its shards", PROCESS_BYTES + shards * SHARD_BYTES),
+            ("the process and its shards", PROCESS_OVERHEAD_BYTES + shards * SHARD_OVERHEAD_BYTES),
             ("engine buffers", shards * buffers),
             ("journal_bytes", shards * journal),
             ("tier", tier.map_or(0, |tier| shards * tier.shard_memory(self.engine_bytes, shards))),

@@ -74,7 +74,7 @@ impl ConnectionTimers {
         let unauthenticated_time = now.saturating_duration_since(self.unauthenticated_since);
         let is_late =
             unauthenticated_time > limits.login_timeout && snapshot.phase != Phase::Serving;
-        let ended = match snapshot.phase {
+        let close_reason = match snapshot.phase {
             Phase::Handshaking => {
                 (phase_time > HANDSHAKE_TIMEOUT || is_late).then_some(CloseReason::Handshake)
             }
@@ -88,7 +88,7 @@ impl ConnectionTimers {
             Phase::Closing => (phase_time > LINGER_TIMEOUT).then_some(CloseReason::Stopping),
             Phase::Serving => None,
         };
-        ended.or(is_late.then_some(CloseReason::NoLogin))
+        close_reason.or(is_late.then_some(CloseReason::NoLogin))
     }
 }
 
@@ -148,11 +148,11 @@ mod tests {
     }
 
     #[test]
-    fn a_handshake_is_not_charged_for_its_wait_in_the_queue() {
+    fn time_in_the_queue_does_not_count_towards_the_handshake_timeout() {
         let (now, handshaking) = (Instant::now(), snapshot(Phase::Handshaking));
         let mut timers = ConnectionTimers::new(handshaking, now);
-        let mut check = |seen, secs| {
-            timers.check(seen, now + Duration::from_secs(secs), &limits(), NO_PRESSURE)
+        let mut check = |observed, secs| {
+            timers.check(observed, now + Duration::from_secs(secs), &limits(), NO_PRESSURE)
         };
         assert_eq!(check(handshaking, 6), None);
         assert_eq!(check(ActivitySnapshot { is_queued: true, ..handshaking }, 26), None);
@@ -161,15 +161,16 @@ mod tests {
     }
 
     #[test]
-    fn a_login_timeout_during_the_handshake_names_the_handshake_and_excludes_the_queue() {
+    fn a_login_timeout_during_the_handshake_is_reported_as_a_handshake_timeout() {
         let (now, accepted) = (
             Instant::now(),
             ActivitySnapshot { is_unauthenticated: true, ..snapshot(Phase::Idle) },
         );
-        let may = ClientsMay { login_timeout: Duration::from_secs(3), ..limits() };
+        let client_limits = ClientsMay { login_timeout: Duration::from_secs(3), ..limits() };
         let mut timers = ConnectionTimers::new(accepted, now);
-        let mut check =
-            |seen, secs| timers.check(seen, now + Duration::from_secs(secs), &may, NO_PRESSURE);
+        let mut check = |observed, secs| {
+            timers.check(observed, now + Duration::from_secs(secs), &client_limits, NO_PRESSURE)
+        };
         let handshaking =
             ActivitySnapshot { phase: Phase::Handshaking, phase_changes: 1, ..accepted };
         assert_eq!(check(handshaking, 1), None);
@@ -193,7 +194,7 @@ mod tests {
     fn a_stalled_connection_is_closed_sooner_under_memory_pressure() {
         let now = Instant::now();
         let late = now + Duration::from_secs(3);
-        for (phase, pressure, ended) in [
+        for (phase, pressure, close_reason) in [
             (
                 Phase::Receiving,
                 MemoryPressure { frames_exhausted: true, ..NO_PRESSURE },
@@ -210,7 +211,7 @@ mod tests {
             let mut timers = ConnectionTimers::new(snapshot(phase), now);
             assert_eq!(
                 timers.check(snapshot(phase), late, &limits(), pressure),
-                ended,
+                close_reason,
                 "{phase:?}"
             );
             let mut timers = ConnectionTimers::new(snapshot(phase), now);
@@ -222,7 +223,7 @@ mod tests {
     #[test]
     fn requests_do_not_extend_the_login_timeout() {
         let now = Instant::now();
-        let may = ClientsMay { login_timeout: Duration::from_secs(5), ..limits() };
+        let client_limits = ClientsMay { login_timeout: Duration::from_secs(5), ..limits() };
         let unauthenticated = |phase_changes| ActivitySnapshot {
             phase_changes,
             is_unauthenticated: true,
@@ -230,13 +231,13 @@ mod tests {
         };
         let mut timers = ConnectionTimers::new(unauthenticated(0), now);
         let at = |secs| now + Duration::from_secs(secs);
-        assert_eq!(timers.check(unauthenticated(1), at(5), &may, NO_PRESSURE), None);
+        assert_eq!(timers.check(unauthenticated(1), at(5), &client_limits, NO_PRESSURE), None);
         let known = ActivitySnapshot { phase_changes: 2, ..snapshot(Phase::Idle) };
-        assert_eq!(timers.check(known, at(6), &may, NO_PRESSURE), None);
+        assert_eq!(timers.check(known, at(6), &client_limits, NO_PRESSURE), None);
         // After a logout, the login timeout starts again.
-        assert_eq!(timers.check(unauthenticated(3), at(10), &may, NO_PRESSURE), None);
+        assert_eq!(timers.check(unauthenticated(3), at(10), &client_limits, NO_PRESSURE), None);
         assert_eq!(
-            timers.check(unauthenticated(4), at(12), &may, NO_PRESSURE),
+            timers.check(unauthenticated(4), at(12), &client_limits, NO_PRESSURE),
             Some(CloseReason::NoLogin)
         );
     }

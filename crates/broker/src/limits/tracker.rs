@@ -47,14 +47,11 @@ impl ConnectionTracker {
     pub(crate) fn enforce_timeouts(
         &self,
         limits: &ClientsMay,
-        short_of_frames: bool,
-        short_of_replies: bool,
+        frames_exhausted: bool,
+        replies_exhausted: bool,
     ) {
         let now = Instant::now();
-        let pressure = MemoryPressure {
-            frames_exhausted: short_of_frames,
-            replies_exhausted: short_of_replies,
-        };
+        let pressure = MemoryPressure { frames_exhausted, replies_exhausted };
         for (activity, timers) in self.connections.borrow_mut().values_mut() {
             if let Some(why) = timers.check(activity.snapshot(), now, limits, pressure) {
                 activity.close(why);

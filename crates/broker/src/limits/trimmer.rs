@@ -13,9 +13,9 @@ use crate::process::resident_bytes;
 
 /// The assumed maximum growth rate of resident memory. It determines how soon the next check is
 /// due.
-const BYTES_PER_MS: usize = 2 * MIB;
+const GROWTH_BYTES_PER_MS_MAX: usize = 2 * MIB;
 /// The growth after which another trim is worthwhile.
-const STEP_BYTES: usize = 8 * MIB;
+const TRIM_STEP_BYTES: usize = 8 * MIB;
 
 /// A thread that ends when this is dropped.
 pub(crate) struct HeapTrimmer {
@@ -31,11 +31,11 @@ impl HeapTrimmer {
             while stopped.recv_timeout(pause) == Err(RecvTimeoutError::Timeout) {
                 let resident = resident_bytes();
                 lowest = resident.min(lowest);
-                if resident > threshold.max(lowest + STEP_BYTES) {
+                if resident > threshold.max(lowest + TRIM_STEP_BYTES) {
                     trim_heap();
                     lowest = resident_bytes();
                 }
-                let due_ms = threshold.saturating_sub(resident) / BYTES_PER_MS;
+                let due_ms = threshold.saturating_sub(resident) / GROWTH_BYTES_PER_MS_MAX;
                 pause = Duration::from_millis(due_ms.clamp(50, 1000) as u64);
             }
         })?;

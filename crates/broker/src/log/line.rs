@@ -18,33 +18,45 @@ pub(super) fn format_line(event: &Event<'_>, format: LogFormat, now: SystemTime)
     event.record(&mut fields);
     let mut line = String::with_capacity(160);
     let written = match format {
-        LogFormat::Text => text(&mut line, event.metadata(), &fields, now),
+        LogFormat::Text => write_text(&mut line, event.metadata(), &fields, now),
         LogFormat::Json => write_json(&mut line, event.metadata(), &fields, now),
     };
     written.expect("a string takes everything");
     line
 }
 
-fn text(
+fn write_text(
     out: &mut String,
-    of: &Metadata<'_>,
+    metadata: &Metadata<'_>,
     fields: &FormattedFields,
     now: SystemTime,
 ) -> fmt::Result {
     let time = humantime::format_rfc3339_micros(now);
-    write!(out, "{time} {:>5} {} {}: {}", of.level(), of.target(), of.name(), fields.message)?;
+    write!(
+        out,
+        "{time} {:>5} {} {}: {}",
+        metadata.level(),
+        metadata.target(),
+        metadata.name(),
+        fields.message
+    )?;
     writeln!(out, "{}", fields.others)
 }
 
 fn write_json(
     out: &mut String,
-    of: &Metadata<'_>,
+    metadata: &Metadata<'_>,
     fields: &FormattedFields,
     now: SystemTime,
 ) -> fmt::Result {
     let time = humantime::format_rfc3339_micros(now);
-    write!(out, r#"{{"time":"{time}","level":"{}","target":"{}""#, of.level(), of.target())?;
-    write!(out, r#","event":"{}","message":"{}""#, of.name(), fields.message)?;
+    write!(
+        out,
+        r#"{{"time":"{time}","level":"{}","target":"{}""#,
+        metadata.level(),
+        metadata.target()
+    )?;
+    write!(out, r#","event":"{}","message":"{}""#, metadata.name(), fields.message)?;
     writeln!(out, "{}}}", fields.others)
 }
 
@@ -57,7 +69,7 @@ struct FormattedFields {
 
 impl FormattedFields {
     /// Appends a non-numeric value, escaped and quoted as necessary.
-    fn text(&mut self, field: &Field, value: &dyn fmt::Display) {
+    fn push_text(&mut self, field: &Field, value: &dyn fmt::Display) {
         let mut escaped =
             EscapingWriter { format: self.format, out: String::new(), left: VALUE_MAX };
         // An error only means that the value was truncated.
@@ -90,11 +102,11 @@ impl FormattedFields {
 
 impl Visit for FormattedFields {
     fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
-        self.text(field, &format_args!("{value:?}"));
+        self.push_text(field, &format_args!("{value:?}"));
     }
 
     fn record_str(&mut self, field: &Field, value: &str) {
-        self.text(field, &value);
+        self.push_text(field, &value);
     }
 
     fn record_u64(&mut self, field: &Field, value: u64) {

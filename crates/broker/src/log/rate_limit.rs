@@ -52,8 +52,9 @@ mod tests {
 
     #[test]
     fn events_over_the_rate_limit_are_suppressed_and_counted() {
-        let pace = RateLimiter::default();
-        let logged = |second| (0..100).filter_map(|_| pace.allow_in(second)).collect::<Vec<u64>>();
+        let limiter = RateLimiter::default();
+        let logged =
+            |second| (0..100).filter_map(|_| limiter.allow_in(second)).collect::<Vec<u64>>();
         assert_eq!(logged(0), [0; 20]);
         let next = logged(1);
         assert_eq!((next.len(), next[0], next[1]), (20, 80, 0));

@@ -109,8 +109,8 @@ mod tests {
 
     #[test]
     fn a_blocked_output_drops_lines_instead_of_blocking_the_logger() {
-        let ((go, may), (lines, read)) = (channel(), channel());
-        let writer = LogWriter::start(BlockedOutput { go: may, lines }).unwrap();
+        let ((go, go_receiver), (lines, read)) = (channel(), channel());
+        let writer = LogWriter::start(BlockedOutput { go: go_receiver, lines }).unwrap();
         for number in 0..10 * QUEUE_CAPACITY {
             writer.enqueue(format!("{number}\n"));
         }
@@ -125,8 +125,8 @@ mod tests {
 
     #[test]
     fn a_flush_waits_for_earlier_lines() {
-        let ((go, may), (lines, read)) = (channel(), channel());
-        let writer = LogWriter::start(BlockedOutput { go: may, lines }).unwrap();
+        let ((go, go_receiver), (lines, read)) = (channel(), channel());
+        let writer = LogWriter::start(BlockedOutput { go: go_receiver, lines }).unwrap();
         writer.enqueue("last words\n".to_owned());
         drop(go);
         writer.flush();

@@ -67,7 +67,9 @@ pub(crate) fn execute(
         Ok(match request {
             Request::List { reads_all, timeout } => {
                 let losses = survey_losses(client, *reads_all, *timeout)?;
-                Reply::Listed(losses.iter().map(|it| row(client, it, is_member(data))).collect())
+                Reply::Listed(
+                    losses.iter().map(|it| loss_row(client, it, is_member(data))).collect(),
+                )
             }
             Request::Accept(id) => {
                 accept(client, cluster, data, &[(id.clone(), None)], None)?.remove(0)
@@ -121,7 +123,7 @@ fn accept(
     Ok(replies.collect())
 }
 
-fn row(client: &Client, loss: &Loss, is_member: bool) -> LossRow {
+fn loss_row(client: &Client, loss: &Loss, is_member: bool) -> LossRow {
     let Loss { id, cause, tried, .. } = loss;
     let (kind, text) = match loss.state {
         LossState::Lost => (LossStatus::Lost, describe(client, loss, is_member)),

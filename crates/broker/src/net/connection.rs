@@ -171,14 +171,14 @@ pub(crate) async fn run(
         match request {
             Ok(request) => {
                 counters.record_request(request.operation, request.code);
-                let (answer, _taken) =
+                let (response, _reply_permit) =
                     handle_with_reply_memory(server, &mut session, &request, body).await;
-                refused.check(&server.shared, &request, &answer)?;
+                refused.check(&server.shared, &request, &response)?;
                 activity.set_unauthenticated(session.user().is_none());
                 drop((permit, reserved));
                 activity.start_replying();
-                let bytes = len + answer.views_len();
-                socket.send(encode_response(server, &request, &session, answer)).await?;
+                let bytes = len + response.views_len();
+                socket.send(encode_response(server, &request, &session, response)).await?;
                 if let Some(target) = migration_target(server, &mut session, bytes) {
                     target.send(MigratingConnection { socket: socket.detach()?, session });
                     return Ok(ConnectionExit::Migrated);
@@ -244,22 +244,22 @@ async fn handle_with_reply_memory(
             .poll_claim
             .hold_during(pin!(server.reply_memory.acquire_provisional(server.poll_bytes)), sleep)
             .await;
-        let answer = serve::handle_request(server, session, request, body.clone()).await;
+        let response = serve::handle_request(server, session, request, body.clone()).await;
         if session.poll_claim.is_deferred() {
             drop(permit);
             server
                 .shared
                 .oversized
-                .grant(&mut session.poll_claim, &server.counters().reply_budget)
+                .acquire_deferred(&mut session.poll_claim, &server.counters().reply_budget)
                 .await;
             continue;
         }
         // Release the claim, because a retried poll may have been refused before it used its share.
         session.poll_claim = PollClaim::default();
-        let is_busy = answer.has_status(Status::NOT_ACCEPTED) && server.shared.is_serving();
+        let is_busy = response.has_status(Status::NOT_ACCEPTED) && server.shared.is_serving();
         if !(is_busy && server.shared.is_tiered) || server.shared.is_stopping() {
-            permit.settle(answer.views_len());
-            return (answer, Some(permit));
+            permit.settle(response.views_len());
+            return (response, Some(permit));
         }
         // Release the reply memory for other polls while this one waits for the object store.
         drop(permit);
@@ -293,9 +293,10 @@ fn encode_response(
                 counters.record_error(code);
             }
             counters.sent_bytes.add((HEADER_LEN + body.len()) as u64);
-            let op = session.login.as_ref().map_or(0, |login| login.session);
+            let session_number = session.login.as_ref().map_or(0, |login| login.session);
             let operation = request.operation.reply_code();
-            let header = encode_reply_header(request, operation, op, status, body.len());
+            let header =
+                encode_reply_header(request, operation, session_number, status, body.len());
             let mut head = Vec::with_capacity(HEADER_LEN + body.head.len());
             head.extend_from_slice(&header);
             head.extend_from_slice(&body.head);

@@ -85,11 +85,11 @@ pub(crate) fn spawn_timeout_task(server: &Rc<ShardServer>) {
         let interval = ConnectionTracker::check_interval(&shared.client_limits);
         loop {
             shard.sleep(interval).await;
-            let both = shared.oversized.is_exhausted();
+            let is_oversized_exhausted = shared.oversized.is_exhausted();
             connections.enforce_timeouts(
                 &shared.client_limits,
-                both || frame_memory.is_exhausted(),
-                both || reply_memory.is_exhausted(),
+                is_oversized_exhausted || frame_memory.is_exhausted(),
+                is_oversized_exhausted || reply_memory.is_exhausted(),
             );
             frame_memory.free_idle();
         }
@@ -191,12 +191,15 @@ fn spawn_connection(
 ) {
     let (task_server, peer) = (Rc::clone(server), session.peer);
     server.shard.spawn(async move {
-        let ended = async {
+        let closed_by_broker = async {
             Err(ConnectionError::ClosedByBroker(tracked.activity().close_requested().await))
         };
-        let how =
-            or(ended, connection::run(&task_server, tracked.activity(), socket, session)).await;
-        record_exit(&task_server, peer, how);
+        let exit = or(
+            closed_by_broker,
+            connection::run(&task_server, tracked.activity(), socket, session),
+        )
+        .await;
+        record_exit(&task_server, peer, exit);
     });
 }
 
@@ -204,10 +207,10 @@ fn spawn_connection(
 fn record_exit(
     server: &ShardServer,
     peer: SocketAddr,
-    how: Result<ConnectionExit, ConnectionError>,
+    exit: Result<ConnectionExit, ConnectionError>,
 ) {
     let (counters, events) = (server.counters(), &server.shared.events);
-    match &how {
+    match &exit {
         Ok(ConnectionExit::Migrated) => {}
         Ok(ConnectionExit::Closed) => counters.closed(Ok(())),
         Err(ConnectionError::ClosedByBroker(why)) => counters.closed(Err(Some(*why))),
@@ -215,7 +218,7 @@ fn record_exit(
         Err(ConnectionError::TooMany(_)) => counters.refused.add(1),
         Err(_) => counters.closed(Err(None)),
     }
-    match how {
+    match exit {
         Err(error @ ConnectionError::TooMany(_)) => events.connection_refused(peer, &error),
         Err(error) if !error.is_shutdown() => events.connection_ended(peer, &error),
         _ => {}

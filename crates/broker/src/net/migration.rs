@@ -181,11 +181,11 @@ mod tests {
         count: u32,
         bytes: usize,
     ) -> usize {
-        let ask = |_| {
+        let make_request = |_| {
             affinity.record_request(partition);
             [affinity.record_response(bytes), affinity.record_response(512)]
         };
-        (0..count).flat_map(ask).flatten().count()
+        (0..count).flat_map(make_request).flatten().count()
     }
 
     #[test]
@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn fewer_connections_migrate_the_longer_their_requests_are() {
+    fn connections_with_longer_requests_take_more_migration_slots() {
         let all = Arc::default();
         for (bytes, expected) in [(SLOT_BYTES, 4), (105_000, 2), (MIGRATABLE_BYTES_MAX, 1)] {
             let mut affinities: Vec<Affinity> = (0..9).map(|_| after_streak(bytes)).collect();

@@ -78,10 +78,10 @@ impl SocketPoller {
     /// # Errors
     /// No file descriptor is available.
     pub(crate) fn start(shard: &ShardContext) -> io::Result<Rc<SocketPoller>> {
-        let sockets = SocketPoller::new()?;
-        let (context, watched) = (shard.clone(), Rc::clone(&sockets));
-        shard.spawn(async move { watched.run(&context).await });
-        Ok(sockets)
+        let poller = SocketPoller::new()?;
+        let (context, task_poller) = (shard.clone(), Rc::clone(&poller));
+        shard.spawn(async move { task_poller.run(&context).await });
+        Ok(poller)
     }
 
     /// Registers the non-blocking `socket`. Closing the socket removes it from the set.
@@ -97,10 +97,10 @@ impl SocketPoller {
             has_hung_up: Cell::new(false),
         });
         let token = self.table.borrow_mut().insert(Rc::clone(&readiness));
-        let watched = PollerRegistration { poller: Rc::clone(self), token, readiness };
+        let registration = PollerRegistration { poller: Rc::clone(self), token, readiness };
         let events = EventFlags::IN | EventFlags::OUT | EventFlags::RDHUP | EventFlags::ET;
         epoll::add(&self.epoll, socket, epoll::EventData::new_u64(token as u64), events)?;
-        Ok(watched)
+        Ok(registration)
     }
 
     async fn run(&self, shard: &ShardContext) {

@@ -87,7 +87,7 @@ impl Socket {
         permits: &Rc<Budget>,
     ) -> io::Result<bool> {
         let (tcp, tls) = (&self.tcp, self.tls.insert(Box::new(TlsStream::new(config)?)));
-        let (mut has_begun, mut has_answered) = (false, false);
+        let (mut has_begun, mut has_responded) = (false, false);
         while tls.is_handshaking() {
             if tcp.receive_into(tls.buffer(1)).await? == 0 {
                 let closed = || io::Error::other("the client closed the connection");
@@ -97,7 +97,7 @@ impl Socket {
             // Only the server's first flight needs a signature. The later steps are cheap, and must
             // not queue for the signatures of other handshakes.
             tcp.activity.set_queued(true);
-            let permit = if has_answered { None } else { Some(permits.acquire(1).await) };
+            let permit = if has_responded { None } else { Some(permits.acquire(1).await) };
             tcp.activity.set_queued(false);
             let mut advanced = Ok(true);
             while tls.is_handshaking() && matches!(advanced, Ok(true)) {
@@ -105,7 +105,7 @@ impl Socket {
             }
             yield_now().await;
             drop(permit);
-            has_answered |= tls.has_output();
+            has_responded |= tls.has_output();
             // After a failure this sends the alert.
             let flushed = flush(tcp, tls).await;
             advanced.and(flushed)?;
@@ -385,7 +385,7 @@ mod tests {
     }
 
     #[test]
-    fn a_body_is_copied_only_as_far_as_it_arrived_with_its_header() {
+    fn only_body_bytes_that_arrived_with_the_header_are_copied() {
         assert_eq!(copied_bytes(1300, &[HEADER_LEN + 1300]), 0, "small, as it comes from clients");
         assert_eq!(
             copied_bytes(10_000, &[HEADER_LEN, 10_000]),

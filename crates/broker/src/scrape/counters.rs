@@ -87,7 +87,7 @@ impl ShardCounters {
         if operation != Operation::NonReplicated {
             return self.operations.0[usize::from(operation as u8)].add(1);
         }
-        let index = Query::ALL.iter().position(|(question, _)| *question as u32 == code);
+        let index = Query::ALL.iter().position(|(query, _)| *query as u32 == code);
         self.queries[index.unwrap_or(Query::ALL.len())].add(1);
     }
 
@@ -98,14 +98,14 @@ impl ShardCounters {
         }
     }
 
-    pub(crate) fn record_login(&self, how: LoginResult) {
-        self.logins[how as usize].add(1);
+    pub(crate) fn record_login(&self, result: LoginResult) {
+        self.logins[result as usize].add(1);
     }
 
     /// Counts a closed connection: `Ok` if the client closed it, `Err(Some(_))` if the broker did,
     /// and `Err(None)` after an error.
-    pub(crate) fn closed(&self, how: Result<(), Option<CloseReason>>) {
-        let index = match how {
+    pub(crate) fn closed(&self, outcome: Result<(), Option<CloseReason>>) {
+        let index = match outcome {
             Ok(()) => 0,
             Err(None) => 1,
             Err(why) => {
@@ -132,7 +132,7 @@ mod tests {
         counters.record_request(Operation::NonReplicated, 100);
         counters.record_request(Operation::NonReplicated, 4711);
         assert_eq!(counters.operations.0[160].get(), 1);
-        let poll = Query::ALL.iter().position(|(question, _)| *question as u32 == 100);
+        let poll = Query::ALL.iter().position(|(query, _)| *query as u32 == 100);
         assert_eq!(counters.queries[poll.unwrap()].get(), 1);
         assert_eq!(counters.queries[Query::ALL.len()].get(), 1);
         counters.record_error(1009);

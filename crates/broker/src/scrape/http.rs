@@ -38,10 +38,10 @@ const STATS_TIMEOUT: Duration = Duration::from_secs(2);
 /// Serves metrics until it is dropped.
 pub(crate) struct MetricsServer {
     address: SocketAddr,
-    inner: Arc<Inner>,
+    inner: Arc<MetricsServerState>,
 }
 
-struct Inner {
+struct MetricsServerState {
     listener: TcpListener,
     io_timeout: Duration,
     started_at: Instant,
@@ -60,7 +60,7 @@ struct RunningBroker {
 }
 
 /// The status, the content type and the body.
-type Response = (&'static str, &'static str, String);
+type HttpResponse = (&'static str, &'static str, String);
 
 impl MetricsServer {
     /// Serves on `listener`. It reports a broker that is starting until
@@ -74,7 +74,7 @@ impl MetricsServer {
 
     fn start_with(listener: TcpListener, io_timeout: Duration) -> io::Result<MetricsServer> {
         let address = listener.local_addr()?;
-        let inner = Arc::new(Inner {
+        let inner = Arc::new(MetricsServerState {
             listener,
             io_timeout,
             started_at: Instant::now(),
@@ -82,10 +82,10 @@ impl MetricsServer {
             started: OnceLock::new(),
             is_stopped: AtomicBool::new(false),
         });
-        let exporter = MetricsServer { address, inner };
-        let inner = Arc::clone(&exporter.inner);
+        let server = MetricsServer { address, inner };
+        let inner = Arc::clone(&server.inner);
         spawn(move || serve(&inner))?;
-        Ok(exporter)
+        Ok(server)
     }
 
     /// A listener for the progress of recovery, which `/ready` reports.
@@ -126,7 +126,7 @@ fn spawn(work: impl FnOnce() + Send + 'static) -> io::Result<JoinHandle<()>> {
     thread::Builder::new().name("broker-metrics".to_owned()).spawn(work)
 }
 
-fn serve(inner: &Arc<Inner>) {
+fn serve(inner: &Arc<MetricsServerState>) {
     let mut threads: Vec<JoinHandle<()>> = Vec::new();
     loop {
         match inner.listener.accept() {
@@ -146,7 +146,7 @@ fn serve(inner: &Arc<Inner>) {
     }
 }
 
-fn handle_connection(mut socket: &TcpStream, inner: &Inner) -> io::Result<()> {
+fn handle_connection(mut socket: &TcpStream, inner: &MetricsServerState) -> io::Result<()> {
     let end = Instant::now() + inner.io_timeout;
     let (status, kind, body) = match read_path(socket, end)? {
         Ok(path) => inner.respond(&path),
@@ -213,8 +213,8 @@ fn time_left(end: Instant) -> io::Result<Duration> {
     if left.is_zero() { Err(io::ErrorKind::TimedOut.into()) } else { Ok(left) }
 }
 
-impl Inner {
-    fn respond(&self, path: &str) -> Response {
+impl MetricsServerState {
+    fn respond(&self, path: &str) -> HttpResponse {
         if let Some(scope) = path.strip_prefix("/options/") {
             return match options::describe(scope) {
                 Some(json) => (OK, "application/json", json),
@@ -240,8 +240,8 @@ impl Inner {
                 }
             }
             ("/ready", Some(broker)) => match broker.ready() {
-                Ok(()) => (OK, TEXT, format!("ready\n{}", broker.role())),
-                Err(why) => (UNAVAILABLE, TEXT, format!("{why}\n{}", broker.role())),
+                Ok(()) => (OK, TEXT, format!("ready\n{}", broker.role_lines())),
+                Err(why) => (UNAVAILABLE, TEXT, format!("{why}\n{}", broker.role_lines())),
             },
             _ => {
                 let hint = "try /metrics, /health, /serving, /ready, /leader or /options/topic\n";
@@ -274,7 +274,7 @@ impl RunningBroker {
     }
 
     /// The lines that a node of a cluster adds to its readiness.
-    fn role(&self) -> String {
+    fn role_lines(&self) -> String {
         let status = self.shared.cluster.as_ref().map(|cluster| cluster.status());
         status.map_or_else(String::new, |it| format!("role: {}\nlag: {}\n", it.role, it.lag))
     }
@@ -307,8 +307,8 @@ fn block_on_with_timeout<T>(time: Duration, future: impl Future<Output = T>) -> 
     let (end, mut future) = (Instant::now() + time, pin!(future));
     let waker = Waker::from(Arc::new(Unpark(thread::current())));
     loop {
-        if let Poll::Ready(answer) = future.as_mut().poll(&mut Context::from_waker(&waker)) {
-            return Some(answer);
+        if let Poll::Ready(output) = future.as_mut().poll(&mut Context::from_waker(&waker)) {
+            return Some(output);
         }
         thread::park_timeout(time_left(end).ok()?);
     }
@@ -323,9 +323,9 @@ mod tests {
     #[test]
     fn idle_connections_do_not_delay_a_probe() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let exporter = MetricsServer::start_with(listener, Duration::from_secs(3600)).unwrap();
-        let _idle = [(); 6].map(|()| TcpStream::connect(exporter.address()).unwrap());
-        assert_eq!(Http(exporter.address()).get("/health").0, 200);
+        let server = MetricsServer::start_with(listener, Duration::from_secs(3600)).unwrap();
+        let _idle = [(); 6].map(|()| TcpStream::connect(server.address()).unwrap());
+        assert_eq!(Http(server.address()).get("/health").0, 200);
     }
 
     #[test]

@@ -80,7 +80,7 @@ struct TopicState {
     stream_name: Arc<str>,
     name: Arc<str>,
     partitions: u64,
-    size: Size,
+    size: TopicSize,
     by_size: Rank,
     /// The topic's traffic while it had its own series.
     traffic: Traffic,
@@ -88,7 +88,7 @@ struct TopicState {
 }
 
 #[derive(Clone, Copy, Default)]
-struct Size {
+struct TopicSize {
     log_bytes: u64,
     disk_bytes: u64,
     unmeasured: u64,
@@ -152,7 +152,7 @@ impl TopicMetrics {
             let ids = (key.stream, key.topic);
             let first = all.partition_point(|(id, _)| (id.stream, id.topic) < ids);
             let own = all[first..].iter().take_while(|(id, _)| (id.stream, id.topic) == ids);
-            let mut size = Size { unmeasured: topic.partitions, ..Size::default() };
+            let mut size = TopicSize { unmeasured: topic.partitions, ..TopicSize::default() };
             for (_, partition) in own {
                 size.log_bytes += partition.bytes;
                 size.disk_bytes += partition.disk_bytes;
@@ -192,7 +192,7 @@ impl TopicMetrics {
     }
 
     fn put_series(&self, families: &MetricFamilies, has_sizes: bool) {
-        let put_size = |labels: &[(&'static str, &str)], size: Size| {
+        let put_size = |labels: &[(&'static str, &str)], size: TopicSize| {
             families.put(UNMEASURED, labels, size.unmeasured);
             if has_sizes {
                 families.put(LOG_BYTES, labels, size.log_bytes);
@@ -209,7 +209,7 @@ impl TopicMetrics {
             let labels = [stream, topic, ("stream_name", names[0]), ("topic_name", names[1])];
             families.put(INFO, &labels, 1);
         };
-        let (mut other, mut without_size, mut without_traffic) = (Size::default(), 0, 0);
+        let (mut other, mut without_size, mut without_traffic) = (TopicSize::default(), 0, 0);
         for (key, topic) in &self.topics {
             let ids = [key.stream, key.topic].map(|id| id.to_string());
             let labels = [("stream", &*ids[0]), ("topic", &*ids[1])];

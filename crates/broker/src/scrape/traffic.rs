@@ -76,7 +76,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_late_request_of_a_deleted_topic_does_not_disturb_its_successor() {
+    fn a_late_request_of_a_deleted_topic_is_not_counted_for_its_successor() {
         let [old, new] = [9, 5].map(|created_us| TopicKey { stream: 0, topic: 0, created_us });
         let recent = RecentTraffic::default();
         for key in [old, new, old, new] {

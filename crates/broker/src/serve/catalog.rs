@@ -24,13 +24,13 @@ struct UsageStats {
 
 impl UsageStats {
     fn from_partitions(all: Vec<(PartitionId, Figures)>) -> UsageStats {
-        let mut held = UsageStats::default();
+        let mut usage = UsageStats::default();
         for (id, stats) in &all {
-            held.topics.entry((id.stream, id.topic)).or_default().add(stats);
-            held.streams.entry(id.stream).or_default().add(stats);
+            usage.topics.entry((id.stream, id.topic)).or_default().add(stats);
+            usage.streams.entry(id.stream).or_default().add(stats);
         }
-        held.partitions = all.into_iter().collect();
-        held
+        usage.partitions = all.into_iter().collect();
+        usage
     }
 
     fn stream(&self, stream: u32) -> UsageTotals {
@@ -147,22 +147,22 @@ pub(super) async fn get_stream(
     let Some(info) = server.catalog.stream(command::decode_stream_id(body)?) else {
         return Ok(Response::empty());
     };
-    let held = collect_usage(server, Scope::Stream(info.id)).await?;
+    let usage = collect_usage(server, Scope::Stream(info.id)).await?;
     let topics = server.catalog.topics(info.id).unwrap_or_default();
     let mut out = Vec::new();
     // Count the topics that are actually listed, because one may have been created or deleted since
     // the stream was looked up.
     let topics_count = u32::try_from(topics.len()).expect("4,096 at most");
-    response::encode_stream(&mut out, &info, topics_count, held.stream(info.id));
-    topics.iter().for_each(|topic| put_header(&mut out, keys, topic, &held));
+    response::encode_stream(&mut out, &info, topics_count, usage.stream(info.id));
+    topics.iter().for_each(|topic| put_topic_header(&mut out, keys, topic, &usage));
     Ok(Response::success(out))
 }
 
 pub(super) async fn get_streams(server: &ShardServer) -> HandlerResult {
-    let held = collect_usage(server, Scope::All).await?;
+    let usage = collect_usage(server, Scope::All).await?;
     let mut out = Vec::new();
     for info in server.catalog.streams() {
-        response::encode_stream(&mut out, &info, info.topics, held.stream(info.id));
+        response::encode_stream(&mut out, &info, info.topics, usage.stream(info.id));
     }
     Ok(Response::success(out))
 }
@@ -174,9 +174,9 @@ pub(super) async fn get_topic(
     body: &[u8],
 ) -> HandlerResult {
     let Ok(info) = server.topic(TopicPath::decode(body)?) else { return Ok(Response::empty()) };
-    let held = collect_usage(server, Scope::Topic { stream: info.stream, topic: info.id }).await?;
+    let usage = collect_usage(server, Scope::Topic { stream: info.stream, topic: info.id }).await?;
     let mut out = Vec::new();
-    put_topic(&mut out, keys, &info, Some(&held));
+    put_topic(&mut out, keys, &info, Some(&usage));
     Ok(Response::success(out))
 }
 
@@ -187,24 +187,24 @@ pub(super) async fn get_topics(
     body: &[u8],
 ) -> HandlerResult {
     let topics = server.catalog.topics(command::decode_stream_id(body)?).unwrap_or_default();
-    let held = match topics.first() {
+    let usage = match topics.first() {
         Some(topic) => collect_usage(server, Scope::Stream(topic.stream)).await?,
         None => UsageStats::default(),
     };
     let mut out = Vec::new();
     put_u32(&mut out, u32::try_from(topics.len()).expect("4,096 at most"));
-    topics.iter().for_each(|topic| put_header(&mut out, keys, topic, &held));
+    topics.iter().for_each(|topic| put_topic_header(&mut out, keys, topic, &usage));
     Ok(Response::success(out))
 }
 
-fn put_header(out: &mut Vec<u8>, keys: OptionKeys, info: &TopicInfo, held: &UsageStats) {
-    response::encode_topic_header(out, keys, info, held.topic(info));
+fn put_topic_header(out: &mut Vec<u8>, keys: OptionKeys, info: &TopicInfo, usage: &UsageStats) {
+    response::encode_topic_header(out, keys, info, usage.topic(info));
 }
 
 /// Encodes a topic and its partitions. The statistics are `None` for a topic that was just created.
-fn put_topic(out: &mut Vec<u8>, keys: OptionKeys, info: &TopicInfo, held: Option<&UsageStats>) {
-    match held {
-        Some(held) => put_header(out, keys, info, held),
+fn put_topic(out: &mut Vec<u8>, keys: OptionKeys, info: &TopicInfo, usage: Option<&UsageStats>) {
+    match usage {
+        Some(usage) => put_topic_header(out, keys, info, usage),
         None => response::encode_topic_header(out, keys, info, UsageTotals::default()),
     }
     for (number, created_us) in (0_u32..).zip(&info.partitions) {
@@ -213,7 +213,7 @@ fn put_topic(out: &mut Vec<u8>, keys: OptionKeys, info: &TopicInfo, held: Option
             out,
             number,
             *created_us,
-            held.and_then(|held| held.partitions.get(&id)),
+            usage.and_then(|usage| usage.partitions.get(&id)),
         );
     }
 }
@@ -235,9 +235,9 @@ pub(super) fn reject_options(options: &OptionsBlock<'_>) -> Result<(), Failure> 
 /// Converts the result of a change whose response has no payload.
 pub(super) fn change_response<T>(
     server: &ShardServer,
-    created: Result<T, corelog::error::ChangeError>,
+    result: Result<T, corelog::error::ChangeError>,
 ) -> HandlerResult {
-    match created {
+    match result {
         Ok(_) => Ok(Response::change_succeeded(&[])),
         Err(error) => Err(server.change_failure(&error)),
     }

@@ -12,7 +12,7 @@ use super::access::AccessPermit;
 use super::dismissal::{self, has_heard_leader_within};
 use super::{HandlerResult, ShardServer, login};
 use crate::session::Session;
-use crate::wire::command::{Reader, TopicPath, Undecodable};
+use crate::wire::command::{MalformedBody, Reader, TopicPath};
 use crate::wire::frame::Request;
 use crate::wire::operation::{Operation, Query};
 use crate::wire::response::{self, NodeInfo, Response, encode_confirmation, put_u64};
@@ -89,7 +89,7 @@ pub(super) async fn metadata(server: &ShardServer, local: SocketAddr) -> Respons
         false => status.leader().map(|leader| leader.id).filter(|id| has_heard && *id != status.id),
     };
     let nodes: Vec<_> =
-        status.members.iter().map(|member| node(member, leader == Some(member.id))).collect();
+        status.members.iter().map(|member| node_info(member, leader == Some(member.id))).collect();
     Response::success(response::encode_cluster("corelog", &nodes))
 }
 
@@ -98,7 +98,7 @@ fn host_and_port(address: &str) -> (String, u16) {
     (host.trim_matches(['[', ']']).to_owned(), port.parse().unwrap_or(0))
 }
 
-fn node(member: &Member, is_leader: bool) -> NodeInfo {
+fn node_info(member: &Member, is_leader: bool) -> NodeInfo {
     let (host, port) = host_and_port(&member.addresses.client);
     NodeInfo {
         name: member.id.to_string(),
@@ -119,13 +119,13 @@ pub(super) fn route(server: &ShardServer, session: &Session, request: &Request) 
     // Write the session number twice. Replies carry it as their commit number, so it is also the
     // watermark.
     [number, number].into_iter().for_each(|number| put_u64(&mut out, number));
-    response::encode_node(&mut out, &node(own, true));
+    response::encode_node(&mut out, &node_info(own, true));
     Ok(Response::success(out))
 }
 
 /// ATTACH_CONSUMER_SESSION: this connection acts with the group memberships of another login of its user.
 pub(super) fn attach(server: &ShardServer, session: &mut Session, body: &[u8]) -> HandlerResult {
-    let (chosen, rest) = body.split_first_chunk().ok_or(Undecodable)?;
+    let (chosen, rest) = body.split_first_chunk().ok_or(MalformedBody)?;
     let (number, user) = (Reader::new(rest).u64()?, session.user().ok_or(NOT_ACCEPTED)?.id);
     let client = login::client_id(user, u128::from_le_bytes(*chosen));
     // After a refusal, the client requests the route again on its main connection.
@@ -170,16 +170,16 @@ impl<'a> OffsetReplicationGuard<'a> {
     pub(super) fn new(
         server: &'a ShardServer,
         partition: PartitionId,
-        who: ConsumerKey,
-        may_move: bool,
+        consumer: ConsumerKey,
+        may_change: bool,
     ) -> Self {
         OffsetReplicationGuard(
             server
                 .shared
                 .cluster
                 .as_ref()
-                .filter(|_| may_move)
-                .map(|cluster| (cluster, partition, who)),
+                .filter(|_| may_change)
+                .map(|cluster| (cluster, partition, consumer)),
         )
     }
 
@@ -190,15 +190,15 @@ impl<'a> OffsetReplicationGuard<'a> {
 
     /// Waits until the offset is durable on a majority.
     pub(super) async fn wait_replicated(mut self) -> Result<(), Status> {
-        let Some((cluster, partition, who)) = self.0.take() else { return Ok(()) };
-        cluster.offset_stored(partition, who).await.map_err(status::from_cluster_error)
+        let Some((cluster, partition, consumer)) = self.0.take() else { return Ok(()) };
+        cluster.offset_stored(partition, consumer).await.map_err(status::from_cluster_error)
     }
 }
 
 impl Drop for OffsetReplicationGuard<'_> {
     fn drop(&mut self) {
-        if let Some((cluster, partition, who)) = self.0 {
-            cluster.offset_moved(partition, who);
+        if let Some((cluster, partition, consumer)) = self.0 {
+            cluster.offset_moved(partition, consumer);
         }
     }
 }

@@ -54,8 +54,8 @@ async fn try_login(
     let authenticated = match secret {
         None => return Response::Evict(Eviction::Malformed),
         Some(Secret::Token(secret)) => authenticate_token(server, secret),
-        Some(Secret::Password { user, decode_password }) => {
-            authenticate_password(server, session, user, decode_password).await
+        Some(Secret::Password { user, password }) => {
+            authenticate_password(server, session, user, password).await
         }
     };
     let (user, token) = match authenticated {
@@ -110,12 +110,12 @@ async fn authenticate_password(
     let active =
         || server.shared.users.table().get_by_name(name).filter(|user| user.is_active).cloned();
     let hash = active().map(|user| user.password.clone());
-    let is_right =
+    let is_correct =
         server.shared.authenticator.verify(session.peer.ip(), hash.as_deref(), password).await;
-    let is_right =
-        is_right.map_err(|why| (why.message(), Response::failed(Status::NOT_ACCEPTED)))?;
+    let is_correct =
+        is_correct.map_err(|why| (why.message(), Response::failed(Status::NOT_ACCEPTED)))?;
     // The user may have changed while the login waited.
-    match active().filter(|user| is_right && Some(&user.password) == hash.as_ref()) {
+    match active().filter(|user| is_correct && Some(&user.password) == hash.as_ref()) {
         Some(user) => Ok((user, None)),
         None => {
             Err(("invalid username or password", Response::Evict(Eviction::InvalidCredentials)))

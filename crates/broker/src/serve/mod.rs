@@ -38,7 +38,7 @@ use crate::net::poller::SocketPoller;
 use crate::scrape::ShardCounters;
 use crate::session::{CachedOutcome, ChangeKey, Session};
 use crate::shared::SharedState;
-use crate::wire::command::{TopicPath, Undecodable};
+use crate::wire::command::{MalformedBody, TopicPath};
 use crate::wire::frame::{Eviction, FRAME_MAX, Request};
 use crate::wire::operation::{Command, Operation, Query, is_replicated_code};
 use crate::wire::response::Response;
@@ -119,8 +119,8 @@ impl ShardServer {
 /// A handler's response, or a failure that is converted to an error response.
 type HandlerResult = Result<Response, Failure>;
 
-impl From<Undecodable> for Failure {
-    fn from(_: Undecodable) -> Failure {
+impl From<MalformedBody> for Failure {
+    fn from(_: MalformedBody) -> Failure {
         Failure::Refused(Status::INVALID_COMMAND)
     }
 }
@@ -192,7 +192,7 @@ async fn handle_query(
     body: &Bytes,
 ) -> Response {
     let (code, cluster) = (request.code, server.shared.cluster.as_ref());
-    let Some(question) = Query::of(code).filter(|it| cluster.is_some() || !it.is_cluster_only())
+    let Some(query) = Query::of(code).filter(|it| cluster.is_some() || !it.is_cluster_only())
     else {
         let is_known = is_replicated_code(code);
         return match session.login {
@@ -201,7 +201,7 @@ async fn handle_query(
             Some(_) => Response::refused(Status::INVALID_COMMAND),
         };
     };
-    match question {
+    match query {
         Query::LegacyLogin | Query::LegacyTokenLogin => {
             return Response::Evict(Eviction::Malformed);
         }
@@ -209,11 +209,11 @@ async fn handle_query(
         _ if session.login.is_none() => return Response::refused(Status::UNAUTHENTICATED),
         _ => {}
     }
-    let permit = match access::authorize(server, session, Command::Query(question), body) {
+    let permit = match access::authorize(server, session, Command::Query(query), body) {
         Ok(permit) => permit,
         Err(refusal) => return refusal,
     };
-    let result = match question {
+    let result = match query {
         Query::PollMessages | Query::PollMessagesOnPrimary => {
             return messages::poll(server, session, permit, body)
                 .await
@@ -259,8 +259,8 @@ async fn handle_write(
         Err(refusal) => return refusal,
     };
     let write = WriteFingerprint::new(request.request, operation, body);
-    let repeats = session.login.as_ref().and_then(|login| login.recent_writes.as_ref());
-    let is_repeated = repeats.is_some_and(|repeats| repeats.contains(write));
+    let recent_writes = session.login.as_ref().and_then(|login| login.recent_writes.as_ref());
+    let is_repeated = recent_writes.is_some_and(|recent_writes| recent_writes.contains(write));
     let result = match operation {
         // The original confirmation is not cached, but clients treat an empty one as success.
         Operation::SendMessages if is_repeated => return Response::empty(),
@@ -269,9 +269,9 @@ async fn handle_write(
         Operation::StoreConsumerOffset => offsets::store(server, session, permit, body).await,
         _ => offsets::delete(server, session, permit, body).await,
     };
-    let repeats = session.login.as_mut().and_then(|login| login.recent_writes.as_mut());
-    if let (Ok(_), Some(repeats)) = (&result, repeats) {
-        repeats.insert(write);
+    let recent_writes = session.login.as_mut().and_then(|login| login.recent_writes.as_mut());
+    if let (Ok(_), Some(recent_writes)) = (&result, recent_writes) {
+        recent_writes.insert(write);
     }
     result.unwrap_or_else(Response::from)
 }
@@ -337,13 +337,13 @@ async fn handle_change(
     // Cache only final outcomes. A change that was not applied is retried under the same number,
     // and must not get its old refusal.
     let is_final = result.as_ref().err().is_none_or(Failure::is_final);
-    let answer = result.unwrap_or_else(Response::from);
+    let response = result.unwrap_or_else(Response::from);
     if let (Some(login), Response::Reply { body, .. }, true) =
-        (&mut session.login, &answer, is_final)
+        (&mut session.login, &response, is_final)
     {
         login.cache_reply(change, body.head[..].into());
     }
-    answer
+    response
 }
 
 impl ShardServer {

@@ -6,7 +6,7 @@ use super::access::AccessPermit;
 use super::cluster::OffsetReplicationGuard;
 use super::{HandlerResult, ShardServer, rules};
 use crate::session::Session;
-use crate::wire::command::{OffsetPath, StoreOffset, Undecodable};
+use crate::wire::command::{MalformedBody, OffsetPath, StoreOffset};
 use crate::wire::response::{Response, put_u32, put_u64};
 use crate::wire::status::{self, Failure, Status};
 use corelog::consumers::{ConsumerKey, ConsumerKind, GroupId, Member};
@@ -30,7 +30,7 @@ pub(super) async fn store(
     permit: AccessPermit<'_>,
     body: &[u8],
 ) -> HandlerResult {
-    let command = StoreOffset::decode(body).map_err(|Undecodable| NO_TARGET)?;
+    let command = StoreOffset::decode(body).map_err(|MalformedBody| NO_TARGET)?;
     write_offset(server, session, permit, &command.path, Some(command.offset)).await
 }
 
@@ -40,7 +40,7 @@ pub(super) async fn delete(
     permit: AccessPermit<'_>,
     body: &[u8],
 ) -> HandlerResult {
-    let path = OffsetPath::decode_delete(body).map_err(|Undecodable| NO_TARGET)?;
+    let path = OffsetPath::decode_delete(body).map_err(|MalformedBody| NO_TARGET)?;
     write_offset(server, session, permit, &path, None).await
 }
 
@@ -103,10 +103,10 @@ async fn write_offset(
 fn if_group_is_empty<T>(
     server: &ShardServer,
     session: &Session,
-    who: Member,
+    member: Member,
     submit: impl FnOnce() -> T,
 ) -> Option<T> {
-    let topic = server.resolve(who.group.stream, Some(who.group.topic))?;
+    let topic = server.resolve(member.group.stream, Some(member.group.topic))?;
     if !session
         .user()?
         .permissions
@@ -116,8 +116,8 @@ fn if_group_is_empty<T>(
     {
         return None;
     }
-    session.registration.unless_group_member(who, || {
-        server.groups.details(who.group).ok()?.members.is_empty().then(submit)
+    session.registration.unless_group_member(member, || {
+        server.groups.details(member.group).ok()?.members.is_empty().then(submit)
     })
 }
 

@@ -5,18 +5,18 @@ use corelog::streams::Catalog;
 use super::access::AccessPermit;
 use super::catalog::change_response;
 use super::{HandlerResult, ShardServer, cluster};
-use crate::wire::command::{DeleteSegments, Partitions};
+use crate::wire::command::{DeleteSegments, PartitionsChange};
 use crate::wire::response::Response;
 use crate::wire::status::{self, Failure, Status};
 
 pub(super) async fn create(server: &ShardServer, catalog: &Catalog, body: &[u8]) -> HandlerResult {
-    let Partitions { topic, count } = Partitions::decode(body)?;
+    let PartitionsChange { topic, count } = PartitionsChange::decode(body)?;
     check_count(count, 1)?;
     change_response(server, catalog.add_partitions(topic.stream, topic.topic, count).await)
 }
 
 pub(super) async fn delete(server: &ShardServer, catalog: &Catalog, body: &[u8]) -> HandlerResult {
-    let Partitions { topic, count } = Partitions::decode(body)?;
+    let PartitionsChange { topic, count } = PartitionsChange::decode(body)?;
     check_count(count, 1)?;
     change_response(server, catalog.remove_partitions(topic.stream, topic.topic, count).await)
 }

@@ -2,7 +2,7 @@
 
 use super::{HandlerResult, ShardServer};
 use crate::session::Session;
-use crate::wire::command::{Reader, Undecodable};
+use crate::wire::command::{MalformedBody, Reader};
 use crate::wire::operation::Query;
 use crate::wire::response::{self, ClientInfo, Response, ServerStats, put_u32};
 use crate::wire::status::{self, Failure, Status};
@@ -30,7 +30,7 @@ fn options(keys: OptionKeys, body: &[u8]) -> HandlerResult {
         1 => OptionScope::Topic,
         2 => OptionScope::Stream,
         3 => OptionScope::User,
-        _ => return Err(Undecodable.into()),
+        _ => return Err(MalformedBody.into()),
     };
     let options = keys.describe(scope);
     let mut out = Vec::new();

@@ -56,17 +56,16 @@ pub(super) async fn change(
 }
 
 async fn create(server: &ShardServer, session: &Session, body: &[u8]) -> HandlerResult {
-    let CreateUser { name, password, is_active, read_permissions, options } =
-        CreateUser::decode(body)?;
+    let CreateUser { name, password, is_active, permissions, options } = CreateUser::decode(body)?;
     reject_options(&options)?;
-    let read_permissions = bind_permissions(server, name, read_permissions);
+    let permissions = bind_permissions(server, name, permissions);
     let user = User {
         id: 0,
         name: name.to_owned(),
         created_us: now_us(),
         is_active,
         password: hash(server, password).await?,
-        permissions: read_permissions,
+        permissions,
         tokens: Vec::new(),
         deactivations: 0,
     };
@@ -89,7 +88,7 @@ async fn update(server: &ShardServer, session: &Session, body: &[u8]) -> Handler
         return Err(status::from_user_change_error(&UserChangeError::CannotRestrictRoot));
     }
     let edit = UserEdit::Profile { name: name.map(str::to_owned), is_active };
-    empty_response(commit(server, session, what, UserChange::UserEdit(user.id, edit)).await)
+    empty_response(commit(server, session, what, UserChange::Edit(user.id, edit)).await)
 }
 
 async fn delete(server: &ShardServer, session: &Session, body: &[u8]) -> HandlerResult {
@@ -108,16 +107,16 @@ async fn change_password(server: &ShardServer, session: &Session, body: &[u8]) -
     }
     let edit = UserEdit::Password { checked: user.password.clone(), new: hash(server, new).await? };
     empty_response(
-        commit(server, session, "password changed", UserChange::UserEdit(user.id, edit)).await,
+        commit(server, session, "password changed", UserChange::Edit(user.id, edit)).await,
     )
 }
 
 async fn update_permissions(server: &ShardServer, session: &Session, body: &[u8]) -> HandlerResult {
-    let UpdatePermissions { user, read_permissions } = UpdatePermissions::decode(body)?;
+    let UpdatePermissions { user, permissions } = UpdatePermissions::decode(body)?;
     let user = find(server, session, user)?;
-    let edit = UserEdit::Permissions(bind_permissions(server, &user.name, read_permissions));
+    let edit = UserEdit::Permissions(bind_permissions(server, &user.name, permissions));
     empty_response(
-        commit(server, session, "permissions replaced", UserChange::UserEdit(user.id, edit)).await,
+        commit(server, session, "permissions replaced", UserChange::Edit(user.id, edit)).await,
     )
 }
 
@@ -132,8 +131,8 @@ async fn create_token(server: &ShardServer, session: &Session, body: &[u8]) -> H
     let CreateToken { name, lifetime_us } = CreateToken::decode(body)?;
     let end = |us| now_us().checked_add(us).ok_or(Failure::InResultSection(Status::TOKEN_EXPIRY));
     let token = Token::generate(name, lifetime_us.map(end).transpose()?);
-    let (token, secret) = token.map_err(|error| refusal_to_failure(server, &error.into()))?;
-    let change = UserChange::UserEdit(session_user(session)?.id, UserEdit::AddToken(token));
+    let (token, secret) = token.map_err(|error| change_error_to_failure(server, &error.into()))?;
+    let change = UserChange::Edit(session_user(session)?.id, UserEdit::AddToken(token));
     commit(server, session, "token created", change).await?;
     Ok(Response::change_succeeded(&response::encode_secret(&secret)))
 }
@@ -141,13 +140,8 @@ async fn create_token(server: &ShardServer, session: &Session, body: &[u8]) -> H
 async fn delete_token(server: &ShardServer, session: &Session, body: &[u8]) -> HandlerResult {
     let edit = UserEdit::DeleteToken(Reader::new(body).name()?.to_owned());
     empty_response(
-        commit(
-            server,
-            session,
-            "token deleted",
-            UserChange::UserEdit(session_user(session)?.id, edit),
-        )
-        .await,
+        commit(server, session, "token deleted", UserChange::Edit(session_user(session)?.id, edit))
+            .await,
     )
 }
 
@@ -199,7 +193,7 @@ async fn hash(server: &ShardServer, password: &[u8]) -> Result<String, Failure> 
         .authenticator
         .hash(password)
         .await?
-        .map_err(|error| refusal_to_failure(server, &error.into()))
+        .map_err(|error| change_error_to_failure(server, &error.into()))
 }
 
 async fn commit(
@@ -210,7 +204,7 @@ async fn commit(
 ) -> Result<Arc<User>, Failure> {
     let by = &session.login.as_ref().ok_or(Failure::Refused(Status::UNAUTHORIZED))?.principal;
     let user = server.shared.users.change(by.clone(), change).await;
-    let user = user.map_err(|why| refusal_to_failure(server, &why))?;
+    let user = user.map_err(|why| change_error_to_failure(server, &why))?;
     server.shared.events.user_changed(session.peer, by.name(), &user.name, what);
     Ok(user)
 }
@@ -220,7 +214,7 @@ fn empty_response(committed: Result<Arc<User>, Failure>) -> HandlerResult {
 }
 
 /// Converts a refusal, and logs it if the operator has to act on it.
-fn refusal_to_failure(server: &ShardServer, why: &UserChangeError) -> Failure {
+fn change_error_to_failure(server: &ShardServer, why: &UserChangeError) -> Failure {
     if matches!(why, UserChangeError::Io(_) | UserChangeError::Full) {
         server.shared.events.user_change_failed(why);
     }

@@ -63,7 +63,7 @@ pub(crate) fn load(data: &Path) -> Result<UserTable, UsersFileError> {
         Ok(_) => decode(&bytes),
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             let users = vec![Cow::Owned(User::root())];
-            table(UsersFileContents { next_id: ROOT_ID + 1, users })
+            table_from_contents(UsersFileContents { next_id: ROOT_ID + 1, users })
         }
         Err(error) => Err(error.into()),
     };
@@ -81,10 +81,12 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<UserTable, UsersFileErrorKind> {
         EnvelopeError::Newer { .. } => UsersFileErrorKind::Newer(why),
     })?;
     // Discard the parser's message, because it could quote a password hash.
-    table(serde_json::from_str(json).map_err(|_| UsersFileErrorKind::Corrupt("invalid JSON"))?)
+    table_from_contents(
+        serde_json::from_str(json).map_err(|_| UsersFileErrorKind::Corrupt("invalid JSON"))?,
+    )
 }
 
-fn table(contents: UsersFileContents<'_>) -> Result<UserTable, UsersFileErrorKind> {
+fn table_from_contents(contents: UsersFileContents<'_>) -> Result<UserTable, UsersFileErrorKind> {
     let UsersFileContents { next_id, users } = contents;
     let users = users.into_iter().map(|user| (user.id, Arc::new(user.into_owned())));
     let users: BTreeMap<_, _> = users.collect();

@@ -93,7 +93,7 @@ impl UserStore {
     }
 
     /// The users as a cluster replicates them.
-    pub(crate) fn record(&self) -> Arc<dyn Record> {
+    pub(crate) fn replicated_record(&self) -> Arc<dyn Record> {
         Arc::<PublishedUsers>::clone(&self.published)
     }
 
@@ -134,7 +134,7 @@ impl PublishedUsers {
         let cluster =
             lock(&self.cluster).clone().map(|cluster| (cluster.record_version(), cluster));
         let is_root_password =
-            matches!(change, UserChange::UserEdit(ROOT_ID, UserEdit::Password { .. }));
+            matches!(change, UserChange::Edit(ROOT_ID, UserEdit::Password { .. }));
         let before = self.table.load_full();
         // Refuse the change if its author's rights changed while it was queued, or it could undo
         // the author's revocation. The client retries it, and it is checked against the new rights.

@@ -25,7 +25,7 @@ pub(crate) enum UserChange {
     /// Its id is assigned when it is applied.
     Create(User),
     Delete(u32),
-    UserEdit(u32, UserEdit),
+    Edit(u32, UserEdit),
 }
 
 pub(crate) enum UserEdit {
@@ -147,7 +147,7 @@ impl UserTable {
                 let user = users.remove(&id).ok_or(UserChangeError::NotFound)?;
                 return Ok((UserTable::new(next_id, users), user));
             }
-            UserChange::UserEdit(id, edit) => {
+            UserChange::Edit(id, edit) => {
                 self.edit(User::clone(self.get(id).ok_or(UserChangeError::NotFound)?), edit)?
             }
         };

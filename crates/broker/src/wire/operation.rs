@@ -144,7 +144,7 @@ impl Command {
     pub(crate) const fn name(self) -> &'static str {
         match self {
             Command::Operation(operation) => operation.name(),
-            Command::Query(question) => question.name(),
+            Command::Query(query) => query.name(),
         }
     }
 }

@@ -132,7 +132,7 @@ fn new_directories_are_private_and_existing_ones_keep_their_mode() {
 }
 
 #[test]
-fn a_single_node_advertises_the_configured_address_or_the_one_reached() {
+fn a_single_node_advertises_the_configured_address_or_the_one_the_client_dialled() {
     let dir = directory();
     for (words, host, port) in [
         ("", "127.0.0.1", None),

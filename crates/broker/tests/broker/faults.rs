@@ -79,16 +79,16 @@ fn invalid_requests_get_the_same_error_codes_as_from_the_reference_server() {
     let broker = TestBroker::start();
     let mut client = broker.log_in();
     create(&mut client, 1, &[]);
-    let nowhere = join([&named_id(STREAM), &named_id("nothing")]);
-    let no_stream = join([&named_id("nothing"), &named_id("nothing")]);
+    let missing_topic = join([&named_id(STREAM), &named_id("nothing")]);
+    let missing_stream = join([&named_id("nothing"), &named_id("nothing")]);
     assert_eq!(client.query(200, &named_id("nothing")).body, b"");
-    assert_eq!(client.query(300, &nowhere).body, b"");
+    assert_eq!(client.query(300, &missing_topic).body, b"");
     assert_eq!(client.query(301, &named_id("nothing")).body, [0; 4]);
-    assert_eq!(client.query(600, &join([&nowhere, &named_id("g")])).status(), 2010);
-    assert_eq!(client.query(601, &no_stream).status(), 1009);
+    assert_eq!(client.query(600, &join([&missing_topic, &named_id("g")])).status(), 2010);
+    assert_eq!(client.query(601, &missing_stream).status(), 1009);
     assert_eq!(client.query(600, &join([&topic(), &named_id("g")])).body, b"");
     assert_eq!(client.execute(130, &named_id("nothing")).result(), 1009);
-    assert_eq!(client.execute(134, &nowhere).result(), 2010);
+    assert_eq!(client.execute(134, &missing_topic).result(), 2010);
     assert_eq!(client.execute(128, &name(STREAM)).result(), 1012);
     assert_eq!(client.execute(148, &join([&topic(), &named_id("g")])).result(), 5000);
     let segments = join([&topic(), &7_u32.to_le_bytes(), &1_u32.to_le_bytes()]);
@@ -105,7 +105,7 @@ fn invalid_requests_get_the_same_error_codes_as_from_the_reference_server() {
     assert_eq!(client.execute(137, &join([&topic(), &5_u32.to_le_bytes()])).result(), 2019);
     // An invalid partition count is reported in preference to a missing stream or topic.
     for operation in [136, 137] {
-        assert_eq!(client.execute(operation, &join([&no_stream, &[0; 4]])).status(), 2015);
+        assert_eq!(client.execute(operation, &join([&missing_stream, &[0; 4]])).status(), 2015);
     }
     let many = join([&named_id("nothing"), &1001_u32.to_le_bytes(), &name("t")]);
     assert_eq!(client.execute(132, &many).status(), 2015);
@@ -113,11 +113,11 @@ fn invalid_requests_get_the_same_error_codes_as_from_the_reference_server() {
     let fixed = join([&[2, 13, 0, 0, 0], b"enforce_fsync", &[3, 1, 0, 0, 0, 1]]);
     let kind = join([&[2, 14, 0, 0, 0], b"message_expiry", &[3, 1, 0, 0, 0, 1]]);
     for (options, code) in [(&unknown, 4041), (&fixed, 4041), (&kind, 4042)] {
-        for path in [&no_stream, &nowhere, &topic()] {
+        for path in [&missing_stream, &missing_topic, &topic()] {
             assert_eq!(client.execute(133, &join([path, &name("t"), options])).status(), code);
         }
     }
-    assert_eq!(client.execute(133, &join([&nowhere, &name("t")])).result(), 2010);
+    assert_eq!(client.execute(133, &join([&missing_topic, &name("t")])).result(), 2010);
     // Malformed or unknown commands.
     assert_eq!(client.execute(128, &[]).status(), 3);
     assert_eq!(client.execute(141, &[]).status(), 3);
@@ -189,13 +189,13 @@ fn a_new_login_with_the_same_client_id_fences_the_old_connection() {
     send(&mut new, &to_partition(0), &["a"]);
     let path = join([&CONSUMER, &topic(), &[1, 0, 0, 0, 0]]);
     let store = join([&path, &[0; 8], &[1]]);
-    let mut fenced = |ask: &dyn Fn(&mut Client) -> Reply| {
+    let mut fenced = |request: &dyn Fn(&mut Client) -> Reply| {
         let mut old = broker.connect();
         old.id = new.id;
         old.log_in(PASSWORD).expect_ok();
         new.log_out_and_in();
         assert_eq!(old.query(1, &[]).status(), 0, "a ping");
-        assert_eq!(ask(&mut old).eviction_reason(), 7);
+        assert_eq!(request(&mut old).eviction_reason(), 7);
         assert_eq!(old.query(201, &[]).status(), 40, "it has no login any more");
     };
     fenced(&|old| old.execute(128, &name("s")));

@@ -19,10 +19,10 @@ fn start() -> (TempDir, Process, SocketAddr, Client) {
     let directory = directory();
     let process = broker(&directory).flags("--log-level error --metrics 127.0.0.1:0").start();
     let address = process.listen();
-    let mut owner = Client::root(address);
-    create(&mut owner, 2, &[]);
-    assert_eq!(send(&mut owner, &to_partition(0), &["x"]).status(), 0);
-    (directory, process, address, owner)
+    let mut root = Client::root(address);
+    create(&mut root, 2, &[]);
+    assert_eq!(send(&mut root, &to_partition(0), &["x"]).status(), 0);
+    (directory, process, address, root)
 }
 
 /// Sends `frame` repeatedly until the socket buffers are full or `max_bytes` have been sent.
@@ -45,7 +45,7 @@ fn flood(client: &Client, frame: &[u8], max_bytes: usize) -> usize {
 fn a_client_that_never_reads_replies_gets_backpressure() {
     /// Far more than socket buffers hold, which is some megabytes in each direction.
     const FLOOD_BYTES_MAX: usize = 200 << 20;
-    let (_directory, process, address, mut owner) = start();
+    let (_directory, process, address, mut root) = start();
     let before = status_kib(&process, "VmRSS");
     let floods: Vec<_> = (0..6)
         .map(|number| {
@@ -57,7 +57,7 @@ fn a_client_that_never_reads_replies_gets_backpressure() {
         .collect();
     for number in 0..200 {
         assert_eq!(
-            send(&mut owner, &to_partition(number % 2), &["y"]).status(),
+            send(&mut root, &to_partition(number % 2), &["y"]).status(),
             0,
             "others are served"
         );
@@ -68,7 +68,7 @@ fn a_client_that_never_reads_replies_gets_backpressure() {
     }
     let grown = status_kib(&process, "VmRSS").saturating_sub(before);
     assert!(grown < 64 << 10, "{grown} KiB more than before");
-    assert_eq!(owner.query(1, &[]).status(), 0);
+    assert_eq!(root.query(1, &[]).status(), 0);
     let log = process.terminate();
     assert!(!log.contains("panicked"), "{log}");
 }
@@ -76,7 +76,7 @@ fn a_client_that_never_reads_replies_gets_backpressure() {
 #[test]
 fn short_lived_connections_leak_no_memory_or_descriptors() {
     const CONNECTIONS: usize = 3000;
-    let (_directory, process, address, mut owner) = start();
+    let (_directory, process, address, mut root) = start();
     let mut ended = 0.0;
     let mut connect_and_close = |connections: usize| {
         for number in 0..connections {
@@ -103,7 +103,7 @@ fn short_lived_connections_leak_no_memory_or_descriptors() {
         || descriptors(&process),
         |open| *open <= files + 8,
     );
-    assert_eq!(owner.query(1, &[]).status(), 0);
+    assert_eq!(root.query(1, &[]).status(), 0);
     assert!(TcpStream::connect(address).is_ok());
     let log = process.terminate();
     assert!(!log.contains("panicked"), "{log}");

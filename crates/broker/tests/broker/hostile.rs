@@ -50,7 +50,7 @@ fn valid_requests() -> Vec<(u8, u32, Vec<u8>)> {
         (161, 0, join([&offset, &0_u64.to_le_bytes(), &[1]])),
         (162, 0, join([&offset, &[1]])),
     ];
-    let questions: [(u32, Vec<u8>); 16] = [
+    let queries: [(u32, Vec<u8>); 16] = [
         (10, vec![]),
         (12, vec![]),
         (13, vec![1]),
@@ -68,7 +68,7 @@ fn valid_requests() -> Vec<(u8, u32, Vec<u8>)> {
         (600, group.clone()),
         (606, group),
     ];
-    all.extend(questions.map(|(code, body)| (2, code, body)));
+    all.extend(queries.map(|(code, body)| (2, code, body)));
     all
 }
 
@@ -126,15 +126,15 @@ fn mutated_frame(
 /// Sends groups of random frames, each followed by a ping, and reads replies until the ping's reply
 /// arrives.
 fn send_mutated_frames(client: &mut Client, seed: u64) {
-    let (mut random, sound) = (Rng::with_seed(seed), valid_requests());
+    let (mut random, requests) = (Rng::with_seed(seed), valid_requests());
     for run in 0..(FRAMES / PIPELINE_DEPTH) as u64 {
         let mut bytes = Vec::new();
         for _ in 0..PIPELINE_DEPTH {
-            bytes.extend(mutated_frame(&mut random, client, &sound));
+            bytes.extend(mutated_frame(&mut random, client, &requests));
         }
         let mut ping = client.frame(2, 1, &[]);
-        let mark = (1 << 40) + run;
-        ping[160..168].copy_from_slice(&mark.to_le_bytes());
+        let marker = (1 << 40) + run;
+        ping[160..168].copy_from_slice(&marker.to_le_bytes());
         bytes.extend(&ping);
         let mut out: TcpStream = client.socket();
         std::thread::scope(|scope| {
@@ -143,7 +143,7 @@ fn send_mutated_frames(client: &mut Client, seed: u64) {
                 let reply = client.try_receive();
                 let reply = reply.unwrap_or_else(|e| panic!("seed {seed}, run {run}: {e}"));
                 assert!(matches!(reply.command(), 8 | 13), "seed {seed}, run {run}: {reply:?}");
-                if reply.header[192..200] == mark.to_le_bytes() {
+                if reply.header[192..200] == marker.to_le_bytes() {
                     break;
                 }
             }
@@ -160,8 +160,8 @@ fn the_broker_survives_a_hundred_thousand_mutated_frames() {
     let directory = directory();
     let process = broker(&directory).flags("--log-level error").start();
     let address = process.listen();
-    let mut owner = Client::root(address);
-    create(&mut owner, 2, &[]);
+    let mut root = Client::root(address);
+    create(&mut root, 2, &[]);
     let before = status_kib(&process, "VmRSS");
     std::thread::scope(|scope| {
         for seed in 1..=CLIENTS {
@@ -173,9 +173,9 @@ fn the_broker_survives_a_hundred_thousand_mutated_frames() {
     });
     let grown = status_kib(&process, "VmRSS").saturating_sub(before);
     assert!(grown < 256 << 10, "{grown} KiB more than before");
-    assert_eq!(owner.query(1, &[]).status(), 0);
-    owner.log_in("iggy").expect_ok();
-    assert_eq!(owner.query(10, &[]).status(), 0);
+    assert_eq!(root.query(1, &[]).status(), 0);
+    root.log_in("iggy").expect_ok();
+    assert_eq!(root.query(10, &[]).status(), 0);
     let log = process.terminate();
     assert!(!log.contains("panicked"), "{log}");
 }

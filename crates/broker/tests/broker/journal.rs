@@ -37,14 +37,14 @@ impl RunningBroker {
 
     /// A new broker with the journal, and `rounds` messages in each used partition.
     fn with_messages(data: &Path, rounds: u64) -> RunningBroker {
-        let mut run = RunningBroker::start(data, JOURNAL);
+        let mut running = RunningBroker::start(data, JOURNAL);
         create(
-            &mut run.client,
+            &mut running.client,
             USED_PARTITIONS + 2,
             &options_block(&[("durability", "persisted")]),
         );
-        run.send_journaled(0..rounds);
-        run
+        running.send_journaled(0..rounds);
+        running
     }
 
     fn send(&mut self, offsets: std::ops::Range<u64>) {
@@ -128,55 +128,55 @@ fn command(data: &Path, args: &[&str]) -> String {
 #[test]
 fn acknowledged_messages_survive_kills_with_the_journal_on_and_off() {
     let (_dir, data) = directory();
-    let mut run = RunningBroker::with_messages(&data, 4);
-    run.http.await_value("corelog_journal_capacity_bytes", f64::from(1 << 20));
-    let described = run.client.query(GET_TOPIC, &topic()).body;
-    run.http.await_value("corelog_partitions_deferred", 2.0);
+    let mut running = RunningBroker::with_messages(&data, 4);
+    running.http.await_value("corelog_journal_capacity_bytes", f64::from(1 << 20));
+    let described = running.client.query(GET_TOPIC, &topic()).body;
+    running.http.await_value("corelog_partitions_deferred", 2.0);
     assert!(!partition(&data, USED_PARTITIONS).exists());
-    run.http.await_get("/ready", 200, "");
-    drop(run);
+    running.http.await_get("/ready", 200, "");
+    drop(running);
 
-    let mut run = RunningBroker::start(&data, JOURNAL);
-    assert_eq!(run.client.query(GET_TOPIC, &topic()).body, described);
-    run.check(4);
-    run.send_journaled(4..8);
-    run.await_nonzero_field("partition_recovered", "replayed_batches");
+    let mut running = RunningBroker::start(&data, JOURNAL);
+    assert_eq!(running.client.query(GET_TOPIC, &topic()).body, described);
+    running.check(4);
+    running.send_journaled(4..8);
+    running.await_nonzero_field("partition_recovered", "replayed_batches");
     assert_eq!(
-        sum_log_field(&run.program.await_log("engine_opened"), "engine_opened", "not_clean"),
+        sum_log_field(&running.program.await_log("engine_opened"), "engine_opened", "not_clean"),
         0,
         "it opens lazily"
     );
-    drop(run);
+    drop(running);
 
-    let mut run = RunningBroker::start(&data, &format!("{JOURNAL} --open-lazily false"));
-    run.check(8);
-    run.send_journaled(8..12);
-    run.await_nonzero_field("engine_opened", "not_clean");
-    drop(run);
+    let mut running = RunningBroker::start(&data, &format!("{JOURNAL} --open-lazily false"));
+    running.check(8);
+    running.send_journaled(8..12);
+    running.await_nonzero_field("engine_opened", "not_clean");
+    drop(running);
 
-    let mut run = RunningBroker::start(&data, "--shards 2");
-    run.check(12);
-    run.send(12..13);
+    let mut running = RunningBroker::start(&data, "--shards 2");
+    running.check(12);
+    running.send(12..13);
     assert!(!data.join("journal").exists() && partition(&data, USED_PARTITIONS + 1).exists());
-    assert!(sum_log_field(&run.stop(), "partition_recovered", "replayed_batches") > 0);
+    assert!(sum_log_field(&running.stop(), "partition_recovered", "replayed_batches") > 0);
 
-    let mut run = RunningBroker::start(&data, "");
-    run.check(13);
-    assert!(!run.http.scrape().contains("corelog_journal"));
+    let mut running = RunningBroker::start(&data, "");
+    running.check(13);
+    assert!(!running.http.scrape().contains("corelog_journal"));
 }
 
 #[test]
 fn lazy_opening_without_a_journal_detects_a_missing_directory_without_a_request() {
     let (_dir, data) = directory();
-    let mut run = RunningBroker::start(&data, "");
-    create(&mut run.client, USED_PARTITIONS + 1, &[]);
-    run.send(0..1);
-    run.stop();
+    let mut running = RunningBroker::start(&data, "");
+    create(&mut running.client, USED_PARTITIONS + 1, &[]);
+    running.send(0..1);
+    running.stop();
     fs::remove_dir_all(partition(&data, USED_PARTITIONS)).unwrap();
-    let mut run = RunningBroker::start(&data, "--open-lazily");
-    run.http.await_get("/ready", 503, &format!("partitions/{USED_PARTITIONS}"));
-    run.check(1);
-    assert_eq!(sum_log_field(&run.stop(), "engine_opened", "not_clean"), 0);
+    let mut running = RunningBroker::start(&data, "--open-lazily");
+    running.http.await_get("/ready", 503, &format!("partitions/{USED_PARTITIONS}"));
+    running.check(1);
+    assert_eq!(sum_log_field(&running.stop(), "engine_opened", "not_clean"), 0);
     assert!(!data.join("journal").exists());
 }
 
@@ -185,32 +185,35 @@ fn a_lost_journal_leaves_partitions_read_only_until_the_loss_is_accepted() {
     let (_dir, data) = directory();
     RunningBroker::with_messages(&data, 3).stop();
     fs::remove_file(data.join("journal/0.journal")).unwrap();
-    let mut run = RunningBroker::start(&data, JOURNAL);
+    let mut running = RunningBroker::start(&data, JOURNAL);
     let names_the_remedy =
         |why: &str| why.lines().all(|line| line.contains("corelog-broker losses"));
-    until("explained", || run.http.get("/ready"), |it| it.0 == 503 && names_the_remedy(&it.1));
-    run.program.await_log("partition_read_only");
+    until("explained", || running.http.get("/ready"), |it| it.0 == 503 && names_the_remedy(&it.1));
+    running.program.await_log("partition_read_only");
     // This opens every partition.
-    run.check(3);
+    running.check(3);
     // The broker must not reopen the partitions, which cannot help. A reopen would happen after a
     // second and count another fault.
-    run.http.await_value("corelog_faults_total", f64::from(USED_PARTITIONS));
-    run.http.await_rise("corelog_broker_health_checks_total", 4);
-    assert_eq!(run.http.metric("corelog_faults_total"), f64::from(USED_PARTITIONS));
-    run.check(3);
-    assert_eq!(send(&mut run.client, &to_partition(0), &["refused"]).status(), 1);
-    assert_eq!(send(&mut run.client, &to_partition(USED_PARTITIONS), &["unaffected"]).status(), 0);
+    running.http.await_value("corelog_faults_total", f64::from(USED_PARTITIONS));
+    running.http.await_rise("corelog_broker_health_checks_total", 4);
+    assert_eq!(running.http.metric("corelog_faults_total"), f64::from(USED_PARTITIONS));
+    running.check(3);
+    assert_eq!(send(&mut running.client, &to_partition(0), &["refused"]).status(), 1);
+    assert_eq!(
+        send(&mut running.client, &to_partition(USED_PARTITIONS), &["unaffected"]).status(),
+        0
+    );
     let accept = program().flags("--losses --accept journal --yes --data").arg(&data);
     let output = accept.run().success().stdout;
     assert_eq!(output.matches("any from 3 on").count(), USED_PARTITIONS as usize, "{output}");
     assert!(output.ends_with("Accepted journal; restart the broker to apply it.\n"), "{output}");
-    drop(run);
+    drop(running);
 
-    let mut run = RunningBroker::start(&data, JOURNAL);
-    run.send_journaled(3..6);
-    run.check(6);
-    run.http.await_get("/ready", 200, "");
-    assert!(run.stop().contains("journal_loss_accepted"));
+    let mut running = RunningBroker::start(&data, JOURNAL);
+    running.send_journaled(3..6);
+    running.check(6);
+    running.http.await_get("/ready", 200, "");
+    assert!(running.stop().contains("journal_loss_accepted"));
     assert!(!data.join("journal/accept-loss").exists());
 }
 
@@ -222,12 +225,12 @@ fn accepting_a_journal_loss_covers_only_the_listed_files() {
         (data.join("journal/0.journal"), program().flags("--losses --data").arg(&data));
     let accept = program().flags("--losses --accept all --yes --data").arg(&data);
     fs::remove_file(&file).unwrap();
-    let run = RunningBroker::start(&data, JOURNAL);
+    let running = RunningBroker::start(&data, JOURNAL);
     accept.run().success();
     losses.run().expect(0, "journal  accepted; restart");
     fs::write(&file, vec![1; 1 << 20]).unwrap();
     accept.run().expect(1, "journal  files are back; restart");
-    drop(run);
+    drop(running);
     losses.run().expect(1, "head is damaged");
     accept.run().success();
     RunningBroker::start(&data, JOURNAL).send(3..4);
@@ -238,33 +241,33 @@ fn purging_makes_a_topic_writable_after_a_journal_loss() {
     let (_dir, data) = directory();
     drop(RunningBroker::with_messages(&data, 3));
     fs::remove_file(data.join("journal/0.journal")).unwrap();
-    let mut run = RunningBroker::start(&data, JOURNAL);
-    run.program.await_log("partition_read_only");
-    run.client.execute(PURGE_TOPIC, &topic()).expect_ok();
-    run.send(0..1);
-    run.check(1);
-    run.http.await_get("/ready", 200, "");
+    let mut running = RunningBroker::start(&data, JOURNAL);
+    running.program.await_log("partition_read_only");
+    running.client.execute(PURGE_TOPIC, &topic()).expect_ok();
+    running.send(0..1);
+    running.check(1);
+    running.http.await_get("/ready", 200, "");
 }
 
 #[test]
 fn backups_hold_journaled_messages_and_unused_partitions() {
     let (dir, data) = directory();
-    let mut run = RunningBroker::with_messages(&data, 3);
+    let mut running = RunningBroker::with_messages(&data, 3);
     command(&data, &["--backup", "online"]);
-    run.send_journaled(3..6);
-    drop(run);
+    running.send_journaled(3..6);
+    drop(running);
     let output = command(&data, &["--backup", "offline", "--journal"]);
     assert!(!output.contains("journal_started"), "{output}");
     for (name, rounds) in [("online", 3), ("offline", 6), ("data", 6)] {
         let copy = dir.path().join(name);
         assert!(!copy.join("journal").exists(), "{name}");
-        let mut run = RunningBroker::start(&copy, "");
-        run.check(rounds);
+        let mut running = RunningBroker::start(&copy, "");
+        running.check(rounds);
         assert_eq!(
-            send(&mut run.client, &to_partition(USED_PARTITIONS + 1), &["first"]).status(),
+            send(&mut running.client, &to_partition(USED_PARTITIONS + 1), &["first"]).status(),
             0
         );
-        assert_eq!(sum_log_field(&run.stop(), "engine_opened", "not_clean"), 0, "{name}");
+        assert_eq!(sum_log_field(&running.stop(), "engine_opened", "not_clean"), 0, "{name}");
     }
 }
 
@@ -279,40 +282,41 @@ fn a_rebuilt_catalog_keeps_journaled_messages_and_warns_of_unused_partitions() {
     let output = command(&data, &["--rebuild-catalog"]);
     assert!(output.contains(&format!("partitions: {USED_PARTITIONS},")), "{output}");
     assert!(output.contains("never used"), "{output}");
-    let mut run = RunningBroker::start(&data, JOURNAL);
-    run.client.execute(129, &join([&named_id("stream-0"), &name(STREAM)])).expect_ok();
-    run.client
+    let mut running = RunningBroker::start(&data, JOURNAL);
+    running.client.execute(129, &join([&named_id("stream-0"), &name(STREAM)])).expect_ok();
+    running
+        .client
         .execute(133, &join([&named_id(STREAM), &named_id("topic-0"), &name(TOPIC)]))
         .expect_ok();
-    run.check(3);
-    assert!(sum_log_field(&run.stop(), "partition_recovered", "replayed_batches") > 0);
+    running.check(3);
+    assert!(sum_log_field(&running.stop(), "partition_recovered", "replayed_batches") > 0);
 }
 
 #[test]
 fn a_new_directory_gets_a_journal_on_first_need_and_an_older_one_on_request() {
     for (first, second) in [("", ""), ("--journal=false", "--journal=auto")] {
         let (_dir, data) = directory();
-        let mut run = RunningBroker::start(&data, first);
-        create(&mut run.client, USED_PARTITIONS + 1, &options_block(&[]));
-        run.send(0..1);
-        run.stop();
+        let mut running = RunningBroker::start(&data, first);
+        create(&mut running.client, USED_PARTITIONS + 1, &options_block(&[]));
+        running.send(0..1);
+        running.stop();
         RunningBroker::start(&data, "").stop();
         assert_eq!(data.join("journal-auto").exists(), first.is_empty());
         assert!(partition(&data, USED_PARTITIONS).exists() && !data.join("journal").exists());
 
-        let (mut run, mut rounds) =
+        let (mut running, mut rounds) =
             (RunningBroker::start(&data, &format!("{second} --journal-bytes 8MiB")), 1);
-        assert!(!run.http.scrape().contains("corelog_journal_active"));
+        assert!(!running.http.scrape().contains("corelog_journal_active"));
         // The journal starts only at a sustained rate of writes, so send at a steady pace.
         let began = Instant::now();
-        while !run.program.log().contains("journal_started") {
+        while !running.program.log().contains("journal_started") {
             assert!(began.elapsed() < LIMIT, "no journal was needed");
-            run.send(rounds..rounds + 1);
+            running.send(rounds..rounds + 1);
             rounds += 1;
             std::thread::sleep(Duration::from_millis(10));
         }
-        run.http.await_value("corelog_journal_active", 1.0);
-        run.send(rounds..rounds + 2);
+        running.http.await_value("corelog_journal_active", 1.0);
+        running.send(rounds..rounds + 2);
         let is_in_its_segment = |number| {
             let file = fs::read(partition(&data, number).join(format!("{:020}.log", 0))).unwrap();
             String::from_utf8_lossy(&file).contains(&payload(number, rounds + 1))
@@ -320,8 +324,8 @@ fn a_new_directory_gets_a_journal_on_first_need_and_an_older_one_on_request() {
         let undrained =
             || (0..USED_PARTITIONS).filter(|number| !is_in_its_segment(*number)).collect();
         until("every partition drained", undrained, Vec::<u32>::is_empty);
-        run.http.await_metric("corelog_journal_batches_total", |batches| batches > 0.0);
-        drop(run);
+        running.http.await_metric("corelog_journal_batches_total", |batches| batches > 0.0);
+        drop(running);
         RunningBroker::start(&data, second).check(rounds + 2);
         assert!(!data.join("journal").exists());
     }

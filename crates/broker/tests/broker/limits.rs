@@ -42,21 +42,22 @@ fn assert_closed(client: &mut Client) {
 fn an_idle_connection_is_closed_and_an_active_one_is_not() {
     let broker = start_with_limits(|limits| limits.idle_timeout = 4 * SHORT_TIMEOUT);
     // The active client connects first, so without its requests it would time out first.
-    let (mut spoke, mut talks, mut silent) = (Instant::now(), broker.log_in(), broker.log_in());
-    let mut talk = || {
-        let previous = std::mem::replace(&mut spoke, Instant::now());
-        if talks.try_query(201, &[]).is_err() {
+    let (mut last_request_at, mut active, mut silent) =
+        (Instant::now(), broker.log_in(), broker.log_in());
+    let mut keep_active = || {
+        let previous = std::mem::replace(&mut last_request_at, Instant::now());
+        if active.try_query(201, &[]).is_err() {
             assert!(previous.elapsed() >= 4 * SHORT_TIMEOUT, "it was ended although it talks");
-            talks = broker.log_in();
+            active = broker.log_in();
         }
     };
     silent.socket().set_nonblocking(true).unwrap();
     let observe = || {
-        talk();
+        keep_active();
         silent.try_receive().unwrap_err().kind()
     };
     until("the silent one is ended", observe, |kind| *kind != ErrorKind::WouldBlock);
-    talk();
+    keep_active();
 }
 
 #[test]
@@ -76,21 +77,21 @@ fn the_login_timeout_closes_an_unauthenticated_connection_despite_pings() {
 #[test]
 fn an_incomplete_frame_closes_its_connection_after_the_timeout() {
     let broker = start_with_limits(|limits| limits.frame_timeout = SHORT_TIMEOUT);
-    for cut in [1, 255, 256, 300] {
+    for len in [1, 255, 256, 300] {
         let mut client = broker.log_in();
         let frame = client.frame(160, 0, &[7; 100]);
-        client.send_raw(&frame[..cut]);
+        client.send_raw(&frame[..len]);
         assert_closed(&mut client);
     }
-    let mut drips = broker.log_in();
-    let frame = drips.frame(160, 0, &[7; 60_000]);
+    let mut trickler = broker.log_in();
+    let frame = trickler.frame(160, 0, &[7; 60_000]);
     let mut other = broker.log_in();
     let mut bytes = frame.chunks(1);
-    let drip = || {
+    let send_one_byte = || {
         assert_eq!(other.query(1, &[]).status(), 0);
-        drips.try_send_raw(bytes.next().unwrap())
+        trickler.try_send_raw(bytes.next().unwrap())
     };
-    until("the dripping one is ended", drip, |is_open| !is_open);
+    until("the dripping one is ended", send_one_byte, |is_open| !is_open);
 }
 
 #[test]
@@ -104,11 +105,11 @@ fn a_client_that_does_not_read_its_replies_is_disconnected() {
     }
     let mut slow = broker.log_in();
     let poll = slow.frame(2, 100, &poll_body(&CONSUMER, Some(0), PollFrom::First, 8, false));
-    let ask = || {
+    let send_poll = || {
         assert_eq!(client.query(1, &[]).status(), 0, "others are served");
         slow.try_send_raw(&poll)
     };
-    until("the slow one is ended", ask, |is_open| !is_open);
+    until("the slow one is ended", send_poll, |is_open| !is_open);
 }
 
 #[test]
@@ -177,8 +178,8 @@ fn partial_frames_of_many_clients_use_bounded_memory() {
     let mut other = broker.log_in();
     create(&mut other, 1, &[]);
     let body = send_body(&to_partition(0), 1, &batch(&[&"x".repeat(60_000)]));
-    let mut begun: Vec<Client> = (0..4).map(|_| broker.log_in()).collect();
-    for client in &mut begun {
+    let mut stalled: Vec<Client> = (0..4).map(|_| broker.log_in()).collect();
+    for client in &mut stalled {
         let frame = client.frame(160, 0, &body);
         client.send_raw(&frame[..frame.len() - 1]);
     }

@@ -16,7 +16,7 @@ use crate::messages::{
 use crate::running::TestBroker;
 
 const LIMIT_MIB: u64 = 256;
-const LONG: usize = 4_000_000;
+const LARGE_MESSAGE_BYTES: usize = 4_000_000;
 const FRAME_BYTES: &str = r#"corelog_broker_memory_bytes{what="frames"}"#;
 const REPLY_WAITS: &str = r#"corelog_broker_memory_waits_total{what="replies"}"#;
 const SLOW_FRAMES: &str = r#"corelog_broker_connections_ended_total{why="slow_frame"}"#;
@@ -71,7 +71,7 @@ fn assert_memory_below_limit(flags: &str, clients: u32, batches: u64, bytes: usi
 }
 
 #[test]
-fn the_longest_messages_keep_memory_below_the_limit() {
+fn maximum_size_messages_keep_memory_below_the_limit() {
     assert_memory_below_limit("--shards 2", 8, 1, 60_000_000);
 }
 
@@ -81,7 +81,7 @@ fn many_megabyte_batches_keep_memory_below_the_limit() {
 }
 
 #[test]
-fn explicit_settings_that_cannot_fit_cause_a_warning() {
+fn explicit_settings_that_exceed_the_memory_limit_cause_a_warning() {
     let data = directory();
     for (flags, part) in [
         // These three equal their defaults.
@@ -130,10 +130,10 @@ fn start_with_scarce_memory() -> TestBroker {
 }
 
 #[test]
-fn a_stalled_oversized_frame_is_evicted_for_a_poll_of_a_long_batch_only() {
+fn only_a_poll_of_a_large_batch_disconnects_a_stalled_oversized_frame() {
     let mut broker = start_with_scarce_memory();
     create(&mut broker.log_in(), 1, &[]);
-    send(&mut broker.log_in(), &to_partition(0), &[&"x".repeat(LONG)]);
+    send(&mut broker.log_in(), &to_partition(0), &[&"x".repeat(LARGE_MESSAGE_BYTES)]);
     broker.restart();
     let (mut consumer, mut stalled) = (broker.log_in(), broker.log_in());
     let mut poll = |from, padding| {
@@ -161,11 +161,11 @@ fn tiering_fits_the_limit_unless_its_cache_is_too_large() {
 }
 
 #[test]
-fn ordinary_backlogs_are_served_while_other_polls_wait_for_oversized_memory() {
+fn small_polls_are_served_while_a_large_poll_waits_for_memory() {
     let mut broker = start_with_scarce_memory();
     let mut client = broker.log_in();
     create(&mut client, 3, &[]);
-    for (partition, len) in [(0, 100_000); 40].into_iter().chain([(1, LONG)]) {
+    for (partition, len) in [(0, 100_000); 40].into_iter().chain([(1, LARGE_MESSAGE_BYTES)]) {
         assert_eq!(send(&mut client, &to_partition(partition), &[&"x".repeat(len)]).status(), 0);
     }
     drop(client);
@@ -179,7 +179,7 @@ fn ordinary_backlogs_are_served_while_other_polls_wait_for_oversized_memory() {
     assert_eq!(poll(&mut consumer, 2, 0), 1);
     assert_eq!([0; 4].map(|offset| poll(&mut consumer, 0, offset)), [10; 4]);
 
-    stalled.send_raw(&stalled.frame(160, 0, &vec![0; LONG])[..1000]);
+    stalled.send_raw(&stalled.frame(160, 0, &vec![0; LARGE_MESSAGE_BYTES])[..1000]);
     // A client that is silent for 2 s would lose its memory.
     let (stop, stopped) = mpsc::channel::<()>();
     let trickle = thread::spawn(move || {

@@ -9,7 +9,7 @@ use crate::messages::{
 };
 use crate::running::TestBroker;
 
-const MOVES: &str = "corelog_broker_connections_moved_total";
+const MIGRATIONS_METRIC: &str = "corelog_broker_connections_moved_total";
 /// More consecutive requests than are needed to trigger a migration.
 const REQUESTS_TO_MIGRATE: usize = 70;
 
@@ -32,7 +32,7 @@ fn keep_sending(client: &mut Client, partition: u32) {
 fn pipelined_requests_keep_their_order_across_migrations() {
     let (broker, mut client) = start(usize::MAX);
     keep_sending(&mut client, 3);
-    let (before, count) = (broker.http().metric(MOVES), 20 * REQUESTS_TO_MIGRATE);
+    let (before, count) = (broker.http().metric(MIGRATIONS_METRIC), 20 * REQUESTS_TO_MIGRATE);
     let partition_of = |number: usize| (number / REQUESTS_TO_MIGRATE % 2) as u32;
     let body = |number: usize| {
         send_body(&to_partition(partition_of(number)), 1, &batch(&[&number.to_string()]))
@@ -43,7 +43,7 @@ fn pipelined_requests_keep_their_order_across_migrations() {
     let sender = std::thread::spawn(move || socket.write_all(&frames).unwrap());
     (0..count).for_each(|_| assert_eq!(client.receive().status(), 0));
     sender.join().unwrap();
-    broker.http().await_value(MOVES, before + 20.0);
+    broker.http().await_value(MIGRATIONS_METRIC, before + 20.0);
     for partition in 0..2 {
         let body = poll_body(&CONSUMER, Some(partition), PollFrom::First, 10_000, false);
         let stored = parse_poll(&client.query(100, &body)).messages.into_iter();
@@ -55,13 +55,13 @@ fn pipelined_requests_keep_their_order_across_migrations() {
 }
 
 #[test]
-fn a_consumer_migrates_and_is_closed_on_its_new_shard_by_a_stop() {
+fn a_stop_closes_a_consumer_that_has_migrated() {
     let (mut broker, mut client) = start(usize::MAX);
     keep_sending(&mut client, 0);
-    let before = broker.http().metric(MOVES);
+    let before = broker.http().metric(MIGRATIONS_METRIC);
     let body = poll_body(&CONSUMER, Some(1), PollFrom::First, 1, false);
     (0..REQUESTS_TO_MIGRATE).for_each(|_| assert_eq!(client.query(100, &body).status(), 0));
-    broker.http().await_value(MOVES, before + 1.0);
+    broker.http().await_value(MIGRATIONS_METRIC, before + 1.0);
     broker.drain();
     assert_eq!(client.try_receive().unwrap_err().kind(), std::io::ErrorKind::UnexpectedEof);
 }
@@ -71,11 +71,11 @@ fn a_consumer_that_polls_100_messages_of_1_kb_migrates() {
     let (broker, mut client) = start(usize::MAX);
     assert_eq!(send(&mut client, &to_partition(1), &[&*"x".repeat(1000); 100]).status(), 0);
     keep_sending(&mut client, 0);
-    let before = broker.http().metric(MOVES);
+    let before = broker.http().metric(MIGRATIONS_METRIC);
     let body = poll_body(&CONSUMER, Some(1), PollFrom::First, 100, false);
     (0..REQUESTS_TO_MIGRATE)
         .for_each(|_| assert_eq!(parse_poll(&client.query(100, &body)).messages.len(), 100));
-    broker.http().await_value(MOVES, before + 1.0);
+    broker.http().await_value(MIGRATIONS_METRIC, before + 1.0);
 }
 
 #[test]
@@ -92,13 +92,13 @@ fn a_connection_that_migrates_during_a_stop_gets_its_reply_and_closes_cleanly() 
     // An idle connection on the target shard. When it is closed, the stop has reached that shard.
     let mut idle = broker.log_in();
     keep_sending(&mut idle, 3);
-    let before = broker.http().metric(MOVES);
+    let before = broker.http().metric(MIGRATIONS_METRIC);
     broker.drain();
     assert!(idle.try_receive().is_err());
     client.send_raw(rest);
     assert_eq!(client.receive().status(), 0);
     assert_eq!(client.try_receive().unwrap_err().kind(), std::io::ErrorKind::UnexpectedEof);
-    broker.http().await_value(MOVES, before + 1.0);
+    broker.http().await_value(MIGRATIONS_METRIC, before + 1.0);
     drop(client);
     broker.restart();
     let body = poll_body(&CONSUMER, Some(1), PollFrom::First, 100, false);
@@ -110,14 +110,14 @@ fn a_shared_partition_does_not_attract_every_connection_to_its_shard() {
     let (broker, _) = start(usize::MAX);
     let mut clients: Vec<Client> = (0..7).map(|_| broker.log_in()).collect();
     clients.iter_mut().zip(0..).for_each(|(client, number)| keep_sending(client, 2 * number));
-    let before = broker.http().metric(MOVES);
+    let before = broker.http().metric(MIGRATIONS_METRIC);
     clients.iter_mut().for_each(|client| keep_sending(client, 1));
-    broker.http().await_value(MOVES, before + 4.0);
+    broker.http().await_value(MIGRATIONS_METRIC, before + 4.0);
 }
 
 #[test]
 fn no_connection_migrates_if_a_shard_could_reach_its_connection_limit() {
     let (broker, mut client) = start(1);
     (0..2).for_each(|partition| keep_sending(&mut client, partition));
-    broker.http().await_value(MOVES, 0.0);
+    broker.http().await_value(MIGRATIONS_METRIC, 0.0);
 }

@@ -89,7 +89,7 @@ fn commands(round: usize) -> Vec<(Result<u8, u32>, Vec<u8>, String)> {
 fn send_command(client: &mut Client, code: Result<u8, u32>, body: &[u8]) -> Reply {
     match code {
         Ok(operation) => client.execute(operation, body),
-        Err(question) => client.query(question, body),
+        Err(query_code) => client.query(query_code, body),
     }
 }
 
@@ -144,7 +144,7 @@ fn a_grant_does_not_apply_to_other_or_recreated_streams_and_topics() {
     let mut broker = TestBroker::start();
     let (mut root, mut alice) = (broker.log_in(), new_user(&broker, "alice", &[0]));
     let all = [&accounts::STREAM_FLAGS[..], &accounts::TOPIC_FLAGS].concat();
-    let is_denied_everything = |alice: &mut Client, case: &str| {
+    let assert_all_denied = |alice: &mut Client, case: &str| {
         for (code, body, _) in commands(0).iter().filter(|(.., flags)| flags != ANYONE) {
             assert_eq!(error_code(alice, *code, body), 41, "{code:?}, {case}");
         }
@@ -154,14 +154,14 @@ fn a_grant_does_not_apply_to_other_or_recreated_streams_and_topics() {
     root.execute(132, &join([&named_id("other"), &[1, 0, 0, 0], &name(TOPIC)])).expect_ok();
     root.execute(132, &join([&named_id(STREAM), &[1, 0, 0, 0], &name("other")])).expect_ok();
     set_permissions(&mut root, "alice", &grant(&all, 1, 0));
-    is_denied_everything(&mut alice, "another stream");
+    assert_all_denied(&mut alice, "another stream");
     set_permissions(&mut root, "alice", &grant(&accounts::TOPIC_FLAGS, 0, 1));
-    is_denied_everything(&mut alice, "another topic");
+    assert_all_denied(&mut alice, "another topic");
 
     set_permissions(&mut root, "alice", &grant(&accounts::TOPIC_FLAGS, 0, 0));
     root.execute(134, &topic()).expect_ok();
     root.execute(132, &join([&named_id(STREAM), &[1, 0, 0, 0], &name(TOPIC)])).expect_ok();
-    is_denied_everything(&mut alice, "the topic's successor");
+    assert_all_denied(&mut alice, "the topic's successor");
 
     set_permissions(&mut root, "alice", &grant(&all, 0, 0));
     root.execute(131, &named_id(STREAM)).expect_ok();
@@ -170,14 +170,14 @@ fn a_grant_does_not_apply_to_other_or_recreated_streams_and_topics() {
     assert_eq!(permissions_of(&mut root, "alice"), grant(&all, 0, 0));
     assert_eq!(send(&mut alice, &to_partition(0), &["after a purge and a restart"]).status(), 0);
     assert_eq!(reset(&mut root), 0);
-    is_denied_everything(&mut alice, "the stream's successor");
+    assert_all_denied(&mut alice, "the stream's successor");
     assert_eq!(permissions_of(&mut root, "alice"), grant(&[], 0, 0), "it cannot be written back");
 
     root.execute(130, &named_id(STREAM)).expect_ok();
     set_permissions(&mut root, "alice", &grant(&all, 0, 0));
     assert_eq!(permissions_of(&mut root, "alice"), grant(&all, 0, 0));
     assert_eq!(reset(&mut root), 0);
-    is_denied_everything(&mut alice, "granted between the two");
+    assert_all_denied(&mut alice, "granted between the two");
 }
 
 #[test]

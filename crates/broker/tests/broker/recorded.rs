@@ -42,7 +42,7 @@ fn unhex(text: &str) -> Vec<u8> {
 }
 
 /// The batches of partition 0, as they were stored.
-pub(crate) fn batches() -> Vec<Vec<u8>> {
+pub(crate) fn recorded_batches() -> Vec<Vec<u8>> {
     let log = "../format/tests/vectors/iggy-0.11/partition-0/00000000000000000000.log";
     let log = std::fs::read(crate_path(log)).unwrap();
     let mut rest = &log[..];

@@ -7,13 +7,13 @@ use std::collections::HashMap;
 use corelog::machine::Runtime;
 
 use crate::client::{Client, HEADER, Reply, join, named_id};
-use crate::recorded::{Exchange, batches, exchanges};
+use crate::recorded::{Exchange, exchanges, recorded_batches};
 use crate::reply_fields::fields;
 use crate::running::TestBroker;
 
 /// The connection and sequence number of the poll that needs the batches after the first, whose
 /// sends the recording omits.
-const NEEDS_BATCHES: (u64, u64) = (0, 45);
+const POLL_OF_OMITTED_BATCHES: (u64, u64) = (0, 45);
 
 #[test]
 fn every_recorded_request_gets_the_recorded_reply() {
@@ -37,7 +37,7 @@ fn replay(runtime: Runtime) {
     let mut compared = 0;
     for exchange in exchanges() {
         let client = clients.entry(exchange.connection).or_insert_with(|| broker.connect());
-        if (exchange.connection, exchange.seq) == NEEDS_BATCHES {
+        if (exchange.connection, exchange.seq) == POLL_OF_OMITTED_BATCHES {
             send_omitted_batches(broker.log_in());
         }
         client.send_raw(&exchange.request);
@@ -50,7 +50,7 @@ fn replay(runtime: Runtime) {
 
 /// Sends the batches of partition 0 that the recording omits.
 fn send_omitted_batches(mut client: Client) {
-    for batch in batches().iter().skip(1) {
+    for batch in recorded_batches().iter().skip(1) {
         let count = &batch[48..52];
         let topic = join([&named_id("golden"), &named_id("mixed")]);
         let metadata = join([&topic, &[2, 4, 0, 0, 0, 0], count]);

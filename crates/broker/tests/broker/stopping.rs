@@ -38,14 +38,14 @@ fn send_until_closed(
 fn messages_acknowledged_before_a_stop_survive_it() {
     let directory = directory();
     let process = broker(&directory).flags("--shards 2").start();
-    let address_of = process.listen();
-    let mut client = Client::root(address_of);
+    let address = process.listen();
+    let mut client = Client::root(address);
     create(&mut client, 2, &[]);
     let acknowledged = AtomicUsize::new(0);
     let confirmed: Vec<String> = std::thread::scope(|scope| {
         let acknowledged = &acknowledged;
         let senders: Vec<_> = (0..4)
-            .map(|number| scope.spawn(move || send_until_closed(address_of, number, acknowledged)))
+            .map(|number| scope.spawn(move || send_until_closed(address, number, acknowledged)))
             .collect();
         until("500 answers", || acknowledged.load(Ordering::Relaxed), |count| *count >= 500);
         process.signal(Signal::TERM);
@@ -79,8 +79,8 @@ fn a_stop_waits_for_requests_in_flight_until_a_second_signal() {
     let address = process.listen();
     let mut idle = Client::root(address);
     create(&mut idle, 1, &[]);
-    let (mut finishes, mut hangs) = (Client::connect(address), Client::connect(address));
-    for client in [&mut finishes, &mut hangs] {
+    let (mut finishing, mut stalled) = (Client::connect(address), Client::connect(address));
+    for client in [&mut finishing, &mut stalled] {
         client.log_in("iggy").expect_ok();
         let frame = client.frame(160, 0, &send_body(&to_partition(0), 1, &batch(&["x"])));
         client.send_raw(&frame[..300]);
@@ -90,17 +90,17 @@ fn a_stop_waits_for_requests_in_flight_until_a_second_signal() {
     assert_eq!(idle.query(1, &[]).status(), 0);
     process.signal(Signal::TERM);
     assert!(idle.try_receive().is_err(), "idle ones are ended");
-    let frame = finishes.frame(160, 0, &send_body(&to_partition(0), 1, &batch(&["x"])));
-    finishes.send_raw(&frame[300..]);
-    assert_eq!(finishes.receive().status(), 0, "what was begun is answered");
-    assert!(finishes.try_receive().is_err(), "and is the last one");
+    let frame = finishing.frame(160, 0, &send_body(&to_partition(0), 1, &batch(&["x"])));
+    finishing.send_raw(&frame[300..]);
+    assert_eq!(finishing.receive().status(), 0, "what was begun is answered");
+    assert!(finishing.try_receive().is_err(), "and is the last one");
     // The broker keeps reading until the client closes, so that a reset cannot discard the reply.
-    drop(finishes);
+    drop(finishing);
     assert!(!process.has_exited(), "it waits for the other one");
     process.signal(Signal::TERM);
     let log = process.wait().success().log;
     assert!(log.contains("broker_stopped"), "{log}");
     // The broker may not have noticed yet that the finished connection is closed.
     assert!(log.contains("left=1") || log.contains("left=2"), "{log}");
-    drop(hangs);
+    drop(stalled);
 }

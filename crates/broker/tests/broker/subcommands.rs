@@ -29,7 +29,7 @@ fn commands(path: &str) -> Vec<String> {
 }
 
 #[test]
-fn every_released_flag_means_the_same_as_its_subcommand() {
+fn every_legacy_flag_means_the_same_as_its_subcommand() {
     let mut seen = vec![format!("{:?}", parse_args("").unwrap())];
     for (released, subcommand) in [
         ("--backup to", "backup to"),
@@ -68,7 +68,7 @@ fn every_released_flag_means_the_same_as_its_subcommand() {
 }
 
 #[test]
-fn an_ineffective_flag_fails_a_subcommand_but_only_warns_with_a_released_flag() {
+fn an_ineffective_option_fails_a_subcommand_but_only_warns_with_a_legacy_flag() {
     for (released, subcommand, flags, why) in [
         ("--scrub", "scrub", "--scrub-bytes-per-second 1GiB", "use --scrub-bytes-per-second"),
         ("--backup to", "backup to", "--tier ./t", "add --self-contained"),
@@ -174,7 +174,7 @@ fn each_short_help_fits_two_screens_and_has_examples_that_can_be_pasted() {
 }
 
 #[test]
-fn completions_and_manual_pages_have_the_commands_but_not_the_released_flags() {
+fn completions_and_manual_pages_list_subcommands_but_not_legacy_flags() {
     for args in ["--help", "completions bash", "completions zsh", "completions fish", "man"] {
         let text = help(args).replace("\\-", "-");
         assert!(text.contains("rebuild-catalog") && text.contains("engine-poll-bytes"), "{args}");

@@ -75,7 +75,7 @@ impl TierFixture {
     }
 
     /// Waits until the local copy of the bucket's catalog names `user`.
-    fn await_published(&self, user: &str) {
+    fn await_user_in_catalog(&self, user: &str) {
         let read = || fs::read(self.path("data/catalog.tier")).unwrap_or_default();
         until(user, || read().escape_ascii().to_string(), |catalog| catalog.contains(user));
     }
@@ -83,18 +83,18 @@ impl TierFixture {
     /// Starts a broker, sends `messages` messages, and waits until all but the last segment are
     /// evicted.
     fn start_filled(&self, messages: u64) -> RunningBroker {
-        let mut run = self.start("data", "");
+        let mut running = self.start("data", "");
         create(
-            &mut run.client,
+            &mut running.client,
             1,
             &options_block(&[("segment_size", "1MiB"), ("durability", "persisted")]),
         );
-        run.send(0..messages);
-        run.await_value("evicted_segments_total", (messages - 1) / 4);
+        running.send(0..messages);
+        running.await_value("evicted_segments_total", (messages - 1) / 4);
         // The counter rises before the files are removed.
         until("one local segment", || self.segments(), |names| names.len() == 1);
-        run.await_value("catalog_current", 1);
-        run
+        running.await_value("catalog_current", 1);
+        running
     }
 
     fn restore(&self, data: &str) -> Launcher {
@@ -120,7 +120,7 @@ impl RunningBroker {
     }
 
     /// Checks the messages from `next` on, and returns the end of the log.
-    fn check(&mut self, mut next: u64) -> u64 {
+    fn verify_from(&mut self, mut next: u64) -> u64 {
         loop {
             let messages = parse_poll(&self.client.query(100, &poll_body_from(next))).messages;
             if messages.is_empty() {
@@ -150,8 +150,8 @@ fn a_lost_node_is_restored_with_its_users_and_the_former_one_turns_unready() {
     let fixture = TierFixture::new();
     let mut former = fixture.start_filled(10);
     create_user(&mut former.client, "alice", &[0]).expect_ok();
-    fixture.await_published("alice");
-    assert_eq!(former.check(0), 10);
+    fixture.await_user_in_catalog("alice");
+    assert_eq!(former.verify_from(0), 10);
     fixture.restore("new").run().expect(0, "first offset 0, next offset 8, 2 segments");
     assert!(fixture.path("new/root-password").exists());
     fixture.restore("new").run().expect(1, "is not empty");
@@ -161,28 +161,28 @@ fn a_lost_node_is_restored_with_its_users_and_the_former_one_turns_unready() {
     let mut restored = fixture.start("new", "");
     Client::connect(restored.listen).log_in_with("1.0", &["alice", SECRET]).expect_ok();
     restored.send(8..9);
-    assert_eq!(restored.check(0), 9);
+    assert_eq!(restored.verify_from(0), 9);
 }
 
 #[test]
 fn kills_during_uploads_evictions_and_restores_lose_nothing() {
     let (fixture, mut rng) = (TierFixture::new(), fastrand::Rng::with_seed(1));
-    let (mut end, mut run) = (5, fixture.start_filled(5));
+    let (mut end, mut running) = (5, fixture.start_filled(5));
     for _ in 0..8 {
-        run.send(end..end + 24);
+        running.send(end..end + 24);
         // The delay selects the step that the kill interrupts. Any outcome must pass.
         sleep(Duration::from_millis(rng.u64(..60)));
-        drop(run);
-        run = fixture.start("data", "");
+        drop(running);
+        running = fixture.start("data", "");
         end += 24;
-        assert_eq!(run.check(end - 25), end);
-        run.await_value("catalog_current", 1);
+        assert_eq!(running.verify_from(end - 25), end);
+        running.await_value("catalog_current", 1);
     }
-    drop(run);
-    let run = fixture.start("data", "--tier-seal-after 1ms");
+    drop(running);
+    let running = fixture.start("data", "--tier-seal-after 1ms");
     let last = format!("{end:020}.log");
     until("all evicted", || fixture.segments(), |names| names.iter().all(|name| *name == last));
-    drop(run);
+    drop(running);
     for delay_ms in std::iter::successors(Some(0), |ms| Some(ms + 3 + ms / 16)) {
         assert!(delay_ms < 30_000, "no restore completes");
         let restore = fixture.restore("new").spawn();
@@ -194,7 +194,7 @@ fn kills_during_uploads_evictions_and_restores_lose_nothing() {
             break;
         }
     }
-    assert_eq!(fixture.start("new", "").check(0), end);
+    assert_eq!(fixture.start("new", "").verify_from(0), end);
 }
 
 /// Returns a fixture whose first segment is evicted, and whose store accepts connections but never
@@ -211,14 +211,14 @@ fn with_silent_store() -> (TierFixture, TcpListener) {
 fn polls_that_wait_for_a_silent_store_hold_no_reply_memory() {
     let (fixture, _silent) = with_silent_store();
     // Enough reply memory for one poll.
-    let mut run = fixture.start("data", "--reply-memory 8MiB --tier-poll-timeout 1h");
-    let mut waiting: Vec<Client> = (0..4).map(|_| Client::root(run.listen)).collect();
+    let mut running = fixture.start("data", "--reply-memory 8MiB --tier-poll-timeout 1h");
+    let mut waiting: Vec<Client> = (0..4).map(|_| Client::root(running.listen)).collect();
     waiting
         .iter_mut()
         .for_each(|client| client.send_raw(&client.frame(2, 100, &poll_body_from(0))));
-    run.await_value("fetches_total", 1);
-    run.send(6..12);
-    assert_eq!(run.check(4), 12);
+    running.await_value("fetches_total", 1);
+    running.send(6..12);
+    assert_eq!(running.verify_from(4), 12);
     for socket in waiting.iter().map(Client::socket) {
         socket.set_nonblocking(true).unwrap();
         assert_eq!(socket.peek(&mut [0]).unwrap_err().kind(), std::io::ErrorKind::WouldBlock);
@@ -228,9 +228,9 @@ fn polls_that_wait_for_a_silent_store_hold_no_reply_memory() {
 #[test]
 fn a_poll_of_a_silent_store_times_out_and_no_key_is_logged() {
     let (fixture, _silent) = with_silent_store();
-    let mut run = fixture.start("data", "--tier-poll-timeout 300ms --log-level trace");
-    assert_eq!(run.client.query(100, &poll_body_from(0)).status(), CANNOT_READ);
-    let log = run.program.await_log("poll_timed_out");
+    let mut running = fixture.start("data", "--tier-poll-timeout 300ms --log-level trace");
+    assert_eq!(running.client.query(100, &poll_body_from(0)).status(), CANNOT_READ);
+    let log = running.program.await_log("poll_timed_out");
     assert!(!log.contains("testtest") && !log.contains("hyper"), "{log}");
 }
 

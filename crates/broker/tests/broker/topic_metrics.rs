@@ -103,7 +103,7 @@ fn topic_names_are_escaped_in_metric_labels() {
 }
 
 #[test]
-fn sizes_match_the_files_also_after_a_lazy_start_and_a_roll_empties_the_cache() {
+fn topic_sizes_match_the_files_and_a_segment_roll_empties_the_cache() {
     let mut broker = start();
     let mut client = broker.log_in();
     create(

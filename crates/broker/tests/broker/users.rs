@@ -119,7 +119,7 @@ fn password_changes_count_towards_the_failed_login_limit() {
 }
 
 #[test]
-fn a_queued_change_cannot_undo_the_revocation_of_its_author() {
+fn a_queued_request_cannot_restore_its_senders_revoked_permissions() {
     let broker = TestBroker::start();
     let (mut root, admin) = (broker.log_in(), grant(&["manage_users"], 0, 0));
     create_user(&mut root, "mallory", &[0]).expect_ok();

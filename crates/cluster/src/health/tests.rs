@@ -14,8 +14,11 @@ fn healthy_view(role: Role) -> NodeView {
         [(0, role), (1, other)].map(|(id, role)| Member { id, role, ..Member::default() });
     NodeView {
         status: Status { role, members: members.into(), ..Status::default() },
-        reports: [(1, NodeReport { is_fit: true, last: log_id(1, 0), ..NodeReport::default() })]
-            .into(),
+        reports: [(
+            1,
+            NodeReport { is_fit_to_lead: true, last: log_id(1, 0), ..NodeReport::default() },
+        )]
+        .into(),
         is_joined: true,
         is_serving: role == Role::Leader,
         voted_for: log_id(1, 0).map(|it| it.leader_id),
@@ -47,7 +50,7 @@ fn every_combination_of_inputs_gives_the_expected_decision_and_problem_text() {
         view.status.lag = lags.into();
         (view.has_uncommitted, view.has_blocked_send) = (uncommitted, blocked);
         let report = view.reports.get_mut(&1).unwrap();
-        (report.is_fit, report.last) = (!unfit, log_id(1, if uncommitted { 9 } else { 0 }));
+        (report.is_fit_to_lead, report.last) = (!unfit, log_id(1, if uncommitted { 9 } else { 0 }));
         view.reports.retain(|_, _| !silent);
         let is_behind = receiving || (!leads && (lags || unchecked));
         let reasons = [
@@ -104,7 +107,7 @@ fn a_node_is_ready_only_while_it_applies_entries_promptly() {
 }
 
 #[test]
-fn a_suspect_node_is_cleared_once_it_applies_its_leaders_first_reported_entry() {
+fn a_suspect_node_is_cleared_once_it_reaches_the_log_end_first_reported_by_its_leader() {
     let (mut health, mut view) =
         (Health::default(), NodeView { is_suspect: true, ..healthy_view(Role::Follower) });
     for (term, last, applied, expected) in [
@@ -124,7 +127,7 @@ fn a_suspect_node_is_cleared_once_it_applies_its_leaders_first_reported_entry() 
 }
 
 #[test]
-fn a_slow_vote_save_yields_timeout_advice_until_the_timeout_is_raised() {
+fn a_slow_vote_write_causes_advice_to_raise_the_election_timeout() {
     let mut view = NodeView {
         is_serving: false,
         vote_save_time: Duration::from_secs(1),

@@ -67,12 +67,12 @@ pub(crate) struct StoredRange {
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
 pub(crate) struct NodeReport {
     /// The highest cluster level that the node's release supports.
-    pub(crate) supported: u32,
+    pub(crate) supported_level: u32,
     pub(crate) clock_us: u64,
     pub(crate) election_timeout_ms: u64,
     pub(crate) is_suspect: bool,
     /// Whether the node knows no reason why another node should lead instead.
-    pub(crate) is_fit: bool,
+    pub(crate) is_fit_to_lead: bool,
     /// The node's last log entry, if it is the leader.
     #[serde(with = "crate::codec")]
     pub(crate) last: Option<LogId>,
@@ -291,7 +291,7 @@ impl Peers {
 
     pub(crate) async fn stored_ranges(&self, id: u64) -> io::Result<Vec<StoredRange>> {
         match self.query(id, &Query::StoredRanges).await?.0 {
-            Response::StoredRanges(holdings) => Ok(holdings),
+            Response::StoredRanges(ranges) => Ok(ranges),
             _ => Err(unexpected_message()),
         }
     }

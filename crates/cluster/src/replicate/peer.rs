@@ -97,7 +97,7 @@ impl PeerClient {
         let failed = |error: io::Error| Err(self.report_unreachable(&error));
         // Use a short timeout for heartbeats on a reused connection. It may be dead, and openraft
         // sends no heartbeat until the previous one has ended.
-        let heartbeat_time = idle.as_ref().map(|_| self.shared.timing().lease() / 2);
+        let heartbeat_timeout = idle.as_ref().map(|_| self.shared.timing().lease() / 2);
         let mut connection = match idle {
             Some((connection, _)) => connection,
             None => self.call(RaftCall::Appends).await.map_err(failed)?.1,
@@ -126,7 +126,7 @@ impl PeerClient {
                 let bodies = entries.iter().filter_map(|entry| batch_of(entry)?.body.as_deref());
                 let bodies: Vec<&[u8]> = bodies.collect();
                 writer.send(&request, &bodies, IO_TIMEOUT).await.map_err(failed)?;
-                slot.send((permit, heartbeat_time.filter(|_| entries.is_empty())));
+                slot.send((permit, heartbeat_timeout.filter(|_| entries.is_empty())));
             }
             Ok(false)
         };
@@ -143,9 +143,9 @@ impl PeerClient {
             }
             Ok(())
         };
-        let (has_paused, ()) = tokio::try_join!(send, receive)?;
-        self.idle_connection = (!has_paused).then(|| (connection, Instant::now()));
-        Ok(has_paused)
+        let (is_idle, ()) = tokio::try_join!(send, receive)?;
+        self.idle_connection = (!is_idle).then(|| (connection, Instant::now()));
+        Ok(is_idle)
     }
 }
 

@@ -53,13 +53,13 @@ pub(crate) async fn send(
     if level >= ClusterLevel::Two {
         writer.send(&snapshot.starts, &[], TRANSFER_TIMEOUT).await?;
     }
-    let wanted: ResumeOffsets = reader.receive(TRANSFER_TIMEOUT).await?;
-    let wanted = match wanted {
-        Ok(wanted) if wanted.len() == snapshot.partitions.len() => wanted,
+    let resume_offsets: ResumeOffsets = reader.receive(TRANSFER_TIMEOUT).await?;
+    let resume_offsets = match resume_offsets {
+        Ok(resume_offsets) if resume_offsets.len() == snapshot.partitions.len() => resume_offsets,
         Ok(_) => return Err(unexpected_message()),
         Err(Coded(later)) => return Ok(SnapshotResponse::new(later)),
     };
-    for ((partition, end, _), mut next) in snapshot.partitions.iter().zip(wanted) {
+    for ((partition, end, _), mut next) in snapshot.partitions.iter().zip(resume_offsets) {
         let end = end.offset;
         while next < end {
             next = match store.read_committed(*partition, next, CHUNK_BYTES).await? {
@@ -136,12 +136,12 @@ pub(crate) async fn receive(
         return writer.send(&ResumeOffsets::Err(Coded(later)), &[], TRANSFER_TIMEOUT).await;
     }
     node.shared.events.snapshot_started(snapshot.partitions.len());
-    let (wanted, space) = (store.begin_staging(&snapshot).await?, &node.shared.space);
-    writer.send(&ResumeOffsets::Ok(wanted), &[], TRANSFER_TIMEOUT).await?;
+    let (resume_offsets, space) = (store.begin_staging(&snapshot).await?, &node.shared.space);
+    writer.send(&ResumeOffsets::Ok(resume_offsets), &[], TRANSFER_TIMEOUT).await?;
     let mut bytes = 0;
     let infer_start = |partition: PartitionIncarnation, next: u64| {
         if level == ClusterLevel::One
-            && next > store.with_progress(partition, |progress| progress.committed)
+            && next > store.with_progress(partition, |progress| progress.committed_end)
         {
             store.stage_start_offset(partition, next);
         }

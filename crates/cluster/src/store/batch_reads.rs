@@ -120,7 +120,7 @@ impl Store {
         offset: u64,
     ) -> Response {
         let committed =
-            self.state().partitions.get(&partition).map_or(0, |progress| progress.committed);
+            self.state().partitions.get(&partition).map_or(0, |progress| progress.committed_end);
         if offset >= committed {
             return Response::Behind;
         }
@@ -137,7 +137,7 @@ impl Store {
         offset: u64,
     ) -> Response {
         let committed =
-            self.state().partitions.get(&partition).map_or(0, |progress| progress.committed);
+            self.state().partitions.get(&partition).map_or(0, |progress| progress.committed_end);
         let Some(log) = self.partition_log(partition).filter(|_| offset < committed) else {
             return Response::Behind;
         };

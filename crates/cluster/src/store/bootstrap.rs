@@ -28,7 +28,7 @@ impl Store {
                 .await
                 .map_err(partition_error(partition))?;
             let bounds = retry(|| log.bounds()).await.map_err(partition_error(partition))?;
-            self.state().progress_mut(partition).stored = bounds.end;
+            self.state().progress_mut(partition).stored_end = bounds.end;
             let offsets = retry(|| log.offsets()).await.map_err(partition_error(partition))?;
             let offsets =
                 offsets.into_iter().map(|(consumer, offset)| (consumer.into(), offset)).collect();

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Store;
 use super::engine_calls::PendingCalls;
-use super::state::State;
+use super::state::StoreState;
 use crate::entry::{
     ClusterLevel, Consumer, LogEnd, PartitionIncarnation, SnapshotMeta, StartOffsets, Types,
 };
@@ -109,12 +109,12 @@ impl Checkpoint {
     }
 
     /// Makes this checkpoint the applied state.
-    pub(super) fn restore(&self, state: &mut State) {
+    pub(super) fn restore(&self, state: &mut StoreState) {
         state.partitions.values_mut().for_each(|progress| progress.consumer_offsets.clear());
         for (partition, end, offsets) in &self.partitions {
             let progress = state.progress_mut(*partition);
-            (progress.applied, progress.consumer_offsets) = (*end, offsets.clone());
-            progress.committed = progress.committed.max(end.offset);
+            (progress.applied_end, progress.consumer_offsets) = (*end, offsets.clone());
+            progress.committed_end = progress.committed_end.max(end.offset);
         }
         for (partition, start) in self.starts.iter().flatten() {
             let progress = state.progress_mut(*partition);
@@ -122,7 +122,7 @@ impl Checkpoint {
         }
         (state.level, state.are_start_offsets_unchecked) = (self.level(), true);
         (state.applied, state.record) = (self.meta.clone(), self.record.clone());
-        state.recompute_tails();
+        state.recompute_logged_ends();
     }
 }
 
@@ -142,14 +142,14 @@ impl RaftSnapshotBuilder<Types> for PendingCheckpoint {
 
 impl Store {
     pub(super) async fn capture_checkpoint(&self) -> PendingCheckpoint {
-        let _disk = self.write_lock.lock().await;
+        let _write_guard = self.write_lock.lock().await;
         let (mut state, mut partitions, mut dirty) = (self.state(), Vec::new(), Vec::new());
         let mut starts = StartOffsets::new();
         state.partitions.retain(|partition, progress| {
             if !self.is_current(*partition) {
-                return progress.tail != progress.applied;
+                return progress.logged_end != progress.applied_end;
             }
-            let ends = [progress.applied.offset, progress.committed, progress.stored];
+            let ends = [progress.applied_end.offset, progress.committed_end, progress.stored_end];
             assert!(
                 ends.is_sorted(),
                 "{}: applied, committed and stored are {ends:?}",
@@ -160,10 +160,10 @@ impl Store {
                 .retain(|consumer, _| self.consumer_exists(*partition, *consumer));
             starts
                 .extend((progress.start_offset > 0).then_some((*partition, progress.start_offset)));
-            partitions.extend(
-                (progress.applied.offset > 0)
-                    .then(|| (*partition, progress.applied, progress.consumer_offsets.clone())),
-            );
+            partitions
+                .extend((progress.applied_end.offset > 0).then(|| {
+                    (*partition, progress.applied_end, progress.consumer_offsets.clone())
+                }));
             dirty.extend(std::mem::take(&mut progress.is_dirty).then_some(*partition));
             true
         });

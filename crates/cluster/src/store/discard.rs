@@ -58,7 +58,7 @@ impl Store {
             .await
             .map_err(partition_error(partition))?;
         self.with_progress(partition, |it| {
-            (it.stored, it.committed, it.unconfirmed_end) = (start, start, 0)
+            (it.stored_end, it.committed_end, it.unconfirmed_end) = (start, start, 0)
         });
         Ok(())
     }
@@ -69,10 +69,10 @@ impl Store {
         &self,
         end: impl Fn(&PartitionProgress) -> u64,
     ) -> io::Result<()> {
-        self.lower_forks(|progress| end(progress).max(progress.committed)).await?;
+        self.lower_forks(|progress| end(progress).max(progress.committed_end)).await?;
         let beyond = |(partition, progress): (&PartitionIncarnation, &PartitionProgress)| {
-            let end = end(progress).max(progress.committed);
-            (progress.stored > end).then_some((*partition, end))
+            let end = end(progress).max(progress.committed_end);
+            (progress.stored_end > end).then_some((*partition, end))
         };
         let truncations: Vec<_> = self.state().partitions.iter().filter_map(beyond).collect();
         for (partition, end) in
@@ -80,7 +80,8 @@ impl Store {
         {
             if self.is_suspect() {
                 self.with_progress(partition, |it| {
-                    (it.unconfirmed_end, it.stored) = (it.unconfirmed_end.max(it.stored), end)
+                    (it.unconfirmed_end, it.stored_end) =
+                        (it.unconfirmed_end.max(it.stored_end), end)
                 });
             } else {
                 self.truncate_partition(partition, end, DiscardReason::BeyondLog).await?;
@@ -97,8 +98,8 @@ impl Store {
         mut end: u64,
         why: DiscardReason,
     ) -> io::Result<()> {
-        let (committed, held) =
-            self.with_progress(partition, |it| (it.committed, it.physical_end()));
+        let (committed, physical_end) =
+            self.with_progress(partition, |it| (it.committed_end, it.physical_end()));
         let is_stale = matches!(why, DiscardReason::Stale);
         assert!(
             end >= committed || is_stale,
@@ -107,11 +108,11 @@ impl Store {
         );
         if let DiscardReason::Unproven(gap_end) = why {
             self.copy_to_quarantine(partition, end..gap_end, why).await?;
-            if held <= end {
+            if physical_end <= end {
                 return Ok(());
             }
         } else if is_stale {
-            self.copy_to_quarantine(partition, end..held, why).await?;
+            self.copy_to_quarantine(partition, end..physical_end, why).await?;
         }
         let log = self.client.log(partition.id());
         loop {
@@ -138,7 +139,7 @@ impl Store {
                 ) if visible > end => {
                     end = visible.min(gap_end);
                     self.with_progress(partition, |progress| progress.commit(end));
-                    if end >= gap_end.min(held) {
+                    if end >= gap_end.min(physical_end) {
                         return self.finish_fork(partition).await;
                     }
                 }
@@ -146,7 +147,7 @@ impl Store {
             }
         }
         self.with_progress(partition, |progress| {
-            (progress.stored, progress.unconfirmed_end) = (end, 0)
+            (progress.stored_end, progress.unconfirmed_end) = (end, 0)
         });
         self.finish_fork(partition).await
     }
@@ -160,10 +161,10 @@ impl Store {
         gap: Range<u64>,
         why: DiscardReason,
     ) -> io::Result<()> {
-        let (mut next, held) =
+        let (mut next, physical_end) =
             self.with_progress(partition, |it| (gap.start.max(it.start_offset), it.physical_end()));
-        let inline = self.state().inline_batches(partition, next.max(held)..gap.end);
-        if next >= held && inline.is_empty() {
+        let inline = self.state().inline_batches(partition, next.max(physical_end)..gap.end);
+        if next >= physical_end && inline.is_empty() {
             return Ok(());
         }
         self.flush_partitions(&[partition]).await?;
@@ -174,7 +175,7 @@ impl Store {
         next = next.max(bounds.local_start);
         let mut copy =
             QuarantineWriter { dir: self.quarantine.lock().await.dir(partition.id()), span: None };
-        while next < held {
+        while next < physical_end {
             match self.read_local(partition, next, READ_BYTES).await? {
                 ReadOutcome::Batches(batches) => {
                     for (header, body) in batches {

@@ -47,10 +47,10 @@ impl Store {
     }
 
     async fn bytes_in_partition(&self, batch: &Batch) -> io::Result<u64> {
-        let _disk = self.write_lock.lock().await;
+        let _write_guard = self.write_lock.lock().await;
         let is_stored = self.is_current(batch.partition)
             && (batch.end.offset
-                <= self.with_progress(batch.partition, |progress| progress.committed)
+                <= self.with_progress(batch.partition, |progress| progress.committed_end)
                 || self.compare_with_stored(batch).await? == Comparison::Same);
         Ok(if is_stored { 0 } else { u64::from(batch.len) })
     }

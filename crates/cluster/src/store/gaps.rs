@@ -13,12 +13,12 @@ use corelog::Ack;
 
 use super::batch_reads::ReadOutcome;
 use super::engine_calls::PendingCalls;
-use super::state::State;
+use super::state::StoreState;
 use super::wal::InlineBatchReader;
 use super::{Checkpoint, Store};
 use crate::entry::{Batch, Entry, LogEnd, PartitionIncarnation, batch_of};
 
-impl State {
+impl StoreState {
     /// Notes which batches `snapshot` proves to be committed.
     pub(super) fn mark_proven_by_snapshot(&mut self, snapshot: &Checkpoint) {
         let ends: HashMap<PartitionIncarnation, LogEnd> =
@@ -39,8 +39,8 @@ impl State {
                 continue;
             };
             progress.proven_end = progress.proven_end.max(batch.end.offset);
-            if is_covered && progress.stored >= batch.end.offset {
-                progress.committed = progress.committed.max(batch.end.offset);
+            if is_covered && progress.stored_end >= batch.end.offset {
+                progress.committed_end = progress.committed_end.max(batch.end.offset);
             }
         }
     }
@@ -62,11 +62,11 @@ impl Store {
         gap_end: u64,
         next: Option<&Batch>,
     ) -> io::Result<()> {
-        let (last, proven, held) =
+        let (last, proven, physical_end) =
             self.with_progress(partition, |it| (it.snapshot_end, it.proven_end, it.physical_end()));
         // Check the partition itself, because a suspect node may have lost the entries for its
         // batches.
-        if (gap_end..=held).contains(&last.offset)
+        if (gap_end..=physical_end).contains(&last.offset)
             && let ReadOutcome::Batches(found) =
                 self.read_local(partition, last.offset - 1, 1).await?
             && Batch::new(partition, &found[0].0).end == last
@@ -76,7 +76,7 @@ impl Store {
         }
         let has_next = next.is_some_and(|batch| self.state().has_entry(batch));
         let proven = if has_next { gap_end } else { proven.min(gap_end) };
-        let inline = self.state().inline_batches(partition, held..proven);
+        let inline = self.state().inline_batches(partition, physical_end..proven);
         let (mut inline_reader, mut pending) =
             (InlineBatchReader::default(), PendingCalls::default());
         for (batch, at) in inline {
@@ -86,7 +86,7 @@ impl Store {
             pending.finish_if_full(self).await?;
         }
         pending.finish(self).await?;
-        self.with_progress(partition, |progress| progress.commit(proven.min(progress.stored)));
+        self.with_progress(partition, |progress| progress.commit(proven.min(progress.stored_end)));
         Ok(())
     }
 }

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use openraft::EntryPayload;
 
 use super::identity::Identity;
-use super::wal::{Record, ReplayItem, Wal};
+use super::wal::{ReplayItem, Wal, WalRecord};
 use super::{Checkpoint, open_wal};
 use crate::entry::Command;
 use crate::{Addresses, Options};
@@ -43,7 +43,7 @@ impl StoredHistory {
     pub(crate) async fn add_entries(&mut self, dir: &Path, options: &Options) -> io::Result<()> {
         let wal = open_wal(dir, options)?;
         let add = |found| {
-            let ReplayItem::Record(_, Record::Entry { entry, .. }) = found else { return };
+            let ReplayItem::WalRecord(_, WalRecord::Entry { entry, .. }) = found else { return };
             match entry.payload {
                 EntryPayload::Normal(Command::Catalog(rows)) => self.catalog_rows.push(rows),
                 EntryPayload::Membership(members)

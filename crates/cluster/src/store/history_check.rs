@@ -56,7 +56,7 @@ impl<'s> HistoryCheck<'s> {
         let peer_evidence = PeerEvidence::new(store).into();
         let (state, mut entries) = (store.state(), HashMap::<_, Vec<_>>::new());
         for batch in state.slots.values().filter_map(|slot| batch_of(&slot.entry)) {
-            if batch.base >= state.partitions[&batch.partition].committed {
+            if batch.base >= state.partitions[&batch.partition].committed_end {
                 entries.entry(batch.partition).or_default().push(batch.clone());
             }
         }
@@ -96,7 +96,7 @@ impl<'s> HistoryCheck<'s> {
             if stale_from.is_none_or(|fork| end < fork) {
                 store.begin_fork(partition, end).await?;
             }
-            store.with_progress(partition, |progress| progress.stored = bounds.end);
+            store.with_progress(partition, |progress| progress.stored_end = bounds.end);
             store.truncate_partition(partition, end, DiscardReason::Stale).await?;
         }
         Ok(())
@@ -155,7 +155,7 @@ impl<'s> HistoryCheck<'s> {
         let last =
             self.entries.get(&partition).and_then(|it| it.last()).filter(|_| are_entries_sound);
         let logged =
-            last.map_or(store.with_progress(partition, |it| it.committed), |it| it.end.offset);
+            last.map_or(store.with_progress(partition, |it| it.committed_end), |it| it.end.offset);
         let mut end = offsets.end;
         // An unreadable batch is left to repair.
         while end.min(logged) > offsets.start
@@ -210,7 +210,7 @@ impl<'s> HistoryCheck<'s> {
     }
 
     fn checkpointed_end(&self, partition: PartitionIncarnation) -> LogEnd {
-        self.store.with_progress(partition, |progress| progress.applied)
+        self.store.with_progress(partition, |progress| progress.applied_end)
     }
 
     fn entry_at(&self, partition: PartitionIncarnation, offset: u64) -> Option<&Batch> {

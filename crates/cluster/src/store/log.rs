@@ -13,8 +13,8 @@ use openraft::{EntryPayload, LogState};
 
 use super::Store;
 use super::engine_calls::PendingCalls;
-use super::state::{EntrySlot, HardState, State};
-use super::wal::{self, Record};
+use super::state::{EntrySlot, HardState, StoreState};
+use super::wal::{self, WalRecord};
 use super::writer::WriteJob;
 use crate::clock;
 use crate::entry::{Batch, Command, Entry, LogId, Types, UnstampedBatch, Vote};
@@ -24,7 +24,7 @@ impl RaftLogStorage<Types> for Store {
 
     async fn get_log_state(&mut self) -> io::Result<LogState<Types>> {
         let state = self.state();
-        Ok(LogState { last_purged_log_id: state.purged, last_log_id: state.last() })
+        Ok(LogState { last_purged_log_id: state.purged, last_log_id: state.last_log_id() })
     }
 
     async fn get_log_reader(&mut self) -> Store {
@@ -70,7 +70,7 @@ impl RaftLogStorage<Types> for Store {
     async fn purge(&mut self, last: LogId) -> io::Result<()> {
         // Wait only for the purged entries. Later ones may be delayed by a long catalog change,
         // which must not hold up the heartbeats.
-        let end = self.state().last().map_or(0, |it| it.index);
+        let end = self.state().last_log_id().map_or(0, |it| it.index);
         self.wait_until_flushed(last.index.min(end)).await;
         self.state().purge(last);
         // Deleting files must not hold up openraft's core.
@@ -81,12 +81,12 @@ impl RaftLogStorage<Types> for Store {
 }
 
 impl Store {
-    fn stamp_batch(&self, state: &mut State, send: UnstampedBatch) -> Command {
+    fn stamp_batch(&self, state: &mut StoreState, send: UnstampedBatch) -> Command {
         let UnstampedBatch { partition, mut admitted, mut bytes } = send;
         if !self.is_current(partition) {
             return Command::Dropped;
         }
-        let tail = state.progress_mut(partition).tail;
+        let tail = state.progress_mut(partition).logged_end;
         let now_us = clock::now_us();
         let timestamp = state
             .clock_bounds
@@ -108,7 +108,7 @@ impl Store {
     }
 
     pub(super) async fn wait_until_all_flushed(&self) {
-        let last = self.state().last();
+        let last = self.state().last_log_id();
         if let Some(last) = last {
             self.wait_until_flushed(last.index).await;
         }
@@ -140,12 +140,12 @@ impl Store {
     pub(super) async fn truncate_log(&self, from: u64) -> io::Result<()> {
         self.wait_until_all_flushed().await;
         let (mut wal, mut pending) = (self.write_lock.lock().await, PendingCalls::default());
-        wal.add_record(&Record::Truncate(from), &mut pending).await?;
+        wal.add_record(&WalRecord::Truncate(from), &mut pending).await?;
         wal.write(&mut pending).await?;
         pending.finish(self).await?;
         self.state().truncate(from);
         self.flushed.send_modify(|flushed| *flushed = from.min(*flushed));
-        self.truncate_partitions(|progress| progress.tail.offset).await
+        self.truncate_partitions(|progress| progress.logged_end.offset).await
     }
 
     /// Deletes the records of purged entries, if a checkpoint covers them.

@@ -98,7 +98,7 @@ pub(crate) use shortened::mark_lost;
 pub(crate) use wal_files::{DIR_NAME as WAL_DIRECTORY, open as open_wal};
 pub(crate) use writer::BY_REFERENCE_BYTES_MIN;
 
-use self::state::{PartitionProgress, State};
+use self::state::{PartitionProgress, StoreState};
 use self::wal::Wal;
 use crate::Record;
 use crate::entry::PartitionIncarnation;
@@ -115,7 +115,7 @@ pub(crate) struct Inner {
     pub(crate) record: Arc<dyn Record>,
     pub(crate) peers: Peers,
     dir: PathBuf,
-    state: Mutex<State>,
+    state: Mutex<StoreState>,
     /// Held while submitting calls that change the entry log, a partition or the catalog, to keep
     /// them in order. It also owns the entry log's writer.
     write_lock: tokio::sync::Mutex<Wal>,
@@ -140,7 +140,7 @@ impl std::ops::Deref for Store {
 }
 
 impl Store {
-    pub(crate) fn state(&self) -> MutexGuard<'_, State> {
+    pub(crate) fn state(&self) -> MutexGuard<'_, StoreState> {
         lock(&self.state)
     }
 

@@ -55,7 +55,7 @@ impl Store {
                 else {
                     break;
                 };
-                let stored = progress.stored;
+                let stored = progress.stored_end;
                 let Some(batch) = state.batch(index).filter(|it| it.end.offset > stored) else {
                     continue;
                 };
@@ -93,7 +93,7 @@ impl Store {
     ) {
         let log = self.client.log(partition.id());
         pending.submit(Some(partition), || log.append_stamped(body.clone(), ack)).await;
-        let before = std::mem::replace(&mut self.state().progress_mut(partition).stored, end);
+        let before = std::mem::replace(&mut self.state().progress_mut(partition).stored_end, end);
         assert!(before < end, "{}: the batch below {end} is stored twice", partition.id());
     }
 
@@ -105,7 +105,7 @@ impl Store {
         offset: u64,
         pending: &mut PendingCalls,
     ) -> io::Result<()> {
-        if self.state().progress_mut(partition).stored >= offset {
+        if self.state().progress_mut(partition).stored_end >= offset {
             return Ok(());
         }
         pending.finish(self).await?;
@@ -123,10 +123,10 @@ impl Store {
         partition: PartitionIncarnation,
         end: u64,
     ) -> io::Result<()> {
-        let stored = self.state().progress_mut(partition).stored;
+        let stored = self.state().progress_mut(partition).stored_end;
         if stored < end {
             self.mark_missing(partition, stored..end).await?;
-            self.state().progress_mut(partition).stored = end;
+            self.state().progress_mut(partition).stored_end = end;
         }
         Ok(())
     }
@@ -173,7 +173,7 @@ impl Store {
                     .await?
             }
             _ => self.with_progress(batch.partition, |progress| {
-                progress.stored = progress.stored.max(batch.end.offset)
+                progress.stored_end = progress.stored_end.max(batch.end.offset)
             }),
         }
         Ok(comparison)

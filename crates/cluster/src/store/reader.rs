@@ -99,7 +99,7 @@ impl Store {
             // A peer has the entry too, but not its batch. That is accepted in place of a commit,
             // because after a restart nothing is known to be committed, and even a probe of a
             // follower's log may need this entry.
-            let is_shared = matches!(found, Err(SourceError::Damaged | SourceError::Deleted));
+            let peer_has_entry = matches!(found, Err(SourceError::Damaged | SourceError::Deleted));
             if let Some((_, body)) = verified_batches(found.clone().unwrap_or_default())
                 .find(|(it, _)| batch.matches_header(it))
             {
@@ -111,7 +111,7 @@ impl Store {
                 // other node.
                 if state.level >= ClusterLevel::Two
                     && id.index >= state.upgraded_at
-                    && (is_shared || id.index < state.next_to_apply())
+                    && (peer_has_entry || id.index < state.next_to_apply())
                 {
                     return Ok(None);
                 }

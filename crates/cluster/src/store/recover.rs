@@ -17,7 +17,7 @@ use super::engine_calls::{partition_error, retry};
 use super::history_check::HistoryCheck;
 use super::identity::Identity;
 use super::replay::Replay;
-use super::state::{EntrySlot, State};
+use super::state::{EntrySlot, StoreState};
 use super::wal::{ReplayItem, Wal};
 use super::{Checkpoint, Inner, Store, shortened, wal_files};
 use crate::entry::{Command, PartitionIncarnation, batch_of};
@@ -56,7 +56,7 @@ impl Store {
         dir: &Path,
         record: Arc<dyn Record>,
         peers: Peers,
-        is_forced: bool,
+        is_force_init: bool,
     ) -> io::Result<Store> {
         let (checkpoint, mut loss) = match Checkpoint::load(dir) {
             Err(error) if error.kind() == io::ErrorKind::InvalidData => {
@@ -126,7 +126,7 @@ impl Store {
             events::node_suspect(loss.unwrap_or("it was marked before this start"));
         }
         if is_member {
-            store.recover(flushed_below, is_forced).await?;
+            store.recover(flushed_below, is_force_init).await?;
         }
         if is_rewritten {
             store.rewrite_wal().await?;
@@ -139,27 +139,28 @@ impl Store {
 
     /// Makes the partitions match the entry log. The entries below `was_flushed` are known to have
     /// been durable, with their batches.
-    async fn recover(&self, was_flushed: u64, is_forced: bool) -> io::Result<()> {
+    async fn recover(&self, flushed_below: u64, is_force_init: bool) -> io::Result<()> {
         self.check_catalog().await?;
         self.check_record().await?;
         self.load_forks()?;
-        let shortened = self.recover_partitions(is_forced).await?;
+        let shortened = self.recover_partitions(is_force_init).await?;
         let contradicted =
             if self.is_suspect() { self.first_contradicted_entry().await? } else { None };
         let next = contradicted.unwrap_or(self.state().next_index());
-        let next = self.keep_damaged_entries(next, was_flushed, shortened).await?;
+        let next = self.keep_damaged_entries(next, flushed_below, shortened).await?;
         shortened::clear(&self.dir)?;
         self.flushed.send_replace(u64::MAX);
         self.truncate_log(next).await?;
         let mut state = self.state();
-        let State { slots, partitions, all_offsets_stale_until, .. } = &mut *state;
+        let StoreState { slots, partitions, all_offsets_stale_until, .. } = &mut *state;
         *all_offsets_stale_until = Some(next);
         for (partition, progress) in
             partitions.iter().filter(|(partition, _)| self.is_current(**partition))
         {
-            let allowed = progress.committed..=progress.tail.offset.max(progress.committed);
+            let allowed =
+                progress.committed_end..=progress.logged_end.offset.max(progress.committed_end);
             assert!(
-                allowed.contains(&progress.stored),
+                allowed.contains(&progress.stored_end),
                 "{} does not match the entry log",
                 partition.id()
             );
@@ -222,18 +223,19 @@ impl Store {
     /// known to be committed visible. Returns the partitions that have lost committed batches.
     async fn recover_partitions(
         &self,
-        is_forced: bool,
+        is_force_init: bool,
     ) -> io::Result<HashSet<PartitionIncarnation>> {
         let staged = self.state().hard_state.staged.clone();
         for (partition, end) in staged {
             let mut state = self.state();
             let progress = state.progress_mut(partition);
-            progress.committed = progress.committed.max(end);
+            progress.committed_end = progress.committed_end.max(end);
         }
-        let history_check = HistoryCheck::new(self, is_forced);
-        let measure = async |&partition: &PartitionIncarnation| {
-            let (start, committed) = self
-                .with_progress(partition, |progress| (progress.start_offset, progress.committed));
+        let history_check = HistoryCheck::new(self, is_force_init);
+        let recover_one = async |&partition: &PartitionIncarnation| {
+            let (start, committed) = self.with_progress(partition, |progress| {
+                (progress.start_offset, progress.committed_end)
+            });
             let log = self.client.log(partition.id());
             history_check
                 .check(partition, retry(|| log.bounds()).await.map_err(partition_error(partition))?)
@@ -243,7 +245,7 @@ impl Store {
             // The engine may have stayed open since the previous run. Its visible offset may then
             // be ahead of the checkpoint.
             self.with_progress(partition, |it| {
-                (it.stored, it.committed) = (bounds.end, committed.max(bounds.visible))
+                (it.stored_end, it.committed_end) = (bounds.end, committed.max(bounds.visible))
             });
             let is_shortened =
                 shortened::mark_if_shortened(&self.dir, partition, bounds.end, committed)
@@ -263,8 +265,9 @@ impl Store {
             // Appends of the previous run may still be queued, and openraft counts every entry as
             // flushed.
             self.flush_partitions(partitions).await?;
-            shortened
-                .extend(try_join_all(partitions.iter().map(&measure)).await?.into_iter().flatten());
+            shortened.extend(
+                try_join_all(partitions.iter().map(&recover_one)).await?.into_iter().flatten(),
+            );
         }
         Ok(shortened)
     }
@@ -275,7 +278,7 @@ impl Store {
     async fn keep_damaged_entries(
         &self,
         mut next: u64,
-        was_flushed: u64,
+        flushed_below: u64,
         shortened: HashSet<PartitionIncarnation>,
     ) -> io::Result<u64> {
         let (is_staging, quarantine) = (self.has_staged_batches(), self.quarantine.lock().await);
@@ -290,7 +293,7 @@ impl Store {
                     continue;
                 };
                 let (partition, stored) =
-                    (batch.partition, state.partitions[&batch.partition].stored);
+                    (batch.partition, state.partitions[&batch.partition].stored_end);
                 if stored >= batch.end.offset {
                     continue;
                 }
@@ -301,9 +304,9 @@ impl Store {
                     |slot: &EntrySlot| matches!(slot.entry.payload, EntryPayload::Membership(_));
                 let is_needed =
                     || !is_staging || state.slots.range(index..).any(|(_, it)| is_membership(it));
-                let uncommitted = state.partitions[&partition].committed..=stored;
+                let uncommitted = state.partitions[&partition].committed_end..=stored;
                 if ends.contains_key(&partition)
-                    || (index < was_flushed && is_needed())
+                    || (index < flushed_below && is_needed())
                     || quarantine
                         .altered(partition.id())?
                         .iter()
@@ -321,7 +324,8 @@ impl Store {
             self.salvage(partition, end).await?;
             // Record a fork: the lost batches may reappear with their volume, followed by batches
             // that no entry refers to.
-            let logged_end = self.with_progress(partition, |it| it.tail.offset.max(it.committed));
+            let logged_end =
+                self.with_progress(partition, |it| it.logged_end.offset.max(it.committed_end));
             self.begin_fork(partition, logged_end).await?;
             self.finish_fork(partition).await?;
         }

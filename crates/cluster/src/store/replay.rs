@@ -2,8 +2,8 @@
 //! entries. It does no I/O.
 
 use super::identity::Identity;
-use super::state::{EntrySlot, State};
-use super::wal::{Record, ReplayItem};
+use super::state::{EntrySlot, StoreState};
+use super::wal::{ReplayItem, WalRecord};
 use crate::entry::Entry;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -18,7 +18,7 @@ enum Continuity {
 
 #[derive(Default)]
 pub(super) struct Replay {
-    pub(super) state: State,
+    pub(super) state: StoreState,
     /// The entries below this index are known to have been durable, with their batches.
     pub(super) flushed_below: u64,
     pub(super) has_damage: bool,
@@ -45,12 +45,12 @@ impl Replay {
                     self.continuity = Continuity::AfterDamage;
                 }
             }
-            ReplayItem::Record(_, Record::HardState(hard_state)) => {
+            ReplayItem::WalRecord(_, WalRecord::HardState(hard_state)) => {
                 (self.state.hard_state, self.may_lack_hard_state) = (hard_state, false)
             }
-            ReplayItem::Record(_, Record::Suspect) => self.state.hard_state.is_suspect = true,
-            ReplayItem::Record(_, Record::Truncate(from)) => self.truncate(from),
-            ReplayItem::Record(at, Record::Entry { entry, inline_at, flushed }) => {
+            ReplayItem::WalRecord(_, WalRecord::Suspect) => self.state.hard_state.is_suspect = true,
+            ReplayItem::WalRecord(_, WalRecord::Truncate(from)) => self.truncate(from),
+            ReplayItem::WalRecord(at, WalRecord::Entry { entry, inline_at, flushed }) => {
                 self.process_entry(at, entry, inline_at, flushed)
             }
         }
@@ -79,7 +79,7 @@ impl Replay {
             // Logs that agree on an entry agree on all earlier ones.
             Continuity::AfterDamage => self
                 .state
-                .last()
+                .last_log_id()
                 .is_some_and(|last| (last.leader_id, last.index + 1) == (id.leader_id, id.index)),
             Continuity::Broken => false,
         };

@@ -30,13 +30,16 @@ impl Store {
         partition: PartitionIncarnation,
         end: u64,
     ) -> io::Result<()> {
-        let (stored, committed) = self.with_progress(partition, |it| (it.stored, it.committed));
+        let (stored, committed) =
+            self.with_progress(partition, |it| (it.stored_end, it.committed_end));
         if stored < end && self.has_quarantine(partition).await {
             // On a suspect node or during a snapshot, the entries may contradict the committed
             // batches.
-            let is_in_doubt =
+            let are_entries_unreliable =
                 (self.has_staged_batches() || self.is_suspect()) && stored < committed;
-            for anchor in self.known_batch_ends(partition, if is_in_doubt { 0 } else { u64::MAX }) {
+            for anchor in
+                self.known_batch_ends(partition, if are_entries_unreliable { 0 } else { u64::MAX })
+            {
                 if let Err(error) = self.restore_from_quarantine(partition, anchor, end).await {
                     events::salvage_failed(self.dir.parent().unwrap_or(&self.dir), &error);
                     break;
@@ -54,7 +57,7 @@ impl Store {
         end: u64,
     ) -> io::Result<()> {
         let (log, stored) =
-            (self.client.log(partition.id()), || self.state().progress_mut(partition).stored);
+            (self.client.log(partition.id()), || self.state().progress_mut(partition).stored_end);
         let mut next = stored();
         while next < end.min(anchor.offset) {
             let batches = self.read_quarantined(partition, next, anchor).await;
@@ -64,7 +67,7 @@ impl Store {
                     self.leave_hole(partition, header.base_offset).await?;
                     let append = || log.append_stamped(body.clone(), Ack::Appended);
                     retry(append).await.map_err(partition_error(partition))?;
-                    self.state().progress_mut(partition).stored =
+                    self.state().progress_mut(partition).stored_end =
                         Batch::new(partition, &header).end.offset;
                 }
             }
@@ -91,7 +94,10 @@ impl Store {
             // After a snapshot, the entries that are not purged yet may belong to another history.
             let last = state.applied.last_log_id?;
             let has_last = state.slots.get(&last.index).is_some_and(|it| it.entry.log_id == last);
-            (state.partitions.get(&partition)?.committed, if has_last { last.index + 1 } else { 0 })
+            (
+                state.partitions.get(&partition)?.committed_end,
+                if has_last { last.index + 1 } else { 0 },
+            )
         };
         // The nearest anchor is enough, because a sequence of batches that reaches a later anchor
         // contains this one too.
@@ -121,7 +127,7 @@ impl Store {
         let checkpointed =
             state.checkpoint.iter().flat_map(|it| &it.partitions).find(|it| it.0 == partition);
         ends.extend(checkpointed.map(|it| it.1));
-        ends.extend(state.partitions.get(&partition).map(|progress| progress.applied));
+        ends.extend(state.partitions.get(&partition).map(|progress| progress.applied_end));
         ends.sort_by_key(|end| end.offset);
         ends
     }

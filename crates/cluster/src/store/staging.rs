@@ -42,7 +42,7 @@ impl Store {
             })
             .await?;
         }
-        let mut disk = self.write_lock.lock().await;
+        let mut write_guard = self.write_lock.lock().await;
         let (applied, export) = &snapshot.catalog;
         let import = || async {
             match self.catalog.applied() < *applied {
@@ -51,16 +51,16 @@ impl Store {
             }
         };
         let imported;
-        (disk, imported) = self.change_catalog(disk, import).await;
+        (write_guard, imported) = self.change_catalog(write_guard, import).await;
         self.fail_on_error(imported.map_err(io::Error::other))?;
         self.state().mark_proven_by_snapshot(snapshot);
-        self.fail_on_error(self.lower_forks(|progress| progress.committed).await)?;
-        drop(disk);
+        self.fail_on_error(self.lower_forks(|progress| progress.committed_end).await)?;
+        drop(write_guard);
         let mut state = self.state();
         Ok(snapshot
             .partitions
             .iter()
-            .map(|(partition, ..)| state.progress_mut(*partition).committed)
+            .map(|(partition, ..)| state.progress_mut(*partition).committed_end)
             .collect())
     }
 
@@ -76,14 +76,14 @@ impl Store {
     /// offsets, and lets tiering evict segments.
     pub(crate) async fn stage_deletions(&self, snapshot: &Checkpoint) -> io::Result<()> {
         self.sync_staged().await?;
-        let (_disk, mut pending) = (self.write_lock.lock().await, PendingCalls::default());
+        let (_write_guard, mut pending) = (self.write_lock.lock().await, PendingCalls::default());
         let delete = async {
             for &(partition, start) in snapshot.starts.iter().flatten() {
-                let (committed, held) =
-                    self.with_progress(partition, |it| (it.committed, it.physical_end()));
+                let (committed, physical_end) =
+                    self.with_progress(partition, |it| (it.committed_end, it.physical_end()));
                 // Local batches that are not visible yet and extend beyond the start offset may
                 // belong to the log, so keep them.
-                let start = if held > start { start.min(committed) } else { start };
+                let start = if physical_end > start { start.min(committed) } else { start };
                 if self.is_current(partition) {
                     self.stage_start_offset(partition, start);
                     self.advance_over_gap(partition, start, None).await?;
@@ -102,7 +102,7 @@ impl Store {
         partition: PartitionIncarnation,
         batches: Vec<Bytes>,
     ) -> io::Result<()> {
-        let _disk = self.write_lock.lock().await;
+        let _write_guard = self.write_lock.lock().await;
         let mut pending = PendingCalls::default();
         let stage = async {
             for body in batches.into_iter().filter(|_| self.is_current(partition)) {
@@ -122,7 +122,7 @@ impl Store {
         let batch =
             Batch::new(partition, &BatchHeader::parse(&body).map_err(partition_error(partition))?);
         let (base, end, committed) =
-            (batch.base, batch.end.offset, self.state().progress_mut(partition).committed);
+            (batch.base, batch.end.offset, self.state().progress_mut(partition).committed_end);
         if end <= committed {
             return Ok(());
         }
@@ -134,12 +134,12 @@ impl Store {
         if base < self.with_progress(partition, |progress| progress.physical_end()) {
             self.confirm_or_truncate(&batch).await?;
         }
-        if self.state().progress_mut(partition).stored < end {
+        if self.state().progress_mut(partition).stored_end < end {
             self.store_batch(partition, body, end, Ack::Appended, pending).await;
         }
         let mut state = self.state();
         let progress = state.progress_mut(partition);
-        (progress.committed, progress.is_dirty) = (end, true);
+        (progress.committed_end, progress.is_dirty) = (end, true);
         Ok(())
     }
 
@@ -155,7 +155,7 @@ impl Store {
         next: Option<&Batch>,
     ) -> io::Result<()> {
         let start = self.with_progress(partition, |progress| progress.start_offset);
-        let committed = || self.with_progress(partition, |progress| progress.committed);
+        let committed = || self.with_progress(partition, |progress| progress.committed_end);
         if offset > committed().max(start) {
             self.keep_proven_batches(partition, offset, next).await?;
         }
@@ -170,7 +170,7 @@ impl Store {
             self.reset_partition(partition, start.min(offset)).await?;
         }
         self.leave_hole(partition, offset).await?;
-        self.state().progress_mut(partition).committed = offset;
+        self.state().progress_mut(partition).committed_end = offset;
         Ok(())
     }
 
@@ -178,8 +178,8 @@ impl Store {
     pub(crate) async fn sync_staged(&self) -> io::Result<()> {
         let ahead =
             |(partition, progress): (&PartitionIncarnation, &super::state::PartitionProgress)| {
-                (progress.committed > progress.applied.offset)
-                    .then_some((*partition, progress.committed))
+                (progress.committed_end > progress.applied_end.offset)
+                    .then_some((*partition, progress.committed_end))
             };
         let staged: Vec<_> = self.state().partitions.iter().filter_map(ahead).collect();
         let partitions: Vec<_> = staged.iter().map(|(partition, _)| *partition).collect();
@@ -187,7 +187,7 @@ impl Store {
         if self.state().hard_state.staged != staged {
             self.save_hard_state(|hard_state| hard_state.staged.clone_from(&staged)).await?;
         }
-        let (_disk, mut pending) = (self.write_lock.lock().await, PendingCalls::default());
+        let (_write_guard, mut pending) = (self.write_lock.lock().await, PendingCalls::default());
         for (partition, end) in
             staged.into_iter().filter(|(partition, _)| self.is_current(*partition))
         {
@@ -203,7 +203,7 @@ impl Store {
     pub(crate) async fn finish_staging(&self, snapshot: &Checkpoint) -> io::Result<()> {
         self.wait_until_all_flushed().await;
         let finish = async {
-            let _disk = self.write_lock.lock().await;
+            let _write_guard = self.write_lock.lock().await;
             for (partition, end, _) in
                 snapshot.partitions.iter().filter(|(partition, ..)| self.is_current(*partition))
             {
@@ -225,7 +225,7 @@ impl Store {
 
     /// Makes a staged snapshot the applied state.
     pub(super) async fn install_staged(&self, snapshot: Arc<Checkpoint>) -> io::Result<()> {
-        let disk = self.write_lock.lock().await;
+        let write_guard = self.write_lock.lock().await;
         let (version, record) = snapshot.record.clone();
         self.set_record(version, record).await?;
         // Flush first, because the checkpoint also covers the batches that were applied earlier.
@@ -246,7 +246,7 @@ impl Store {
         );
         self.raise_start_offsets(&starts, &mut pending).await?;
         pending.finish(self).await?;
-        drop(disk);
+        drop(write_guard);
         match self.has_staged_batches() {
             true => Ok(()),
             false => self.save_hard_state(|hard_state| hard_state.staged.clear()).await.map(drop),

@@ -13,7 +13,7 @@ use openraft::EntryPayload;
 
 use super::Store;
 use super::engine_calls::{PendingCalls, partition_error, retry};
-use super::state::State;
+use super::state::StoreState;
 use crate::entry::{ClusterLevel, Command, Consumer, PartitionIncarnation, StartOffsets};
 use crate::net::peers::StoredRange;
 
@@ -23,11 +23,11 @@ impl Store {
     /// for all nodes.
     pub(super) fn check_deletion(
         &self,
-        state: &mut State,
+        state: &mut StoreState,
         planned_at: u64,
         mut plans: Vec<(PartitionIncarnation, PlannedStart)>,
     ) -> Command {
-        if state.catalog_end > planned_at {
+        if state.catalog_changes_end > planned_at {
             return Command::Dropped;
         }
         let mut unapplied: HashMap<PartitionIncarnation, Vec<u64>> = HashMap::new();
@@ -47,7 +47,7 @@ impl Store {
             let mut offsets = stored
                 .map(|(_, offset)| offset)
                 .chain(unapplied.get(partition).into_iter().flatten());
-            (progress.start_offset + 1..=progress.applied.offset).contains(&plan.offset)
+            (progress.start_offset + 1..=progress.applied_end.offset).contains(&plan.offset)
                 && (!plan.spares_unread || offsets.all(|offset| *offset >= plan.offset - 1))
         });
         match (state.level, &plans[..]) {
@@ -83,7 +83,7 @@ impl Store {
             let Some(log) = self.partition_log(partition) else { continue };
             let start = self.with_progress(partition, |progress| {
                 progress.start_offset =
-                    progress.start_offset.max(start.min(progress.applied.offset));
+                    progress.start_offset.max(start.min(progress.applied_end.offset));
                 progress.start_offset
             });
             pending.submit(Some(partition), || log.set_start(start)).await;
@@ -109,7 +109,7 @@ impl Store {
         };
         let (mut ranges, mut partitions) = (Vec::new(), self.partitions());
         partitions
-            .retain(|partition| self.with_progress(*partition, |progress| progress.stored > 0));
+            .retain(|partition| self.with_progress(*partition, |progress| progress.stored_end > 0));
         for partitions in partitions.chunks(256) {
             ranges.extend(try_join_all(partitions.iter().map(&find)).await?.into_iter().flatten());
         }
@@ -139,7 +139,7 @@ impl Store {
     /// Makes the engine repair the partitions whose first stored offset is above their committed
     /// start offset. It does nothing until the entries that may have trimmed them are applied.
     pub(crate) async fn check_start_offsets(&self) -> io::Result<()> {
-        let is_due = |state: &State| {
+        let is_due = |state: &StoreState| {
             state.are_start_offsets_unchecked
                 && state.level >= ClusterLevel::Two
                 && state.all_offsets_stale_until.is_none()
@@ -148,7 +148,7 @@ impl Store {
         if !is_due(&self.state()) || self.is_receiving_snapshot() {
             return Ok(());
         }
-        let _disk = self.write_lock.lock().await;
+        let _write_guard = self.write_lock.lock().await;
         for StoredRange { partition, committed_start, stored } in self.stored_ranges().await? {
             if stored.start > committed_start {
                 self.mark_missing(partition, committed_start..stored.start).await?;

@@ -57,12 +57,12 @@ pub(crate) struct EntrySlot {
 #[derive(Default)]
 pub(crate) struct PartitionProgress {
     /// The partition's end once all entries in the log are applied.
-    pub(super) tail: LogEnd,
-    pub(super) applied: LogEnd,
+    pub(super) logged_end: LogEnd,
+    pub(super) applied_end: LogEnd,
     /// The partition's end once the calls in flight are done.
-    pub(super) stored: u64,
+    pub(super) stored_end: u64,
     /// The partition's batches below this offset are committed, even if the log's entries disagree.
-    pub(crate) committed: u64,
+    pub(crate) committed_end: u64,
     /// The committed start offset. At cluster level 1 it is not persisted.
     pub(crate) start_offset: u64,
     /// On a suspect node, the batches from `stored` up to this offset have lost their entries.
@@ -84,18 +84,19 @@ pub(crate) struct PartitionProgress {
 impl PartitionProgress {
     /// Records that the partition holds committed batches up to `end`.
     pub(super) fn commit(&mut self, end: u64) {
-        (self.committed, self.stored) = (self.committed.max(end), self.stored.max(end));
+        (self.committed_end, self.stored_end) =
+            (self.committed_end.max(end), self.stored_end.max(end));
         self.is_dirty = true;
     }
 
     /// Returns the partition's end, including the batches that have lost their entries.
     pub(crate) fn physical_end(&self) -> u64 {
-        self.stored.max(self.unconfirmed_end)
+        self.stored_end.max(self.unconfirmed_end)
     }
 }
 
 #[derive(Default)]
-pub(crate) struct State {
+pub(crate) struct StoreState {
     pub(crate) hard_state: HardState,
     pub(crate) slots: BTreeMap<u64, EntrySlot>,
     pub(crate) purged: Option<LogId>,
@@ -124,7 +125,7 @@ pub(crate) struct State {
     /// The index of the entry that raised the level in this run.
     pub(super) upgraded_at: u64,
     /// No entry from this index on changes the catalog.
-    pub(super) catalog_end: u64,
+    pub(super) catalog_changes_end: u64,
     /// Whether a partition's first stored offset may be above its committed start offset.
     pub(crate) are_start_offsets_unchecked: bool,
     /// The engine's last count of the messages to verify or copy, plus the messages in holes that
@@ -146,7 +147,7 @@ pub(crate) struct State {
     evicted_below: u64,
 }
 
-impl State {
+impl StoreState {
     pub(super) fn progress_mut(
         &mut self,
         partition: PartitionIncarnation,
@@ -177,7 +178,7 @@ impl State {
         self.slots.values().filter_map(find).collect()
     }
 
-    pub(crate) fn last(&self) -> Option<LogId> {
+    pub(crate) fn last_log_id(&self) -> Option<LogId> {
         self.slots.values().next_back().map(|slot| slot.entry.log_id).or(self.purged)
     }
 
@@ -186,7 +187,7 @@ impl State {
     }
 
     pub(super) fn next_index(&self) -> u64 {
-        self.last().map_or(0, |last| last.index + 1)
+        self.last_log_id().map_or(0, |last| last.index + 1)
     }
 
     /// Bytes of the applied entries from `index` on, as far as the log has them.
@@ -200,18 +201,18 @@ impl State {
         let batches =
             self.slots.range(self.next_to_apply()..).filter_map(|it| batch_of(&it.1.entry));
         let stored =
-            |partition| self.partitions.get(&partition).map_or(0, |progress| progress.stored);
+            |partition| self.partitions.get(&partition).map_or(0, |progress| progress.stored_end);
         let pending = batches.filter(|it| !it.lacks_payload && it.base >= stored(it.partition));
         pending.map(|it| u64::from(it.len)).sum()
     }
 
     pub(super) fn push(&mut self, slot: EntrySlot) {
         if let Some(batch) = batch_of(&slot.entry) {
-            self.progress_mut(batch.partition).tail = batch.end;
+            self.progress_mut(batch.partition).logged_end = batch.end;
             self.cached_bytes += batch.body.as_ref().map_or(0, Bytes::len);
         }
         if matches!(slot.entry.payload, EntryPayload::Normal(Command::Catalog(_))) {
-            self.catalog_end = self.catalog_end.max(slot.entry.log_id.index + 1);
+            self.catalog_changes_end = self.catalog_changes_end.max(slot.entry.log_id.index + 1);
         }
         self.evicted_below = self.evicted_below.min(slot.entry.log_id.index);
         self.slots.insert(slot.entry.log_id.index, slot);
@@ -225,9 +226,9 @@ impl State {
             "applied entry {index} is truncated"
         );
         self.uncache(&dropped);
-        self.catalog_end = self.catalog_end.min(index);
+        self.catalog_changes_end = self.catalog_changes_end.min(index);
         self.all_offsets_stale_until = self.all_offsets_stale_until.map(|until| until.min(index));
-        self.recompute_tails();
+        self.recompute_logged_ends();
     }
 
     /// Drops the entries up to `last`.
@@ -239,22 +240,22 @@ impl State {
     }
 
     /// Recomputes each partition's tail from the entries that are not applied yet.
-    pub(super) fn recompute_tails(&mut self) {
+    pub(super) fn recompute_logged_ends(&mut self) {
         let (first, slots) = (self.next_to_apply(), &self.slots);
         for progress in self.partitions.values_mut() {
-            progress.tail = progress.applied;
+            progress.logged_end = progress.applied_end;
             progress.pending_entries.retain(|index| *index >= first && slots.contains_key(index));
         }
         for batch in slots.range(first..).filter_map(|(_, slot)| batch_of(&slot.entry)) {
-            self.partitions.entry(batch.partition).or_default().tail = batch.end;
+            self.partitions.entry(batch.partition).or_default().logged_end = batch.end;
         }
     }
 
     /// Frees the cached bodies of the entries below `unwanted`, and more if the cache is full.
     /// Entries from `flushed` on keep their bodies.
-    pub(super) fn evict(&mut self, unwanted: u64, flushed: u64) {
+    pub(super) fn evict(&mut self, needed_from: u64, flushed: u64) {
         for (index, slot) in self.slots.range_mut(self.evicted_below..) {
-            if *index >= flushed || (*index >= unwanted && self.cached_bytes <= CACHE_BYTES) {
+            if *index >= flushed || (*index >= needed_from && self.cached_bytes <= CACHE_BYTES) {
                 break;
             }
             let body = batch_of_mut(&mut slot.entry).and_then(|batch| batch.body.take());

@@ -18,7 +18,7 @@ use super::engine_calls::{PendingCalls, partition_error, retry};
 use super::wal::Wal;
 use super::{Checkpoint, Snapshot, Store};
 use crate::entry::{
-    ClusterLevel, Command, Entry, LogId, Outcome, PartitionIncarnation, SnapshotMeta, Types,
+    ApplyOutcome, ClusterLevel, Command, Entry, LogId, PartitionIncarnation, SnapshotMeta, Types,
     batch_of,
 };
 use crate::sync::run_blocking;
@@ -77,7 +77,7 @@ impl Store {
     pub(super) async fn apply_entries(&self, chunk: Vec<EntryResponder<Types>>) -> io::Result<()> {
         let Some(last) = chunk.last().map(|(entry, _)| entry.log_id) else { return Ok(()) };
         self.wait_until_flushed(last.index).await;
-        let mut disk = self.write_lock.lock().await;
+        let mut write_guard = self.write_lock.lock().await;
         let (mut touched, mut pending) = (TouchedPartitions::new(), PendingCalls::for_apply());
         let mut outcomes = Vec::with_capacity(chunk.len());
         for (entry, responder) in &chunk {
@@ -88,10 +88,12 @@ impl Store {
                 EntryPayload::Normal(Command::Catalog(rows)) => {
                     let applied;
                     let apply = || self.catalog.apply(entry.log_id.index, rows.to_vec());
-                    (disk, applied) = self.change_catalog(disk, apply).await;
+                    (write_guard, applied) = self.change_catalog(write_guard, apply).await;
                     match applied {
-                        Err(ChangeError::Outdated) => Outcome::Outdated,
-                        applied => applied.map(|()| Outcome::Done).map_err(io::Error::other)?,
+                        Err(ChangeError::Outdated) => ApplyOutcome::Outdated,
+                        applied => {
+                            applied.map(|()| ApplyOutcome::Done).map_err(io::Error::other)?
+                        }
                     }
                 }
                 _ => self.apply_one(entry, responder.is_some(), &mut touched, &mut pending).await?,
@@ -100,7 +102,7 @@ impl Store {
             assert!(before < Some(entry.log_id), "{} is applied out of order", entry.log_id);
         }
         self.make_visible(&mut touched, &mut pending).await?;
-        drop(disk);
+        drop(write_guard);
         // Finish the calls before acknowledging, so that a client's next poll finds its batch.
         pending.finish(self).await?;
         self.state().last_finished_index = last.index;
@@ -114,7 +116,7 @@ impl Store {
     /// so that appends and votes can proceed.
     pub(super) async fn change_catalog<'s, F>(
         &'s self,
-        mut disk: MutexGuard<'s, Wal>,
+        mut write_guard: MutexGuard<'s, Wal>,
         change: impl Fn() -> F,
     ) -> (MutexGuard<'s, Wal>, Result<(), ChangeError>)
     where
@@ -125,11 +127,11 @@ impl Store {
             let must_wait = matches!(result, Err(ChangeError::BackupRunning));
             self.state().awaits_backup = must_wait;
             if !must_wait {
-                return (disk, result);
+                return (write_guard, result);
             }
-            drop(disk);
+            drop(write_guard);
             tokio::time::sleep(Duration::from_millis(50)).await;
-            disk = self.write_lock.lock().await;
+            write_guard = self.write_lock.lock().await;
         }
     }
 
@@ -140,15 +142,15 @@ impl Store {
         is_own: bool,
         touched: &mut TouchedPartitions,
         pending: &mut PendingCalls,
-    ) -> io::Result<Outcome> {
+    ) -> io::Result<ApplyOutcome> {
         let index = entry.log_id.index;
         let command = match &entry.payload {
             EntryPayload::Normal(command) => command,
-            EntryPayload::Blank => return Ok(Outcome::Done),
+            EntryPayload::Blank => return Ok(ApplyOutcome::Done),
             EntryPayload::Membership(members) => {
                 let members = StoredMembershipOf::<Types>::new(Some(entry.log_id), members.clone());
                 self.state().applied.last_membership = members;
-                return Ok(Outcome::Done);
+                return Ok(ApplyOutcome::Done);
             }
         };
         match command {
@@ -158,11 +160,11 @@ impl Store {
                     "entry {index} is applied before it is flushed"
                 );
                 let before = std::mem::replace(
-                    &mut self.state().progress_mut(batch.partition).applied,
+                    &mut self.state().progress_mut(batch.partition).applied_end,
                     batch.end,
                 );
                 if !self.is_current(batch.partition) {
-                    return Ok(Outcome::Discarded);
+                    return Ok(ApplyOutcome::Discarded);
                 }
                 assert_eq!(
                     before.offset,
@@ -171,9 +173,9 @@ impl Store {
                     batch.partition.id()
                 );
                 touched.insert(batch.partition, index);
-                return Ok(Outcome::Stored(batch.base));
+                return Ok(ApplyOutcome::Stored(batch.base));
             }
-            Command::Dropped => return Ok(Outcome::Discarded),
+            Command::Dropped => return Ok(ApplyOutcome::Discarded),
             Command::Send(_) | Command::Delete(..) | Command::Catalog(_) => {
                 unreachable!("{command} is handled earlier")
             }
@@ -191,7 +193,7 @@ impl Store {
                 }
             }
             Command::Trim(partition, _) if !self.is_current(*partition) => {
-                return Ok(Outcome::Discarded);
+                return Ok(ApplyOutcome::Discarded);
             }
             Command::Trim(partition, start) => {
                 self.raise_start_offsets(&[(*partition, *start)], pending).await?
@@ -204,14 +206,14 @@ impl Store {
                     (ClusterLevel::Two, index, true);
             }
             Command::Record(base, _) if *base != self.state().record.0 => {
-                return Ok(Outcome::Outdated);
+                return Ok(ApplyOutcome::Outdated);
             }
             Command::Record(_, bytes) if index < self.state().startup_record_index => {
                 self.state().record = (index, bytes.clone());
             }
             Command::Record(_, bytes) => self.set_record(index, bytes.clone()).await?,
         }
-        Ok(Outcome::Done)
+        Ok(ApplyOutcome::Done)
     }
 
     /// Makes the applied batches of the `touched` partitions visible, and appends the batches that
@@ -224,7 +226,7 @@ impl Store {
         for (partition, index) in std::mem::take(touched) {
             let (log, end) = (
                 self.client.log(partition.id()),
-                self.state().progress_mut(partition).applied.offset,
+                self.state().progress_mut(partition).applied_end.offset,
             );
             // Raise the visible offset before appending, because only visible batches may use the
             // journal.
@@ -232,13 +234,13 @@ impl Store {
             self.append_pending_batches(partition, index, pending).await?;
             let mut state = self.state();
             let progress = state.progress_mut(partition);
-            if progress.stored < end {
+            if progress.stored_end < end {
                 return Err(partition_error(partition)(format!(
                     "it ends at {}, below the applied {end}",
-                    progress.stored
+                    progress.stored_end
                 )));
             }
-            (progress.committed, progress.is_dirty) = (progress.committed.max(end), true);
+            (progress.committed_end, progress.is_dirty) = (progress.committed_end.max(end), true);
         }
         Ok(())
     }

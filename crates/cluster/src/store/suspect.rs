@@ -11,7 +11,7 @@ use super::Store;
 use super::discard::DiscardReason;
 use super::engine_calls::PendingCalls;
 use super::partition_writes::Comparison;
-use super::wal::{self, InlineBatchReader, Record};
+use super::wal::{self, InlineBatchReader, WalRecord};
 use crate::entry::{ClusterLevel, batch_of};
 use crate::events;
 
@@ -30,7 +30,7 @@ impl Store {
                 state.slots.iter().filter_map(|(at, slot)| Some((*at, batch_of(&slot.entry)?)))
             {
                 if self.is_current(batch.partition)
-                    && batch.base < state.partitions[&batch.partition].stored
+                    && batch.base < state.partitions[&batch.partition].stored_end
                 {
                     spans.entry(batch.partition).or_insert((index, batch.clone())).1 =
                         batch.clone();
@@ -49,10 +49,10 @@ impl Store {
     /// Clears the suspect mark. Call it once the node holds every entry that it may have
     /// acknowledged.
     pub(crate) async fn clear_suspect(&self) -> io::Result<()> {
-        let disk = self.write_lock.lock().await;
+        let write_guard = self.write_lock.lock().await;
         for partition in self.partitions() {
             let (stored, unconfirmed_end) =
-                self.with_progress(partition, |it| (it.stored, it.unconfirmed_end));
+                self.with_progress(partition, |it| (it.stored_end, it.unconfirmed_end));
             if unconfirmed_end > stored {
                 self.truncate_partition(partition, stored, DiscardReason::BeyondLog).await?;
             }
@@ -60,7 +60,7 @@ impl Store {
         // Clear the mark under the lock, so that any later truncation of the log also removes the
         // batches.
         self.state().hard_state.is_suspect = false;
-        drop(disk);
+        drop(write_guard);
         self.save_hard_state(|hard_state| hard_state.is_suspect = false).await?;
         if self.state().level == ClusterLevel::One {
             // Remove the suspect records from the entry log. They would prevent a rollback to an
@@ -94,7 +94,7 @@ impl Store {
                     inline_reader.read_batch(&self.wal_client, at, batch.len as usize).await?;
                 inline_at = Some(wal.add_inline_batch(&body, &mut pending).await?);
             }
-            wal.add_record(&Record::Entry { entry, inline_at, flushed }, &mut pending).await?;
+            wal.add_record(&WalRecord::Entry { entry, inline_at, flushed }, &mut pending).await?;
             pending.finish_if_full(self).await?;
         }
         wal.write(&mut pending).await?;

@@ -22,7 +22,7 @@ pub(super) const MIB: usize = 1 << 20;
 pub(super) const SEGMENT_BYTES: usize = 32 * MIB;
 
 #[derive(Serialize, Deserialize)]
-pub(super) enum Record {
+pub(super) enum WalRecord {
     HardState(HardState),
     Entry {
         #[serde(with = "codec")]
@@ -38,20 +38,20 @@ pub(super) enum Record {
     Suspect,
 }
 
-impl Record {
+impl WalRecord {
     /// Returns the version with which the record is stored. Releases that support only a lower
     /// level refuse the log.
     fn level(&self) -> ClusterLevel {
         match self {
-            Record::Entry { entry, .. } => ClusterLevel::required_by(entry),
-            Record::Suspect => ClusterLevel::Two,
-            Record::HardState(_) | Record::Truncate(_) => ClusterLevel::One,
+            WalRecord::Entry { entry, .. } => ClusterLevel::required_by(entry),
+            WalRecord::Suspect => ClusterLevel::Two,
+            WalRecord::HardState(_) | WalRecord::Truncate(_) => ClusterLevel::One,
         }
     }
 
     /// Decodes the record in the message with this `id`. Returns `None` for padding or a chunk of
     /// an inline batch.
-    pub(super) fn decode(id: u128, payload: &[u8]) -> io::Result<Option<Record>> {
+    pub(super) fn decode(id: u128, payload: &[u8]) -> io::Result<Option<WalRecord>> {
         match id {
             CHUNK_ID => Ok(None),
             _ if id <= ClusterLevel::HIGHEST as u128 => {
@@ -66,7 +66,7 @@ impl Record {
 pub(super) enum ReplayItem {
     /// The log's first offset.
     Start(u64),
-    Record(u64, Record),
+    WalRecord(u64, WalRecord),
     /// A damaged range that ends at this offset.
     Damage(u64),
 }
@@ -98,8 +98,8 @@ impl Wal {
                 Ok(messages) => {
                     for message in &messages {
                         let message = message.map_err(io::Error::other)?;
-                        if let Some(record) = Record::decode(message.id(), message.payload())? {
-                            visit(ReplayItem::Record(next_offset, record));
+                        if let Some(record) = WalRecord::decode(message.id(), message.payload())? {
+                            visit(ReplayItem::WalRecord(next_offset, record));
                         }
                         next_offset += 1;
                     }
@@ -134,7 +134,7 @@ impl Wal {
     /// Adds a record, and returns its offset.
     pub(super) async fn add_record(
         &mut self,
-        record: &Record,
+        record: &WalRecord,
         pending: &mut PendingCalls,
     ) -> io::Result<u64> {
         let (at, bytes) =
@@ -148,9 +148,9 @@ impl Wal {
         hard_state: &HardState,
         pending: &mut PendingCalls,
     ) -> io::Result<u64> {
-        let at = self.add_record(&Record::HardState(hard_state.clone()), pending).await?;
+        let at = self.add_record(&WalRecord::HardState(hard_state.clone()), pending).await?;
         if hard_state.is_suspect {
-            self.add_record(&Record::Suspect, pending).await?;
+            self.add_record(&WalRecord::Suspect, pending).await?;
         }
         Ok(at)
     }

@@ -10,7 +10,7 @@ use corelog::format::{FRAME_HEADER_LEN, QUARANTINE_DIR};
 use corelog::streams::rebuild_catalog;
 use corelog::{Engine, Limits, Quarantine, TopicConfig, durable};
 
-use super::wal::{MIB, Record, SEGMENT_BYTES, WAL_PARTITION};
+use super::wal::{MIB, SEGMENT_BYTES, WAL_PARTITION, WalRecord};
 use crate::{Options, events};
 
 pub(crate) const DIR_NAME: &str = "log";
@@ -89,9 +89,9 @@ pub(super) fn has_lost_tail(dir: &Path, end: u64, next_index: u64) -> io::Result
         let is_inline = before.len() == FRAME_HEADER_LEN && before[8..24] == [0xff; 16];
         let is_later = !is_inline && batch.first_offset() > end;
         for frame in batch.frames().filter(|frame| is_later && frame.id() > 0) {
-            let record = Record::decode(frame.id(), frame.payload());
+            let record = WalRecord::decode(frame.id(), frame.payload());
             is_lost |=
-                matches!(record, Ok(Some(Record::Entry { flushed, .. })) if flushed > next_index);
+                matches!(record, Ok(Some(WalRecord::Entry { flushed, .. })) if flushed > next_index);
         }
     })?;
     Ok(is_lost)

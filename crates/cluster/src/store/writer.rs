@@ -10,7 +10,7 @@ use tokio::sync::mpsc;
 use super::Store;
 use super::engine_calls::{PendingCalls, partition_error};
 use super::partition_writes::Comparison;
-use super::wal::{Record, Wal};
+use super::wal::{Wal, WalRecord};
 use crate::entry::{Batch, Types, batch_of, estimated_bytes};
 
 /// A batch of at least this many bytes is written only to its partition, and its entry refers to
@@ -73,9 +73,9 @@ impl Store {
 
     /// Frees the cached batches of the entries below index `unwanted`, and more if the cache is
     /// full.
-    pub(crate) fn evict_cached_batches(&self, unwanted: u64) {
+    pub(crate) fn evict_cached_batches(&self, needed_from: u64) {
         let flushed = *self.flushed.borrow();
-        self.state().evict(unwanted, flushed);
+        self.state().evict(needed_from, flushed);
     }
 
     async fn write_entry(
@@ -102,7 +102,7 @@ impl Store {
         }
         let (bytes, flushed) =
             (estimated_bytes(&entry, inline_at.is_some()), *self.flushed.borrow());
-        let at = wal.add_record(&Record::Entry { entry, inline_at, flushed }, pending).await?;
+        let at = wal.add_record(&WalRecord::Entry { entry, inline_at, flushed }, pending).await?;
         let mut state = self.state();
         state.logged_bytes += bytes;
         let slot = state.slots.get_mut(&index).expect("an entry stays until it is flushed");
@@ -124,8 +124,9 @@ impl Store {
         batch: &Batch,
         pending: &mut PendingCalls,
     ) -> io::Result<bool> {
-        let unconfirmed = self
-            .with_progress(batch.partition, |progress| progress.stored..progress.unconfirmed_end);
+        let unconfirmed = self.with_progress(batch.partition, |progress| {
+            progress.stored_end..progress.unconfirmed_end
+        });
         if unconfirmed.contains(&batch.base)
             && self.is_current(batch.partition)
             && self.confirm_or_truncate(batch).await? == Comparison::Unreadable
@@ -137,7 +138,7 @@ impl Store {
         };
         let partition = batch.partition;
         self.append_pending_batches(partition, u64::MAX, pending).await?;
-        let stored = self.state().progress_mut(partition).stored;
+        let stored = self.state().progress_mut(partition).stored_end;
         if stored >= batch.end.offset {
             pending
                 .submit(Some(partition), || self.client.flush(partition.id(), Ack::Durable))

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use clap::Parser;
 use corelog::machine::Runtime;
-use corelog_crash::kill::{Campaign, Life, Once};
+use corelog_crash::kill::{Campaign, ConditionalAppendCampaign, WriterRun};
 use corelog_crash::{damage, runtime};
 
 /// Repeatedly kill a writer and verify that every acknowledged append survives.
@@ -51,9 +51,9 @@ struct Args {
 /// Run one writer process (used internally)
 #[derive(Parser)]
 #[command(name = "corelog-kill life")]
-struct LifeArgs {
+struct WriterArgs {
     #[command(flatten)]
-    life: Life,
+    life: WriterRun,
     /// Runtime of the engine
     #[arg(long)]
     runtime: Runtime,
@@ -61,9 +61,9 @@ struct LifeArgs {
 
 #[derive(Parser)]
 #[command(name = "corelog-kill once")]
-struct OnceArgs {
+struct ConditionalAppendArgs {
     #[command(flatten)]
-    once: Once,
+    once: ConditionalAppendCampaign,
     /// Runtime: `glommio`, `ring` or `epoll` [default: the engine's default]
     #[arg(long)]
     runtime: Option<Runtime>,
@@ -71,13 +71,13 @@ struct OnceArgs {
 
 fn main() -> ExitCode {
     if std::env::args_os().nth(1).is_some_and(|word| word == "once") {
-        let args = OnceArgs::parse_from(std::env::args_os().skip(1));
+        let args = ConditionalAppendArgs::parse_from(std::env::args_os().skip(1));
         runtime::choose(args.runtime);
         let result = args.once.run().inspect_err(|error| eprintln!("corelog-kill: {error}"));
         return ExitCode::from(u8::from(result.is_err()));
     }
     if std::env::args_os().nth(1).is_some_and(|word| word == "life") {
-        let args = LifeArgs::parse_from(std::env::args_os().skip(1));
+        let args = WriterArgs::parse_from(std::env::args_os().skip(1));
         runtime::choose(Some(args.runtime));
         args.life.run();
         return ExitCode::SUCCESS;

@@ -8,7 +8,7 @@ use clap::{Parser, Subcommand};
 use corelog::machine::Runtime;
 use corelog_crash::power::device::FileSystem;
 use corelog_crash::power::machine::{self, Trouble};
-use corelog_crash::power::plan::Plan;
+use corelog_crash::power::plan::WorkloadPlan;
 use corelog_crash::power::round::{Harness, RoundError, replay};
 use corelog_crash::power::stats::{PowerCutStats, format_check_stats};
 use corelog_crash::power::{replica, verify, writer};
@@ -23,14 +23,14 @@ use rustix::process::{Signal, set_parent_process_death_signal};
 #[command(name = "corelog-powercut", version)]
 struct Args {
     #[command(subcommand)]
-    what: What,
+    what: PowerCutCommand,
     /// Runtime: `glommio`, `ring` or `epoll` [default: the engine's default]
     #[arg(long, global = true)]
     runtime: Option<Runtime>,
 }
 
 #[derive(Subcommand)]
-enum What {
+enum PowerCutCommand {
     /// Record a workload, cut the power at random points and verify each image
     Run(Run),
     /// Verify the image saved by a failed run again
@@ -104,21 +104,21 @@ fn main() -> ExitCode {
     let args = Args::parse();
     runtime::choose(args.runtime);
     let done = match args.what {
-        What::Run(run) => run_campaign(run),
-        What::Replay { dir, work } => replay_saved_image(&dir, &work),
-        What::Write { seed, dir, journal } => {
-            run_as_child(|| writer::write(&Plan::generate(seed, journal), &dir))
+        PowerCutCommand::Run(run) => run_campaign(run),
+        PowerCutCommand::Replay { dir, work } => replay_saved_image(&dir, &work),
+        PowerCutCommand::Write { seed, dir, journal } => {
+            run_as_child(|| writer::write(&WorkloadPlan::generate(seed, journal), &dir))
         }
-        What::Verify { seed, dir, ledger, journal } => run_as_child(|| {
+        PowerCutCommand::Verify { seed, dir, ledger, journal } => run_as_child(|| {
             if journal {
                 damage::install_subscriber();
             }
-            let stats = verify::verify(&Plan::generate(seed, journal), &dir, &ledger)?;
+            let stats = verify::verify(&WorkloadPlan::generate(seed, journal), &dir, &ledger)?;
             println!("{}", format_check_stats(&stats));
             Ok(())
         }),
-        What::WriteReplica { seed, dir } => run_as_child(|| replica::write(seed, &dir)),
-        What::VerifyReplica { seed, dir, done, begun } => {
+        PowerCutCommand::WriteReplica { seed, dir } => run_as_child(|| replica::write(seed, &dir)),
+        PowerCutCommand::VerifyReplica { seed, dir, done, begun } => {
             run_as_child(|| replica::verify(seed, &dir, done, begun))
         }
     };
@@ -137,8 +137,8 @@ fn main() -> ExitCode {
 
 /// Calls `run` after arranging for this process to be killed when its parent exits.
 fn run_as_child(run: impl FnOnce() -> Result<(), String>) -> Result<(), RoundError> {
-    let tied = set_parent_process_death_signal(Some(Signal::KILL));
-    tied.map_err(|error| RoundError::Engine { report: error.to_string() })?;
+    let result = set_parent_process_death_signal(Some(Signal::KILL));
+    result.map_err(|error| RoundError::Engine { report: error.to_string() })?;
     run().map_err(|report| RoundError::Engine { report })
 }
 

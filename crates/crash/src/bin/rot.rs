@@ -6,7 +6,9 @@ use std::time::{Duration, Instant};
 
 use clap::{Parser, Subcommand, ValueEnum};
 use corelog::machine::Runtime;
-use corelog_crash::rot::{Campaign, Case, Ending, Failure, ReferenceDir, Summary, write_and_wait};
+use corelog_crash::rot::{
+    Campaign, Case, CaseFailure, Ending, ReferenceDir, Summary, write_and_wait,
+};
 use corelog_crash::runtime;
 
 /// Corrupt a data directory, one fault at a time, and verify that the engine reports the corruption
@@ -107,28 +109,29 @@ fn main() -> ExitCode {
 fn run(args: &Args) -> Result<bool, Error> {
     let dir = args.dir.as_deref().ok_or("--dir is missing")?;
     let endings = args.ending.map_or(vec![End::Clean, End::Killed], |end| vec![end]);
-    let until =
+    let time_limit =
         args.minutes.map(|minutes| Duration::from_secs_f64(0_f64.max(minutes * 60.0).min(1e9)));
     for end in &endings {
         let scratch = dir.join(end.name());
         let _ = std::fs::remove_dir_all(&scratch);
         std::fs::create_dir_all(&scratch)?;
-        let specimen =
+        let reference =
             ReferenceDir::create(&scratch, (*end).into(), args.journal, &std::env::current_exe()?)?;
         let work = scratch.join("work");
-        let mut campaign = Campaign::new(&specimen, work, args.seed, args.failures)?;
+        let mut campaign = Campaign::new(&reference, work, args.seed, args.failures)?;
         let begin = Instant::now();
         match (&args.case, args.every) {
             (Some(case), _) => match case.parse::<Case>()? {
-                case if case.applies_to(&specimen) => campaign.run_case(case),
+                case if case.applies_to(&reference) => campaign.run_case(case),
                 case => return Err(format!("\"{case}\" needs --journal and shard 0 or 1").into()),
             },
             (None, true) => campaign.run_all_cases(print_progress)?,
             (None, false) => {
-                let share = until.map(|until| begin + until / endings.len() as u32);
+                let deadline =
+                    time_limit.map(|time_limit| begin + time_limit / endings.len() as u32);
                 campaign.run_random_cases(
-                    if until.is_some() { u64::MAX } else { args.rounds },
-                    share,
+                    if time_limit.is_some() { u64::MAX } else { args.rounds },
+                    deadline,
                 )?;
             }
         }
@@ -141,16 +144,22 @@ fn run(args: &Args) -> Result<bool, Error> {
     Ok(true)
 }
 
-fn print_progress(outcome: Summary, left: usize) {
-    if outcome.startups.is_multiple_of(200) {
-        println!("  {} cases, {left} left", outcome.cases);
+fn print_progress(summary: Summary, left: usize) {
+    if summary.startups.is_multiple_of(200) {
+        println!("  {} cases, {left} left", summary.cases);
     }
 }
 
-fn print_summary(end: End, journal: bool, outcome: Summary, took: Duration, failures: &[Failure]) {
+fn print_summary(
+    end: End,
+    journal: bool,
+    summary: Summary,
+    took: Duration,
+    failures: &[CaseFailure],
+) {
     let Summary {
         cases, startups, failed_startups, journal_cases, gap_cases, read_only_cases, ..
-    } = outcome;
+    } = summary;
     let (ending, seconds) = (end.name(), took.as_secs());
     println!(
         "{ending}: {cases} cases, {startups} startups in {seconds} s; {failed_startups} failed with an \
@@ -160,7 +169,7 @@ fn print_summary(end: End, journal: bool, outcome: Summary, took: Duration, fail
         println!(
             "  {}; {journal_cases} journals damaged, {gap_cases} with corrupt batches, {read_only_cases} with \
              read-only partitions",
-            outcome.journal
+            summary.journal
         );
     }
     let journal = if journal { " --journal" } else { "" };

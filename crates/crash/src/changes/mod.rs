@@ -41,7 +41,7 @@ const CONSUMER_COUNT: u32 = 2;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Change {
     /// Creates a topic with the lowest free id.
-    Create {
+    CreateTopic {
         /// The id that the topic must get.
         topic: u32,
         /// The number from which the topic's name is built.
@@ -52,42 +52,42 @@ pub enum Change {
         enforce_fsync: bool,
     },
     /// Renames a topic.
-    Rename {
+    RenameTopic {
         /// The topic's id.
         topic: u32,
         /// The number from which the new name is built.
         name: u64,
     },
     /// Deletes a topic's messages and stored offsets.
-    Purge {
+    PurgeTopic {
         /// The topic's id.
         topic: u32,
     },
     /// Deletes a topic.
-    Delete {
+    DeleteTopic {
         /// The topic's id.
         topic: u32,
     },
     /// Adds partitions after the existing ones.
-    Add {
+    AddPartitions {
         /// The topic's id.
         topic: u32,
         /// The number of partitions to add.
         count: u32,
     },
     /// Removes a topic's last partitions.
-    Remove {
+    RemovePartitions {
         /// The topic's id.
         topic: u32,
         /// The number of partitions to remove.
         count: u32,
     },
     /// Stores or deletes a consumer's offset.
-    Store {
+    StoreOffset {
         /// The partition that the offset refers to.
         partition: PartitionId,
         /// The consumer's id.
-        who: u32,
+        consumer_id: u32,
         /// The offset to store, or `None` to delete the stored offset.
         offset: Option<u64>,
         /// The requested acknowledgement level.
@@ -149,7 +149,7 @@ pub struct BatchLocation {
 impl Change {
     /// Whether this changes the catalog. Such a change is always durable once acknowledged.
     pub fn is_catalog_change(&self) -> bool {
-        !matches!(self, Change::Store { .. } | Change::Trim { .. })
+        !matches!(self, Change::StoreOffset { .. } | Change::Trim { .. })
     }
 }
 

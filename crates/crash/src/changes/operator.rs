@@ -13,7 +13,7 @@ use corelog_io::sim::Rng;
 
 use super::snapshot::check_not_served;
 use super::{CONSUMER_COUNT, Change, MAX_PARTITIONS, MAX_TOPICS, STREAM, consumer_key, topic_name};
-use crate::content::{BatchKey, Content};
+use crate::content::{BatchGenerator, BatchKey};
 use crate::ledger::Event;
 
 const BUSY_RETRY_DELAY: Duration = Duration::from_micros(200);
@@ -24,7 +24,7 @@ const OPERATOR_PRODUCER_ID: u32 = 1_000_000;
 /// Makes random administrative changes during one run of an engine.
 pub struct Operator<'a> {
     client: &'a Client,
-    content: Content,
+    generator: BatchGenerator,
     run_number: u32,
     random: Rng,
     /// Numbers the batches of this run.
@@ -48,14 +48,14 @@ impl<'a> Operator<'a> {
     #[must_use]
     pub fn new(
         client: &'a Client,
-        content: Content,
+        generator: BatchGenerator,
         run_number: u32,
         remaining_bytes: u64,
     ) -> Operator<'a> {
-        let random = Rng::from_words(&[content.seed(), u64::from(run_number), 0x0be7]);
+        let random = Rng::from_words(&[generator.seed(), u64::from(run_number), 0x0be7]);
         Operator {
             client,
-            content,
+            generator,
             run_number,
             random,
             batches_submitted: 0,
@@ -68,13 +68,13 @@ impl<'a> Operator<'a> {
     ///
     /// # Errors
     /// A description of an invalid response from the engine.
-    pub fn run(mut self, is_over: impl Fn() -> bool) -> Result<(), String> {
+    pub fn run(mut self, should_stop: impl Fn() -> bool) -> Result<(), String> {
         match self.ensure_stream() {
             Ok(()) => {}
             Err(StopReason::Closed) => return Ok(()),
             Err(StopReason::Violation(what)) => return Err(what),
         }
-        while !is_over() {
+        while !should_stop() {
             match self.perform_random_operation() {
                 Ok(()) => {}
                 Err(StopReason::Closed) => return Ok(()),
@@ -109,26 +109,26 @@ impl<'a> Operator<'a> {
         let any = &topics[self.random.below(topics.len() as u64) as usize];
         let (topic, count) = (any.id, any.partitions.len() as u32);
         match draw {
-            0 => self.change_catalog(Change::Delete { topic }),
+            0 => self.change_catalog(Change::DeleteTopic { topic }),
             1 => {
                 let name = self.next_name();
-                self.change_catalog(Change::Rename { topic, name })
+                self.change_catalog(Change::RenameTopic { topic, name })
             }
-            2 => self.change_catalog(Change::Purge { topic }),
+            2 => self.change_catalog(Change::PurgeTopic { topic }),
             3 if count < MAX_PARTITIONS => {
                 let count = self.random.between(1, u64::from(MAX_PARTITIONS - count)) as u32;
-                self.change_catalog(Change::Add { topic, count })
+                self.change_catalog(Change::AddPartitions { topic, count })
             }
             4 if count > 0 => {
                 let count = self.random.between(1, u64::from(count)) as u32;
-                self.change_catalog(Change::Remove { topic, count })
+                self.change_catalog(Change::RemovePartitions { topic, count })
             }
             _ if with_logs.is_empty() => self.create_topic(&topics),
             _ => {
                 // Prefer the first partition: a log must span several segments before any can be
                 // deleted.
-                let far = self.random.once_in(4);
-                let pick = |random: &mut Rng, from: usize| match far {
+                let picks_any = self.random.once_in(4);
+                let pick = |random: &mut Rng, from: usize| match picks_any {
                     true => random.below(from as u64) as usize,
                     false => 0,
                 };
@@ -158,7 +158,7 @@ impl<'a> Operator<'a> {
         let name = self.next_name();
         let partitions = self.random.below(u64::from(MAX_PARTITIONS)) as u32;
         let enforce_fsync = self.random.once_in(2);
-        self.change_catalog(Change::Create { topic, name, partitions, enforce_fsync })
+        self.change_catalog(Change::CreateTopic { topic, name, partitions, enforce_fsync })
     }
 
     /// Changes the catalog, and checks that the change took effect.
@@ -178,7 +178,7 @@ impl<'a> Operator<'a> {
     fn request_change(&self, change: &Change) -> Result<(), ChangeError> {
         let catalog = self.client.catalog();
         match *change {
-            Change::Create { topic, name, partitions, enforce_fsync } => {
+            Change::CreateTopic { topic, name, partitions, enforce_fsync } => {
                 let config = TopicConfig {
                     partitions,
                     enforce_fsync,
@@ -188,20 +188,20 @@ impl<'a> Operator<'a> {
                 let ids = catalog.create_topic(STREAM, &topic_name(name), config).wait()?;
                 assert_eq!(ids, (STREAM, topic), "the lowest free id");
             }
-            Change::Rename { topic, name } => {
+            Change::RenameTopic { topic, name } => {
                 let nothing = OptionsBuilder::new();
                 let (name, patch) = (topic_name(name), nothing.block());
                 catalog.update_topic(STREAM, topic, &name, &patch).wait()?;
             }
-            Change::Purge { topic } => catalog.purge_topic(STREAM, topic).wait()?,
-            Change::Delete { topic } => catalog.delete_topic(STREAM, topic).wait()?,
-            Change::Add { topic, count } => {
+            Change::PurgeTopic { topic } => catalog.purge_topic(STREAM, topic).wait()?,
+            Change::DeleteTopic { topic } => catalog.delete_topic(STREAM, topic).wait()?,
+            Change::AddPartitions { topic, count } => {
                 catalog.add_partitions(STREAM, topic, count).wait()?;
             }
-            Change::Remove { topic, count } => {
+            Change::RemovePartitions { topic, count } => {
                 catalog.remove_partitions(STREAM, topic, count).wait()?;
             }
-            Change::Store { .. } | Change::Trim { .. } => unreachable!("not of the catalog"),
+            Change::StoreOffset { .. } | Change::Trim { .. } => unreachable!("not of the catalog"),
         }
         Ok(())
     }
@@ -209,7 +209,7 @@ impl<'a> Operator<'a> {
     /// Checks that an acknowledged change is visible to later calls.
     fn check_applied(&self, change: &Change) -> Result<(), String> {
         match *change {
-            Change::Create { topic, .. } | Change::Purge { topic } => {
+            Change::CreateTopic { topic, .. } | Change::PurgeTopic { topic } => {
                 let info = self.client.catalog().topic(STREAM, topic).ok_or("it does not exist")?;
                 for partition in 0..info.partitions.len() as u32 {
                     let id = PartitionId::new(STREAM, topic, partition);
@@ -221,11 +221,11 @@ impl<'a> Operator<'a> {
                 }
                 Ok(())
             }
-            Change::Delete { topic } => {
+            Change::DeleteTopic { topic } => {
                 let all = (0..MAX_PARTITIONS).map(|number| PartitionId::new(STREAM, topic, number));
                 all.into_iter().try_for_each(|id| check_not_served(self.client, id))
             }
-            Change::Remove { topic, .. } => {
+            Change::RemovePartitions { topic, .. } => {
                 let info = self.client.catalog().topic(STREAM, topic).ok_or("it does not exist")?;
                 let gone = PartitionId::new(STREAM, topic, info.partitions.len() as u32);
                 check_not_served(self.client, gone)
@@ -237,14 +237,14 @@ impl<'a> Operator<'a> {
     fn append(&mut self, partition: PartitionId) -> Result<(), StopReason> {
         for _ in 0..self.random.between(1, MAX_CONSECUTIVE_APPENDS) {
             let key = BatchKey::new(OPERATOR_PRODUCER_ID, self.run_number, self.batches_submitted);
-            let batch = self.content.batch(partition, key);
+            let batch = self.generator.batch(partition, key);
             let Some(rest) = self.remaining_bytes.checked_sub(batch.len() as u64) else {
                 thread::sleep(BUSY_RETRY_DELAY);
                 return Ok(());
             };
             (self.remaining_bytes, self.batches_submitted) = (rest, self.batches_submitted + 1);
             let level = self.random.pick(&[Ack::Appended, Ack::Written, Ack::Durable]);
-            Event::Offered { partition, key, level }.print();
+            Event::Submitted { partition, key, level }.print();
             let appended = loop {
                 match self.client.append_blocking(partition, batch.clone(), level) {
                     Ok(appended) => break appended,
@@ -273,14 +273,14 @@ impl<'a> Operator<'a> {
         let consumer_id = self.random.below(u64::from(CONSUMER_COUNT)) as u32;
         let level = self.random.pick(&[Ack::Appended, Ack::Written, Ack::Durable]);
         // Usually store an offset near the end, so that it does not prevent trimming.
-        let back = if self.random.once_in(12) { end } else { end.min(8) };
+        let max_distance = if self.random.once_in(12) { end } else { end.min(8) };
         let offset = (end > 0 && !self.random.once_in(5))
-            .then(|| end - 1 - self.random.below(back.max(1)).min(end - 1));
+            .then(|| end - 1 - self.random.below(max_distance.max(1)).min(end - 1));
         let stored = || self.client.offset(partition, consumer_key(consumer_id)).wait();
         if offset.is_none() && !matches!(stored(), Ok(Some(_))) {
             return Ok(());
         }
-        let change = Change::Store { partition, who: consumer_id, offset, level };
+        let change = Change::StoreOffset { partition, consumer_id, offset, level };
         Event::Changing(change.clone()).print();
         loop {
             let call = match offset {

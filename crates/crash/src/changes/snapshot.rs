@@ -7,7 +7,7 @@ use super::{
     BatchLocation, CONSUMER_COUNT, MAX_PARTITIONS, MAX_TOPICS, PartitionSnapshot, STREAM,
     StreamSnapshot, TopicSnapshot, consumer_key,
 };
-use crate::content::Content;
+use crate::content::BatchGenerator;
 
 /// The maximum number of bytes requested per poll.
 const POLL_BYTES: usize = 1 << 20;
@@ -16,7 +16,7 @@ const POLL_BYTES: usize = 1 << 20;
 ///
 /// # Errors
 /// A description of a state that no sequence of changes could produce.
-pub fn read_snapshot(client: &Client, content: Content) -> Result<StreamSnapshot, String> {
+pub fn read_snapshot(client: &Client, generator: BatchGenerator) -> Result<StreamSnapshot, String> {
     let mut found = StreamSnapshot::default();
     let topics = client.catalog().topics(STREAM).unwrap_or_default();
     for topic in &topics {
@@ -25,7 +25,7 @@ pub fn read_snapshot(client: &Client, content: Content) -> Result<StreamSnapshot
         let count = topic.partitions.len() as u32;
         let ids = (0..count).map(|partition| PartitionId::new(STREAM, topic.id, partition));
         let partitions =
-            ids.map(|id| read_partition(client, content, id)).collect::<Result<_, _>>()?;
+            ids.map(|id| read_partition(client, generator, id)).collect::<Result<_, _>>()?;
         let enforce_fsync = topic.options.config().enforce_fsync;
         found.topics.insert(topic.id, TopicSnapshot { name, enforce_fsync, partitions });
     }
@@ -51,7 +51,7 @@ pub(super) fn check_not_served(client: &Client, id: PartitionId) -> Result<(), S
 
 fn read_partition(
     client: &Client,
-    content: Content,
+    generator: BatchGenerator,
     id: PartitionId,
 ) -> Result<PartitionSnapshot, String> {
     let marks = client.watermarks_blocking(id).map_err(|error| format!("{id}: {error}"))?;
@@ -62,16 +62,16 @@ fn read_partition(
     let mut snapshot = PartitionSnapshot { start, end, ..PartitionSnapshot::default() };
     let mut next = start;
     loop {
-        let wrong = |error: &dyn std::fmt::Display| format!("{id}: a poll at {next}: {error}");
+        let poll_error = |error: &dyn std::fmt::Display| format!("{id}: a poll at {next}: {error}");
         let records = client.poll_blocking(id, Poll::offset(next).max_bytes(POLL_BYTES));
-        let records = records.map_err(|error| wrong(&error))?;
+        let records = records.map_err(|error| poll_error(&error))?;
         if records.is_empty() {
             break;
         }
         for batch in records.batches() {
-            let batch = batch.map_err(|error| wrong(&error))?;
-            let stored = content.identify(id, batch.bytes());
-            let stored = stored.map_err(|mismatch| wrong(&format_args!("{mismatch:?}")))?;
+            let batch = batch.map_err(|error| poll_error(&error))?;
+            let stored = generator.identify(id, batch.bytes());
+            let stored = stored.map_err(|mismatch| poll_error(&format_args!("{mismatch:?}")))?;
             let (key, header) = (stored.key, stored.header);
             let (base, time) = (header.base_offset, header.base_timestamp);
             let end = base + u64::from(header.message_count);

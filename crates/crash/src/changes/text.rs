@@ -10,15 +10,15 @@ use crate::ledger::{level, level_name, partition, partition_name};
 impl fmt::Display for Change {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Change::Create { topic, name, partitions, enforce_fsync } => {
+            Change::CreateTopic { topic, name, partitions, enforce_fsync } => {
                 write!(f, "create {topic} {name} {partitions} {enforce_fsync}")
             }
-            Change::Rename { topic, name } => write!(f, "rename {topic} {name}"),
-            Change::Purge { topic } => write!(f, "purge {topic}"),
-            Change::Delete { topic } => write!(f, "delete {topic}"),
-            Change::Add { topic, count } => write!(f, "add {topic} {count}"),
-            Change::Remove { topic, count } => write!(f, "remove {topic} {count}"),
-            Change::Store { partition, who: consumer_id, offset, level } => {
+            Change::RenameTopic { topic, name } => write!(f, "rename {topic} {name}"),
+            Change::PurgeTopic { topic } => write!(f, "purge {topic}"),
+            Change::DeleteTopic { topic } => write!(f, "delete {topic}"),
+            Change::AddPartitions { topic, count } => write!(f, "add {topic} {count}"),
+            Change::RemovePartitions { topic, count } => write!(f, "remove {topic} {count}"),
+            Change::StoreOffset { partition, consumer_id, offset, level } => {
                 let (partition, level) = (partition_name(partition), level_name(*level));
                 match offset {
                     Some(offset) => write!(f, "store {partition} {consumer_id} {level} {offset}"),
@@ -37,22 +37,24 @@ impl Change {
     pub(crate) fn parse<'a>(words: &mut impl Iterator<Item = &'a str>) -> Option<Change> {
         let verb = words.next()?;
         Some(match verb {
-            "create" => Change::Create {
+            "create" => Change::CreateTopic {
                 topic: parse_next(words)?,
                 name: parse_next(words)?,
                 partitions: parse_next(words)?,
                 enforce_fsync: parse_next(words)?,
             },
-            "rename" => Change::Rename { topic: parse_next(words)?, name: parse_next(words)? },
-            "purge" => Change::Purge { topic: parse_next(words)? },
-            "delete" => Change::Delete { topic: parse_next(words)? },
-            "add" => Change::Add { topic: parse_next(words)?, count: parse_next(words)? },
-            "remove" => Change::Remove { topic: parse_next(words)?, count: parse_next(words)? },
+            "rename" => Change::RenameTopic { topic: parse_next(words)?, name: parse_next(words)? },
+            "purge" => Change::PurgeTopic { topic: parse_next(words)? },
+            "delete" => Change::DeleteTopic { topic: parse_next(words)? },
+            "add" => Change::AddPartitions { topic: parse_next(words)?, count: parse_next(words)? },
+            "remove" => {
+                Change::RemovePartitions { topic: parse_next(words)?, count: parse_next(words)? }
+            }
             "store" | "forget" => {
                 let (partition, consumer_id) = (partition(words.next()?)?, parse_next(words)?);
                 let level = level(words.next()?)?;
                 let offset = if verb == "store" { Some(parse_next(words)?) } else { None };
-                Change::Store { partition, who: consumer_id, offset, level }
+                Change::StoreOffset { partition, consumer_id, offset, level }
             }
             "trim" => {
                 Change::Trim { partition: partition(words.next()?)?, count: parse_next(words)? }
@@ -140,14 +142,14 @@ mod tests {
         let partition = PartitionId::new(1, 2, 3);
         let (topic, count, level) = (4, 2, Ack::Written);
         let all = [
-            Change::Create { topic, name: 7, partitions: 0, enforce_fsync: true },
-            Change::Rename { topic, name: 8 },
-            Change::Purge { topic },
-            Change::Delete { topic },
-            Change::Add { topic, count },
-            Change::Remove { topic, count },
-            Change::Store { partition, who: 1, offset: Some(9), level },
-            Change::Store { partition, who: 1, offset: None, level },
+            Change::CreateTopic { topic, name: 7, partitions: 0, enforce_fsync: true },
+            Change::RenameTopic { topic, name: 8 },
+            Change::PurgeTopic { topic },
+            Change::DeleteTopic { topic },
+            Change::AddPartitions { topic, count },
+            Change::RemovePartitions { topic, count },
+            Change::StoreOffset { partition, consumer_id: 1, offset: Some(9), level },
+            Change::StoreOffset { partition, consumer_id: 1, offset: None, level },
             Change::Trim { partition, count },
         ];
         for change in all {

@@ -5,22 +5,22 @@ use std::fmt;
 
 use corelog::{Ack, Appended, PartitionId};
 
-use super::ACKNOWLEDGED;
+use super::LOST_ACK_MARKER;
 use super::{Crash, Violation, effective_level};
-use crate::content::{BatchKey, Content, IdentifiedBatch, Mismatch};
+use crate::content::{BatchGenerator, BatchKey, IdentifiedBatch, Mismatch};
 use crate::ledger::Event;
 
 /// The known state of a submitted batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum BatchState {
     /// No response has arrived yet.
-    Open,
+    Pending,
     /// The append failed, and the batch may or may not be stored.
     Failed,
     /// In the log, at this base offset.
     Stored(u64),
     /// Rejected, or lost in a crash. The batch must never be read.
-    Nowhere,
+    Absent,
 }
 
 #[derive(Debug, Clone)]
@@ -28,10 +28,10 @@ struct Submission {
     /// The batch's index in the order of submission.
     order: u64,
     level: Ack,
-    fate: BatchState,
+    state: BatchState,
     /// If the batch is stored, its offset is below this one, where the log ended after a later
     /// crash.
-    below: u64,
+    offset_limit: u64,
 }
 
 /// A batch that was acknowledged or read, and so is known to be in the log.
@@ -47,7 +47,7 @@ struct LoggedBatch {
 #[derive(Debug, Clone)]
 pub(super) struct LogModel {
     id: PartitionId,
-    content: Content,
+    generator: BatchGenerator,
     enforce_fsync: bool,
     submissions: HashMap<BatchKey, Submission>,
     submission_count: u64,
@@ -96,10 +96,10 @@ impl LogViolation {
 }
 
 impl LogModel {
-    pub(super) fn new(id: PartitionId, content: Content, enforce_fsync: bool) -> LogModel {
+    pub(super) fn new(id: PartitionId, generator: BatchGenerator, enforce_fsync: bool) -> LogModel {
         LogModel {
             id,
-            content,
+            generator,
             enforce_fsync,
             submissions: HashMap::new(),
             submission_count: 0,
@@ -129,11 +129,11 @@ impl LogModel {
         let mut exported: Vec<_> = self
             .submissions
             .iter()
-            .filter(|(_, submission)| submission.fate != BatchState::Nowhere)
+            .filter(|(_, submission)| submission.state != BatchState::Absent)
             .collect();
         exported.sort_by_key(|(_, submission)| submission.order);
         let offered =
-            exported.iter().map(|(key, _)| Event::Offered { partition, key: **key, level });
+            exported.iter().map(|(key, _)| Event::Submitted { partition, key: **key, level });
         let acked = self.batches.iter().map(|(base, known)| {
             let LoggedBatch { key, end, time } = *known;
             let message_count = (end - base) as u32;
@@ -152,12 +152,12 @@ impl LogModel {
         let submission = Submission {
             order: self.submission_count,
             level,
-            fate: BatchState::Open,
-            below: u64::MAX,
+            state: BatchState::Pending,
+            offset_limit: u64::MAX,
         };
         match self.submissions.insert(key, submission) {
             None => self.current_run_keys.push(key),
-            Some(Submission { fate: BatchState::Nowhere, .. }) => {}
+            Some(Submission { state: BatchState::Absent, .. }) => {}
             Some(earlier) => {
                 return Err(LogViolation::new(
                     "a harness that submits no batch twice",
@@ -182,11 +182,11 @@ impl LogModel {
                 format!("{key:?}"),
             ));
         };
-        if submission.fate != BatchState::Open {
-            let found = format!("another one to {key:?}, which is {:?}", submission.fate);
+        if submission.state != BatchState::Pending {
+            let found = format!("another one to {key:?}, which is {:?}", submission.state);
             return Err(LogViolation::at(base, "one response per submitted batch", found));
         }
-        submission.fate = BatchState::Stored(base);
+        submission.state = BatchState::Stored(base);
         let level = submission.level;
         let end = base + u64::from(message_count);
         if base < self.end_at_open {
@@ -226,17 +226,17 @@ impl LogModel {
     }
 
     pub(super) fn record_rejection(&mut self, key: BatchKey) -> Result<(), LogViolation> {
-        self.resolve_submission(key, BatchState::Nowhere)
+        self.resolve_submission(key, BatchState::Absent)
     }
 
     pub(super) fn record_failure(&mut self, key: BatchKey) -> Result<(), LogViolation> {
         self.resolve_submission(key, BatchState::Failed)
     }
 
-    fn resolve_submission(&mut self, key: BatchKey, fate: BatchState) -> Result<(), LogViolation> {
+    fn resolve_submission(&mut self, key: BatchKey, state: BatchState) -> Result<(), LogViolation> {
         match self.submissions.get_mut(&key) {
-            Some(submission) if submission.fate == BatchState::Open => {
-                submission.fate = fate;
+            Some(submission) if submission.state == BatchState::Pending => {
+                submission.state = state;
                 Ok(())
             }
             other => Err(LogViolation::new(format!("{key:?} to be open"), format!("{other:?}"))),
@@ -310,22 +310,22 @@ impl LogModel {
                 format!("{key:?}, which was never submitted"),
             ));
         };
-        if base >= submission.below {
-            let expected = format!("{key:?} below {} or nowhere", submission.below);
+        if base >= submission.offset_limit {
+            let expected = format!("{key:?} below {} or nowhere", submission.offset_limit);
             return Err(LogViolation::at(
                 base,
                 expected,
                 "the batch, although it was lost in a crash",
             ));
         }
-        match submission.fate {
-            BatchState::Open | BatchState::Failed => submission.fate = BatchState::Stored(base),
+        match submission.state {
+            BatchState::Pending | BatchState::Failed => submission.state = BatchState::Stored(base),
             BatchState::Stored(at) if at == base => {}
             BatchState::Stored(at) => {
                 let found = format!("it at {base} as well");
                 return Err(LogViolation::at(base, format!("{key:?} at offset {at} only"), found));
             }
-            BatchState::Nowhere => {
+            BatchState::Absent => {
                 let found = format!("{key:?}, which was rejected, or missing after a crash");
                 return Err(LogViolation::at(base, "no batch that was rejected or lost", found));
             }
@@ -339,7 +339,7 @@ impl LogModel {
     pub(super) fn record_recovery(&mut self, end: u64) -> Result<(), LogViolation> {
         self.set_recovered_end(end)?;
         for key in self.current_run_keys.drain(..) {
-            self.submissions.get_mut(&key).expect("it was offered").below = end;
+            self.submissions.get_mut(&key).expect("it was offered").offset_limit = end;
             self.unverified_run_keys.push(key);
         }
         Ok(())
@@ -351,8 +351,8 @@ impl LogModel {
         self.set_recovered_end(end)?;
         for key in self.current_run_keys.drain(..).chain(self.unverified_run_keys.drain(..)) {
             let submission = self.submissions.get_mut(&key).expect("it was offered");
-            if let BatchState::Open | BatchState::Failed = submission.fate {
-                submission.fate = BatchState::Nowhere;
+            if let BatchState::Pending | BatchState::Failed = submission.state {
+                submission.state = BatchState::Absent;
             }
         }
         Ok(())
@@ -365,12 +365,12 @@ impl LogModel {
             let kept = self.written_end;
             let lost = self.batches.range(end..).find(|(_, known)| known.end <= kept);
             let lost = lost.map_or(String::new(), |(_, known)| format!(", {:?} first", known.key));
-            let expected = format!("everything below {kept}, {ACKNOWLEDGED}{lost}");
+            let expected = format!("everything below {kept}, {LOST_ACK_MARKER}{lost}");
             return Err(LogViolation::at(end, expected, format!("the log ends at {end}")));
         }
         for (_, known) in self.batches.split_off(&end) {
-            self.submissions.get_mut(&known.key).expect("it was offered").fate =
-                BatchState::Nowhere;
+            self.submissions.get_mut(&known.key).expect("it was offered").state =
+                BatchState::Absent;
         }
         self.written_end = end;
         self.durable_end = end;
@@ -385,7 +385,7 @@ impl LogModel {
     fn check_no_holes(&self, end: u64) -> Result<(), LogViolation> {
         let mut last: HashMap<u32, (u64, u64)> = HashMap::new();
         for key in &self.current_run_keys {
-            if let Submission { order, fate: BatchState::Stored(base), .. } = self.submissions[key]
+            if let Submission { order, state: BatchState::Stored(base), .. } = self.submissions[key]
                 && base < end
             {
                 let seen = last.entry(key.producer).or_insert((order, base));
@@ -393,9 +393,9 @@ impl LogModel {
             }
         }
         for key in &self.current_run_keys {
-            let Submission { order, fate, .. } = self.submissions[key];
+            let Submission { order, state, .. } = self.submissions[key];
             if let Some((later, base)) = last.get(&key.producer)
-                && fate == BatchState::Open
+                && state == BatchState::Pending
                 && order < *later
             {
                 let expected = format!("{key:?} before it, which was submitted earlier");
@@ -450,7 +450,7 @@ impl<'a> LogVerifier<'a> {
 
     fn check(&mut self, bytes: &[u8]) -> Result<IdentifiedBatch, LogViolation> {
         let next = self.next;
-        let stored = self.log.content.identify(self.log.id, bytes);
+        let stored = self.log.generator.identify(self.log.id, bytes);
         let stored = stored
             .map_err(|Mismatch { expected, found }| LogViolation::at(next, expected, found))?;
         let known = self.log.check_read_batch(next, &stored)?;

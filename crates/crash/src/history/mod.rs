@@ -32,7 +32,7 @@ use std::fmt;
 use corelog::{Ack, PartitionId};
 
 use crate::changes::{self, StreamSnapshot};
-use crate::content::{BatchKey, Content};
+use crate::content::{BatchGenerator, BatchKey};
 use crate::ledger::{Event, Ledger};
 use log::{LogModel, LogViolation};
 use stream_model::{StreamModel, StreamViolation};
@@ -40,7 +40,7 @@ use stream_model::{StreamModel, StreamViolation};
 pub use log::LogVerifier;
 
 /// Marks the report of an acknowledged message that was lost.
-pub(crate) const ACKNOWLEDGED: &str = "which was acknowledged";
+pub(crate) const LOST_ACK_MARKER: &str = "which was acknowledged";
 
 /// How a run ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -54,7 +54,7 @@ pub enum Crash {
 /// Everything that is known about the partitions of a data directory.
 #[derive(Debug, Clone)]
 pub struct History {
-    content: Content,
+    generator: BatchGenerator,
     replay_command: String,
     round: u64,
     logs: BTreeMap<PartitionId, LogModel>,
@@ -83,10 +83,10 @@ pub struct Violation {
 impl History {
     /// Creates the history of an empty data directory. `replay` is the command that reproduces the
     /// run.
-    pub fn new(content: Content, replay_command: impl Into<String>) -> History {
+    pub fn new(generator: BatchGenerator, replay_command: impl Into<String>) -> History {
         let (replay_command, logs, stream_model) =
             (replay_command.into(), BTreeMap::new(), StreamModel::default());
-        History { content, replay_command, round: 0, logs, stream_model }
+        History { generator, replay_command, round: 0, logs, stream_model }
     }
 
     /// Sets the command that later violations name for reproducing the run.
@@ -96,7 +96,7 @@ impl History {
 
     /// Registers a partition that may be appended to from now on.
     pub fn add_partition(&mut self, id: PartitionId, enforce_fsync: bool) {
-        self.logs.entry(id).or_insert_with(|| LogModel::new(id, self.content, enforce_fsync));
+        self.logs.entry(id).or_insert_with(|| LogModel::new(id, self.generator, enforce_fsync));
     }
 
     /// Returns the ids of the registered partitions.
@@ -105,8 +105,8 @@ impl History {
     }
 
     /// Returns the batch generator.
-    pub fn content(&self) -> Content {
-        self.content
+    pub fn generator(&self) -> BatchGenerator {
+        self.generator
     }
 
     /// Returns the number of crashes so far.
@@ -152,7 +152,7 @@ impl History {
             Event::Changing(_) | Event::Changed { .. } => {
                 self.update_stream_model(|model| model.record_event(event))
             }
-            Event::Offered { partition, .. }
+            Event::Submitted { partition, .. }
             | Event::Acked { partition, .. }
             | Event::Failed { partition, .. }
                 if partition.stream == changes::STREAM =>
@@ -165,7 +165,7 @@ impl History {
             Event::Recovered { partition, end } => {
                 self.update_log(partition, |log| log.record_recovery(end))
             }
-            Event::Offered { partition, key, level } => {
+            Event::Submitted { partition, key, level } => {
                 self.update_log(partition, |log| log.record_submission(key, level))
             }
             Event::Acked { partition, key, appended, .. } => {
@@ -177,7 +177,7 @@ impl History {
             Event::Failed { partition, key } => {
                 self.update_log(partition, |log| log.record_failure(key))
             }
-            Event::Reached { partition, end, level } => self.update_log(partition, |log| {
+            Event::LevelReached { partition, end, level } => self.update_log(partition, |log| {
                 log.record_guarantee(end, level);
                 Ok(())
             }),
@@ -229,7 +229,7 @@ impl History {
     /// Returns a violation that refers to no particular partition.
     pub fn violation(&self, expected: impl fmt::Display, found: impl fmt::Display) -> Violation {
         Violation {
-            seed: self.content.seed(),
+            seed: self.generator.seed(),
             round: self.round,
             partition: None,
             offset: None,

@@ -83,7 +83,7 @@ impl StreamModel {
                 self.complete_request(&Request::Change(change.clone()))?;
                 apply(&mut self.topics, change, Some(*start))
             }
-            Event::Offered { partition, key, level } => {
+            Event::Submitted { partition, key, level } => {
                 let (partition, key, level) = (*partition, *key, *level);
                 self.unacknowledged.push_back(Request::Append { partition, key, level });
                 Ok(())
@@ -176,8 +176,8 @@ impl StreamModel {
         let changes =
             self.unacknowledged.iter().filter(|request| request.is_catalog_change()).count();
         let mut violation = None;
-        for happened in (0..=changes).rev() {
-            let topics = self.candidate_state(happened)?;
+        for applied_changes in (0..=changes).rev() {
+            let topics = self.candidate_state(applied_changes)?;
             match self.check_against_candidate(&topics, found) {
                 Ok(()) => {
                     self.topics = topics;
@@ -296,7 +296,7 @@ fn apply(
     }
     let fresh = |count: u32| (0..count).map(|_| PartitionModel::default());
     match change {
-        Change::Create { topic, name, partitions, enforce_fsync } => {
+        Change::CreateTopic { topic, name, partitions, enforce_fsync } => {
             let partitions = fresh(*partitions).collect();
             let new = TopicModel { name: *name, enforce_fsync: *enforce_fsync, partitions };
             if topics.insert(*topic, new).is_some() {
@@ -304,21 +304,23 @@ fn apply(
                 return Err((None, LogViolation::new("a free id", found)));
             }
         }
-        Change::Rename { topic, name } => find_topic(topics, topic)?.name = *name,
-        Change::Purge { topic } => {
+        Change::RenameTopic { topic, name } => find_topic(topics, topic)?.name = *name,
+        Change::PurgeTopic { topic } => {
             let partitions = &mut find_topic(topics, topic)?.partitions;
             partitions.iter_mut().for_each(|part| *part = PartitionModel::default());
         }
-        Change::Delete { topic } => {
+        Change::DeleteTopic { topic } => {
             find_topic(topics, topic)?;
             topics.remove(topic);
         }
-        Change::Add { topic, count } => find_topic(topics, topic)?.partitions.extend(fresh(*count)),
-        Change::Remove { topic, count } => {
+        Change::AddPartitions { topic, count } => {
+            find_topic(topics, topic)?.partitions.extend(fresh(*count))
+        }
+        Change::RemovePartitions { topic, count } => {
             let partitions = &mut find_topic(topics, topic)?.partitions;
             partitions.truncate(partitions.len().saturating_sub(*count as usize));
         }
-        Change::Store { partition, who: consumer_id, offset, level } => {
+        Change::StoreOffset { partition, consumer_id, offset, level } => {
             let (sync, part) = find_partition(topics, *partition)?;
             let stored = part.offsets.entry(*consumer_id).or_default();
             match acked_start {
@@ -410,16 +412,17 @@ impl PartitionModel {
         let known: Vec<_> =
             self.batches.iter().filter(|(batch, _)| batch.base >= observed.start).collect();
         let first = observed.batches.first();
-        let begins = first
+        let first_key_index = first
             .and_then(|first| self.unacknowledged_keys.iter().position(|key| *key == first.key));
         // A trim may have deleted all acknowledged batches, and some unacknowledged ones too.
-        let gone = begins.filter(|_| self.may_be_trimmed && known.is_empty()).unwrap_or(0);
+        let trimmed_keys =
+            first_key_index.filter(|_| self.may_be_trimmed && known.is_empty()).unwrap_or(0);
         if observed.start != self.start {
             if !self.may_be_trimmed {
                 let expected = format!("{}, as the first retained offset", self.start);
                 return Err(LogViolation::at(self.start, expected, observed.start));
             }
-            if gone == 0 && begins.is_none() {
+            if trimmed_keys == 0 && first_key_index.is_none() {
                 self.check_start(observed.start, observed.end)?;
             }
         }
@@ -432,9 +435,13 @@ impl PartitionModel {
             let (is_known, expected) = match known.get(number) {
                 Some((known, _)) => (known == batch, format!("{known:?}")),
                 None => {
-                    let asked = self.unacknowledged_keys.get(gone + number - known.len());
-                    let fits = asked == Some(&batch.key) && batch.time > self.max_time;
-                    (fits, format!("nothing, or {asked:?} at a time after {}", self.max_time))
+                    let submitted_key =
+                        self.unacknowledged_keys.get(trimmed_keys + number - known.len());
+                    let fits = submitted_key == Some(&batch.key) && batch.time > self.max_time;
+                    (
+                        fits,
+                        format!("nothing, or {submitted_key:?} at a time after {}", self.max_time),
+                    )
                 }
             };
             if !is_known {
@@ -465,15 +472,15 @@ impl PartitionModel {
         let unknown = ConsumerOffset::default();
         for consumer_id in self.offsets.keys().chain(observed.offsets.keys()) {
             let stored = self.offsets.get(consumer_id).unwrap_or(&unknown);
-            let mut may: Vec<_> = vec![stored.latest()];
+            let mut allowed: Vec<_> = vec![stored.latest()];
             if crashed {
-                may.push(stored.durable);
-                may.extend(&stored.later_values);
+                allowed.push(stored.durable);
+                allowed.extend(&stored.later_values);
             }
             let actual = observed.offsets.get(consumer_id).copied();
-            if !may.iter().any(|may| may.and_then(clamp_to_end) == actual) {
+            if !allowed.iter().any(|allowed| allowed.and_then(clamp_to_end) == actual) {
                 let expected =
-                    format!("of consumer {consumer_id} one of {may:?}, or the last offset");
+                    format!("of consumer {consumer_id} one of {allowed:?}, or the last offset");
                 return Err(LogViolation::new(expected, format!("{actual:?}")));
             }
         }
@@ -487,10 +494,10 @@ impl PartitionModel {
             observed.batches.last().map_or(self.max_time, |last| last.time.max(self.max_time));
         self.unacknowledged_keys.clear();
         self.may_be_trimmed = false;
-        let sure = |(consumer_id, offset): (&u32, &u64)| {
+        let to_durable = |(consumer_id, offset): (&u32, &u64)| {
             (*consumer_id, ConsumerOffset { durable: Some(*offset), later_values: Vec::new() })
         };
-        self.offsets = observed.offsets.iter().map(sure).collect();
+        self.offsets = observed.offsets.iter().map(to_durable).collect();
     }
 }
 

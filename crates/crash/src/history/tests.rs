@@ -4,11 +4,11 @@
 use corelog::Appended;
 
 use super::*;
-use crate::content::{BatchKey, Content};
+use crate::content::{BatchGenerator, BatchKey};
 
 const PLAIN: PartitionId = PartitionId::new(0, 0, 0);
 const FSYNC: PartitionId = PartitionId::new(0, 1, 0);
-const CONTENT: fn() -> Content = || Content::new(5);
+const GENERATOR: fn() -> BatchGenerator = || BatchGenerator::new(5);
 
 /// A simulated log, and the history that records its events.
 #[derive(Clone)]
@@ -39,7 +39,7 @@ fn end_offset(stored: &[u8]) -> u64 {
 
 impl Fixture {
     fn new(id: PartitionId) -> Fixture {
-        let mut history = History::new(CONTENT(), "again");
+        let mut history = History::new(GENERATOR(), "again");
         history.add_partition(PLAIN, false);
         history.add_partition(FSYNC, true);
         Fixture { history, id, stored: Vec::new(), next: 0, time: 100 }
@@ -47,13 +47,13 @@ impl Fixture {
 
     fn submit(&mut self, key: BatchKey, level: Ack) {
         let partition = self.id;
-        self.history.record_event(&Event::Offered { partition, key, level }).expect("it is new");
+        self.history.record_event(&Event::Submitted { partition, key, level }).expect("it is new");
     }
 
     /// Stores the batch at the log's end, and returns the acknowledgement that an engine would
     /// give.
     fn store(&mut self, key: BatchKey) -> Appended {
-        let sent = CONTENT().batch(self.id, key);
+        let sent = GENERATOR().batch(self.id, key);
         let (base_offset, base_timestamp) = (self.next, self.time);
         let stored = stamped(&sent, self.id, base_offset, base_timestamp);
         (self.next, self.time) = (end_offset(&stored), self.time + 1);
@@ -134,11 +134,11 @@ fn losing_a_written_batch_in_a_kill_is_a_violation() {
 
 #[test]
 fn a_power_cut_may_lose_written_but_not_durable_batches() {
-    for (level, whole) in [(Ack::Written, true), (Ack::Durable, false)] {
+    for (level, is_allowed) in [(Ack::Written, true), (Ack::Durable, false)] {
         let mut fixture = Fixture::new(PLAIN);
         fixture.append(0..3, level);
         fixture.lose_last(1);
-        assert_eq!(fixture.verify_after(Crash::PowerCut).is_ok(), whole, "{level:?}");
+        assert_eq!(fixture.verify_after(Crash::PowerCut).is_ok(), is_allowed, "{level:?}");
     }
 }
 
@@ -149,14 +149,14 @@ fn with_enforce_fsync_acknowledged_and_polled_batches_must_survive_a_power_cut()
     fixture.lose_last(1);
     assert!(fixture.verify_after(Crash::PowerCut).is_err());
 
-    for (id, whole) in [(PLAIN, true), (FSYNC, false)] {
+    for (id, is_allowed) in [(PLAIN, true), (FSYNC, false)] {
         let mut fixture = Fixture::new(id);
         fixture.submit(key(0), Ack::Appended);
         fixture.store(key(0));
         let (partition, end) = (id, fixture.next);
         fixture.history.record_event(&Event::Served { partition, end }).expect("it is no lie");
         fixture.lose_last(1);
-        assert_eq!(fixture.verify_after(Crash::PowerCut).is_ok(), whole, "{id}");
+        assert_eq!(fixture.verify_after(Crash::PowerCut).is_ok(), is_allowed, "{id}");
     }
 }
 
@@ -165,7 +165,10 @@ fn batches_before_a_durable_flush_must_survive_a_power_cut() {
     let mut fixture = Fixture::new(PLAIN);
     fixture.append(0..3, Ack::Appended);
     let (partition, end, level) = (PLAIN, fixture.next, Ack::Durable);
-    fixture.history.record_event(&Event::Reached { partition, end, level }).expect("it is no lie");
+    fixture
+        .history
+        .record_event(&Event::LevelReached { partition, end, level })
+        .expect("it is no lie");
     fixture.lose_last(1);
     assert!(fixture.verify_after(Crash::PowerCut).is_err());
 }
@@ -220,7 +223,7 @@ fn a_batch_at_an_offset_other_than_acknowledged_is_a_violation() {
 fn an_altered_batch_is_a_violation_even_with_valid_checksums() {
     let mut fixture = Fixture::new(PLAIN);
     fixture.append(0..2, Ack::Written);
-    let forged = Content::new(6).batch(PLAIN, key(0));
+    let forged = BatchGenerator::new(6).batch(PLAIN, key(0));
     fixture.stored[0] = stamped(&forged, PLAIN, 0, 100);
     Fixture::assert_violation(fixture.verify_after(Crash::Kill), 0, "expected");
 
@@ -235,7 +238,7 @@ fn an_altered_batch_is_a_violation_even_with_valid_checksums() {
 fn a_changed_or_non_increasing_timestamp_is_a_violation() {
     let mut fixture = Fixture::new(PLAIN);
     fixture.append(0..1, Ack::Written);
-    fixture.stored[0] = stamped(&CONTENT().batch(PLAIN, key(0)), PLAIN, 0, 99);
+    fixture.stored[0] = stamped(&GENERATOR().batch(PLAIN, key(0)), PLAIN, 0, 99);
     Fixture::assert_violation(fixture.verify_after(Crash::Kill), 0, "time 99");
 
     let mut fixture = Fixture::new(PLAIN);
@@ -419,7 +422,7 @@ fn a_history_rebuilt_from_exported_events_enforces_the_same_guarantees() {
     fixture.verify_after(Crash::PowerCut).expect("a suffix is lost");
     fixture.submit(key(9), Ack::Durable);
     let reimport = |fixture: &Fixture| {
-        let mut other = Fixture { history: History::new(CONTENT(), "again"), ..fixture.clone() };
+        let mut other = Fixture { history: History::new(GENERATOR(), "again"), ..fixture.clone() };
         other.history.add_partition(PLAIN, false);
         fixture
             .history

@@ -22,13 +22,13 @@ use corelog::{Client, Engine, PartitionId};
 use corelog_io::sim::Rng;
 
 use super::faults::{self, FaultPeriod};
-use super::fixture::{builder, create_topics, histories, histories_with_content};
-use super::traffic::{Counts, Traffic, TrafficCounters, await_drain, verify_partition};
+use super::fixture::{builder, create_topics, histories, histories_with_generator};
+use super::traffic::{Traffic, TrafficCounters, TrafficCounts, await_drain, verify_partition};
 use super::{Answer, Disk, Kind};
 use crate::damage;
 use crate::history::{Crash, History};
 use crate::runtime;
-use crate::setup::{JournalStats, Setup, journal_content};
+use crate::setup::{JournalStats, Setup, generator_for_journals};
 
 /// How long the traffic may take to resume after the faults end.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(30);
@@ -174,7 +174,7 @@ struct Round<'a> {
     journal: bool,
     /// How the engine is opened in the current run.
     setup: Setup,
-    opened_during_faults: bool,
+    was_opened_during_faults: bool,
     /// The steps of the round, for the failure report. It is a file so that it is also available
     /// after a hang.
     log: fs::File,
@@ -200,39 +200,39 @@ impl<'a> Round<'a> {
             random,
             journal,
             setup,
-            opened_during_faults: false,
+            was_opened_during_faults: false,
             log,
             injected_errors: BTreeSet::new(),
         })
     }
 
     fn run(&mut self, replay: &str, summary: &mut Summary) -> Result<(), String> {
-        let mut known = match self.journal {
-            true => histories_with_content(journal_content(self.seed), replay),
+        let mut partition_histories = match self.journal {
+            true => histories_with_generator(generator_for_journals(self.seed), replay),
             false => histories(self.seed, replay),
         };
         for run_number in 0..self.random.between(1, 3) as u32 {
-            known = self.run_engine(run_number, known, summary)?;
+            partition_histories = self.run_engine(run_number, partition_histories, summary)?;
         }
         // The last run has no faults, so everything in it must succeed.
-        let engine = self.open(false, &known, summary)?;
-        self.verify_recovery(&engine, &mut known)?;
+        let engine = self.open(false, &partition_histories, summary)?;
+        self.verify_recovery(&engine, &mut partition_histories)?;
         engine.close_blocking().map_err(|error| format!("the last close: {error}"))
     }
 
     fn run_engine(
         &mut self,
         run_number: u32,
-        mut known: Histories,
+        mut partition_histories: Histories,
         summary: &mut Summary,
     ) -> Result<Histories, String> {
         self.write_log(format!("life {run_number}"));
         let with_faults = run_number > 0 && self.random.once_in(2);
-        let engine = self.open(with_faults, &known, summary)?;
+        let engine = self.open(with_faults, &partition_histories, summary)?;
         let client = engine.client();
         create_topics(&client).map_err(|error| format!("topics on a healthy disk: {error}"))?;
-        self.verify_recovery(&engine, &mut known)?;
-        let running = RunningTraffic::start(&client, run_number, known);
+        self.verify_recovery(&engine, &mut partition_histories)?;
+        let running = RunningTraffic::start(&client, run_number, partition_histories);
         let mut done = running.wait_for_progress(&running.counts());
         for _ in 0..self.random.between(2, 6) {
             if done.is_ok() {
@@ -248,7 +248,7 @@ impl<'a> Round<'a> {
         }
         // Report the traffic's error first: a worker that stopped early has the root cause.
         let stopped = running.traffic.stop();
-        let known = stopped.map_err(|violation| violation.to_string())?;
+        let partition_histories = stopped.map_err(|violation| violation.to_string())?;
         done?;
         let stats = client.stats_blocking().map_err(|error| format!("stats: {error}"))?;
         if let Some(panic) = stats.panic {
@@ -257,13 +257,13 @@ impl<'a> Round<'a> {
         summary.journal += JournalStats::current(&client).unwrap_or_default();
         drop(client);
         self.close(engine, summary)?;
-        Ok(known)
+        Ok(partition_histories)
     }
 
     fn random_faults(&mut self) -> FaultPeriod {
         match self.setup.journal_bytes {
-            Some(_) => faults::while_running_with_journal(&mut self.random),
-            None => faults::while_running(&mut self.random),
+            Some(_) => faults::random_running_faults_with_journal(&mut self.random),
+            None => faults::random_running_faults(&mut self.random),
         }
     }
 
@@ -308,7 +308,7 @@ impl<'a> Round<'a> {
             self.setup = Setup::random(&mut self.random);
             self.write_log(format!("{:?}", self.setup));
         }
-        self.opened_during_faults = with_faults;
+        self.was_opened_during_faults = with_faults;
         let builder = self.setup.apply(builder(self.dir));
         let counted = |engine: Engine, summary: &mut Summary| {
             summary.journal += JournalStats::at_startup(&engine);
@@ -316,8 +316,8 @@ impl<'a> Round<'a> {
         };
         if with_faults {
             let period = match self.journal {
-                true => faults::at_startup_with_journal(&mut self.random),
-                false => faults::at_startup(&mut self.random),
+                true => faults::random_startup_faults_with_journal(&mut self.random),
+                false => faults::random_startup_faults(&mut self.random),
             };
             self.write_log("startup during faults".to_owned());
             self.inject(&period);
@@ -347,7 +347,11 @@ impl<'a> Round<'a> {
 
     /// Reopens the partitions that faults left closed or read-only, then checks that all guaranteed
     /// data is present.
-    fn verify_recovery(&self, engine: &Engine, known: &mut Histories) -> Result<(), String> {
+    fn verify_recovery(
+        &self,
+        engine: &Engine,
+        partition_histories: &mut Histories,
+    ) -> Result<(), String> {
         let client = engine.client();
         let drained = |id| {
             await_drain(&client, id)
@@ -373,14 +377,16 @@ impl<'a> Round<'a> {
             }
         }
         // A lazy startup has no reports, so query each partition.
-        for (id, _) in known.iter().filter(|_| self.setup.lazy && self.opened_during_faults) {
+        for (id, _) in
+            partition_histories.iter().filter(|_| self.setup.lazy && self.was_opened_during_faults)
+        {
             let has_failed =
                 matches!(client.watermarks_blocking(*id), Err(PollError::PartitionFailed(_)));
             if has_failed || !drained(*id)? {
                 reopen(*id)?;
             }
         }
-        for (id, history) in known {
+        for (id, history) in partition_histories {
             history.record_crash(Crash::Kill);
             verify_partition(history, &client, *id).map_err(|violation| violation.to_string())?;
         }
@@ -397,7 +403,7 @@ impl<'a> Round<'a> {
                 .map_err(|error| format!("shutdown without faults: {error}"));
         }
         let period = if fails_drains {
-            faults::failing_drains(&mut self.random)
+            faults::drain_faults(&mut self.random)
         } else {
             self.random_faults()
         };
@@ -433,19 +439,19 @@ struct RunningTraffic {
 }
 
 impl RunningTraffic {
-    fn start(client: &Client, run_number: u32, known: Histories) -> RunningTraffic {
-        let traffic = Traffic::start(client, run_number, known);
+    fn start(client: &Client, run_number: u32, partition_histories: Histories) -> RunningTraffic {
+        let traffic = Traffic::start(client, run_number, partition_histories);
         let counters = traffic.counters();
         RunningTraffic { traffic, counters }
     }
 
-    fn counts(&self) -> Vec<Counts> {
+    fn counts(&self) -> Vec<TrafficCounts> {
         self.counters.iter().map(|(_, counters)| counters.counts()).collect()
     }
 
     /// Waits until every partition has served polls and acknowledged appends of all levels since
     /// the counts in `then`.
-    fn wait_for_progress(&self, then: &[Counts]) -> Result<(), String> {
+    fn wait_for_progress(&self, then: &[TrafficCounts]) -> Result<(), String> {
         let deadline = Instant::now() + PROGRESS_TIMEOUT;
         loop {
             let now = self.counts();
@@ -467,7 +473,7 @@ impl RunningTraffic {
 }
 
 impl Summary {
-    fn add(&mut self, counts: &Counts) {
+    fn add(&mut self, counts: &TrafficCounts) {
         self.acked += counts.acked.iter().sum::<u64>();
         self.refused += counts.refused;
         self.poisoned += counts.poisoned;

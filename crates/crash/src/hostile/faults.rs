@@ -72,8 +72,8 @@ const JOURNAL_STALL_DURATION: Duration = Duration::from_millis(4_500);
 
 /// Generates faults for a running engine with journals. Half of the periods affect the journals
 /// too.
-pub(super) fn while_running_with_journal(random: &mut Rng) -> FaultPeriod {
-    let mut period = while_running(random);
+pub(super) fn random_running_faults_with_journal(random: &mut Rng) -> FaultPeriod {
+    let mut period = random_running_faults(random);
     let (op, errno) = random.pick(JOURNAL_ERRORS);
     let (op, answer) = match random.below(24) {
         0..=7 => (op, Answer::Errno(errno)),
@@ -95,15 +95,16 @@ pub(super) fn while_running_with_journal(random: &mut Rng) -> FaultPeriod {
 }
 
 /// Fails every drain, so that a close leaves batches in the journals.
-pub(super) fn failing_drains(random: &mut Rng) -> FaultPeriod {
+pub(super) fn drain_faults(random: &mut Rng) -> FaultPeriod {
     let answer = Answer::Errno(random.pick(&[libc::ENOSPC, libc::EIO]));
     let rules = vec![Rule::new(Op::Write, Kind::Log, answer)];
     FaultPeriod { rules, duration: Duration::from_millis(300), allows_reopen: false }
 }
 
 /// Generates faults for a startup that may have journals to replay and replace.
-pub(super) fn at_startup_with_journal(random: &mut Rng) -> FaultPeriod {
-    let mut period = if random.once_in(3) { failing_drains(random) } else { at_startup(random) };
+pub(super) fn random_startup_faults_with_journal(random: &mut Rng) -> FaultPeriod {
+    let mut period =
+        if random.once_in(3) { drain_faults(random) } else { random_startup_faults(random) };
     if random.once_in(3) {
         let (op, errno) = random.pick(JOURNAL_REPLACEMENT_ERRORS);
         period.rules[0] = Rule::new(op, Kind::Journal, Answer::Errno(errno));
@@ -112,7 +113,7 @@ pub(super) fn at_startup_with_journal(random: &mut Rng) -> FaultPeriod {
 }
 
 /// Generates faults for a running engine.
-pub(super) fn while_running(random: &mut Rng) -> FaultPeriod {
+pub(super) fn random_running_faults(random: &mut Rng) -> FaultPeriod {
     let count = random.pick(&[1, 1, 1, 2, 2, 3, 4]);
     let rules: Vec<Rule> = (0..count).map(|_| random_rule(random)).collect();
     let duration = Duration::from_millis(random.pick(&[1, 10, 50, 200, 500, 1_500]));
@@ -125,9 +126,9 @@ pub(super) fn while_running(random: &mut Rng) -> FaultPeriod {
 
 /// Generates faults for a startup. It omits hangs, and faults that hide data, which recovery would
 /// report as damage.
-pub(super) fn at_startup(random: &mut Rng) -> FaultPeriod {
+pub(super) fn random_startup_faults(random: &mut Rng) -> FaultPeriod {
     loop {
-        let mut period = while_running(random);
+        let mut period = random_running_faults(random);
         let waits = |rule: &Rule| matches!(rule.answer, Answer::Held { .. });
         let hides_data =
             |rule: &Rule| matches!(rule.op, Op::Read | Op::Open | Op::List | Op::Lookup);
@@ -185,7 +186,7 @@ mod tests {
 
     #[test]
     fn random_faults_are_reproducible_and_cover_every_error_and_hang() {
-        let of = |seed| while_running(&mut Rng::new(seed));
+        let of = |seed| random_running_faults(&mut Rng::new(seed));
         assert_eq!(of(7), of(7));
         let all: Vec<Rule> = (0..4_000).flat_map(|seed| of(seed).rules).collect();
         for (op, kind, errors) in INJECTABLE_ERRORS {
@@ -204,7 +205,7 @@ mod tests {
             };
             assert!(all.iter().any(hangs), "{op:?} of {kind:?}");
         }
-        let opening = (0..400).flat_map(|seed| at_startup(&mut Rng::new(seed)).rules);
+        let opening = (0..400).flat_map(|seed| random_startup_faults(&mut Rng::new(seed)).rules);
         assert!(opening.into_iter().all(|rule| rule.op != Op::Read));
     }
 }

@@ -6,7 +6,7 @@ use std::path::Path;
 use corelog::error::ChangeError;
 use corelog::{Client, Engine, EngineBuilder, Limits, PartitionId, TopicConfig};
 
-use crate::content::Content;
+use crate::content::BatchGenerator;
 use crate::history::History;
 
 /// The number of partitions per topic. The first and the third belong to the same shard.
@@ -32,18 +32,18 @@ pub fn builder(dir: &Path) -> EngineBuilder {
 /// Returns an empty history for each partition.
 #[must_use]
 pub fn histories(seed: u64, replay: &str) -> Vec<(PartitionId, History)> {
-    histories_with_content(Content::new(seed).bytes_max(100 << 10), replay)
+    histories_with_generator(BatchGenerator::new(seed).max_batch_bytes(100 << 10), replay)
 }
 
-pub(super) fn histories_with_content(
-    content: Content,
+pub(super) fn histories_with_generator(
+    generator: BatchGenerator,
     replay: &str,
 ) -> Vec<(PartitionId, History)> {
     let mut histories = Vec::new();
     for topic in [PLAIN_TOPIC, FSYNC_TOPIC] {
         for partition in 0..PARTITIONS {
             let id = PartitionId::new(0, topic, partition);
-            let mut history = History::new(content, replay);
+            let mut history = History::new(generator, replay);
             history.add_partition(id, topic == FSYNC_TOPIC);
             histories.push((id, history));
         }

@@ -17,4 +17,4 @@ pub use corelog_testkit::fuse::{Answer, Disk, Kind, Op, Rule, Watch, When};
 pub use fixture::{
     FSYNC_TOPIC, PARTITIONS, PLAIN_TOPIC, builder, create_topics, histories, limits,
 };
-pub use traffic::{Counts, Traffic, TrafficCounters, verify_partition};
+pub use traffic::{Traffic, TrafficCounters, TrafficCounts, verify_partition};

@@ -11,7 +11,7 @@ use corelog::calls::Call;
 use corelog::error::{AppendError, PollError, storage};
 use corelog::{Ack, Appended, Client, PartitionId, Poll};
 
-use crate::content::{BatchKey, Content};
+use crate::content::{BatchGenerator, BatchKey};
 use crate::history::{Crash, History, Violation};
 use crate::ledger::Event;
 
@@ -39,7 +39,7 @@ pub struct TrafficCounters {
 
 /// A snapshot of one partition's traffic counters.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Counts {
+pub struct TrafficCounts {
     /// Appends that were acknowledged, by level.
     pub acked: [u64; 3],
     /// Appends that were rejected without storing anything.
@@ -56,11 +56,11 @@ pub struct Counts {
     pub poll_errors: u64,
 }
 
-impl Counts {
+impl TrafficCounts {
     /// Returns the increase of each count since `then`.
     #[must_use]
-    pub fn since(&self, then: &Counts) -> Counts {
-        Counts {
+    pub fn since(&self, then: &TrafficCounts) -> TrafficCounts {
+        TrafficCounts {
             acked: [0, 1, 2].map(|level: usize| self.acked[level] - then.acked[level]),
             refused: self.refused - then.refused,
             poisoned: self.poisoned - then.poisoned,
@@ -80,9 +80,9 @@ impl Counts {
 
 impl TrafficCounters {
     /// Returns the current counts.
-    pub fn counts(&self) -> Counts {
+    pub fn counts(&self) -> TrafficCounts {
         let of = |count: &AtomicU64| count.load(Ordering::Relaxed);
-        Counts {
+        TrafficCounts {
             acked: [0, 1, 2].map(|level: usize| of(&self.acked[level])),
             refused: of(&self.refused),
             poisoned: of(&self.poisoned),
@@ -108,8 +108,8 @@ impl TrafficCounters {
     }
 }
 
-fn increment(one: &AtomicU64) {
-    one.fetch_add(1, Ordering::Relaxed);
+fn increment(counter: &AtomicU64) {
+    counter.fetch_add(1, Ordering::Relaxed);
 }
 
 fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -120,7 +120,7 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 struct PartitionWorkers {
     client: Client,
     id: PartitionId,
-    content: Content,
+    generator: BatchGenerator,
     counters: Arc<TrafficCounters>,
     history: Mutex<History>,
     /// Whether the producer may reopen the partition if it is poisoned.
@@ -151,7 +151,7 @@ impl Traffic {
             Arc::new(PartitionWorkers {
                 client: client.clone(),
                 id,
-                content: history.content(),
+                generator: history.generator(),
                 counters: Arc::default(),
                 history: Mutex::new(history),
                 is_reopen_allowed: Arc::clone(&is_reopen_allowed),
@@ -175,8 +175,8 @@ impl Traffic {
     }
 
     /// Sets whether producers reopen poisoned partitions.
-    pub fn allow_reopen(&self, may: bool) {
-        self.is_reopen_allowed.store(may, Ordering::Relaxed);
+    pub fn allow_reopen(&self, is_allowed: bool) {
+        self.is_reopen_allowed.store(is_allowed, Ordering::Relaxed);
     }
 
     /// Whether all threads are still running. A thread exits early when it detects a violation.
@@ -209,7 +209,7 @@ impl Drop for Traffic {
 /// An append in flight.
 struct PendingAppend {
     key: BatchKey,
-    level: usize,
+    level_index: usize,
     call: Call<Appended, AppendError>,
 }
 
@@ -250,10 +250,18 @@ impl PartitionWorkers {
 
     fn submit(&self, run_number: u32, nth: u32) -> Result<PendingAppend, Violation> {
         let key = BatchKey::new(0, run_number, nth);
-        let level = nth as usize % LEVELS.len();
-        self.record_event(&Event::Offered { partition: self.id, key, level: LEVELS[level] })?;
-        let batch = self.content.batch(self.id, key);
-        Ok(PendingAppend { key, level, call: self.client.append(self.id, batch, LEVELS[level]) })
+        let level_index = nth as usize % LEVELS.len();
+        self.record_event(&Event::Submitted {
+            partition: self.id,
+            key,
+            level: LEVELS[level_index],
+        })?;
+        let batch = self.generator.batch(self.id, key);
+        Ok(PendingAppend {
+            key,
+            level_index,
+            call: self.client.append(self.id, batch, LEVELS[level_index]),
+        })
     }
 
     /// Waits for an append's response and records it. Returns whether the partition is poisoned.
@@ -261,9 +269,9 @@ impl PartitionWorkers {
         let (partition, key, counters) = (self.id, pending.key, &self.counters);
         let error = match pending.call.wait() {
             Ok(appended) => {
-                let level = LEVELS[pending.level];
+                let level = LEVELS[pending.level_index];
                 self.record_event(&Event::Acked { partition, key, level, appended })?;
-                increment(&counters.acked[pending.level]);
+                increment(&counters.acked[pending.level_index]);
                 return Ok(false);
             }
             Err(error) => error,
@@ -334,7 +342,7 @@ impl PartitionWorkers {
                     for batch in records.batches() {
                         let batch =
                             batch.map_err(|error| self.violation("whole batches", error))?;
-                        let stored = self.content.identify(self.id, batch.bytes());
+                        let stored = self.generator.identify(self.id, batch.bytes());
                         let stored = stored.map_err(|mismatch| {
                             self.violation(&mismatch.expected, &mismatch.found)
                         })?;
@@ -393,22 +401,22 @@ pub fn verify_partition(
     id: PartitionId,
 ) -> Result<(), Violation> {
     let template = Violation { partition: Some(id), ..history.violation("everything served", "") };
-    let unserved =
+    let read_violation =
         |error: &dyn std::fmt::Display| Violation { found: error.to_string(), ..template.clone() };
-    let marks = client.watermarks_blocking(id).map_err(|error| unserved(&error))?;
+    let marks = client.watermarks_blocking(id).map_err(|error| read_violation(&error))?;
     if marks.durable() != marks.appended() {
-        return Err(unserved(&format!("not fully durable: {marks:?}")));
+        return Err(read_violation(&format!("not fully durable: {marks:?}")));
     }
     let mut verifier = history.verify_log(id, marks.start())?;
     loop {
         let next = verifier.next_offset();
         let polled = client.poll_blocking(id, Poll::offset(next).max_bytes(1 << 20));
-        let records = polled.map_err(|error| unserved(&error))?;
+        let records = polled.map_err(|error| read_violation(&error))?;
         if records.is_empty() {
             return verifier.finish(marks.appended()).map(drop);
         }
         for batch in records.batches() {
-            let batch = batch.map_err(|error| unserved(&error))?;
+            let batch = batch.map_err(|error| read_violation(&error))?;
             verifier.check_batch(batch.bytes())?;
         }
     }

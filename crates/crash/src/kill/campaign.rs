@@ -16,9 +16,9 @@ use crate::ledger::{Event, Ledger};
 use crate::runtime;
 use crate::setup::{JournalStats, Setup};
 
-use super::plan::{KillPoint, MAX_RUNS_PER_ROUND, Plan, PlannedRun};
-use super::writer::Life;
-use super::{content_for_seed, partitions, supervisor};
+use super::plan::{KillPoint, MAX_RUNS_PER_ROUND, PlannedRun, RoundPlan};
+use super::writer::WriterRun;
+use super::{generator_for_seed, partitions, supervisor};
 
 /// The number of rounds per data directory. The next directory starts empty, with the next seed.
 const ROUNDS_PER_DIRECTORY: u64 = 8;
@@ -188,7 +188,7 @@ fn remove_dir_if_exists(dir: &Path) -> Result<(), Failure> {
 
 impl DirectoryRounds<'_> {
     fn new(campaign: &Campaign, seed: u64) -> DirectoryRounds<'_> {
-        let mut history = History::new(content_for_seed(seed, campaign.journal), "");
+        let mut history = History::new(generator_for_seed(seed, campaign.journal), "");
         for (id, enforce_fsync) in partitions(campaign.partitions) {
             history.add_partition(id, enforce_fsync);
         }
@@ -196,18 +196,26 @@ impl DirectoryRounds<'_> {
     }
 
     fn run_round(&mut self, round: u64, summary: &mut Summary) -> Result<(), Failure> {
-        let draw = if self.campaign.journal { Plan::generate_with_journal } else { Plan::generate };
+        let draw = if self.campaign.journal {
+            RoundPlan::generate_with_journal
+        } else {
+            RoundPlan::generate
+        };
         let plan = draw(self.seed, round);
         self.history.set_replay_command(self.campaign.replay_command(self.seed, round));
         self.campaign.append_to_ledger(&format!("# round {round}: {plan:?}\n"))?;
-        for (number, run) in (round * MAX_RUNS_PER_ROUND as u64..).zip(&plan.lives) {
+        for (number, run) in (round * MAX_RUNS_PER_ROUND as u64..).zip(&plan.runs) {
             self.run_writer(number, *run, summary)?;
         }
         self.history.record_crash(Crash::Kill);
         if self.campaign.keep_copy {
             self.copy_data()?;
         }
-        let checks = CheckOptions { setup: plan.judge, check_appends: true, reopen: plan.reopen };
+        let checks = CheckOptions {
+            setup: plan.checker_setup,
+            check_appends: true,
+            reopen: plan.reopen_setup,
+        };
         let stats = self.run_checker(checks)?;
         summary.read += stats.batches;
         summary.recovered += stats.recovered;
@@ -244,8 +252,8 @@ impl DirectoryRounds<'_> {
         summary: &mut Summary,
     ) -> Result<(), Failure> {
         let Campaign { exe, partitions, shards, producers, journal, .. } = self.campaign;
-        let PlannedRun { moment, only_opens, setup } = planned;
-        let run = Life {
+        let PlannedRun { kill_point, only_opens, setup } = planned;
+        let run = WriterRun {
             data: self.campaign.data_dir(),
             seed: self.seed,
             life: number as u32,
@@ -253,10 +261,10 @@ impl DirectoryRounds<'_> {
             setup: setup.unwrap_or(Setup::plain(*shards)),
             journal: *journal,
             producers: *producers,
-            close_after: moment.close_after(),
+            close_after: kill_point.close_after(),
             only_open: only_opens,
         };
-        let result = supervisor::run(exe, &run, moment);
+        let result = supervisor::run(exe, &run, kill_point);
         let result = result.map_err(|error| Failure::Io(exe.clone(), error))?;
         self.campaign.append_to_ledger(&result.output)?;
         summary.record_run(planned, result.had_opened, &result.ledger);
@@ -284,15 +292,15 @@ impl DirectoryRounds<'_> {
 
 impl Summary {
     fn record_run(&mut self, run: PlannedRun, had_opened: bool, ledger: &Ledger) {
-        let name = match (run.moment, run.only_opens, had_opened) {
+        let name = match (run.kill_point, run.only_opens, had_opened) {
             (KillPoint::Opening(_), true, false) => "while recovering",
             (KillPoint::Opening(_), true, true) => "after recovery",
             (KillPoint::Opening(_), false, true) => "just opened",
-            _ => run.moment.name(),
+            _ => run.kill_point.name(),
         };
         *self.runs_by_ending.entry(name).or_default() += 1;
         for entry in &ledger.entries {
-            self.submitted += u64::from(matches!(entry.event, Event::Offered { .. }));
+            self.submitted += u64::from(matches!(entry.event, Event::Submitted { .. }));
             self.changed += u64::from(matches!(entry.event, Event::Changed { .. }));
             self.trimmed += u64::from(matches!(entry.event, Event::Changed { start: 1.., .. }));
             self.acked += u64::from(matches!(entry.event, Event::Acked { .. }));

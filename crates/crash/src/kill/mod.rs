@@ -22,22 +22,22 @@ mod supervisor;
 mod writer;
 
 pub use campaign::{Campaign, Failure, Summary};
-pub use once::Once;
-pub use writer::Life;
+pub use once::ConditionalAppendCampaign;
+pub use writer::WriterRun;
 
 use std::time::Duration;
 
 use corelog::{PartitionId, TopicConfig};
 
-use crate::content::Content;
-use crate::setup::journal_content;
+use crate::content::BatchGenerator;
+use crate::setup::generator_for_journals;
 
 /// The id of the stream that the producers append to.
 const STREAM: u32 = 0;
 
 /// Returns the batch generator for the directory of `seed`.
-fn content_for_seed(seed: u64, journal: bool) -> Content {
-    if journal { journal_content(seed) } else { Content::new(seed) }
+fn generator_for_seed(seed: u64, journal: bool) -> BatchGenerator {
+    if journal { generator_for_journals(seed) } else { BatchGenerator::new(seed) }
 }
 
 /// Returns one topic for each write mode: plain, `enforce_fsync`, and low save thresholds. All have

@@ -20,11 +20,11 @@ use crate::runtime;
 use crate::setup::Setup;
 
 const MESSAGES_PER_BATCH: u64 = 2;
-const IN_FLIGHT: usize = 8;
+const MAX_IN_FLIGHT: usize = 8;
 
 /// Kill a writer that repeats conditional appends, and verify that each batch is stored once
 #[derive(Debug, clap::Args)]
-pub struct Once {
+pub struct ConditionalAppendCampaign {
     /// Working directory with O_DIRECT support; its `once` is overwritten
     #[arg(long)]
     dir: PathBuf,
@@ -43,7 +43,7 @@ fn payload(offset: u64) -> Vec<u8> {
     offset.to_le_bytes().repeat(1 + (offset % 97) as usize)
 }
 
-impl Once {
+impl ConditionalAppendCampaign {
     /// Runs the campaign and prints its summary.
     ///
     /// # Errors
@@ -97,7 +97,7 @@ impl Once {
         let (client, mut calls) = (engine.client(), VecDeque::new());
         let incarnation = client.catalog().incarnation(id).ok_or("the partition is missing")?;
         loop {
-            while calls.len() < IN_FLIGHT {
+            while calls.len() < MAX_IN_FLIGHT {
                 let payloads: Vec<_> = (offset..offset + MESSAGES_PER_BATCH).map(payload).collect();
                 let batch = BatchBuilder::build(payloads.iter().map(|bytes| Message::new(bytes)))?;
                 calls.push_back((

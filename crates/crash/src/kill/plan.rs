@@ -13,16 +13,16 @@ pub(super) enum KillPoint {
     /// creation.
     Opening(Duration),
     /// This long after the given number of acknowledgements.
-    Answer(u64, Duration),
+    AfterAcks(u64, Duration),
     /// This long after the operator requests the nth catalog change.
-    Change(u64, Duration),
+    DuringChange(u64, Duration),
     /// This long after the engine has opened.
     Running(Duration),
     /// The shutdown starts after the given number of acknowledgements, and the kill follows this
     /// long after.
     Closing(u64, Duration),
     /// The writer shuts down after the given number of acknowledgements, and is not killed.
-    Closed(u64),
+    CleanShutdown(u64),
 }
 
 pub(super) const MAX_RUNS_PER_ROUND: usize = 6;
@@ -31,7 +31,7 @@ pub(super) const MAX_RUNS_PER_ROUND: usize = 6;
 /// recovers the data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct PlannedRun {
-    pub(super) moment: KillPoint,
+    pub(super) kill_point: KillPoint,
     pub(super) only_opens: bool,
     /// `None` means the campaign's shard count, without a journal.
     pub(super) setup: Option<Setup>,
@@ -40,54 +40,56 @@ pub(super) struct PlannedRun {
 /// The plan of one round: consecutive runs of the writer (`lives`) on the same directory, followed
 /// by a check.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Plan {
-    pub(super) lives: Vec<PlannedRun>,
+pub(super) struct RoundPlan {
+    pub(super) runs: Vec<PlannedRun>,
     /// How the checker opens the engine a second time, if it does.
-    pub(super) reopen: Option<Setup>,
+    pub(super) reopen_setup: Option<Setup>,
     /// How the checker opens the engine.
-    pub(super) judge: Setup,
+    pub(super) checker_setup: Setup,
 }
 
-impl Plan {
+impl RoundPlan {
     /// Generates the plan of `round` for the directory with this seed.
-    pub(super) fn generate(seed: u64, round: u64) -> Plan {
+    pub(super) fn generate(seed: u64, round: u64) -> RoundPlan {
         let mut random = Rng::from_words(&[seed, round]);
         // Startup takes about 20 ms, and ten times as long if it creates the topics.
-        let opening = Duration::from_millis(if round == 0 { 300 } else { 30 });
-        let moment = KillPoint::random(&mut random, opening);
-        let mut runs = vec![PlannedRun { moment, only_opens: false, setup: None }];
+        let startup_duration = Duration::from_millis(if round == 0 { 300 } else { 30 });
+        let kill_point = KillPoint::random(&mut random, startup_duration);
+        let mut runs = vec![PlannedRun { kill_point, only_opens: false, setup: None }];
         while runs.len() < MAX_RUNS_PER_ROUND && random.once_in(3) {
             let only_opens = random.once_in(2);
-            let moment = match only_opens {
+            let kill_point = match only_opens {
                 true => KillPoint::Opening(random_duration_below(
                     &mut random,
                     Duration::from_millis(25),
                 )),
                 false => KillPoint::random(&mut random, Duration::from_millis(30)),
             };
-            runs.push(PlannedRun { moment, only_opens, setup: None });
+            runs.push(PlannedRun { kill_point, only_opens, setup: None });
         }
         let (reopens, shards) = (random.once_in(4), random.between(1, 3) as usize);
-        let reopen = reopens.then_some(Setup::plain(shards + 1));
-        Plan { lives: runs, reopen, judge: Setup::plain(shards) }
+        let reopen_setup = reopens.then_some(Setup::plain(shards + 1));
+        RoundPlan { runs, reopen_setup, checker_setup: Setup::plain(shards) }
     }
 
     /// Generates the same round with a random setup for each startup.
-    pub(super) fn generate_with_journal(seed: u64, round: u64) -> Plan {
+    pub(super) fn generate_with_journal(seed: u64, round: u64) -> RoundPlan {
         let (mut plan, mut random) =
-            (Plan::generate(seed, round), Rng::from_words(&[seed, round, 1]));
-        for run in &mut plan.lives {
+            (RoundPlan::generate(seed, round), Rng::from_words(&[seed, round, 1]));
+        for run in &mut plan.runs {
             run.setup = Some(Setup::random(&mut random));
-            match &mut run.moment {
+            match &mut run.kill_point {
                 // Startup also replays, removes and creates the journals.
                 KillPoint::Opening(after) => *after *= 2,
                 // Run long enough for the journals to wrap around several times.
-                KillPoint::Answer(acks, _) | KillPoint::Closing(acks, _) => *acks *= 3,
-                KillPoint::Change(..) | KillPoint::Running(_) | KillPoint::Closed(_) => {}
+                KillPoint::AfterAcks(acks, _) | KillPoint::Closing(acks, _) => *acks *= 3,
+                KillPoint::DuringChange(..)
+                | KillPoint::Running(_)
+                | KillPoint::CleanShutdown(_) => {}
             }
         }
-        plan.judge = Setup::random(&mut random);
-        plan.reopen = plan.reopen.map(|_| Setup::random(&mut random));
+        plan.checker_setup = Setup::random(&mut random);
+        plan.reopen_setup = plan.reopen_setup.map(|_| Setup::random(&mut random));
         plan
     }
 }
@@ -98,17 +100,20 @@ fn random_duration_below(random: &mut Rng, end: Duration) -> Duration {
 
 impl KillPoint {
     /// Picks a random kill point. `opening` is the approximate duration of a startup.
-    fn random(random: &mut Rng, opening: Duration) -> KillPoint {
+    fn random(random: &mut Rng, startup_duration: Duration) -> KillPoint {
         let acks = random.between(1, 200);
         match random.below(16) {
-            0..=2 => KillPoint::Opening(random_duration_below(random, opening)),
-            3..=5 => KillPoint::Answer(acks, Duration::ZERO),
+            0..=2 => KillPoint::Opening(random_duration_below(random, startup_duration)),
+            3..=5 => KillPoint::AfterAcks(acks, Duration::ZERO),
             6..=7 => {
-                KillPoint::Answer(acks, random_duration_below(random, Duration::from_millis(2)))
+                KillPoint::AfterAcks(acks, random_duration_below(random, Duration::from_millis(2)))
             }
             8..=9 => {
                 let nth = random.between(1, 6);
-                KillPoint::Change(nth, random_duration_below(random, Duration::from_millis(8)))
+                KillPoint::DuringChange(
+                    nth,
+                    random_duration_below(random, Duration::from_millis(8)),
+                )
             }
             10..=11 => {
                 KillPoint::Running(random_duration_below(random, Duration::from_millis(150)))
@@ -117,7 +122,7 @@ impl KillPoint {
             12..=14 => {
                 KillPoint::Closing(acks, random_duration_below(random, Duration::from_millis(15)))
             }
-            _ => KillPoint::Closed(acks),
+            _ => KillPoint::CleanShutdown(acks),
         }
     }
 }
@@ -127,18 +132,18 @@ impl KillPoint {
     pub(super) fn name(self) -> &'static str {
         match self {
             KillPoint::Opening(_) => "while opening",
-            KillPoint::Answer(..) => "after an acknowledgement",
-            KillPoint::Change(..) => "during a change",
+            KillPoint::AfterAcks(..) => "after an acknowledgement",
+            KillPoint::DuringChange(..) => "during a change",
             KillPoint::Running(_) => "while running",
             KillPoint::Closing(..) => "while closing",
-            KillPoint::Closed(_) => "with a clean shutdown",
+            KillPoint::CleanShutdown(_) => "with a clean shutdown",
         }
     }
 
     /// Returns the number of acknowledgements after which the writer shuts down, if it does.
     pub(super) fn close_after(self) -> Option<u64> {
         match self {
-            KillPoint::Closing(acks, _) | KillPoint::Closed(acks) => Some(acks),
+            KillPoint::Closing(acks, _) | KillPoint::CleanShutdown(acks) => Some(acks),
             _ => None,
         }
     }
@@ -150,9 +155,9 @@ mod tests {
 
     #[test]
     fn plans_are_reproducible_and_cover_every_kind_of_kill_point() {
-        assert_eq!(Plan::generate(7, 3), Plan::generate(7, 3));
-        let plans: Vec<Plan> = (0..200).map(|round| Plan::generate(7, round)).collect();
-        let runs = || plans.iter().flat_map(|plan| &plan.lives);
+        assert_eq!(RoundPlan::generate(7, 3), RoundPlan::generate(7, 3));
+        let plans: Vec<RoundPlan> = (0..200).map(|round| RoundPlan::generate(7, round)).collect();
+        let runs = || plans.iter().flat_map(|plan| &plan.runs);
         for name in [
             "while opening",
             "after an acknowledgement",
@@ -161,12 +166,12 @@ mod tests {
             "while closing",
             "with a clean shutdown",
         ] {
-            assert!(runs().any(|run| run.moment.name() == name), "{name}");
+            assert!(runs().any(|run| run.kill_point.name() == name), "{name}");
         }
         assert!(runs().any(|run| run.only_opens));
         let has_several_writers =
-            |plan: &Plan| plan.lives.iter().filter(|run| !run.only_opens).count() > 1;
+            |plan: &RoundPlan| plan.runs.iter().filter(|run| !run.only_opens).count() > 1;
         assert!(plans.iter().any(has_several_writers) && !plans.iter().all(has_several_writers));
-        assert!(plans.iter().all(|plan| plan.lives.len() <= MAX_RUNS_PER_ROUND));
+        assert!(plans.iter().all(|plan| plan.runs.len() <= MAX_RUNS_PER_ROUND));
     }
 }

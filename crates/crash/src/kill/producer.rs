@@ -56,7 +56,11 @@ fn record_response(
 }
 
 fn producer_rng(workload: &Workload, producer: u32) -> Rng {
-    Rng::from_words(&[workload.content.seed(), u64::from(workload.run_number), u64::from(producer)])
+    Rng::from_words(&[
+        workload.generator.seed(),
+        u64::from(workload.run_number),
+        u64::from(producer),
+    ])
 }
 
 /// Appends one batch at a time from this thread, and occasionally flushes.
@@ -94,7 +98,7 @@ fn flush(
 ) -> bool {
     let level = random.pick(&[Ack::Written, Ack::Durable]);
     match client.flush_blocking(partition, level) {
-        Ok(()) => Event::Reached { partition, end: ends[&partition], level }.print(),
+        Ok(()) => Event::LevelReached { partition, end: ends[&partition], level }.print(),
         Err(AppendError::Busy) => {}
         Err(AppendError::Closed) => return false,
         Err(error) => {

@@ -18,7 +18,7 @@ const RETRY_DELAY: Duration = Duration::from_micros(300);
 /// Polls random partitions until the run ends.
 pub(super) fn run_reader(client: &Client, workload: &Workload) {
     let mut random =
-        Rng::from_words(&[workload.content.seed(), u64::from(workload.run_number), u64::MAX]);
+        Rng::from_words(&[workload.generator.seed(), u64::from(workload.run_number), u64::MAX]);
     let mut ends: HashMap<PartitionId, u64> = HashMap::new();
     while !workload.is_stopping() {
         let partition = random.pick(&workload.partitions);
@@ -60,7 +60,7 @@ fn check_records(
     let mut next = from;
     for batch in records.batches() {
         let batch = batch.map_err(|error| format!("at {next}: {error}"))?;
-        let stored = workload.content.identify(partition, batch.bytes());
+        let stored = workload.generator.identify(partition, batch.bytes());
         let header = stored.map_err(|mismatch| format!("at {next}: {mismatch:?}"))?.header;
         if header.base_offset != next {
             return Err(format!("served offset {} at {next}", header.base_offset));

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use crate::ledger::{Entry, Event, Ledger};
 
 use super::plan::KillPoint;
-use super::writer::Life;
+use super::writer::WriterRun;
 
 /// A writer that prints nothing for this long is considered hung.
 pub(super) const HANG_TIMEOUT: Duration = Duration::from_secs(60);
@@ -47,7 +47,11 @@ impl Drop for KillOnDrop {
 ///
 /// # Errors
 /// The process cannot be started.
-pub(super) fn run(exe: &Path, writer: &Life, kill_point: KillPoint) -> std::io::Result<RunResult> {
+pub(super) fn run(
+    exe: &Path,
+    writer: &WriterRun,
+    kill_point: KillPoint,
+) -> std::io::Result<RunResult> {
     let mut command = Command::new(exe);
     command.arg("life").args(writer.to_args()).stdin(Stdio::null()).stdout(Stdio::piped());
     let mut child = KillOnDrop(command.spawn()?);
@@ -145,11 +149,11 @@ impl LedgerMonitor {
                 self.opened = true;
                 if let KillPoint::Running(after) = kill_point { Some(after) } else { None }
             }
-            (Event::Acked { .. }, KillPoint::Answer(nth, after)) => {
+            (Event::Acked { .. }, KillPoint::AfterAcks(nth, after)) => {
                 self.acks += 1;
                 (self.acks == nth).then_some(after)
             }
-            (Event::Changing(change), KillPoint::Change(nth, after))
+            (Event::Changing(change), KillPoint::DuringChange(nth, after))
                 if change.is_catalog_change() =>
             {
                 self.changes += 1;

@@ -13,13 +13,13 @@ use corelog_io::sim::Rng;
 
 use crate::changes::{Operator, read_snapshot};
 use crate::checker::{open_after_crash, small_engine};
-use crate::content::{BatchKey, Content};
+use crate::content::{BatchGenerator, BatchKey};
 use crate::damage;
 use crate::ledger::Event;
 use crate::runtime;
 use crate::setup::{JournalStats, Setup};
 
-use super::{STREAM, content_for_seed, partitions, producer, reader, topics};
+use super::{STREAM, generator_for_seed, partitions, producer, reader, topics};
 use crate::topics::create_topic;
 
 /// The producers idle after submitting about this many bytes, which keeps directories small.
@@ -30,7 +30,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(1);
 
 /// One life of the process under test.
 #[derive(Debug, Clone, PartialEq, Eq, clap::Args)]
-pub struct Life {
+pub struct WriterRun {
     /// The data directory.
     #[arg(long)]
     pub data: PathBuf,
@@ -62,7 +62,7 @@ pub struct Life {
 
 /// The state shared by the producers, the reader and the operator of one run.
 pub(super) struct Workload {
-    pub(super) content: Content,
+    pub(super) generator: BatchGenerator,
     pub(super) run_number: u32,
     pub(super) partitions: Vec<PartitionId>,
     submitted_bytes: AtomicU64,
@@ -70,10 +70,11 @@ pub(super) struct Workload {
     should_stop: AtomicBool,
 }
 
-impl Life {
+impl WriterRun {
     /// Returns the command-line arguments that make a child process perform this run.
     pub(super) fn to_args(&self) -> Vec<String> {
-        let Life { data, seed, life, partitions, producers, close_after, only_open, .. } = self;
+        let WriterRun { data, seed, life, partitions, producers, close_after, only_open, .. } =
+            self;
         let mut args = vec![
             format!("--data={}", data.display()),
             format!("--seed={seed}"),
@@ -121,8 +122,8 @@ impl Life {
                 Err(error) => return Event::Violation(format!("{partition}: {error}")).print(),
             }
         }
-        let content = content_for_seed(self.seed, self.journal);
-        match read_snapshot(&engine.client(), content) {
+        let generator = generator_for_seed(self.seed, self.journal);
+        match read_snapshot(&engine.client(), generator) {
             Ok(found) => Event::StreamObserved(found).print(),
             Err(what) => return Event::Violation(what).print(),
         }
@@ -131,7 +132,7 @@ impl Life {
         }
         Event::Opened.print();
         let workload = Arc::new(Workload {
-            content,
+            generator,
             run_number: self.life,
             partitions: ids,
             submitted_bytes: AtomicU64::new(0),
@@ -158,7 +159,7 @@ impl Life {
         let (client, shared) = (engine.client(), Arc::clone(workload));
         threads.push(thread::spawn(move || {
             let operator =
-                Operator::new(&client, shared.content, shared.run_number, OPERATOR_BYTES_PER_RUN);
+                Operator::new(&client, shared.generator, shared.run_number, OPERATOR_BYTES_PER_RUN);
             if let Err(what) = operator.run(|| shared.is_stopping()) {
                 Event::Violation(what).print();
             }
@@ -228,9 +229,9 @@ impl Workload {
         let partition = random.pick(&self.partitions);
         let level = random.pick(&[Ack::Appended, Ack::Written, Ack::Durable]);
         let key = BatchKey::new(producer, self.run_number, nth);
-        let batch = self.content.batch(partition, key);
+        let batch = self.generator.batch(partition, key);
         self.submitted_bytes.fetch_add(batch.len() as u64, Ordering::Relaxed);
-        Event::Offered { partition, key, level }.print();
+        Event::Submitted { partition, key, level }.print();
         Some(AppendRequest { partition, key, level, batch })
     }
 }

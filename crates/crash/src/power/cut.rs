@@ -22,7 +22,7 @@ pub enum LossPattern {
     /// A prefix of the writes survives, in submission order.
     Prefix,
     /// A random subset survives.
-    Any,
+    RandomSubset,
     /// All writes but one survive.
     AllButOne,
     /// A single write survives.
@@ -41,7 +41,7 @@ pub const LOSS_PATTERNS: [(LossPattern, &str); 9] = [
     (LossPattern::None, "none"),
     (LossPattern::All, "all"),
     (LossPattern::Prefix, "prefix"),
-    (LossPattern::Any, "any"),
+    (LossPattern::RandomSubset, "any"),
     (LossPattern::AllButOne, "all-but-one"),
     (LossPattern::One, "one"),
     (LossPattern::Torn512, "torn-512"),
@@ -145,7 +145,9 @@ impl WriteFilter {
             LossPattern::Prefix => number < self.chosen_index,
             LossPattern::AllButOne => number != self.chosen_index,
             LossPattern::One => number == self.chosen_index,
-            LossPattern::Any | LossPattern::Reordered => random.below(100) < self.kept_percent,
+            LossPattern::RandomSubset | LossPattern::Reordered => {
+                random.below(100) < self.kept_percent
+            }
             LossPattern::Torn512 => return self.tear(write, sector, image, random),
             LossPattern::Torn4096 => return self.tear(write, 4096, image, random),
         };

@@ -7,14 +7,14 @@ use corelog::machine::SyncMethod;
 use corelog::{Ack, PartitionId, TopicConfig};
 use corelog_io::sim::Rng;
 
-use crate::content::Content;
-use crate::setup::{Setup, journal_content};
+use crate::content::BatchGenerator;
+use crate::setup::{Setup, generator_for_journals};
 
 /// The engine and its load in one round.
 #[derive(Debug, Clone)]
-pub struct Plan {
+pub struct WorkloadPlan {
     /// The batch generator.
-    pub content: Content,
+    pub generator: BatchGenerator,
     /// The number of shards in the engine.
     pub shards: usize,
     /// The topics of stream 0, indexed by id.
@@ -37,19 +37,20 @@ pub struct Plan {
     pub journal: bool,
 }
 
-impl Plan {
+impl WorkloadPlan {
     /// Generates the plan for `seed`.
-    pub fn generate(seed: u64, journal: bool) -> Plan {
+    pub fn generate(seed: u64, journal: bool) -> WorkloadPlan {
         let mut random = Rng::from_words(&[seed, 1]);
-        let content = Content::new(seed).bytes_max(random.pick(&[4 << 10, 30 << 10, 300 << 10]));
-        let content = if journal { journal_content(seed) } else { content };
+        let generator =
+            BatchGenerator::new(seed).max_batch_bytes(random.pick(&[4 << 10, 30 << 10, 300 << 10]));
+        let generator = if journal { generator_for_journals(seed) } else { generator };
         // A device flush makes all completed writes durable, whichever partition caused it. A
         // missing sync is therefore easiest to detect when no other partition syncs.
         let topics: &[bool] = random.pick(&[&[false], &[false], &[true], &[false, true]]);
         let partitions = random.pick(if journal { &[1, 2, 4] } else { &[1, 1, 2] });
         let run_count = random.pick(&[1, 1, 2, 3]);
-        Plan {
-            content,
+        WorkloadPlan {
+            generator,
             shards: random.pick(&[1, 2]),
             topics: topics
                 .iter()
@@ -75,7 +76,7 @@ impl Plan {
         if !self.journal {
             return Setup::plain(self.shards);
         }
-        let mut random = Rng::from_words(&[self.content.seed(), 4, run_number as u64]);
+        let mut random = Rng::from_words(&[self.generator.seed(), 4, run_number as u64]);
         loop {
             let setup = Setup::random(&mut random);
             if setup.journal_bytes.is_some() || run_number + 1 < self.run_durations.len() {
@@ -87,14 +88,14 @@ impl Plan {
     /// Returns the writer's sync method for the given run. It cycles through all methods and
     /// `None`, which lets the engine choose.
     pub fn sync_method(&self, run_number: usize) -> Option<SyncMethod> {
-        let turn = (self.content.seed() as usize).wrapping_add(run_number);
+        let turn = (self.generator.seed() as usize).wrapping_add(run_number);
         SyncMethod::ALL.get(turn % (SyncMethod::ALL.len() + 1)).copied()
     }
 
     /// Returns the setups for the checker's first and second startup on an image. `image` is a
     /// number that varies them between images.
     pub fn checker_setups(&self, image: u64) -> [Setup; 2] {
-        let mut random = Rng::from_words(&[self.content.seed(), 5, image]);
+        let mut random = Rng::from_words(&[self.generator.seed(), 5, image]);
         match self.journal {
             true => [Setup::random(&mut random), Setup::random(&mut random)],
             false => [Setup::plain(self.shards), Setup::plain(self.shards + 1)],

@@ -13,12 +13,12 @@ use super::cut::{LOSS_PATTERNS, LossPattern, PowerCut};
 use super::device::{Device, FileSystem};
 use super::image::Image;
 use super::machine::Trouble;
-use super::plan::Plan;
+use super::plan::WorkloadPlan;
 use super::stats::{PowerCutStats, parse_check_stats};
 use super::supervisor::{KillLimits, ProcessOutput, ProcessResult, supervise};
 use super::trace::DeviceTrace;
 use crate::checker::CheckStats;
-use crate::history::ACKNOWLEDGED;
+use crate::history::LOST_ACK_MARKER;
 use crate::ledger::{Event, Ledger};
 use crate::runtime;
 
@@ -89,7 +89,7 @@ impl Harness {
     /// # Errors
     /// A violated guarantee, or a failure of the harness.
     pub fn run_round(&self, seed: u64, stats: &mut PowerCutStats) -> Result<(), RoundError> {
-        let plan = Plan::generate(seed, self.journal);
+        let plan = WorkloadPlan::generate(seed, self.journal);
         let recorded = self.record(seed, &plan)?;
         stats.recordings += 1;
         stats.acks += recorded.output.ack_positions().len() as u64;
@@ -106,7 +106,7 @@ impl Harness {
     }
 
     /// Runs the engine on a fresh file system.
-    fn record(&self, seed: u64, plan: &Plan) -> Result<RecordedRun, RoundError> {
+    fn record(&self, seed: u64, plan: &WorkloadPlan) -> Result<RecordedRun, RoundError> {
         let mut device = Device::attach(self.pristine.clone(), &self.work_dir, seed)?;
         let point = device.mount(self.fs)?;
         let recording = device.recording();
@@ -139,7 +139,7 @@ impl Harness {
     fn cut_and_check(
         &self,
         seed: u64,
-        plan: &Plan,
+        plan: &WorkloadPlan,
         recorded: &RecordedRun,
         random: &mut Rng,
         stats: &mut PowerCutStats,
@@ -160,7 +160,7 @@ impl Harness {
             Ok(checked) => checked,
             // A lost flush can also corrupt a file. The self-test must find a lost acknowledgement.
             Err(RoundError::Engine { report })
-                if self.ignored_flushes > 0 && !report.contains(ACKNOWLEDGED) =>
+                if self.ignored_flushes > 0 && !report.contains(LOST_ACK_MARKER) =>
             {
                 return Ok(());
             }
@@ -215,7 +215,7 @@ impl Harness {
     /// Mounts the image, and runs the checker process on it with the case's ledger.
     fn check_image(
         &self,
-        plan: &Plan,
+        plan: &WorkloadPlan,
         case: &ImageCase<'_>,
     ) -> Result<(DeviceTrace, ProcessOutput, CheckStats), RoundError> {
         let mut device = Device::attach(case.image.clone(), &self.work_dir, case.seed)?;
@@ -225,7 +225,7 @@ impl Harness {
             .and_then(|file| write_ledger(case.ledger, file.path()).map(|()| file))
             .map_err(|error| Trouble::new("write a ledger in", &self.work_dir, &error))?;
         let mut command = Command::new(&self.program);
-        command.arg(runtime::flag()).arg("verify").arg(plan.content.seed().to_string());
+        command.arg(runtime::flag()).arg("verify").arg(plan.generator.seed().to_string());
         command.arg(point.join("data")).arg(ledger.path()).args(self.journal_flag());
         let limits =
             KillLimits { timeout: PROCESS_TIMEOUT, time_after_open: None, max_bytes: u64::MAX };
@@ -354,7 +354,7 @@ pub fn replay(program: &Path, work: &Path, dir: &Path) -> Result<(), RoundError>
         journal,
     };
     let case = ImageCase { seed, cuts: &[], image: &image, ledger: &ledger };
-    harness.check_image(&Plan::generate(seed, journal), &case).map(drop)
+    harness.check_image(&WorkloadPlan::generate(seed, journal), &case).map(drop)
 }
 
 fn write_ledger(ledger: &Ledger, path: &Path) -> std::io::Result<()> {

@@ -39,14 +39,14 @@ impl ProcessOutput {
     /// omitted. Submissions, rejections and failures are always included, because their lines may
     /// have been read late.
     pub fn ledger_at(&self, position: usize) -> Ledger {
-        let counts = |entry: &&Entry| match entry.event {
-            Event::Offered { .. }
+        let is_included = |entry: &&Entry| match entry.event {
+            Event::Submitted { .. }
             | Event::Changing(_)
             | Event::Refused { .. }
             | Event::Failed { .. } => true,
             _ => entry.at_us <= position as u64,
         };
-        Ledger { entries: self.entries.iter().filter(counts).cloned().collect() }
+        Ledger { entries: self.entries.iter().filter(is_included).cloned().collect() }
     }
 
     /// Returns the ledger for a cut at `position` during a checker's run: its last checkpoint
@@ -60,13 +60,13 @@ impl ProcessOutput {
                 self.entries[from..self.checkpoints[known].0].to_vec()
             }
         };
-        let offer = |entry: &Entry| match entry.event {
-            Event::Offered { partition, key, .. } => Some((partition, key)),
+        let submission = |entry: &Entry| match entry.event {
+            Event::Submitted { partition, key, .. } => Some((partition, key)),
             _ => None,
         };
-        let mut offered: HashSet<_> = entries.iter().filter_map(offer).collect();
+        let mut submitted: HashSet<_> = entries.iter().filter_map(submission).collect();
         for entry in &self.entries {
-            if offer(entry).is_some_and(|new| offered.insert(new)) {
+            if submission(entry).is_some_and(|new| submitted.insert(new)) {
                 entries.push(entry.clone());
             }
         }
@@ -75,17 +75,17 @@ impl ProcessOutput {
 
     /// Returns the trace positions of all acknowledgements and checkpoints.
     pub fn ack_positions(&self) -> Vec<usize> {
-        let promised = self.entries.iter().filter(|entry| {
+        let acks = self.entries.iter().filter(|entry| {
             matches!(
                 entry.event,
                 Event::Acked { .. }
                     | Event::Changed { .. }
-                    | Event::Reached { .. }
+                    | Event::LevelReached { .. }
                     | Event::Served { .. }
             )
         });
-        let known = self.checkpoints.iter().map(|(_, position)| *position);
-        promised.map(|entry| entry.at_us).chain(known).map(|position| position as usize).collect()
+        let checkpoints = self.checkpoints.iter().map(|(_, position)| *position);
+        acks.map(|entry| entry.at_us).chain(checkpoints).map(|position| position as usize).collect()
     }
 }
 
@@ -188,8 +188,12 @@ mod tests {
 
     const PARTITION: PartitionId = PartitionId::new(0, 0, 0);
 
-    fn offered(nth: u32) -> Event {
-        Event::Offered { partition: PARTITION, key: BatchKey::new(0, 0, nth), level: Ack::Durable }
+    fn submitted(nth: u32) -> Event {
+        Event::Submitted {
+            partition: PARTITION,
+            key: BatchKey::new(0, 0, nth),
+            level: Ack::Durable,
+        }
     }
 
     fn acked(nth: u32) -> Event {
@@ -212,13 +216,13 @@ mod tests {
     #[test]
     fn a_cuts_ledger_has_earlier_acknowledgements_and_all_submissions() {
         let mut output = ProcessOutput::default();
-        record(&mut output, 10, &[Event::Opened, offered(0), acked(0)]);
-        record(&mut output, 20, &[offered(1), acked(1)]);
+        record(&mut output, 10, &[Event::Opened, submitted(0), acked(0)]);
+        record(&mut output, 20, &[submitted(1), acked(1)]);
         output.record("verdict 1 2 3 4".to_owned(), 21);
-        assert_eq!(events(&output.ledger_at(9)), [offered(0), offered(1)]);
+        assert_eq!(events(&output.ledger_at(9)), [submitted(0), submitted(1)]);
         assert_eq!(
             events(&output.ledger_at(10)),
-            [Event::Opened, offered(0), acked(0), offered(1)],
+            [Event::Opened, submitted(0), acked(0), submitted(1)],
             "the line was read at 10, so it is owed from there on"
         );
         assert_eq!(output.ledger_at(20).entries.len(), 5);
@@ -231,14 +235,18 @@ mod tests {
     #[test]
     fn a_cut_during_a_check_uses_the_checkers_last_checkpoint() {
         let mut output = ProcessOutput::default();
-        let before = Ledger { entries: vec![Entry { at_us: 3, event: offered(7) }] };
-        record(&mut output, 10, &[offered(0), acked(0)]);
+        let before = Ledger { entries: vec![Entry { at_us: 3, event: submitted(7) }] };
+        record(&mut output, 10, &[submitted(0), acked(0)]);
         output.record(CHECKPOINT_MARKER.to_owned(), 11);
-        record(&mut output, 20, &[offered(0), offered(5), acked(0)]);
+        record(&mut output, 20, &[submitted(0), submitted(5), acked(0)]);
         output.record(CHECKPOINT_MARKER.to_owned(), 21);
         let at = |position| events(&output.checker_ledger_at(position, &before));
-        assert_eq!(at(10), [offered(7), offered(0), offered(5)], "nothing was known as a whole");
-        assert_eq!(at(11), [offered(0), acked(0), offered(5)]);
-        assert_eq!(at(21), [offered(0), offered(5), acked(0)]);
+        assert_eq!(
+            at(10),
+            [submitted(7), submitted(0), submitted(5)],
+            "nothing was known as a whole"
+        );
+        assert_eq!(at(11), [submitted(0), acked(0), submitted(5)]);
+        assert_eq!(at(21), [submitted(0), submitted(5), acked(0)]);
     }
 }

@@ -8,7 +8,7 @@
 use std::fs;
 use std::path::Path;
 
-use super::plan::Plan;
+use super::plan::WorkloadPlan;
 use crate::checker::{CheckOptions, CheckStats, check_directory_with_progress};
 use crate::history::{Crash, History, Violation};
 use crate::ledger::{Event, Ledger};
@@ -20,14 +20,18 @@ pub const CHECKPOINT_MARKER: &str = "known";
 ///
 /// # Errors
 /// A description of the first violation.
-pub fn verify(plan: &Plan, dir: &Path, ledger: &Path) -> Result<CheckStats, String> {
+pub fn verify(plan: &WorkloadPlan, dir: &Path, ledger: &Path) -> Result<CheckStats, String> {
     let text = fs::read_to_string(ledger).map_err(|error| error.to_string())?;
     let ledger = Ledger::parse(&text).map_err(|error| error.to_string())?;
     check_against_ledger(plan, dir, &ledger).map_err(|violation| violation.to_string())
 }
 
-fn check_against_ledger(plan: &Plan, dir: &Path, ledger: &Ledger) -> Result<CheckStats, Violation> {
-    let mut history = History::new(plan.content, "see below");
+fn check_against_ledger(
+    plan: &WorkloadPlan,
+    dir: &Path,
+    ledger: &Ledger,
+) -> Result<CheckStats, Violation> {
+    let mut history = History::new(plan.generator, "see below");
     for (id, enforce_fsync) in plan.partitions() {
         history.add_partition(id, enforce_fsync);
     }

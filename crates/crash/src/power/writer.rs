@@ -12,7 +12,7 @@ use corelog::error::AppendError;
 use corelog::{Ack, Appended, Client, PartitionId, Poll};
 use corelog_io::sim::Rng;
 
-use super::plan::Plan;
+use super::plan::WorkloadPlan;
 use crate::changes::{Operator, read_snapshot};
 use crate::checker::small_engine;
 use crate::content::BatchKey;
@@ -27,7 +27,7 @@ const OPERATOR_BYTES_PER_RUN: u64 = 4 << 20;
 ///
 /// # Errors
 /// The engine returned an error, although the device is healthy.
-pub fn write(plan: &Plan, dir: &Path) -> Result<(), String> {
+pub fn write(plan: &WorkloadPlan, dir: &Path) -> Result<(), String> {
     for (run_number, duration) in plan.run_durations.iter().enumerate() {
         Event::Opening.print();
         let builder = plan.setup(run_number).apply(small_engine(dir, plan.shards));
@@ -44,7 +44,7 @@ pub fn write(plan: &Plan, dir: &Path) -> Result<(), String> {
             }
         }
         if plan.has_operator {
-            Event::StreamObserved(read_snapshot(&client, plan.content)?).print();
+            Event::StreamObserved(read_snapshot(&client, plan.generator)?).print();
         }
         Event::Opened.print();
         let killed = run_number + 1 == plan.run_durations.len() && !plan.ends_cleanly;
@@ -60,8 +60,13 @@ pub fn write(plan: &Plan, dir: &Path) -> Result<(), String> {
 }
 
 /// Appends from all producers until `end`.
-fn produce(plan: &Plan, client: &Client, run_number: u32, end: Instant) -> Result<(), String> {
-    let is_over = AtomicBool::new(false);
+fn produce(
+    plan: &WorkloadPlan,
+    client: &Client,
+    run_number: u32,
+    end: Instant,
+) -> Result<(), String> {
+    let should_stop = AtomicBool::new(false);
     thread::scope(|scope| {
         let mut threads = Vec::new();
         for (partition, enforce_fsync) in plan.partitions() {
@@ -78,21 +83,22 @@ fn produce(plan: &Plan, client: &Client, run_number: u32, end: Instant) -> Resul
             }
         }
         if plan.journal {
-            scope.spawn(|| JournalStats::report(client, || is_over.load(Ordering::Relaxed)));
+            scope.spawn(|| JournalStats::report(client, || should_stop.load(Ordering::Relaxed)));
         }
         if plan.has_operator {
-            let operator = Operator::new(client, plan.content, run_number, OPERATOR_BYTES_PER_RUN);
+            let operator =
+                Operator::new(client, plan.generator, run_number, OPERATOR_BYTES_PER_RUN);
             threads.push(scope.spawn(move || operator.run(|| Instant::now() >= end)));
         }
         let ended =
             threads.into_iter().try_for_each(|thread| thread.join().map_err(|_| "a panic")?);
-        is_over.store(true, Ordering::Relaxed);
+        should_stop.store(true, Ordering::Relaxed);
         ended
     })
 }
 
 struct Producer<'a> {
-    plan: &'a Plan,
+    plan: &'a WorkloadPlan,
     client: &'a Client,
     partition: PartitionId,
     enforce_fsync: bool,
@@ -104,7 +110,7 @@ impl Producer<'_> {
     fn run(mut self, run_number: u32, end: Instant) -> Result<(), String> {
         let partition = self.partition;
         let words =
-            [self.plan.content.seed(), 2, u64::from(run_number), u64::from(partition.topic)];
+            [self.plan.generator.seed(), 2, u64::from(run_number), u64::from(partition.topic)];
         let mut random = Rng::from_words(&words);
         random = Rng::from_words(&[
             random.next_u64(),
@@ -117,8 +123,8 @@ impl Producer<'_> {
             }
             let key = BatchKey::new(self.number, run_number, nth);
             let level = self.plan.random_level(&mut random);
-            let batch = self.plan.content.batch(partition, key);
-            Event::Offered { partition, key, level }.print();
+            let batch = self.plan.generator.batch(partition, key);
+            Event::Submitted { partition, key, level }.print();
             self.in_flight.push_back((key, level, self.client.append(partition, batch, level)));
             while self.in_flight.len() >= self.plan.max_in_flight {
                 self.await_oldest_response()?;
@@ -162,7 +168,7 @@ impl Producer<'_> {
             client.flush_blocking(partition, level).map_err(|error| describe(&error))?;
             let marks = client.watermarks_blocking(partition).map_err(|error| describe(&error))?;
             for (level, end) in [(Ack::Written, marks.written()), (Ack::Durable, marks.durable())] {
-                Event::Reached { partition, end, level }.print();
+                Event::LevelReached { partition, end, level }.print();
             }
         }
         Ok(())

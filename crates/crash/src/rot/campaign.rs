@@ -23,7 +23,7 @@ use super::checker::{self, OpenResult, PartitionChecker};
 use super::corruption::{self, ENGINE_FILES};
 use super::dump::{DumpVerdict, dump_verdict};
 use super::expect::ExpectedDamage;
-use super::journal_fault::{self, ACCEPT_LOSS};
+use super::journal_fault::{self, ACCEPT_LOSS_DIR};
 use super::misplaced;
 use super::reference::ReferenceDir;
 use super::working::WorkingCopy;
@@ -44,7 +44,7 @@ pub struct Campaign<'a> {
     working_copy: WorkingCopy,
     rng: Rng,
     summary: Summary,
-    failures: Vec<Failure>,
+    failures: Vec<CaseFailure>,
     max_failures: usize,
 }
 
@@ -70,14 +70,14 @@ pub struct Summary {
 
 /// A failed case.
 #[derive(Debug)]
-pub struct Failure {
+pub struct CaseFailure {
     /// The text that replays the case. Other cases of the same round damaged other partitions.
     pub case: String,
     /// A description of the failure.
     pub reason: String,
 }
 
-impl fmt::Display for Failure {
+impl fmt::Display for CaseFailure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}\n  replay with: --case \"{}\"", self.reason, self.case)
     }
@@ -107,7 +107,7 @@ impl<'a> Campaign<'a> {
     }
 
     /// Returns the failures so far.
-    pub fn failures(&self) -> &[Failure] {
+    pub fn failures(&self) -> &[CaseFailure] {
         &self.failures
     }
 
@@ -178,15 +178,15 @@ impl<'a> Campaign<'a> {
     /// remaining cases.
     fn run_compatible_cases(&mut self, cases: Vec<Case>) -> Vec<Case> {
         let mut round: Vec<(Case, Vec<(usize, ExpectedDamage)>)> = Vec::new();
-        let (mut rest, mut alone) = (Vec::new(), None);
+        let (mut rest, mut engine_file_case) = (Vec::new(), None);
         let mut taken = vec![false; self.reference.partitions.len()];
         for case in cases {
-            if alone.is_some() || taken.iter().all(|taken| *taken) {
+            if engine_file_case.is_some() || taken.iter().all(|taken| *taken) {
                 rest.push(case);
                 continue;
             }
             match case.expected_damage(self.reference) {
-                None if round.is_empty() => alone = Some(case),
+                None if round.is_empty() => engine_file_case = Some(case),
                 Some(all) if all.iter().all(|(number, _)| !taken[*number]) => {
                     all.iter().for_each(|(number, _)| taken[*number] = true);
                     round.push((case, all));
@@ -194,11 +194,14 @@ impl<'a> Campaign<'a> {
                 _ => rest.push(case),
             }
         }
-        self.summary.cases += (round.len() + usize::from(alone.is_some())) as u64;
-        let names: Vec<String> =
-            alone.iter().chain(round.iter().map(|(case, _)| case)).map(Case::to_string).collect();
+        self.summary.cases += (round.len() + usize::from(engine_file_case.is_some())) as u64;
+        let names: Vec<String> = engine_file_case
+            .iter()
+            .chain(round.iter().map(|(case, _)| case))
+            .map(Case::to_string)
+            .collect();
         let watchdog = Watchdog::start(names.join("\n"));
-        let result = self.run_round(&round, alone.as_ref());
+        let result = self.run_round(&round, engine_file_case.as_ref());
         self.failures.extend(result.err());
         drop(watchdog);
         rest
@@ -207,11 +210,11 @@ impl<'a> Campaign<'a> {
     fn run_round(
         &mut self,
         round: &[(Case, Vec<(usize, ExpectedDamage)>)],
-        alone: Option<&Case>,
-    ) -> Result<(), Failure> {
+        engine_file_case: Option<&Case>,
+    ) -> Result<(), CaseFailure> {
         self.working_copy.restore().map_err(|error| harness_failure("restore", &error))?;
         ENGINE_FILES.iter().for_each(|file| self.working_copy.mark_dirty(file.as_ref()));
-        for case in round.iter().map(|(case, _)| case).chain(alone) {
+        for case in round.iter().map(|(case, _)| case).chain(engine_file_case) {
             case.affected_paths(self.reference)
                 .iter()
                 .for_each(|path| self.working_copy.mark_dirty(path));
@@ -222,27 +225,27 @@ impl<'a> Campaign<'a> {
         let journal_damage = round.first().and_then(|(case, _)| case.as_journal_fault());
         self.summary.journal_cases += u64::from(journal_damage.is_some());
         // Maps each partition to the case that damaged it, to attribute failures.
-        let mut blame: BTreeMap<usize, (String, &ExpectedDamage)> = BTreeMap::new();
+        let mut case_by_partition: BTreeMap<usize, (String, &ExpectedDamage)> = BTreeMap::new();
         for (case, expects) in round {
             for (number, expect) in expects {
-                blame.insert(*number, (case.to_string(), expect));
+                case_by_partition.insert(*number, (case.to_string(), expect));
             }
         }
         let untouched = ExpectedDamage::default();
         let all: Vec<String> = round.iter().map(|(case, _)| case.to_string()).collect();
-        let all_case_names = alone.map_or(all.join(", "), Case::to_string);
+        let all_case_names = engine_file_case.map_or(all.join(", "), Case::to_string);
         let mut checkers: Vec<(String, PartitionChecker<'_>)> = Vec::new();
         for (number, partition) in self.reference.partitions.iter().enumerate() {
-            let (case, expect) = match blame.remove(&number) {
+            let (case, expect) = match case_by_partition.remove(&number) {
                 Some((case, expect)) => (case, expect),
                 None => (all_case_names.clone(), &untouched),
             };
-            let dumped = match journal_damage {
+            let verdict = match journal_damage {
                 // The partition's own files are intact.
                 Some(_) => DumpVerdict::Inconclusive,
                 None => dump_verdict(self.working_copy.dir(), partition),
             };
-            checkers.push((case, PartitionChecker::new(partition, expect, dumped)));
+            checkers.push((case, PartitionChecker::new(partition, expect, verdict)));
         }
         // Seed the setups from the cases' names alone, so that a replay opens the engine in the
         // same ways.
@@ -257,7 +260,7 @@ impl<'a> Campaign<'a> {
             (true, Some(_)) => Setup::random(&mut setups),
         };
         for _ in 0..RUNS_PER_ROUND {
-            if !self.run_engine(&mut checkers, setup(), alone, &all_case_names)? {
+            if !self.run_engine(&mut checkers, setup(), engine_file_case, &all_case_names)? {
                 break;
             }
         }
@@ -266,14 +269,14 @@ impl<'a> Campaign<'a> {
         self.summary.gap_cases += u64::from(expects().any(|expect| expect.has_journal_gap));
         if expects().any(|expect| expect.must_be_read_only) {
             self.summary.read_only_cases += 1;
-            let accept = self.working_copy.dir().join(JOURNAL_DIR).join(ACCEPT_LOSS);
+            let accept = self.working_copy.dir().join(JOURNAL_DIR).join(ACCEPT_LOSS_DIR);
             std::fs::create_dir(accept)
                 .map_err(|error| harness_failure(&all_case_names, &error))?;
             checkers.iter_mut().for_each(|(_, checker)| checker.accept_loss());
-            self.run_engine(&mut checkers, setup(), alone, &all_case_names)?;
+            self.run_engine(&mut checkers, setup(), engine_file_case, &all_case_names)?;
         }
         let remains = fault.check_final_state(self.reference, self.working_copy.dir());
-        remains.map_err(|reason| Failure { case: all_case_names, reason })
+        remains.map_err(|reason| CaseFailure { case: all_case_names, reason })
     }
 
     /// Opens the engine, checks all partitions and closes it. Returns `false` if the engine refused
@@ -282,10 +285,10 @@ impl<'a> Campaign<'a> {
         &mut self,
         checkers: &mut [(String, PartitionChecker<'_>)],
         setup: Setup,
-        alone: Option<&Case>,
+        engine_file_case: Option<&Case>,
         all_case_names: &str,
-    ) -> Result<bool, Failure> {
-        let failed = |case: &str, why: String| Failure {
+    ) -> Result<bool, CaseFailure> {
+        let failed = |case: &str, why: String| CaseFailure {
             case: case.to_owned(),
             reason: format!("{why}\n  opened with {setup:?}"),
         };
@@ -295,7 +298,7 @@ impl<'a> Campaign<'a> {
             Ok(engine) => engine,
             Err(error) => {
                 self.summary.failed_startups += 1;
-                let is_named = alone.is_some() && names_a_file(&error);
+                let is_named = engine_file_case.is_some() && names_a_file(&error);
                 let why = || failed(all_case_names, format!("the engine did not open: {error}"));
                 return if is_named { Ok(false) } else { Err(why()) };
             }
@@ -303,20 +306,25 @@ impl<'a> Campaign<'a> {
         let client = engine.client();
         self.summary.journal += JournalStats::at_startup(&engine);
         for (case, checker) in &mut *checkers {
-            let opening =
+            let partition_open_result =
                 if setup.lazy { OpenResult::Deferred } else { open_result(&engine, checker) };
-            let result =
-                checker.check_run(&client, self.working_copy.dir(), &opening, &mut self.rng);
+            let result = checker.check_run(
+                &client,
+                self.working_copy.dir(),
+                &partition_open_result,
+                &mut self.rng,
+            );
             result.map_err(|why| failed(case, format!("{}: {why}", checker.id())))?;
         }
         // A close reports poisoned partitions. Only those with an unaccepted journal loss may be
         // poisoned.
-        let is_in_doubt =
+        let must_be_read_only =
             |id| checkers.iter().any(|(_, one)| one.id() == id && one.must_be_read_only());
         match engine.close_blocking() {
             Ok(()) => {}
             Err(CloseError::Incomplete { partitions, shards, .. })
-                if shards.is_empty() && partitions.iter().all(|(id, _)| is_in_doubt(*id)) => {}
+                if shards.is_empty() && partitions.iter().all(|(id, _)| must_be_read_only(*id)) => {
+            }
             Err(error) => return Err(failed(all_case_names, format!("the close: {error}"))),
         }
         match PANICS.load(Ordering::SeqCst) - panics {
@@ -344,8 +352,8 @@ fn names_a_file(error: &OpenError) -> bool {
 }
 
 /// Returns the failure for an I/O error in the harness itself.
-fn harness_failure(case: &str, error: &io::Error) -> Failure {
-    Failure { case: case.to_owned(), reason: format!("test harness failed: {error}") }
+fn harness_failure(case: &str, error: &io::Error) -> CaseFailure {
+    CaseFailure { case: case.to_owned(), reason: format!("test harness failed: {error}") }
 }
 
 /// The number of panics on the engine's threads. The catalog's thread is excluded, because it

@@ -12,7 +12,7 @@ use corelog_io::sim::Rng;
 
 use super::dump::DumpVerdict;
 use super::expect::ExpectedDamage;
-use super::reference::{Partition, StoredBatch, generate_batch, parse_header};
+use super::reference::{ReferencePartition, StoredBatch, generate_batch, parse_header};
 
 /// The maximum number of bytes requested per poll.
 const POLL_BYTES: usize = 1 << 20;
@@ -29,7 +29,7 @@ pub(super) fn builder(dir: &Path) -> EngineBuilder {
 
 /// Checks one partition across all engine runs of a case.
 pub(super) struct PartitionChecker<'a> {
-    partition: &'a Partition,
+    partition: &'a ReferencePartition,
     allowed_damage: &'a ExpectedDamage,
     /// The verdict of `corelog-dump` on the partition's files before the first run.
     dump_verdict: DumpVerdict,
@@ -69,7 +69,7 @@ type Violation = String;
 
 impl<'a> PartitionChecker<'a> {
     pub(super) fn new(
-        partition: &'a Partition,
+        partition: &'a ReferencePartition,
         allowed_damage: &'a ExpectedDamage,
         dump_verdict: DumpVerdict,
     ) -> PartitionChecker<'a> {
@@ -195,8 +195,9 @@ impl<'a> PartitionChecker<'a> {
             OpenResult::Clean | OpenResult::Deferred => false,
             OpenResult::Refused(_) => true,
             OpenResult::Report(report) => {
-                let put_aside = !(report.ignored.is_empty() && report.quarantined.is_empty());
-                report.cut_bytes > 0 || !report.damage.is_empty() || put_aside
+                let has_skipped_files =
+                    !(report.ignored.is_empty() && report.quarantined.is_empty());
+                report.cut_bytes > 0 || !report.damage.is_empty() || has_skipped_files
             }
         };
         match &self.dump_verdict {
@@ -455,7 +456,7 @@ fn check_same_bytes(
 }
 
 /// Whether a file in quarantine holds the batch at its original position.
-fn is_in_quarantine(dir: &Path, partition: &Partition, stored: &StoredBatch) -> bool {
+fn is_in_quarantine(dir: &Path, partition: &ReferencePartition, stored: &StoredBatch) -> bool {
     let dir = dir.join(&partition.dir).join("quarantine");
     let log = corelog_format::segment_file_name(stored.segment);
     std::fs::read_dir(dir).into_iter().flatten().flatten().any(|entry| {

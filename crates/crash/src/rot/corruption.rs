@@ -12,7 +12,7 @@ use corelog_io::sim::Rng;
 
 use super::case::{Case, Fault};
 use super::expect::ExpectedDamage;
-use super::reference::{Partition, ReferenceDir};
+use super::reference::{ReferenceDir, ReferencePartition};
 
 const SECTOR: u64 = 512;
 /// The number of bytes that a slot's fields occupy. The rest of the slot is zero, but is covered by
@@ -113,7 +113,7 @@ pub(super) fn random_case(reference: &ReferenceDir, rng: &mut Rng) -> io::Result
         }
     };
     let log = partition.log_path(segment);
-    let (file, bytes, whole) = match rng.below(16) {
+    let (file, bytes, zeroes_sector) = match rng.below(16) {
         0..=3 => (log, batch.position..batch.position + BATCH_HEADER_LEN as u64, false),
         4..=5 => {
             let first = batch.position + BATCH_HEADER_LEN as u64;
@@ -137,7 +137,7 @@ pub(super) fn random_case(reference: &ReferenceDir, rng: &mut Rng) -> io::Result
         return random_case(reference, rng);
     }
     let byte = bytes.start + rng.below(bytes.end - bytes.start);
-    Ok(case_at(file, byte, whole.then_some(()), rng))
+    Ok(case_at(file, byte, zeroes_sector.then_some(()), rng))
 }
 
 /// Returns a random corruption of one of the engine's own files.
@@ -173,7 +173,7 @@ fn case_at(file: PathBuf, byte: u64, sector: Option<()>, rng: &mut Rng) -> Case 
 pub(super) fn all_cases(reference: &ReferenceDir) -> io::Result<Vec<Case>> {
     let mut cases = Vec::new();
     for (number, partition) in reference.partitions.iter().enumerate() {
-        let same = |other: &&Partition| {
+        let same = |other: &&ReferencePartition| {
             (other.id.stream, other.id.topic) == (partition.id.stream, partition.id.topic)
         };
         let share = (

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use corelog_dump::{FileVerdict, Verdict, verdicts};
 
-use super::reference::Partition;
+use super::reference::ReferencePartition;
 
 /// The verdict of `corelog-dump verify` on one partition.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -20,7 +20,7 @@ pub(super) enum DumpVerdict {
 }
 
 /// Verifies the files of `partition` below the data directory `root`.
-pub(super) fn dump_verdict(root: &Path, partition: &Partition) -> DumpVerdict {
+pub(super) fn dump_verdict(root: &Path, partition: &ReferencePartition) -> DumpVerdict {
     let dir = root.join(&partition.dir);
     let report = verdicts(&dir);
     if report.files.is_empty() {

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use super::reference::Partition;
+use super::reference::ReferencePartition;
 
 /// The damage that a case may cause in one partition. The default allows none.
 #[derive(Debug, Clone, Default)]
@@ -35,7 +35,7 @@ pub(super) struct ExpectedDamage {
 impl ExpectedDamage {
     /// Returns the damage allowed when the given bytes of a segment are changed.
     pub(super) fn for_byte_range(
-        partition: &Partition,
+        partition: &ReferencePartition,
         segment: u64,
         bytes: Range<u64>,
     ) -> ExpectedDamage {
@@ -46,7 +46,7 @@ impl ExpectedDamage {
 
     pub(super) fn add_byte_range(
         &mut self,
-        partition: &Partition,
+        partition: &ReferencePartition,
         segment: u64,
         bytes: Range<u64>,
     ) {
@@ -57,7 +57,7 @@ impl ExpectedDamage {
                 && bytes.start < batch.end_position()
         });
         let touched: Vec<usize> = touched.map(|(number, _)| number).collect();
-        let mark = partition.mark;
+        let mark = partition.durable_mark;
         let is_above =
             segment > mark.segment || segment == mark.segment && bytes.end > mark.position;
         if is_above {
@@ -75,7 +75,7 @@ impl ExpectedDamage {
     }
 
     /// Allows for a whole segment being changed or missing.
-    pub(super) fn add_whole_segment(&mut self, partition: &Partition, segment: u64) {
+    pub(super) fn add_whole_segment(&mut self, partition: &ReferencePartition, segment: u64) {
         self.add_byte_range(partition, segment, 0..u64::MAX);
     }
 

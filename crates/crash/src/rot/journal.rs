@@ -13,25 +13,25 @@ use corelog_format::{
     scan_journal,
 };
 
-use super::reference::Partition;
+use super::reference::ReferencePartition;
 
 /// One journal, as the writer left it.
 #[derive(Debug)]
-pub(super) struct Journal {
+pub(super) struct ReferenceJournal {
     /// The file's path, relative to the data directory.
     pub(super) file: PathBuf,
     pub(super) bytes: Bytes,
     /// The indices of the partitions that the journal's shard owned.
     pub(super) partitions: Vec<usize>,
     /// The records that a startup reads, in order.
-    pub(super) records: Vec<Record>,
+    pub(super) records: Vec<RecordLocation>,
     /// The position at which the next group would begin, or `None` if the journal was closed.
     pub(super) next_group: Option<usize>,
 }
 
 /// The byte ranges of one record in the journal file.
 #[derive(Debug)]
-pub(super) struct Record {
+pub(super) struct RecordLocation {
     pub(super) group_header: Range<usize>,
     pub(super) header: Range<usize>,
     pub(super) batch: Range<usize>,
@@ -41,38 +41,39 @@ pub(super) struct Record {
     pub(super) batch_index: usize,
 }
 
-fn path(shard: usize) -> PathBuf {
+fn journal_path(shard: usize) -> PathBuf {
     Path::new(JOURNAL_DIR).join(journal_file_name(shard as u32))
 }
 
-fn head(a: &[u8], b: &[u8]) -> io::Result<JournalHead> {
+fn pick_head(a: &[u8], b: &[u8]) -> io::Result<JournalHead> {
     let picked = JournalHead::pick(a, b).map_err(io::Error::other)?;
     picked.map(|(head, _)| head).ok_or_else(|| io::Error::other("a journal has no head"))
 }
 
 fn scan(bytes: &[u8]) -> io::Result<(JournalHead, JournalScan)> {
     let (slots, ring) = bytes.split_at(JOURNAL_RING_AT as usize);
-    let head = head(&slots[..SLOT_LEN], &slots[SLOT_LEN..])?;
+    let head = pick_head(&slots[..SLOT_LEN], &slots[SLOT_LEN..])?;
     Ok((head, scan_journal(&head, ring, &[])))
 }
 
 /// Whether both slots of the journal's head mark every record as synced, so that no damage can be
 /// mistaken for a torn write.
 pub(super) fn is_head_up_to_date(root: &Path, shard: usize) -> io::Result<bool> {
-    let bytes = fs::read(root.join(path(shard)))?;
+    let bytes = fs::read(root.join(journal_path(shard)))?;
     let Ok((_, scan)) = scan(&bytes) else { return Ok(false) };
-    let has_caught_up = |slot: &[u8]| head(slot, slot).is_ok_and(|head| head.synced == scan.end);
+    let has_caught_up =
+        |slot: &[u8]| pick_head(slot, slot).is_ok_and(|head| head.synced == scan.end);
     Ok(bytes.chunks(SLOT_LEN).take(2).all(has_caught_up))
 }
 
-impl Journal {
+impl ReferenceJournal {
     /// Reads the journal of `shard`, and adds to `partitions` the batches that are only in it.
     pub(super) fn read(
         root: &Path,
         (shard, shards): (usize, usize),
-        partitions: &mut [Partition],
-    ) -> io::Result<Journal> {
-        let file = path(shard);
+        partitions: &mut [ReferencePartition],
+    ) -> io::Result<ReferenceJournal> {
+        let file = journal_path(shard);
         let invalid = |what: &str| io::Error::other(format!("{}: {what}", file.display()));
         let bytes = Bytes::from(fs::read(root.join(&file))?);
         let (head, scan) = scan(&bytes)?;
@@ -89,16 +90,17 @@ impl Journal {
             end = record.position + (journal_record::LEN + record.batch.len()) as u64;
             let header = byte(record.position)..byte(record.position) + journal_record::LEN;
             let batch = header.end..header.end + record.batch.len();
-            let is_owner = |partition: &Partition| partition.incarnation == record.incarnation;
+            let is_owner =
+                |partition: &ReferencePartition| partition.incarnation == record.incarnation;
             let partition = partitions.iter().position(is_owner);
             let partition = partition.ok_or_else(|| invalid("a record of no partition"))?;
             let batch_index = partitions[partition].add_journaled_batch(&bytes[batch.clone()])?;
             let group_header = byte(group)..byte(group) + journal_group::LEN;
-            records.push(Record { group_header, header, batch, partition, batch_index });
+            records.push(RecordLocation { group_header, header, batch, partition, batch_index });
         }
         let is_owned = |batch_index: &usize| partitions[*batch_index].id.owner(shards) == shard;
         let partitions = (0..partitions.len()).filter(is_owned).collect();
         let next_group = (!head.is_closed).then(|| byte(scan.end));
-        Ok(Journal { file, bytes, partitions, records, next_group })
+        Ok(ReferenceJournal { file, bytes, partitions, records, next_group })
     }
 }

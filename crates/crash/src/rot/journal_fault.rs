@@ -21,7 +21,7 @@ use corelog_io::sim::Rng;
 
 use super::case::{Case, Fault};
 use super::expect::ExpectedDamage;
-use super::journal::{Journal, Record};
+use super::journal::{RecordLocation, ReferenceJournal};
 use super::reference::ReferenceDir;
 
 const SECTOR: usize = 512;
@@ -30,61 +30,61 @@ const RING_START: usize = JOURNAL_RING_AT as usize;
 /// The number of bytes at the start of a slot that hold its fields.
 const SLOT_FIELD_BYTES: usize = 72;
 /// The directory that an operator creates to accept a loss.
-pub(super) const ACCEPT_LOSS: &str = "accept-loss";
+pub(super) const ACCEPT_LOSS_DIR: &str = "accept-loss";
 
 /// A fault in the journal of `shard`. `seed` determines its position.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct JournalFault {
-    kind: FaultKind,
+    kind: JournalFaultKind,
     shard: usize,
     seed: u64,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum FaultKind {
+enum JournalFaultKind {
     Removed,
     /// A bit flips in one slot of the head.
-    Slot,
+    BitInOneSlot,
     /// A bit flips in both slots of the head.
-    Head,
+    BitInBothSlots,
     /// A bit flips in a batch that is only in the journal.
-    Batch,
+    BitInBatch,
     /// A bit flips in a partition's last batch, which is only in the journal.
-    LastBatch,
+    BitInLastBatch,
     /// A bit flips in a batch that the segment has too.
-    DrainedBatch,
-    RecordHeader,
-    LastRecordHeader,
-    GroupHeader,
-    LastGroupHeader,
+    BitInDrainedBatch,
+    BitInRecordHeader,
+    BitInLastRecordHeader,
+    BitInGroupHeader,
+    BitInLastGroupHeader,
     /// A sector of a record reads as zeros.
-    Sector,
+    ZeroedSector,
     /// The file ends within a record.
     Truncated,
     /// The file ends before its ring buffer begins.
     Emptied,
     /// Both slots read as zeros.
-    BlankHead,
+    ZeroedHead,
     /// A bit flips anywhere in the ring buffer.
-    Ring,
+    BitInRing,
 }
 
-const FAULT_KINDS: [(FaultKind, &str); 15] = [
-    (FaultKind::Removed, "removed"),
-    (FaultKind::Slot, "slot"),
-    (FaultKind::Head, "head"),
-    (FaultKind::Batch, "batch"),
-    (FaultKind::LastBatch, "last-batch"),
-    (FaultKind::DrainedBatch, "drained-batch"),
-    (FaultKind::RecordHeader, "record-header"),
-    (FaultKind::LastRecordHeader, "last-record-header"),
-    (FaultKind::GroupHeader, "group-header"),
-    (FaultKind::LastGroupHeader, "last-group-header"),
-    (FaultKind::Sector, "sector"),
-    (FaultKind::Truncated, "truncated"),
-    (FaultKind::Emptied, "emptied"),
-    (FaultKind::BlankHead, "blank-head"),
-    (FaultKind::Ring, "ring"),
+const FAULT_KINDS: [(JournalFaultKind, &str); 15] = [
+    (JournalFaultKind::Removed, "removed"),
+    (JournalFaultKind::BitInOneSlot, "slot"),
+    (JournalFaultKind::BitInBothSlots, "head"),
+    (JournalFaultKind::BitInBatch, "batch"),
+    (JournalFaultKind::BitInLastBatch, "last-batch"),
+    (JournalFaultKind::BitInDrainedBatch, "drained-batch"),
+    (JournalFaultKind::BitInRecordHeader, "record-header"),
+    (JournalFaultKind::BitInLastRecordHeader, "last-record-header"),
+    (JournalFaultKind::BitInGroupHeader, "group-header"),
+    (JournalFaultKind::BitInLastGroupHeader, "last-group-header"),
+    (JournalFaultKind::ZeroedSector, "sector"),
+    (JournalFaultKind::Truncated, "truncated"),
+    (JournalFaultKind::Emptied, "emptied"),
+    (JournalFaultKind::ZeroedHead, "blank-head"),
+    (JournalFaultKind::BitInRing, "ring"),
 ];
 
 /// Returns the `nth` random journal case. The fault kinds rotate, so even a short campaign covers
@@ -117,7 +117,7 @@ struct JournalDamage {
     record_states: Vec<RecordState>,
     /// Set if some loss cannot be attributed to a partition: the index of the first record after
     /// that loss.
-    loss_before: Option<usize>,
+    first_record_after_loss: Option<usize>,
 }
 
 impl JournalFault {
@@ -133,7 +133,7 @@ impl JournalFault {
         self.shard < reference.journals.len()
     }
 
-    fn journal<'a>(&self, reference: &'a ReferenceDir) -> &'a Journal {
+    fn journal<'a>(&self, reference: &'a ReferenceDir) -> &'a ReferenceJournal {
         &reference.journals[self.shard]
     }
 
@@ -144,27 +144,35 @@ impl JournalFault {
     pub(super) fn apply(&self, reference: &ReferenceDir, dir: &Path) -> io::Result<()> {
         let path = dir.join(self.file(reference));
         match self.kind {
-            FaultKind::Removed => fs::remove_file(path),
+            JournalFaultKind::Removed => fs::remove_file(path),
             _ => fs::write(path, self.damaged_bytes(reference)),
         }
     }
 
     /// Picks the record to damage. A closed journal has none.
-    fn target_record<'a>(&self, reference: &'a ReferenceDir, rng: &mut Rng) -> Option<&'a Record> {
+    fn target_record<'a>(
+        &self,
+        reference: &'a ReferenceDir,
+        rng: &mut Rng,
+    ) -> Option<&'a RecordLocation> {
         let records = &self.journal(reference).records;
-        let is_candidate = |record: &&Record| {
+        let is_candidate = |record: &&RecordLocation| {
             let batches = &reference.partitions[record.partition].batches;
             let is_drained = batches[record.batch_index].is_in_segment();
             match self.kind {
-                FaultKind::Batch => !is_drained,
-                FaultKind::LastBatch => !is_drained && record.batch_index + 1 == batches.len(),
-                FaultKind::DrainedBatch => is_drained,
+                JournalFaultKind::BitInBatch => !is_drained,
+                JournalFaultKind::BitInLastBatch => {
+                    !is_drained && record.batch_index + 1 == batches.len()
+                }
+                JournalFaultKind::BitInDrainedBatch => is_drained,
                 _ => true,
             }
         };
-        let candidates: Vec<&Record> = records.iter().filter(is_candidate).collect();
+        let candidates: Vec<&RecordLocation> = records.iter().filter(is_candidate).collect();
         match self.kind {
-            FaultKind::LastRecordHeader | FaultKind::LastGroupHeader => records.last(),
+            JournalFaultKind::BitInLastRecordHeader | JournalFaultKind::BitInLastGroupHeader => {
+                records.last()
+            }
             _ => (!candidates.is_empty()).then(|| rng.pick(&candidates)),
         }
     }
@@ -176,14 +184,16 @@ impl JournalFault {
         let target = self.target_record(reference, &mut rng);
         let mut within = |range: Range<usize>| range.start + rng.below(range.len() as u64) as usize;
         let target_range = match (self.kind, target) {
-            (FaultKind::Ring, _) | (_, None) => ring,
-            (FaultKind::RecordHeader | FaultKind::LastRecordHeader, Some(record)) => {
-                record.header.clone()
-            }
-            (FaultKind::GroupHeader | FaultKind::LastGroupHeader, Some(one)) => {
-                one.group_header.clone()
-            }
-            (FaultKind::Sector | FaultKind::Truncated, Some(one)) => {
+            (JournalFaultKind::BitInRing, _) | (_, None) => ring,
+            (
+                JournalFaultKind::BitInRecordHeader | JournalFaultKind::BitInLastRecordHeader,
+                Some(record),
+            ) => record.header.clone(),
+            (
+                JournalFaultKind::BitInGroupHeader | JournalFaultKind::BitInLastGroupHeader,
+                Some(one),
+            ) => one.group_header.clone(),
+            (JournalFaultKind::ZeroedSector | JournalFaultKind::Truncated, Some(one)) => {
                 one.header.start..one.batch.end
             }
             (_, Some(record)) => record.batch.clone(),
@@ -191,15 +201,15 @@ impl JournalFault {
         let (at, bit, field) =
             (within(target_range), 1 << within(0..8), within(0..SLOT_FIELD_BYTES));
         match self.kind {
-            FaultKind::Removed => bytes.clear(),
-            FaultKind::Slot => bytes[within(0..2) * SLOT_LEN + field] ^= bit,
-            FaultKind::Head => {
+            JournalFaultKind::Removed => bytes.clear(),
+            JournalFaultKind::BitInOneSlot => bytes[within(0..2) * SLOT_LEN + field] ^= bit,
+            JournalFaultKind::BitInBothSlots => {
                 [0, SLOT_LEN].into_iter().for_each(|slot| bytes[slot + field] ^= bit)
             }
-            FaultKind::BlankHead => bytes[..RING_START].fill(0),
-            FaultKind::Sector => bytes[at / SECTOR * SECTOR..][..SECTOR].fill(0),
-            FaultKind::Truncated => bytes.truncate(at),
-            FaultKind::Emptied => bytes.truncate([0, 100, RING_START][within(0..3)]),
+            JournalFaultKind::ZeroedHead => bytes[..RING_START].fill(0),
+            JournalFaultKind::ZeroedSector => bytes[at / SECTOR * SECTOR..][..SECTOR].fill(0),
+            JournalFaultKind::Truncated => bytes.truncate(at),
+            JournalFaultKind::Emptied => bytes.truncate([0, 100, RING_START][within(0..3)]),
             _ => bytes[at] ^= bit,
         }
         bytes
@@ -232,7 +242,7 @@ impl JournalFault {
         }
         // If the file ends too early, nothing proves that no further group was written.
         let is_end_lost = journal.next_group.is_some_and(|at| at + BLOCK > after.len());
-        let loss_before = match is_head_lost || is_end_lost {
+        let first_record_after_loss = match is_head_lost || is_end_lost {
             true => Some(record_states.len()),
             false => record_states
                 .iter()
@@ -241,12 +251,12 @@ impl JournalFault {
                 })
                 .map(|at| at + 1),
         };
-        JournalDamage { record_states, loss_before }
+        JournalDamage { record_states, first_record_after_loss }
     }
 
     /// Returns the expected damage for each partition.
     pub(super) fn expected_damage(&self, reference: &ReferenceDir) -> Vec<(usize, ExpectedDamage)> {
-        let (journal, JournalDamage { record_states, loss_before }) =
+        let (journal, JournalDamage { record_states, first_record_after_loss }) =
             (self.journal(reference), self.assess_damage(reference));
         let of = |number: usize| {
             let batches = &reference.partitions[number].batches;
@@ -269,7 +279,8 @@ impl JournalFault {
                 }
             }
             expect.must_be_read_only = journal.partitions.contains(&number)
-                && loss_before.is_some_and(|loss| last_known.is_none_or(|last| last < loss));
+                && first_record_after_loss
+                    .is_some_and(|loss| last_known.is_none_or(|last| last < loss));
             (number, expect)
         };
         (0..reference.partitions.len()).map(of).collect()
@@ -282,14 +293,16 @@ impl JournalFault {
         reference: &ReferenceDir,
         dir: &Path,
     ) -> Result<(), String> {
-        let JournalDamage { record_states, loss_before } = self.assess_damage(reference);
+        let JournalDamage { record_states, first_record_after_loss } =
+            self.assess_damage(reference);
         let (dir, damaged) = (dir.join(JOURNAL_DIR), self.damaged_bytes(reference));
-        if dir.join(ACCEPT_LOSS).exists() {
-            return Err(format!("{ACCEPT_LOSS} was not removed, and would cover a later loss"));
+        if dir.join(ACCEPT_LOSS_DIR).exists() {
+            return Err(format!("{ACCEPT_LOSS_DIR} was not removed, and would cover a later loss"));
         }
         let files = fs::read_dir(dir.join("quarantine")).into_iter().flatten().flatten();
         let kept: Vec<_> = files.map(|file| fs::read(file.path()).unwrap_or_default()).collect();
-        let is_damaged = loss_before.is_some() || record_states.contains(&RecordState::Damaged);
+        let is_damaged =
+            first_record_after_loss.is_some() || record_states.contains(&RecordState::Damaged);
         let expected = Vec::from_iter((is_damaged && !damaged.is_empty()).then_some(damaged));
         match kept == expected {
             true => Ok(()),

@@ -17,13 +17,13 @@ use rustix::fs::{CWD, FileType, Mode, mknodat};
 use super::case::{Case, Fault};
 use super::corruption::ENGINE_FILES;
 use super::expect::ExpectedDamage;
-use super::reference::{Partition, ReferenceDir};
+use super::reference::{ReferenceDir, ReferencePartition};
 
 /// A fault that affects a whole file. `seed` determines the byte position or offset, if the fault
 /// needs one.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct FileFault {
-    kind: FaultKind,
+    kind: FileFaultKind,
     target: TargetFile,
     /// The partition's index. It is ignored for the engine's own files.
     partition: usize,
@@ -45,40 +45,40 @@ enum TargetFile {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum FaultKind {
+enum FileFaultKind {
     Missing,
     /// The file is swapped with the next segment's.
     Swapped,
     /// The file is swapped with that of the topic's next partition.
-    SwappedAcross,
+    SwappedAcrossPartitions,
     /// The file is replaced by a copy from the topic's next partition.
     Foreign,
     /// The file is replaced by an older version of itself.
     Stale,
-    Cut,
-    Zeros,
-    Garbage,
-    Directory,
-    Link,
-    Fifo,
+    Truncated,
+    ZerosAppended,
+    GarbageAppended,
+    ReplacedByDirectory,
+    ReplacedBySymlink,
+    ReplacedByFifo,
     /// A copy of the segment is added, named after an offset inside the segment.
-    CopyInside,
+    CopyInsideSegment,
     /// A copy of the segment is added, named after an offset at or beyond the log's end.
-    CopyBehind,
+    CopyAfterEnd,
     /// An empty segment is added, named after an offset inside an existing segment.
-    EmptyInside,
+    EmptyFileInsideSegment,
     /// A sparse file larger than any segment is added, named after an offset at or beyond the log's
     /// end.
-    HugeBehind,
+    HugeFileAfterEnd,
     /// Stray files are added: copies with other extensions, and files with invalid names.
-    Clutter,
+    StrayFiles,
     /// A FIFO or a symbolic link is added, named like a segment that starts inside an existing one.
-    OddInside,
+    SpecialFileInsideSegment,
 }
 
-use FaultKind::*;
+use FileFaultKind::*;
 
-const FAULT_KINDS: [(FaultKind, &str, &[TargetFile]); 17] = {
+const FAULT_KINDS: [(FileFaultKind, &str, &[TargetFile]); 17] = {
     const ALL_FILES: &[TargetFile] =
         &[TargetFile::Log, TargetFile::Index, TargetFile::Manifest, TargetFile::Engine];
     const PARTITION_FILES: &[TargetFile] =
@@ -97,21 +97,21 @@ const FAULT_KINDS: [(FaultKind, &str, &[TargetFile]); 17] = {
             ],
         ),
         (Swapped, "swapped", &[TargetFile::Log, TargetFile::Index]),
-        (SwappedAcross, "swapped-across", PARTITION_FILES),
+        (SwappedAcrossPartitions, "swapped-across", PARTITION_FILES),
         (Foreign, "foreign", PARTITION_FILES),
         (Stale, "stale", &[TargetFile::Log, TargetFile::Manifest]),
-        (Cut, "cut", ALL_FILES),
-        (Zeros, "zeros", ALL_FILES),
-        (Garbage, "garbage", ALL_FILES),
-        (Directory, "directory", ALL_FILES),
-        (Link, "link", ALL_FILES),
-        (Fifo, "fifo", ALL_FILES),
-        (CopyInside, "copy-inside", LOG_ONLY),
-        (CopyBehind, "copy-behind", LOG_ONLY),
-        (EmptyInside, "empty-inside", LOG_ONLY),
-        (HugeBehind, "huge-behind", LOG_ONLY),
-        (Clutter, "clutter", &[TargetFile::Partition]),
-        (OddInside, "odd-inside", LOG_ONLY),
+        (Truncated, "cut", ALL_FILES),
+        (ZerosAppended, "zeros", ALL_FILES),
+        (GarbageAppended, "garbage", ALL_FILES),
+        (ReplacedByDirectory, "directory", ALL_FILES),
+        (ReplacedBySymlink, "link", ALL_FILES),
+        (ReplacedByFifo, "fifo", ALL_FILES),
+        (CopyInsideSegment, "copy-inside", LOG_ONLY),
+        (CopyAfterEnd, "copy-behind", LOG_ONLY),
+        (EmptyFileInsideSegment, "empty-inside", LOG_ONLY),
+        (HugeFileAfterEnd, "huge-behind", LOG_ONLY),
+        (StrayFiles, "clutter", &[TargetFile::Partition]),
+        (SpecialFileInsideSegment, "odd-inside", LOG_ONLY),
     ]
 };
 
@@ -133,7 +133,7 @@ pub(super) fn random_case(
         let (kind, _, targets) = rng.pick(&FAULT_KINDS);
         let target = rng.pick(targets);
         // Pick this case rarely: scanning a file of the maximum segment size takes a second.
-        let is_rare = kind == HugeBehind && !rng.once_in(16);
+        let is_rare = kind == HugeFileAfterEnd && !rng.once_in(16);
         if (target == TargetFile::Engine) == targets_engine_files && !is_rare {
             let partition = rng.below(reference.partitions.len() as u64) as usize;
             let (segment, seed) = (rng.below(3) as usize, rng.next_u64());
@@ -177,7 +177,7 @@ impl FileFault {
         targets.contains(&target).then_some(FileFault { kind, target, partition, segment, seed })
     }
 
-    fn target_partition<'a>(&self, reference: &'a ReferenceDir) -> &'a Partition {
+    fn target_partition<'a>(&self, reference: &'a ReferenceDir) -> &'a ReferencePartition {
         &reference.partitions[self.partition]
     }
 
@@ -194,16 +194,16 @@ impl FileFault {
         all.into_iter().find(same).expect("the partition itself is one")
     }
 
-    fn segment(&self, partition: &Partition) -> u64 {
+    fn segment(&self, partition: &ReferencePartition) -> u64 {
         partition.logs[self.segment % partition.logs.len()].0
     }
 
-    fn next_segment(&self, partition: &Partition) -> u64 {
+    fn next_segment(&self, partition: &ReferencePartition) -> u64 {
         partition.logs[(self.segment + 1) % partition.logs.len()].0
     }
 
     /// Returns the path of the target file in partition `owner`, relative to the data directory.
-    fn path(&self, owner: &Partition) -> PathBuf {
+    fn path(&self, owner: &ReferencePartition) -> PathBuf {
         match self.target {
             TargetFile::Log => owner.log_path(self.segment(owner)),
             TargetFile::Index => owner.index_path(self.segment(owner)),
@@ -214,7 +214,7 @@ impl FileFault {
     }
 
     /// Returns an offset inside the segment that has batches on both sides.
-    fn offset_inside_segment(&self, owner: &Partition) -> u64 {
+    fn offset_inside_segment(&self, owner: &ReferencePartition) -> u64 {
         let segment = self.segment(owner);
         let batches: Vec<_> = owner.batches.iter().filter(|b| b.segment == segment).collect();
         let (first, last) = (batches[0].base_offset, batches[batches.len() - 1].base_offset);
@@ -256,7 +256,7 @@ impl FileFault {
                 };
                 swap(&path, &dir.join(next))
             }
-            SwappedAcross => swap(&path, &across),
+            SwappedAcrossPartitions => swap(&path, &across),
             Foreign if self.target == TargetFile::Partition => {
                 fs::remove_dir_all(&path)?;
                 fs::create_dir(&path)?;
@@ -269,38 +269,38 @@ impl FileFault {
             Foreign => fs::copy(across, path).map(drop),
             Stale if self.target == TargetFile::Log => truncate(&path, self.stale_end(owner)),
             Stale => roll_back_manifest(&path),
-            Cut => truncate(&path, self.seed % len()?.max(1)),
-            Zeros => truncate(&path, len()? + 1 + self.seed % 20_000),
-            Garbage => {
+            Truncated => truncate(&path, self.seed % len()?.max(1)),
+            ZerosAppended => truncate(&path, len()? + 1 + self.seed % 20_000),
+            GarbageAppended => {
                 let mut rng = Rng::new(self.seed);
                 let count = 1 + self.seed % 20_000;
                 let bytes: Vec<u8> = (0..count).map(|_| 1 | rng.next_u64() as u8).collect();
                 OpenOptions::new().append(true).open(path)?.write_all(&bytes)
             }
-            Directory => replace_file(&path, |path| fs::create_dir(path)),
-            Link => {
+            ReplacedByDirectory => replace_file(&path, |path| fs::create_dir(path)),
+            ReplacedBySymlink => {
                 let away = path.with_extension("elsewhere");
                 fs::rename(&path, &away)?;
                 symlink(away, path)
             }
-            Fifo => replace_file(&path, create_fifo),
-            CopyInside => {
+            ReplacedByFifo => replace_file(&path, create_fifo),
+            CopyInsideSegment => {
                 fs::copy(&path, dir.join(owner.log_path(self.offset_inside_segment(owner))))
                     .map(drop)
             }
-            CopyBehind => {
+            CopyAfterEnd => {
                 let after_end = owner.end_offset() + self.seed % 1_000;
                 fs::copy(&path, dir.join(owner.log_path(after_end))).map(drop)
             }
-            EmptyInside => {
+            EmptyFileInsideSegment => {
                 fs::write(dir.join(owner.log_path(self.offset_inside_segment(owner))), b"")
             }
-            HugeBehind => {
+            HugeFileAfterEnd => {
                 let after_end = dir.join(owner.log_path(owner.end_offset() + self.seed % 1_000));
                 fs::File::create(after_end)?.set_len(64 << 30)
             }
-            Clutter => create_stray_files(&path, owner),
-            OddInside => {
+            StrayFiles => create_stray_files(&path, owner),
+            SpecialFileInsideSegment => {
                 let odd = dir.join(owner.log_path(self.offset_inside_segment(owner)));
                 if self.seed.is_multiple_of(2) { create_fifo(&odd) } else { symlink(path, odd) }
             }
@@ -308,7 +308,7 @@ impl FileFault {
     }
 
     /// Returns the length of a stale copy of the segment, which ends at a batch boundary.
-    fn stale_end(&self, owner: &Partition) -> u64 {
+    fn stale_end(&self, owner: &ReferencePartition) -> u64 {
         let segment = self.segment(owner);
         let batches: Vec<_> = owner.batches.iter().filter(|b| b.segment == segment).collect();
         batches[self.seed as usize % batches.len()].position
@@ -325,7 +325,7 @@ impl FileFault {
         }
         let owner = self.target_partition(reference);
         let mut all = vec![(self.partition, self.expected_damage_in(owner))];
-        if self.kind == SwappedAcross {
+        if self.kind == SwappedAcrossPartitions {
             all.push((
                 self.sibling_index(reference),
                 self.expected_damage_in(&reference.partitions[self.sibling_index(reference)]),
@@ -334,7 +334,7 @@ impl FileFault {
         Some(all)
     }
 
-    fn expected_damage_in(&self, owner: &Partition) -> ExpectedDamage {
+    fn expected_damage_in(&self, owner: &ReferencePartition) -> ExpectedDamage {
         let mut expect = ExpectedDamage { may_report_errors: true, ..ExpectedDamage::default() };
         let segment = self.segment(owner);
         match (self.kind, self.target) {
@@ -342,16 +342,18 @@ impl FileFault {
                 expect.damaged_batches = (0..owner.batches.len()).collect();
                 expect.may_restart_empty = true;
             }
-            (SwappedAcross | Foreign, TargetFile::Manifest | TargetFile::Partition) => {
+            (SwappedAcrossPartitions | Foreign, TargetFile::Manifest | TargetFile::Partition) => {
                 expect.may_fail_to_open = true
             }
-            (Directory | Link | Fifo, TargetFile::Manifest) => expect.may_fail_to_open = true,
-            (Zeros | Garbage, _)
+            (ReplacedByDirectory | ReplacedBySymlink | ReplacedByFifo, TargetFile::Manifest) => {
+                expect.may_fail_to_open = true
+            }
+            (ZerosAppended | GarbageAppended, _)
                 if segment == owner.active_segment() && self.target == TargetFile::Log =>
             {
                 expect.may_truncate_from = Some(owner.batches.len());
             }
-            (Missing | Foreign | SwappedAcross, TargetFile::Log) => {
+            (Missing | Foreign | SwappedAcrossPartitions, TargetFile::Log) => {
                 expect.add_whole_segment(owner, segment)
             }
             (Swapped, TargetFile::Log) => {
@@ -361,33 +363,37 @@ impl FileFault {
             (Stale, TargetFile::Log) => {
                 expect.add_byte_range(owner, segment, self.stale_end(owner)..u64::MAX)
             }
-            (Cut, TargetFile::Log) => {
+            (Truncated, TargetFile::Log) => {
                 let len = owner.logs.iter().find(|(first, _)| *first == segment).map_or(1, |l| l.1);
                 expect.add_byte_range(owner, segment, self.seed % len.max(1)..u64::MAX);
             }
-            (Directory | Link | Fifo, TargetFile::Log) => {
+            (ReplacedByDirectory | ReplacedBySymlink | ReplacedByFifo, TargetFile::Log) => {
                 expect.add_whole_segment(owner, segment);
                 // The log cannot continue if the active segment's name is taken by something else.
                 expect.may_fail_to_open = segment == owner.active_segment();
             }
-            (CopyInside | EmptyInside | OddInside, _) => {
+            (CopyInsideSegment | EmptyFileInsideSegment | SpecialFileInsideSegment, _) => {
                 let from = self.offset_inside_segment(owner);
                 let hidden = owner.batches.iter().enumerate();
                 let hidden = hidden.filter(|(_, b)| b.segment == segment && b.end_offset > from);
                 expect.damaged_batches = hidden.map(|(number, _)| number).collect();
             }
             (Missing, TargetFile::Index | TargetFile::Manifest)
-            | (Swapped | SwappedAcross | Foreign, TargetFile::Index)
+            | (Swapped | SwappedAcrossPartitions | Foreign, TargetFile::Index)
             | (Stale, TargetFile::Manifest)
             | (
-                Cut | Zeros | Garbage | Directory | Link | Fifo | CopyBehind | HugeBehind | Clutter,
+                Truncated | ZerosAppended | GarbageAppended | ReplacedByDirectory
+                | ReplacedBySymlink | ReplacedByFifo | CopyAfterEnd | HugeFileAfterEnd | StrayFiles,
                 _,
             ) => {}
             (kind, target) => unreachable!("{kind:?} of {target:?} is not drawn"),
         }
         // Data above the durable mark that disappears without a trace looks as if it was never
         // written.
-        let is_gone = matches!(self.kind, Missing | Stale | Cut | Directory | Link | Fifo);
+        let is_gone = matches!(
+            self.kind,
+            Missing | Stale | Truncated | ReplacedByDirectory | ReplacedBySymlink | ReplacedByFifo
+        );
         expect.may_lose_silently = is_gone && self.target == TargetFile::Log;
         expect
     }
@@ -443,7 +449,7 @@ fn roll_back_manifest(path: &Path) -> io::Result<()> {
     OpenOptions::new().write(true).open(path)?.write_all_at(older, at)
 }
 
-fn create_stray_files(dir: &Path, owner: &Partition) -> io::Result<()> {
+fn create_stray_files(dir: &Path, owner: &ReferencePartition) -> io::Result<()> {
     let log = dir.join(segment_file_name(owner.active_segment()));
     for ending in ["log.bak", "log~", "log.tmp", "index.old", "LOG"] {
         fs::copy(&log, log.with_extension(ending))?;

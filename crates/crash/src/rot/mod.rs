@@ -31,6 +31,6 @@ mod misplaced;
 mod reference;
 mod working;
 
-pub use campaign::{Campaign, Failure, Summary};
+pub use campaign::{Campaign, CaseFailure, Summary};
 pub use case::Case;
 pub use reference::{Ending, ReferenceDir, write_and_wait};

@@ -16,11 +16,11 @@ use corelog_format::{
     SLOT_LEN, UnverifiedBatch, first_nonzero, parse_file_name,
 };
 
-use crate::content::{BatchKey, Content};
+use crate::content::{BatchGenerator, BatchKey};
 use crate::runtime;
 use crate::setup::{JournalStats, Setup};
 
-use super::journal::{Journal, is_head_up_to_date};
+use super::journal::{ReferenceJournal, is_head_up_to_date};
 
 /// Enough batches for two sealed segments of 1 MiB and a third of about 100 KiB.
 const BATCHES_PER_PARTITION: u64 = 500;
@@ -29,7 +29,7 @@ const BATCH_BYTES: usize = 12 << 10;
 /// The number of final batches that are appended after the durable marks have had time to advance.
 const LATE_BATCHES: u64 = 6;
 /// A wait that lets the durable mark catch up. It lags by at most a second.
-const MARK_LAG: Duration = Duration::from_millis(1_200);
+const DURABLE_MARK_LAG: Duration = Duration::from_millis(1_200);
 const MAX_IN_FLIGHT: usize = 32;
 /// The batches' timestamps are this far ahead of the system clock, so the next run depends on the
 /// clock record to keep timestamps increasing.
@@ -56,16 +56,16 @@ pub enum Ending {
 #[derive(Debug)]
 pub struct ReferenceDir {
     pub(super) dir: PathBuf,
-    pub(super) partitions: Vec<Partition>,
+    pub(super) partitions: Vec<ReferencePartition>,
     /// The journals, indexed by shard. Empty if the directory was written without journals.
-    pub(super) journals: Vec<Journal>,
+    pub(super) journals: Vec<ReferenceJournal>,
     /// How much the writer used the journals.
     pub(super) journal_stats: JournalStats,
 }
 
 /// One partition of the reference directory.
 #[derive(Debug)]
-pub(super) struct Partition {
+pub(super) struct ReferencePartition {
     pub(super) id: PartitionId,
     pub(super) incarnation: u64,
     has_journal: bool,
@@ -75,7 +75,7 @@ pub(super) struct Partition {
     pub(super) batches: Vec<StoredBatch>,
     /// The first offset and byte length of each segment's log file, in ascending order.
     pub(super) logs: Vec<(u64, u64)>,
-    pub(super) mark: Mark,
+    pub(super) durable_mark: Mark,
 }
 
 /// A batch and its location in the reference directory.
@@ -131,7 +131,9 @@ fn partition_ids() -> Vec<PartitionId> {
 
 /// Generates batch `number` of a partition, as its producer sends it.
 pub(super) fn generate_batch(id: PartitionId, number: u64) -> Bytes {
-    Content::new(SEED).bytes_max(BATCH_BYTES).batch(id, BatchKey::new(0, 0, number as u32))
+    BatchGenerator::new(SEED)
+        .max_batch_bytes(BATCH_BYTES)
+        .batch(id, BatchKey::new(0, 0, number as u32))
 }
 
 /// Returns batch `number` of a partition in the reference directory. With journals, some batches
@@ -144,8 +146,8 @@ fn reference_batch(id: PartitionId, number: u64, journal: bool) -> Bytes {
     if !(journal && is_large) {
         return generate_batch(id, number);
     }
-    let content = Content::new(SEED).bytes_max(100 << 10);
-    let mut batches = (0..).map(|nth| content.batch(id, BatchKey::new(1, number as u32, nth)));
+    let generator = BatchGenerator::new(SEED).max_batch_bytes(100 << 10);
+    let mut batches = (0..).map(|nth| generator.batch(id, BatchKey::new(1, number as u32, nth)));
     batches.find(|batch| batch.len() >= JOURNAL_BATCH_BYTES).expect("some are that large")
 }
 
@@ -176,7 +178,7 @@ pub fn write_and_wait(
     }
     let append = if journal { append_round_robin } else { append_partition_by_partition };
     append(&client, 0..BATCHES_PER_PARTITION - LATE_BATCHES)?;
-    std::thread::sleep(MARK_LAG);
+    std::thread::sleep(DURABLE_MARK_LAG);
     append(&client, BATCHES_PER_PARTITION - LATE_BATCHES..BATCHES_PER_PARTITION)?;
     let JournalStats { batches, laps, .. } = JournalStats::current(&client).unwrap_or_default();
     if ending == Ending::Clean {
@@ -274,12 +276,13 @@ impl ReferenceDir {
     }
 
     fn read(dir: PathBuf, journal: bool, journal_stats: JournalStats) -> io::Result<ReferenceDir> {
-        let partitions = partition_ids().into_iter().map(|id| Partition::read(&dir, id, journal));
+        let partitions =
+            partition_ids().into_iter().map(|id| ReferencePartition::read(&dir, id, journal));
         let mut partitions = partitions.collect::<io::Result<Vec<_>>>()?;
         let shards = if journal { JOURNAL_SETUP.shards } else { 0 };
-        let read = |shard| Journal::read(&dir, (shard, shards), &mut partitions);
+        let read = |shard| ReferenceJournal::read(&dir, (shard, shards), &mut partitions);
         let journals = (0..shards).map(read).collect::<io::Result<_>>()?;
-        for Partition { id, batches, logs, .. } in &partitions {
+        for ReferencePartition { id, batches, logs, .. } in &partitions {
             let (batches, logs) = (batches.len(), logs.len());
             if batches as u64 != BATCHES_PER_PARTITION || logs < 3 {
                 return Err(io::Error::other(format!("{id}: {batches} batches in {logs} logs")));
@@ -289,8 +292,8 @@ impl ReferenceDir {
     }
 }
 
-impl Partition {
-    fn read(root: &Path, id: PartitionId, has_journal: bool) -> io::Result<Partition> {
+impl ReferencePartition {
+    fn read(root: &Path, id: PartitionId, has_journal: bool) -> io::Result<ReferencePartition> {
         let PartitionId { stream, topic, partition } = id;
         let dir = PathBuf::from(format!("streams/{stream}/topics/{topic}/partitions/{partition}"));
         let manifest = fs::read(root.join(&dir).join("manifest"))?;
@@ -306,9 +309,16 @@ impl Partition {
             }
         }
         logs.sort_unstable();
-        let Manifest { incarnation, mark, .. } = manifest;
-        let mut read =
-            Partition { id, incarnation, has_journal, dir, batches: Vec::new(), logs, mark };
+        let Manifest { incarnation, mark: durable_mark, .. } = manifest;
+        let mut read = ReferencePartition {
+            id,
+            incarnation,
+            has_journal,
+            dir,
+            batches: Vec::new(),
+            logs,
+            durable_mark,
+        };
         for (first, _) in read.logs.clone() {
             let bytes = fs::read(root.join(read.log_path(first)))?;
             read.scan_batches(first, &bytes)?;

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use corelog::{Ack, PartitionId, TopicConfig};
 use corelog_crash::checker::{CheckOptions, CheckStats, check_directory, small_engine};
-use corelog_crash::content::{BatchKey, Content};
+use corelog_crash::content::{BatchGenerator, BatchKey};
 use corelog_crash::history::{Crash, History};
 use corelog_crash::ledger::Event;
 use corelog_crash::setup::Setup;
@@ -27,8 +27,8 @@ fn write_data_dir(name: &str) -> (PathBuf, History) {
         std::fs::remove_dir_all(&dir).expect("an earlier run's directory can go");
     }
     std::fs::create_dir_all(&dir).expect("the target is writable");
-    let content = Content::new(1);
-    let mut history = History::new(content, "this test");
+    let generator = BatchGenerator::new(1);
+    let mut history = History::new(generator, "this test");
     history.add_partition(P, false);
     let engine = small_engine(&dir, 1).open().expect("a fresh directory opens");
     let client = engine.client();
@@ -36,8 +36,8 @@ fn write_data_dir(name: &str) -> (PathBuf, History) {
     corelog_crash::topics::create_topic(&client, 0, 0, config).expect("the topic is new");
     for nth in 0..BATCHES {
         let (key, level) = (key(nth), Ack::Appended);
-        history.record_event(&Event::Offered { partition: P, key, level }).expect("it is new");
-        let appended = client.append_blocking(P, content.batch(P, key), level).expect("it fits");
+        history.record_event(&Event::Submitted { partition: P, key, level }).expect("it is new");
+        let appended = client.append_blocking(P, generator.batch(P, key), level).expect("it fits");
         history
             .record_event(&Event::Acked { partition: P, key, level, appended })
             .expect("it is true");
@@ -64,7 +64,7 @@ fn the_checker_detects_an_acknowledged_batch_that_was_never_stored() {
     let (dir, mut history) = write_data_dir("missed");
     let end = history.known_end(P);
     let (key, level) = (key(BATCHES), Ack::Written);
-    history.record_event(&Event::Offered { partition: P, key, level }).expect("it is new");
+    history.record_event(&Event::Submitted { partition: P, key, level }).expect("it is new");
     let appended =
         corelog::Appended { base_offset: end, base_timestamp: u64::MAX, message_count: 1 };
     history.record_event(&Event::Acked { partition: P, key, level, appended }).expect("who knows");

@@ -7,7 +7,7 @@ use std::process::{Command, Output};
 use crate::summary_count;
 
 /// Returns a fresh path for the test's temporary files. The devices themselves are in memory.
-fn work(name: &str) -> PathBuf {
+fn fresh_work_dir(name: &str) -> PathBuf {
     let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join("powercut").join(name);
     if dir.exists() {
         std::fs::remove_dir_all(&dir).expect("an earlier run's directory can go");
@@ -31,7 +31,7 @@ fn format_output(output: &Output) -> String {
 fn run_until_covered(name: &str, args: &[&str], cases: &[&str]) {
     let mut missing = cases.to_vec();
     for _ in 0..6 {
-        let done = powercut(args, &work(name));
+        let done = powercut(args, &fresh_work_dir(name));
         let text = format_output(&done);
         assert!(done.status.success(), "{text}");
         println!("{text}");
@@ -105,7 +105,7 @@ fn ignored_flushes_are_detected_with_journals_too() {
 }
 
 fn check_lost_flushes_are_detected(name: &str, options: &[&str]) {
-    let work = work(name);
+    let work = fresh_work_dir(name);
     let done = powercut(&[&["run", "--fs", "ext4", "--cuts", "40"], options].concat(), &work);
     let report = format_output(&done);
     assert_eq!(done.status.code(), Some(1), "{report}");
@@ -136,7 +136,7 @@ fn a_replica_and_its_backup_survive_power_cuts_on_xfs() {
 
 #[test]
 fn the_replica_checker_detects_ignored_flushes_also_in_a_replay() {
-    let work = work("replica-lies");
+    let work = fresh_work_dir("replica-lies");
     let done = powercut(&["run", "--replica", "--fs", "ext4", "--lies", "3"], &work);
     let report = format_output(&done);
     let kept = report.split("corelog-powercut replay ").nth(1).and_then(|rest| rest.lines().next());

@@ -16,7 +16,7 @@ use crate::commands::repair::args::{IndexArgs, RepairArgs};
 use crate::commands::show::args::ShowArgs;
 use crate::commands::stats::args::StatsArgs;
 use crate::commands::verify::args::VerifyArgs;
-use crate::output::style::When;
+use crate::output::style::ColourChoice;
 
 /// Inspect and repair Corelog and Iggy segment files. Nothing is modified without --apply.
 #[derive(Debug, Parser)]
@@ -43,7 +43,7 @@ pub(crate) struct Args {
         default_value = "auto",
         hide_possible_values = true
     )]
-    pub(crate) color: When,
+    pub(crate) color: ColourChoice,
 }
 
 const EXIT_CODES: &str = "Exit codes: 0 clean, 1 damage, 2 usage or I/O error, 3 repair \

@@ -57,7 +57,7 @@ enum Task {
     Show { found: Discovery, rows: RowPrinter },
     Hex { found: Discovery, target: Target, options: HexOptions },
     Follow { path: PathBuf, topics: TopicArgs, from: StartFrom, rows: RowPrinter },
-    Stats { found: Discovery, selection: Selection, output: stats::Output },
+    Stats { found: Discovery, selection: Selection, output: stats::StatsOutput },
     Diff(DiffArgs),
     Offsets(OffsetsArgs),
     Extract { found: Discovery, selection: Selection, target: extract::Target },
@@ -71,7 +71,7 @@ enum Task {
 
 impl Task {
     /// Whether the exit code is a verdict on the whole input, so that the task must not end early.
-    fn is_check(&self) -> bool {
+    fn needs_whole_input(&self) -> bool {
         match self {
             Task::Diff(_) | Task::Bucket(_) | Task::DecodeOne { .. } => true,
             Task::Journal(args) => !args.prints_messages(),
@@ -100,14 +100,14 @@ impl Job {
         let task = match args.command {
             Command::Ls(ls) => Task::Ls { args: ls, wide: args.wide },
             Command::Show(show) => Task::Show {
-                found: show.topics.discover(&show.paths, AcceptedInputs::Streams),
+                found: show.topics.discover(&show.paths, AcceptedInputs::AnySegments),
                 rows: RowPrinter {
                     format: RowFormat {
                         ndjson: show.json || show.rows.ndjson,
                         in_list: show.json,
                         ..show.rows.row_format()
                     },
-                    selection: Selection { last: show.tail, ..show.select.resolve(now_us()) },
+                    selection: Selection { tail_count: show.tail, ..show.select.resolve(now_us()) },
                     order: if show.reverse { Order::Backwards } else { Order::Forwards },
                     skip: show.skip,
                     limit: show.limit.unwrap_or(u64::MAX),
@@ -117,9 +117,9 @@ impl Job {
             Command::Hex(hex) => hex_task(hex),
             Command::Follow(follow) => follow_task(follow),
             Command::Stats(StatsArgs { paths, topics, select, svg, json }) => Task::Stats {
-                found: topics.discover(&paths, AcceptedInputs::Streams),
+                found: topics.discover(&paths, AcceptedInputs::AnySegments),
                 selection: select.resolve(now_us()),
-                output: stats::Output { json, svg },
+                output: stats::StatsOutput { json, svg },
             },
             Command::Diff(args) => Task::Diff(args),
             Command::Offsets(args) => Task::Offsets(args),
@@ -152,7 +152,7 @@ impl Job {
     }
 
     pub(crate) fn run(self, session: &mut Session) -> Result<(), Failure> {
-        if self.task.is_check() {
+        if self.task.needs_whole_input() {
             session.ignore_closed_pipe();
         }
         for warning in self.warnings {
@@ -200,10 +200,10 @@ impl Job {
 fn hex_task(hex: HexArgs) -> Task {
     let HexArgs { path, offset, at, all, json } = hex;
     let options = HexOptions { all, json };
-    let is_records =
+    let has_fixed_size_records =
         kind::has_index_name(&path) || path.file_name().is_some_and(|name| name == "manifest");
     match (at, offset) {
-        (Some(at), _) if is_records => Task::HexRecord { path, at, options },
+        (Some(at), _) if has_fixed_size_records => Task::HexRecord { path, at, options },
         (at, offset) => {
             let target = at.map(Target::Position).or(offset.map(Target::Offset));
             let target = target.unwrap_or(Target::Position(0));
@@ -215,7 +215,7 @@ fn hex_task(hex: HexArgs) -> Task {
 fn follow_task(follow: FollowArgs) -> Task {
     let rows = RowPrinter {
         format: RowFormat { ndjson: follow.json || follow.rows.ndjson, ..follow.rows.row_format() },
-        selection: Selection { last: follow.tail, ..follow.select.resolve(now_us()) },
+        selection: Selection { tail_count: follow.tail, ..follow.select.resolve(now_us()) },
         order: Order::Forwards,
         skip: 0,
         limit: follow.limit.unwrap_or(u64::MAX),
@@ -232,8 +232,8 @@ fn extract_task(extract: ExtractArgs) -> Task {
         Some(command) => extract::Target::Pipe { command, framing },
         None => extract::Target::Copy { format, payload, output },
     };
-    let selection = Selection { last: tail, ..select.resolve(now_us()) };
-    Task::Extract { found: topics.discover(&paths, AcceptedInputs::Streams), selection, target }
+    let selection = Selection { tail_count: tail, ..select.resolve(now_us()) };
+    Task::Extract { found: topics.discover(&paths, AcceptedInputs::AnySegments), selection, target }
 }
 
 /// Returns the current time in microseconds, which is the reference for relative times.

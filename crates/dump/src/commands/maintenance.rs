@@ -39,12 +39,12 @@ impl MaintenanceTask {
         if topics.selects_all() {
             // The report on a data directory already lists its missing files.
             let found = match paths.iter().any(|it| it.is_dir() && !discover::is_data_dir(it)) {
-                true => topics.discover(&paths, AcceptedInputs::Streams),
+                true => topics.discover(&paths, AcceptedInputs::AnySegments),
                 false => discover::discover(&paths),
             };
             return MaintenanceTask::Verify { found, options };
         }
-        let mut found = topics.discover(&paths, AcceptedInputs::Streams);
+        let mut found = topics.discover(&paths, AcceptedInputs::AnySegments);
         // Behave as if the user had named the selected partition directories.
         found.data_dirs.clear();
         if found.partitions.is_empty() && found.failures.is_empty() && found.missing.is_empty() {
@@ -60,13 +60,15 @@ impl MaintenanceTask {
             IndexCommand::Check(args) => (args.paths, false, args.json, false),
             IndexCommand::Rebuild(args) => (args.paths, args.apply, args.json, true),
             IndexCommand::Show(args) => {
-                let found = discover::discover_accepting(&args.paths, AcceptedInputs::Indexes);
+                let found =
+                    discover::discover_accepting(&args.paths, AcceptedInputs::SegmentsAndIndexes);
                 return MaintenanceTask::IndexShow { found, ndjson: args.ndjson, json: args.json };
             }
         };
         let options = repair::RepairOptions { apply, json, ..repair::RepairOptions::default() };
         let paths: Vec<PathBuf> = paths.into_iter().map(log_of_index).collect();
-        let accept = if rebuild { AcceptedInputs::InPlace } else { AcceptedInputs::Streams };
+        let accept =
+            if rebuild { AcceptedInputs::PlainSegments } else { AcceptedInputs::AnySegments };
         MaintenanceTask::Index {
             found: discover::discover_accepting(&paths, accept),
             options,
@@ -82,7 +84,7 @@ impl MaintenanceTask {
             ignore_bucket: args.ignore_bucket,
         };
         MaintenanceTask::Repair {
-            found: discover::discover_accepting(&args.paths, AcceptedInputs::InPlace),
+            found: discover::discover_accepting(&args.paths, AcceptedInputs::PlainSegments),
             options,
         }
     }

@@ -193,7 +193,7 @@ fn is_output(effect: &Effect) -> bool {
 }
 
 /// The argument ids of `command` with their effects.
-fn effects(command: &str) -> impl Iterator<Item = (&'static str, &'static Effect)> {
+fn effects_of_command(command: &str) -> impl Iterator<Item = (&'static str, &'static Effect)> {
     let rows =
         TABLE.iter().filter(move |(commands, ..)| commands.split(',').any(|it| it == command));
     rows.flat_map(|(_, ids, effect)| ids.split(',').map(move |id| (id, effect)))
@@ -222,7 +222,7 @@ impl<'a> Invocation<'a> {
         for output in self.paths(is_output) {
             misplaced.extend(guard::check_output(&output, &inputs)?);
         }
-        let ignored = effects(&self.command).filter_map(|(id, effect)| match effect {
+        let ignored = effects_of_command(&self.command).filter_map(|(id, effect)| match effect {
             IgnoredIf(is_ignored, why) if self.is_requested(id) && is_ignored(self) => {
                 Some(format!("warning: --{} {why}", id.replace('_', "-")))
             }
@@ -249,7 +249,7 @@ impl<'a> Invocation<'a> {
     }
 
     fn paths(&self, is_wanted: fn(&Effect) -> bool) -> Vec<PathBuf> {
-        let ids = effects(&self.command).filter(|(_, effect)| is_wanted(effect));
+        let ids = effects_of_command(&self.command).filter(|(_, effect)| is_wanted(effect));
         ids.filter_map(|(id, _)| self.matches.get_raw(id)).flatten().map(PathBuf::from).collect()
     }
 }
@@ -283,7 +283,9 @@ mod tests {
         collect_arguments(&program, "", &mut defined);
         let commands = TABLE.iter().flat_map(|(commands, ..)| commands.split(','));
         let listed: BTreeSet<String> = commands
-            .flat_map(|command| effects(command).map(move |(id, _)| format!("{command}: {id}")))
+            .flat_map(|command| {
+                effects_of_command(command).map(move |(id, _)| format!("{command}: {id}"))
+            })
             .collect();
         let differences: Vec<_> = defined.symmetric_difference(&listed).collect();
         assert!(differences.is_empty(), "add to TABLE, or remove from it: {differences:?}");

@@ -7,7 +7,7 @@ use clap::error::ErrorKind;
 use regex::bytes::{Regex, RegexBuilder};
 
 use crate::scan::ranges;
-use crate::scan::select::{KeyMatch, Selection};
+use crate::scan::select::{Selection, UserHeaderFilter};
 use crate::scan::time_range::{self, TimeRange};
 
 /// Flags that select.
@@ -22,11 +22,11 @@ pub(crate) struct SelectArgs {
     #[arg(long, value_name = "A..B", value_parser = time_range::parse, allow_hyphen_values = true)]
     time: Option<TimeRange>,
     /// Select messages with this id: a number or a UUID. Repeat to match any of several.
-    #[arg(long, value_name = "ID", value_parser = id)]
+    #[arg(long, value_name = "ID", value_parser = parse_message_id)]
     id: Vec<[u128; 2]>,
     /// Select messages with this user header key, or key and value. Repeat to require several.
-    #[arg(long, value_name = "K[=V]", value_parser = KeyMatch::parse)]
-    key: Vec<KeyMatch>,
+    #[arg(long, value_name = "K[=V]", value_parser = UserHeaderFilter::parse)]
+    key: Vec<UserHeaderFilter>,
     /// Select messages whose payload matches this regular expression.
     #[arg(long, value_name = "REGEX")]
     grep: Option<Regex>,
@@ -40,7 +40,7 @@ pub(crate) struct SelectArgs {
 
 /// Parses a message id into the two values that it may denote. Clients store a UUID either as a
 /// little-endian number or byte for byte, so both byte orders must match.
-fn id(text: &str) -> Result<[u128; 2], String> {
+fn parse_message_id(text: &str) -> Result<[u128; 2], String> {
     if let Some(id) = ranges::parse_number(text) {
         return Ok([id, id]);
     }
@@ -85,8 +85,8 @@ impl SelectArgs {
             keys: self.key,
             grep: self.grep.map(with_case),
             not_grep: self.not_grep.map(with_case),
-            last: None,
-            ends: Default::default(),
+            tail_count: None,
+            partition_end_offsets: Default::default(),
         }
     }
 }

@@ -7,7 +7,7 @@ use clap::Args;
 use corelog_format::{ACCEPT_LOSS, JOURNAL_DIR, journal_file_name};
 
 use crate::failure::{EscapedPath, Failure};
-use crate::output::names::Names;
+use crate::output::names::TopicNames;
 use crate::scan::catalog::partition_directory;
 use crate::scan::records::{self, IncompleteBackup};
 use crate::scan::topics::{Topics, partition_key};
@@ -55,8 +55,9 @@ impl TopicArgs {
         }
         let roots: Vec<PathBuf> = paths.iter().flat_map(|path| path.canonicalize()).collect();
         // A stream or topic may have lost all of its partitions.
-        let above: Vec<&Path> = roots.iter().filter_map(|root| enclosing_data_dir(root)).collect();
-        for data_dir in &above {
+        let enclosing_data_dirs: Vec<&Path> =
+            roots.iter().filter_map(|root| enclosing_data_dir(root)).collect();
+        for data_dir in &enclosing_data_dirs {
             catalogs
                 .entry(data_dir.into())
                 .or_insert_with(|| Topics::read(&data_dir.join(CATALOG_FILE)));
@@ -64,7 +65,7 @@ impl TopicArgs {
         for (data_dir, topics) in &catalogs {
             // Skip the checks for missing files if the user named only individual files.
             if !found.data_dirs.contains(data_dir)
-                && !above.contains(&data_dir.as_path())
+                && !enclosing_data_dirs.contains(&data_dir.as_path())
                 && !found.partitions.iter().any(|it| it.is_whole_dir)
             {
                 continue;
@@ -102,10 +103,10 @@ impl TopicArgs {
     fn selected_topics(&self, topics: &Topics) -> BTreeSet<u32> {
         let mut all: Vec<_> = topics.all().collect();
         if let Some(stream) = &self.stream {
-            all = matching_topics(&all, Level::Stream, stream);
+            all = matching_topics(&all, NameLevel::Stream, stream);
         }
         if let Some(topic) = &self.topic {
-            let plain = matching_topics(&all, Level::Topic, topic);
+            let plain = matching_topics(&all, NameLevel::Topic, topic);
             all = if plain.is_empty() { topics_by_qualified_name(&all, topic) } else { plain };
         }
         all.into_iter().map(|(key, _)| key).collect()
@@ -134,7 +135,7 @@ impl TopicArgs {
             let data_dir = enclosing_data_dir(&root).unwrap_or(&root);
             let Ok(topics) = Topics::read(&data_dir.join(CATALOG_FILE)) else { continue };
             let is_selected = self.partition_filter(&topics);
-            let selected = topics.uncreated().filter(|(key, _)| is_selected(*key));
+            let selected = topics.lazily_created_partitions().filter(|(key, _)| is_selected(*key));
             unused.extend(selected.filter_map(|(key, names)| {
                 let dir =
                     path.join(data_dir.join(partition_directory(key)).strip_prefix(&root).ok()?);
@@ -216,19 +217,19 @@ impl TopicArgs {
 }
 
 /// A topic's key in the catalog, and its names.
-type Topic<'a> = (u32, &'a Names);
+type Topic<'a> = (u32, &'a TopicNames);
 
 #[derive(Clone, Copy)]
-enum Level {
+enum NameLevel {
     Stream,
     Topic,
 }
 
 /// The topics whose name at `level` is `wanted` or, if there are none, whose id is.
-fn matching_topics<'a>(all: &[Topic<'a>], level: Level, wanted: &str) -> Vec<Topic<'a>> {
+fn matching_topics<'a>(all: &[Topic<'a>], level: NameLevel, wanted: &str) -> Vec<Topic<'a>> {
     let name_and_id = |&(key, names): &Topic<'a>| match level {
-        Level::Stream => (&names.stream_name, key >> 12),
-        Level::Topic => (&names.topic_name, key & 0xfff),
+        NameLevel::Stream => (&names.stream_name, key >> 12),
+        NameLevel::Topic => (&names.topic_name, key & 0xfff),
     };
     let is_name = all.iter().any(|it| name_and_id(it).0 == wanted);
     let is_wanted = |topic: &Topic<'a>| {
@@ -246,8 +247,8 @@ fn topics_by_qualified_name<'a>(all: &[Topic<'a>], wanted: &str) -> Vec<Topic<'a
     }
     let split_at = |(at, _): (usize, &str)| {
         matching_topics(
-            &matching_topics(all, Level::Stream, &wanted[..at]),
-            Level::Topic,
+            &matching_topics(all, NameLevel::Stream, &wanted[..at]),
+            NameLevel::Topic,
             &wanted[at + 1..],
         )
     };

@@ -51,12 +51,12 @@ pub(crate) type OnPiece<'f> = dyn FnMut(Piece) + 'f;
 
 /// Annotates the batch at the start of `bytes`. All of `bytes` is covered, regardless of the length
 /// in the header. Takes linear time, and a few bytes of memory per frame.
-pub(crate) fn batch(bytes: &[u8], on: &mut OnPiece<'_>) {
+pub(crate) fn annotate_batch(bytes: &[u8], on: &mut OnPiece<'_>) {
     let Some((header, body)) = bytes.split_at_checked(batch_header::LEN) else {
         on(unparsed_piece(0, bytes.len(), "batch_header", "truncated header"));
         return;
     };
-    let frames = Frames::walk(header, body);
+    let frames = FrameRanges::walk(header, body);
     for field in batch_header::FIELDS {
         let error = frames.header_field_error(header, body, &field);
         match error {
@@ -77,17 +77,17 @@ pub(crate) fn batch(bytes: &[u8], on: &mut OnPiece<'_>) {
 }
 
 /// The byte ranges of the complete frames in a batch, relative to the end of its header.
-struct Frames {
+struct FrameRanges {
     ranges: Vec<Range<usize>>,
     end: usize,
-    count: u64,
+    declared_count: u64,
 }
 
-impl Frames {
-    fn walk(header: &[u8], body: &[u8]) -> Frames {
-        let count = read_number(header, &batch_header::MESSAGE_COUNT) as u64;
-        let mut frames = Frames { ranges: Vec::new(), end: 0, count };
-        while (frames.ranges.len() as u64) < count {
+impl FrameRanges {
+    fn walk(header: &[u8], body: &[u8]) -> FrameRanges {
+        let declared_count = read_number(header, &batch_header::MESSAGE_COUNT) as u64;
+        let mut frames = FrameRanges { ranges: Vec::new(), end: 0, declared_count };
+        while (frames.ranges.len() as u64) < declared_count {
             let left = &body[frames.end..];
             let Some(len) = frame_len(left).filter(|len| *len <= left.len()) else { break };
             frames.ranges.push(frames.end..frames.end + len);
@@ -97,7 +97,7 @@ impl Frames {
     }
 
     fn is_complete(&self) -> bool {
-        self.ranges.len() as u64 == self.count
+        self.ranges.len() as u64 == self.declared_count
     }
 
     /// Returns the rule that a header field violates, if any.
@@ -105,22 +105,24 @@ impl Frames {
         let value = || read_number(header, field);
         match *field {
             batch_header::BATCH_LENGTH => {
-                let (least, have) =
+                let (minimum, available) =
                     (BATCH_BYTES_MIN as u128, (batch_header::LEN + body.len()) as u128);
                 match value() {
-                    v if v < least || v > u128::from(BATCH_BYTES_MAX) => {
-                        Some(format!("outside the range {least}..={BATCH_BYTES_MAX}"))
+                    v if v < minimum || v > u128::from(BATCH_BYTES_MAX) => {
+                        Some(format!("outside the range {minimum}..={BATCH_BYTES_MAX}"))
                     }
-                    v if v > have => Some(format!("only {have} bytes available")),
+                    v if v > available => Some(format!("only {available} bytes available")),
                     _ => None,
                 }
             }
             batch_header::MESSAGE_COUNT => match self.ranges.len() {
-                _ if self.count == 0 => Some("a batch needs at least one message".to_string()),
+                _ if self.declared_count == 0 => {
+                    Some("a batch needs at least one message".to_string())
+                }
                 fit if !self.is_complete() => Some(format!("found {fit} frames")),
                 _ => None,
             },
-            batch_header::BATCH_CHECKSUM if self.count > 0 && self.is_complete() => {
+            batch_header::BATCH_CHECKSUM if self.declared_count > 0 && self.is_complete() => {
                 let computed = u128::from(self.checksum(header, body));
                 (computed != value()).then(|| checksum_error(computed))
             }
@@ -151,14 +153,14 @@ impl Frames {
 /// set, its fields are named. The bytes between them become pieces of their own.
 fn annotate_reserved(header: &[u8], on: &mut OnPiece<'_>) {
     let field = batch_header::RESERVED;
-    let announced = read_number(header, &producer_section::FLAG) != 0;
-    let named: &[Field] = if announced { &producer_section::FIELDS } else { &[] };
+    let has_producer_section = read_number(header, &producer_section::FLAG) != 0;
+    let named: &[Field] = if has_producer_section { &producer_section::FIELDS } else { &[] };
     let mut at = field.at;
     let gap = |from: usize, to: usize, on: &mut OnPiece<'_>| {
         if from < to {
             let part = Field { at: from, size: to - from, ..field };
-            let odd = header[from..to].iter().any(|byte| *byte != 0);
-            let error = odd.then(|| "reserved bytes must be zero".to_string());
+            let is_nonzero = header[from..to].iter().any(|byte| *byte != 0);
+            let error = is_nonzero.then(|| "reserved bytes must be zero".to_string());
             on(field_piece(header, 0, &part, Part::Batch, error));
         }
     };
@@ -250,15 +252,15 @@ fn annotate_user_headers(block: &[u8], at: usize, part: Part, on: &mut OnPiece<'
 }
 
 /// Annotates consecutive records of `len` bytes each.
-pub(crate) fn records(bytes: &[u8], fields: &[Field], len: usize, on: &mut OnPiece<'_>) {
-    for (record, which) in bytes.chunks(len).zip(0..) {
-        let at = which as usize * len;
+pub(crate) fn annotate_records(bytes: &[u8], fields: &[Field], len: usize, on: &mut OnPiece<'_>) {
+    for (record, index) in bytes.chunks(len).zip(0..) {
+        let at = index as usize * len;
         if record.len() < len {
             on(unparsed_piece(at, record.len(), "rest", "truncated record"));
             return;
         }
         for field in fields {
-            on(field_piece(record, at, field, Part::Record(which), None));
+            on(field_piece(record, at, field, Part::Record(index), None));
         }
     }
 }
@@ -327,7 +329,7 @@ mod tests {
 
     fn pieces(bytes: &[u8]) -> Vec<Piece> {
         let mut pieces = Vec::new();
-        batch(bytes, &mut |piece| pieces.push(piece));
+        annotate_batch(bytes, &mut |piece| pieces.push(piece));
         pieces
     }
 
@@ -357,7 +359,7 @@ mod tests {
 
     /// Flipping any bit of a batch, or truncating it, must mark at least one piece as invalid.
     #[test]
-    fn every_flipped_bit_is_marked_as_invalid() {
+    fn every_flipped_bit_and_every_truncation_is_marked_as_invalid() {
         let good = example_batch();
         for at in 0..good.len() {
             for bit in 0..8 {

@@ -20,12 +20,13 @@ impl Display for WrappedLine {
             return f.write_str(&line);
         }
         write!(f, "{subject}:")?;
-        lines(details, COLUMNS - INDENT).try_for_each(|line| write!(f, "\n{:INDENT$}{line}", ""))
+        wrap_lines(details, COLUMNS - INDENT)
+            .try_for_each(|line| write!(f, "\n{:INDENT$}{line}", ""))
     }
 }
 
 /// Splits `text` into lines of at most `width` characters, if possible after a clause or a word.
-pub(crate) fn lines(text: &str, width: usize) -> impl Iterator<Item = &str> {
+pub(crate) fn wrap_lines(text: &str, width: usize) -> impl Iterator<Item = &str> {
     let mut rest = Some(text);
     std::iter::from_fn(move || {
         let text = rest.take()?;

@@ -22,14 +22,14 @@ const DATA_DIR_FILES: [&str; 4] =
 /// gets a warning. If `output` is itself a directory, the new file has a segment's name.
 /// [`super::target::create`] protects the files that exist.
 pub(crate) fn check_output(output: &Path, inputs: &[PathBuf]) -> Result<Option<String>, Failure> {
-    let (dir, is_stored_name) = match fs::metadata(output) {
+    let (dir, is_reserved_name) = match fs::metadata(output) {
         _ if is_stdout(output) => return Ok(None),
         Ok(metadata) if metadata.is_dir() => (output, true),
         Ok(_) => return Ok(None),
         Err(_) => (parent(output), discover::has_reserved_name(output)),
     };
-    match protected_location(dir, is_stored_name, inputs) {
-        Some(location) if is_stored_name => Err(refusal(output, &format!("into {location}"))),
+    match protected_location(dir, is_reserved_name, inputs) {
+        Some(location) if is_reserved_name => Err(refusal(output, &format!("into {location}"))),
         location => Ok(location.map(|location| {
             format!(
                 "warning: {} is in {location}; write it to another directory",
@@ -49,9 +49,9 @@ pub(crate) fn check_stdout(inputs: &[PathBuf]) -> Result<Option<String>, Failure
         return Err(refusal(name, &format!("to the input {}", EscapedPath(&input))));
     }
     let Ok(path) = link.canonicalize() else { return Ok(None) };
-    let is_stored_name = discover::has_reserved_name(&path);
-    match protected_location(parent(&path), is_stored_name, inputs) {
-        Some(location) if is_stored_name => {
+    let is_reserved_name = discover::has_reserved_name(&path);
+    match protected_location(parent(&path), is_reserved_name, inputs) {
+        Some(location) if is_reserved_name => {
             let note = match file.len() {
                 0 => " (the shell has created or emptied that file; if it is new, delete it)",
                 _ => "",
@@ -73,7 +73,7 @@ fn refusal(output: &Path, location: &str) -> Failure {
 }
 
 /// Describes the protected directory that a new file in `dir` would be in, if there is one.
-fn protected_location(dir: &Path, is_stored_name: bool, inputs: &[PathBuf]) -> Option<String> {
+fn protected_location(dir: &Path, is_reserved_name: bool, inputs: &[PathBuf]) -> Option<String> {
     let real = dir.canonicalize().ok()?;
     let enclosing = enclosing_dirs(dir);
     let described = |what: &str, dir: &Path| Some(format!("the {what} {}", EscapedPath(dir)));
@@ -103,7 +103,7 @@ fn protected_location(dir: &Path, is_stored_name: bool, inputs: &[PathBuf]) -> O
         input.canonicalize().is_ok_and(is_here)
     };
     let is_index = |path: &Path| has_log_name(path) && path.extension() != Some("log".as_ref());
-    if is_stored_name && (inputs.iter().any(is_input_here) || has_entry(&real, is_index)) {
+    if is_reserved_name && (inputs.iter().any(is_input_here) || has_entry(&real, is_index)) {
         return described("segment directory", &real);
     }
     None

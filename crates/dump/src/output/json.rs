@@ -10,13 +10,13 @@ pub(crate) type Out<'w> = &'w mut dyn Write;
 
 /// Writes one value. I/O errors keep their kind, so a closed pipe is still recognised.
 pub(crate) fn write(out: Out<'_>, value: &impl Serialize) -> io::Result<()> {
-    Ok(value.serialize(&mut serde_json::Serializer::with_formatter(out, TerminalSafe))?)
+    Ok(value.serialize(&mut serde_json::Serializer::with_formatter(out, TerminalSafeFormatter))?)
 }
 
 /// Compact JSON that also escapes DEL and the C1 controls, which terminals interpret.
-struct TerminalSafe;
+struct TerminalSafeFormatter;
 
-impl serde_json::ser::Formatter for TerminalSafe {
+impl serde_json::ser::Formatter for TerminalSafeFormatter {
     fn write_string_fragment<W: ?Sized + Write>(
         &mut self,
         out: &mut W,
@@ -36,15 +36,15 @@ impl serde_json::ser::Formatter for TerminalSafe {
 
 /// A document with one list, `{"schema":1,"name":[..]}`, written item by item.
 #[derive(Debug)]
-pub(crate) struct List {
+pub(crate) struct ListWriter {
     separator: &'static str,
 }
 
-impl List {
+impl ListWriter {
     /// Opens the document.
-    pub(crate) fn begin(out: Out<'_>, name: &str) -> io::Result<List> {
+    pub(crate) fn begin(out: Out<'_>, name: &str) -> io::Result<ListWriter> {
         write!(out, "{{\"schema\":1,\"{name}\":[")?;
-        Ok(List { separator: "\n" })
+        Ok(ListWriter { separator: "\n" })
     }
 
     /// Writes the separator that precedes an item.
@@ -65,7 +65,7 @@ impl List {
 }
 
 /// Writes one value and a newline.
-pub(crate) fn line(out: Out<'_>, value: &impl Serialize) -> io::Result<()> {
+pub(crate) fn write_line(out: Out<'_>, value: &impl Serialize) -> io::Result<()> {
     write(out, value)?;
     out.write_all(b"\n")
 }
@@ -81,9 +81,9 @@ impl<T: Display> Serialize for DisplayString<T> {
 }
 
 /// Serialises the items of the iterator that the closure returns, one at a time.
-pub(crate) struct Seq<F>(pub(crate) F);
+pub(crate) struct LazySeq<F>(pub(crate) F);
 
-impl<F: Fn() -> I, I: Iterator<Item: Serialize>> Serialize for Seq<F> {
+impl<F: Fn() -> I, I: Iterator<Item: Serialize>> Serialize for LazySeq<F> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.collect_seq(self.0())
     }
@@ -147,7 +147,7 @@ mod tests {
             to_json(json!({"z": 1, "b": null, "c": list, "d": DisplayString(u128::MAX)})),
             r#"{"z":1,"b":null,"c":["x\"\n","00ab"],"d":"340282366920938463463374607431768211455"}"#
         );
-        assert_eq!(to_json(Seq(|| 1..4)), "[1,2,3]");
+        assert_eq!(to_json(LazySeq(|| 1..4)), "[1,2,3]");
     }
 
     #[test]

@@ -12,7 +12,7 @@ use corelog_format::{
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use crate::output::json::{DisplayString, Float, Hex, Seq};
+use crate::output::json::{DisplayString, Float, Hex, LazySeq};
 
 /// `{"kind": "numeric" | "string", "value": ..}`
 pub(crate) fn identifier(id: &Identifier<'_>) -> Value {
@@ -57,9 +57,9 @@ pub(crate) fn polling_strategy(strategy: PollingStrategy) -> Value {
 /// One entry in a list of user headers or options.
 #[derive(Serialize)]
 #[serde(untagged)]
-enum Entry<'a> {
+enum HeaderEntry<'a> {
     Pair {
-        key: Key<'a>,
+        key: HeaderKey<'a>,
         #[serde(flatten)]
         value: TypedValue<'a>,
     },
@@ -71,7 +71,7 @@ enum Entry<'a> {
 
 #[derive(Serialize)]
 #[serde(untagged)]
-enum Key<'a> {
+enum HeaderKey<'a> {
     String(&'a str),
     Other(TypedValue<'a>),
 }
@@ -102,8 +102,8 @@ enum Scalar<'a> {
     Float(Float),
 }
 
-fn typed_value(of: HeaderValue<'_>) -> TypedValue<'_> {
-    let scalar = Some(match of {
+fn typed_value(header_value: HeaderValue<'_>) -> TypedValue<'_> {
+    let scalar = Some(match header_value {
         HeaderValue::Raw(bytes)
         | HeaderValue::Unknown { bytes, .. }
         | HeaderValue::Invalid { bytes, .. } => Scalar::Bytes(Hex(bytes)),
@@ -122,30 +122,36 @@ fn typed_value(of: HeaderValue<'_>) -> TypedValue<'_> {
         HeaderValue::Float32(value) => Scalar::Float(Float(value.into())),
         HeaderValue::Float64(value) => Scalar::Float(Float(value)),
     });
-    let is_invalid = matches!(of, HeaderValue::Invalid { .. });
+    let is_invalid = matches!(header_value, HeaderValue::Invalid { .. });
     let (value, invalid) = if is_invalid { (None, scalar) } else { (scalar, None) };
-    let kind = of.kind().map_or("unknown", |kind| kind.name());
-    TypedValue { kind, code: of.kind().is_none().then(|| of.code()), value, invalid }
+    let kind = header_value.kind().map_or("unknown", |kind| kind.name());
+    TypedValue {
+        kind,
+        code: header_value.kind().is_none().then(|| header_value.code()),
+        value,
+        invalid,
+    }
 }
 
 /// Renders one header as `{"key", "kind", "value"}`.
 pub(crate) fn header<'a>(key: &'a str, value: HeaderValue<'a>) -> impl Serialize {
-    Entry::Pair { key: Key::String(key), value: typed_value(value) }
+    HeaderEntry::Pair { key: HeaderKey::String(key), value: typed_value(value) }
 }
 
 /// The user headers of a stored message as a list. Nothing is omitted: a key that is not a string is
 /// an object like a value, and a malformed block ends with `{"error": .., "block": hex}`.
 pub(crate) fn stored_headers(headers: UserHeaders<'_>) -> impl Serialize {
-    Seq(move || {
+    LazySeq(move || {
         headers.untyped().map(move |pair| match pair {
             Ok((HeaderValue::String(key), value)) => {
-                Entry::Pair { key: Key::String(key), value: typed_value(value) }
+                HeaderEntry::Pair { key: HeaderKey::String(key), value: typed_value(value) }
             }
-            Ok((key, value)) => {
-                Entry::Pair { key: Key::Other(typed_value(key)), value: typed_value(value) }
-            }
+            Ok((key, value)) => HeaderEntry::Pair {
+                key: HeaderKey::Other(typed_value(key)),
+                value: typed_value(value),
+            },
             Err(error) => {
-                Entry::Malformed { error: DisplayString(error), block: Hex(headers.bytes()) }
+                HeaderEntry::Malformed { error: DisplayString(error), block: Hex(headers.bytes()) }
             }
         })
     })

@@ -11,7 +11,7 @@ use corelog_format::{BatchHeader, Frame};
 use serde::Serialize;
 
 use crate::output::json::{self, DisplayString, Hex, Out};
-use crate::output::names::Names;
+use crate::output::names::TopicNames;
 use crate::output::render::{self, BatchFields, HumanHeaders};
 use crate::output::style::{Colour, Style};
 use crate::output::time::Utc;
@@ -35,7 +35,7 @@ pub(crate) struct RowFormat<'a> {
     /// For a batch in a journal, the incarnation of its partition.
     pub(crate) journal: Option<u64>,
     /// The batch's stream and topic, if they are known.
-    pub(crate) names: Option<&'a Names>,
+    pub(crate) names: Option<&'a TopicNames>,
 }
 
 /// Marks a row as coming from a journal.
@@ -60,7 +60,7 @@ impl RowFormat<'_> {
     }
 
     fn write_json(self, out: Out<'_>, row: &impl Serialize) -> io::Result<()> {
-        if self.in_list { json::write(out, row) } else { json::line(out, row) }
+        if self.in_list { json::write(out, row) } else { json::write_line(out, row) }
     }
 }
 
@@ -85,7 +85,7 @@ struct BatchRow<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     journal: Option<InJournal>,
     #[serde(flatten)]
-    names: Option<&'a Names>,
+    names: Option<&'a TopicNames>,
     #[serde(flatten)]
     header: BatchFields,
 }
@@ -98,7 +98,7 @@ struct MessageRow<'a, M> {
     #[serde(skip_serializing_if = "Option::is_none")]
     journal: Option<InJournal>,
     #[serde(flatten)]
-    names: Option<&'a Names>,
+    names: Option<&'a TopicNames>,
     base_timestamp: u64,
     #[serde(flatten)]
     message: M,
@@ -133,8 +133,8 @@ enum EncodedPayload<'a> {
     Base64(Base64<'a>),
 }
 
-fn encode(payload: &[u8], shape: Payload) -> Option<EncodedPayload<'_>> {
-    match shape {
+fn encode(payload: &[u8], encoding: Payload) -> Option<EncodedPayload<'_>> {
+    match encoding {
         Payload::Text => Some(EncodedPayload::Text(String::from_utf8_lossy(payload))),
         Payload::Hex => Some(EncodedPayload::Hex(Hex(payload))),
         Payload::Base64 => Some(EncodedPayload::Base64(base64(payload))),
@@ -143,21 +143,22 @@ fn encode(payload: &[u8], shape: Payload) -> Option<EncodedPayload<'_>> {
 }
 
 /// Prints the line for the batch at file position `at`.
-pub(crate) fn batch(
+pub(crate) fn write_batch_row(
     out: &mut dyn Write,
     path: &Path,
     at: u64,
     header: &BatchHeader,
-    shape: RowFormat<'_>,
+    row_format: RowFormat<'_>,
     style: Style,
 ) -> io::Result<()> {
-    if shape.ndjson {
-        let (path, journal, header) = (path.to_string_lossy(), shape.in_journal(), header.into());
-        let names = shape.names;
+    if row_format.ndjson {
+        let (path, journal, header) =
+            (path.to_string_lossy(), row_format.in_journal(), header.into());
+        let names = row_format.names;
         let row = BatchRow { schema: SCHEMA, path, position: at, journal, names, header };
-        return shape.write_json(out, &row);
+        return row_format.write_json(out, &row);
     }
-    shape.write_journal_label(out, style)?;
+    row_format.write_journal_label(out, style)?;
     let name = |name| style.paint(Colour::Name, name);
     write!(
         out,
@@ -179,38 +180,38 @@ pub(crate) fn batch(
         let (origin, sum) = (Utc(header.origin_timestamp), style.paint(Colour::Checksum, sum));
         write!(out, " {} {origin} {} {sum}", name("origin"), name("sum"))?;
     }
-    shape.write_topic(out, style)?;
+    row_format.write_topic(out, style)?;
     out.write_all(b"\n")
 }
 
 /// Prints the line for one message. `at` is the file position of its batch.
-pub(crate) fn message(
+pub(crate) fn write_message_row(
     out: &mut dyn Write,
     at: u64,
     header: &BatchHeader,
     frame: &Frame<'_>,
-    shape: RowFormat<'_>,
+    row_format: RowFormat<'_>,
     style: Style,
 ) -> io::Result<RowStatus> {
-    if shape.ndjson {
-        let payload = encode(frame.payload(), shape.payload);
+    if row_format.ndjson {
+        let payload = encode(frame.payload(), row_format.payload);
         let is_lossy = matches!(payload, Some(EncodedPayload::Text(Cow::Owned(_))));
         let row = MessageRow {
             schema: SCHEMA,
             partition_id: header.partition_id,
             batch_position: at,
-            journal: shape.in_journal(),
-            names: shape.names,
+            journal: row_format.in_journal(),
+            names: row_format.names,
             base_timestamp: header.base_timestamp,
             message: render::message(header, frame),
             payload,
             payload_base64: is_lossy.then(|| base64(frame.payload())),
         };
-        shape.write_json(out, &row)?;
+        row_format.write_json(out, &row)?;
         let offset = render::offset(header, frame);
         return Ok(if is_lossy { RowStatus::Lossy { offset } } else { RowStatus::AsRequested });
     }
-    shape.write_journal_label(out, style)?;
+    row_format.write_journal_label(out, style)?;
     let name = |name| style.paint(Colour::Name, name);
     write!(
         out,
@@ -224,20 +225,25 @@ pub(crate) fn message(
         let origin = Utc(render::origin_timestamp(header, frame));
         write!(out, " {} {origin} {} {}", name("origin"), name("id"), frame.id())?;
     }
-    shape.write_topic(out, style)?;
-    if shape.show_partition {
+    row_format.write_topic(out, style)?;
+    if row_format.show_partition {
         write!(out, " {} {}", name("partition"), header.partition_id)?;
     }
     write!(out, " {} {}", name("payload"), style.paint(Colour::Size, frame.payload().len()))?;
     if !frame.user_headers().is_empty() {
         write!(out, " {} {}", name("headers"), HumanHeaders(frame.user_headers()))?;
     }
-    human_payload(out, frame.payload(), shape.payload, style)?;
+    write_text_payload(out, frame.payload(), row_format.payload, style)?;
     out.write_all(b"\n").map(|()| RowStatus::AsRequested)
 }
 
-fn human_payload(out: Out<'_>, payload: &[u8], shape: Payload, style: Style) -> io::Result<()> {
-    match encode(payload, shape) {
+fn write_text_payload(
+    out: Out<'_>,
+    payload: &[u8],
+    encoding: Payload,
+    style: Style,
+) -> io::Result<()> {
+    match encode(payload, encoding) {
         None => Ok(()),
         // Debug formatting escapes terminal control characters.
         Some(EncodedPayload::Text(text)) => {
@@ -256,7 +262,8 @@ mod tests {
     fn base64_is_rfc_4648_with_padding() {
         let text = |bytes: &[u8]| {
             let mut out = Vec::new();
-            human_payload(&mut out, bytes, Payload::Base64, Style::default()).expect("written");
+            write_text_payload(&mut out, bytes, Payload::Base64, Style::default())
+                .expect("written");
             String::from_utf8(out).expect("ASCII").split_off(1)
         };
         let expected = ["", "Zg==", "Zm8=", "Zm9v", "Zm9vYg==", "Zm9vYmE=", "Zm9vYmFy"];

@@ -8,7 +8,7 @@ use clap::ValueEnum;
 
 /// When to use colours.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum)]
-pub(crate) enum When {
+pub(crate) enum ColourChoice {
     /// If standard output is a terminal and NO_COLOR is unset.
     #[default]
     Auto,
@@ -51,21 +51,21 @@ pub(crate) enum Colour {
 
 impl Style {
     /// The style for standard output, given `--color` and `--wide`.
-    pub(crate) fn for_stdout(when: When, is_wide: bool) -> Style {
+    pub(crate) fn for_stdout(when: ColourChoice, is_wide: bool) -> Style {
         let is_terminal = std::io::stdout().is_terminal();
         let colours = Style::from_environment(when, is_terminal, |name| std::env::var_os(name));
         Style { is_brief: is_terminal && !is_wide, ..colours }
     }
 
     fn from_environment(
-        when: When,
+        when: ColourChoice,
         is_terminal: bool,
         env: impl Fn(&str) -> Option<OsString>,
     ) -> Style {
         let use_colour = match when {
-            When::Always => true,
-            When::Never => false,
-            When::Auto => {
+            ColourChoice::Always => true,
+            ColourChoice::Never => false,
+            ColourChoice::Auto => {
                 let is_dumb = env("TERM").is_some_and(|term| term == "dumb");
                 let unwanted = env("NO_COLOR").is_some_and(|value| !value.is_empty());
                 is_terminal && !unwanted && !is_dumb
@@ -122,13 +122,13 @@ mod tests {
             })
             .use_colour
         };
-        assert!(on(When::Auto, true, "TERM", "xterm"));
-        assert!(on(When::Auto, true, "NO_COLOR", ""), "empty is as not set");
-        assert!(!on(When::Auto, false, "TERM", "xterm"));
-        assert!(!on(When::Auto, true, "TERM", "dumb"));
-        assert!(!on(When::Auto, true, "NO_COLOR", "1"));
-        assert!(on(When::Always, false, "NO_COLOR", "1"));
-        assert!(!on(When::Never, true, "TERM", "xterm"));
+        assert!(on(ColourChoice::Auto, true, "TERM", "xterm"));
+        assert!(on(ColourChoice::Auto, true, "NO_COLOR", ""), "empty is as not set");
+        assert!(!on(ColourChoice::Auto, false, "TERM", "xterm"));
+        assert!(!on(ColourChoice::Auto, true, "TERM", "dumb"));
+        assert!(!on(ColourChoice::Auto, true, "NO_COLOR", "1"));
+        assert!(on(ColourChoice::Always, false, "NO_COLOR", "1"));
+        assert!(!on(ColourChoice::Never, true, "TERM", "xterm"));
     }
 
     #[test]

@@ -133,7 +133,7 @@ mod tests {
 
     /// Every day of 800 years follows from the day before it by the rules of the calendar.
     #[test]
-    fn each_day_follows_its_predecessor() {
+    fn civil_date_matches_the_gregorian_calendar_for_800_years() {
         let leap =
             |y: u64| y.is_multiple_of(4) && (!y.is_multiple_of(100) || y.is_multiple_of(400));
         let (mut year, mut month, mut day) = (1970, 1, 1);

@@ -32,18 +32,18 @@ pub(crate) struct Catalog {
     /// The catalog's version, if the engine of this release cannot open it.
     pub(crate) unknown_version: Option<u64>,
     /// The keys of the partitions that have had a directory: `stream << 32 | topic << 20 | partition`.
-    created: Vec<u64>,
+    created_partition_keys: Vec<u64>,
 }
 
 impl Catalog {
     /// The partition directories that must exist, relative to the data directory.
     pub(crate) fn directories(&self) -> impl Iterator<Item = String> {
-        self.created.iter().copied().map(partition_directory)
+        self.created_partition_keys.iter().copied().map(partition_directory)
     }
 
     /// False if the partition with this key gets its directory on first use.
     pub(super) fn has_created(&self, key: u64) -> bool {
-        self.created.binary_search(&key).is_ok()
+        self.created_partition_keys.binary_search(&key).is_ok()
     }
 }
 
@@ -57,7 +57,7 @@ pub(crate) fn partition_directory(key: u64) -> String {
 /// inconsistent, so only the signature is checked and an empty `Catalog` is returned.
 pub(crate) fn read(path: &Path, is_live: bool) -> Result<Catalog, String> {
     let bytes = read_bytes(path)?;
-    if is_live { Ok(Catalog::default()) } else { query(bytes, check) }
+    if is_live { Ok(Catalog::default()) } else { query(bytes, read_catalog_tables) }
 }
 
 /// The bytes of a catalog that may be in use. Two equal copies show that no engine wrote in between,
@@ -104,7 +104,7 @@ pub(super) fn query<T>(
     }
 }
 
-pub(super) fn check(read: &ReadTransaction) -> Result<Catalog, Box<dyn Error>> {
+pub(super) fn read_catalog_tables(read: &ReadTransaction) -> Result<Catalog, Box<dyn Error>> {
     let meta = read.open_table(TableDefinition::<&str, u64>::new("meta"))?;
     let version = meta.get("version")?.ok_or("no format version")?.value();
     if !VERSIONS.contains(&version) {
@@ -113,13 +113,19 @@ pub(super) fn check(read: &ReadTransaction) -> Result<Catalog, Box<dyn Error>> {
     let next_incarnation = meta.get("next_incarnation")?.map(|next| next.value());
     let journal_count = meta.get("journals")?.map_or(0, |count| count.value());
     let journal_count = u16::try_from(journal_count).map_err(|_| "it has too many journals")?;
-    let created = created(read, meta.get("created_below")?.map_or(0, |below| below.value()))?;
-    Ok(Catalog { journal_count, next_incarnation, unknown_version: None, created })
+    let created =
+        created_partition_keys(read, meta.get("created_below")?.map_or(0, |below| below.value()))?;
+    Ok(Catalog {
+        journal_count,
+        next_incarnation,
+        unknown_version: None,
+        created_partition_keys: created,
+    })
 }
 
 /// Returns the keys of the partitions whose incarnation is less than `below`, except partitions
 /// that get their directory on first use.
-fn created(read: &ReadTransaction, below: u64) -> Result<Vec<u64>, Box<dyn Error>> {
+fn created_partition_keys(read: &ReadTransaction, below: u64) -> Result<Vec<u64>, Box<dyn Error>> {
     let unmade = match read.open_table(TableDefinition::<u64, ()>::new("unmade")) {
         Err(TableError::TableDoesNotExist(_)) => None,
         table => Some(table?),

@@ -39,9 +39,9 @@ pub(crate) struct Coverage {
     /// gap.
     expected_from: u64,
     /// Offsets that the journal supplies.
-    journaled: Range<u64>,
+    journaled_offsets: Range<u64>,
     /// Requested offsets before the start of the log, until they are reported.
-    trimmed: Range<u64>,
+    trimmed_offsets: Range<u64>,
     /// The position that the pass has reached, or `None` if it is unknown.
     reached: Option<GapEdge>,
     /// The position that the pass must reach.
@@ -58,10 +58,10 @@ impl Coverage {
     ) -> Coverage {
         let Partition { dir, segments, .. } = partition;
         let manifest = local_manifest(dir);
-        let last = last_base(partition);
-        let start = manifest.map_or(first_base(partition), |it| it.log_start);
+        let last = last_base_offset(partition);
+        let start = manifest.map_or(first_base_offset(partition), |it| it.log_start);
         let ordered_from = manifest.map_or(u64::MAX, |it| it.local.adopted_end);
-        let has_rolled = || discover::relist(dir).is_some_and(|now| last_base(&now) > last);
+        let has_rolled = || discover::relist(dir).is_some_and(|now| last_base_offset(&now) > last);
         let mut end = GapEdge { offset: last.unwrap_or(0), time: None };
         if let Some(mark) = manifest.map(|it| it.local.mark)
             && mark.next_offset >= end.offset
@@ -88,8 +88,10 @@ impl Coverage {
             order,
             ordered_from,
             expected_from: u64::MAX,
-            journaled: backlog.extent().map_or(0..0, |(_, it)| it.first_offset..it.last_offset + 1),
-            trimmed: overlap(&trimmed, &selection.offsets),
+            journaled_offsets: backlog
+                .summary()
+                .map_or(0..0, |(_, it)| it.first_offset..it.last_offset + 1),
+            trimmed_offsets: overlap(&trimmed, &selection.offsets),
             reached: Some(reached),
             goal,
             accepted_losses: OnceCell::new(),
@@ -101,8 +103,8 @@ impl Coverage {
     /// deleted offsets are ignored, which suits a command that describes the files that are left.
     pub(crate) fn expect_offsets(&mut self, offsets: Range<u64>) {
         self.expected_from = offsets.start;
-        self.trimmed.end = self.trimmed.end.min(offsets.start);
-        let (low, high) = self.edges();
+        self.trimmed_offsets.end = self.trimmed_offsets.end.min(offsets.start);
+        let (low, high) = self.unread_bounds();
         low.offset = low.offset.min(offsets.start);
         if high.offset < offsets.end {
             *high = GapEdge { offset: offsets.end, time: None };
@@ -110,11 +112,14 @@ impl Coverage {
     }
 
     /// Records that the last listed segment was deleted. It may have reached beyond the durable mark.
-    pub(crate) fn last_segment_deleted(&mut self, session: &mut Session) -> Result<(), Failure> {
+    pub(crate) fn record_last_segment_deleted(
+        &mut self,
+        session: &mut Session,
+    ) -> Result<(), Failure> {
         let now = discover::relist(&self.dir).filter(|_| !self.is_replaced());
-        let (_, high) = self.edges();
+        let (_, high) = self.unread_bounds();
         let known = high.offset;
-        match now.map(|now| first_base(&now)) {
+        match now.map(|now| first_base_offset(&now)) {
             Some(offset) if offset >= known => *high = GapEdge { offset, time: None },
             _ if known < self.offsets.end => {
                 session.record_gap(&self.dir, &(known..self.offsets.end));
@@ -127,7 +132,7 @@ impl Coverage {
     }
 
     /// The lower and the upper end of what the pass still has to read.
-    fn edges(&mut self) -> (&mut GapEdge, &mut GapEdge) {
+    fn unread_bounds(&mut self) -> (&mut GapEdge, &mut GapEdge) {
         let reached = self.reached.get_or_insert(self.goal);
         match self.order {
             Order::Forwards => (reached, &mut self.goal),
@@ -190,8 +195,8 @@ impl Coverage {
         read: Range<u64>,
         time: Option<u64>,
     ) -> Result<(), Failure> {
-        if !self.trimmed.is_empty() {
-            let trimmed = std::mem::take(&mut self.trimmed);
+        if !self.trimmed_offsets.is_empty() {
+            let trimmed = std::mem::take(&mut self.trimmed_offsets);
             session.report(format_args!("{} are no longer retained", self.describe(&trimmed)))?;
         }
         let (start, end) =
@@ -225,7 +230,7 @@ impl Coverage {
             _ if self.is_replaced() => u64::MAX..u64::MAX,
             Some(now) => now.log_start..now.local.first_offset,
             None => {
-                let start = discover::relist(&self.dir).map_or(0, |now| first_base(&now));
+                let start = discover::relist(&self.dir).map_or(0, |now| first_base_offset(&now));
                 start..start
             }
         };
@@ -236,7 +241,9 @@ impl Coverage {
         }
         let expected = gap.start.max(self.expected_from)..gap.end;
         let local = gap.start.max(evicted.end)..gap.end;
-        for outside_journal in [0..self.journaled.start, self.journaled.end..u64::MAX] {
+        for outside_journal in
+            [0..self.journaled_offsets.start, self.journaled_offsets.end..u64::MAX]
+        {
             for (removed, how) in [(&(0..evicted.start), DELETED), (&evicted, EVICTED)] {
                 let unread = overlap(&overlap(&expected, removed), &outside_journal);
                 if !unread.is_empty() {
@@ -262,15 +269,15 @@ impl Coverage {
 /// Returns the range from the first to the last base offset in the names of the listed segments, or
 /// `None` if there is no segment.
 pub(crate) fn listed_offsets(partition: &Partition) -> Option<Range<u64>> {
-    Some(first_base(partition)..last_base(partition)?)
+    Some(first_base_offset(partition)..last_base_offset(partition)?)
 }
 
-fn first_base(partition: &Partition) -> u64 {
+fn first_base_offset(partition: &Partition) -> u64 {
     partition.segments.first().and_then(|it| it.named_offset).unwrap_or(0)
 }
 
 /// The first offset of the last segment.
-pub(crate) fn last_base(partition: &Partition) -> Option<u64> {
+pub(crate) fn last_base_offset(partition: &Partition) -> Option<u64> {
     partition.segments.last()?.named_offset
 }
 

@@ -25,7 +25,7 @@ const ENTRIES_MAX: usize = 1 << 19;
 const PASS_GROWTH_FACTOR: usize = 16;
 
 /// A verified batch and where it is stored.
-pub(crate) struct Entry {
+pub(crate) struct BatchEntry {
     pub(crate) file: Rc<Segment>,
     pub(crate) position: u64,
     /// For a batch in a journal, the incarnation of its partition.
@@ -33,7 +33,7 @@ pub(crate) struct Entry {
     pub(crate) header: BatchHeader,
 }
 
-impl Entry {
+impl BatchEntry {
     pub(crate) fn offsets(&self) -> Range<u64> {
         self.header.base_offset..self.header.end_offset().unwrap_or(u64::MAX)
     }
@@ -45,11 +45,11 @@ pub(crate) struct Cursor<'a> {
     order: Order,
     /// The selected offsets that no pass has covered yet.
     remaining: Range<u64>,
-    entries: VecDeque<Entry>,
+    entries: VecDeque<BatchEntry>,
     pass_len: usize,
     pass_len_max: usize,
     /// In an export, the sort key of the last entry that was listed.
-    last_rank: Option<(u64, u64)>,
+    last_sort_key: Option<(u64, u64)>,
 }
 
 impl<'a> Cursor<'a> {
@@ -68,11 +68,11 @@ impl<'a> Cursor<'a> {
             entries: VecDeque::new(),
             pass_len: 1,
             pass_len_max: (ENTRIES_MAX / count).max(1),
-            last_rank: None,
+            last_sort_key: None,
         }
     }
 
-    pub(crate) fn next(&mut self, session: &mut Session) -> Result<Option<Entry>, Failure> {
+    pub(crate) fn next(&mut self, session: &mut Session) -> Result<Option<BatchEntry>, Failure> {
         if self.entries.is_empty() && !self.remaining.is_empty() {
             // Passes overlap, so they may meet the same damage.
             session.suppress_repeats();
@@ -92,31 +92,31 @@ impl<'a> Cursor<'a> {
 
     /// Lists the next batches by offset or, backwards, by descending timestamp.
     fn fill_from_export(&mut self, session: &mut Session, file: &Segment) -> Result<(), Failure> {
-        let Cursor { partition, selection, order, pass_len_max, last_rank, .. } = *self;
-        let (file, mut ranked) = (Rc::new(file.clone()), BTreeMap::new());
+        let Cursor { partition, selection, order, pass_len_max, last_sort_key, .. } = *self;
+        let (file, mut sorted) = (Rc::new(file.clone()), BTreeMap::new());
         let one = std::slice::from_ref(partition);
         each_batch(session, one, selection, Order::Forwards, &mut |_, at, batch| {
             let (position, header) = (at.position, *batch.header());
-            let rank = match order {
+            let sort_key = match order {
                 Order::Forwards => (header.base_offset, position),
                 Order::Backwards => (u64::MAX - header.base_timestamp, u64::MAX - position),
             };
-            if Some(rank) > last_rank && selection.matches_any_message(&batch) {
-                ranked.insert(
-                    rank,
-                    Entry { file: Rc::clone(&file), position, journal: None, header },
+            if Some(sort_key) > last_sort_key && selection.matches_any_message(&batch) {
+                sorted.insert(
+                    sort_key,
+                    BatchEntry { file: Rc::clone(&file), position, journal: None, header },
                 );
-                if ranked.len() > pass_len_max {
-                    ranked.pop_last();
+                if sorted.len() > pass_len_max {
+                    sorted.pop_last();
                 }
             }
             Ok(Flow::Continue)
         })?;
-        if ranked.len() < pass_len_max {
+        if sorted.len() < pass_len_max {
             self.remaining = 0..0;
         }
-        self.last_rank = ranked.keys().next_back().copied();
-        self.entries.extend(ranked.into_values());
+        self.last_sort_key = sorted.keys().next_back().copied();
+        self.entries.extend(sorted.into_values());
         Ok(())
     }
 
@@ -134,7 +134,7 @@ impl<'a> Cursor<'a> {
                     }),
                 };
                 let (position, journal, header) = (at.position, at.journal, *batch.header());
-                entries.push_back(Entry { file, position, journal, header });
+                entries.push_back(BatchEntry { file, position, journal, header });
             }
             Ok(if entries.len() < pass_len { Flow::Continue } else { Flow::Stop })
         })?;

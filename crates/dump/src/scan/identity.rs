@@ -19,12 +19,12 @@ pub(crate) enum Replacement {
     Purge,
     /// One of the other reasons. A rebuilt catalog has lost the creation times that distinguish
     /// them.
-    Unspecified,
+    UnknownCause,
 }
 
 /// One partition in a catalog. `docs/format.md` has the positions of the fields.
 #[derive(Clone, Copy)]
-struct Record {
+struct PartitionIdentity {
     incarnation: u64,
     created_us: u64,
     topic_created_us: u64,
@@ -35,7 +35,7 @@ pub(super) struct Identities {
     /// The first incarnation that the catalog issued. Copies of a catalog share this value.
     first_incarnation: u64,
     /// The partitions, by key.
-    partitions: BTreeMap<u64, Record>,
+    partitions: BTreeMap<u64, PartitionIdentity>,
     /// The keys and incarnations of deleted or purged partitions whose files may remain.
     tombstones: BTreeSet<(u64, u64)>,
 }
@@ -55,7 +55,7 @@ impl Identities {
             let (key, record) = row?;
             let topic =
                 topics.get((key.value() >> 20) as u32)?.ok_or("a partition has no topic")?;
-            let record = Record {
+            let record = PartitionIdentity {
                 incarnation: read_u64(record.value(), 8)?,
                 created_us: read_u64(record.value(), 16)?,
                 topic_created_us: read_u64(topic.value(), 8)?,
@@ -92,7 +92,7 @@ impl Identities {
         if [ours.incarnation, theirs.incarnation] != incarnations {
             None
         } else if self.first_incarnation != other.first_incarnation {
-            self.shares_a_partition_with(other).then_some(Replacement::Unspecified)
+            self.shares_a_partition_with(other).then_some(Replacement::UnknownCause)
         } else if ours.topic_created_us != theirs.topic_created_us {
             Some(Replacement::Topic)
         } else if ours.created_us != theirs.created_us {

@@ -40,11 +40,11 @@ impl IndexBuilder {
 
 /// Builds the index of the log at `path` from all valid batches, including any after damage. The
 /// caller must hold the file's lock.
-pub(crate) fn build_for_log(path: &Path, known: SegmentFacts) -> Result<IndexBuilder, Failure> {
+pub(crate) fn build_for_log(path: &Path, facts: SegmentFacts) -> Result<IndexBuilder, Failure> {
     let access = AccessOptions { ignore_locks: true, ..AccessOptions::default() };
     let mut source = Source::open_whole(path, SymlinkPolicy::Refuse, access)?;
     let mut index = IndexBuilder::default();
-    walk(&mut source, known, &mut |event| {
+    walk(&mut source, facts, &mut |event| {
         if let WalkEvent::Batch { at, batch, .. } = event {
             index.add_batch(at, batch.header());
         }

@@ -127,22 +127,22 @@ impl<'a> IndexCheck<'a> {
         self.batches += 1;
         self.next_offset = header.end_offset().unwrap_or(u64::MAX);
         let damaged_from = self.damaged_from.take();
-        let mut named = false;
+        let mut has_entry = false;
         while let Some(entry) = self.peek_entry() {
             if entry.position > at {
                 return;
             }
-            let is_this = entry.position == at
+            let matches_batch = entry.position == at
                 && entry.base_offset == header.base_offset
                 && entry.base_timestamp == header.base_timestamp;
             let in_damage =
                 entry.position < at && damaged_from.is_some_and(|from| from <= entry.position);
             // A batch may have only one entry, so a duplicate is an error.
-            if !(is_this && !named || in_damage) {
+            if !(matches_batch && !has_entry || in_damage) {
                 self.state = self.classify_mismatch(&entry);
                 return;
             }
-            named |= is_this;
+            has_entry |= matches_batch;
             self.next_entry_position += ENTRY_BYTES;
         }
     }

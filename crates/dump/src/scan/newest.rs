@@ -6,13 +6,13 @@ use std::path::PathBuf;
 use corelog_format::{Batch, UnverifiedBatch};
 
 use crate::failure::Failure;
-use crate::scan::cursor::{Cursor, Entry};
+use crate::scan::cursor::{BatchEntry, Cursor};
 use crate::scan::select::Selection;
 use crate::scan::visit::{BatchLocation, OnBatch, Order, each_batch};
 use crate::scan::walk::Flow;
 use crate::session::Session;
 use crate::source::discover::Partition;
-use crate::source::map::Pattern;
+use crate::source::map::AccessPattern;
 use crate::source::{AccessOptions, Source};
 
 const OPEN_FILES_MAX: usize = 128;
@@ -33,14 +33,14 @@ pub(crate) fn newest_first(
     }
     let cursor = |log| Cursor::new(log, selection, Order::Backwards, logs.len());
     let mut cursors: Vec<Cursor<'_>> = logs.iter().map(cursor).collect();
-    let keyed = |log, entry: Entry| ((entry.header.base_timestamp, log), entry);
+    let keyed = |log, entry: BatchEntry| ((entry.header.base_timestamp, log), entry);
     let mut heads = BTreeMap::new();
     for (log, cursor) in cursors.iter_mut().enumerate() {
         heads.extend(cursor.next(session)?.map(|entry| keyed(log, entry)));
     }
     let (mut files, mut retried) = (OpenFiles::default(), None);
     while let Some(((_, log), entry)) = heads.pop_last() {
-        let Entry { ref file, position, journal, .. } = entry;
+        let BatchEntry { ref file, position, journal, .. } = entry;
         let at = BatchLocation {
             path: &file.path,
             position,
@@ -86,8 +86,8 @@ struct OpenFiles {
 
 impl OpenFiles {
     /// Reads and verifies the batch of `entry` again.
-    fn read(&mut self, entry: &Entry, access: AccessOptions) -> Result<Batch<'_>, Failure> {
-        let Entry { file, position, header, .. } = entry;
+    fn read(&mut self, entry: &BatchEntry, access: AccessOptions) -> Result<Batch<'_>, Failure> {
+        let BatchEntry { file, position, header, .. } = entry;
         if self.sources.len() > OPEN_FILES_MAX || self.read_bytes > READ_BYTES_MAX {
             *self = OpenFiles::default();
         }
@@ -97,7 +97,7 @@ impl OpenFiles {
                 .insert(file.path.clone(), file.open(AccessOptions { map: false, ..access })?);
         }
         let source = self.sources.get_mut(&file.path).expect("inserted above");
-        source.set_pattern(Pattern::Sparse);
+        source.set_pattern(AccessPattern::Sparse);
         let bytes = source.window(*position, header.batch_length)?;
         match UnverifiedBatch::split_first(bytes).and_then(|(batch, _)| batch.verify_stored()) {
             Ok(batch) if batch.header() == header => Ok(batch),

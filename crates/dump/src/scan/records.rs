@@ -90,7 +90,7 @@ impl<T> StoredRecord<T> {
     fn read(
         path: &Path,
         len_max: u64,
-        half: impl Fn(usize) -> usize,
+        slot_b_start: impl Fn(usize) -> usize,
         pick: impl Fn(&[u8], &[u8]) -> Result<Option<T>, SlotError>,
         sequence: impl Fn(&T) -> u64,
     ) -> StoredRecord<T> {
@@ -99,7 +99,7 @@ impl<T> StoredRecord<T> {
             Ok(None) => return StoredRecord::Missing,
             Err(error) => return StoredRecord::Unreadable(format!("cannot be read: {error}")),
         };
-        let (a, b) = bytes.split_at(half(bytes.len()).min(bytes.len()));
+        let (a, b) = bytes.split_at(slot_b_start(bytes.len()).min(bytes.len()));
         let b = &b[..b.len().min(a.len())];
         let zeros = |len| vec![0; len];
         let alone = |picked: Result<Option<T>, SlotError>, of: usize| match picked {
@@ -297,8 +297,8 @@ fn data_dir_from_layout(dir: &Path) -> Option<PathBuf> {
 /// Reads the files of the data directory at `path`. Returns `None` if it has none of an engine's
 /// files.
 pub(crate) fn read_data_dir_files(path: &Path) -> Option<DataDirFiles> {
-    let about = |name: &str| fs::symlink_metadata(path.join(name)).ok();
-    let lock = match about("LOCK") {
+    let metadata_of = |name: &str| fs::symlink_metadata(path.join(name)).ok();
+    let lock = match metadata_of("LOCK") {
         None => LockFileState::Missing,
         Some(_) if live::flock_status_at(&path.join("LOCK")) == FlockStatus::Locked => {
             LockFileState::Held
@@ -313,16 +313,16 @@ pub(crate) fn read_data_dir_files(path: &Path) -> Option<DataDirFiles> {
         pick,
         |clock| clock.sequence,
     );
-    let catalog_bytes = about("catalog.redb").map(|about| about.len());
-    let is_restoring = about(INCOMPLETE_RESTORE_FILE).is_some();
-    let is_engines = lock != LockFileState::Missing
+    let catalog_bytes = metadata_of("catalog.redb").map(|metadata_of| metadata_of.len());
+    let is_restoring = metadata_of(INCOMPLETE_RESTORE_FILE).is_some();
+    let has_engine_files = lock != LockFileState::Missing
         || catalog_bytes.is_some()
-        || about(JOURNAL_DIR).is_some()
-        || about(OWNER_FILE).is_some()
+        || metadata_of(JOURNAL_DIR).is_some()
+        || metadata_of(OWNER_FILE).is_some()
         || is_restoring
         || !matches!(clock, StoredRecord::Missing);
     let incomplete = IncompleteBackup::at(path);
-    (is_engines || incomplete.is_some()).then(|| {
+    (has_engine_files || incomplete.is_some()).then(|| {
         // A backup or restore writes its catalog last, so a missing catalog is not reported
         // separately.
         let listed = match incomplete.is_some() || is_restoring {
@@ -356,8 +356,8 @@ mod tests {
         assert_eq!(data_dir(dir.parent().expect("a parent")), None);
         assert!(read_data_dir_files(&root).is_none(), "nothing of an engine is there");
         fs::write(root.join("LOCK"), b"").expect("written");
-        let home = read_data_dir_files(&root).expect("an engine was there");
-        assert_eq!((home.lock, home.clock.state_name()), (LockFileState::Free, "missing"));
+        let files = read_data_dir_files(&root).expect("an engine was there");
+        assert_eq!((files.lock, files.clock.state_name()), (LockFileState::Free, "missing"));
         fs::remove_dir_all(&root).expect("removed");
     }
 }

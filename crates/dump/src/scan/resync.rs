@@ -66,14 +66,14 @@ pub(crate) fn find_next_batch(
     anchor: Option<Anchor>,
     budget: &mut ResyncBudget,
 ) -> Result<ResyncResult, Failure> {
-    let misses = &mut budget.false_candidates;
+    let miss_budget = &mut budget.false_candidates;
     loop {
-        let here = verified_batch(source, from, misses)?;
+        let here = verified_batch(source, from, miss_budget)?;
         if here.is_some_and(|header| may_follow_anchor(&header, anchor)) {
             return Ok(ResyncResult::FoundAt(from));
         }
         match here {
-            Some(elsewhere) => from += elsewhere.batch_length,
+            Some(misplaced) => from += misplaced.batch_length,
             None => break,
         }
     }
@@ -81,10 +81,11 @@ pub(crate) fn find_next_batch(
     if let Some(damaged_header) = damaged_header {
         let (next, expected_offset) =
             (from + damaged_header.batch_length, anchor.map(|anchor| anchor.next_offset));
-        let follower =
-            verified_successor(source, next, anchor, misses)?.map(|header| header.base_offset);
-        if follower.is_some()
-            && (follower == damaged_header.end_offset() || follower == expected_offset)
+        let successor_offset =
+            verified_successor(source, next, anchor, miss_budget)?.map(|header| header.base_offset);
+        if successor_offset.is_some()
+            && (successor_offset == damaged_header.end_offset()
+                || successor_offset == expected_offset)
         {
             return Ok(ResyncResult::FoundAt(next));
         }
@@ -93,8 +94,8 @@ pub(crate) fn find_next_batch(
     let has_expected_offset =
         |header: &BatchHeader| anchor.is_none_or(|a| a.next_offset == header.base_offset);
     let header = damaged_header.filter(has_expected_offset);
-    let frames_end = end_of_frames(source, from, header, misses)?;
-    if frames_end > from && verified_successor(source, frames_end, anchor, misses)?.is_some() {
+    let frames_end = end_of_frames(source, from, header, miss_budget)?;
+    if frames_end > from && verified_successor(source, frames_end, anchor, miss_budget)?.is_some() {
         return Ok(ResyncResult::FoundAt(frames_end));
     }
     // A stated length that passes the end of the file is ignored, which leaves only the end of the
@@ -225,7 +226,7 @@ impl Candidate {
     fn payload_end(
         &self,
         source: &mut Source,
-        misses: &mut SearchBudget,
+        miss_budget: &mut SearchBudget,
     ) -> Result<Option<u64>, Failure> {
         let Some(begins) =
             self.at.checked_sub(FRAME_HEADER_BYTES).filter(|begins| *begins >= self.damaged.from)
@@ -240,7 +241,7 @@ impl Candidate {
         if Frame::whole(source.window(begins, len)?).is_some() {
             return Ok(Some(begins + len));
         }
-        misses.charge(len);
+        miss_budget.charge(len);
         Ok(None)
     }
 }
@@ -251,7 +252,7 @@ fn consecutive_batches_end(
     source: &mut Source,
     at: u64,
     header: &BatchHeader,
-    enough: u64,
+    stop_at: u64,
 ) -> Result<u64, Failure> {
     let mut next = Expect {
         partition_id: Some(header.partition_id),
@@ -260,7 +261,7 @@ fn consecutive_batches_end(
         time_may_go_back: true,
     };
     let mut end = at + header.batch_length;
-    while end < enough {
+    while end < stop_at {
         let Some(header) = batch_at(source, end, next)? else { break };
         (end, next.next_offset) = (end + header.batch_length, header.end_offset());
     }
@@ -300,10 +301,10 @@ fn end_of_frames(
             break;
         };
         let Some(end) = at.checked_add(len).filter(|_| len <= BATCH_BYTES_MAX) else { break };
-        let vouched = header.is_some_and(|header| {
+        let matches_header = header.is_some_and(|header| {
             delta == index && index < header.message_count && end <= from + header.batch_length
         });
-        if !vouched && Frame::whole(source.window(at, len)?).is_none() {
+        if !matches_header && Frame::whole(source.window(at, len)?).is_none() {
             budget.charge(len);
             break;
         }

@@ -15,7 +15,7 @@ use crate::failure::Failure;
 use crate::scan::index_check::index_path_of;
 use crate::scan::select::Selection;
 use crate::scan::walk::{BatchBoundary, SegmentFacts};
-use crate::source::map::Pattern;
+use crate::source::map::AccessPattern;
 use crate::source::{AccessOptions, Source, SymlinkPolicy};
 
 const ENTRY_BYTES: u64 = INDEX_ENTRY_LEN as u64;
@@ -39,7 +39,7 @@ impl Index {
     ) -> Option<Index> {
         let access = AccessOptions { progress: false, ..access };
         let mut source = Source::open(&index_path_of(log), links, access).ok()?;
-        source.set_pattern(Pattern::Sparse);
+        source.set_pattern(AccessPattern::Sparse);
         let entries = source.len() / ENTRY_BYTES;
         (entries > 0).then_some(Index { source, entries })
     }
@@ -121,7 +121,7 @@ impl Index {
             None => BatchBoundary::segment_start(facts),
         };
         let landed = follow_headers(log, from, entry.position)?;
-        log.set_pattern(Pattern::Sequential);
+        log.set_pattern(AccessPattern::Sequential);
         match landed {
             Some(start) if entry_matches_batch(log, facts, &entry)? => Ok(Some(start)),
             _ => Ok(None),
@@ -136,7 +136,7 @@ fn follow_headers(
     to: u64,
 ) -> Result<Option<BatchBoundary>, Failure> {
     let mut here = from;
-    log.set_pattern(Pattern::Sparse);
+    log.set_pattern(AccessPattern::Sparse);
     while here.at < to {
         let Ok(header) = BatchHeader::parse(log.window(here.at, BATCH_HEADER_LEN as u64)?) else {
             return Ok(None);
@@ -147,8 +147,8 @@ fn follow_headers(
             return Ok(None);
         }
         log.set_pattern(match header.batch_length >= SPARSE_BATCH_BYTES {
-            true => Pattern::Sparse,
-            false => Pattern::Sequential,
+            true => AccessPattern::Sparse,
+            false => AccessPattern::Sequential,
         });
         here = BatchBoundary::after_batch(here.at, &header);
     }

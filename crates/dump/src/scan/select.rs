@@ -23,20 +23,20 @@ pub(crate) struct Selection {
     /// A message must have one of these ids, unless the list is empty.
     pub(crate) ids: Vec<u128>,
     /// A message must have all of these user headers.
-    pub(crate) keys: Vec<KeyMatch>,
+    pub(crate) keys: Vec<UserHeaderFilter>,
     /// A pattern that the payload must match.
     pub(crate) grep: Option<Regex>,
     /// A pattern that the payload must not match.
     pub(crate) not_grep: Option<Regex>,
     /// Only this many of the newest selected messages are wanted. The commands with `--tail` apply it.
-    pub(crate) last: Option<u64>,
+    pub(crate) tail_count: Option<u64>,
     /// For some partition directories, the offset of the first batch that a visit leaves out.
-    pub(crate) ends: Arc<BTreeMap<PathBuf, u64>>,
+    pub(crate) partition_end_offsets: Arc<BTreeMap<PathBuf, u64>>,
 }
 
 /// A user header that a message must have.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct KeyMatch {
+pub(crate) struct UserHeaderFilter {
     key: String,
     value: Option<String>,
 }
@@ -54,14 +54,15 @@ impl Selection {
             keys,
             grep: None,
             not_grep: None,
-            last: None,
-            ends: Arc::default(),
+            tail_count: None,
+            partition_end_offsets: Arc::default(),
         }
     }
 
     /// The selection for the partition in `dir`.
-    pub(crate) fn of_partition(&self, dir: &Path) -> Selection {
-        let end = self.ends.get(dir).map_or(u64::MAX, |end| *end).min(self.offsets.end);
+    pub(crate) fn for_partition(&self, dir: &Path) -> Selection {
+        let end =
+            self.partition_end_offsets.get(dir).map_or(u64::MAX, |end| *end).min(self.offsets.end);
         Selection { offsets: self.offsets.start..end, ..self.clone() }
     }
 
@@ -110,9 +111,9 @@ impl Selection {
     }
 }
 
-impl KeyMatch {
+impl UserHeaderFilter {
     /// Parses `K` or `K=V`. The key ends at the first `=`.
-    pub(crate) fn parse(text: &str) -> Result<KeyMatch, String> {
+    pub(crate) fn parse(text: &str) -> Result<UserHeaderFilter, String> {
         let (key, value) = match text.split_once('=') {
             Some((key, value)) => (key, Some(value.to_string())),
             None => (text, None),
@@ -120,7 +121,7 @@ impl KeyMatch {
         if key.is_empty() {
             return Err("missing key; use K or K=V".to_string());
         }
-        Ok(KeyMatch { key: key.to_string(), value })
+        Ok(UserHeaderFilter { key: key.to_string(), value })
     }
 
     fn matches(&self, frame: &Frame<'_>) -> bool {
@@ -187,7 +188,7 @@ mod tests {
 
     #[test]
     fn a_key_ends_at_the_first_equals_sign() {
-        let parsed = |text| KeyMatch::parse(text).map(|m| (m.key, m.value));
+        let parsed = |text| UserHeaderFilter::parse(text).map(|m| (m.key, m.value));
         assert_eq!(parsed("k"), Ok(("k".into(), None)));
         assert_eq!(parsed("k="), Ok(("k".into(), Some(String::new()))));
         assert_eq!(parsed("k=a=b"), Ok(("k".into(), Some("a=b".into()))));

@@ -17,7 +17,7 @@ pub(crate) struct TieringState {
     /// Retained offsets that have no local files.
     pub(crate) evicted: Range<u64>,
     /// The reason why the local copy of the bucket manifest is unusable.
-    pub(crate) copy_damage: Option<String>,
+    pub(crate) manifest_copy_damage: Option<String>,
     published: PublishedSegments,
 }
 
@@ -53,14 +53,14 @@ impl TieringState {
         TieringState {
             dir: dir.to_owned(),
             evicted,
-            copy_damage: copy.and_then(Result::err),
+            manifest_copy_damage: copy.and_then(Result::err),
             published,
         }
     }
 
     /// Returns advice on recovering the offsets `lost`, if the bucket has any of them and no repair
     /// has accepted their loss.
-    pub(crate) fn remedy(&self, lost: &Range<u64>) -> Option<String> {
+    pub(crate) fn recovery_advice(&self, lost: &Range<u64>) -> Option<String> {
         let (start, end, verb) = match &self.published {
             PublishedSegments::Known(segments) => {
                 let overlaps = |it: &&RemoteSegment| it.base < lost.end && lost.start < it.end;

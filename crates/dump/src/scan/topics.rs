@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use redb::{Key, ReadTransaction, ReadableTable, TableDefinition};
 
-use crate::output::names::Names;
+use crate::output::names::TopicNames;
 use crate::scan::catalog::{self, Catalog};
 use crate::scan::durable::DurableState;
 
@@ -16,7 +16,7 @@ const RECORD_VERSION: [u8; 2] = 2_u16.to_le_bytes();
 /// The topics of one data directory.
 pub(crate) struct Topics {
     /// The names of each topic, keyed by `stream << 12 | topic`.
-    names: HashMap<u32, Arc<Names>>,
+    names: HashMap<u32, Arc<TopicNames>>,
     incarnations: Vec<(u64, u64)>,
     pub(crate) catalog: Catalog,
 }
@@ -36,29 +36,31 @@ impl Topics {
             let first = u64::from(key) << 32;
             let groups = groups.range(first..=first | u64::from(u32::MAX));
             let groups = groups.map(|(key, name)| (*key as u32, name.clone())).collect();
-            names.insert(key, Arc::new(Names { stream_name, topic_name, groups }));
+            names.insert(key, Arc::new(TopicNames { stream_name, topic_name, groups }));
         }
         Ok(Topics {
             names,
             incarnations: catalog::incarnations(read)?,
-            catalog: catalog::check(read)?,
+            catalog: catalog::read_catalog_tables(read)?,
         })
     }
 
     /// Each topic, with the key `stream << 12 | topic`.
-    pub(crate) fn all(&self) -> impl Iterator<Item = (u32, &Names)> {
+    pub(crate) fn all(&self) -> impl Iterator<Item = (u32, &TopicNames)> {
         self.names.iter().map(|(key, names)| (*key, names.as_ref()))
     }
 
     /// The key and names of each partition that need not have a directory yet.
-    pub(crate) fn uncreated(&self) -> impl Iterator<Item = (u64, Option<Arc<Names>>)> {
+    pub(crate) fn lazily_created_partitions(
+        &self,
+    ) -> impl Iterator<Item = (u64, Option<Arc<TopicNames>>)> {
         let rows = self.incarnations.iter().filter(|(key, _)| !self.catalog.has_created(*key));
         rows.map(|(key, _)| (*key, self.names.get(&((key >> 20) as u32)).cloned()))
     }
 
     /// Returns the stream and topic names of the partition in `dir`. Ids are reused, so this is
     /// `None` if the directory's incarnation differs from the catalog's.
-    pub(crate) fn names_of(&self, dir: &Path) -> Option<Arc<Names>> {
+    pub(crate) fn names_of(&self, dir: &Path) -> Option<Arc<TopicNames>> {
         let key = partition_key(dir)?;
         let row = self.incarnations.binary_search_by_key(&key, |(key, _)| *key).ok()?;
         let stored =

@@ -7,7 +7,7 @@ use std::path::Path;
 use corelog_format::Batch;
 
 use crate::failure::{EscapedPath, Failure};
-use crate::output::names::Names;
+use crate::output::names::TopicNames;
 use crate::scan::coverage::{Coverage, listed_offsets};
 use crate::scan::durable::{self, DurableState};
 use crate::scan::journal::backlog::Backlog;
@@ -40,7 +40,7 @@ pub(crate) struct BatchLocation<'a> {
     /// The incarnation of the batch's partition, if the batch is in a journal.
     pub(crate) journal: Option<u64>,
     /// The names of the batch's stream and topic, if known.
-    pub(crate) names: Option<&'a Names>,
+    pub(crate) names: Option<&'a TopicNames>,
 }
 
 impl<'a> BatchLocation<'a> {
@@ -64,7 +64,7 @@ pub(crate) fn each_batch(
     on: &mut OnBatch<'_>,
 ) -> Result<(), Failure> {
     for partition in partitions {
-        let selection = &selection.of_partition(&partition.dir);
+        let selection = &selection.for_partition(&partition.dir);
         let names = partition.names.as_deref();
         let on: &mut OnBatch<'_> =
             &mut |session, at, batch| on(session, BatchLocation { names, ..at }, batch);
@@ -113,7 +113,7 @@ pub(super) fn visit_partition(
             // `coverage` reports the offsets of a deleted segment.
             Err(failure) if partition.is_whole_dir && segment.has_vanished(&failure) => {
                 if partition.segments.last() == Some(segment) {
-                    coverage.last_segment_deleted(session)?;
+                    coverage.record_last_segment_deleted(session)?;
                 }
             }
             // An unreadable segment does not end the visit, but a failure of the output does.
@@ -196,14 +196,14 @@ impl SegmentVisit<'_> {
         let SegmentVisit { partition, segment, durable, selection, .. } = *self;
         let facts = durable::segment_facts(partition, segment, durable);
         let times_rise = durable.has_increasing_timestamps(segment);
-        let narrow = selection.offsets.start > 0 || times_rise && selection.times.start > 0;
-        let mut index = match narrow || order == Order::Backwards {
+        let can_skip_start = selection.offsets.start > 0 || times_rise && selection.times.start > 0;
+        let mut index = match can_skip_start || order == Order::Backwards {
             true => Index::open(&segment.path, segment.links, self.session.access),
             false => None,
         };
         let start = match &mut index {
             _ if progress.resume_at.is_some() => progress.resume_at,
-            Some(index) if narrow => {
+            Some(index) if can_skip_start => {
                 index.seek_to_selection(source, facts, selection, times_rise)?
             }
             _ => None,

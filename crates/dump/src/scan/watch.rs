@@ -23,25 +23,25 @@ use crate::source::discover::{self, Partition, Segment};
 use crate::source::live::{FlockStatus, flock_status_at};
 
 /// A partition just before it is read.
-pub(crate) struct Snapshot {
+pub(crate) struct PartitionSnapshot {
     /// Read before the segments were listed, so they reach at least to its durable mark. `None` for
     /// files that were named individually.
     pub(crate) manifest: Option<TieredManifest>,
     pub(crate) partition: Partition,
 }
 
-impl Snapshot {
-    fn take(listed: &Partition) -> Snapshot {
+impl PartitionSnapshot {
+    fn take(listed: &Partition) -> PartitionSnapshot {
         let (manifest, mut partition) = (manifest(listed), listed.clone());
         if let Some(now) = listed.is_whole_dir.then(|| discover::relist(&listed.dir)).flatten() {
             partition.segments = now.segments;
         }
-        Snapshot { manifest, partition }
+        PartitionSnapshot { manifest, partition }
     }
 }
 
 /// The result of [`PartitionWatcher::read`].
-pub(crate) enum Outcome<T> {
+pub(crate) enum WatchedRead<T> {
     Read(T),
     /// The partition at this index was created, purged or deleted after the command began.
     Replaced(usize),
@@ -69,17 +69,17 @@ impl<'a> PartitionWatcher<'a> {
         &mut self,
         session: &mut Session,
         listed: [Option<&Partition>; N],
-        read: impl FnOnce(&mut Session, [Option<&Snapshot>; N]) -> Result<T, Failure>,
-    ) -> Result<Outcome<T>, Failure> {
+        read: impl FnOnce(&mut Session, [Option<&PartitionSnapshot>; N]) -> Result<T, Failure>,
+    ) -> Result<WatchedRead<T>, Failure> {
         // Journals are shared and read only once, so their errors must not be discarded.
         for partition in listed.into_iter().flatten() {
             Journals::for_partition(session, partition)?;
         }
         if let Some(index) = listed.iter().position(|it| it.is_some_and(|it| self.has_changed(it)))
         {
-            return Ok(Outcome::Replaced(index));
+            return Ok(WatchedRead::Replaced(index));
         }
-        let snapshots = listed.map(|it| it.map(Snapshot::take));
+        let snapshots = listed.map(|it| it.map(PartitionSnapshot::take));
         // Flush so that earlier output precedes any diagnostics. A write error will recur at the
         // next write.
         let _ = session.out.flush();
@@ -96,7 +96,7 @@ impl<'a> PartitionWatcher<'a> {
                 session
                     .report(format_args!("{dir}: it changed; disregard the messages about it"))?;
             }
-            return Ok(Outcome::Replaced(index));
+            return Ok(WatchedRead::Replaced(index));
         }
         if attempt.has_failed() {
             // A failure has the highest priority in the exit code, so the failed session replaces
@@ -106,7 +106,7 @@ impl<'a> PartitionWatcher<'a> {
         } else if !attempt.is_clean() {
             session.damage_found();
         }
-        result.map(Outcome::Read)
+        result.map(WatchedRead::Read)
     }
 
     /// True if an engine has created, purged or deleted `partition` since the command began, or is doing so.

@@ -19,10 +19,10 @@ use corelog_format::{
 };
 
 use crate::failure::{EscapedPath, Failure};
-use crate::output::names::Names;
+use crate::output::names::TopicNames;
 use crate::source::export;
 use crate::source::input::{self, Input, Spool};
-use crate::source::kind::{self, Kind};
+use crate::source::kind::{self, ContentKind};
 use crate::source::{AccessOptions, Source, SymlinkPolicy};
 
 /// A segment file that a command works on.
@@ -86,7 +86,7 @@ pub(crate) struct Partition {
     /// The partition's id, if the directory's path ends in `partitions/{id}`.
     pub(crate) id: Option<u64>,
     /// The stream and topic names, if they were looked up and the catalog has them.
-    pub(crate) names: Option<Arc<Names>>,
+    pub(crate) names: Option<Arc<TopicNames>>,
     /// All segments in the directory, or only the files that the user named.
     pub(crate) segments: Vec<Segment>,
     /// Whether `segments` is all that the directory holds.
@@ -111,7 +111,7 @@ pub(crate) struct Discovery {
 }
 
 /// The levels of a data directory: each directory holds one named child or numbered children.
-const LEVELS: [&str; 3] = ["streams", "topics", "partitions"];
+const DIRECTORY_LEVELS: [&str; 3] = ["streams", "topics", "partitions"];
 
 /// The directory for damaged files, in a partition and in `journal/`.
 pub(crate) const QUARANTINE: &str = corelog_format::QUARANTINE_DIR;
@@ -145,16 +145,16 @@ const KNOWN_IN_DATA_DIR: [&str; 5] =
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum AcceptedInputs {
     /// Segments in plain files, for commands that modify or watch them.
-    InPlace,
+    PlainSegments,
     /// Also pipes and compressed segments.
-    Streams,
+    AnySegments,
     /// Also indexes.
-    Indexes,
+    SegmentsAndIndexes,
 }
 
 /// Finds the segments under `paths`, for reading.
 pub(crate) fn discover(paths: &[PathBuf]) -> Discovery {
-    discover_accepting(paths, AcceptedInputs::Streams)
+    discover_accepting(paths, AcceptedInputs::AnySegments)
 }
 
 /// Lists the partition in `dir` again. Returns `None` if it is gone.
@@ -166,7 +166,7 @@ pub(crate) fn relist(dir: &Path) -> Option<Partition> {
 
 /// Whether `dir` has a data directory's own files or its streams.
 pub(crate) fn is_data_dir(dir: &Path) -> bool {
-    KNOWN_IN_DATA_DIR.iter().chain(&LEVELS[..1]).any(|name| dir.join(name).exists())
+    KNOWN_IN_DATA_DIR.iter().chain(&DIRECTORY_LEVELS[..1]).any(|name| dir.join(name).exists())
 }
 
 pub(crate) fn is_quarantine(dir: &Path) -> bool {
@@ -196,14 +196,14 @@ impl Discovery {
     /// Adds a path that the user named and that is not a directory.
     fn add_named_file(&mut self, path: &Path, accept: AcceptedInputs) -> Result<(), Failure> {
         let Input { kind, spool, read_error } =
-            input::open(path, accept == AcceptedInputs::InPlace)?;
+            input::open(path, accept == AcceptedInputs::PlainSegments)?;
         let refusal = match kind {
-            Kind::Segment => None,
-            Kind::Index if accept == AcceptedInputs::Indexes => None,
-            Kind::Index => Some("it is an index; pass its .log file, or use index show"),
-            Kind::Journal => Some("it is a journal; use corelog-dump journal"),
-            Kind::Gzip => Some(kind::COMPRESSED_TWICE),
-            Kind::Other(what) => Some(what),
+            ContentKind::Segment => None,
+            ContentKind::Index if accept == AcceptedInputs::SegmentsAndIndexes => None,
+            ContentKind::Index => Some("it is an index; pass its .log file, or use index show"),
+            ContentKind::Journal => Some("it is a journal; use corelog-dump journal"),
+            ContentKind::Gzip => Some(kind::COMPRESSED_TWICE),
+            ContentKind::Other(what) => Some(what),
         };
         if let Some(why) = refusal {
             return Err(Failure::unusable_path(path, format!("not a segment: {why}")));
@@ -220,7 +220,7 @@ impl Discovery {
             Some(parent) if !parent.as_os_str().is_empty() => parent,
             _ => Path::new("."),
         };
-        let (path, is_index) = (path.to_path_buf(), kind == Kind::Index);
+        let (path, is_index) = (path.to_path_buf(), kind == ContentKind::Index);
         let segment = Segment {
             named_offset,
             spool,
@@ -254,14 +254,15 @@ impl Discovery {
     /// Adds a directory that the user named: any level of a data directory, or any directory with
     /// segments.
     fn add_directory(&mut self, dir: &Path, accept: AcceptedInputs) -> Result<(), Failure> {
-        let has_journals = [LEVELS[0], JOURNAL_DIR].iter().all(|name| dir.join(name).is_dir());
+        let has_journals =
+            [DIRECTORY_LEVELS[0], JOURNAL_DIR].iter().all(|name| dir.join(name).is_dir());
         if has_journals || KNOWN_IN_DATA_DIR.iter().any(|name| dir.join(name).exists()) {
             self.data_dirs.extend(std::fs::canonicalize(dir));
         }
-        if let Some(level) = LEVELS.iter().find(|level| dir.join(level).is_dir()) {
+        if let Some(level) = DIRECTORY_LEVELS.iter().find(|level| dir.join(level).is_dir()) {
             return self.add_numbered_children(&dir.join(level));
         }
-        if LEVELS.iter().any(|level| dir.file_name() == Some(OsStr::new(level))) {
+        if DIRECTORY_LEVELS.iter().any(|level| dir.file_name() == Some(OsStr::new(level))) {
             return self.add_numbered_children(dir);
         }
         let has = |names: &[&str]| names.iter().any(|name| dir.join(name).exists());
@@ -304,11 +305,11 @@ impl Discovery {
 
     /// Adds a partition's quarantine. Its copies may overlap, so they are read as separate files.
     fn add_quarantine(&mut self, dir: &Path, accept: AcceptedInputs) -> Result<(), Failure> {
-        if accept == AcceptedInputs::InPlace {
+        if accept == AcceptedInputs::PlainSegments {
             let why = "quarantined files can only be read; pass the partition's directory";
             return Err(Failure::unusable_path(dir, why));
         }
-        let is_index = accept == AcceptedInputs::Indexes;
+        let is_index = accept == AcceptedInputs::SegmentsAndIndexes;
         let wanted = if is_index { FileKind::Index } else { FileKind::Log };
         let mut segments = Vec::new();
         for (entry, file_type) in list(dir)? {
@@ -363,7 +364,8 @@ impl Discovery {
         for (_, child) in children {
             // An unreadable child does not hide the others. Only deeper levels are entered, so
             // links cannot form a cycle.
-            let mut deeper = LEVELS.iter().skip_while(|level| !dir.ends_with(level)).skip(1);
+            let mut deeper =
+                DIRECTORY_LEVELS.iter().skip_while(|level| !dir.ends_with(level)).skip(1);
             // Treat a level that cannot be examined as present, so that listing it reports the
             // error.
             let may_be_dir = |path: PathBuf| path.is_dir() || path.try_exists().is_err();
@@ -388,7 +390,7 @@ impl Discovery {
                 Some(_) if !kind.is_file() => self.ignore(&path, "not a regular file"),
                 Some((offset, FileKind::Log)) => segments.push(Segment::listed(path, offset)),
                 Some((offset, FileKind::Index)) => indexes.push((offset, path)),
-                None if name.to_str().is_some_and(is_named_by_offset) => {}
+                None if name.to_str().is_some_and(is_auxiliary_file_name) => {}
                 None if export::is_marker(&path) => {}
                 None if KNOWN_IN_PARTITION.iter().any(|known| name == *known) => {}
                 None => self.ignore(&path, "not a segment file name"),
@@ -446,17 +448,17 @@ pub(crate) fn has_reserved_name(path: &Path) -> bool {
     known.any(|known| name == *known)
         || name.starts_with(OWNER_FILE)
         // The engine may need these names for directories.
-        || LEVELS.iter().chain(&["journal", "trash", "cluster"]).any(|dir| name == *dir)
+        || DIRECTORY_LEVELS.iter().chain(&["journal", "trash", "cluster"]).any(|dir| name == *dir)
         || parse_id(name).is_some()
         || parse_file_name(name).is_some()
-        || is_named_by_offset(name)
+        || is_auxiliary_file_name(name)
         || kind::journal_shard(path).is_some()
         || path.parent().is_some_and(is_internal)
 }
 
 /// Whether `name` is that of a marker file for a gap, generation, fork or damage, or of a repaired
 /// segment that is not yet installed.
-fn is_named_by_offset(name: &str) -> bool {
+fn is_auxiliary_file_name(name: &str) -> bool {
     parse_gap_file_name(name).is_some()
         || corelog_format::parse_generation_file_name(name).is_some()
         || Fork::parse(name).is_some()

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use corelog_format::{BATCH_HEADER_LEN, BatchHeader, FileKind, UnverifiedBatch, parse_file_name};
 
 use super::discover::{Segment, partition_id};
-use super::map::Pattern;
+use super::map::AccessPattern;
 use super::{AccessOptions, Source, input, kind};
 use crate::failure::{EscapedPath, Failure};
 use crate::scan::resync::{self, ResyncBudget, ResyncResult};
@@ -76,7 +76,7 @@ fn has_discontinuity(file: &Segment) -> Result<bool, Failure> {
     if file.spool.is_none() {
         source.bypass_page_cache();
     }
-    source.set_pattern(Pattern::Sparse);
+    source.set_pattern(AccessPattern::Sparse);
     let (mut at, mut has_jump) = (0, false);
     let mut previous: Option<BatchHeader> = None;
     // The partition id of the first intact batch.
@@ -104,7 +104,11 @@ fn has_discontinuity(file: &Segment) -> Result<bool, Failure> {
             }
         }
         let is_large = header.batch_length >= SPARSE_BATCH_BYTES;
-        source.set_pattern(if is_large { Pattern::Sparse } else { Pattern::Sequential });
+        source.set_pattern(if is_large {
+            AccessPattern::Sparse
+        } else {
+            AccessPattern::Sequential
+        });
         (at, previous) = (at + header.batch_length, Some(header));
     }
     Ok(has_jump)

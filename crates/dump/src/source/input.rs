@@ -15,8 +15,8 @@ use flate2::read::MultiGzDecoder;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::{Mode, OFlags};
 
-use super::kind::{self, Kind, SEARCH_BYTES};
-use super::map::Pattern;
+use super::kind::{self, ContentKind, SEARCH_BYTES};
+use super::map::AccessPattern;
 use super::{AccessOptions, Source, SymlinkPolicy};
 use crate::failure::{EscapedPath, Failure};
 
@@ -29,7 +29,7 @@ const CHUNK_BYTES: u64 = 256 << 10;
 #[derive(Debug)]
 pub(crate) struct Input {
     /// The kind of content.
-    pub(crate) kind: Kind,
+    pub(crate) kind: ContentKind,
     /// A temporary copy of the content, if it cannot be read directly from the path.
     pub(crate) spool: Option<Spool>,
     /// The error that ended the copy early, so that the spool holds only the beginning of the
@@ -75,7 +75,7 @@ pub(crate) fn is_stdin(path: &Path) -> bool {
 pub(crate) fn needs_temporary_copy(path: &Path) -> bool {
     let is_gzip = |mut source: Source| {
         source.bypass_page_cache();
-        source.set_pattern(Pattern::Sparse);
+        source.set_pattern(AccessPattern::Sparse);
         source.window(0, BATCH_HEADER_LEN as u64).is_ok_and(kind::is_gzip)
     };
     is_stdin(path)
@@ -102,12 +102,12 @@ pub(crate) fn open(path: &Path, in_place: bool) -> Result<Input, Failure> {
     }
     let mut source = Source::open(path, SymlinkPolicy::Follow, AccessOptions::default())?;
     source.bypass_page_cache();
-    source.set_pattern(Pattern::Sparse);
+    source.set_pattern(AccessPattern::Sparse);
     // A file that cannot be read here is left to the command, which reports or skips the bad part.
-    let assumed = kind::journal_shard(path).map_or(Kind::Segment, |_| Kind::Journal);
+    let assumed = kind::journal_shard(path).map_or(ContentKind::Segment, |_| ContentKind::Journal);
     match kind::identify(path, &mut source).unwrap_or(assumed) {
-        Kind::Gzip if in_place => refuse("a compressed file"),
-        Kind::Gzip => spool(path, File::open(path).map_err(Failure::io(path, "open"))?),
+        ContentKind::Gzip if in_place => refuse("a compressed file"),
+        ContentKind::Gzip => spool(path, File::open(path).map_err(Failure::io(path, "open"))?),
         kind => Ok(Input { kind, spool: None, read_error: None }),
     }
 }
@@ -150,18 +150,19 @@ fn spool(path: &Path, mut file: File) -> Result<Input, Failure> {
     read.map_err(Failure::io(path, "read"))?;
     let is_gzip = kind::is_gzip(&head);
     let raw = io::Cursor::new(head).chain(file);
-    let (from, doing): (Box<dyn Read>, _) = match is_gzip {
+    let (from, action): (Box<dyn Read>, _) = match is_gzip {
         true => (Box::new(MultiGzDecoder::new(raw)), "decompress"),
         false => (Box::new(raw), "read"),
     };
     let mut copier = Copier::new(path, from)?;
     copier.copy_to(SEARCH_BYTES)?;
     let kind = kind::identify(path, &mut copier.to.open(path, AccessOptions::default())?)?;
-    let is_wanted = matches!(kind, Kind::Segment | Kind::Index | Kind::Journal);
+    let is_wanted =
+        matches!(kind, ContentKind::Segment | ContentKind::Index | ContentKind::Journal);
     if is_wanted {
         copier.copy_to(u64::MAX)?;
     }
-    match copier.error.map(Failure::io(path, doing)) {
+    match copier.error.map(Failure::io(path, action)) {
         Some(failure) if !is_wanted || copier.len == 0 => Err(failure),
         read_error => Ok(Input { kind, spool: Some(copier.to), read_error }),
     }

@@ -37,7 +37,7 @@ const FOREIGN_SIGNATURES: [(usize, &[u8], &str); 7] = [
 
 /// The kind of content in a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub(crate) enum ContentKind {
     /// Batches, possibly damaged, or nothing but zeros.
     Segment,
     /// Index entries.
@@ -95,43 +95,43 @@ pub(super) fn original_name(path: &Path) -> Option<&str> {
 }
 
 /// Identifies the content of `source`, which is called `path`.
-pub(super) fn identify(path: &Path, source: &mut Source) -> Result<Kind, Failure> {
+pub(super) fn identify(path: &Path, source: &mut Source) -> Result<ContentKind, Failure> {
     let head = source.window(0, HEAD_BYTES as u64)?;
     let head = head[..head.len().min(HEAD_BYTES)].to_vec();
     if BatchHeader::parse_any(&head).is_ok() {
-        return Ok(Kind::Segment);
+        return Ok(ContentKind::Segment);
     }
     if is_gzip(&head) {
-        return Ok(Kind::Gzip);
+        return Ok(ContentKind::Gzip);
     }
     let is_at = |at: usize, magic| head.get(at..).is_some_and(|rest| rest.starts_with(magic));
     if let Some((.., what)) =
         FOREIGN_SIGNATURES.into_iter().find(|(at, magic, _)| is_at(*at, *magic))
     {
-        return Ok(Kind::Other(what));
+        return Ok(ContentKind::Other(what));
     }
     let is_text = is_text(&head);
     if head.starts_with(JOURNAL_MAGIC) {
-        return Ok(Kind::Journal);
+        return Ok(ContentKind::Journal);
     }
     if !is_text && kind_from_name(path) == Some(FileKind::Log) {
-        return Ok(Kind::Segment);
+        return Ok(ContentKind::Segment);
     }
     let second_slot = source.window(SLOT_LEN as u64, JOURNAL_MAGIC.len() as u64)?;
     if second_slot.starts_with(JOURNAL_MAGIC) || !is_text && journal_shard(path).is_some() {
-        return Ok(Kind::Journal);
+        return Ok(ContentKind::Journal);
     }
     if !is_text && (has_index_name(path) || is_index(&head)) {
-        return Ok(Kind::Index);
+        return Ok(ContentKind::Index);
     }
     // A run of zeros may be the reserved bytes of a damaged or truncated header.
     let header = &head[..head.len().min(BATCH_HEADER_LEN)];
     let has_reserved = header.windows(64).any(|run| first_nonzero(run).is_none());
     let is_log = path.extension().is_some_and(|extension| extension == "log");
     Ok(match is_log && has_reserved || has_header_or_is_blank(source)? {
-        true => Kind::Segment,
-        false if is_text => Kind::Other("it contains text"),
-        false => Kind::Other(NO_HEADER),
+        true => ContentKind::Segment,
+        false if is_text => ContentKind::Other("it contains text"),
+        false => ContentKind::Other(NO_HEADER),
     })
 }
 

@@ -11,7 +11,7 @@ use crate::source::sigbus::SigbusGuard;
 
 /// The expected access pattern of a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Pattern {
+pub(crate) enum AccessPattern {
     /// From start to end, with read-ahead.
     Sequential,
     /// Small scattered reads, without read-ahead.
@@ -53,16 +53,16 @@ impl Mapping {
         let guard = SigbusGuard::register(start, start + len)
             .ok_or_else(|| io::Error::other("too many files are mapped"))?;
         let mapping = Mapping { guard, map };
-        mapping.advise(Pattern::Sequential);
+        mapping.advise(AccessPattern::Sequential);
         Ok(mapping)
     }
 
     /// Passes the access pattern to the kernel with madvise. It is only a hint, so errors are
     /// ignored.
-    pub(crate) fn advise(&self, pattern: Pattern) {
+    pub(crate) fn advise(&self, pattern: AccessPattern) {
         let _ = self.map.advise(match pattern {
-            Pattern::Sequential => Advice::Sequential,
-            Pattern::Sparse => Advice::Random,
+            AccessPattern::Sequential => Advice::Sequential,
+            AccessPattern::Sparse => Advice::Random,
         });
     }
 

@@ -31,7 +31,7 @@ use crate::failure::Failure;
 use crate::output::progress::Progress;
 
 use live::FlockStatus;
-use map::{Mapping, Pattern};
+use map::{AccessPattern, Mapping};
 use reader::{BlockReader, FileRef};
 use whole::WholeFileReader;
 
@@ -82,7 +82,7 @@ pub(crate) struct Source {
     lock_status: FlockStatus,
     backend: Backend,
     step_bytes: u64,
-    pattern: Pattern,
+    pattern: AccessPattern,
     progress: Option<Progress>,
     rereads_left: u32,
 }
@@ -137,7 +137,7 @@ impl Source {
         };
         let progress = access.progress.then(|| Progress::for_file(path, len)).flatten();
         let path = path.to_path_buf();
-        let (pattern, step_bytes) = (Pattern::Sequential, STEP_BYTES);
+        let (pattern, step_bytes) = (AccessPattern::Sequential, STEP_BYTES);
         let rereads_left = REREADS_MAX;
         Ok(Source {
             path,
@@ -199,7 +199,7 @@ impl Source {
     }
 
     /// Sets the expected access pattern, which determines how much is read ahead.
-    pub(crate) fn set_pattern(&mut self, pattern: Pattern) {
+    pub(crate) fn set_pattern(&mut self, pattern: AccessPattern) {
         // This is called for each header in a scan, so make a system call only if the pattern
         // changes.
         if self.pattern == pattern {
@@ -210,8 +210,8 @@ impl Source {
             map.advise(pattern);
         }
         self.step_bytes = match pattern {
-            Pattern::Sequential => STEP_BYTES,
-            Pattern::Sparse => SPARSE_STEP_BYTES,
+            AccessPattern::Sequential => STEP_BYTES,
+            AccessPattern::Sparse => SPARSE_STEP_BYTES,
         };
     }
 

@@ -129,9 +129,9 @@ impl ReadAhead {
     pub(crate) fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         let holds = |chunk: &Chunk, at: u64| at < chunk.start + CHUNK_BYTES;
         if self.current.as_ref().is_none_or(|chunk| !holds(chunk, self.position)) {
-            let before = self.current.take();
+            let previous = self.current.take();
             self.current =
-                self.shared.take_chunk(before, self.position / CHUNK_BYTES * CHUNK_BYTES)?;
+                self.shared.take_chunk(previous, self.position / CHUNK_BYTES * CHUNK_BYTES)?;
         }
         let Some(chunk) = &mut self.current else { return Ok(0) };
         let from = (self.position - chunk.start) as usize;
@@ -160,9 +160,9 @@ impl Shared {
 
     /// Waits for the chunk at `start` and returns it. The buffer of the previous chunk, `before`,
     /// is recycled.
-    fn take_chunk(&self, before: Option<Chunk>, start: u64) -> io::Result<Option<Chunk>> {
+    fn take_chunk(&self, previous: Option<Chunk>, start: u64) -> io::Result<Option<Chunk>> {
         let mut state = self.lock();
-        state.free.extend(before.map(|chunk| chunk.buffer));
+        state.free.extend(previous.map(|chunk| chunk.buffer));
         state.consumer_position = start;
         self.changed.notify_all();
         if start >= self.len {

@@ -13,10 +13,10 @@ fn mapped_and_buffered_windows_return_the_same_bytes() {
     let bytes: Vec<u8> = (0..3_000_000u32).map(|i| (i * 7 + i / 251) as u8).collect();
     let file = TemporaryFile::create("windows", &bytes);
     for (map, pattern) in [
-        (true, Pattern::Sequential),
-        (true, Pattern::Sparse),
-        (false, Pattern::Sequential),
-        (false, Pattern::Sparse),
+        (true, AccessPattern::Sequential),
+        (true, AccessPattern::Sparse),
+        (false, AccessPattern::Sequential),
+        (false, AccessPattern::Sparse),
     ] {
         let access = AccessOptions { map, ..AccessOptions::default() };
         let mut source = Source::open(&file.0, SymlinkPolicy::Refuse, access).expect("opened");
@@ -44,7 +44,7 @@ fn mapped_and_buffered_windows_return_the_same_bytes() {
 }
 
 #[test]
-fn a_file_that_shrinks_is_an_error_when_read() {
+fn reading_a_file_that_has_shrunk_is_an_error() {
     let file = TemporaryFile::create("shrinks", &[1; 5000]);
     let access = AccessOptions::default();
     let mut source = Source::open(&file.0, SymlinkPolicy::Refuse, access).expect("opened");

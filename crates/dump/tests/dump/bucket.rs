@@ -100,7 +100,7 @@ fn an_invalid_bucket_is_refused_and_nothing_is_created() {
 }
 
 #[test]
-fn gaps_and_kept_manifests_are_listed_and_not_counted_as_garbage() {
+fn gaps_and_kept_manifests_are_listed_and_not_counted_as_unlisted_objects() {
     let (_scratch, bucket) = unpack_tiered_fixture();
     let incarnation = first_partition_report(&bucket, &[], 0)["incarnation"].as_u64().unwrap();
     let (path, key) = (bucket.join(manifest_key(incarnation)), kept_manifest_key(incarnation, 7));

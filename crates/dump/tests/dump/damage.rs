@@ -454,7 +454,7 @@ fn offsets_near_integer_limits_are_verified_correctly() {
 }
 
 #[test]
-fn a_timestamp_that_goes_back_is_only_a_finding_without_a_manifest() {
+fn without_a_manifest_a_timestamp_regression_is_reported_but_is_not_damage() {
     let mut segment = Segment::new(0, 0, &[2]);
     segment.last_timestamp -= 1000;
     segment.push(0, &[vec![1; 50]]);

@@ -113,7 +113,7 @@ fn diff_shared(flags: &[&str], a: &Path, b: &Path) -> RunOutput {
 }
 
 #[test]
-fn logs_that_only_share_an_id_are_not_compared() {
+fn different_logs_with_the_same_reused_ids_are_not_compared() {
     let ((data, engine), backup) = (populated_engine(false), Scratch::new());
     let (client, catalog) = (engine.client(), engine.client().catalog());
     client.backup(backup.path()).wait().unwrap();
@@ -257,7 +257,7 @@ fn the_shared_flag_works_with_copied_files_and_json() {
 }
 
 #[test]
-fn a_partition_without_a_manifest_is_being_created_only_while_an_engine_runs() {
+fn a_blank_partition_without_a_manifest_is_tolerated_only_while_an_engine_runs() {
     let (data, engine) = populated_engine(false);
     let backup = Scratch::new();
     engine.client().backup(backup.path()).wait().unwrap();

@@ -268,7 +268,7 @@ fn follow_output_matches_its_schemas() {
 }
 
 #[test]
-fn follow_exits_at_its_limit_and_on_invalid_arguments() {
+fn follow_exits_at_its_limit_and_rejects_invalid_arguments() {
     let scratch = Scratch::new();
     let dir = scratch.path().join("partitions/0");
     Segment::new(0, 0, &[2, 2]).write(&scratch, "partitions/0");
@@ -300,7 +300,7 @@ fn following_a_topic_includes_newly_added_partitions() {
 }
 
 #[test]
-fn a_segment_may_be_trimmed_before_it_is_opened() {
+fn follow_tolerates_a_segment_deleted_between_listing_and_opening() {
     let scratch = Scratch::new();
     let [first, _] = [0, 2].map(|base| Segment::new(0, base, &[2]).write(&scratch, "."));
     // The notices about these files fill the pipe, which blocks the program after its listing.

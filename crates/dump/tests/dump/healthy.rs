@@ -91,7 +91,7 @@ fn write_three_segments(engine: &Engine) {
 }
 
 #[test]
-fn no_command_raises_an_alarm_on_a_running_killed_or_closed_engine_or_its_backup() {
+fn no_command_reports_a_problem_for_a_running_killed_or_closed_engine_or_its_backup() {
     type Prepare = fn(&Engine);
     let states: [(&str, bool, Prepare); 5] = [
         ("unsynced", false, |engine| {
@@ -150,7 +150,7 @@ fn no_command_raises_an_alarm_on_a_running_killed_or_closed_engine_or_its_backup
 }
 
 #[test]
-fn no_command_raises_an_alarm_on_the_directories_of_earlier_releases() {
+fn no_command_reports_a_problem_for_the_directories_of_earlier_releases() {
     for (state, crate_name, name) in [
         ("single", "engine", "format-2"),
         ("journaled", "engine", "format-3"),
@@ -176,7 +176,7 @@ fn no_command_raises_an_alarm_on_the_directories_of_earlier_releases() {
 }
 
 #[test]
-fn large_offsets_fit_the_tables() {
+fn tables_with_large_offsets_fit_in_120_columns() {
     let scratch = Scratch::new();
     let dir = format!("{DATA_DIR}/streams/12/topics/345/partitions/678");
     let mut segment = Segment::new(678, 123_456_789_012, &[1000, 1000]);
@@ -203,7 +203,7 @@ fn segments_that_retention_is_deleting_are_not_a_loss() {
 }
 
 #[test]
-fn a_consumer_may_be_ahead_of_the_files_only_while_they_are_in_use() {
+fn a_consumer_offset_beyond_the_log_is_reported_unless_the_log_is_locked() {
     let (scratch, copy) = (Scratch::new(), Scratch::new());
     let engine = open(&scratch, false);
     create_topic(&engine);

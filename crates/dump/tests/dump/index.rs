@@ -38,7 +38,7 @@ fn encode_entries(entries: &[IndexEntry]) -> Vec<u8> {
 }
 
 #[test]
-fn a_correct_index_is_ok() {
+fn a_correct_index_is_reported_as_ok() {
     let all = entries();
     assert_eq!(index_state(5, Some(encode_entries(&all))), "ok");
     // A sparse index is also fine: every entry must be correct, but not every batch needs an entry.
@@ -48,7 +48,7 @@ fn a_correct_index_is_ok() {
 }
 
 #[test]
-fn an_absent_or_outdated_index_is_missing_pending_or_stale() {
+fn an_absent_or_outdated_index_is_reported_as_missing_pending_or_stale() {
     let all = entries();
     assert_eq!(index_state(5, None), "missing");
     assert_eq!(index_state(0, None), "pending");
@@ -69,7 +69,7 @@ fn an_absent_or_outdated_index_is_missing_pending_or_stale() {
 }
 
 #[test]
-fn an_index_with_a_wrong_entry_is_bad() {
+fn an_index_with_a_wrong_entry_is_reported_as_bad() {
     let all = entries();
     let state_after = |change: &dyn Fn(&mut Vec<IndexEntry>)| {
         let mut entries = all.clone();

@@ -35,17 +35,17 @@ fn plain_gzipped_and_piped_segments_give_the_same_output() {
         &["extract"],
         &["diff", plain.to_str().unwrap()],
     ] {
-        let expected = dump(with_path(args, &plain)).expect_exit(0).unfolded();
+        let expected = dump(with_path(args, &plain)).expect_exit(0).unwrapped_output();
         let expected = |name: &str| expected.replace(plain.to_str().unwrap(), name);
         for bytes in &forms {
             let path = scratch.file("any name", bytes);
             assert_eq!(
-                dump(with_path(args, &path)).expect_exit(0).unfolded(),
+                dump(with_path(args, &path)).expect_exit(0).unwrapped_output(),
                 expected(path.to_str().unwrap())
             );
             for name in ["-", "/dev/stdin"] {
                 let ran = dump_with_input([args, &[name]].concat(), bytes).expect_exit(0);
-                assert_eq!(ran.unfolded(), expected(name), "{args:?}");
+                assert_eq!(ran.unwrapped_output(), expected(name), "{args:?}");
             }
         }
     }
@@ -146,7 +146,7 @@ fn index_commands_accept_an_index_file() {
 }
 
 #[test]
-fn extract_writes_to_standard_output_for_a_dash() {
+fn extract_writes_to_standard_output_if_the_output_path_is_a_dash() {
     let scratch = Scratch::new();
     let segment = Segment::new(0, 0, &[2, 3]);
     let log = segment.write(&scratch, "p");

@@ -128,12 +128,12 @@ fn column(list: &Value, name: &str) -> Value {
     list.as_array().unwrap().iter().map(|item| item[name].clone()).collect()
 }
 
-fn span(extent: &Value) -> Value {
-    json!([extent["batches"], extent["first_offset"], extent["last_offset"]])
+fn batches_and_offsets(summary: &Value) -> Value {
+    json!([summary["batches"], summary["first_offset"], summary["last_offset"]])
 }
 
 #[test]
-fn records_are_compared_with_their_segments() {
+fn journal_records_are_classified_by_comparison_with_the_segments() {
     let data = Fixture::new(5);
     for path in ["", "journal", "journal/0.journal"] {
         let report = journal_report(&data.scratch.path().join(path), 0);
@@ -146,7 +146,7 @@ fn records_are_compared_with_their_segments() {
         assert_eq!(column(&report["records"], "state"), json!(states));
         let partition = &report["partitions"][0];
         assert!(partition["path"].as_str().unwrap().ends_with(PARTITION));
-        assert_eq!(span(&partition["journal_only"]), json!([3, 4, 9]));
+        assert_eq!(batches_and_offsets(&partition["journal_only"]), json!([3, 4, 9]));
     }
     let text = data.run(&["journal"], "", 0).out;
     assert!(text.contains("5 records, 20480 of 262144 bytes used (7%)"), "{text}");
@@ -156,7 +156,7 @@ fn records_are_compared_with_their_segments() {
 }
 
 #[test]
-fn records_of_a_former_history_are_not_part_of_the_log() {
+fn journal_records_whose_offsets_were_reassigned_are_not_part_of_the_log() {
     let (data, mut old) = (Fixture::new(5), Journal::new());
     for offset in 2..6 {
         old.push(1, &batch(0, offset, offset, &[b"old".to_vec()]));
@@ -225,7 +225,7 @@ fn damage_is_torn_above_the_synced_position_and_corrupt_below() {
 }
 
 #[test]
-fn damage_to_a_batch_that_the_segment_has_loses_nothing() {
+fn a_damaged_journal_record_loses_nothing_if_its_batch_is_in_a_segment() {
     let mut data = Fixture::new(5);
     data.journal.flip(0, 400);
     data.write_journal();
@@ -272,15 +272,18 @@ fn a_locked_journal_tolerates_writes_in_flight_but_not_corruption() {
 }
 
 #[test]
-fn ls_and_verify_label_the_backlog() {
+fn ls_and_verify_report_batches_that_are_only_in_the_journal() {
     let data = Fixture::new(5);
     for path in ["", "streams/0", PARTITION] {
         let listed = data.run(&["ls", "--json"], path, 0).json();
         assert_matches_schema(&listed, "ls");
-        assert_eq!(span(&listed["backlogs"][0]["journal_only"]), json!([3, 4, 9]));
+        assert_eq!(batches_and_offsets(&listed["backlogs"][0]["journal_only"]), json!([3, 4, 9]));
         let verified = data.run(&["verify", "--json"], path, 0).json();
         assert_matches_schema(&verified, "verify");
-        assert_eq!(span(&verified["partitions"][0]["journal_only"]), json!([3, 4, 9]));
+        assert_eq!(
+            batches_and_offsets(&verified["partitions"][0]["journal_only"]),
+            json!([3, 4, 9])
+        );
     }
     let table = data.run(&["ls"], "", 0).out;
     let row: Vec<_> = table.lines().last().unwrap().split_whitespace().collect();
@@ -289,7 +292,7 @@ fn ls_and_verify_label_the_backlog() {
     fs::remove_file(data.scratch.path().join("catalog.redb")).unwrap();
     assert!(
         data.run(&["verify"], "", 1)
-            .unfolded()
+            .unwrapped_output()
             .contains("0.journal: journal, not closed, 5 records")
     );
 }
@@ -320,7 +323,7 @@ fn show_extract_and_stats_include_the_backlog() {
 }
 
 #[test]
-fn the_journal_fills_the_hole_of_a_torn_drain() {
+fn batches_torn_while_draining_to_a_segment_are_read_from_the_journal() {
     let data = Fixture::new(5);
     let mut drained = Segment::new(0, 0, &[2; 4]);
     drained.bytes[drained.batches[2].start + 320] ^= 1;
@@ -448,7 +451,7 @@ fn quarantined_journals_and_batches_are_read_only_when_named() {
 }
 
 #[test]
-fn a_head_with_an_oversized_ring_is_reported_as_damage() {
+fn a_journal_head_with_an_oversized_ring_is_reported_as_damage() {
     let (scratch, mut journal) = (Scratch::new(), Journal::new());
     (journal.head.size, journal.head.synced) = (JOURNAL_BYTES_MAX, JOURNAL_BYTES_MAX);
     let report_of_short = journal_report(&scratch.file("short", &journal.file()), 1);
@@ -459,7 +462,7 @@ fn a_head_with_an_oversized_ring_is_reported_as_damage() {
 }
 
 #[test]
-fn only_the_first_faults_are_listed() {
+fn only_the_first_thousand_journal_faults_are_listed() {
     let (scratch, mut journal) = (Scratch::new(), Journal::new());
     journal.head.synced = RING_BYTES;
     let path = scratch.file("many", &journal.file());

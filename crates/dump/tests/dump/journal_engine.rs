@@ -36,10 +36,10 @@ fn with_topic(engine: Engine) -> Engine {
 }
 
 fn append(client: &Client, ack: Ack) {
-    send(client, 0, 5, ack);
+    append_to_partition(client, 0, 5, ack);
 }
 
-fn send(client: &Client, partition: u32, bytes: usize, ack: Ack) {
+fn append_to_partition(client: &Client, partition: u32, bytes: usize, ack: Ack) {
     let mut batch = BatchBuilder::new();
     batch.push(Message::new(&vec![1; bytes])).unwrap();
     client
@@ -120,7 +120,7 @@ fn a_missing_journal_that_the_catalog_lists_is_reported() {
 }
 
 #[test]
-fn a_ring_that_is_reused_during_the_read_is_not_damaged() {
+fn journal_wraparound_during_a_read_is_not_reported_as_damage() {
     /// Stops the producer even if an assertion fails.
     struct StopOnDrop<'a>(&'a AtomicBool);
     impl Drop for StopOnDrop<'_> {
@@ -169,8 +169,9 @@ fn follow_prints_each_message_once_while_a_journal_starts_wraps_and_is_replaced(
         // The ring holds 48 writes, so the longest run overtakes the reader. Large batches bypass the
         // journal and roll the segment.
         for sizes in [&[5][..], &[5; 30], &[5; 30], &[5; 110], &[5], &[5, 600_000, 600_000, 5]] {
-            follower
-                .while_stopped(|| sizes.iter().for_each(|it| send(&client, 0, *it, Ack::Written)));
+            follower.while_stopped(|| {
+                sizes.iter().for_each(|it| append_to_partition(&client, 0, *it, Ack::Written))
+            });
             follower.expect_offsets(next..next + sizes.len() as u64);
             next += sizes.len() as u64;
         }
@@ -192,7 +193,7 @@ fn follow_finds_the_journaled_messages_of_new_and_purged_partitions() {
     let mut followers = flags.map(|flags| Follower::start(scratch.path(), &flags));
     followers.iter_mut().for_each(|it| it.expect_offsets(3..5));
     let mut check = |partition, offset| {
-        send(&client, partition, 5, Ack::Written);
+        append_to_partition(&client, partition, 5, Ack::Written);
         followers.iter_mut().for_each(|it| it.expect_offsets(offset..offset + 1));
     };
     check(0, 5);
@@ -218,7 +219,7 @@ fn follow_reports_offsets_trimmed_from_a_new_or_purged_partition() {
             if partition == 0 {
                 client.catalog().purge_topic("s", "t").wait().unwrap();
             }
-            (0..3).for_each(|_| send(&client, partition, 600_000, Ack::Durable));
+            (0..3).for_each(|_| append_to_partition(&client, partition, 600_000, Ack::Durable));
             client.delete_segments(PartitionId::new(0, 0, partition), 1).wait().unwrap();
         });
         follower.expect_offsets(2..3);
@@ -232,7 +233,9 @@ fn a_backlog_that_is_drained_under_a_slow_reader_is_read_from_the_segment() {
     let scratch = Scratch::new();
     let engine = Engine::builder(scratch.path()).shards(1).journal(true).journal_above(0);
     let engine = with_topic(engine.journal_bytes(1 << 20).open().unwrap());
-    let fill = |id, count| (0..count).for_each(|_| send(&engine.client(), id, 300, Ack::Written));
+    let fill = |id, count| {
+        (0..count).for_each(|_| append_to_partition(&engine.client(), id, 300, Ack::Written))
+    };
     fill(0, 100);
     assert_eq!(
         journal_report(scratch.path(), 0)["partitions"][0]["journal_only"]["last_offset"],

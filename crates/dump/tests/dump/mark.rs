@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use crate::support::{Scratch, Segment, dump, verify, verify_one};
 
 /// Writes a partition with one segment of three batches, a manifest, and damage in the last batch.
-fn torn_with_mark(mark: impl Fn(&Segment) -> usize) -> (Scratch, std::path::PathBuf) {
+fn partition_with_damaged_tail(mark: impl Fn(&Segment) -> usize) -> (Scratch, std::path::PathBuf) {
     let scratch = Scratch::new();
     let mut segment = Segment::new(0, 0, &[2, 2, 2]);
     scratch.file("p/manifest", &segment.manifest_at(mark(&segment)));
@@ -20,7 +20,7 @@ fn torn_with_mark(mark: impl Fn(&Segment) -> usize) -> (Scratch, std::path::Path
 fn tail_damage_is_corrupt_below_the_mark_and_torn_above() {
     for (below, verdict) in [(false, "torn_tail"), (true, "corrupt")] {
         let (scratch, path) =
-            torn_with_mark(|s| if below { s.bytes.len() } else { s.batches[2].start });
+            partition_with_damaged_tail(|s| if below { s.bytes.len() } else { s.batches[2].start });
         // The result is the same for the segment file and for its directory.
         for path in [path, scratch.path().join("p")] {
             let report = verify_one(&path, 1);
@@ -162,7 +162,7 @@ fn the_newer_manifest_slot_is_used_unless_it_is_torn() {
         let mark = Mark { segment: 0, position, next_offset: 6, last_timestamp: 1 };
         Manifest { sequence, incarnation: 1, first_offset: 0, adopted_end: 0, mark }.encode()
     };
-    let (scratch, path) = torn_with_mark(|_| 0);
+    let (scratch, path) = partition_with_damaged_tail(|_| 0);
     let slots = |a: &[u8], b: &[u8]| scratch.file("p/manifest", &[a, b].concat());
     let verdict = || verify_one(&path, 1)["verdict"].clone();
     slots(&mark(1, 0), &mark(2, 1 << 20));
@@ -177,7 +177,7 @@ fn the_newer_manifest_slot_is_used_unless_it_is_torn() {
 
 #[test]
 fn an_empty_manifest_is_ignored_and_a_damaged_one_is_reported() {
-    let (scratch, path) = torn_with_mark(|s| s.bytes.len());
+    let (scratch, path) = partition_with_damaged_tail(|s| s.bytes.len());
     let manifest = scratch.path().join("p/manifest");
     let args = ["verify", "--json", path.to_str().expect("UTF-8")];
     // A manifest that was never written is treated as missing.
@@ -194,7 +194,7 @@ fn an_empty_manifest_is_ignored_and_a_damaged_one_is_reported() {
 
 #[test]
 fn a_manifest_of_a_newer_version_is_an_error() {
-    let (scratch, path) = torn_with_mark(|s| s.bytes.len());
+    let (scratch, path) = partition_with_damaged_tail(|s| s.bytes.len());
     let mut slot = std::fs::read(scratch.path().join("p/manifest")).expect("read");
     // The version is a u32 at byte 16. The u64 checksum at byte 8 covers the rest of the slot.
     slot[16] = 3;
@@ -206,7 +206,7 @@ fn a_manifest_of_a_newer_version_is_an_error() {
 }
 
 #[test]
-fn leftovers_below_the_first_retained_offset_are_a_finding() {
+fn leftover_segments_below_the_first_retained_offset_are_reported_but_not_damage() {
     let scratch = Scratch::new();
     let first = Segment::new(0, 0, &[2]);
     let second = Segment::new(0, 2, &[2]);

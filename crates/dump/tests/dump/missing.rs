@@ -50,7 +50,7 @@ fn every_read_command_reports_a_missing_segment() {
 }
 
 #[test]
-fn only_selected_offsets_count_as_missing() {
+fn missing_offsets_are_reported_only_if_they_are_selected() {
     let scratch = partition_without_segment(4);
     for show in ["show", "show --reverse"] {
         let run = |filter| run(&scratch, &format!("{show} {filter}"));

@@ -25,7 +25,7 @@ fn number(line: &Value, name: &str) -> u64 {
 }
 
 #[test]
-fn offsets_are_half_open_and_choose_batches_by_overlap() {
+fn offset_ranges_are_half_open_and_select_overlapping_batches() {
     let real = recorded_partition();
     let all = messages(&real, &[]);
     for (flag, range) in

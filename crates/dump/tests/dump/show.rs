@@ -112,7 +112,7 @@ fn memory_does_not_grow_with_the_file() {
 }
 
 #[test]
-fn tail_gives_the_last_selected_messages_of_all_partitions_oldest_first() {
+fn tail_prints_the_last_selected_messages_of_all_partitions_oldest_first() {
     let scratch = Scratch::new();
     // Timestamps rise with the offsets, so the partitions alternate.
     for (id, base, count) in [(0, 0, 6), (1, 2, 2), (0, 6, 2)] {

@@ -55,7 +55,7 @@ impl RunOutput {
     }
 
     /// Standard output without the line breaks that depend on the length of a path.
-    pub(crate) fn unfolded(&self) -> String {
+    pub(crate) fn unwrapped_output(&self) -> String {
         self.out.replace(":\n          ", ": ")
     }
 

@@ -49,7 +49,7 @@ fn read_terminal(mut master: File) -> String {
 }
 
 #[test]
-fn batches_and_messages_fit_a_terminal_and_scripts_get_every_field() {
+fn terminal_rows_are_shortened_and_piped_rows_keep_every_field() {
     let (scratch, _engine) = crate::names::populated_engine(true);
     let on_terminal = |words: &str| {
         let (master, terminal) = open_terminal();

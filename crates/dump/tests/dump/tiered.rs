@@ -81,7 +81,7 @@ fn repair_accepts_the_loss_of_published_messages_only_on_request() {
 }
 
 #[test]
-fn objects_of_a_former_history_do_not_count_as_a_copy() {
+fn repair_ignores_bucket_segments_whose_offsets_were_reassigned() {
     let (_scratch, dir) = evicted_partition(4, 4);
     flip_last_byte(&dir.join(segment_file_name(4)));
     dump(with_path(&["repair", "--apply"], &dir)).expect_exit(1);

@@ -49,7 +49,7 @@ fn filters_accept_ids_and_ignore_case_and_rows_show_their_partition() {
 }
 
 #[test]
-fn stored_offsets_are_printed_with_their_lag() {
+fn stored_consumer_offsets_are_printed_with_their_lag() {
     for has_journal in [false, true] {
         let (scratch, engine) = populated_engine(has_journal);
         let (client, id) = (engine.client(), PartitionId::new(0, 0, 1));
@@ -74,7 +74,7 @@ fn stored_offsets_are_printed_with_their_lag() {
 }
 
 #[test]
-fn a_groups_lag_includes_every_partition_of_its_topic() {
+fn a_consumer_groups_lag_includes_every_partition_of_its_topic() {
     for has_journal in [false, true] {
         let (scratch, engine) = populated_engine(has_journal);
         let (client, catalog) = (engine.client(), engine.client().catalog());

@@ -65,12 +65,12 @@ impl Client {
             return Backup { receiver: Err(BackupError::Running) };
         }
         let running = BackupRunningGuard(Arc::clone(&control.backing_up));
-        let ((done, outcome), to) = (oneshot::channel(), path.clone());
+        let ((done, outcome), destination) = (oneshot::channel(), path.clone());
         let spawned = thread::Builder::new().name("corelog-backup".to_owned()).spawn(move || {
             let client = control.shards.client(&ClientLimits::default());
             let result = back_up(
                 &control.reconciler,
-                &to,
+                &destination,
                 &client,
                 &control.catalog.jobs(),
                 &evicted,

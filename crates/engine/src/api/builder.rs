@@ -359,7 +359,7 @@ impl EngineBuilder {
         let resources = self.resources.unwrap_or_else(Resources::detect);
         let (count, cpus) = self.shard_and_cpu_counts(&resources)?;
         let is_reduced = self.shards.is_none() && count < cpus;
-        if self.pinning == Pinning::Never || !resources.allows_polling(count, cpus) {
+        if self.pinning == Pinning::Never || !resources.allows_busy_polling(count, cpus) {
             self.polling = Polling::default();
         }
         let journal = self.journal_settings(&resources, count)?;
@@ -370,11 +370,15 @@ impl EngineBuilder {
         let lock = DirLock::acquire_with(&dir, settings.is_replica)?;
 
         let events = Events::new(dir.root(), self.slow_io);
-        let fitted = resources.fit(self.limits.clone(), count);
-        if is_reduced || fitted != self.limits {
-            events.defaults_scaled(&scaled_defaults(&resources, count, &fitted));
+        let scaled_limits = resources.fit(self.limits.clone(), count);
+        if is_reduced || scaled_limits != self.limits {
+            events.defaults_scaled(&scaled_defaults(&resources, count, &scaled_limits));
         }
-        self.limits = if self.grow_cache { resources.grow_cache(fitted, count) } else { fitted };
+        self.limits = if self.grow_cache {
+            resources.grow_cache(scaled_limits, count)
+        } else {
+            scaled_limits
+        };
         let floor_us = clock_record::reserve_timestamp_floor_us(&dir.clock_path(), now_us())?;
         events.clock_record_ahead(&dir.clock_path(), floor_us.saturating_sub(now_us()));
         let (shards, endpoints) = Shards::timed(count, &self.limits.shard_limits(), ticks);
@@ -396,8 +400,8 @@ impl EngineBuilder {
             CatalogHandle::open(&dir.catalog_path(), self.limits.group_limits(), &events)?;
         discard::expire_if_for_other_catalog(&dir, catalog.model().claim())
             .map_err(OpenError::Directory)?;
-        let knows_tier = self.tier.is_some() || self.is_tier_paused;
-        restrictions::load(&dir, &catalog, knows_tier, &ownership.restrictions);
+        let is_tier_configured = self.tier.is_some() || self.is_tier_paused;
+        restrictions::load(&dir, &catalog, is_tier_configured, &ownership.restrictions);
         let journals = Journals::recover(
             dir.clone(),
             shards.clone(),
@@ -411,7 +415,7 @@ impl EngineBuilder {
         self.open_rules.open_lazily &= !self.replica || journals.is_done();
         let runtime = guard.disarm();
 
-        let meter = Arc::new(ProgressTracker::default());
+        let progress_tracker = Arc::new(ProgressTracker::default());
         let (jobs, journal_dir) = (catalog.jobs(), dir.journal_dir());
         let reconciler = Reconciler::new(
             dir,
@@ -424,9 +428,12 @@ impl EngineBuilder {
         );
         let reconciler = Arc::new(reconciler);
         let StartupResult { opened, deferred, unlisted } =
-            meter.run_with_reports(self.progress_listener.as_ref(), || {
-                let (reconciler, meter) = (Arc::clone(&reconciler), Arc::clone(&meter));
-                catalog.run_at_startup(move |writer| reconciler.open_at_startup(writer, &meter))
+            progress_tracker.run_with_reports(self.progress_listener.as_ref(), || {
+                let (reconciler, progress_tracker) =
+                    (Arc::clone(&reconciler), Arc::clone(&progress_tracker));
+                catalog.run_at_startup(move |writer| {
+                    reconciler.open_at_startup(writer, &progress_tracker)
+                })
             });
         let opened = OpenSummary {
             unlisted,
@@ -466,7 +473,7 @@ impl EngineBuilder {
         let client_limits = self.limits.client_limits().scaled(count);
         let engine = Engine::new(Arc::new(control), runtime, lock, client_limits, opened);
         // An error below drops `engine`, which closes everything that was opened.
-        if meter.is_cancelled() {
+        if progress_tracker.is_cancelled() {
             return Err(OpenError::Cancelled);
         }
         if self.replica && !reconciler.journals().is_done() {
@@ -529,7 +536,8 @@ impl EngineBuilder {
         panics: &Arc<PanicStats>,
         events: &Events,
     ) -> RuntimeOptions {
-        let (watched, panics, panic_events) = (shards.clone(), Arc::clone(panics), events.clone());
+        let (monitored_shards, panics, panic_events) =
+            (shards.clone(), Arc::clone(panics), events.clone());
         let (job_queues, io_events, clock_events) =
             (Arc::clone(job_queues), events.clone(), events.clone());
         RuntimeOptions {
@@ -542,7 +550,7 @@ impl EngineBuilder {
             sync_method: self.sync_method,
             direct_io: self.direct_io,
             probe_fallback: crate::data_dir::probe_fallback,
-            io_memory: self.limits.registered_bytes,
+            pool_bytes: self.limits.registered_bytes,
             huge_pages: self.huge_pages,
             prefault: self.prefault,
             memory: self.limits.memory_limits(),
@@ -561,7 +569,7 @@ impl EngineBuilder {
             on_clock_jump: Arc::new(move |by_ms| clock_events.clock_jumped(by_ms)),
             // A dead executor cannot respond, so all its pending requests fail with `Closed`.
             on_shard_exit: Arc::new(move |shard| {
-                watched.fail_all(shard);
+                monitored_shards.fail_all(shard);
                 job_queues[shard].close_and_cancel();
             }),
         }
@@ -583,9 +591,9 @@ impl StartupGuard<'_> {
 impl Drop for StartupGuard<'_> {
     fn drop(&mut self) {
         if let Some(runtime) = self.runtime.take() {
-            let ends: Vec<_> =
+            let close_calls: Vec<_> =
                 (0..self.shards.count()).map(|shard| self.shards.close_all(shard)).collect();
-            drop(ends);
+            drop(close_calls);
             runtime.join();
         }
     }

@@ -53,7 +53,7 @@ impl Client {
     /// Returns the tiering status while the directory [is new](TierStatus::is_new). Otherwise
     /// `None`, at the cost of one atomic load.
     pub fn tier_status_if_new(&self) -> Option<TierStatus> {
-        self.control.tiering.as_ref().filter(|keeper| keeper.is_new()).map(|keeper| keeper.status())
+        self.control.tiering.as_ref().filter(|worker| worker.is_new()).map(|worker| worker.status())
     }
 
     /// Appends `batch`, exactly one batch from a `BatchBuilder`, to `partition`, and completes when

@@ -225,7 +225,8 @@ impl ShardContext {
 
     /// Returns the memory, latency and I/O statistics of the shard's runtime.
     pub(crate) fn runtime_stats(&self) -> ShardRuntimeStats {
-        let (latencies, io) = crate::observe::Meter::of(self.inner.platform().disk()).report();
+        let (latencies, io) =
+            crate::observe::Meter::from_disk(self.inner.platform().disk()).snapshot();
         ShardRuntimeStats { memory: self.memory(), latencies, io }
     }
 

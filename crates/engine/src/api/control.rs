@@ -88,7 +88,7 @@ impl EngineControl {
         let is_lazy = self.reconciler.journals().defers_directories();
         let plan =
             move |model: &CatalogModel| Ok(plan(model)?.collect_affected_items(model, is_lazy));
-        self.commit(plan, |touched, model, plan| touched.complete_plan(model, plan))
+        self.commit(plan, |affected, model, plan| affected.complete_plan(model, plan))
     }
 
     /// Queues a job that plans, commits and applies a change. `complete` is called with the updated
@@ -111,9 +111,9 @@ impl EngineControl {
             });
             let _ = done.send(changed.and_then(|(response, mut plan)| {
                 let response = complete(response, &writer.model(), &mut plan);
-                let carried_out = reconciler.apply_plan(&writer.model(), &plan);
+                let applied = reconciler.apply_plan(&writer.model(), &plan);
                 reconciler.record_open_results(writer);
-                carried_out.map(|()| response)
+                applied.map(|()| response)
             }));
         };
         match self.catalog.submit(job) {

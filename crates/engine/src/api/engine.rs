@@ -171,10 +171,10 @@ impl Engine {
         &mut self,
     ) -> Result<oneshot::Receiver<Result<(), CloseError>>, CloseError> {
         let (done, response) = oneshot::channel();
-        let Some(open) = self.running.take() else { return Ok(response) };
+        let Some(running) = self.running.take() else { return Ok(response) };
         let spawned = thread::Builder::new()
             .name("corelog-close".to_owned())
-            .spawn(move || drop(done.send(close(open))));
+            .spawn(move || drop(done.send(close(running))));
         spawned.map_err(CloseError::Thread)?;
         if ShardThread::is_current() { Err(CloseError::OnShard) } else { Ok(response) }
     }
@@ -184,8 +184,8 @@ impl Drop for Engine {
     fn drop(&mut self) {
         if ShardThread::is_current() {
             let _ = self.close_in_background();
-        } else if let Some(open) = self.running.take() {
-            let _ = close(open);
+        } else if let Some(running) = self.running.take() {
+            let _ = close(running);
         }
     }
 }
@@ -197,11 +197,11 @@ fn shutdown_thread_panicked() -> CloseError {
 /// Shuts the engine down in order: the catalog stops accepting changes, the shards finish their
 /// requests and close their partitions, their threads exit, and finally the directory lock is
 /// released.
-fn close(open: RunningEngine) -> Result<(), CloseError> {
-    let RunningEngine { control, runtime, lock } = open;
+fn close(running: RunningEngine) -> Result<(), CloseError> {
+    let RunningEngine { control, runtime, lock } = running;
     let (began, events) = (Instant::now(), control.events.clone());
-    if let Some(keeper) = &control.tiering {
-        keeper.stop();
+    if let Some(worker) = &control.tiering {
+        worker.stop();
     }
     // Drop the tombstones of completed deletions. A leftover tombstone would delete a directory
     // that is later restored from a backup.
@@ -217,11 +217,11 @@ fn close(open: RunningEngine) -> Result<(), CloseError> {
     let reports = close_shards(&control.shards);
     // A shard whose thread died has not closed its job queue.
     control.job_queues.iter().for_each(JobQueue::close);
-    let ends = runtime.join();
+    let exits = runtime.join();
 
     let mut partitions = Vec::new();
     let mut shards = Vec::new();
-    for (shard, (report, end)) in reports.into_iter().zip(ends).enumerate() {
+    for (shard, (report, exit)) in reports.into_iter().zip(exits).enumerate() {
         match report {
             Ok(report) => {
                 partitions.extend(report.failed);
@@ -229,7 +229,7 @@ fn close(open: RunningEngine) -> Result<(), CloseError> {
             }
             Err(error) => shards.push((shard, error.to_string())),
         }
-        match end {
+        match exit {
             ShardExit::Clean | ShardExit::LeasesOut(_) => {}
             ShardExit::MainPanicked(why) | ShardExit::ExecutorLost(why) => {
                 shards.push((shard, why))

@@ -128,13 +128,13 @@ impl Groups {
         let id = member.group.partition(partition);
         let member_call = self.begin_call(member, partition, |slot| slot.begin_poll(member.client));
         match member_call {
-            Ok((member_call, is_unknown)) => {
+            Ok((member_call, needs_offset_lookup)) => {
                 let who = member.group.consumer();
                 let query = poll.into_query_for(who);
-                let stored = is_unknown.then(|| offset(id, who));
+                let offset_lookup = needs_offset_lookup.then(|| offset(id, who));
                 MemberPoll::new(
                     member_call,
-                    stored,
+                    offset_lookup,
                     send_request(id, query),
                     query.commit.is_some(),
                 )
@@ -155,7 +155,7 @@ impl Groups {
     ) -> MemberStore {
         let id = member.group.partition(partition);
         let member_call = self.begin_call(member, partition, |slot| {
-            slot.begin_store(member.client).map(|turn| (turn, ()))
+            slot.begin_store(member.client).map(|epoch| (epoch, ()))
         });
         match member_call {
             Ok((member_call, ())) => {
@@ -185,8 +185,8 @@ impl Groups {
                 .then(|| roster.slot(partition))
                 .ok_or(None::<GroupError>)
         })?;
-        let (ownership_epoch, more) = authorize(&slot)?;
-        Ok((MemberCall { slot, client, ownership_epoch }, more))
+        let (ownership_epoch, output) = authorize(&slot)?;
+        Ok((MemberCall { slot, client, ownership_epoch }, output))
     }
 
     fn with_roster<T>(

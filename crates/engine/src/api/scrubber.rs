@@ -123,8 +123,8 @@ impl EngineControl {
             .map(|(incarnation, id)| (id, incarnation, model.is_directory_pending(incarnation)))
             .collect();
         drop(model);
-        all.retain(|(id, _, is_unmade)| {
-            !is_unmade || self.reconciler.dir().partition_dir(*id).exists()
+        all.retain(|(id, _, is_directory_pending)| {
+            !is_directory_pending || self.reconciler.dir().partition_dir(*id).exists()
         });
         all.sort_unstable();
         all.into_iter().map(|(id, incarnation, _)| (id, incarnation)).collect()
@@ -188,7 +188,7 @@ impl ScrubWorker {
     async fn run_pass(&mut self, (first, offset): (PartitionId, u64)) -> Option<()> {
         self.control.events.scrub_started(self.progress.report != ScrubReport::default());
         self.publish_status(&Scrubbed::default());
-        let mut stored: Option<Instant> = None;
+        let mut last_saved: Option<Instant> = None;
         for (id, incarnation) in
             self.control.used_partitions().into_iter().filter(|it| it.0 >= first)
         {
@@ -196,9 +196,9 @@ impl ScrubWorker {
             while let Some(offset) = next {
                 self.progress.resume_at = Some((id, offset));
                 let step = self.scrub_segment(id, incarnation, offset).await?;
-                if stored.is_none_or(|at| at.elapsed() >= SAVE_PROGRESS_INTERVAL) {
+                if last_saved.is_none_or(|at| at.elapsed() >= SAVE_PROGRESS_INTERVAL) {
                     self.save_progress();
-                    stored = Some(Instant::now());
+                    last_saved = Some(Instant::now());
                 }
                 self.progress.report.add(&step);
                 self.publish_status(&step);

@@ -70,9 +70,9 @@ async fn run_shard(
     let _closed = JobQueueGuard { job_queues: Arc::clone(&job_queues), index };
     let lender = BufferLender { disk: platform.disk().clone() };
     let spawn = platform.spawn().clone();
-    let watcher = Rc::new(ShardObserver::new(Meter::of(platform.disk()), panics));
+    let observer = Rc::new(ShardObserver::new(Meter::from_disk(platform.disk()), panics));
     let uses_hybrid_polling = platform.uses_hybrid_polling;
-    let shard = Shard::observed(endpoint, platform, lender, limits.shared_limits(), watcher);
+    let shard = Shard::observed(endpoint, platform, lender, limits.shared_limits(), observer);
     if uses_hybrid_polling {
         shard.poll_before_sleeping(SCHEDULER);
     }

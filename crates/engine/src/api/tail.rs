@@ -165,7 +165,7 @@ impl Tail {
         }
     }
 
-    fn receive(&mut self, records: Records, sent: Instant) {
+    fn handle_records(&mut self, records: Records, sent: Instant) {
         // A timestamp in the future has no offset yet.
         if !(records.is_empty() && matches!(self.query.from, Start::Timestamp(_))) {
             self.query.from = Start::Offset(records.next_offset());
@@ -222,7 +222,7 @@ impl Tail {
                     let (polled, sent) = (ready!(Pin::new(call).poll(cx)), *sent);
                     self.check_incarnation()?;
                     match polled {
-                        Ok(records) => self.receive(records, sent),
+                        Ok(records) => self.handle_records(records, sent),
                         Err(error) => self.handle_poll_error(error)?,
                     }
                 }

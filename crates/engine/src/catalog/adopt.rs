@@ -25,11 +25,11 @@ impl CatalogModel {
     /// below `uncreated` has its directory, and add the `groups` that the catalog has never issued.
     pub(crate) fn plan_after_open(
         &self,
-        uncreated: Option<u64>,
+        first_uncreated: Option<u64>,
         groups: &BTreeSet<GroupId>,
     ) -> ChangePlan {
         let mut plan = ChangePlan::default();
-        let below = uncreated.unwrap_or(self.issued_below);
+        let below = first_uncreated.unwrap_or(self.issued_below);
         if below > self.directories_created_below {
             plan.rows.push(Row::DirectoriesCreatedBelow(below));
         }
@@ -84,7 +84,7 @@ impl CatalogModel {
             unlisted.push((partition, contents));
         }
         for dirs in unlisted.chunk_by(|(a, _), (b, _)| a.stream == b.stream) {
-            plan.rows.extend(self.rename_stream_unless_owner(dirs, found, &owners));
+            plan.rows.extend(self.rename_stream_if_id_may_be_reused(dirs, found, &owners));
         }
         let (mut topics, mut next) = (BTreeMap::new(), self.next_incarnation);
         for dirs in unlisted.chunk_by(|(a, _), (b, _)| (a.stream, a.topic) == (b.stream, b.topic)) {
@@ -102,7 +102,7 @@ impl CatalogModel {
     /// Renames a listed stream to a placeholder unless `dirs`, its unlisted directories, provably
     /// belong to it. If a listed partition still exists, the stream's id has not been reused since
     /// that partition was created, so every later incarnation belongs to the same stream.
-    fn rename_stream_unless_owner(
+    fn rename_stream_if_id_may_be_reused(
         &self,
         dirs: &Directories,
         found: &Directories,

@@ -40,7 +40,7 @@ fn a_bit_flip_after_a_kill_never_silently_undoes_a_change() {
     let dir = tempfile::tempdir().unwrap();
     let (path, killed) = (dir.path().join("catalog.redb"), dir.path().join("killed.redb"));
     write_killed_catalog(&path, &killed);
-    let whole = fs::read(&killed).unwrap();
+    let intact = fs::read(&killed).unwrap();
     let entries = |path: &Path| {
         let catalog = CatalogHandle::open(path, GroupLimits::default(), &Events::for_test())?;
         Ok::<_, CatalogError>(catalog.model().entries().len())
@@ -49,23 +49,23 @@ fn a_bit_flip_after_a_kill_never_silently_undoes_a_change() {
     // Skip the first page. It selects the current commit slot and the layout, and the database's
     // checksums do not cover all its bits.
     let mut tried: Vec<usize> = Vec::new();
-    for page in 1..whole.len() / PAGE_BYTES {
-        let held: Vec<usize> =
-            (page * PAGE_BYTES..).take(PAGE_BYTES).filter(|at| whole[*at] != 0).collect();
-        tried.extend(held.iter().step_by((held.len() / FLIPS_PER_PAGE).max(1)));
+    for page in 1..intact.len() / PAGE_BYTES {
+        let non_zero: Vec<usize> =
+            (page * PAGE_BYTES..).take(PAGE_BYTES).filter(|at| intact[*at] != 0).collect();
+        tried.extend(non_zero.iter().step_by((non_zero.len() / FLIPS_PER_PAGE).max(1)));
     }
-    let mut named = 0;
+    let mut reported = 0;
     for at in tried.iter().copied() {
-        let mut corrupted = whole.clone();
+        let mut corrupted = intact.clone();
         corrupted[at] ^= 1 << (at % 8);
         fs::write(&killed, &corrupted).unwrap();
         match entries(&killed) {
             Ok(found) => assert_eq!(found, 6, "byte {at}"),
             Err(error) => {
                 assert!(error.to_string().contains("killed.redb"), "byte {at}: {error}");
-                named += 1;
+                reported += 1;
             }
         }
     }
-    assert!(named >= 4, "{named} of {}", tried.len());
+    assert!(reported >= 4, "{reported} of {}", tried.len());
 }

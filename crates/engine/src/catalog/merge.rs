@@ -133,12 +133,12 @@ impl CatalogModel {
     /// Returns the rows about local directories that still apply to a catalog with the partitions
     /// `live`.
     fn local_rows(&self, live: &HashMap<u64, PartitionId>) -> Vec<Row> {
-        let unmade =
+        let pending =
             self.pending_directories.iter().filter(|incarnation| live.contains_key(incarnation));
         let deleted =
             self.directory_tombstones().filter(|ended| !live.contains_key(&ended.incarnation));
-        let unmade = unmade.map(|incarnation| Row::DirectoryPending(*incarnation, true));
-        unmade
+        let pending = pending.map(|incarnation| Row::DirectoryPending(*incarnation, true));
+        pending
             .chain(deleted.map(Row::DirectoryTombstone))
             .chain(self.applied_index.map(Row::AppliedIndex))
             .collect()
@@ -169,10 +169,13 @@ impl Merger<'_> {
             if let Some((ours, theirs)) = local.zip(remote)
                 && ours.created_us() != theirs.created_us()
             {
-                let (is_purge, local_ones) = (false, ours.incarnations());
-                let shared: HashSet<u64> = local_ones.iter().copied().collect();
-                let conflict =
-                    IdConflict { local: local_ones, remote: theirs.incarnations(), is_purge };
+                let (is_purge, local_incarnations) = (false, ours.incarnations());
+                let shared: HashSet<u64> = local_incarnations.iter().copied().collect();
+                let conflict = IdConflict {
+                    local: local_incarnations,
+                    remote: theirs.incarnations(),
+                    is_purge,
+                };
                 if conflict.remote.iter().any(|incarnation| shared.contains(incarnation)) {
                     // Both records describe the same item. The later record was created by a
                     // rebuild, which does not know the name or options, so the earlier record wins.

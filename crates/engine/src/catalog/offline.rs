@@ -51,11 +51,16 @@ impl CatalogModel {
         found: &[(PartitionId, u64)],
         groups: &BTreeSet<GroupId>,
     ) -> Result<CatalogModel, CatalogError> {
-        let next = found.iter().map(|(_, one)| one.saturating_add(1)).fold(now_us(), u64::max);
+        let next = found
+            .iter()
+            .map(|(_, incarnation)| incarnation.saturating_add(1))
+            .fold(now_us(), u64::max);
         let load = |rows| CatalogModel::load(rows, Arc::default()).map_err(CatalogError::damaged);
         let model = load(vec![Row::FirstIncarnation(next), Row::NextIncarnation(next)])?;
-        let found: Vec<_> =
-            found.iter().map(|(id, one)| (*id, DirContents::Incarnation(*one))).collect();
+        let found: Vec<_> = found
+            .iter()
+            .map(|(id, incarnation)| (*id, DirContents::Incarnation(*incarnation)))
+            .collect();
         let options = TopicConfig { enforce_fsync: true, ..TopicConfig::default() }.into();
         let model = load([model.rows(), model.adopt(&found, &options, true)?.1.rows].concat())?;
         load([model.rows(), model.plan_after_open(None, groups).rows].concat())

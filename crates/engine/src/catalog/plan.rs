@@ -214,7 +214,7 @@ impl CatalogModel {
     ) -> PlanResult<(u32, u32)> {
         let (_, found) = require_topic(self.require_stream(stream)?.1, topic)?;
         let name = update.name.as_deref().unwrap_or(&found.record.name);
-        let patch = update.patch(found.record.options.config())?;
+        let patch = update.to_options_block(found.record.options.config())?;
         self.update_topic(stream, topic, name, &patch.block())
     }
 
@@ -288,9 +288,9 @@ impl CatalogModel {
         let (stream_id, stream) = self.require_stream(stream)?;
         let (id, topic) = require_topic(stream, topic)?;
         check_partitions_per_request(count, 1)?;
-        let there = topic.record.partitions();
-        let Some(after) = there.checked_sub(count) else {
-            return Err(ChangeError::TooFewPartitions { asked: count, there });
+        let existing = topic.record.partitions();
+        let Some(after) = existing.checked_sub(count) else {
+            return Err(ChangeError::TooFewPartitions { asked: count, there: existing });
         };
         let mut plan = ChangePlan::default();
         plan.delete_partitions(stream_id, id, topic, after);
@@ -352,7 +352,9 @@ impl CatalogModel {
         );
         let groups = topic.groups.iter().map(|(other, _)| other).filter(|other| *other != id);
         let groups: Arc<[u32]> = groups.collect();
-        plan.topic_updates.iter_mut().for_each(|(_, follow)| follow.groups = Arc::clone(&groups));
+        plan.topic_updates
+            .iter_mut()
+            .for_each(|(_, topic_state)| topic_state.groups = Arc::clone(&groups));
         Ok(((), plan))
     }
 
@@ -406,8 +408,8 @@ impl ChangePlan {
         model: &CatalogModel,
         is_lazy: bool,
     ) -> ChangePlan {
-        let begun = self.created.iter().filter(|_| is_lazy);
-        self.rows.extend(begun.map(|entry| Row::DirectoryPending(entry.incarnation, true)));
+        let created = self.created.iter().filter(|_| is_lazy);
+        self.rows.extend(created.map(|entry| Row::DirectoryPending(entry.incarnation, true)));
         let ended = self.ended.iter().map(|ended| ended.incarnation);
         let unused = ended.filter(|incarnation| model.is_directory_pending(*incarnation)).collect();
         self.with_pending_directories_cleared(unused)
@@ -472,8 +474,8 @@ impl ChangePlan {
         let groups: Arc<[u32]> = topic.groups.iter().map(|(group, _)| group).collect();
         self.topic_updates.extend(partitions.map(|partition| {
             let groups = Arc::clone(&groups);
-            let follow = Follow { retention, groups, next_group: record.next_group };
-            (PartitionId::new(stream, id, partition), follow)
+            let topic_state = Follow { retention, groups, next_group: record.next_group };
+            (PartitionId::new(stream, id, partition), topic_state)
         }));
     }
 
@@ -484,8 +486,8 @@ impl ChangePlan {
         for PartitionEntry { id, incarnation, .. } in item.entries(stream, topic, from) {
             self.end_incarnation(EndedIncarnation { id, incarnation });
         }
-        let gone = self.ended[first..].iter().rev();
-        self.rows.extend(gone.map(|ended| Row::Partition { id: ended.id, record: None }));
+        let deleted = self.ended[first..].iter().rev();
+        self.rows.extend(deleted.map(|ended| Row::Partition { id: ended.id, record: None }));
     }
 
     fn delete_topic(&mut self, stream: u32, id: u32, topic: &Topic) {
@@ -560,10 +562,14 @@ fn check_id_limit(what: CatalogItem, id: u32, max: u32) -> Result<u32, ChangeErr
     if id < max { Ok(id) } else { Err(ChangeError::Full { what, max }) }
 }
 
-fn check_partitions_per_request(asked: u32, min: u32) -> Result<(), ChangeError> {
+fn check_partitions_per_request(requested: u32, min: u32) -> Result<(), ChangeError> {
     let max = PARTITIONS_PER_REQUEST_MAX;
-    let fits = (min..=max).contains(&asked);
-    if fits { Ok(()) } else { Err(ChangeError::PartitionsPerRequest { asked, min, max }) }
+    let fits = (min..=max).contains(&requested);
+    if fits {
+        Ok(())
+    } else {
+        Err(ChangeError::PartitionsPerRequest { asked: requested, min, max })
+    }
 }
 
 #[cfg(test)]

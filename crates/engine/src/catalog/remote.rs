@@ -20,7 +20,7 @@ const TOPIC: u8 = 4;
 const PARTITION: u8 = 5;
 const GROUP: u8 = 6;
 /// This tag is exchanged only between replicas, and is never written to the bucket.
-const APPLIED: u8 = 7;
+const APPLIED_INDEX: u8 = 7;
 
 impl CatalogCopy {
     /// Returns the partitions and encoded rows to publish to the bucket.
@@ -53,7 +53,7 @@ pub(super) fn encode(rows: &[Row]) -> Vec<u8> {
         let (tag, key, record) = match row {
             Row::FirstIncarnation(first) => (FIRST_INCARNATION, *first, None),
             Row::NextIncarnation(next) => (NEXT_INCARNATION, *next, None),
-            Row::AppliedIndex(index) => (APPLIED, *index, None),
+            Row::AppliedIndex(index) => (APPLIED_INDEX, *index, None),
             Row::Stream { id, record } => {
                 (STREAM, (*id).into(), record.as_ref().map(StreamRecord::encode))
             }
@@ -90,7 +90,7 @@ pub(super) fn decode(
         rows.push(match tag {
             FIRST_INCARNATION => Row::FirstIncarnation(key),
             NEXT_INCARNATION => Row::NextIncarnation(key),
-            APPLIED => Row::AppliedIndex(key),
+            APPLIED_INDEX => Row::AppliedIndex(key),
             STREAM if key >= u64::from(STREAMS_MAX) => {
                 return Err(damaged(format!("a stream has the id {key}")));
             }
@@ -122,7 +122,7 @@ pub(super) fn decode(
 }
 
 /// True if `ours` has every stream, topic, partition and group of `theirs`, unchanged.
-pub(super) fn includes(ours: &[u8], theirs: &[u8]) -> bool {
+pub(super) fn includes_all_items(ours: &[u8], theirs: &[u8]) -> bool {
     let ours: HashSet<_> = encoded_rows(ours).collect();
     let mut items = encoded_rows(theirs).filter(|(tag, ..)| (STREAM..=GROUP).contains(tag));
     items.all(|row| ours.contains(&row))

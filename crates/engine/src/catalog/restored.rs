@@ -29,10 +29,10 @@ impl CatalogModel {
     pub(crate) fn restore(
         path: &Path,
         export: &[u8],
-        remains: SurvivingState<'_>,
+        surviving: SurvivingState<'_>,
     ) -> Result<(), CatalogError> {
         let SurvivingState { directories, history, journal_count, saved_bucket_catalog, claim } =
-            remains;
+            surviving;
         let decode = |bytes| remote::decode(bytes, CatalogError::damaged);
         let model =
             CatalogModel::load(decode(export)?, Arc::default()).map_err(CatalogError::damaged)?;
@@ -58,14 +58,14 @@ impl CatalogModel {
         }
         // A partition that is in the history but has no directory counts as lost. Other partitions
         // without a directory have not been created yet.
-        let is_unmade = |(incarnation, id): &(&u64, &PartitionId)| match directories
+        let is_pending = |(incarnation, id): &(&u64, &PartitionId)| match directories
             .binary_search_by_key(*id, |it| it.0)
             .map(|at| directories[at].1)
         {
             Ok(contents) => matches!(contents, DirContents::Incarnation(it) if has_ended(&it)),
             Err(_) => !known.contains(incarnation),
         };
-        rows.extend(live.iter().filter(is_unmade).map(|(it, _)| Row::DirectoryPending(*it, true)));
+        rows.extend(live.iter().filter(is_pending).map(|(it, _)| Row::DirectoryPending(*it, true)));
         if let Some(SavedCatalog { catalog, .. }) = saved_bucket_catalog {
             let RemoteCatalog { owner, sequence, generation, .. } = catalog;
             let is_fenced = claim.is_some_and(|claim| claim.is_fenced);

@@ -181,8 +181,9 @@ impl CatalogStore {
                 let count = count.map_err(|_| self.damaged("it has too many journals".into()))?;
                 rows.push(Row::JournalCount(count.into()));
             }
-            let unmade = read.open_table(PENDING_DIRECTORIES).map_err(|e| self.convert_error(e))?;
-            for row in unmade.iter().map_err(|e| self.convert_error(e))? {
+            let pending_directories =
+                read.open_table(PENDING_DIRECTORIES).map_err(|e| self.convert_error(e))?;
+            for row in pending_directories.iter().map_err(|e| self.convert_error(e))? {
                 rows.push(Row::DirectoryPending(
                     row.map_err(|e| self.convert_error(e))?.0.value(),
                     true,
@@ -265,7 +266,7 @@ impl CatalogStore {
     pub(super) fn commit(
         &self,
         rows: &[Row],
-        all: impl Fn() -> Vec<Row>,
+        all_rows: impl Fn() -> Vec<Row>,
     ) -> Result<(), CatalogError> {
         if rows.iter().any(|row| {
             matches!(row, Row::DirectoryTombstone(_) | Row::Claim(_) | Row::GracePeriodStart(..))
@@ -276,13 +277,13 @@ impl CatalogStore {
         // rewrite.
         let database = match self.database.take().filter(|_| !self.is_memory_copy.take()) {
             Some(database) => database,
-            None => self.rewrite_file(&all())?,
+            None => self.rewrite_file(&all_rows())?,
         };
         let changed = commit_rows(&database, rows);
         if let Err(error) = &changed {
             drop(database);
             self.events.catalog_failed(&self.path, error);
-            self.database.replace(self.rewrite_file(&all()).ok());
+            self.database.replace(self.rewrite_file(&all_rows()).ok());
         } else {
             self.database.replace(Some(database));
         }
@@ -292,12 +293,12 @@ impl CatalogStore {
 
     /// Replaces the catalog file with a new file that contains `rows`, and opens it.
     fn rewrite_file(&self, rows: &[Row]) -> Result<Database, CatalogError> {
-        let renewed = create(&self.path, rows).and_then(|()| open(&self.path));
-        match &renewed {
+        let rewritten = create(&self.path, rows).and_then(|()| open(&self.path));
+        match &rewritten {
             Ok(_) => self.events.catalog_renewed(&self.path),
             Err(error) => self.events.catalog_not_renewed(&self.path, error),
         }
-        renewed
+        rewritten
     }
 
     fn convert_error(&self, error: impl Into<redb::Error>) -> CatalogError {
@@ -344,14 +345,17 @@ fn put_rows(write: &WriteTransaction, rows: &[Row]) -> Result<(), redb::Error> {
         )
     };
     let is_plain = was_plain && !rows.iter().any(is_newer);
-    let mut unmade = if is_plain { None } else { Some(write.open_table(PENDING_DIRECTORIES)?) };
+    let mut pending_directories =
+        if is_plain { None } else { Some(write.open_table(PENDING_DIRECTORIES)?) };
     for row in rows {
         match row {
             Row::JournalCount(0) => drop(meta.remove(META_JOURNALS)?),
             Row::JournalCount(count) => drop(meta.insert(META_JOURNALS, u64::from(*count))?),
-            Row::DirectoryPending(incarnation, is_unmade) => match &mut unmade {
-                Some(unmade) if *is_unmade => drop(unmade.insert(incarnation, ())?),
-                Some(unmade) => drop(unmade.remove(incarnation)?),
+            Row::DirectoryPending(incarnation, is_pending) => match &mut pending_directories {
+                Some(pending_directories) if *is_pending => {
+                    drop(pending_directories.insert(incarnation, ())?)
+                }
+                Some(pending_directories) => drop(pending_directories.remove(incarnation)?),
                 None => {}
             },
             Row::AppliedIndex(index) => drop(meta.insert(META_APPLIED, index)?),
@@ -402,11 +406,11 @@ fn put_rows(write: &WriteTransaction, rows: &[Row]) -> Result<(), redb::Error> {
     // Use the lowest version that suffices, so that older releases refuse only the catalogs whose
     // data they would miss.
     let mut version = VERSION_PLAIN;
-    if let Some(unmade) = unmade {
-        match unmade.first()?.is_some() || meta.get(META_JOURNALS)?.is_some() {
+    if let Some(pending_directories) = pending_directories {
+        match pending_directories.first()?.is_some() || meta.get(META_JOURNALS)?.is_some() {
             _ if meta.get(META_APPLIED)?.is_some() => version = VERSION,
             true => version = VERSION_JOURNALED,
-            false => drop(write.delete_table(unmade)?),
+            false => drop(write.delete_table(pending_directories)?),
         }
     }
     meta.insert(META_VERSION, version)?;

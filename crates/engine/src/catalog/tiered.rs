@@ -63,7 +63,7 @@ impl TierCatalogView {
             }
         };
         // A replica gets the changes that it lacks from its cluster.
-        !(is_descendant || self.is_replicated || remote::includes(ours, theirs))
+        !(is_descendant || self.is_replicated || remote::includes_all_items(ours, theirs))
     }
 
     /// The incarnations of `stored` that have neither a row nor a tombstone here.

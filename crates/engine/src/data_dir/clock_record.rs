@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use corelog_format::{ClockRecord, SLOT_LEN, Slot, SlotError};
 use corelog_io::IoError;
 
-use crate::data_dir::read_small;
+use crate::data_dir::read_file_prefix;
 
 /// The engine's clock record could not be loaded.
 #[derive(Debug, thiserror::Error)]
@@ -39,7 +39,7 @@ const STEP_MAX_US: u64 = 3_600_000_000;
 /// batch. This function advances the record, so that the next run starts above those timestamps
 /// even if their batches are lost.
 pub(crate) fn reserve_timestamp_floor_us(path: &Path, now_us: u64) -> Result<u64, ClockError> {
-    let slots = read_small(path, 2 * SLOT_LEN)?;
+    let slots = read_file_prefix(path, 2 * SLOT_LEN)?;
     let (a, b) = slots.split_at(SLOT_LEN.min(slots.len()));
     let picked =
         ClockRecord::pick(a, b).map_err(|why| ClockError::Record { path: path.to_owned(), why })?;

@@ -100,9 +100,9 @@ impl Drop for DirLock {
 
 fn open_lock_file(path: &Path, write: bool) -> Result<File, IoError> {
     let flags = (OFlags::NOFOLLOW | OFlags::CLOEXEC).bits() as i32;
-    let mut how = OpenOptions::new();
-    how.read(true).write(write).create(write).truncate(false).mode(0o644).custom_flags(flags);
-    how.open(path).map_err(|source| IoError::new(IoOp::Open, path, source))
+    let mut options = OpenOptions::new();
+    options.read(true).write(write).create(write).truncate(false).mode(0o644).custom_flags(flags);
+    options.open(path).map_err(|source| IoError::new(IoOp::Open, path, source))
 }
 
 /// Tries to lock `file`. Returns false if it is already locked.

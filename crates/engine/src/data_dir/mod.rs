@@ -95,7 +95,7 @@ impl DataDir {
     /// Reads the manifest of a partition's directory, or lists it if there is none.
     pub(crate) fn contents(&self, id: PartitionId) -> Result<DirContents, IoError> {
         let dir = self.partition_dir(id);
-        let slots = read_small(&dir.join(MANIFEST_FILE), 2 * SLOT_LEN)?;
+        let slots = read_file_prefix(&dir.join(MANIFEST_FILE), 2 * SLOT_LEN)?;
         let (a, b) = slots.split_at(SLOT_LEN.min(slots.len()));
         let holds_messages = |entry: &fs::DirEntry| {
             let name = entry.file_name().to_str().and_then(parse_file_name);
@@ -188,7 +188,7 @@ pub(crate) fn probe_fallback(root: &Path, error: &io::Error) -> Option<&'static 
 }
 
 /// The first `max` bytes of a regular file; empty if it does not exist.
-pub(crate) fn read_small(path: &Path, max: usize) -> Result<Vec<u8>, IoError> {
+pub(crate) fn read_file_prefix(path: &Path, max: usize) -> Result<Vec<u8>, IoError> {
     let mut bytes = Vec::new();
     // Without `O_NONBLOCK`, opening a named pipe would block.
     let flags = libc::O_NOFOLLOW | libc::O_NONBLOCK;

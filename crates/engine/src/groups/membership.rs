@@ -186,16 +186,16 @@ impl Roster {
         partition: u32,
     ) -> Result<(OwnershipEpoch, bool), GroupError> {
         let begun = self.lock_partition(partition).begin_poll(client, partition);
-        begun.map_err(|fence| self.fencing_error(fence, client, partition))
+        begun.map_err(|reason| self.fencing_error(reason, client, partition))
     }
 
     pub(crate) fn record_offset_lookup(
         &self,
         partition: u32,
-        turn: OwnershipEpoch,
+        epoch: OwnershipEpoch,
         stored: Option<u64>,
     ) {
-        self.lock_partition(partition).record_offset_lookup(partition, turn, stored);
+        self.lock_partition(partition).record_offset_lookup(partition, epoch, stored);
     }
 
     /// Ends a poll. Fails if the partition was reassigned while the poll was in flight.
@@ -203,20 +203,20 @@ impl Roster {
         &self,
         client: ClientId,
         partition: u32,
-        turn: OwnershipEpoch,
+        epoch: OwnershipEpoch,
         last: Option<u64>,
         has_stored: bool,
     ) -> Result<(), GroupError> {
         let mut group = self.lock_partition(partition);
-        if group.end_poll(partition, turn, last, has_stored) {
+        if group.end_poll(partition, epoch, last, has_stored) {
             return Ok(());
         }
-        let fence = if group.has_member(client) {
+        let reason = if group.has_member(client) {
             FencingReason::NotOwner
         } else {
             FencingReason::NotMember
         };
-        Err(self.fencing_error(fence, client, partition))
+        Err(self.fencing_error(reason, client, partition))
     }
 
     pub(crate) fn begin_store(
@@ -225,21 +225,21 @@ impl Roster {
         partition: u32,
     ) -> Result<OwnershipEpoch, GroupError> {
         let begun = self.lock_partition(partition).begin_store(client, partition);
-        begun.map_err(|fence| self.fencing_error(fence, client, partition))
+        begun.map_err(|reason| self.fencing_error(reason, client, partition))
     }
 
     pub(crate) fn end_store(
         &self,
         partition: u32,
-        turn: OwnershipEpoch,
+        epoch: OwnershipEpoch,
         stored: Option<Option<u64>>,
     ) {
-        self.lock_partition(partition).end_store(partition, turn, stored);
+        self.lock_partition(partition).end_store(partition, epoch, stored);
     }
 
-    fn fencing_error(&self, fence: FencingReason, client: ClientId, partition: u32) -> GroupError {
+    fn fencing_error(&self, reason: FencingReason, client: ClientId, partition: u32) -> GroupError {
         let member = self.member(client);
-        match fence {
+        match reason {
             FencingReason::NotMember => GroupError::NotMember(member),
             FencingReason::NotOwner => GroupError::NotOwner { member, partition },
             FencingReason::PendingHandover => GroupError::Leaving { member, partition },

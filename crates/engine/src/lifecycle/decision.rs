@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use corelog_format::ACCEPT_LOSS;
 use corelog_io::IoError;
 
-use crate::data_dir::{create_dirs, durable, read_small};
+use crate::data_dir::{create_dirs, durable, read_file_prefix};
 
 const MARKER_BYTES_MAX: usize = 1 << 20;
 /// The temporary file for replacing a marker. Recovery removes a leftover one from a partition's
@@ -43,7 +43,7 @@ impl DecisionMarker {
 
     /// Returns the marker's evidence, or `None` if the marker is missing, empty or unreadable.
     pub(crate) fn evidence(&self) -> Option<String> {
-        let text = String::from_utf8(read_small(&self.path, MARKER_BYTES_MAX).ok()?).ok()?;
+        let text = String::from_utf8(read_file_prefix(&self.path, MARKER_BYTES_MAX).ok()?).ok()?;
         (!text.is_empty()).then(|| text.trim_end().to_owned())
     }
 

@@ -215,8 +215,11 @@ impl Journals {
         if unlisted > 0 && is_tiered {
             let cause =
                 format!("{unlisted} partitions have journaled batches, but are not in the catalog");
-            if !self.add_loss(JournalLoss { evidence: cause.clone(), cause, ..Default::default() })
-            {
+            if !self.record_loss(JournalLoss {
+                evidence: cause.clone(),
+                cause,
+                ..Default::default()
+            }) {
                 self.events.journal_unlisted(unlisted);
             }
         }
@@ -228,7 +231,7 @@ impl Journals {
     }
 
     /// Records a loss and returns whether it is accepted. If it is not, the old files are kept.
-    fn add_loss(&mut self, loss: JournalLoss) -> bool {
+    fn record_loss(&mut self, loss: JournalLoss) -> bool {
         let is_applied = self.accepts_loss || self.loss_marker().covers(&loss.evidence);
         if !is_applied {
             self.stage = Mutex::new(JournalStage::AwaitingLossAcceptance);
@@ -269,24 +272,24 @@ impl Journals {
                 && (!model.is_directory_pending(**incarnation)
                     || self.dir.partition_dir(**id).exists())
         };
-        let victims: Vec<u64> = live.iter().filter(is_affected).map(|(life, _)| *life).collect();
-        if victims.is_empty() {
+        let affected: Vec<u64> = live.iter().filter(is_affected).map(|(life, _)| *life).collect();
+        if affected.is_empty() {
             self.events.journal_incomplete(&loss);
             return recovered.replays;
         }
-        let mut ids: Vec<_> = victims.iter().map(|victim| (live[victim], *victim)).collect();
+        let mut ids: Vec<_> = affected.iter().map(|victim| (live[victim], *victim)).collect();
         ids.sort_unstable();
         let version = file_version(&path);
         let bytes = version.map_or(0, |(len, ..)| len);
-        if self.add_loss(JournalLoss {
+        if self.record_loss(JournalLoss {
             cause: loss.to_string(),
             evidence: format!("{} has {bytes} bytes: {}", journal_file_name(number), loss.source),
             affected_partitions: ids,
             file: Some((path.clone(), version)),
             is_applied: false,
         }) {
-            self.events.journal_loss_accepted(&loss, victims.len());
-            for victim in victims {
+            self.events.journal_loss_accepted(&loss, affected.len());
+            for victim in affected {
                 let replay = recovered.replays.entry(victim).or_default();
                 *replay = std::mem::take(replay).forked();
             }
@@ -294,14 +297,14 @@ impl Journals {
         }
         // Create the directory, so that the operator can put the marker file in it.
         let _ = create_dirs(&self.dir.journal_dir());
-        self.events.journal_lost(&loss, victims.len(), self.loss_marker().path());
+        self.events.journal_lost(&loss, affected.len(), self.loss_marker().path());
         let why = format!(
             "{}, so this partition's last batches may be lost; restore the file and restart, or \
              accept the loss with `corelog-broker losses`",
             loss.source
         );
         let why = Arc::new(IoError::new(IoOp::Read, &path, io::Error::other(why)));
-        for victim in victims {
+        for victim in affected {
             let replay = recovered.replays.entry(victim).or_default();
             *replay = std::mem::take(replay).in_doubt(Arc::clone(&why));
         }

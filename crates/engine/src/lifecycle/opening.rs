@@ -276,16 +276,17 @@ impl PartitionOpener {
     /// Returns the entry's topic state, extended with the groups that have stored offsets but are
     /// newer than the catalog. Their offsets would otherwise be deleted.
     fn with_newer_groups(&self, entry: &PartitionEntry, report: &OpenReport) -> Follow {
-        let (mut follow, PartitionId { stream, topic, .. }) = (entry.topic_state.clone(), entry.id);
+        let (mut topic_state, PartitionId { stream, topic, .. }) =
+            (entry.topic_state.clone(), entry.id);
         let is_newer = |group: &u32| (entry.topic_state.next_group..u32::MAX).contains(group);
         let newer: Vec<u32> = report.stored_groups.iter().copied().filter(is_newer).collect();
         if self.rules.strict_directories && !newer.is_empty() {
             self.state()
                 .unlisted_groups
                 .extend(newer.iter().map(|id| GroupId::new(stream, topic, *id)));
-            follow.groups = follow.groups.iter().copied().chain(newer).collect();
+            topic_state.groups = topic_state.groups.iter().copied().chain(newer).collect();
         }
-        follow
+        topic_state
     }
 
     /// Returns the lowest incarnation that may have no directory yet, and the unlisted groups found
@@ -302,13 +303,18 @@ impl PartitionOpener {
 
     /// Sends a partition its topic's policy and state. A partition that is not open receives them
     /// when it is opened.
-    pub(crate) fn send_topic_state(&self, model: &CatalogModel, id: PartitionId, follow: &Follow) {
+    pub(crate) fn send_topic_state(
+        &self,
+        model: &CatalogModel,
+        id: PartitionId,
+        topic_state: &Follow,
+    ) {
         if let Some(options) = model.options(id.stream, id.topic) {
             let mut policy = options.policy(self.rules.policy);
             policy.durable_offsets &= !self.rules.state_machine;
             retry_while_busy(|| self.shards.set_policy(id, policy));
         }
-        retry_while_busy(|| self.shards.follow(id, follow.clone()));
+        retry_while_busy(|| self.shards.follow(id, topic_state.clone()));
     }
 
     /// Whether the data of incarnation `found` is obsolete: it is older than the incarnation of

@@ -17,7 +17,7 @@ use crate::catalog::{
     TierCatalogView, TopicInfo, create_from_saved,
 };
 use crate::data_dir::lock::DirLock;
-use crate::data_dir::{DataDir, DirContents, durable, list, read_small};
+use crate::data_dir::{DataDir, DirContents, durable, list, read_file_prefix};
 use crate::groups::{GroupId, GroupLimits};
 use crate::lifecycle::error::OpenError;
 use crate::lifecycle::tier::worker::saved;
@@ -105,7 +105,9 @@ pub fn rebuild_catalog(
     let rebuilt = match adopted {
         // Journals may hold batches of partitions that an old copy of the catalog does not list,
         // even as deleted.
-        Ok((rebuilt, is_copy)) if !is_copy || !rebuilt.topics.is_empty() || journals.is_some() => {
+        Ok((rebuilt, is_from_local_catalog))
+            if !is_from_local_catalog || !rebuilt.topics.is_empty() || journals.is_some() =>
+        {
             rebuilt
         }
         unchanged => {
@@ -204,7 +206,7 @@ fn scan_partitions(dir: &DataDir) -> Result<DirectoryScan, IoError> {
             }
             contents => (id, contents),
         });
-        let table = read_small(
+        let table = read_file_prefix(
             &path.join("consumer_offsets"),
             2 * OffsetTable::slot_len(OFFSET_ENTRIES_MAX),
         )?;

@@ -217,7 +217,7 @@ impl Reconciler {
             opened.iter().filter(|o| is_io_error(&o.1)).map(|o| o.0).collect();
         let again = due
             .into_iter()
-            .filter(|(id, at)| *at == SweepPriority::Never && not_created.contains(id));
+            .filter(|(id, priority)| *priority == SweepPriority::Never && not_created.contains(id));
         self.deferred.defer(&again.collect::<Vec<_>>());
         writer.reserve_unlisted(&other_incarnations(&opened).collect::<Vec<_>>());
         let record_after = self.deferred.time_until_record(!opened.is_empty());
@@ -299,7 +299,7 @@ impl Reconciler {
                     match self.move_to_trash(model, ended, IfUnidentified::Discard) {
                         Ok(_) if model.has_partition(ended.id) => discarded.push(ended),
                         Ok(_) => {
-                            self.trash.unlink_emptied(ended.id);
+                            self.trash.remove_link_if_empty(ended.id);
                             discarded.push(ended);
                         }
                         Err(error) => {
@@ -326,8 +326,8 @@ impl Reconciler {
                 failed.get_or_insert(ChangeError::Partition { partition, why });
             }
         }
-        for (partition, follow) in &plan.topic_updates {
-            self.opener.send_topic_state(model, *partition, follow);
+        for (partition, topic_state) in &plan.topic_updates {
+            self.opener.send_topic_state(model, *partition, topic_state);
         }
         failed.map_or(Ok(()), Err)
     }

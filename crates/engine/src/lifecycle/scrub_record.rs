@@ -6,7 +6,7 @@ use std::io;
 use corelog_shard::PartitionId;
 use corelog_storage::Scrubbed;
 
-use crate::data_dir::{DataDir, read_small};
+use crate::data_dir::{DataDir, read_file_prefix};
 
 const PROGRESS_FILE: &str = "scrub";
 const FORMAT_PREFIX: &str = "corelog-scrub 1 ";
@@ -62,7 +62,7 @@ impl ScrubProgress {
     /// default, which makes a pass due.
     pub(crate) fn load(dir: &DataDir) -> Option<ScrubProgress> {
         let path = dir.root().join(PROGRESS_FILE);
-        let bytes = read_small(&path, 4096).unwrap_or_default();
+        let bytes = read_file_prefix(&path, 4096).unwrap_or_default();
         path.exists().then(|| ScrubProgress::parse(&bytes).unwrap_or_default())
     }
 

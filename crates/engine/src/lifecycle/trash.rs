@@ -73,7 +73,7 @@ impl Trash {
                 || matches!(kind, AlreadyExists | CrossesDevices | DirectoryNotEmpty | ResourceBusy)
         };
         if let Some(real) = self.external_path(&from) {
-            check_unshared(&from)?;
+            check_no_other_writer(&from)?;
             let left = self.detach_external(model, ended, real)?;
             self.events.directory_left(ended.id, &left);
             return Ok(());
@@ -136,7 +136,7 @@ impl Trash {
 
     /// Removes the symbolic link of a deleted partition, so that the next partition with this id
     /// does not inherit it.
-    pub(crate) fn unlink_emptied(&self, id: PartitionId) {
+    pub(crate) fn remove_link_if_empty(&self, id: PartitionId) {
         let link = self.dir.partition_dir(id);
         if link.is_symlink() && matches!(self.dir.contents(id), Ok(DirContents::Empty)) {
             let _ = fs::remove_file(link);
@@ -256,7 +256,7 @@ fn take_all(removed: &Mutex<Vec<EndedIncarnation>>) -> Vec<EndedIncarnation> {
 
 /// Fails if another engine is writing to `dir`, which can happen if the data directory was copied
 /// with its symbolic links.
-fn check_unshared(dir: &Path) -> Result<(), IoError> {
+fn check_no_other_writer(dir: &Path) -> Result<(), IoError> {
     let paths = list(dir)?.into_iter().map(|entry| entry.path());
     let logs = paths.filter(|path| path.extension() == Some("log".as_ref()) && path.is_file());
     let Some(active) = logs.max().and_then(|path| fs::File::open(path).ok()) else {

@@ -190,9 +190,12 @@ struct V1Hierarchies<'a> {
 
 impl V1Hierarchies<'_> {
     fn dirs(&self, controller: &str) -> Vec<PathBuf> {
-        let line = self.lines.iter().find(|(all, _)| all.split(',').any(|one| one == controller));
-        let Some((all, group)) = line else { return Vec::new() };
-        let mount = [*all, controller]
+        let line = self
+            .lines
+            .iter()
+            .find(|(controllers, _)| controllers.split(',').any(|one| one == controller));
+        let Some((controllers, group)) = line else { return Vec::new() };
+        let mount = [*controllers, controller]
             .into_iter()
             .map(|name| self.root.join(name))
             .find(|mount| mount.is_dir());

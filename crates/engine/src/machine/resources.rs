@@ -107,7 +107,7 @@ impl Resources {
     /// Whether `shards` shards on `cpus` usable CPUs may busy-poll. Each shard needs a CPU, and the
     /// kernel needs a second CPU to complete I/O. A caller may also busy-poll next to each shard,
     /// and exceeding the CPU quota would suspend all threads.
-    pub(crate) fn allows_polling(&self, shards: usize, cpus: usize) -> bool {
+    pub(crate) fn allows_busy_polling(&self, shards: usize, cpus: usize) -> bool {
         shards.max(2) <= cpus
             && cpus.min(2 * shards) <= self.cpus.saturating_sub(self.is_cpu_quota_fractional.into())
     }
@@ -119,8 +119,9 @@ impl Resources {
         let memory = (self.memory_bytes / shards).max(1);
         // Opening a partition reads its last batch. If memory is too small for every shard to hold
         // a batch of the maximum size, each shard opens one partition at a time.
-        let is_crowded = shards > 1 && memory < largest_read_bytes();
-        if is_crowded && limits.openings == default.openings && !self.is_explicit("openings") {
+        let is_memory_scarce = shards > 1 && memory < largest_read_bytes();
+        if is_memory_scarce && limits.openings == default.openings && !self.is_explicit("openings")
+        {
             limits.openings = 1;
         }
         let files = self.open_files.saturating_sub(OTHER_FILES) / shards;
@@ -228,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn polling_needs_enough_cpus_and_quota() {
+    fn busy_polling_needs_enough_cpus_and_cpu_quota() {
         for (quota, shards, cpus, allowed) in [
             ("max", 2, 2, true),
             ("max", 3, 2, false),
@@ -239,7 +240,11 @@ mod tests {
             ("200000", 2, 2, true),
         ] {
             let resources = resources_in_cgroup(&format!("{quota} 100000"), "max", 1 << 20);
-            assert_eq!(resources.allows_polling(shards, cpus), allowed, "{quota} {shards} {cpus}");
+            assert_eq!(
+                resources.allows_busy_polling(shards, cpus),
+                allowed,
+                "{quota} {shards} {cpus}"
+            );
         }
     }
 

@@ -155,8 +155,8 @@ impl Latencies {
         Latencies { histograms: Timed::ALL.iter().map(|_| Latency::new()).collect() }
     }
 
-    pub(crate) fn record(&mut self, what: Timed, ns: u64) {
-        self.histograms[what as usize].record(ns);
+    pub(crate) fn record(&mut self, operation: Timed, ns: u64) {
+        self.histograms[operation as usize].record(ns);
     }
 
     /// Adds the samples of `other`.
@@ -176,8 +176,8 @@ impl Latencies {
 impl Index<Timed> for Latencies {
     type Output = Latency;
 
-    fn index(&self, what: Timed) -> &Latency {
-        &self.histograms[what as usize]
+    fn index(&self, operation: Timed) -> &Latency {
+        &self.histograms[operation as usize]
     }
 }
 
@@ -225,9 +225,9 @@ mod tests {
     }
 
     #[test]
-    fn all_lists_the_operations_in_discriminant_order() {
-        for (position, what) in Timed::ALL.into_iter().enumerate() {
-            assert_eq!(what as usize, position);
+    fn timed_all_lists_the_operations_in_discriminant_order() {
+        for (position, operation) in Timed::ALL.into_iter().enumerate() {
+            assert_eq!(operation as usize, position);
         }
     }
 }

@@ -35,19 +35,19 @@ pub(crate) struct Meter {
     shard: usize,
     events: Events,
     latencies: RefCell<Latencies>,
-    in_flight: RefCell<InFlightOperations>,
-    slow: Cell<u64>,
-    errors: Cell<u64>,
+    in_flight: RefCell<OperationSlab>,
+    slow_count: Cell<u64>,
+    error_count: Cell<u64>,
 }
 
 /// A slab of the operations in flight. Free indexes are reused.
 #[derive(Default)]
-struct InFlightOperations {
-    slots: Vec<Option<StartedOperation>>,
+struct OperationSlab {
+    slots: Vec<Option<InFlightOperation>>,
     free_slots: Vec<usize>,
 }
 
-struct StartedOperation {
+struct InFlightOperation {
     started_ns: u64,
     op: IoOp,
     path: Rc<Path>,
@@ -63,13 +63,13 @@ impl Meter {
             events,
             latencies: RefCell::new(Latencies::new()),
             in_flight: RefCell::default(),
-            slow: Cell::new(0),
-            errors: Cell::new(0),
+            slow_count: Cell::new(0),
+            error_count: Cell::new(0),
         }
     }
 
     /// The meter that observes `disk`.
-    pub(crate) fn of(disk: &RealDisk) -> Rc<Meter> {
+    pub(crate) fn from_disk(disk: &RealDisk) -> Rc<Meter> {
         let observer: Rc<dyn Any> = disk.observer().clone();
         observer.downcast().expect("the engine gives every shard a meter")
     }
@@ -82,39 +82,49 @@ impl Meter {
         &self.events
     }
 
-    pub(crate) fn took(&self, what: Timed, ns: u64) {
-        self.latencies.borrow_mut().record(what, ns);
+    pub(crate) fn record_latency(&self, kind: Timed, ns: u64) {
+        self.latencies.borrow_mut().record(kind, ns);
     }
 
     /// Returns the next unreported hanging operation from the given index on, with its duration so
     /// far, and marks it as reported.
-    fn next_hanging(
+    fn next_unreported_hang(
         &self,
-        place: &mut usize,
+        next_index: &mut usize,
         now: u64,
-        limit: Duration,
+        threshold: Duration,
     ) -> Option<(IoOp, Rc<Path>, Option<u64>, Duration)> {
-        let mut under_way = self.in_flight.borrow_mut();
-        while let Some(begun) = under_way.slots.get_mut(*place) {
-            *place += 1;
-            let Some(begun) = begun else { continue };
-            let since = Duration::from_nanos(now.saturating_sub(begun.started_ns));
-            if since >= limit && !begun.is_hanging {
-                begun.is_hanging = true;
-                return Some((begun.op, Rc::clone(&begun.path), begun.position, since));
+        let mut in_flight = self.in_flight.borrow_mut();
+        while let Some(operation) = in_flight.slots.get_mut(*next_index) {
+            *next_index += 1;
+            let Some(operation) = operation else { continue };
+            let elapsed = Duration::from_nanos(now.saturating_sub(operation.started_ns));
+            if elapsed >= threshold && !operation.is_hanging {
+                operation.is_hanging = true;
+                return Some((
+                    operation.op,
+                    Rc::clone(&operation.path),
+                    operation.position,
+                    elapsed,
+                ));
             }
         }
         None
     }
 
     /// Returns a snapshot of the latencies and the file operation statistics.
-    pub(crate) fn report(&self) -> (Latencies, IoStats) {
-        let under_way = self.in_flight.borrow();
+    pub(crate) fn snapshot(&self) -> (Latencies, IoStats) {
+        let in_flight = self.in_flight.borrow();
         let stats = IoStats {
-            under_way: under_way.slots.len() - under_way.free_slots.len(),
-            hanging: under_way.slots.iter().flatten().filter(|begun| begun.is_hanging).count(),
-            slow: self.slow.get(),
-            errors: self.errors.get(),
+            under_way: in_flight.slots.len() - in_flight.free_slots.len(),
+            hanging: in_flight
+                .slots
+                .iter()
+                .flatten()
+                .filter(|operation| operation.is_hanging)
+                .count(),
+            slow: self.slow_count.get(),
+            errors: self.error_count.get(),
         };
         (self.latencies.borrow().clone(), stats)
     }
@@ -122,40 +132,40 @@ impl Meter {
 
 impl IoObserver for Meter {
     fn begin(&self, op: IoOp, path: &Rc<Path>, position: Option<u64>) -> usize {
-        let begun = StartedOperation {
+        let operation = InFlightOperation {
             started_ns: ticks(),
             op,
             path: Rc::clone(path),
             position,
             is_hanging: false,
         };
-        let under_way = &mut *self.in_flight.borrow_mut();
-        match under_way.free_slots.pop() {
-            Some(number) => {
-                under_way.slots[number] = Some(begun);
-                number
+        let in_flight = &mut *self.in_flight.borrow_mut();
+        match in_flight.free_slots.pop() {
+            Some(id) => {
+                in_flight.slots[id] = Some(operation);
+                id
             }
             None => {
-                under_way.slots.push(Some(begun));
-                under_way.slots.len() - 1
+                in_flight.slots.push(Some(operation));
+                in_flight.slots.len() - 1
             }
         }
     }
 
-    fn end(&self, number: usize, failed: bool) {
-        self.errors.set(self.errors.get() + u64::from(failed));
-        let begun = {
-            let under_way = &mut *self.in_flight.borrow_mut();
-            under_way.free_slots.push(number);
-            under_way.slots[number].take().expect("it ends once")
+    fn end(&self, id: usize, failed: bool) {
+        self.error_count.set(self.error_count.get() + u64::from(failed));
+        let operation = {
+            let in_flight = &mut *self.in_flight.borrow_mut();
+            in_flight.free_slots.push(id);
+            in_flight.slots[id].take().expect("it ends once")
         };
-        let ns = ticks().saturating_sub(begun.started_ns);
-        self.took(Timed::from_io_op(begun.op), ns);
-        let took = Duration::from_nanos(ns);
-        if took >= self.events.slow_io() {
-            self.slow.set(self.slow.get() + 1);
-            let StartedOperation { op, path, position, is_hanging, .. } = begun;
-            self.events.io_slow(self.shard, op, &path, position, took, is_hanging);
+        let ns = ticks().saturating_sub(operation.started_ns);
+        self.record_latency(Timed::from_io_op(operation.op), ns);
+        let duration = Duration::from_nanos(ns);
+        if duration >= self.events.slow_io() {
+            self.slow_count.set(self.slow_count.get() + 1);
+            let InFlightOperation { op, path, position, is_hanging, .. } = operation;
+            self.events.io_slow(self.shard, op, &path, position, duration, is_hanging);
         }
     }
 
@@ -164,22 +174,22 @@ impl IoObserver for Meter {
     }
 
     fn report_hangs(&self) -> bool {
-        let (now, limit) = (ticks(), self.events.slow_io() * HANG_THRESHOLD_FACTOR);
-        let mut place = 0;
+        let (now, threshold) = (ticks(), self.events.slow_io() * HANG_THRESHOLD_FACTOR);
+        let mut next_index = 0;
         // No borrow is held while an event is logged, because the subscriber can run arbitrary
         // code.
-        while let Some(begun) = self.next_hanging(&mut place, now, limit) {
-            let (op, path, position, since) = begun;
-            self.events.io_hangs(self.shard, op, &path, position, since);
+        while let Some(operation) = self.next_unreported_hang(&mut next_index, now, threshold) {
+            let (op, path, position, elapsed) = operation;
+            self.events.io_hangs(self.shard, op, &path, position, elapsed);
         }
-        let under_way = self.in_flight.borrow();
-        under_way.slots.len() > under_way.free_slots.len()
+        let in_flight = self.in_flight.borrow();
+        in_flight.slots.len() > in_flight.free_slots.len()
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use corelog_runtime::Operation;
+    use corelog_runtime::ObservedOperation;
     use corelog_testkit::wait::until;
 
     use super::*;
@@ -192,23 +202,23 @@ mod tests {
     fn operations_are_timed_by_kind_and_counted_while_in_flight() {
         let (meter, path) = meter(Duration::from_secs(3600));
         let (read, write) = (
-            Operation::begin(meter.clone(), IoOp::Read, &path, Some(0)),
-            Operation::begin(meter.clone(), IoOp::Write, &path, None),
+            ObservedOperation::begin(meter.clone(), IoOp::Read, &path, Some(0)),
+            ObservedOperation::begin(meter.clone(), IoOp::Write, &path, None),
         );
-        assert_eq!(meter.report().1.under_way, 2);
+        assert_eq!(meter.snapshot().1.under_way, 2);
         assert!(meter.report_hangs());
         drop(read);
         write.end(true);
-        Operation::begin(meter.clone(), IoOp::Rename, &path, None).end(false);
-        let (latencies, stats) = meter.report();
+        ObservedOperation::begin(meter.clone(), IoOp::Rename, &path, None).end(false);
+        let (latencies, stats) = meter.snapshot();
         assert_eq!(stats, IoStats { errors: 1, ..IoStats::default() });
-        for (what, count) in [
+        for (kind, count) in [
             (Timed::DeviceRead, 1),
             (Timed::DeviceWrite, 1),
             (Timed::DeviceSync, 0),
             (Timed::FileOperation, 1),
         ] {
-            assert_eq!(latencies[what].count(), count, "{what:?}");
+            assert_eq!(latencies[kind].count(), count, "{kind:?}");
         }
         assert!(!meter.report_hangs());
     }
@@ -216,16 +226,16 @@ mod tests {
     #[test]
     fn a_hanging_operation_is_reported_once_and_then_counted_as_slow() {
         let (meter, path) = meter(Duration::from_micros(100));
-        let hangs = Operation::begin(meter.clone(), IoOp::Sync, &path, None);
-        let look = || {
+        let hanging_sync = ObservedOperation::begin(meter.clone(), IoOp::Sync, &path, None);
+        let check_for_hangs = || {
             assert!(meter.report_hangs());
-            meter.report().1
+            meter.snapshot().1
         };
-        until("the operation hangs", look, |stats| stats.hanging > 0);
-        assert_eq!((meter.report().1.hanging, meter.report().1.slow), (1, 0));
-        let mut place = 0;
-        assert!(meter.next_hanging(&mut place, u64::MAX, Duration::ZERO).is_none());
-        drop(hangs);
-        assert_eq!((meter.report().1.hanging, meter.report().1.slow), (0, 1));
+        until("the operation hangs", check_for_hangs, |stats| stats.hanging > 0);
+        assert_eq!((meter.snapshot().1.hanging, meter.snapshot().1.slow), (1, 0));
+        let mut next_index = 0;
+        assert!(meter.next_unreported_hang(&mut next_index, u64::MAX, Duration::ZERO).is_none());
+        drop(hanging_sync);
+        assert_eq!((meter.snapshot().1.hanging, meter.snapshot().1.slow), (0, 1));
     }
 }

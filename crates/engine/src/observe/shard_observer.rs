@@ -56,12 +56,12 @@ impl ShardObserver {
 }
 
 impl Observer for ShardObserver {
-    fn took(&self, what: Took, ns: u64) {
-        self.took_weighted(what, ns, 1);
+    fn took(&self, operation: Took, ns: u64) {
+        self.took_weighted(operation, ns, 1);
     }
 
-    fn took_weighted(&self, what: Took, ns: u64, weight: u32) {
-        let what = match what {
+    fn took_weighted(&self, operation: Took, ns: u64, weight: u32) {
+        let operation = match operation {
             Took::Crossing => Timed::Crossing,
             Took::Append(Ack::Appended) => Timed::AppendAppended,
             Took::Append(Ack::Written) => Timed::AppendWritten,
@@ -70,7 +70,7 @@ impl Observer for ShardObserver {
             Took::PollOfFiles => Timed::PollFiles,
             _ => return,
         };
-        (0..weight).for_each(|_| self.meter.took(what, ns));
+        (0..weight).for_each(|_| self.meter.record_latency(operation, ns));
     }
 
     fn journal(&self, notice: &JournalNotice<'_>) {

@@ -22,7 +22,7 @@ fn hex(text: &str) -> Vec<u8> {
 /// The explicit and the derived block of the reference server's responses to `CreateTopic`
 /// (vectors, iggy-0.11, connections 0 and 2), and to the `UpdateTopic` of connection 12.
 #[test]
-fn encoded_blocks_match_the_reference_servers_responses() {
+fn encoded_blocks_match_the_iggy_servers_responses() {
     const COMPRESSION: &str =
         "0215000000636f6d7072657373696f6e5f616c676f726974686d02040000006e6f6e65";
     const FSYNC: &str = "020d000000656e666f7263655f6673796e63030100000000";

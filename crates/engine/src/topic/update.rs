@@ -47,7 +47,10 @@ impl TopicUpdate {
 
     /// Returns the equivalent options block for a topic with `current` settings. Values are
     /// validated here, as at creation, because in a block 0 would silently mean "unchanged".
-    pub(crate) fn patch(&self, current: &TopicConfig) -> Result<OptionsBuilder, OptionError> {
+    pub(crate) fn to_options_block(
+        &self,
+        current: &TopicConfig,
+    ) -> Result<OptionsBuilder, OptionError> {
         let mut patch = OptionsBuilder::new();
         let mut set = |option: TopicOption, parsed: OptionValue| {
             patch.push(option.key(), parsed.to_canonical(option)).expect("three short options fit");

@@ -9,8 +9,8 @@ use corelog_storage::{SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN};
 
 use super::option::{NO_LIMIT, PERSISTED, REPLICATED, TopicOption};
 
-const SAVE_MESSAGES_MAX: u32 = 16_777_216;
-const SAVE_BYTES_MAX: u64 = 1 << 30;
+const FLUSH_MESSAGES_MAX: u32 = 16_777_216;
+const FLUSH_BYTES_MAX: u64 = 1 << 30;
 const NEVER_SPELLINGS: [&str; 5] = ["unlimited", "none", "None", "Unlimited", "never_expire"];
 const SERVER_DEFAULT_SPELLINGS: [&str; 4] =
     ["default", "server_default", "Default", "Server_default"];
@@ -50,7 +50,7 @@ impl TopicOption {
             }
             TopicOption::SizeOfMessagesRequiredToSave => {
                 let bytes = parse_size(value)?;
-                (bytes <= SAVE_BYTES_MAX).then(|| number_or_default(bytes))
+                (bytes <= FLUSH_BYTES_MAX).then(|| number_or_default(bytes))
             }
             TopicOption::MessagesRequiredToSave => {
                 let messages = match value {
@@ -58,7 +58,7 @@ impl TopicOption {
                     HeaderValue::String(text) => parse_decimal(text)?,
                     _ => return None,
                 };
-                (1..=SAVE_MESSAGES_MAX)
+                (1..=FLUSH_MESSAGES_MAX)
                     .contains(&messages)
                     .then(|| OptionValue::Number(messages.into()))
             }
@@ -208,16 +208,16 @@ mod tests {
             (O::EnforceFsync, HeaderValue::from_parts(3, &[1, 0]), None),
             (O::MessagesRequiredToSave, Uint32(0), None),
             (O::MessagesRequiredToSave, Uint32(1), Some(Number(1))),
-            (O::MessagesRequiredToSave, Uint32(SAVE_MESSAGES_MAX), Some(Number(SAVE_MESSAGES_MAX.into()))),
-            (O::MessagesRequiredToSave, Uint32(SAVE_MESSAGES_MAX + 1), None),
+            (O::MessagesRequiredToSave, Uint32(FLUSH_MESSAGES_MAX), Some(Number(FLUSH_MESSAGES_MAX.into()))),
+            (O::MessagesRequiredToSave, Uint32(FLUSH_MESSAGES_MAX + 1), None),
             (O::MessagesRequiredToSave, Text("4097"), Some(Number(4097))),
             (O::MessagesRequiredToSave, Text("+1"), None),
             (O::MessagesRequiredToSave, Text("4294967296"), None),
             (O::MessagesRequiredToSave, Uint64(1), None),
             (O::SizeOfMessagesRequiredToSave, Uint64(0), Some(ServerDefault)),
             (O::SizeOfMessagesRequiredToSave, Uint64(1), Some(Number(1))),
-            (O::SizeOfMessagesRequiredToSave, Uint64(SAVE_BYTES_MAX), Some(Number(SAVE_BYTES_MAX))),
-            (O::SizeOfMessagesRequiredToSave, Uint64(SAVE_BYTES_MAX + 1), None),
+            (O::SizeOfMessagesRequiredToSave, Uint64(FLUSH_BYTES_MAX), Some(Number(FLUSH_BYTES_MAX))),
+            (O::SizeOfMessagesRequiredToSave, Uint64(FLUSH_BYTES_MAX + 1), None),
             (O::SizeOfMessagesRequiredToSave, Text("1 MiB"), Some(Number(1 << 20))),
             (O::SizeOfMessagesRequiredToSave, Raw(&[1]), None),
             (O::PreallocateSegments, Text("true"), Some(Flag(true))),

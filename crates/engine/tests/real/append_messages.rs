@@ -17,7 +17,7 @@ fn messages(count: usize) -> impl Iterator<Item = Message<'static>> {
 }
 
 #[test]
-fn every_entry_point_stores_what_the_builder_encodes() {
+fn every_append_api_stores_the_same_bytes_as_the_batch_builder() {
     let dir = fresh_dir("append_messages");
     let (engine, client) = open_with_topic(&dir, 2, small_segments());
     let (mut sent, mut producer) = (Vec::new(), client.producer(P));

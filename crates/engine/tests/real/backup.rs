@@ -83,7 +83,7 @@ fn truncating_a_hard_linked_segment_does_not_change_the_other_copy() {
 }
 
 #[test]
-fn recovery_that_continues_a_sealed_segment_leaves_the_backup_alone() {
+fn recovery_unshares_a_hard_linked_segment_before_it_becomes_active_again() {
     let dir = fresh_dir("backup_recovery");
     let (data, backup) = (dir.join("data"), dir.join("backup"));
     let (engine, client) = open_replica(&data, 6);
@@ -99,7 +99,7 @@ fn recovery_that_continues_a_sealed_segment_leaves_the_backup_alone() {
 }
 
 #[test]
-fn a_backup_excludes_deletions_and_other_backups_until_it_ends() {
+fn a_running_backup_blocks_purges_and_other_backups() {
     let dir = fresh_dir("backup_exclusion");
     let (engine, client) = open_with_topic(&dir.join("data"), 1, small_segments());
     // Block the shard, so that the backup cannot get its snapshot.
@@ -167,7 +167,7 @@ fn a_backup_with_missing_data_is_incomplete_until_the_loss_is_accepted() {
 }
 
 #[test]
-fn a_backup_of_a_refilling_replica_fails_before_and_after_a_restart() {
+fn a_backup_of_a_replica_with_missing_offsets_fails_also_after_a_restart() {
     let dir = fresh_dir("backup_refilling");
     let assert_incomplete = |client: &corelog::Client, name| {
         let error = client.backup(dir.join(name)).wait().unwrap_err().to_string();

@@ -63,15 +63,17 @@ fn a_cross_shard_reply_wakes_a_busy_shard_within_one_loop_iteration() {
         let ids = (0..2).map(|partition| PartitionId::new(0, 0, partition));
         let other =
             ids.into_iter().find(|id| !shard.owns(*id)).expect("neighbours have owners in turn");
-        let mut within = 0;
+        let mut fast_count = 0;
         for _ in 0..100 {
-            within += usize::from(is_woken_within_one_iteration(&shard, other).await);
+            fast_count += usize::from(is_woken_within_one_iteration(&shard, other).await);
         }
-        within
+        fast_count
     };
     let runtime = tokio::runtime::Builder::new_current_thread().build().expect("it starts");
     let fast_replies =
         || runtime.block_on(engine.run_on_shard(0, count_fast_replies)).expect("it does not panic");
-    until("an answer that does not wait for a turn to I/O", fast_replies, |within| *within > 0);
+    until("an answer that does not wait for a turn to I/O", fast_replies, |fast_count| {
+        *fast_count > 0
+    });
     engine.close_blocking().expect("nothing is wrong");
 }

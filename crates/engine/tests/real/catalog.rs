@@ -69,7 +69,7 @@ fn partition_statistics_follow_appends_trims_purges_and_deletions() {
 }
 
 #[test]
-fn a_deleted_topic_is_gone_at_once_and_its_successor_begins_empty() {
+fn a_deleted_topic_is_gone_at_once_and_a_topic_that_reuses_its_id_is_empty() {
     let dir = fresh_dir("catalog_delete");
     let engine = builder(&dir, 2).open().expect("a fresh directory opens");
     let client = engine.client();
@@ -133,7 +133,7 @@ fn a_purge_empties_only_the_selected_topic_or_stream() {
 }
 
 #[test]
-fn partitions_are_added_and_removed_at_the_end() {
+fn only_the_highest_numbered_partitions_are_added_and_removed() {
     let dir = fresh_dir("catalog_partitions");
     let engine = builder(&dir, 2).open().expect("a fresh directory opens");
     let client = engine.client();
@@ -159,7 +159,7 @@ fn partitions_are_added_and_removed_at_the_end() {
 
 /// Names that a file system would treat as special paths create no file or directory.
 #[test]
-fn names_never_become_paths() {
+fn stream_topic_and_group_names_are_never_used_as_paths() {
     let parent = fresh_dir("catalog_names");
     fs::create_dir_all(&parent).expect("the target is writable");
     let dir = parent.join("data");
@@ -254,7 +254,7 @@ fn unlisted_partition_directories_are_reported_and_kept() {
 /// A topic is created at a path that holds another engine's data. That data is moved to the trash
 /// and kept there.
 #[test]
-fn the_data_of_another_catalog_is_never_removed() {
+fn data_that_belongs_to_another_catalog_is_kept_in_the_trash() {
     let (older, dir) = (fresh_dir("catalog_older"), fresh_dir("catalog_younger"));
     let create = |client: &Client| {
         client.catalog().create_stream("s").wait().expect("it is new");

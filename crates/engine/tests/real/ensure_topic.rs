@@ -9,7 +9,7 @@ use corelog::{Ack, TopicConfig};
 use crate::support::{batch, builder, fresh_dir, reopen_clean, small_segments};
 
 #[test]
-fn concurrent_and_repeated_calls_return_the_same_usable_partitions() {
+fn concurrent_and_repeated_ensure_topic_calls_return_the_same_partitions() {
     let dir = fresh_dir("ensure_race");
     for run in 1..=2 {
         let (_engine, client) = reopen_clean(&dir, 2);
@@ -34,7 +34,7 @@ fn concurrent_and_repeated_calls_return_the_same_usable_partitions() {
 }
 
 #[test]
-fn only_immutable_options_must_match_and_a_failure_creates_nothing() {
+fn ensure_topic_checks_only_immutable_options_and_creates_nothing_on_failure() {
     let engine = builder(&fresh_dir("ensure_options"), 1).open().unwrap();
     let catalog = engine.client().catalog();
     let ensure = |config: TopicConfig| catalog.ensure_topic("shop", "orders", config).wait();

@@ -11,20 +11,21 @@ fn producers_on_a_shard_share_one_write_per_round() {
     const ROUNDS: u64 = 400;
     let config = TopicConfig { enforce_fsync: true, ..TopicConfig::default() };
     let (engine, client) = open_with_topic(&fresh_dir("group_commit"), 1, config);
-    let (ends, ended) = std::sync::mpsc::channel();
+    let (done_sender, done_receiver) = std::sync::mpsc::channel();
     let start = move |shard: ShardContext| async move {
         for tag in 0..PRODUCERS {
-            let (context, ends, bytes) = (shard.clone(), ends.clone(), batch(tag, 1, 50));
+            let (context, done_sender, bytes) =
+                (shard.clone(), done_sender.clone(), batch(tag, 1, 50));
             shard.spawn(async move {
                 for _ in 0..ROUNDS {
                     context.append(P, bytes.clone(), Ack::Durable).await.expect("it fits");
                 }
-                ends.send(()).expect("the test waits");
+                done_sender.send(()).expect("the test waits");
             });
         }
     };
     block_on(engine.run_on_shard(0, start)).expect("it is open");
-    assert_eq!(ended.iter().count() as u64, PRODUCERS);
+    assert_eq!(done_receiver.iter().count() as u64, PRODUCERS);
     let writes = client.stats_blocking().expect("it is open").shards[0].counts.writes;
     // If the producers split into two alternating groups, there would be two writes per round.
     assert!(writes < ROUNDS * 3 / 2, "{writes} writes in {ROUNDS} rounds");

@@ -20,7 +20,7 @@ const MEMBER_A: Member = Member { group: GROUP, client: ClientId(0xA) };
 const MEMBER_B: Member = Member { group: GROUP, client: ClientId(0xB) };
 
 /// Opens an engine with one topic of `partitions` partitions and the group [`GROUP`].
-fn with_group(name: &str, shards: usize, partitions: u32) -> (Engine, Client) {
+fn open_with_group(name: &str, shards: usize, partitions: u32) -> (Engine, Client) {
     let config = TopicConfig { partitions, ..TopicConfig::default() };
     let (engine, client) = open_with_topic(&fresh_dir(name), shards, config);
     let made = client.catalog().create_group(0, 0, "readers").wait().expect("it is new");
@@ -33,7 +33,7 @@ fn append(client: &Client, partition: u32, messages: u32) {
     client.append_blocking(GROUP.partition(partition), bytes, Ack::Written).expect("it fits");
 }
 
-fn next_for_group() -> Poll {
+fn next_poll_for_group() -> Poll {
     Poll::next(GROUP.consumer())
 }
 
@@ -43,7 +43,7 @@ fn poll_offsets(
     member: Member,
     partition: u32,
 ) -> Result<Vec<u64>, GroupPollError> {
-    client.poll_as(member, partition, next_for_group()).wait().map(|records| offsets(&records))
+    client.poll_as(member, partition, next_poll_for_group()).wait().map(|records| offsets(&records))
 }
 
 fn offsets(records: &Records) -> Vec<u64> {
@@ -89,7 +89,7 @@ fn consume_once(client: &Client, me: Member, progress: &SharedProgress) -> Vec<(
         assigned => assigned.expect("the group exists").partitions,
     };
     for partition in partitions {
-        let poll = next_for_group().max_messages(7);
+        let poll = next_poll_for_group().max_messages(7);
         let poll = if progress.auto_commit { poll.auto_commit(GROUP.consumer()) } else { poll };
         let offsets = match client.poll_as(me, partition, poll).wait() {
             Ok(records) => offsets(&records),
@@ -129,7 +129,7 @@ fn consume(client: &Client, me: Member, progress: &SharedProgress) -> Vec<(u32, 
 #[test]
 fn each_message_goes_to_exactly_one_member() {
     for (members, auto_commit) in [(2_u64, false), (3, true), (6, false)] {
-        let (engine, client) = with_group(&format!("groups_once_{members}"), 2, 6);
+        let (engine, client) = open_with_group(&format!("groups_once_{members}"), 2, 6);
         let total = 6 * 300;
         let member = |number| Member { group: GROUP, client: ClientId(u128::from(number)) };
         let joining =
@@ -174,7 +174,7 @@ fn each_message_goes_to_exactly_one_member() {
 
 #[test]
 fn requests_of_non_members_and_non_owners_are_refused_with_the_reason() {
-    let (engine, client) = with_group("groups_fences", 1, 2);
+    let (engine, client) = open_with_group("groups_fences", 1, 2);
     let groups = client.groups();
     append(&client, 1, 3);
     let not_member = GroupError::NotMember(MEMBER_A);
@@ -222,7 +222,7 @@ fn requests_of_non_members_and_non_owners_are_refused_with_the_reason() {
     assert_eq!(poll_offsets(&client, MEMBER_B, 1).expect("it is B's"), [3]);
 
     let missing = PartitionId { partition: 2, ..P };
-    match client.poll_as(MEMBER_A, 2, next_for_group()).wait() {
+    match client.poll_as(MEMBER_A, 2, next_poll_for_group()).wait() {
         Err(GroupPollError::Poll(PollError::UnknownPartition(id))) => assert_eq!(id, missing),
         other => panic!("{other:?}"),
     }
@@ -239,11 +239,11 @@ fn requests_of_non_members_and_non_owners_are_refused_with_the_reason() {
 /// commit.
 #[test]
 fn uncommitted_messages_of_a_disconnected_member_are_redelivered() {
-    let (engine, client) = with_group("groups_again", 2, 2);
+    let (engine, client) = open_with_group("groups_again", 2, 2);
     (0..2).for_each(|partition| append(&client, partition, 4));
     let groups = client.groups();
     groups.join(MEMBER_A).expect("there is room");
-    let poll = next_for_group().max_messages(2);
+    let poll = next_poll_for_group().max_messages(2);
     for expected in [0, 2] {
         let records = client.poll_as(MEMBER_A, 1, poll).wait().expect("it is A's");
         assert_eq!(records.first_offset(), Some(expected));
@@ -300,12 +300,12 @@ fn a_member_that_never_commits_loses_the_partition_after_the_timeout() {
 /// refused when messages arrive, and they belong to the new owner.
 #[test]
 fn a_long_poll_is_refused_after_its_partition_is_reassigned() {
-    let (engine, client) = with_group("groups_in_flight", 1, 2);
+    let (engine, client) = open_with_group("groups_in_flight", 1, 2);
     let groups = client.groups();
     let joined = |member| groups.join(member).expect("there is room").partitions;
     assert_eq!(joined(MEMBER_B), [0, 1]);
     assert_eq!(joined(MEMBER_A), [1]);
-    let long = next_for_group().max_wait(Duration::from_secs(3_600));
+    let long = next_poll_for_group().max_wait(Duration::from_secs(3_600));
     let waits = client.poll_as(MEMBER_A, 1, long);
     let stores = client.poll_as(MEMBER_A, 1, long.auto_commit(GROUP.consumer()));
     // B's partition 0 becomes A's, and A's 1 becomes C's.
@@ -373,7 +373,7 @@ fn a_restart_clears_group_members_but_keeps_stored_offsets() {
 
 #[test]
 fn assignments_follow_added_and_removed_partitions_and_survive_a_purge() {
-    let (engine, client) = with_group("groups_partitions", 2, 2);
+    let (engine, client) = open_with_group("groups_partitions", 2, 2);
     let (groups, catalog) = (client.groups(), client.catalog());
     for member in [MEMBER_A, MEMBER_B] {
         groups.join(member).expect("there is room");
@@ -410,7 +410,7 @@ fn assignments_follow_added_and_removed_partitions_and_survive_a_purge() {
 /// members.
 #[test]
 fn a_deleted_group_is_gone_with_its_members_and_offsets() {
-    let (engine, client) = with_group("groups_deleted", 1, 1);
+    let (engine, client) = open_with_group("groups_deleted", 1, 1);
     let (groups, catalog) = (client.groups(), client.catalog());
     append(&client, 0, 5);
     groups.join(MEMBER_A).expect("there is room");
@@ -445,7 +445,7 @@ fn a_deleted_group_is_gone_with_its_members_and_offsets() {
 
 #[test]
 fn group_membership_is_also_checked_for_code_on_a_shard() {
-    let (engine, client) = with_group("groups_on_shard", 2, 2);
+    let (engine, client) = open_with_group("groups_on_shard", 2, 2);
     (0..2).for_each(|partition| append(&client, partition, 3));
     let groups = client.groups();
     let polled_lengths = engine.run_on_shard(0, move |shard| async move {
@@ -453,7 +453,7 @@ fn group_membership_is_also_checked_for_code_on_a_shard() {
         let mine = groups.join(MEMBER_A).expect("there is room").partitions;
         for partition in mine {
             let records = shard
-                .poll_as(&groups, MEMBER_A, partition, next_for_group())
+                .poll_as(&groups, MEMBER_A, partition, next_poll_for_group())
                 .await
                 .expect("it is A's");
             let last = records.next_offset() - 1;
@@ -461,7 +461,7 @@ fn group_membership_is_also_checked_for_code_on_a_shard() {
             stored.await.expect("it is A's");
             polled_lengths.push(
                 shard
-                    .poll_as(&groups, MEMBER_A, partition, next_for_group())
+                    .poll_as(&groups, MEMBER_A, partition, next_poll_for_group())
                     .await
                     .expect("A's")
                     .len(),
@@ -469,7 +469,7 @@ fn group_membership_is_also_checked_for_code_on_a_shard() {
         }
         let deleted = shard.delete_offset_as(&groups, MEMBER_A, 0, Ack::Durable);
         deleted.await.expect("it is A's");
-        let refused = shard.poll_as(&groups, MEMBER_B, 0, next_for_group()).await;
+        let refused = shard.poll_as(&groups, MEMBER_B, 0, next_poll_for_group()).await;
         assert_poll_refused(refused, GroupError::NotMember(MEMBER_B));
         polled_lengths
     });

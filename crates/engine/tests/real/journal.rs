@@ -421,7 +421,7 @@ fn a_replica_replays_the_journals_that_it_finds() {
 }
 
 #[test]
-fn invalid_settings_are_named_before_anything_is_created() {
+fn invalid_journal_settings_are_refused_before_anything_is_created() {
     let dir = fresh_dir("journal_invalid");
     let sized = |bytes: usize| (journaled_builder(&dir, 1).journal_bytes(bytes), "256 KiB");
     let sizes = [0, (256 << 10) - 1, (4 << 30) + 1, usize::MAX].map(sized);

@@ -195,7 +195,7 @@ fn a_catalog_is_rebuilt_although_most_partitions_were_never_used() {
 }
 
 #[test]
-fn unused_partitions_are_purged_removed_and_deleted() {
+fn unused_partitions_can_be_purged_removed_and_deleted() {
     let (dir, mut ledger) = (fresh_dir("lazy_purge").join("data"), Ledger::default());
     let (engine, client) = open_with_partitions(journaled_builder(&dir, 2), 4);
     let catalog = client.catalog();
@@ -264,7 +264,7 @@ fn open_lazily_opens_partitions_in_the_background_and_then_starts_the_journal() 
 }
 
 #[test]
-fn the_journal_starts_when_requests_open_partitions_before_the_background_task() {
+fn the_journal_starts_even_if_requests_open_all_partitions_first() {
     let (dir, mut ledger) = (fresh_dir("lazily_overtaken").join("data"), Ledger::default());
     let (_engine, client) = open_with_partitions(journaled_builder(&dir, 1), 140);
     ledger.append(&client, &first_partitions(140), 1, 100);

@@ -212,14 +212,14 @@ fn memory_is_bounded_by_the_limits_and_not_by_the_data() {
     let name = "limits::memory_is_bounded_by_the_limits_and_not_by_the_data";
     let Some(dir) = rerun_in_child(name, &["env"]) else { return };
     const PARTITIONS: u32 = 64;
-    const TOTAL: u64 = 512 << 20;
-    const POLL: usize = 4 << 20;
+    const TOTAL_BYTES: u64 = 512 << 20;
+    const POLL_BYTES: usize = 4 << 20;
     let config = TopicConfig { partitions: PARTITIONS, segment_bytes: 4 << 20, ..small_segments() };
     let (engine, client) = open_with_topic(&dir, 1, config);
-    let most = memory_bound(&small_limits(), POLL);
-    assert!(TOTAL > 3 * most, "{} MiB", most >> 20);
+    let max_bytes = memory_bound(&small_limits(), POLL_BYTES);
+    assert!(TOTAL_BYTES > 3 * max_bytes, "{} MiB", max_bytes >> 20);
     let one = batch(1, 4, 60_000);
-    for number in 0..(TOTAL / one.len() as u64) as u32 {
+    for number in 0..(TOTAL_BYTES / one.len() as u64) as u32 {
         let id = corelog::PartitionId { partition: number % PARTITIONS, ..P };
         // Most appends do not wait for their write, so all partitions have unwritten data in their
         // tail buffers.
@@ -227,7 +227,7 @@ fn memory_is_bounded_by_the_limits_and_not_by_the_data() {
         client.append_blocking(id, one.clone(), ack).expect("it fits");
     }
     let written = peak_resident_bytes();
-    assert!(written < most, "{} MiB while {} are written", written >> 20, TOTAL >> 20);
+    assert!(written < max_bytes, "{} MiB while {} are written", written >> 20, TOTAL_BYTES >> 20);
     // Drop the engine without closing it, so that there is something to recover.
     drop((engine, client));
     let engine = builder(&dir, 1).open().expect("it opens");
@@ -237,7 +237,7 @@ fn memory_is_bounded_by_the_limits_and_not_by_the_data() {
         let id = corelog::PartitionId { partition, ..P };
         let mut next = 0;
         loop {
-            let poll = Poll::offset(next).max_bytes(POLL);
+            let poll = Poll::offset(next).max_bytes(POLL_BYTES);
             let records = client.poll_blocking(id, poll).expect("it reads");
             if records.is_empty() {
                 break;
@@ -246,9 +246,9 @@ fn memory_is_bounded_by_the_limits_and_not_by_the_data() {
             bytes += records.batches().map(|one| one.expect("whole").bytes().len()).sum::<usize>();
         }
     }
-    assert!(bytes as u64 > TOTAL - (2 << 20), "{bytes} bytes came back");
+    assert!(bytes as u64 > TOTAL_BYTES - (2 << 20), "{bytes} bytes came back");
     let read = peak_resident_bytes();
-    assert!(read < most, "{} MiB while {} are read", read >> 20, TOTAL >> 20);
+    assert!(read < max_bytes, "{} MiB while {} are read", read >> 20, TOTAL_BYTES >> 20);
     engine.close_blocking().expect("nothing is wrong");
     fs::remove_dir_all(&dir).expect("it is ours");
 }

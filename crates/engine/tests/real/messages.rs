@@ -46,7 +46,7 @@ fn read_to_end(client: &Client, mut next: u64, count: u32) -> Vec<Record> {
 }
 
 #[test]
-fn every_range_yields_its_messages_from_memory_and_from_disk() {
+fn every_offset_range_is_read_correctly_from_memory_and_from_disk() {
     const LEN: usize = 150_000;
     let dir = fresh_dir("messages_ranges");
     let (mut engine, mut client) = open_with_topic(&dir, 1, TopicConfig::default());
@@ -70,7 +70,7 @@ fn every_range_yields_its_messages_from_memory_and_from_disk() {
 }
 
 #[test]
-fn payloads_are_views_of_the_polled_slices() {
+fn record_payloads_point_into_the_polled_buffers_without_a_copy() {
     let (_engine, client) =
         open_with_topic(&fresh_dir("messages_views"), 1, TopicConfig::default());
     client.append_blocking(P, numbered_batch(0..5, 100), Ack::Durable).unwrap();
@@ -123,7 +123,7 @@ fn messages_of_an_adopted_batch_get_consecutive_offsets_despite_wrong_deltas() {
 }
 
 #[test]
-fn the_lag_does_not_underflow() {
+fn the_lag_is_zero_at_and_beyond_the_end_of_the_log() {
     let (_engine, client) = open_with_topic(&fresh_dir("messages_lag"), 1, TopicConfig::default());
     client.append_blocking(P, batch(0, 5, 10), Ack::Appended).unwrap();
     let poll = |offset| client.poll_blocking(P, Poll::offset(offset).max_messages(2)).unwrap();

@@ -192,7 +192,7 @@ fn the_backup_of_a_deleted_topic_can_be_restored() {
 }
 
 #[test]
-fn a_copy_does_not_delete_a_linked_partition_that_the_original_writes() {
+fn a_directory_copy_cannot_delete_a_symlinked_partition_that_the_original_uses() {
     let dir = fresh_dir("shared_link").join("data");
     let (other, elsewhere) = (dir.with_file_name("copy"), dir.with_file_name("elsewhere"));
     create_filled_topic(&open(&dir).client(), "t", 2);
@@ -229,7 +229,7 @@ fn a_rebuilt_topic_inherits_nothing_from_the_previous_owner_of_its_id() {
 }
 
 #[test]
-fn a_deletion_in_a_copy_leaves_the_linked_data_of_a_stopped_original() {
+fn a_deletion_in_a_directory_copy_keeps_the_symlinked_data_of_the_original() {
     // The link is the partition, `partitions`, the topic, `topics` or the stream.
     for level in 0..5 {
         let dir = fresh_dir(&format!("stopped_original_{level}")).join("data");
@@ -247,7 +247,7 @@ fn a_deletion_in_a_copy_leaves_the_linked_data_of_a_stopped_original() {
 }
 
 #[test]
-fn a_purge_below_a_linked_topic_sets_the_old_log_aside() {
+fn purging_a_symlinked_topic_keeps_the_old_log_under_another_name() {
     let dir = fresh_dir("linked_topic").join("data");
     let (topic, elsewhere) = (dir.join("streams/0/topics/0"), dir.with_file_name("elsewhere"));
     create_filled_topic(&open(&dir).client(), "t", 2);
@@ -326,7 +326,7 @@ fn an_interrupted_creation_is_completed_in_an_empty_directory() {
 }
 
 #[test]
-fn expiry_waits_after_a_start_with_the_clock_far_ahead() {
+fn expiry_is_suspended_after_a_startup_with_the_clock_far_ahead() {
     let dir = fresh_dir("clock_ahead_at_start");
     let (engine, client) = open_with_topic(&dir, 1, TopicConfig::default());
     client.append_blocking(P, batch(0, 1, 10), Ack::Written).unwrap();

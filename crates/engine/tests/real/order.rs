@@ -73,15 +73,15 @@ fn a_producer_keeps_its_order_across_busy_errors() {
 #[test]
 fn sixteen_concurrent_appenders_get_unique_contiguous_offsets() {
     const THREADS: u64 = 16;
-    const EACH: u64 = 1_000;
+    const BATCHES_PER_THREAD: u64 = 1_000;
     let dir = fresh_dir("sixteen");
     let (engine, client) = open_with_topic(&dir, 2, small_segments());
     let mut acks: Vec<(u64, u32, u64)> = std::thread::scope(|scope| {
         let append_all = |thread: u64, client: corelog::Client| {
             let mut in_flight = VecDeque::new();
             let mut acks = Vec::new();
-            for nth in 0..EACH {
-                let tag = thread * EACH + nth;
+            for nth in 0..BATCHES_PER_THREAD {
+                let tag = thread * BATCHES_PER_THREAD + nth;
                 let ack = [Ack::Appended, Ack::Written, Ack::Durable][(tag % 3) as usize];
                 let bytes = batch(tag, 1 + (tag % 4) as u32, 100 + tag as usize % 900);
                 in_flight.push_back((tag, client.append(P, bytes, ack)));
@@ -112,7 +112,7 @@ fn sixteen_concurrent_appenders_get_unique_contiguous_offsets() {
         assert_eq!(*base_offset, next, "batch {tag}");
         next += u64::from(*message_count);
     }
-    assert_eq!(acks.len() as u64, THREADS * EACH);
+    assert_eq!(acks.len() as u64, THREADS * BATCHES_PER_THREAD);
     assert_eq!(client.watermarks_blocking(P).expect("it is open").appended(), next);
     engine.close_blocking().expect("nothing is wrong");
 

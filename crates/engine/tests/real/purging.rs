@@ -22,8 +22,9 @@ const PARTITION: PartitionId = P;
 
 /// Whether `error` means that the partition is being purged or was deleted.
 fn is_partition_gone(error: &PollError) -> bool {
-    let away = [PollError::UnknownPartition(PARTITION).to_string(), PollError::Closed.to_string()];
-    away.contains(&error.to_string())
+    let gone_messages =
+        [PollError::UnknownPartition(PARTITION).to_string(), PollError::Closed.to_string()];
+    gone_messages.contains(&error.to_string())
         || matches!(error, PollError::Storage(storage::PollError::Closed))
 }
 
@@ -52,7 +53,7 @@ fn consume(
 ) {
     let mut next = 0;
     while !end.load(Ordering::Relaxed) {
-        let over = round.load(Ordering::SeqCst).saturating_sub(1);
+        let last_ended_round = round.load(Ordering::SeqCst).saturating_sub(1);
         let poll = Poll::offset(next).max_bytes(200_000).max_wait(wait);
         let records = match client.poll_blocking(P, poll) {
             Ok(records) => records,
@@ -70,7 +71,10 @@ fn consume(
             let payload = &stored[stored.len() - 20_000..];
             let text = std::str::from_utf8(&payload[..20]).expect("it is text");
             let tag: u64 = text.split('/').next().expect("a tag").parse().expect("a number");
-            assert!(tag >= over, "round {tag} is served after the end of round {over}");
+            assert!(
+                tag >= last_ended_round,
+                "round {tag} is served after the end of round {last_ended_round}"
+            );
             served.fetch_add(1, Ordering::Relaxed);
         }
         next = if records.is_empty() { 0 } else { records.next_offset() };

@@ -148,7 +148,7 @@ fn an_unrepairable_partition_is_reported_and_can_be_purged_or_deleted() {
 /// Without a manifest, the batches are treated as adopted from another server, whose timestamps may
 /// decrease.
 #[test]
-fn a_lookup_by_time_reports_the_first_of_two_emptied_segments() {
+fn a_poll_by_timestamp_reports_the_first_of_two_emptied_segments_as_corrupt() {
     let dir = fresh_dir("emptied_segments");
     let (engine, client) = open_with_topic(&dir, 1, small_segments());
     let sent = Vec::from_iter((0..60).map(|tag| append(&client, P, tag)));

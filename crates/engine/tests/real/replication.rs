@@ -83,7 +83,7 @@ fn requests_keep_their_order_across_a_truncation() {
 }
 
 #[test]
-fn an_ordinary_engine_never_replaces_its_messages() {
+fn an_engine_that_is_not_a_replica_refuses_to_truncate_visible_messages() {
     let (_engine, client) = open_with_topic(&fresh_dir("ordinary_cut"), 1, small_segments());
     for tag in 0..2 {
         client.append_blocking(P, batch(tag, 1, 10), Ack::Written).unwrap();

@@ -94,7 +94,7 @@ fn open_when_unlocked(dir: &std::path::Path) -> Engine {
 }
 
 #[test]
-fn dropping_or_closing_on_a_shard_closes_in_the_background() {
+fn an_engine_dropped_or_closed_on_a_shard_shuts_down_in_the_background() {
     let dir = fresh_dir("dropped_on_shard");
     let mut sent = Vec::new();
     for how in ["drop", "close_blocking", "close"] {
@@ -195,7 +195,7 @@ fn a_damaged_partition_never_stops_the_rest() {
 /// A directory of an earlier incarnation occupies the path of its successor. It is moved to the
 /// trash intact. The partition starts empty, and the startup report shows that.
 #[test]
-fn directories_of_an_earlier_incarnation_go_to_the_trash_whole() {
+fn a_directory_of_an_earlier_incarnation_is_moved_to_the_trash_intact() {
     let dir = fresh_dir("other_incarnation");
     let (streams, earlier) = (dir.join("streams"), dir.join("earlier"));
     for round in 1..=2 {

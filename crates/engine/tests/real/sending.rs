@@ -16,7 +16,7 @@ fn open(name: &str, limits: Limits) -> Engine {
 }
 
 #[test]
-fn sends_keep_their_order_at_every_limit() {
+fn sends_keep_their_order_whichever_in_flight_limit_is_reached() {
     for (name, limits) in [
         ("send_mailbox", Limits { mailbox_requests: 1, ..small_limits() }),
         ("send_shard", Limits { appends_in_flight: 1, ..small_limits() }),

@@ -66,8 +66,9 @@ fn replicas_of_a_catalog_agree_on_every_kind_of_change() {
     engine.close_blocking().unwrap();
     assert_eq!(catalog_version(&dir), 5);
     let (_engine, follower) = reopen_clean(&dir, 1);
-    let seen = |it: &Catalog| (it.applied(), it.streams(), it.topics(0), it.incarnations());
-    assert_eq!(seen(&follower.catalog()), seen(&leader.catalog()));
+    let catalog_state =
+        |it: &Catalog| (it.applied(), it.streams(), it.topics(0), it.incarnations());
+    assert_eq!(catalog_state(&follower.catalog()), catalog_state(&leader.catalog()));
     let backup = fresh_dir("catalog_backup");
     follower.backup(&backup).wait().unwrap();
     assert_eq!(catalog_version(&backup), 3);
@@ -96,7 +97,7 @@ fn a_proposal_changes_nothing_until_it_is_applied_and_applies_once() {
 }
 
 #[test]
-fn an_import_keeps_remaining_partitions_even_if_stream_names_were_swapped() {
+fn a_catalog_import_keeps_partition_data_even_if_stream_names_were_swapped() {
     let ((_one, leader), (_other, follower)) =
         (open_node("import_leader"), open_node("import_follower"));
     let catalog = leader.catalog();
@@ -119,7 +120,7 @@ fn an_import_keeps_remaining_partitions_even_if_stream_names_were_swapped() {
 }
 
 #[test]
-fn only_visible_batches_use_the_journal_so_a_replay_undoes_no_truncation() {
+fn only_visible_batches_are_journaled_so_a_replay_cannot_undo_a_truncation() {
     let dir = fresh_dir("state_machine_journal").join("data");
     let (_engine, client) = open_with_partitions(journaled_builder(&dir, 1).state_machine(true), 1);
     let stamped = |tag, offset| {
@@ -146,7 +147,7 @@ fn only_visible_batches_use_the_journal_so_a_replay_undoes_no_truncation() {
 }
 
 #[test]
-fn a_state_machine_leaves_durability_to_its_embedder() {
+fn in_state_machine_mode_enforce_fsync_does_not_sync_appends() {
     let dir = fresh_dir("state_machine_acks");
     let (_engine, client) = open(builder(&dir, 1).state_machine(true).sync_interval(None));
     let flush_after = std::time::Duration::from_secs(60);

@@ -79,7 +79,7 @@ fn a_tail_from_the_end_sees_the_very_next_append() {
 }
 
 #[test]
-fn a_timestamp_in_the_future_skips_earlier_appends() {
+fn a_tail_from_a_future_timestamp_skips_earlier_appends() {
     let (_engine, client) = open("tail_future");
     let start = append(&client, 1) + 300_000;
     let mut tail = client.tail_blocking(P, Poll::timestamp(start));

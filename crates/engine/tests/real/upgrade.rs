@@ -74,7 +74,7 @@ fn the_journal_of_format_3_is_replayed_and_its_unused_partitions_are_not_lost() 
 }
 
 #[test]
-fn old_retention_options_delete_nothing_new_until_each_is_updated() {
+fn retention_options_from_format_1_delete_nothing_until_they_are_updated() {
     let dir = unpack_fixture(1, "retention").join("closed");
     let update = |client: &Client, topic, key, value| {
         let mut patch = OptionsBuilder::new();

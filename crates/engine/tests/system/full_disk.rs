@@ -161,7 +161,7 @@ fn a_segment_may_outgrow_the_free_space_of_xfs() {
 
 /// Another program takes every free block before each step.
 #[test]
-fn every_step_that_frees_space_works_without_space() {
+fn operations_that_free_space_work_on_a_completely_full_disk() {
     for (kind, mib) in [("ext4", 32), ("xfs", 320)] {
         println!("{kind}");
         let dir = fresh_dir(&format!("freeing_{kind}"));

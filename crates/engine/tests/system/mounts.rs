@@ -83,7 +83,7 @@ fn a_read_only_directory_is_served_and_takes_changes_when_it_is_writable_again()
 
 /// The stored mark is before every batch, and with the journal the second partition has no directory.
 #[test]
-fn an_aborted_ext4_is_polled_and_backed_up_after_a_reopening_and_a_restart() {
+fn data_on_an_aborted_ext4_can_still_be_polled_and_backed_up() {
     for (journal, enforce_fsync) in [(false, false), (false, true), (true, false), (true, true)] {
         println!("journal {journal}, enforce_fsync {enforce_fsync}");
         let dir = fresh_dir(&format!("aborted_{journal}_{enforce_fsync}"));

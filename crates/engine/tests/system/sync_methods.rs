@@ -84,7 +84,7 @@ fn on_xfs_a_durable_append_costs_one_flush() {
 }
 
 #[test]
-fn by_default_a_lone_append_becomes_durable_without_a_flush() {
+fn by_default_the_periodic_sync_makes_a_single_append_durable() {
     let (point, disk) = small_disk::on_sectors(&fresh_dir("sync_timer"), "xfs", &[], 400, 512);
     let open = || builder(&point.join("data"), 1).open().unwrap();
     let engine = open();
@@ -122,7 +122,7 @@ fn on_fuse_durable_appends_survive_a_power_cut() {
 }
 
 #[test]
-fn on_fuse_below_another_file_system_durable_appends_survive_a_power_cut() {
+fn with_streams_symlinked_to_fuse_durable_appends_survive_a_power_cut() {
     let dir = fresh_dir("sync_methods_linked");
     let (point, disk) = small_disk::fuse_overlay(&dir, 400);
     check_all_sync_methods(&disk, AT_LEAST_ONE_FLUSH_EACH, Mounted::cut_power, |case| {

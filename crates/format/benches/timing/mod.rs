@@ -21,15 +21,15 @@ pub(crate) struct Measurement {
     pub(crate) bytes: usize,
     /// Nanoseconds per call, as the median of the rounds.
     pub(crate) median_ns: f64,
-    low_ns: f64,
-    high_ns: f64,
+    lower_quartile_ns: f64,
+    upper_quartile_ns: f64,
 }
 
 impl Measurement {
     /// Formats the median, the quartiles and the median throughput in GB/s.
     pub(crate) fn summary(&self) -> String {
         let gb_per_s = self.bytes as f64 / self.median_ns;
-        let (median, low, high) = (self.median_ns, self.low_ns, self.high_ns);
+        let (median, low, high) = (self.median_ns, self.lower_quartile_ns, self.upper_quartile_ns);
         format!("{median:>9.1} ns ({low:.1} .. {high:.1}) {gb_per_s:>6.2} GB/s")
     }
 }
@@ -53,8 +53,8 @@ pub(crate) fn measure(mut cases: Vec<Case<'_>>, round: Duration) -> Vec<Measurem
                 name: case.name,
                 bytes: case.bytes,
                 median_ns: samples[ROUNDS / 2],
-                low_ns: samples[ROUNDS / 4],
-                high_ns: samples[ROUNDS * 3 / 4],
+                lower_quartile_ns: samples[ROUNDS / 4],
+                upper_quartile_ns: samples[ROUNDS * 3 / 4],
             }
         })
         .collect()

@@ -77,14 +77,14 @@ fn check_segment(log: &[u8]) {
     let walk = |chunk: usize| {
         let (partition, mut all) = (u64_at(log, 0) as u32, Vec::new());
         let mut walk = Walk::new(partition, offsets.clone(), positions.clone(), index.clone());
-        let mut note = |found| {
+        let mut record_item = |found| {
             all.push(match found {
                 Found::Batch(it, at) => (it.base_offset..it.end_offset().unwrap(), Some(at)),
                 Found::Lost(lost) => (lost.offsets, None),
             });
         };
-        log.chunks(chunk).for_each(|bytes| walk.feed(bytes, &mut note));
-        walk.finish(&mut note);
+        log.chunks(chunk).for_each(|bytes| walk.feed(bytes, &mut record_item));
+        walk.finish(&mut record_item);
         all
     };
     let whole = walk(usize::MAX);

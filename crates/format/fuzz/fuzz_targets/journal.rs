@@ -9,7 +9,7 @@ use corelog_format::{
 };
 use libfuzzer_sys::fuzz_target;
 
-const SIZE: u64 = JOURNAL_BYTES_MIN;
+const RING_SIZE: u64 = JOURNAL_BYTES_MIN;
 const BLOCK: u64 = 4096;
 
 struct Ring {
@@ -24,12 +24,12 @@ impl Ring {
     fn write(start: u64, plan: &[u8]) -> Ring {
         let (sequence, salt, shards, is_closed) = (1, 0x5a17, 1, false);
         let mut head =
-            JournalHead { sequence, salt, size: SIZE, start, synced: 0, shards, is_closed };
+            JournalHead { sequence, salt, size: RING_SIZE, start, synced: 0, shards, is_closed };
         head.start = head.next_group(start);
-        let mut ring = Ring { head, bytes: vec![0; SIZE as usize], written: Vec::new() };
+        let mut ring = Ring { head, bytes: vec![0; RING_SIZE as usize], written: Vec::new() };
         let mut end = head.start;
         for &[records, size] in plan.as_chunks().0 {
-            if end + JOURNAL_GROUP_ROOM > head.start + SIZE {
+            if end + JOURNAL_GROUP_ROOM > head.start + RING_SIZE {
                 break;
             }
             let mut at = end + 28;
@@ -49,7 +49,10 @@ impl Ring {
     }
 
     fn put(&mut self, position: u64, bytes: &[u8]) {
-        self.bytes[(position % SIZE) as usize..].iter_mut().zip(bytes).for_each(|(to, b)| *to = *b);
+        self.bytes[(position % RING_SIZE) as usize..]
+            .iter_mut()
+            .zip(bytes)
+            .for_each(|(to, b)| *to = *b);
     }
 }
 
@@ -80,7 +83,7 @@ fuzz_target!(|bytes: &[u8]| {
             }
             2 => {
                 ring.put(block, &[0xff; BLOCK as usize]);
-                unreadable.push(block % SIZE);
+                unreadable.push(block % RING_SIZE);
             }
             _ => ring.put(block + within, &edit[4..]),
         }

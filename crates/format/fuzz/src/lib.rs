@@ -6,8 +6,8 @@
 
 use corelog_format::checksum::xxh3;
 
-const HEADER: usize = 256;
-const FRAME: usize = 48;
+const BATCH_HEADER_LEN: usize = 256;
+const FRAME_HEADER_LEN: usize = 48;
 
 /// Selects the parts of a batch to repair. All other bytes are left unchanged.
 #[derive(Debug, Clone, Copy)]
@@ -39,57 +39,57 @@ impl From<[u8; 2]> for Repair {
 }
 
 /// Applies the selected repairs to `bytes`, unless they are too short to be a batch.
-pub fn repair(bytes: &mut [u8], how: Repair) {
-    if bytes.len() < HEADER + FRAME {
+pub fn repair(bytes: &mut [u8], repairs: Repair) {
+    if bytes.len() < BATCH_HEADER_LEN + FRAME_HEADER_LEN {
         return;
     }
-    if how.layout {
-        bytes[52..HEADER].fill(0);
+    if repairs.layout {
+        bytes[52..BATCH_HEADER_LEN].fill(0);
         let length = bytes.len() as u64;
         bytes[32..40].copy_from_slice(&length.to_le_bytes());
     }
     let mut sums = Vec::new();
-    let (mut at, mut count) = (HEADER, 0_u32);
-    while bytes.len() - at >= FRAME {
-        let end = repair_frame(&mut bytes[at..], count, how);
+    let (mut at, mut count) = (BATCH_HEADER_LEN, 0_u32);
+    while bytes.len() - at >= FRAME_HEADER_LEN {
+        let end = repair_frame(&mut bytes[at..], count, repairs);
         sums.extend_from_slice(&bytes[at..at + 8]);
         (at, count) = (at + end, count + 1);
     }
-    if how.layout {
+    if repairs.layout {
         bytes[48..52].copy_from_slice(&count.to_le_bytes());
     }
-    if how.batch_checksum {
+    if repairs.batch_checksum {
         let covered = [&bytes[..40], &bytes[48..52], &sums].concat();
         bytes[40..48].copy_from_slice(&xxh3(&covered).to_le_bytes());
     }
 }
 
 /// Repairs the frame at the start of `rest`, and returns its length.
-fn repair_frame(rest: &mut [u8], index: u32, how: Repair) -> usize {
-    let body = rest.len() - FRAME;
+fn repair_frame(rest: &mut [u8], index: u32, repairs: Repair) -> usize {
+    let body = rest.len() - FRAME_HEADER_LEN;
     let length = |rest: &[u8], at: usize| {
         u32::from_le_bytes([rest[at], rest[at + 1], rest[at + 2], rest[at + 3]]) as usize
     };
     let (mut headers, mut payload) = (length(rest, 32), length(rest, 36));
-    if how.no_user_headers {
+    if repairs.no_user_headers {
         headers = 0;
     }
-    if how.layout {
+    if repairs.layout {
         rest[40..48].fill(0);
         headers %= body + 1;
         payload %= body - headers + 1;
         // If the remaining bytes are too few for another frame, add them to this frame's payload.
-        if body - headers - payload < FRAME {
+        if body - headers - payload < FRAME_HEADER_LEN {
             payload = body - headers;
         }
     }
     rest[32..36].copy_from_slice(&(headers as u32).to_le_bytes());
     rest[36..40].copy_from_slice(&(payload as u32).to_le_bytes());
-    if let Some(from) = how.deltas_from {
+    if let Some(from) = repairs.deltas_from {
         rest[24..28].copy_from_slice(&from.wrapping_add(index).to_le_bytes());
     }
-    let end = FRAME + (headers + payload).min(body);
-    if how.frame_checksums {
+    let end = FRAME_HEADER_LEN + (headers + payload).min(body);
+    if repairs.frame_checksums {
         let sum = xxh3(&rest[8..end]);
         rest[..8].copy_from_slice(&sum.to_le_bytes());
     }

@@ -84,15 +84,15 @@ fn validate<const HASH_FRAMES: bool>(
             .reserve_exact(CHECKSUMMED_HEADER_LEN + CHECKSUM_LEN * header.message_count as usize);
         checksum_input.resize(CHECKSUMMED_HEADER_LEN, 0);
     }
-    walk(bytes, header.message_count, |visit| {
+    walk(bytes, header.message_count, |located| {
         if HASH_FRAMES {
-            visit.frame.check_checksum(visit.at)?;
+            located.frame.check_checksum(located.at)?;
         }
-        visit.frame.check_offset_delta(visit.at, u64::from(visit.index))?;
-        visit.frame.check_user_headers(visit.at)?;
+        located.frame.check_offset_delta(located.at, u64::from(located.index))?;
+        located.frame.check_user_headers(located.at)?;
         match is_single {
-            true => single_frame_checksum.copy_from_slice(visit.frame.checksum_bytes()),
-            false => checksum_input.extend_from_slice(visit.frame.checksum_bytes()),
+            true => single_frame_checksum.copy_from_slice(located.frame.checksum_bytes()),
+            false => checksum_input.extend_from_slice(located.frame.checksum_bytes()),
         }
         Ok(())
     })?;

@@ -21,7 +21,7 @@ impl Batch<'_> {
             let end = start + frame.bytes().len();
             let mut sum = frame.checksum();
             if frame.offset_delta() != index && frame.check_checksum(start).is_ok() {
-                sum = renumber(&mut bytes[start..end], index);
+                sum = renumber_frame(&mut bytes[start..end], index);
             }
             sums.push(&sum.to_le_bytes());
             start = end;
@@ -33,7 +33,7 @@ impl Batch<'_> {
 }
 
 /// Sets the `offset_delta` of a whole frame, and returns its new checksum.
-fn renumber(frame: &mut [u8], delta: u32) -> u64 {
+fn renumber_frame(frame: &mut [u8], delta: u32) -> u64 {
     let header = frame.first_chunk_mut::<FRAME_HEADER_LEN>().expect("the layout is verified");
     at::OFFSET_DELTA.put_u32(header, delta);
     let sum = xxh3(&frame[at::CHECKSUM.end()..]);

@@ -125,7 +125,7 @@ impl BatchBuilder {
             .put_headers(&mut self.bytes, USER_HEADERS_BYTES_MAX)
             .map_err(BuildError::UserHeaders)?;
         let headers_length = self.bytes.len() - headers_start;
-        check_length(start, self.bytes.len())?;
+        check_batch_size_limit(start, self.bytes.len())?;
 
         // The checksum field temporarily holds the origin timestamp: see the module documentation.
         at::CHECKSUM.put_u64(&mut header, message.origin_timestamp);
@@ -142,7 +142,7 @@ impl BatchBuilder {
     /// limit.
     fn check_frame_fits(&self, body: usize) -> Result<(), BuildError> {
         let start = self.bytes.len().max(BATCH_HEADER_LEN);
-        check_length(start, start.saturating_add(FRAME_HEADER_LEN).saturating_add(body))
+        check_batch_size_limit(start, start.saturating_add(FRAME_HEADER_LEN).saturating_add(body))
     }
 
     /// Returns the earliest and latest origin timestamp after adding a message with timestamp
@@ -221,7 +221,7 @@ impl BatchBuilder {
 }
 
 /// Fails if a frame at bytes `start..end` would make the batch exceed the size limit.
-fn check_length(start: usize, end: usize) -> Result<(), BuildError> {
+fn check_batch_size_limit(start: usize, end: usize) -> Result<(), BuildError> {
     let (bytes, max) = (end as u64, BATCH_BYTES_MAX);
     if bytes <= max {
         return Ok(());

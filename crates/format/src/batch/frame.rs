@@ -129,8 +129,8 @@ impl<'a> Frame<'a> {
         let header = bytes.first_chunk::<FRAME_HEADER_LEN>()?;
         let lengths = u64::from(at::PAYLOAD_LENGTH.u32(header))
             + u64::from(at::USER_HEADERS_LENGTH.u32(header));
-        let fits = at::RESERVED.u64(header) == 0;
-        fits.then(|| (at::OFFSET_DELTA.u32(header), FRAME_HEADER_LEN as u64 + lengths))
+        let is_reserved_zero = at::RESERVED.u64(header) == 0;
+        is_reserved_zero.then(|| (at::OFFSET_DELTA.u32(header), FRAME_HEADER_LEN as u64 + lengths))
     }
 
     /// XXH3-64 of the frame from its ninth byte on.

@@ -13,7 +13,7 @@ mod builder;
 mod frame;
 mod header;
 mod message;
-pub(crate) mod newer;
+pub(crate) mod newer_format;
 mod slice;
 mod unverified;
 mod verified;

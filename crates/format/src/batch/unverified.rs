@@ -59,16 +59,16 @@ impl<'a> UnverifiedBatch<'a> {
     /// The first violation, with its byte position in the batch.
     pub fn verify(self) -> Result<Batch<'a>, FormatError> {
         let mut first_delta = 0;
-        self.verify_with(BatchConformance::default(), |visit, conformance, sums| {
-            let delta = u64::from(visit.frame.offset_delta());
-            if visit.index == 0 {
+        self.verify_with(BatchConformance::default(), |located, conformance, sums| {
+            let delta = u64::from(located.frame.offset_delta());
+            if located.index == 0 {
                 first_delta = delta;
             }
-            visit.frame.check_checksum(visit.at)?;
-            visit.frame.check_offset_delta(visit.at, first_delta + u64::from(visit.index))?;
-            visit.frame.check_user_headers(visit.at)?;
-            conformance.deltas_are_index &= delta == u64::from(visit.index);
-            sums.push(visit.frame.checksum_bytes());
+            located.frame.check_checksum(located.at)?;
+            located.frame.check_offset_delta(located.at, first_delta + u64::from(located.index))?;
+            located.frame.check_user_headers(located.at)?;
+            conformance.deltas_are_index &= delta == u64::from(located.index);
+            sums.push(located.frame.checksum_bytes());
             Ok(())
         })
     }
@@ -80,10 +80,10 @@ impl<'a> UnverifiedBatch<'a> {
     /// # Errors
     /// The first violation, with its byte position in the batch.
     pub fn verify_stored(self) -> Result<Batch<'a>, FormatError> {
-        self.verify_with(BatchConformance::default(), |visit, conformance, sums| {
-            visit.frame.check_checksum(visit.at)?;
-            conformance.record_frame(visit);
-            sums.push(visit.frame.checksum_bytes());
+        self.verify_with(BatchConformance::default(), |located, conformance, sums| {
+            located.frame.check_checksum(located.at)?;
+            conformance.record_frame(located);
+            sums.push(located.frame.checksum_bytes());
             Ok(())
         })
     }
@@ -95,8 +95,8 @@ impl<'a> UnverifiedBatch<'a> {
     /// The first violation, with its byte position in the batch.
     pub fn verify_layout(self) -> Result<Batch<'a>, FormatError> {
         let mut conformance = BatchConformance::default();
-        walk(self.bytes, self.header.message_count, |visit| {
-            conformance.record_frame(visit);
+        walk(self.bytes, self.header.message_count, |located| {
+            conformance.record_frame(located);
             Ok(())
         })?;
         Ok(self.into_batch(conformance))
@@ -108,9 +108,9 @@ impl<'a> UnverifiedBatch<'a> {
     /// # Errors
     /// The first violation, with its byte position in the batch.
     pub fn verify_batch_checksum(self) -> Result<Batch<'a>, FormatError> {
-        self.verify_with(BatchConformance::default(), |visit, conformance, sums| {
-            conformance.record_frame(visit);
-            sums.push(visit.frame.checksum_bytes());
+        self.verify_with(BatchConformance::default(), |located, conformance, sums| {
+            conformance.record_frame(located);
+            sums.push(located.frame.checksum_bytes());
             Ok(())
         })
     }
@@ -129,8 +129,8 @@ impl<'a> UnverifiedBatch<'a> {
     ) -> Result<Batch<'a>, FormatError> {
         let mut sums = BufferedXxh3::new();
         sums.push(&self.header.checksummed_bytes());
-        walk(self.bytes, self.header.message_count, |visit| {
-            each(visit, &mut conformance, &mut sums)
+        walk(self.bytes, self.header.message_count, |located| {
+            each(located, &mut conformance, &mut sums)
         })?;
         check_batch_checksum(&self.header, sums.finish())?;
         Ok(self.into_batch(conformance))
@@ -156,9 +156,9 @@ impl Default for BatchConformance {
 
 impl BatchConformance {
     #[inline(always)]
-    fn record_frame(&mut self, visit: &LocatedFrame<'_>) {
-        self.deltas_are_index &= visit.frame.offset_delta() == visit.index;
-        self.user_headers_well_formed &= visit.frame.check_user_headers(visit.at).is_ok();
+    fn record_frame(&mut self, located: &LocatedFrame<'_>) {
+        self.deltas_are_index &= located.frame.offset_delta() == located.index;
+        self.user_headers_well_formed &= located.frame.check_user_headers(located.at).is_ok();
     }
 }
 

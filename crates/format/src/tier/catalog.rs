@@ -1,7 +1,7 @@
 //! The bucket's catalog, and the local record of who owns the bucket.
 
 use super::envelope::{
-    ObjectError, Writer, bytes, check_range, checked_id, decode_record, list, numbers,
+    ObjectError, RecordWriter, bytes, check_range, checked_id, decode_record, list, numbers,
 };
 use crate::{FormatError, FormatErrorKind};
 
@@ -48,16 +48,16 @@ pub struct RemotePartition {
 impl RemoteCatalog {
     /// Encodes the catalog as an object.
     pub fn encode(&self) -> Vec<u8> {
-        let mut out = Writer::new(CATALOG_MAGIC);
-        out.numbers([self.owner, self.generation, self.sequence]);
-        out.list(&self.partitions, |out, p| {
-            out.numbers([p.stream.into(), p.topic.into(), p.partition.into(), p.incarnation]);
+        let mut out = RecordWriter::new(CATALOG_MAGIC);
+        out.put_u64s([self.owner, self.generation, self.sequence]);
+        out.put_list(&self.partitions, |out, p| {
+            out.put_u64s([p.stream.into(), p.topic.into(), p.partition.into(), p.incarnation]);
         });
-        out.list(&self.ended, |out, incarnation| out.numbers([*incarnation]));
-        out.bytes(&self.rows);
-        out.list(&self.files, |out, (name, content)| {
-            out.bytes(name.as_bytes());
-            out.bytes(content);
+        out.put_list(&self.ended, |out, incarnation| out.put_u64s([*incarnation]));
+        out.put_bytes(&self.rows);
+        out.put_list(&self.files, |out, (name, content)| {
+            out.put_bytes(name.as_bytes());
+            out.put_bytes(content);
         });
         out.finish()
     }
@@ -102,8 +102,8 @@ pub struct Owner {
 impl Owner {
     /// Encodes the file's contents.
     pub fn encode(&self) -> Vec<u8> {
-        let mut out = Writer::new(OWNER_MAGIC);
-        out.numbers([self.id, self.sequence, self.is_claimed.into()]);
+        let mut out = RecordWriter::new(OWNER_MAGIC);
+        out.put_u64s([self.id, self.sequence, self.is_claimed.into()]);
         out.finish()
     }
 

@@ -21,26 +21,26 @@ pub enum ObjectError {
 }
 
 /// Builds a record. Every number takes eight bytes.
-pub(super) struct Writer(Vec<u8>);
+pub(super) struct RecordWriter(Vec<u8>);
 
-impl Writer {
+impl RecordWriter {
     pub(super) fn new(magic: [u8; 8]) -> Self {
-        let mut writer = Writer(magic.to_vec());
-        writer.numbers([0, VERSION]);
+        let mut writer = RecordWriter(magic.to_vec());
+        writer.put_u64s([0, VERSION]);
         writer
     }
 
-    pub(super) fn numbers<const N: usize>(&mut self, numbers: [u64; N]) {
+    pub(super) fn put_u64s<const N: usize>(&mut self, numbers: [u64; N]) {
         self.0.extend(numbers.into_iter().flat_map(u64::to_le_bytes));
     }
 
-    pub(super) fn bytes(&mut self, bytes: &[u8]) {
-        self.numbers([bytes.len() as u64]);
+    pub(super) fn put_bytes(&mut self, bytes: &[u8]) {
+        self.put_u64s([bytes.len() as u64]);
         self.0.extend_from_slice(bytes);
     }
 
-    pub(super) fn list<T>(&mut self, items: &[T], mut put: impl FnMut(&mut Self, &T)) {
-        self.numbers([items.len() as u64]);
+    pub(super) fn put_list<T>(&mut self, items: &[T], mut put: impl FnMut(&mut Self, &T)) {
+        self.put_u64s([items.len() as u64]);
         items.iter().for_each(|item| put(self, item));
     }
 

@@ -1,6 +1,6 @@
 //! The record of a partition's objects that await their deletion.
 
-use super::envelope::{ObjectError, Writer, bytes, decode_record, list};
+use super::envelope::{ObjectError, RecordWriter, bytes, decode_record, list};
 use crate::{FormatError, FormatErrorKind};
 
 const MAGIC: [u8; 8] = *b"CLOGTGAR";
@@ -23,9 +23,9 @@ pub struct Garbage {
 impl Garbage {
     /// Encodes the record as an object.
     pub fn encode(&self) -> Vec<u8> {
-        let mut out = Writer::new(MAGIC);
-        out.numbers([self.since_us]);
-        out.list(&self.keys, |out, key| out.bytes(key.as_bytes()));
+        let mut out = RecordWriter::new(MAGIC);
+        out.put_u64s([self.since_us]);
+        out.put_list(&self.keys, |out, key| out.put_bytes(key.as_bytes()));
         out.finish()
     }
 

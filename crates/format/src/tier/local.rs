@@ -1,7 +1,7 @@
 //! Records of tiered storage at the top of a data directory.
 
 use super::RemoteCatalog;
-use super::envelope::{ObjectError, Writer, bytes, decode_record, list, numbers};
+use super::envelope::{ObjectError, RecordWriter, bytes, decode_record, list, numbers};
 
 /// The name of the [`Origin`] in the data directory.
 pub const ORIGIN_FILE: &str = "tier-owner.origin";
@@ -28,8 +28,8 @@ pub struct Origin {
 impl Origin {
     /// Encodes the file's contents.
     pub fn encode(&self) -> Vec<u8> {
-        let mut out = Writer::new(ORIGIN_MAGIC);
-        out.numbers([self.inode, self.born_ns, self.machine]);
+        let mut out = RecordWriter::new(ORIGIN_MAGIC);
+        out.put_u64s([self.inode, self.born_ns, self.machine]);
         out.finish()
     }
 
@@ -57,9 +57,9 @@ pub struct SavedCatalog {
 impl SavedCatalog {
     /// Encodes the file's contents.
     pub fn encode(&self) -> Vec<u8> {
-        let mut out = Writer::new(SAVED_MAGIC);
-        out.bytes(&self.catalog.encode());
-        out.list(&self.unmade, |out, incarnation| out.numbers([*incarnation]));
+        let mut out = RecordWriter::new(SAVED_MAGIC);
+        out.put_bytes(&self.catalog.encode());
+        out.put_list(&self.unmade, |out, incarnation| out.put_u64s([*incarnation]));
         out.finish()
     }
 

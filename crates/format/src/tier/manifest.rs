@@ -1,6 +1,8 @@
 //! The list of one partition's segments in a bucket, and their keys.
 
-use super::envelope::{ObjectError, Writer, check_range, checked_id, decode_record, list, numbers};
+use super::envelope::{
+    ObjectError, RecordWriter, check_range, checked_id, decode_record, list, numbers,
+};
 use crate::{ConsumerKind, FileKind, OFFSET_ENTRIES_MAX, OffsetEntry};
 
 /// The name of the local copy of a [`RemoteManifest`] in its partition's directory.
@@ -118,17 +120,17 @@ impl RemoteManifest {
 
     /// Encodes the manifest as an object.
     pub fn encode(&self) -> Vec<u8> {
-        let mut out = Writer::new(MAGIC);
-        out.numbers([self.incarnation, self.generation, self.sequence, self.is_ended.into()]);
-        out.numbers([self.start, self.last_timestamp]);
-        out.list(&self.segments, |out, s| {
+        let mut out = RecordWriter::new(MAGIC);
+        out.put_u64s([self.incarnation, self.generation, self.sequence, self.is_ended.into()]);
+        out.put_u64s([self.start, self.last_timestamp]);
+        out.put_list(&self.segments, |out, s| {
             let flags = u64::from(s.is_damaged) * FLAG_DAMAGED
                 + u64::from(s.time_goes_back) * FLAG_TIME_GOES_BACK;
-            out.numbers([s.base, s.end, s.generation, s.attempt, s.bytes]);
-            out.numbers([s.checksum, s.index_checksum, s.last_timestamp, flags]);
+            out.put_u64s([s.base, s.end, s.generation, s.attempt, s.bytes]);
+            out.put_u64s([s.checksum, s.index_checksum, s.last_timestamp, flags]);
         });
-        out.list(&self.offsets, |out, entry| {
-            out.numbers([entry.kind.code().into(), entry.id.into(), entry.offset]);
+        out.put_list(&self.offsets, |out, entry| {
+            out.put_u64s([entry.kind.code().into(), entry.id.into(), entry.offset]);
         });
         out.finish()
     }

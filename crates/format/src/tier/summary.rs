@@ -56,7 +56,7 @@ impl Summary {
         self.checksum.update(bytes);
         self.bytes += bytes.len() as u64;
         if let Some(mut walk) = self.walk.take() {
-            walk.feed(bytes, &mut |found| self.record(found));
+            walk.feed(bytes, &mut |found| self.record_item(found));
             self.walk = Some(walk);
         }
     }
@@ -64,7 +64,7 @@ impl Summary {
     /// Ends the walk, and returns the checksum of the bytes.
     pub fn finish(&mut self) -> u64 {
         if let Some(walk) = self.walk.take() {
-            walk.finish(&mut |found| self.record(found));
+            walk.finish(&mut |found| self.record_item(found));
         }
         self.checksum.finish()
     }
@@ -85,7 +85,7 @@ impl Summary {
         self.index.iter().all(is_explained) && stored.next().is_none()
     }
 
-    fn record(&mut self, found: Found) {
+    fn record_item(&mut self, found: Found) {
         match found {
             Found::Batch(
                 BatchHeader { base_offset, base_timestamp, message_count, .. },

@@ -45,7 +45,7 @@ pub struct Walk {
     offsets: Range<u64>,
     /// The bytes that were not examined yet.
     positions: Range<u64>,
-    hints: Vec<IndexEntry>,
+    index_hints: Vec<IndexEntry>,
     /// The offset of the batch at `positions.start`; `None` during a search.
     expected_offset: Option<u64>,
     /// The damage that will be reported when the next intact batch, or the end, is reached.
@@ -73,7 +73,7 @@ impl Walk {
         partition_id: u32,
         offsets: Range<u64>,
         positions: Range<u64>,
-        hints: Vec<IndexEntry>,
+        index_hints: Vec<IndexEntry>,
     ) -> Self {
         Walk {
             partition_id: partition_id.into(),
@@ -81,7 +81,7 @@ impl Walk {
             fed_positions: positions.start..positions.start,
             offsets,
             positions,
-            hints,
+            index_hints,
             pending_loss: None,
             unconfirmed_run: None,
             final_run: Vec::new(),
@@ -107,7 +107,7 @@ impl Walk {
                 self.carry = carry;
                 return;
             }
-            self.run(&carry, found);
+            self.advance(&carry, found);
             if self.unexamined_len() <= more.len() {
                 // The unexamined bytes are all in the caller's slice too, so continue there without
                 // copying.
@@ -120,7 +120,7 @@ impl Walk {
             }
         }
         self.fed_positions.end += bytes.len() as u64;
-        self.run(bytes, found);
+        self.advance(bytes, found);
         carry.extend_from_slice(&bytes[bytes.len() - self.unexamined_len()..]);
         self.carry = carry;
     }
@@ -154,13 +154,13 @@ impl Walk {
     }
 
     /// Advances as far as possible through `bytes`, which are the most recently fed bytes.
-    fn run(&mut self, bytes: &[u8], found: &mut impl FnMut(Found)) {
+    fn advance(&mut self, bytes: &[u8], found: &mut impl FnMut(Found)) {
         while !self.is_done() {
             let window = &bytes[bytes.len() - self.unexamined_len()..];
             let window = &window[..self.clamp_to_remaining(window.len())];
             let stepped = match self.expected_offset {
-                Some(offset) => self.step(window, offset, found),
-                None => self.search(window),
+                Some(offset) => self.consume_batch(window, offset, found),
+                None => self.search_for_header(window),
             };
             if let Err(NeedBytes(need)) = stepped {
                 assert!(need > window.len(), "a step asks only for bytes that it lacks");
@@ -183,7 +183,7 @@ impl Walk {
     }
 
     /// Verifies and skips the batch at the start of `window`, whose base offset should be `offset`.
-    fn step(
+    fn consume_batch(
         &mut self,
         window: &[u8],
         offset: u64,
@@ -197,11 +197,12 @@ impl Walk {
             ),
             Err(why) => {
                 let extent = self.damaged_extent(window, offset)?;
-                let stated = BatchHeader::parse_any(window).map_or(0, |header| header.batch_length);
+                let declared_len =
+                    BatchHeader::parse_any(window).map_or(0, |header| header.batch_length);
                 let frame =
                     window.get(extent.0.max(BATCH_HEADER_LEN)..).filter(|_| extent.1.is_none());
                 let hashed = frame.and_then(Frame::stated).map_or(0, |(_, len)| len);
-                self.wasted_bytes += stated.max(hashed).min(window.len() as u64);
+                self.wasted_bytes += declared_len.max(hashed).min(window.len() as u64);
                 (Found::Lost(Lost { offsets: offset..offset, position, why }), extent)
             }
         };
@@ -311,7 +312,7 @@ impl Walk {
     }
 
     /// Moves to the next header that may continue the log, or past `window`.
-    fn search(&mut self, window: &[u8]) -> Result<(), NeedBytes> {
+    fn search_for_header(&mut self, window: &[u8]) -> Result<(), NeedBytes> {
         let is_last = self.clamp_to_remaining(window.len() + 1) == window.len();
         let Some((at, header)) = next_any_header(window) else {
             let searched = if is_last {
@@ -330,10 +331,10 @@ impl Walk {
         let (position, offset) = (self.positions.start, header.base_offset);
         let skipped =
             position - self.pending_loss.as_ref().expect("a search follows damage").position;
-        let is_affordable =
+        let is_within_budget =
             self.wasted_bytes / 4 <= position - self.fed_positions.start + BATCH_BYTES_MAX;
         let is_plausible =
-            is_affordable && (skipped == 0 || may_follow(self.offsets.start, skipped, offset));
+            is_within_budget && (skipped == 0 || may_follow(self.offsets.start, skipped, offset));
         if header.partition_id == self.partition_id
             && (self.offsets.start + 1..self.offsets.end).contains(&offset)
             && (is_plausible || self.matches_index_entry(position, offset))
@@ -347,8 +348,8 @@ impl Walk {
     }
 
     fn matches_index_entry(&self, position: u64, offset: u64) -> bool {
-        let at = self.hints.binary_search_by_key(&position, |hint| hint.position);
-        at.is_ok_and(|at| self.hints[at].base_offset == offset)
+        let at = self.index_hints.binary_search_by_key(&position, |hint| hint.position);
+        at.is_ok_and(|at| self.index_hints[at].base_offset == offset)
     }
 
     /// Accepts the unconfirmed run of batches and reports its items.

@@ -218,7 +218,7 @@ fn a_built_and_stamped_batch_matches_the_test_vector() {
     assert_eq!(admitted.header().batch_checksum, 0xb6f4_7b10_d645_be6b);
     let header = admitted.stamp(3, 42, 1_700_000_000_000_500);
     let mut expected = [0; 256];
-    let stated = [
+    let expected_hex = [
         "0300000000000000",
         "2a00000000000000",
         "f4411e18240a0600",
@@ -229,7 +229,7 @@ fn a_built_and_stamped_batch_matches_the_test_vector() {
     ]
     .concat();
     for (position, byte) in expected.iter_mut().take(52).enumerate() {
-        *byte = u8::from_str_radix(&stated[2 * position..2 * position + 2], 16).expect("hex");
+        *byte = u8::from_str_radix(&expected_hex[2 * position..2 * position + 2], 16).expect("hex");
     }
     assert_eq!(header, expected);
 }

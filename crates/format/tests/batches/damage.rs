@@ -25,14 +25,14 @@ pub(crate) fn segment(random: &mut Rng, count: u64, messages_max: u64) -> (Vec<u
     (file, starts)
 }
 
-pub(crate) fn expect_segment_start() -> Expect {
+pub(crate) fn segment_start_expectations() -> Expect {
     Expect { partition_id: Some(3), next_offset: Some(100), ..Expect::default() }
 }
 
 /// Scans `file` and asserts the general invariants: batches are contiguous from byte 0, and exactly
 /// one final step follows. Returns the number of batches and the final step.
 fn scan_and_check(file: &[u8], durable_to: u64) -> (usize, Step<'_>) {
-    let steps: Vec<Step<'_>> = scan(file, durable_to, expect_segment_start()).collect();
+    let steps: Vec<Step<'_>> = scan(file, durable_to, segment_start_expectations()).collect();
     let (last, batches) = steps.split_last().expect("a last word");
     let mut end = 0;
     for step in batches {
@@ -198,30 +198,30 @@ fn a_batch_without_messages_is_invalid_but_an_empty_message_is_valid() {
 #[test]
 fn a_file_truncated_at_any_byte_keeps_its_complete_batches() {
     let (file, starts) = segment(&mut Rng::new(35), 3, 3);
-    for cut in 0..=file.len() {
-        let whole = starts.iter().filter(|&&start| start <= cut).count() - 1;
-        let (batches, last) = scan_and_check(&file[..cut], 0);
-        assert_eq!(batches, whole, "cut at {cut}");
+    for truncated_at in 0..=file.len() {
+        let whole = starts.iter().filter(|&&start| start <= truncated_at).count() - 1;
+        let (batches, last) = scan_and_check(&file[..truncated_at], 0);
+        assert_eq!(batches, whole, "cut at {truncated_at}");
         assert_eq!(
             clean_end_position(last).is_some(),
-            starts.contains(&cut),
-            "cut at {cut}: {last:?}"
+            starts.contains(&truncated_at),
+            "cut at {truncated_at}: {last:?}"
         );
 
-        let mut padded = file[..cut].to_vec();
-        padded.resize(cut + 700, 0);
-        let rest_is_zero = file[starts[whole]..cut].iter().all(|&byte| byte == 0);
+        let mut padded = file[..truncated_at].to_vec();
+        padded.resize(truncated_at + 700, 0);
+        let rest_is_zero = file[starts[whole]..truncated_at].iter().all(|&byte| byte == 0);
         let (batches, last) = scan_and_check(&padded, 0);
         // If only zeros were truncated from a batch, the zero padding makes it complete again.
-        let batches_expected = starts
-            .iter()
-            .filter(|&&start| start <= cut || file[cut..start].iter().all(|&byte| byte == 0));
-        assert_eq!(batches, batches_expected.count() - 1, "cut at {cut}, padded");
+        let batches_expected = starts.iter().filter(|&&start| {
+            start <= truncated_at || file[truncated_at..start].iter().all(|&byte| byte == 0)
+        });
+        assert_eq!(batches, batches_expected.count() - 1, "cut at {truncated_at}, padded");
         if batches == whole {
             assert_eq!(
                 clean_end_position(last).is_some(),
                 rest_is_zero,
-                "cut at {cut}, padded: {last:?}"
+                "cut at {truncated_at}, padded: {last:?}"
             );
         }
     }
@@ -232,15 +232,16 @@ fn a_file_truncated_at_any_byte_keeps_its_complete_batches() {
 fn zeros_followed_by_data_are_a_torn_tail() {
     let (file, _) = segment(&mut Rng::new(4), 2, 3);
     for zeros in [1, 255, 256, 257, 4096, 300_000] {
-        for follower in [&[1][..], &file] {
+        for trailing_data in [&[1][..], &file] {
             let mut bytes = file.clone();
             bytes.resize(file.len() + zeros, 0);
-            bytes.extend_from_slice(follower);
+            bytes.extend_from_slice(trailing_data);
             let (batches, last) = scan_and_check(&bytes, 0);
             let Step::Torn { at, why } = last else { panic!("{zeros}: {last:?}") };
             assert_eq!((batches, at), (2, file.len() as u64));
             if zeros >= 256 {
-                let first = follower.iter().position(|&byte| byte != 0).expect("not only zeros");
+                let first =
+                    trailing_data.iter().position(|&byte| byte != 0).expect("not only zeros");
                 assert_eq!(why.field, "zero_tail");
                 assert_eq!(why.at, (file.len() + zeros + first) as u64);
             }
@@ -277,18 +278,18 @@ fn the_durable_position_distinguishes_corrupt_from_torn() {
 #[test]
 fn missing_durable_data_is_reported_as_corrupt() {
     let (file, starts) = segment(&mut Rng::new(6), 4, 5);
-    let cut = starts[2];
-    let mut zeroed = file[..cut].to_vec();
+    let truncated_at = starts[2];
+    let mut zeroed = file[..truncated_at].to_vec();
     zeroed.resize(file.len(), 0);
     for (bytes, durable_to, corrupt) in [
-        (&file[..cut], cut as u64, false),
-        (&file[..cut], cut as u64 + 1, true),
-        (&file[..cut], file.len() as u64, true),
+        (&file[..truncated_at], truncated_at as u64, false),
+        (&file[..truncated_at], truncated_at as u64 + 1, true),
+        (&file[..truncated_at], file.len() as u64, true),
         // `u64::MAX` means that the file is durable up to its current length, so nothing is
         // missing.
-        (&file[..cut], u64::MAX, false),
-        (&zeroed, cut as u64, false),
-        (&zeroed, cut as u64 + 1, true),
+        (&file[..truncated_at], u64::MAX, false),
+        (&zeroed, truncated_at as u64, false),
+        (&zeroed, truncated_at as u64 + 1, true),
         (&zeroed, u64::MAX, true),
         (&file[..0], 0, false),
         (&file[..0], 1, true),

@@ -99,7 +99,7 @@ fn findings(steps: &[Step<'_>]) -> Vec<Findings> {
 }
 
 #[test]
-fn a_non_increasing_timestamp_is_only_flagged_if_time_may_go_back() {
+fn a_non_increasing_timestamp_is_flagged_but_accepted_if_time_may_go_back() {
     let times = [1000, 900, 900, 950, 2000];
     let file: Vec<u8> =
         (0..).zip(times).flat_map(|(index, time)| batch(3, 2 * index, time)).collect();

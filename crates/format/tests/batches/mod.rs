@@ -2,7 +2,7 @@
 //! implementation and its files.
 
 mod admission;
-mod bits;
+mod bit_flips;
 mod builder;
 mod damage;
 mod expectations;

@@ -162,7 +162,7 @@ fn drop_or_repeat_a_frame(batch: &mut Vec<u8>, frame: usize, random: &mut Rng) {
 #[test]
 fn corelog_and_iggy_agree_on_mutated_batches() {
     let mut random = Rng::new(0x5eed);
-    let (mut accepted, mut refused, mut passed) = (0, 0, 0);
+    let (mut accepted, mut refused, mut accepted_only_by_iggy) = (0, 0, 0);
     for round in 0..40_000_u64 {
         let sent = fixtures::random_batch(&mut random, 4);
         let mut batch = fixtures::stamped(sent, random.below(9), random.below(1 << 40), round);
@@ -185,15 +185,18 @@ fn corelog_and_iggy_agree_on_mutated_batches() {
                     violates_specification(&batch),
                     "round {round}: we refuse a good batch: {error}"
                 );
-                passed += 1;
+                accepted_only_by_iggy += 1;
             }
             (Ok(_), Err(error)) => panic!("round {round}: we accept what they refuse: {error}"),
         }
         assert_layout_checks_agree(&batch, round);
     }
     // Each of the three outcomes must occur often, or the test proves nothing.
-    let least = accepted.min(refused).min(passed);
-    assert!(least > 2_000, "accepted {accepted}, refused {refused}, let through {passed}");
+    let least = accepted.min(refused).min(accepted_only_by_iggy);
+    assert!(
+        least > 2_000,
+        "accepted {accepted}, refused {refused}, let through {accepted_only_by_iggy}"
+    );
 }
 
 /// Asserts that the layout-only checks of both implementations agree, except that Iggy accepts a

@@ -8,13 +8,13 @@ use corelog_format::{
 const LOG: &[u8] = include_bytes!("../vectors/iggy-0.11/partition-0/00000000000000000000.log");
 const INDEX: &[u8] = include_bytes!("../vectors/iggy-0.11/partition-0/00000000000000000000.index");
 
-fn expect_log_start() -> Expect {
+fn log_start_expectations() -> Expect {
     Expect { partition_id: Some(0), next_offset: Some(0), ..Expect::default() }
 }
 
 #[test]
 fn the_iggy_segment_verifies_without_irregularities() {
-    let steps: Vec<Step<'_>> = scan(LOG, u64::MAX, expect_log_start()).collect();
+    let steps: Vec<Step<'_>> = scan(LOG, u64::MAX, log_start_expectations()).collect();
     let (last, batches) = steps.split_last().expect("at least the end");
     assert!(matches!(last, Step::End { at } if *at == LOG.len() as u64), "{last:?}");
     assert_eq!(batches.len(), 20);
@@ -56,7 +56,7 @@ fn each_index_entry_points_at_a_matching_batch() {
 #[test]
 fn rebuilding_the_iggy_segment_reproduces_its_bytes() {
     let mut again = Vec::new();
-    for step in scan(LOG, u64::MAX, expect_log_start()) {
+    for step in scan(LOG, u64::MAX, log_start_expectations()) {
         let Step::Batch { batch, .. } = step else { break };
         let header = batch.header();
         let mut builder = BatchBuilder::new();

@@ -3,7 +3,7 @@
 use corelog_format::{BATCH_BYTES_MAX, Findings, FormatError, FormatErrorKind, Scan, Step, scan};
 use corelog_io::sim::Rng;
 
-use super::damage::{expect_segment_start, segment};
+use super::damage::{segment, segment_start_expectations};
 use super::fixtures::put_u64;
 
 /// An owned copy of a `Step`.
@@ -34,7 +34,7 @@ fn scan_in_windows(
     durable_to: u64,
     mut choose: impl FnMut(u64) -> u64,
 ) -> Vec<OwnedStep> {
-    let mut scan = Scan::new(0, file.len() as u64, durable_to, expect_segment_start());
+    let mut scan = Scan::new(0, file.len() as u64, durable_to, segment_start_expectations());
     let (mut all, mut need) = (Vec::new(), 0);
     for _ in 0..100_000 {
         let (from, length) = (scan.position(), choose(need));
@@ -103,8 +103,9 @@ fn random_windows_give_the_same_steps_as_the_whole_file() {
             1 => 0,
             _ => random.below(file.len() as u64 + 1),
         };
-        let whole: Vec<OwnedStep> =
-            scan(&file, durable_to, expect_segment_start()).filter_map(to_owned_step).collect();
+        let whole: Vec<OwnedStep> = scan(&file, durable_to, segment_start_expectations())
+            .filter_map(to_owned_step)
+            .collect();
         match whole.last() {
             Some(OwnedStep::Torn(..)) => ends[0] += 1,
             Some(OwnedStep::Corrupt(..)) => ends[1] += 1,
@@ -135,7 +136,7 @@ fn random_windows_give_the_same_steps_as_the_whole_file() {
 fn requested_windows_never_exceed_the_file_length() {
     let (mut file, _) = segment(&mut Rng::new(2), 1, 4);
     let length = file.len() as u64;
-    let mut scan = Scan::new(0, length, 0, expect_segment_start());
+    let mut scan = Scan::new(0, length, 0, segment_start_expectations());
     assert!(matches!(scan.next(&[]), Step::NeedBytes { len: 256 }));
     assert!(matches!(scan.next(&file[..255]), Step::NeedBytes { len: 256 }));
     assert!(matches!(scan.next(&file[..256]), Step::NeedBytes { len } if len == length));
@@ -144,7 +145,7 @@ fn requested_windows_never_exceed_the_file_length() {
 
     for too_long in [length + 1, BATCH_BYTES_MAX, BATCH_BYTES_MAX + 1, u64::MAX] {
         put_u64(&mut file, 32, too_long);
-        let mut scan = Scan::new(0, length, 0, expect_segment_start());
+        let mut scan = Scan::new(0, length, 0, segment_start_expectations());
         // The header alone shows that the batch cannot be complete.
         assert!(matches!(scan.next(&file[..256]), Step::Torn { at: 0, .. }), "{too_long}");
     }
@@ -171,15 +172,15 @@ fn a_scan_may_begin_at_any_batch() {
 #[test]
 fn window_bytes_beyond_the_file_length_are_ignored() {
     let (file, starts) = segment(&mut Rng::new(13), 2, 4);
-    let mut scan = Scan::new(0, starts[1] as u64, 0, expect_segment_start());
+    let mut scan = Scan::new(0, starts[1] as u64, 0, segment_start_expectations());
     assert!(matches!(scan.next(&file), Step::Batch { .. }));
     let rest = &file[starts[1]..];
     assert!(matches!(scan.next(rest), Step::End { at } if at == starts[1] as u64));
 
     // A header that crosses the end of the file is truncated, even though the window has more
     // bytes.
-    let cut = starts[1] as u64 + 100;
-    let mut scan = Scan::new(starts[1] as u64, cut, 0, Default::default());
+    let truncated_at = starts[1] as u64 + 100;
+    let mut scan = Scan::new(starts[1] as u64, truncated_at, 0, Default::default());
     let Step::Torn { why, .. } = scan.next(rest) else { panic!("a cut header") };
     assert_eq!(why.kind, FormatErrorKind::Truncated { needed: 256, have: 100 });
 
@@ -187,10 +188,10 @@ fn window_bytes_beyond_the_file_length_are_ignored() {
     let mut zeros = vec![0; 1000];
     zeros.push(1);
     for length in [1, 255, 256, 257, 1000] {
-        let mut scan = Scan::new(0, length, 0, expect_segment_start());
+        let mut scan = Scan::new(0, length, 0, segment_start_expectations());
         assert!(matches!(scan.next(&zeros), Step::End { at: 0 }), "{length}");
     }
 
-    let mut beyond = Scan::new(1_000, 999, 0, expect_segment_start());
+    let mut beyond = Scan::new(1_000, 999, 0, segment_start_expectations());
     assert!(matches!(beyond.next(&file), Step::End { at: 1_000 }));
 }

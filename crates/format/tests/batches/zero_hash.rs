@@ -2,7 +2,7 @@
 
 /// The first 16 bytes of XXH3's secret, as two little-endian numbers. XXH3 mixes them with the
 /// first 16 bytes of the input.
-pub(crate) const SECRET_0: [u64; 2] = [0xbe4b_a423_396c_feb8, 0x1cad_21f7_2c81_017c];
+pub(crate) const XXH3_SECRET_PREFIX: [u64; 2] = [0xbe4b_a423_396c_feb8, 0x1cad_21f7_2c81_017c];
 
 /// Inverts XXH3's final avalanche step for inputs of 17 to 128 bytes, and returns the accumulator
 /// that yields `hash`. Every operation in that step is invertible.

@@ -5,14 +5,14 @@ use corelog_format::checksum::xxh3;
 use corelog_format::{BatchBuilder, Expect, Message, Step, UnverifiedBatch, admit, scan};
 
 use super::fixtures::{self, recompute_checksums};
-use super::zero_hash::{SECRET_0, force_zero_hash};
+use super::zero_hash::{XXH3_SECRET_PREFIX, force_zero_hash};
 
 /// Returns a batch with one message, whose id is chosen to make the frame checksum 0.
-fn frame_checksum_zero() -> Vec<u8> {
+fn batch_with_zero_frame_checksum() -> Vec<u8> {
     let mut builder = BatchBuilder::new();
     builder.push(Message::new(&[0; 24])).expect("it fits");
     let mut batch = builder.finish().expect("one message");
-    force_zero_hash(&mut batch, 256 + 8, SECRET_0, |batch| xxh3(&batch[256 + 8..]));
+    force_zero_hash(&mut batch, 256 + 8, XXH3_SECRET_PREFIX, |batch| xxh3(&batch[256 + 8..]));
     recompute_checksums(&mut batch);
     assert_eq!(batch[256..264], [0; 8]);
     batch
@@ -20,9 +20,9 @@ fn frame_checksum_zero() -> Vec<u8> {
 
 /// Like `frame_checksum_zero`, but the partition id and base offset are chosen to make the batch
 /// checksum 0 too.
-fn both_checksums_zero() -> Vec<u8> {
-    let mut batch = frame_checksum_zero();
-    force_zero_hash(&mut batch, 0, SECRET_0, |batch| {
+fn batch_with_both_checksums_zero() -> Vec<u8> {
+    let mut batch = batch_with_zero_frame_checksum();
+    force_zero_hash(&mut batch, 0, XXH3_SECRET_PREFIX, |batch| {
         xxh3(&[&batch[..40], &batch[48..52], &batch[256..264]].concat())
     });
     recompute_checksums(&mut batch);
@@ -36,7 +36,7 @@ fn scan_steps(file: &[u8]) -> Vec<Step<'_>> {
 
 #[test]
 fn a_batch_whose_correct_checksum_is_zero_is_accepted() {
-    for batch in [frame_checksum_zero(), both_checksums_zero()] {
+    for batch in [batch_with_zero_frame_checksum(), batch_with_both_checksums_zero()] {
         assert!(admit(&batch).is_ok());
         let verified = UnverifiedBatch::new(&batch).and_then(UnverifiedBatch::verify);
         assert_eq!(verified.expect("good").frames().next().expect("one frame").checksum(), 0);

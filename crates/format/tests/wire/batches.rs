@@ -5,11 +5,11 @@ use corelog_format::{
     Batch, BatchBuilder, FormatError, FormatErrorKind as Kind, Message, UnverifiedBatch, admit,
 };
 
-use super::rows::Row;
+use super::rows::VectorRow;
 use super::{json, rows};
 
-fn batch_rows(good: bool) -> impl Iterator<Item = Row> {
-    rows::all().into_iter().filter(move |row| row.kind == "batch" && row.value.is_some() == good)
+fn batch_rows(valid: bool) -> impl Iterator<Item = VectorRow> {
+    rows::all().into_iter().filter(move |row| row.kind == "batch" && row.value.is_some() == valid)
 }
 
 #[test]

@@ -8,7 +8,7 @@ use corelog_format::{
 
 /// Returns edge values of every kind, each with its kind code and its encoding according to the
 /// specification.
-fn every_kind() -> Vec<(HeaderValue<'static>, u8, Vec<u8>)> {
+fn values_of_every_kind() -> Vec<(HeaderValue<'static>, u8, Vec<u8>)> {
     use HeaderValue as V;
     vec![
         (V::Raw(&[0, 255]), 1, vec![0, 255]),
@@ -43,7 +43,7 @@ fn out_of_range(at: usize, field: &'static str, found: usize, min: u64, max: u64
 fn every_value_kind_round_trips_through_its_specified_encoding() {
     let mut builder = UserHeadersBuilder::new();
     let mut expected = Vec::new();
-    for (value, code, data) in every_kind() {
+    for (value, code, data) in values_of_every_kind() {
         assert_eq!(value.code(), code);
         assert_eq!(HeaderValue::from_parts(code, &data), value);
         let mut field = Vec::new();
@@ -56,7 +56,10 @@ fn every_value_kind_round_trips_through_its_specified_encoding() {
     assert_eq!(builder.headers().bytes(), expected);
     let decoded = UserHeaders::decode(&expected).expect("a good block");
     let values: Vec<_> = decoded.iter().map(|header| header.expect("a good header").1).collect();
-    assert_eq!(values, every_kind().into_iter().map(|(value, ..)| value).collect::<Vec<_>>());
+    assert_eq!(
+        values,
+        values_of_every_kind().into_iter().map(|(value, ..)| value).collect::<Vec<_>>()
+    );
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 /// One line of the file.
-pub(crate) struct Row {
+pub(crate) struct VectorRow {
     pub(crate) line: usize,
     pub(crate) kind: String,
     pub(crate) bytes: Vec<u8>,
@@ -14,22 +14,22 @@ pub(crate) struct Row {
 }
 
 /// All rows, in order.
-pub(crate) fn all() -> Vec<Row> {
+pub(crate) fn all() -> Vec<VectorRow> {
     let text = include_str!("../vectors/wire.jsonl");
     text.lines().enumerate().map(|(index, line)| parse(index + 1, line)).collect()
 }
 
 /// Returns the valid rows, except for batches, which have their own tests.
-pub(crate) fn valid_rows() -> impl Iterator<Item = Row> {
+pub(crate) fn valid_rows() -> impl Iterator<Item = VectorRow> {
     all().into_iter().filter(|row| row.value.is_some() && row.kind != "batch")
 }
 
-fn parse(line: usize, text: &str) -> Row {
+fn parse(line: usize, text: &str) -> VectorRow {
     let row: Value = serde_json::from_str(text).expect("a JSON object");
     let ok = row["ok"].as_bool().expect("ok is a bool");
     let note = row["note"].as_str().unwrap_or("").to_owned();
     assert_eq!(ok, row.get("value").is_some(), "line {line}");
-    Row {
+    VectorRow {
         line,
         kind: row["type"].as_str().expect("type is a string").to_owned(),
         bytes: unhex(row["hex"].as_str().expect("hex is a string")),

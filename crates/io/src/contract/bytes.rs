@@ -34,10 +34,10 @@ pub(super) async fn reads_stop_exactly_at_an_unaligned_end<P: Platform>(case: Ca
     // 5,000 = 4,096 + 904.
     let lengths =
         [(0, BLOCK, BLOCK), (0, 2 * BLOCK, 5000), (BLOCK, BLOCK, 904), (2 * BLOCK, BLOCK, 0)];
-    for (at, asked, expected) in lengths {
-        let read = file.read_at(at as u64, asked).await.expect("read");
-        assert_eq!(read.as_ref().len(), expected, "{asked} bytes at {at}");
-        assert!(read.as_ref().iter().all(|b| *b == 7), "{asked} bytes at {at}");
+    for (at, requested, expected) in lengths {
+        let read = file.read_at(at as u64, requested).await.expect("read");
+        assert_eq!(read.as_ref().len(), expected, "{requested} bytes at {at}");
+        assert!(read.as_ref().iter().all(|b| *b == 7), "{requested} bytes at {at}");
     }
     file.close().await.expect("close");
 }

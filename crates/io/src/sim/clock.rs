@@ -100,7 +100,7 @@ impl Clock for SimClock {
 
     fn sleep(&self, duration: Duration) -> impl Future<Output = ()> + 'static {
         let micros = u64::try_from(duration.as_nanos().div_ceil(1_000)).unwrap_or(u64::MAX);
-        Sleep { executor: Rc::clone(&self.executor), micros, armed: None }
+        Sleep { executor: Rc::clone(&self.executor), micros, timer: None }
     }
 }
 
@@ -108,7 +108,7 @@ impl Clock for SimClock {
 struct Sleep {
     executor: Rc<Executor>,
     micros: u64,
-    armed: Option<(EventKey, Rc<Alarm>)>,
+    timer: Option<(EventKey, Rc<Alarm>)>,
 }
 
 struct Alarm {
@@ -120,7 +120,7 @@ impl Future for Sleep {
     type Output = ();
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
-        if let Some((_, alarm)) = &self.armed {
+        if let Some((_, alarm)) = &self.timer {
             if alarm.fired.get() {
                 return Poll::Ready(());
             }
@@ -129,24 +129,24 @@ impl Future for Sleep {
         }
         let alarm =
             Rc::new(Alarm { fired: Cell::new(false), waker: Cell::new(Some(cx.waker().clone())) });
-        let ring = Rc::clone(&alarm);
+        let scheduled_alarm = Rc::clone(&alarm);
         let key = self.executor.schedule_after(
             self.micros,
             Box::new(move || {
-                ring.fired.set(true);
-                if let Some(waker) = ring.waker.take() {
+                scheduled_alarm.fired.set(true);
+                if let Some(waker) = scheduled_alarm.waker.take() {
                     waker.wake();
                 }
             }),
         );
-        self.armed = Some((key, alarm));
+        self.timer = Some((key, alarm));
         Poll::Pending
     }
 }
 
 impl Drop for Sleep {
     fn drop(&mut self) {
-        if let Some((key, alarm)) = &self.armed
+        if let Some((key, alarm)) = &self.timer
             && !alarm.fired.get()
         {
             self.executor.cancel(*key);

@@ -13,7 +13,7 @@ use std::rc::Rc;
 
 use super::Rng;
 use super::power_cut::{SECTOR, SurvivalPolicy};
-use super::versions::{Block, SeqNo, Versions, zeroed_from, zeros};
+use super::versions::{Block, PendingVersions, SeqNo, zeroed_from, zeros};
 use crate::BLOCK;
 
 #[derive(Clone)]
@@ -26,7 +26,7 @@ struct LenChange {
 /// A write that was submitted and has not returned.
 #[derive(Clone)]
 pub(super) struct InFlightWrite {
-    pub(super) op: u64,
+    pub(super) op_id: u64,
     pub(super) at: u64,
     pub(super) bytes: Rc<[u8]>,
 }
@@ -35,13 +35,13 @@ pub(super) struct InFlightWrite {
 #[derive(Clone, Default)]
 pub(super) struct Content {
     len: u64,
-    blocks: BTreeMap<u64, Block>,
+    visible_blocks: BTreeMap<u64, Block>,
     durable_len: u64,
-    durable: BTreeMap<u64, Block>,
-    pending: BTreeMap<u64, Versions>,
+    durable_blocks: BTreeMap<u64, Block>,
+    pending_blocks: BTreeMap<u64, PendingVersions>,
     len_changes: Vec<LenChange>,
     /// The number of blocks at the start of the file that are allocated, whether written or not.
-    reserved: u64,
+    reserved_blocks: u64,
     pub(super) in_flight: Vec<InFlightWrite>,
 }
 
@@ -56,13 +56,13 @@ impl Content {
 
     /// The disk space that the file uses, in bytes.
     pub(super) fn allocated_bytes(&self) -> u64 {
-        let beyond = self.blocks.range(self.reserved..).count() as u64;
-        (self.reserved + beyond) * BLOCK as u64
+        let beyond = self.visible_blocks.range(self.reserved_blocks..).count() as u64;
+        (self.reserved_blocks + beyond) * BLOCK as u64
     }
 
     /// Whether writing `block` requires new disk space.
     pub(super) fn needs_space(&self, block: u64) -> bool {
-        block >= self.reserved && !self.blocks.contains_key(&block)
+        block >= self.reserved_blocks && !self.visible_blocks.contains_key(&block)
     }
 
     /// Reads up to `len` bytes at `at` and returns the count. For each sector that a write in
@@ -75,7 +75,7 @@ impl Content {
         let count = (end - at) as usize;
         for (i, piece) in out[..count].chunks_mut(BLOCK).enumerate() {
             let number = block_of(at) + i as u64;
-            match self.blocks.get(&number) {
+            match self.visible_blocks.get(&number) {
                 Some(block) => piece.copy_from_slice(&block[..piece.len()]),
                 None => piece.fill(0),
             }
@@ -109,8 +109,8 @@ impl Content {
     }
 
     /// Removes and returns the write in flight with the id `op`.
-    pub(super) fn take_in_flight(&mut self, op: u64) -> Option<InFlightWrite> {
-        let at = self.in_flight.iter().position(|w| w.op == op)?;
+    pub(super) fn take_in_flight(&mut self, op_id: u64) -> Option<InFlightWrite> {
+        let at = self.in_flight.iter().position(|w| w.op_id == op_id)?;
         Some(self.in_flight.swap_remove(at))
     }
 
@@ -135,7 +135,7 @@ impl Content {
         let mut end = 0;
         for (i, data) in bytes.chunks_exact(BLOCK).enumerate() {
             let number = block_of(at) + i as u64;
-            let old = self.blocks.get(&number).cloned().unwrap_or_else(zeros);
+            let old = self.visible_blocks.get(&number).cloned().unwrap_or_else(zeros);
             let mut mixed = old.to_vec();
             let mut any = false;
             policy.for_each_tear_unit(rng, |unit, rng| {
@@ -155,8 +155,8 @@ impl Content {
     }
 
     fn apply_block(&mut self, number: u64, data: Block, now: SeqNo) {
-        self.blocks.insert(number, Rc::clone(&data));
-        self.pending.entry(number).or_default().push_data(data, now);
+        self.visible_blocks.insert(number, Rc::clone(&data));
+        self.pending_blocks.entry(number).or_default().push_data(data, now);
     }
 
     fn grow(&mut self, len: u64, now: SeqNo) {
@@ -168,17 +168,17 @@ impl Content {
 
     /// Reserves `len` bytes; the length is at least that afterwards.
     pub(super) fn allocate(&mut self, len: u64, now: SeqNo) {
-        self.reserved = self.reserved.max(len.div_ceil(BLOCK as u64));
+        self.reserved_blocks = self.reserved_blocks.max(len.div_ceil(BLOCK as u64));
         self.grow(len, now);
     }
 
     /// The additional bytes of disk space that [`Content::allocate`] needs for `len`.
     pub(super) fn space_needed_for(&self, len: u64) -> u64 {
         let blocks = len.div_ceil(BLOCK as u64);
-        let new = blocks.saturating_sub(self.reserved);
+        let new = blocks.saturating_sub(self.reserved_blocks);
         let written = match new {
             0 => 0,
-            _ => self.blocks.range(self.reserved..blocks).count() as u64,
+            _ => self.visible_blocks.range(self.reserved_blocks..blocks).count() as u64,
         };
         (new - written) * BLOCK as u64
     }
@@ -192,21 +192,21 @@ impl Content {
         let partial = (len % BLOCK as u64) as usize;
         let first = block_of(len);
         // Find every affected block that has visible, pending or durable data.
-        let mut touched: Vec<u64> = self.blocks.range(first..).map(|(n, _)| *n).collect();
-        touched.extend(self.pending.range(first..).map(|(n, _)| *n));
-        touched.extend(self.durable.range(first..).map(|(n, _)| *n));
+        let mut touched: Vec<u64> = self.visible_blocks.range(first..).map(|(n, _)| *n).collect();
+        touched.extend(self.pending_blocks.range(first..).map(|(n, _)| *n));
+        touched.extend(self.durable_blocks.range(first..).map(|(n, _)| *n));
         touched.sort_unstable();
         touched.dedup();
         for number in touched {
             let from = if number == first { partial } else { 0 };
             if from == 0 {
-                self.blocks.remove(&number);
-            } else if let Some(block) = self.blocks.get_mut(&number) {
+                self.visible_blocks.remove(&number);
+            } else if let Some(block) = self.visible_blocks.get_mut(&number) {
                 *block = zeroed_from(block, from);
             }
-            self.pending.entry(number).or_default().push_truncation(from, now);
+            self.pending_blocks.entry(number).or_default().push_truncation(from, now);
         }
-        self.reserved = self.reserved.min(len.div_ceil(BLOCK as u64));
+        self.reserved_blocks = self.reserved_blocks.min(len.div_ceil(BLOCK as u64));
         self.len = len;
         self.len_changes.push(LenChange { len, applied_at: now, sync_failed: false });
     }
@@ -216,7 +216,7 @@ impl Content {
     pub(super) fn commit_before(&mut self, begun: SeqNo) {
         let covered = self.len_changes.iter().rposition(|l| l.applied_at < begun && !l.sync_failed);
         let truncations_up_to = self.commit_len_changes(covered);
-        for number in self.pending.keys().copied().collect::<Vec<u64>>() {
+        for number in self.pending_blocks.keys().copied().collect::<Vec<u64>>() {
             self.commit_block(number, |versions, base| {
                 versions.commit_before(base, begun, truncations_up_to)
             });
@@ -230,7 +230,7 @@ impl Content {
         let reached = self.durable_len >= end && self.len_changes.iter().all(|l| l.len >= end);
         if !reached {
             let truncations_up_to = self.commit_len_changes(self.len_changes.len().checked_sub(1));
-            for number in self.pending.keys().copied().collect::<Vec<u64>>() {
+            for number in self.pending_blocks.keys().copied().collect::<Vec<u64>>() {
                 self.commit_block(number, |versions, base| {
                     versions.commit_truncations(base, truncations_up_to)
                 });
@@ -255,21 +255,21 @@ impl Content {
     fn commit_block(
         &mut self,
         number: u64,
-        commit: impl FnOnce(&mut Versions, Option<Block>) -> Option<Block>,
+        commit: impl FnOnce(&mut PendingVersions, Option<Block>) -> Option<Block>,
     ) {
-        let Some(mut versions) = self.pending.remove(&number) else { return };
-        if let Some(base) = commit(&mut versions, self.durable.remove(&number)) {
-            self.durable.insert(number, base);
+        let Some(mut versions) = self.pending_blocks.remove(&number) else { return };
+        if let Some(base) = commit(&mut versions, self.durable_blocks.remove(&number)) {
+            self.durable_blocks.insert(number, base);
         }
         if !versions.is_empty() {
-            self.pending.insert(number, versions);
+            self.pending_blocks.insert(number, versions);
         }
     }
 
     /// Handles a failed sync that began at `begun`. Despite later syncs, the changes that it should
     /// have covered may be lost until they are rewritten.
     pub(super) fn mark_sync_failed(&mut self, begun: SeqNo) {
-        for versions in self.pending.values_mut() {
+        for versions in self.pending_blocks.values_mut() {
             versions.mark_sync_failed(begun);
         }
         for change in self.len_changes.iter_mut().filter(|l| l.applied_at < begun) {
@@ -283,24 +283,24 @@ impl Content {
         let policy = SurvivalPolicy::random(rng);
         let kept = policy.surviving_prefix_len(rng, self.len_changes.len());
         let truncations_up_to = self.commit_len_changes(kept.checked_sub(1));
-        for (number, versions) in std::mem::take(&mut self.pending) {
-            let base = self.durable.remove(&number).unwrap_or_else(zeros);
-            self.durable
+        for (number, versions) in std::mem::take(&mut self.pending_blocks) {
+            let base = self.durable_blocks.remove(&number).unwrap_or_else(zeros);
+            self.durable_blocks
                 .insert(number, versions.after_power_cut(&base, truncations_up_to, policy, rng));
         }
         self.len_changes.clear();
-        self.clip_durable();
+        self.discard_beyond_durable_len();
         self.revert_to_durable();
     }
 
     /// Discards durable bytes beyond the durable length, so that they read as zeros if the file
     /// grows again.
-    fn clip_durable(&mut self) {
+    fn discard_beyond_durable_len(&mut self) {
         let first_out = self.durable_len.div_ceil(BLOCK as u64);
-        self.durable.retain(|number, _| *number < first_out);
+        self.durable_blocks.retain(|number, _| *number < first_out);
         let partial = (self.durable_len % BLOCK as u64) as usize;
         if partial != 0
-            && let Some(block) = self.durable.get_mut(&block_of(self.durable_len))
+            && let Some(block) = self.durable_blocks.get_mut(&block_of(self.durable_len))
         {
             *block = zeroed_from(block, partial);
         }
@@ -308,29 +308,29 @@ impl Content {
 
     fn revert_to_durable(&mut self) {
         self.len = self.durable_len;
-        self.blocks.clone_from(&self.durable);
-        self.reserved = self.reserved.min(self.len.div_ceil(BLOCK as u64));
+        self.visible_blocks.clone_from(&self.durable_blocks);
+        self.reserved_blocks = self.reserved_blocks.min(self.len.div_ceil(BLOCK as u64));
     }
 
     /// All bytes as readers see them.
     pub(super) fn bytes(&self) -> Vec<u8> {
-        flatten(&self.blocks, self.len)
+        flatten(&self.visible_blocks, self.len)
     }
 
     /// The durable bytes, which survive any power cut.
     pub(super) fn durable_bytes(&self) -> Vec<u8> {
-        flatten(&self.durable, self.durable_len)
+        flatten(&self.durable_blocks, self.durable_len)
     }
 
     /// Replaces the whole contents durably. Tests use this to damage and import files.
     pub(super) fn replace(&mut self, bytes: &[u8]) {
-        self.pending.clear();
+        self.pending_blocks.clear();
         self.len_changes.clear();
-        self.durable.clear();
+        self.durable_blocks.clear();
         for (number, data) in bytes.chunks(BLOCK).enumerate() {
             let mut block = data.to_vec();
             block.resize(BLOCK, 0);
-            self.durable.insert(number as u64, Rc::from(block));
+            self.durable_blocks.insert(number as u64, Rc::from(block));
         }
         self.durable_len = bytes.len() as u64;
         self.revert_to_durable();
@@ -348,11 +348,11 @@ impl Content {
             }
             Rc::from(bytes)
         };
-        let now = self.blocks.get(&number).cloned().unwrap_or_else(zeros);
-        self.blocks.insert(number, change(&now));
-        let durable = self.durable.get(&number).cloned().unwrap_or_else(zeros);
-        self.durable.insert(number, change(&durable));
-        if let Some(versions) = self.pending.get_mut(&number) {
+        let visible = self.visible_blocks.get(&number).cloned().unwrap_or_else(zeros);
+        self.visible_blocks.insert(number, change(&visible));
+        let durable = self.durable_blocks.get(&number).cloned().unwrap_or_else(zeros);
+        self.durable_blocks.insert(number, change(&durable));
+        if let Some(versions) = self.pending_blocks.get_mut(&number) {
             versions.damage(change);
         }
     }

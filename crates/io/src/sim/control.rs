@@ -26,8 +26,9 @@ impl SimDisk {
         self.crash(false, seed);
     }
 
-    fn crash(&self, power: bool, seed: u64) {
-        let (wakers, events) = self.inner.state.borrow_mut().crash(power, &mut Rng::new(seed));
+    fn crash(&self, is_power_cut: bool, seed: u64) {
+        let (wakers, events) =
+            self.inner.state.borrow_mut().crash(is_power_cut, &mut Rng::new(seed));
         for key in events {
             self.inner.executor.cancel(key);
         }
@@ -66,7 +67,7 @@ impl SimDisk {
 
     /// The bytes that files use, including preallocated space.
     pub fn used(&self) -> u64 {
-        self.inner.state.borrow().used
+        self.inner.state.borrow().used_bytes
     }
 
     /// The bytes used by files that have a name. Unlike [`SimDisk::used`], this excludes unlinked
@@ -110,7 +111,7 @@ impl SimDisk {
 
     /// Makes all requests wait while the write cache is flushed, as on some virtual disks.
     pub fn block_during_flushes(&self) {
-        self.inner.state.borrow_mut().limits.throttles.0[0].flushes_block = true;
+        self.inner.state.borrow_mut().limits.throttles.0[0].flushes_block_requests = true;
     }
 
     /// Puts the files below `dir` on another device, with limits as for [`SimDisk::set_throughput`].
@@ -142,12 +143,12 @@ impl SimDisk {
 
     /// The number of operations of this kind that were submitted.
     pub fn count(&self, op: IoOp) -> u64 {
-        self.inner.state.borrow().trace.begun(op)
+        self.inner.state.borrow().trace.submitted_count(op)
     }
 
     /// The number of operations of this kind that failed.
     pub fn failures(&self, op: IoOp) -> u64 {
-        self.inner.state.borrow().trace.failed(op)
+        self.inner.state.borrow().trace.failed_count(op)
     }
 
     /// The total bytes requested by operations of this kind.

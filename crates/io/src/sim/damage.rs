@@ -47,7 +47,7 @@ impl SimDisk {
         content.replace(bytes);
         let space = content.allocated_bytes();
         state.tree.insert_durably(path, Node::File(content))?;
-        state.used += space;
+        state.used_bytes += space;
         Ok(())
     }
 

@@ -12,7 +12,7 @@ use super::content::Content;
 use super::executor::Executor;
 use super::fault::errno;
 use super::file::SimFile;
-use super::state::{Completion, DiskState, Handle, Outcome, stale_handle_error};
+use super::state::{Completion, DiskState, Handle, OpOutcome, stale_handle_error};
 use super::submit::{Request, atomic};
 use super::tree::Node;
 use crate::aligned::{AlignedBuf, AlignedBytes, BufPool};
@@ -26,10 +26,10 @@ const GARBAGE: u8 = 0xa5;
 /// share the same disk.
 #[derive(Clone)]
 pub struct SimDisk {
-    pub(super) inner: Rc<Inner>,
+    pub(super) inner: Rc<SimDiskInner>,
 }
 
-pub(super) struct Inner {
+pub(super) struct SimDiskInner {
     pub(super) executor: Rc<Executor>,
     pub(super) clock: SimClock,
     pub(super) state: RefCell<DiskState>,
@@ -44,7 +44,7 @@ fn os_error<T>(errno: i32) -> io::Result<T> {
 impl SimDisk {
     pub(super) fn new(executor: Rc<Executor>, clock: SimClock, rng: Rng) -> Self {
         SimDisk {
-            inner: Rc::new(Inner {
+            inner: Rc::new(SimDiskInner {
                 executor,
                 clock,
                 state: RefCell::new(DiskState::new(rng)),
@@ -164,13 +164,13 @@ impl Disk for SimDisk {
     }
 
     async fn remove(&self, path: &Path) -> Result<(), IoError> {
-        let gone = path.to_path_buf();
+        let removed_path = path.to_path_buf();
         self.submit_atomic(Request::on_path(IoOp::Remove, path), move |state, _| {
-            let ino = state.tree.find(&gone)?;
+            let ino = state.tree.find(&removed_path)?;
             if matches!(state.tree.node(ino), Some(Node::Dir { .. })) {
                 return os_error(errno::EISDIR);
             }
-            let (dir, name) = state.tree.parent(&gone)?;
+            let (dir, name) = state.tree.parent(&removed_path)?;
             let now = state.next_seq();
             if let Some(ino) = state.tree.unlink(dir, name, now) {
                 state.on_unlinked(ino);
@@ -181,15 +181,15 @@ impl Disk for SimDisk {
     }
 
     async fn remove_dir(&self, dir: &Path) -> Result<(), IoError> {
-        let gone = dir.to_path_buf();
+        let removed_path = dir.to_path_buf();
         self.submit_atomic(Request::on_path(IoOp::Remove, dir), move |state, _| {
-            let ino = state.tree.find(&gone)?;
+            let ino = state.tree.find(&removed_path)?;
             match state.tree.node(ino) {
                 Some(Node::Dir { .. }) if state.tree.list(ino)?.is_empty() => {}
                 Some(Node::Dir { .. }) => return os_error(errno::ENOTEMPTY),
                 _ => return os_error(errno::ENOTDIR),
             }
-            let (dir, name) = state.tree.parent(&gone)?;
+            let (dir, name) = state.tree.parent(&removed_path)?;
             let now = state.next_seq();
             state.tree.unlink(dir, name, now);
             Ok(())
@@ -223,7 +223,7 @@ fn open(
             state.tree.create(dir, name, Node::File(Content::default()), now)
         }
     };
-    if !awaited || matches!(completion.outcome, Outcome::Crashed { .. }) {
+    if !awaited || matches!(completion.outcome, OpOutcome::Crashed { .. }) {
         return Err(stale_handle_error()); // The file may have been created, but no caller is left to receive the handle.
     }
     if how.lock && state.locks.contains_key(&ino) {
@@ -233,7 +233,9 @@ fn open(
     if how.lock {
         state.locks.insert(ino, id);
     }
-    let write = how.write || how.create_new;
-    state.handles.insert(id, Handle { ino, write, dsync: how.dsync, in_flight: 0, closed: false });
+    let is_writable = how.write || how.create_new;
+    state
+        .handles
+        .insert(id, Handle { ino, is_writable, dsync: how.dsync, in_flight: 0, closed: false });
     Ok(Ok(id))
 }

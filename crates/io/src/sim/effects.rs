@@ -2,9 +2,9 @@
 
 use std::io;
 
+use super::dir_entries::Ino;
 use super::fault::errno;
-use super::names::Ino;
-use super::state::{Completion, DiskState, Outcome, stale_handle_error};
+use super::state::{Completion, DiskState, OpOutcome, stale_handle_error};
 use super::versions::SeqNo;
 use crate::BLOCK;
 
@@ -22,29 +22,29 @@ impl DiskState {
         };
         let mut at = write.at;
         match completion.outcome {
-            Outcome::LoseWrite => return Ok(()),
-            Outcome::Fail(errno) => {
+            OpOutcome::LoseWrite => return Ok(()),
+            OpOutcome::Fail(errno) => {
                 self.apply_partial_write(ino, at, &write.bytes, now);
                 return Err(io::Error::from_raw_os_error(errno));
             }
-            Outcome::Crashed { is_power_cut: false, .. } => {
+            OpOutcome::Crashed { is_power_cut: false, .. } => {
                 self.apply_partial_write(ino, at, &write.bytes, now);
                 return Err(stale_handle_error());
             }
             // The power cut that follows picks old or new data for each sector.
-            Outcome::Crashed { is_power_cut: true, .. } => {
+            OpOutcome::Crashed { is_power_cut: true, .. } => {
                 self.apply_blocks_that_fit(ino, at, &write.bytes, now);
                 return Err(stale_handle_error());
             }
-            Outcome::MisdirectWrite(by) => {
+            OpOutcome::MisdirectWrite(by) => {
                 at = at.saturating_add_signed(by.saturating_mul(BLOCK as i64));
             }
-            Outcome::Normal | Outcome::FlipRead => {}
+            OpOutcome::Normal | OpOutcome::FlipRead => {}
         }
         let applied = self.apply_blocks_that_fit(ino, at, &write.bytes, now);
         // A misdirected write is a device fault, and a device never reports ENOSPC. The write
         // succeeds, and any part without space is lost.
-        let is_misdirected = matches!(completion.outcome, Outcome::MisdirectWrite(_));
+        let is_misdirected = matches!(completion.outcome, OpOutcome::MisdirectWrite(_));
         if applied < write.bytes.len() && !is_misdirected {
             return Err(io::Error::from_raw_os_error(errno::ENOSPC));
         }
@@ -62,10 +62,10 @@ impl DiskState {
         while fits < bytes.len() {
             let block = first + (fits / BLOCK) as u64;
             if self.tree.content(ino).needs_space(block) {
-                if self.used + BLOCK as u64 > self.limits.capacity {
+                if self.used_bytes + BLOCK as u64 > self.limits.capacity {
                     break;
                 }
-                self.used += BLOCK as u64;
+                self.used_bytes += BLOCK as u64;
             }
             fits += BLOCK;
         }
@@ -80,18 +80,18 @@ impl DiskState {
         let content = self.tree.content_mut(ino);
         let before = content.allocated_bytes();
         content.apply_partial_write(at, bytes, now, &mut rng);
-        self.used += content.allocated_bytes() - before;
+        self.used_bytes += content.allocated_bytes() - before;
     }
 
     /// Completes a file sync.
     pub(super) fn complete_sync(&mut self, ino: Ino, completion: Completion) -> io::Result<()> {
         let content = self.tree.content_mut(ino);
         match completion.outcome {
-            Outcome::Fail(errno) => {
+            OpOutcome::Fail(errno) => {
                 content.mark_sync_failed(completion.submitted_at);
                 Err(io::Error::from_raw_os_error(errno))
             }
-            Outcome::Crashed { applied, .. } => {
+            OpOutcome::Crashed { applied, .. } => {
                 if applied {
                     content.commit_before(completion.submitted_at);
                 }
@@ -107,11 +107,11 @@ impl DiskState {
     /// Completes a directory sync.
     pub(super) fn complete_sync_dir(&mut self, dir: Ino, completion: Completion) -> io::Result<()> {
         match completion.outcome {
-            Outcome::Fail(errno) => {
+            OpOutcome::Fail(errno) => {
                 self.tree.mark_sync_failed(dir, completion.submitted_at);
                 Err(io::Error::from_raw_os_error(errno))
             }
-            Outcome::Crashed { applied, .. } => {
+            OpOutcome::Crashed { applied, .. } => {
                 if applied {
                     self.tree.commit_before(dir, completion.submitted_at);
                 }
@@ -119,7 +119,7 @@ impl DiskState {
             }
             _ => {
                 self.tree.commit_before(dir, completion.submitted_at);
-                self.collect_orphans();
+                self.drop_unreachable_orphans();
                 Ok(())
             }
         }

@@ -5,10 +5,10 @@ use std::path::Path;
 use std::rc::Rc;
 
 use super::content::InFlightWrite;
+use super::dir_entries::Ino;
 use super::disk::SimDisk;
 use super::fault::errno;
-use super::names::Ino;
-use super::state::{Completion, Outcome};
+use super::state::{Completion, OpOutcome};
 use super::submit::{Request, atomic};
 use crate::aligned::AlignedBytes;
 use crate::{BLOCK, Buf, File, IoError, IoOp};
@@ -58,7 +58,7 @@ impl SimFile {
 
     fn check_writable(&self, what: &str) {
         let writable =
-            self.disk.inner.state.borrow().handles.get(&self.handle).is_none_or(|h| h.write);
+            self.disk.inner.state.borrow().handles.get(&self.handle).is_none_or(|h| h.is_writable);
         if !writable {
             self.violation(&format!("{what} through a handle that was opened for reading"));
         }
@@ -96,7 +96,7 @@ impl File for SimFile {
             let mut buf = reads.alloc(len).expect("reads have no limit");
             let mut rng = state.rng.fork();
             let count = state.tree.content(ino).read(at, len, &mut rng, buf.as_mut());
-            if completion.outcome == Outcome::FlipRead && count != 0 {
+            if completion.outcome == OpOutcome::FlipRead && count != 0 {
                 buf.as_mut()[rng.index(count)] ^= 1 << rng.below(8);
             }
             let mut bytes = buf.freeze(len);
@@ -116,10 +116,10 @@ impl File for SimFile {
         let dsync = self.disk.inner.state.borrow().handles[&self.handle].dsync;
         let pending = self.disk.submit_with(
             &self.request(IoOp::Write, Some(at), len),
-            |state, op| {
+            |state, op_id| {
                 if len != 0 {
                     let bytes = Rc::from(bytes.as_ref());
-                    state.tree.content_mut(ino).in_flight.push(InFlightWrite { op, at, bytes });
+                    state.tree.content_mut(ino).in_flight.push(InFlightWrite { op_id, at, bytes });
                 }
             },
             {
@@ -152,11 +152,11 @@ impl File for SimFile {
         let Some(ino) = self.ino() else { return Err(self.stale_error(IoOp::Allocate)) };
         let effect = atomic(move |state, _| {
             let needs = state.tree.content(ino).space_needed_for(len);
-            let used = state.used.saturating_add(needs);
+            let used = state.used_bytes.saturating_add(needs);
             if used > state.limits.capacity {
                 return Err(std::io::Error::from_raw_os_error(errno::ENOSPC));
             }
-            state.used = used;
+            state.used_bytes = used;
             let now = state.next_seq();
             state.tree.content_mut(ino).allocate(len, now);
             Ok(())
@@ -170,11 +170,11 @@ impl File for SimFile {
         let result = self.allocate(len).await;
         if let Some(ino) = self.ino().filter(|_| result.as_ref().is_err_and(IoError::is_full)) {
             let mut state = self.disk.inner.state.borrow_mut();
-            let free = state.limits.capacity.saturating_sub(state.used);
+            let free = state.limits.capacity.saturating_sub(state.used_bytes);
             let reached = reserved.saturating_add(crate::align_down(free));
             let needs = state.tree.content(ino).space_needed_for(reached.min(len));
             if reserved < reached && reached < len && needs <= free {
-                state.used += needs;
+                state.used_bytes += needs;
                 let now = state.next_seq();
                 state.tree.content_mut(ino).allocate(reached, now);
             }
@@ -201,7 +201,7 @@ impl File for SimFile {
             let content = state.tree.content_mut(ino);
             let before = content.allocated_bytes();
             content.set_len(len, now);
-            state.used = state.used + content.allocated_bytes() - before;
+            state.used_bytes = state.used_bytes + content.allocated_bytes() - before;
             Ok(())
         });
         let pending = self.disk.submit(&self.request(IoOp::SetLen, Some(len), 0), effect);

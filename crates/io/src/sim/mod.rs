@@ -66,13 +66,13 @@ mod clock;
 mod content;
 mod control;
 mod damage;
+mod dir_entries;
 mod disk;
 mod effects;
 mod executor;
 mod fault;
 mod file;
 mod image;
-mod names;
 mod power_cut;
 mod rng;
 mod state;
@@ -178,7 +178,7 @@ impl Sim {
             Err(StopReason::Halted) => {
                 panic!("seed {}: the simulation halted; use run_until_halt", self.seed)
             }
-            Err(stopped) => self.panic_with_diagnostics(&stopped),
+            Err(reason) => self.panic_with_diagnostics(&reason),
         }
     }
 
@@ -201,7 +201,7 @@ impl Sim {
                 self.assert_no_failures();
                 None
             }
-            Err(stopped @ StopReason::Deadlock) => self.panic_with_diagnostics(&stopped),
+            Err(reason @ StopReason::Deadlock) => self.panic_with_diagnostics(&reason),
         }
     }
 
@@ -215,8 +215,8 @@ impl Sim {
         self.executor.take_panics()
     }
 
-    fn panic_with_diagnostics(&self, stopped: &StopReason) -> ! {
-        let why = match stopped {
+    fn panic_with_diagnostics(&self, reason: &StopReason) -> ! {
+        let why = match reason {
             StopReason::Deadlock => "deadlock: nothing can run, and no timer or I/O will end",
             StopReason::PollLimit | StopReason::Halted => {
                 "no end in sight: the poll limit was exceeded"
@@ -239,8 +239,8 @@ impl Sim {
 
     fn take_failure_report(&self) -> Option<String> {
         let mut lines = String::new();
-        for broken in self.disk().take_violations() {
-            lines += &format!("  the caller broke the contract of the disk: {broken}\n");
+        for violation in self.disk().take_violations() {
+            lines += &format!("  the caller broke the contract of the disk: {violation}\n");
         }
         for panic in self.take_panics() {
             lines += &format!(

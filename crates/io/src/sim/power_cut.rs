@@ -23,7 +23,7 @@ enum KeptChanges {
     Nothing,
     Everything,
     /// Each change is kept independently, with this probability in eighths.
-    Some(u64),
+    Fraction(u64),
 }
 
 impl SurvivalPolicy {
@@ -31,7 +31,7 @@ impl SurvivalPolicy {
         let keep = match rng.below(8) {
             0 => KeptChanges::Nothing,
             1 => KeptChanges::Everything,
-            _ => KeptChanges::Some(rng.between(1, 7)),
+            _ => KeptChanges::Fraction(rng.between(1, 7)),
         };
         SurvivalPolicy { keep, tear_size: if rng.chance(1, 2) { SECTOR } else { BLOCK } }
     }
@@ -41,7 +41,7 @@ impl SurvivalPolicy {
         match self.keep {
             KeptChanges::Nothing => false,
             KeptChanges::Everything => true,
-            KeptChanges::Some(eighths) => rng.chance(eighths, 8),
+            KeptChanges::Fraction(eighths) => rng.chance(eighths, 8),
         }
     }
 
@@ -50,7 +50,7 @@ impl SurvivalPolicy {
         match self.keep {
             KeptChanges::Nothing => 0,
             KeptChanges::Everything => count,
-            KeptChanges::Some(_) => rng.index(count + 1),
+            KeptChanges::Fraction(_) => rng.index(count + 1),
         }
     }
 
@@ -61,8 +61,8 @@ impl SurvivalPolicy {
         match self.keep {
             KeptChanges::Nothing => 0,
             KeptChanges::Everything => count,
-            KeptChanges::Some(_) if rng.chance(1, 4) => rng.index(count + 1),
-            KeptChanges::Some(eighths) => {
+            KeptChanges::Fraction(_) if rng.chance(1, 4) => rng.index(count + 1),
+            KeptChanges::Fraction(eighths) => {
                 if rng.chance(eighths, 8) {
                     count
                 } else {

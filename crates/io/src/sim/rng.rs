@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn similar_lists_of_words_give_different_sequences() {
+    fn similar_seed_lists_give_different_sequences() {
         let lists: [&[u64]; 5] = [&[], &[0], &[1], &[0, 0], &[0, 1]];
         let all = lists.map(|words| Rng::from_words(words).next_u64());
         for (at, one) in all.iter().enumerate() {

@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 use std::task::Waker;
 
 use super::Rng;
+use super::dir_entries::Ino;
 use super::executor::EventKey;
 use super::fault::{FaultId, Faults, errno};
-use super::names::Ino;
 use super::trace::{EventIndex, Trace};
 use super::tree::{Node, Tree};
 use super::versions::SeqNo;
@@ -15,7 +15,7 @@ use crate::{BLOCK, IoOp};
 
 /// The outcome that an operation in flight will have.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Outcome {
+pub(super) enum OpOutcome {
     Normal,
     Fail(i32),
     LoseWrite,
@@ -35,7 +35,7 @@ pub(super) struct Completion {
     pub(super) id: u64,
     /// The sequence number of its submission.
     pub(super) submitted_at: SeqNo,
-    pub(super) outcome: Outcome,
+    pub(super) outcome: OpOutcome,
 }
 
 /// The callback that completes an operation. It updates the disk, stores the result, and returns
@@ -47,20 +47,20 @@ pub(super) type CompletionCallback =
 pub(super) struct InFlightOp {
     pub(super) kind: IoOp,
     pub(super) submitted_at: SeqNo,
-    pub(super) outcome: Outcome,
+    pub(super) outcome: OpOutcome,
     pub(super) handle: Option<u64>,
-    pub(super) event: Option<EventKey>,
+    pub(super) completion_event: Option<EventKey>,
     /// The faults that keep the operation from completing.
     pub(super) stalled_by: Vec<FaultId>,
     pub(super) trace_index: EventIndex,
-    pub(super) finish: CompletionCallback,
+    pub(super) on_completion: CompletionCallback,
     pub(super) description: String,
 }
 
 /// An open file description.
 pub(super) struct Handle {
     pub(super) ino: Ino,
-    pub(super) write: bool,
+    pub(super) is_writable: bool,
     pub(super) dsync: bool,
     pub(super) in_flight: usize,
     pub(super) closed: bool,
@@ -91,7 +91,7 @@ pub(super) struct DiskState {
     pub(super) tree: Tree,
     pub(super) handles: BTreeMap<u64, Handle>,
     pub(super) locks: BTreeMap<Ino, u64>,
-    pub(super) ops: BTreeMap<u64, InFlightOp>,
+    pub(super) in_flight_ops: BTreeMap<u64, InFlightOp>,
     /// Unlinked inodes that are still open, or that a power cut could restore.
     orphans: BTreeSet<Ino>,
     /// Files that count as having a second name.
@@ -101,7 +101,7 @@ pub(super) struct DiskState {
     pub(super) rng: Rng,
     pub(super) limits: Limits,
     /// The bytes of the capacity that are in use.
-    pub(super) used: u64,
+    pub(super) used_bytes: u64,
     pub(super) violations: Vec<String>,
     pub(super) damaged_ranges: Vec<Harm>,
     last_seq: SeqNo,
@@ -114,7 +114,7 @@ impl DiskState {
             tree: Tree::new(),
             handles: BTreeMap::new(),
             locks: BTreeMap::new(),
-            ops: BTreeMap::new(),
+            in_flight_ops: BTreeMap::new(),
             orphans: BTreeSet::new(),
             hard_links: BTreeSet::new(),
             faults: Faults::default(),
@@ -126,7 +126,7 @@ impl DiskState {
                 delay_us: (10, 400),
                 throttles: super::throttle::Throttles::new(),
             },
-            used: 0,
+            used_bytes: 0,
             violations: Vec::new(),
             damaged_ranges: Vec::new(),
             last_seq: 0,
@@ -146,11 +146,11 @@ impl DiskState {
     }
 
     /// Records the byte ranges that a lost or misdirected write damages.
-    pub(super) fn record_damage(&mut self, path: &Path, at: u64, len: usize, outcome: Outcome) {
+    pub(super) fn record_damage(&mut self, path: &Path, at: u64, len: usize, outcome: OpOutcome) {
         let mut record = |at| self.damaged_ranges.push(Harm { path: path.to_path_buf(), at, len });
         match outcome {
-            Outcome::LoseWrite => record(at),
-            Outcome::MisdirectWrite(by) => {
+            OpOutcome::LoseWrite => record(at),
+            OpOutcome::MisdirectWrite(by) => {
                 record(at);
                 record(at.saturating_add_signed(by.saturating_mul(BLOCK as i64)));
             }
@@ -168,11 +168,11 @@ impl DiskState {
 
     /// Completes an operation: applies its effect, records it in the trace, and releases its handle
     /// if that is closed.
-    pub(super) fn complete(&mut self, id: u64, outcome: Option<Outcome>) -> Option<Waker> {
-        let op = self.ops.remove(&id)?;
+    pub(super) fn complete(&mut self, id: u64, outcome: Option<OpOutcome>) -> Option<Waker> {
+        let op = self.in_flight_ops.remove(&id)?;
         let outcome = outcome.unwrap_or(op.outcome);
         let (waker, errno) =
-            (op.finish)(self, Completion { id, submitted_at: op.submitted_at, outcome });
+            (op.on_completion)(self, Completion { id, submitted_at: op.submitted_at, outcome });
         let ended = self.next_seq();
         self.trace.end(op.kind, op.trace_index, ended, errno);
         if let Some(handle) = op.handle {
@@ -208,12 +208,12 @@ impl DiskState {
             && !self.handles.values().any(|h| h.ino == ino)
             && let Some(Node::File(content)) = self.tree.node(ino)
         {
-            self.used = self.used.saturating_sub(content.allocated_bytes());
+            self.used_bytes = self.used_bytes.saturating_sub(content.allocated_bytes());
         }
     }
 
     /// Drops unlinked files that are not open and that no power cut can restore.
-    pub(super) fn collect_orphans(&mut self) {
+    pub(super) fn drop_unreachable_orphans(&mut self) {
         if self.orphans.is_empty() {
             return;
         }
@@ -225,10 +225,10 @@ impl DiskState {
 
     /// The bytes used by files that have a name.
     pub(super) fn named_bytes(&self) -> u64 {
-        self.space_of(&self.tree.linked_inodes())
+        self.allocated_bytes_of(&self.tree.linked_inodes())
     }
 
-    fn space_of(&self, nodes: &BTreeSet<Ino>) -> u64 {
+    fn allocated_bytes_of(&self, nodes: &BTreeSet<Ino>) -> u64 {
         let space = |ino: &Ino| match self.tree.node(*ino) {
             Some(Node::File(content)) => Some(content.allocated_bytes()),
             _ => None,
@@ -241,7 +241,7 @@ impl DiskState {
         let mut counted = self.tree.linked_inodes();
         self.orphans.retain(|ino| !counted.contains(ino));
         counted.extend(self.handles.values().map(|h| h.ino));
-        self.used = self.space_of(&counted);
+        self.used_bytes = self.allocated_bytes_of(&counted);
     }
 
     /// Aborts all operations in flight, and drops every handle and lock. With `power`, only a
@@ -254,34 +254,32 @@ impl DiskState {
     ) -> (Vec<Waker>, Vec<EventKey>) {
         let mut wakers = Vec::new();
         let mut events = Vec::new();
-        let mut in_flight: Vec<u64> = self.ops.keys().copied().collect();
+        let mut in_flight: Vec<u64> = self.in_flight_ops.keys().copied().collect();
         while !in_flight.is_empty() {
             let id = in_flight.swap_remove(rng.index(in_flight.len()));
-            events.extend(self.ops.get(&id).and_then(|op| op.event));
+            events.extend(self.in_flight_ops.get(&id).and_then(|op| op.completion_event));
             // Use the crash's seed, not the disk's, to pick which parts of an interrupted write are
             // applied.
-            let own = std::mem::replace(&mut self.rng, rng.fork());
-            wakers.extend(
-                self.complete(
-                    id,
-                    Some(Outcome::Crashed { is_power_cut, applied: rng.chance(1, 2) }),
-                ),
-            );
-            self.rng = own;
+            let disk_rng = std::mem::replace(&mut self.rng, rng.fork());
+            wakers.extend(self.complete(
+                id,
+                Some(OpOutcome::Crashed { is_power_cut, applied: rng.chance(1, 2) }),
+            ));
+            self.rng = disk_rng;
         }
         self.handles.clear();
         self.locks.clear();
         if is_power_cut {
             self.tree.power_cut(rng);
         }
-        self.collect_orphans();
+        self.drop_unreachable_orphans();
         self.recompute_used_space();
         (wakers, events)
     }
 
     /// Lists the operations in flight, one per line, for the panic message of a stuck run.
     pub(super) fn describe(&self) -> String {
-        self.ops
+        self.in_flight_ops
             .values()
             .map(|op| {
                 let why = if op.stalled_by.is_empty() { "" } else { ", stalled by a fault" };

@@ -11,7 +11,7 @@ use std::task::{Context, Poll, Waker};
 use super::disk::SimDisk;
 use super::executor::EventKey;
 use super::fault::{FaultEffect, FaultId};
-use super::state::{Completion, DiskState, InFlightOp, Outcome, stale_handle_error};
+use super::state::{Completion, DiskState, InFlightOp, OpOutcome, stale_handle_error};
 use crate::{IoError, IoOp};
 
 /// A request to the simulated disk.
@@ -35,12 +35,16 @@ impl<'a> Request<'a> {
 struct ResultSlot<T> {
     result: Cell<Option<io::Result<T>>>,
     waker: Cell<Option<Waker>>,
-    panics: Cell<bool>,
+    injects_panic: Cell<bool>,
 }
 
 impl<T> ResultSlot<T> {
     fn new() -> Self {
-        ResultSlot { result: Cell::new(None), waker: Cell::new(None), panics: Cell::new(false) }
+        ResultSlot {
+            result: Cell::new(None),
+            waker: Cell::new(None),
+            injects_panic: Cell::new(false),
+        }
     }
 }
 
@@ -54,7 +58,9 @@ impl<T> Future for OpFuture<T> {
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<T>> {
         match self.slot.result.take() {
-            Some(_) if self.slot.panics.get() => panic!("panic injected by a simulated fault"),
+            Some(_) if self.slot.injects_panic.get() => {
+                panic!("panic injected by a simulated fault")
+            }
             Some(result) => Poll::Ready(result),
             None => {
                 self.slot.waker.set(Some(cx.waker().clone()));
@@ -66,10 +72,10 @@ impl<T> Future for OpFuture<T> {
 
 /// The combined effect of the active faults on one operation.
 struct FaultPlan {
-    outcome: Outcome,
+    outcome: OpOutcome,
     stalled_by: Vec<FaultId>,
     delay_us: u64,
-    panics: bool,
+    injects_panic: bool,
 }
 
 impl SimDisk {
@@ -106,33 +112,34 @@ impl SimDisk {
         let extent = (request.at, request.len);
         let trace_index =
             state.trace.begin(request.op, request.path, request.to, extent, dsync, submitted_at);
-        let FaultPlan { outcome, stalled_by, delay_us, panics } = self.apply_faults(state, request);
-        slot.panics.set(panics);
+        let FaultPlan { outcome, stalled_by, delay_us, injects_panic } =
+            self.apply_faults(state, request);
+        slot.injects_panic.set(injects_panic);
         prepare(state, id);
-        let finish = move |state: &mut DiskState, completion: Completion| {
+        let on_completion = move |state: &mut DiskState, completion: Completion| {
             let result = effect(state, completion);
             let errno = result.as_ref().err().and_then(io::Error::raw_os_error);
             slot.result.set(Some(result));
             (slot.waker.take(), errno)
         };
-        let event = stalled_by.is_empty().then(|| self.schedule(id, delay_us));
+        let completion_event = stalled_by.is_empty().then(|| self.schedule(id, delay_us));
         let description = match request.at {
             Some(at) => format!("{:?} of {} at {at}", request.op, request.path.display()),
             None => format!("{:?} of {}", request.op, request.path.display()),
         };
-        let (kind, handle, finish) = (request.op, request.handle, Box::new(finish));
+        let (kind, handle, on_completion) = (request.op, request.handle, Box::new(on_completion));
         let op = InFlightOp {
             kind,
             submitted_at,
             outcome,
             handle,
-            event,
+            completion_event,
             stalled_by,
             trace_index,
-            finish,
+            on_completion,
             description,
         };
-        state.ops.insert(id, op);
+        state.in_flight_ops.insert(id, op);
         future
     }
 
@@ -140,21 +147,21 @@ impl SimDisk {
         let (bytes, now_us) = (request.len as u64, self.inner.executor.now_us());
         let delay_us = state.random_delay_us()
             + state.limits.throttles.delay_us(request.op, request.path, bytes, now_us);
-        let (outcome, stalled_by) = (Outcome::Normal, Vec::new());
-        let mut plan = FaultPlan { outcome, stalled_by, delay_us, panics: false };
+        let (outcome, stalled_by) = (OpOutcome::Normal, Vec::new());
+        let mut plan = FaultPlan { outcome, stalled_by, delay_us, injects_panic: false };
         for (fault, effect) in state.faults.trigger(request) {
             match effect {
-                FaultEffect::Fail(errno) => plan.outcome = Outcome::Fail(errno),
-                FaultEffect::LoseWrite => plan.outcome = Outcome::LoseWrite,
-                FaultEffect::MisdirectWrite(by) => plan.outcome = Outcome::MisdirectWrite(by),
-                FaultEffect::FlipRead => plan.outcome = Outcome::FlipRead,
+                FaultEffect::Fail(errno) => plan.outcome = OpOutcome::Fail(errno),
+                FaultEffect::LoseWrite => plan.outcome = OpOutcome::LoseWrite,
+                FaultEffect::MisdirectWrite(by) => plan.outcome = OpOutcome::MisdirectWrite(by),
+                FaultEffect::FlipRead => plan.outcome = OpOutcome::FlipRead,
                 FaultEffect::Delay(by) => {
                     let by = u64::try_from(by.as_micros()).unwrap_or(u64::MAX);
                     plan.delay_us = plan.delay_us.saturating_add(by);
                 }
                 FaultEffect::Stall => plan.stalled_by.push(fault),
                 FaultEffect::Halt => self.inner.executor.halt(),
-                FaultEffect::Panic => plan.panics = true,
+                FaultEffect::Panic => plan.injects_panic = true,
             }
         }
         plan
@@ -186,10 +193,10 @@ impl SimDisk {
 
     pub(super) fn resume_stalled(&self, lifted: impl Fn(FaultId) -> bool) {
         let mut state = self.inner.state.borrow_mut();
-        for (id, op) in &mut state.ops {
+        for (id, op) in &mut state.in_flight_ops {
             op.stalled_by.retain(|by| !lifted(*by));
-            if op.stalled_by.is_empty() && op.event.is_none() {
-                op.event = Some(self.schedule(*id, 1));
+            if op.stalled_by.is_empty() && op.completion_event.is_none() {
+                op.completion_event = Some(self.schedule(*id, 1));
             }
         }
     }
@@ -201,8 +208,8 @@ pub(super) fn atomic<T>(
     effect: impl FnOnce(&mut DiskState, Completion) -> io::Result<T>,
 ) -> impl FnOnce(&mut DiskState, Completion) -> io::Result<T> {
     move |state, completion| match completion.outcome {
-        Outcome::Fail(errno) => Err(io::Error::from_raw_os_error(errno)),
-        Outcome::Crashed { applied, .. } => {
+        OpOutcome::Fail(errno) => Err(io::Error::from_raw_os_error(errno)),
+        OpOutcome::Crashed { applied, .. } => {
             if applied {
                 // The caller has crashed, so the result is discarded.
                 let _ = effect(state, completion);

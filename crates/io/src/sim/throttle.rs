@@ -15,11 +15,11 @@ pub(super) struct Throttle {
     pub(super) rates: Option<(u64, u64)>,
     /// Bytes per second at which a sync drains the write cache.
     pub(super) flush_rate: Option<u64>,
-    pub(super) flushes_block: bool,
+    pub(super) flushes_block_requests: bool,
     cached_bytes: u64,
     /// The times at which all submitted requests will have been served and, in the next field,
     /// flushed.
-    free_at_us: u64,
+    idle_at_us: u64,
     flushed_at_us: u64,
 }
 
@@ -43,22 +43,22 @@ impl Throttles {
         }
         let device = self.device(path);
         let device = &mut self.0[device];
-        device.free_at_us = device.free_at_us.max(now_us);
+        device.idle_at_us = device.idle_at_us.max(now_us);
         if let Some((operations, bandwidth)) = device.rates {
-            device.free_at_us += (bytes * 1_000_000 / bandwidth).max(1_000_000 / operations);
+            device.idle_at_us += (bytes * 1_000_000 / bandwidth).max(1_000_000 / operations);
         }
         match (op, device.flush_rate) {
             (IoOp::Write, Some(_)) => device.cached_bytes += bytes,
             (IoOp::Sync | IoOp::SyncDir, Some(rate)) => {
                 let flush_us = std::mem::take(&mut device.cached_bytes) * 1_000_000 / rate;
-                device.flushed_at_us = device.flushed_at_us.max(device.free_at_us) + flush_us;
-                if device.flushes_block {
-                    device.free_at_us = device.flushed_at_us;
+                device.flushed_at_us = device.flushed_at_us.max(device.idle_at_us) + flush_us;
+                if device.flushes_block_requests {
+                    device.idle_at_us = device.flushed_at_us;
                 }
                 return device.flushed_at_us - now_us;
             }
             _ => {}
         }
-        device.free_at_us - now_us
+        device.idle_at_us - now_us
     }
 }

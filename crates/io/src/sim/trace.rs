@@ -45,7 +45,7 @@ pub(super) struct Trace {
 
 #[derive(Default, Clone, Copy)]
 struct OpCounters {
-    begun: u64,
+    submitted: u64,
     failed: u64,
     bytes: u64,
 }
@@ -68,7 +68,7 @@ impl Trace {
     ) -> EventIndex {
         let (at, len) = extent;
         let count = &mut self.counts[op as usize];
-        count.begun += 1;
+        count.submitted += 1;
         count.bytes += len as u64;
         if self.events.len() == EVENTS_MAX {
             self.events.pop_front();
@@ -110,11 +110,11 @@ impl Trace {
         self.events.clear();
     }
 
-    pub(super) fn begun(&self, op: IoOp) -> u64 {
-        self.counts[op as usize].begun
+    pub(super) fn submitted_count(&self, op: IoOp) -> u64 {
+        self.counts[op as usize].submitted
     }
 
-    pub(super) fn failed(&self, op: IoOp) -> u64 {
+    pub(super) fn failed_count(&self, op: IoOp) -> u64 {
         self.counts[op as usize].failed
     }
 

@@ -12,8 +12,8 @@ use std::path::{Component, Path, PathBuf};
 
 use super::Rng;
 use super::content::Content;
+use super::dir_entries::{Entries, EntryUpdate, Ino, PendingEntryChanges};
 use super::fault::errno;
-use super::names::{Entries, EntryUpdate, Ino, NameChanges};
 use super::power_cut::SurvivalPolicy;
 use super::versions::SeqNo;
 
@@ -40,7 +40,7 @@ impl Node {
 #[derive(Clone)]
 pub(super) struct Tree {
     nodes: BTreeMap<Ino, Node>,
-    pending: NameChanges,
+    pending: PendingEntryChanges,
     next_ino: Ino,
 }
 
@@ -51,7 +51,7 @@ fn os_error(errno: i32) -> io::Error {
 impl Tree {
     pub(super) fn new() -> Self {
         let nodes = BTreeMap::from([(ROOT, Node::empty_dir())]);
-        Tree { nodes, pending: NameChanges::default(), next_ino: ROOT + 1 }
+        Tree { nodes, pending: PendingEntryChanges::default(), next_ino: ROOT + 1 }
     }
 
     pub(super) fn node(&self, ino: Ino) -> Option<&Node> {
@@ -112,9 +112,13 @@ impl Tree {
     }
 
     pub(super) fn list(&self, dir: Ino) -> io::Result<Vec<(OsString, bool)>> {
-        let is_no_file =
+        let is_dir_or_link =
             |ino: &Ino| matches!(self.nodes.get(ino), Some(Node::Dir { .. } | Node::Link));
-        Ok(self.entries(dir)?.iter().map(|(name, ino)| (name.clone(), is_no_file(ino))).collect())
+        Ok(self
+            .entries(dir)?
+            .iter()
+            .map(|(name, ino)| (name.clone(), is_dir_or_link(ino)))
+            .collect())
     }
 
     /// Adds `node` under a name that must not exist yet.
@@ -225,7 +229,7 @@ impl Tree {
         let policy = SurvivalPolicy::random(rng);
         let kept = self.pending.take_selected(|_| policy.keeps(rng));
         self.make_durable(&kept);
-        self.pending = NameChanges::default();
+        self.pending = PendingEntryChanges::default();
         for node in self.nodes.values_mut() {
             match node {
                 Node::File(content) => content.power_cut(rng),

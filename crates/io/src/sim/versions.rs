@@ -31,7 +31,7 @@ enum BlockChange {
 }
 
 #[derive(Clone)]
-struct Version {
+struct BlockVersion {
     change: BlockChange,
     /// The sequence number at which the change was applied.
     applied_at: SeqNo,
@@ -41,23 +41,27 @@ struct Version {
 
 /// The changes of one block that are not durable, oldest first.
 #[derive(Clone, Default)]
-pub(super) struct Versions {
-    list: Vec<Version>,
+pub(super) struct PendingVersions {
+    list: Vec<BlockVersion>,
 }
 
-impl Versions {
+impl PendingVersions {
     pub(super) fn is_empty(&self) -> bool {
         self.list.is_empty()
     }
 
     pub(super) fn push_data(&mut self, data: Block, applied_at: SeqNo) {
-        self.list.push(Version { change: BlockChange::Data(data), applied_at, sync_failed: false });
+        self.list.push(BlockVersion {
+            change: BlockChange::Data(data),
+            applied_at,
+            sync_failed: false,
+        });
     }
 
     /// Records a truncation of the file at `from` bytes into the block.
     pub(super) fn push_truncation(&mut self, from: usize, applied_at: SeqNo) {
         let change = BlockChange::ZeroFrom(from, applied_at);
-        self.list.push(Version { change, applied_at, sync_failed: false });
+        self.list.push(BlockVersion { change, applied_at, sync_failed: false });
     }
 
     /// Makes durable the writes that completed before `begun`, and the truncations up to the
@@ -82,7 +86,7 @@ impl Versions {
     ) -> Option<Block> {
         self.commit(
             base,
-            |v| matches!(v.change, BlockChange::ZeroFrom(_, cut) if cut <= truncations_up_to),
+            |v| matches!(v.change, BlockChange::ZeroFrom(_, truncated_at) if truncated_at <= truncations_up_to),
         )
     }
 
@@ -96,9 +100,9 @@ impl Versions {
     fn commit(
         &mut self,
         mut base: Option<Block>,
-        covered: impl Fn(&Version) -> bool,
+        covered: impl Fn(&BlockVersion) -> bool,
     ) -> Option<Block> {
-        let mut rest: Vec<Version> = Vec::new();
+        let mut rest: Vec<BlockVersion> = Vec::new();
         for version in self.list.drain(..) {
             match (covered(&version), &version.change) {
                 (true, BlockChange::Data(data)) => {

@@ -155,7 +155,7 @@ fn a_misdirected_write_succeeds_on_a_full_disk() {
 }
 
 #[test]
-fn a_full_disk_accepts_partial_writes_and_reuses_freed_space() {
+fn a_full_disk_fails_writes_part_way_and_reuses_freed_space() {
     let sim = Sim::new(1);
     sim.run(async {
         let disk = sim.disk();
@@ -268,7 +268,7 @@ fn a_lock_outlives_its_handle_while_a_write_is_in_flight() {
 }
 
 #[test]
-fn damage_in_a_hole_allocates_a_block() {
+fn flipping_a_bit_in_a_sparse_hole_allocates_a_block() {
     let sim = Sim::new(2);
     let disk = sim.disk();
     sim.run(async {
@@ -343,9 +343,9 @@ fn violation_message(body: impl AsyncFn(&Sim)) -> String {
     let sim = Sim::new(1);
     let caught = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| sim.run(body(&sim))));
     assert!(caught.is_err(), "the breach went unnoticed");
-    let mut broken = sim.disk().take_violations();
-    assert_eq!(broken.len(), 1);
-    broken.remove(0)
+    let mut violations = sim.disk().take_violations();
+    assert_eq!(violations.len(), 1);
+    violations.remove(0)
 }
 
 #[test]

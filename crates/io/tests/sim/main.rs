@@ -1,10 +1,10 @@
 //! Tests of the simulator itself: durability, fault injection and contract checks.
 
 mod contract;
+mod directories;
 mod durability;
 mod faults;
 mod images;
-mod names;
 mod running;
 
 use std::collections::BTreeSet;
@@ -69,6 +69,6 @@ fn contents_after_power_cuts(path: &str, body: impl AsyncFn(&Sim)) -> Vec<Option
 }
 
 /// The distinct outcomes, each as the file's length and the byte at position 6,000, if it exists.
-fn distinct_outcomes(left: &[Option<Vec<u8>>]) -> BTreeSet<(usize, Option<u8>)> {
-    left.iter().flatten().map(|bytes| (bytes.len(), bytes.get(6000).copied())).collect()
+fn distinct_outcomes(contents: &[Option<Vec<u8>>]) -> BTreeSet<(usize, Option<u8>)> {
+    contents.iter().flatten().map(|bytes| (bytes.len(), bytes.get(6000).copied())).collect()
 }

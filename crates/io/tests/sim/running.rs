@@ -32,7 +32,7 @@ fn sleeping_advances_virtual_time() {
 }
 
 #[test]
-fn the_order_of_tasks_and_completions_is_seeded() {
+fn the_seed_determines_the_order_of_write_completions() {
     let order = |seed: u64| {
         sim::run(seed, async |platform: sim::SimPlatform| {
             let seen = Rc::new(RefCell::new(Vec::new()));
@@ -59,7 +59,7 @@ fn the_order_of_tasks_and_completions_is_seeded() {
 }
 
 #[test]
-fn which_ready_task_goes_next_is_seeded() {
+fn the_seed_determines_which_ready_task_runs_next() {
     let order = |seed: u64| {
         sim::run(seed, async |platform: sim::SimPlatform| {
             let seen = Rc::new(RefCell::new(Vec::new()));

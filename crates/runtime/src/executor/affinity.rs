@@ -37,7 +37,7 @@ pub(crate) fn pin_to(cpu: usize) -> io::Result<()> {
 /// Sets the calling thread's limit on io-wq workers, and restricts the workers to `cpus` unless
 /// that is empty. The kernel stores both settings per thread, not per ring, so setting them on a
 /// temporary ring also affects the executor's ring.
-pub(crate) fn prepare_workers(cpus: &[usize]) -> io::Result<()> {
+pub(crate) fn configure_iowq_workers(cpus: &[usize]) -> io::Result<()> {
     let ring = IoUring::new(IOWQ_WORKERS_MAX)?;
     // Kernels before Linux 5.15 refuse this. Their limit is also capped at four workers per CPU.
     let _ = ring.submitter().register_iowq_max_workers(&mut [IOWQ_WORKERS_MAX, 0]);
@@ -60,7 +60,7 @@ mod tests {
     #[test]
     fn the_worker_limit_applies_to_later_rings_of_the_thread() {
         let limits = std::thread::spawn(|| {
-            prepare_workers(&allowed_cpus().unwrap()).unwrap();
+            configure_iowq_workers(&allowed_cpus().unwrap()).unwrap();
             let mut limits = [0, 0];
             IoUring::new(256).unwrap().submitter().register_iowq_max_workers(&mut limits).unwrap();
             limits

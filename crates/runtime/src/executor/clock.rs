@@ -15,7 +15,7 @@ use crate::choice::Runtime;
 /// since boot.
 const JUMP_THRESHOLD_US: u64 = 1_000_000;
 /// Retention ignores a forward jump until it has lasted this long.
-const SETTLE_US: u64 = 30_000_000;
+const JUMP_SETTLE_US: u64 = 30_000_000;
 /// Nothing expires this soon after a boot, when time synchronisation may not have set the clock yet.
 const BOOT_GRACE_US: u64 = 60_000_000;
 /// A clock that starts further than this ahead of the previous run is treated as having jumped.
@@ -50,7 +50,9 @@ impl ClockReading {
     /// a forward jump.
     fn with_previous_run(self, previous: Option<u64>) -> ClockReading {
         match previous.filter(|previous| self.wall.saturating_sub(*previous) > DOWNTIME_MAX_US) {
-            Some(settled) => ClockReading { settled, trusted_from: self.boot + SETTLE_US, ..self },
+            Some(settled) => {
+                ClockReading { settled, trusted_from: self.boot + JUMP_SETTLE_US, ..self }
+            }
             None => self,
         }
     }
@@ -65,7 +67,7 @@ impl ClockReading {
         let elapsed = boot.saturating_sub(self.boot);
         let drift = wall.wrapping_sub(self.wall).wrapping_sub(elapsed).cast_signed();
         let jump = (drift.unsigned_abs() > JUMP_THRESHOLD_US).then_some(drift);
-        let trusted_from = jump.map_or(self.trusted_from, |_| boot + SETTLE_US);
+        let trusted_from = jump.map_or(self.trusted_from, |_| boot + JUMP_SETTLE_US);
         let settled = match boot >= trusted_from {
             true => wall,
             false => wall.min(self.settled.saturating_add(elapsed)),

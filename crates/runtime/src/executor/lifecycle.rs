@@ -15,7 +15,7 @@ use super::clock::RealClock;
 use super::placement::{self, CpuPlacement};
 use super::ring_executor::RingExecutor;
 use super::spawn::RealSpawn;
-use super::threads::{RuntimeOptions, ShardExit, ShardFacts, ShardMain};
+use super::threads::{RuntimeOptions, ShardExit, ShardMain, ShardProperties};
 use crate::choice::Runtime;
 use crate::fs::disk::{RealDisk, ShardIo, ShardPhase};
 use crate::fs::fast_open::FastOpenDir;
@@ -82,12 +82,12 @@ struct PreparedShard<E> {
 }
 
 /// The message that a shard thread sends before it waits for the start signal.
-pub(crate) type Readiness = Result<ShardFacts, StartError>;
+pub(crate) type StartupResult = Result<ShardProperties, StartError>;
 
 /// The body of a shard thread.
 pub(crate) fn run_shard(
     setup: ShardSetup,
-    ready: &mpsc::Sender<Readiness>,
+    ready: &mpsc::Sender<StartupResult>,
     start: &mpsc::Receiver<()>,
     main: &ShardMain,
 ) -> ShardExit {
@@ -99,7 +99,7 @@ pub(crate) fn run_shard(
 
 fn run_on<E: Executor>(
     setup: ShardSetup,
-    ready: &mpsc::Sender<Readiness>,
+    ready: &mpsc::Sender<StartupResult>,
     start: &mpsc::Receiver<()>,
     main: &ShardMain,
 ) -> ShardExit {
@@ -112,21 +112,21 @@ fn run_on<E: Executor>(
             return report_start_failure(ready, StartError::Executor(io::Error::other(text)));
         }
     };
-    let facts = ShardFacts { placement: shard.setup.placement, pages: shard.executor.pages() };
+    let facts = ShardProperties { placement: shard.setup.placement, pages: shard.executor.pages() };
     let _ = ready.send(Ok(facts));
     if start.recv().is_err() {
         let handle_factory = shard.executor.take_handle_factory();
         shard.executor.shut_down(Some(handle_factory), None);
         return ShardExit::Clean;
     }
-    let (number, on_end) =
+    let (number, on_exit) =
         (shard.setup.shard_index, Arc::clone(&shard.setup.options.on_shard_exit));
-    let end = run_until_drained(shard, main);
-    on_end(number);
-    end
+    let exit = run_until_drained(shard, main);
+    on_exit(number);
+    exit
 }
 
-fn report_start_failure(ready: &mpsc::Sender<Readiness>, error: StartError) -> ShardExit {
+fn report_start_failure(ready: &mpsc::Sender<StartupResult>, error: StartError) -> ShardExit {
     let text = error.to_string();
     let _ = ready.send(Err(error));
     ShardExit::ExecutorLost(text)
@@ -144,7 +144,7 @@ fn prepare<E: Executor>(mut setup: ShardSetup) -> Result<PreparedShard<E>, Start
         let workers = placement::worker_cpus(setup.placement, &setup.allowed_cpus);
         // Kernels before 5.14 refuse this. The workers then keep their affinity, which is only
         // slower.
-        let _ = affinity::prepare_workers(&workers);
+        let _ = affinity::configure_iowq_workers(&workers);
     }
     let executor = E::create(&mut setup)?;
     Ok(PreparedShard { setup, executor })

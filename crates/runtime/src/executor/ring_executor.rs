@@ -28,9 +28,9 @@ impl Executor for RingExecutor {
             setup.placement = CpuPlacement::Unpinned;
         }
         let options = ring::Options {
-            pool_bytes: setup.options.io_memory,
+            pool_bytes: setup.options.pool_bytes,
             lockable_bytes: memlock::lockable_per_shard(
-                setup.options.io_memory,
+                setup.options.pool_bytes,
                 setup.options.shards,
             ),
             huge_pages: setup.options.huge_pages,

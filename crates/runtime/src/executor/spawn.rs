@@ -55,7 +55,7 @@ impl RealSpawn {
 impl Spawn for RealSpawn {
     fn spawn(&self, task: impl Future<Output = ()> + 'static) {
         let task = catch_panic(PollMailboxFirst { task, before_poll: self.before_poll });
-        self.runtime.queue_task(SupervisedTask { task, of: self.clone() });
+        self.runtime.queue_task(SupervisedTask { task, spawner: self.clone() });
     }
 
     fn yield_now(&self) -> impl Future<Output = ()> + 'static {
@@ -77,7 +77,7 @@ pin_project! {
     struct SupervisedTask<F: Future> {
         #[pin]
         task: CatchPanic<PollMailboxFirst<F>>,
-        of: RealSpawn,
+        spawner: RealSpawn,
     }
 }
 
@@ -86,14 +86,16 @@ impl<F: Future<Output = ()>> Future for SupervisedTask<F> {
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
         let this = self.project();
-        let ended = if this.of.is_shut_down.get() {
+        let ended = if this.spawner.is_shut_down.get() {
             this.task.give_up()
         } else {
             ready!(this.task.poll(cx))
         };
         if let Err(message) = ended {
             // The hook is the engine's own code, but a panic in it would still end the shard.
-            let _ = catch_unwind(AssertUnwindSafe(|| (this.of.hook)(this.of.shard, &message)));
+            let _ = catch_unwind(AssertUnwindSafe(|| {
+                (this.spawner.hook)(this.spawner.shard, &message)
+            }));
         }
         Poll::Ready(())
     }
@@ -141,10 +143,10 @@ mod tests {
             let _used = buf.len();
         };
         let alone = size_of_val(&big);
-        let of = RealSpawn::new(Runtime::Ring, 0, Arc::new(|_, _| ()), || ());
+        let spawner = RealSpawn::new(Runtime::Ring, 0, Arc::new(|_, _| ()), || ());
         let guarded = size_of_val(&SupervisedTask {
             task: catch_panic(PollMailboxFirst { task: big, before_poll: || () }),
-            of,
+            spawner,
         });
         assert!(guarded <= alone + 128, "{guarded} of {alone}");
     }

@@ -13,7 +13,7 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use super::affinity;
-use super::lifecycle::{self, Readiness, ShardSetup};
+use super::lifecycle::{self, ShardSetup, StartupResult};
 use super::placement::{self, CpuPlacement, Pinning};
 use super::spawn::PanicHook;
 use super::uring;
@@ -60,7 +60,7 @@ pub struct RuntimeOptions {
     /// Selects the file with which to probe a directory that cannot be written.
     pub probe_fallback: ProbeFallback,
     /// The size to which a shard's buffer pool may grow, a power of two.
-    pub io_memory: usize,
+    pub pool_bytes: usize,
     /// Whether to put the pools on huge pages if the host's allocator has not done so.
     pub huge_pages: bool,
     /// Make the pools resident at startup.
@@ -114,23 +114,23 @@ pub struct ShardThreads {
     /// Monitors the glommio executors until they have ended. `None` on other runtimes.
     watchdog: Option<Watchdog>,
     file_threads: FileThreads,
-    facts: RuntimeFacts,
+    facts: RuntimeProperties,
     /// Keeps the data directory's descriptor open until the shards have ended.
     _fast_open_dir: Option<Arc<FastOpenDir>>,
 }
 
 /// Properties detected at startup, for statistics and diagnostics.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct RuntimeFacts {
+pub struct RuntimeProperties {
     /// Whether reads and writes bypass the page cache.
     pub direct: bool,
     /// The properties of each shard, by shard number.
-    pub shards: Vec<ShardFacts>,
+    pub shards: Vec<ShardProperties>,
 }
 
 /// The properties of one shard, detected at startup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct ShardFacts {
+pub struct ShardProperties {
     /// Whether the shard is pinned, and to which CPU.
     pub placement: CpuPlacement,
     /// The type of memory pages that back the shard's buffer pool.
@@ -160,7 +160,8 @@ impl ShardThreads {
         };
         let process_cpus = affinity::allowed_cpus().map_err(StartError::Cpus)?;
         let chosen = options.cpus.is_some().then_some(&allowed[..]);
-        let places = placement::assign_cpus(options.shards, options.pinning, &process_cpus, chosen);
+        let placements =
+            placement::assign_cpus(options.shards, options.pinning, &process_cpus, chosen);
         let template = PathBuf::from(format!("/proc/self/fd/{}", probed.file.as_raw_fd()));
         let fast_open_dir =
             probed.direct.then(|| FastOpenDir::try_new(&options.data_dir)).flatten().map(Arc::new);
@@ -177,29 +178,29 @@ impl ShardThreads {
             fast_open_dir: fast_open_dir.as_ref().map(Arc::downgrade).unwrap_or_default(),
             template_path: template.clone(),
         };
-        let setups: Vec<_> = places.into_iter().enumerate().map(setup).collect();
+        let setups: Vec<_> = placements.into_iter().enumerate().map(setup).collect();
         // Each thread gets its own heartbeat, including threads that are later abandoned.
         let heartbeat = || watchdog.as_ref().map(Watchdog::add_heartbeat).unwrap_or_default();
         let launch = |setup: &ShardSetup| {
             StartingShard::new(ShardSetup { heartbeat: heartbeat(), ..setup.clone() }, &main)
         };
         let launched = setups.iter().map(launch).collect::<Result<Vec<_>, _>>()?;
-        let patience = start_timeout(setups.len(), allowed.len());
+        let timeout = start_timeout(setups.len(), allowed.len());
         let mut ready = Vec::with_capacity(setups.len());
         for (shard, setup) in launched.into_iter().zip(&setups) {
-            ready.push(shard.wait_ready_or_replace(patience, || launch(setup))?);
+            ready.push(shard.wait_ready_or_replace(timeout, || launch(setup))?);
         }
-        let (mut shards, mut found) = (Vec::new(), Vec::new());
+        let (mut shards, mut shard_facts) = (Vec::new(), Vec::new());
         for (shard, facts) in ready {
-            found.push(facts);
+            shard_facts.push(facts);
             shards.push(shard.signal_start()?);
         }
-        let facts = RuntimeFacts { direct: probed.bypasses_cache, shards: found };
+        let facts = RuntimeProperties { direct: probed.bypasses_cache, shards: shard_facts };
         Ok(ShardThreads { shards, watchdog, file_threads, facts, _fast_open_dir: fast_open_dir })
     }
 
     /// Returns the properties detected at startup.
-    pub fn facts(&self) -> &RuntimeFacts {
+    pub fn facts(&self) -> &RuntimeProperties {
         &self.facts
     }
 
@@ -209,10 +210,11 @@ impl ShardThreads {
         let lost = |panic: Box<dyn std::any::Any + Send>| {
             ShardExit::ExecutorLost(panic_text("shard thread", &*panic))
         };
-        let ends = self.shards.into_iter().map(|shard| shard.join().unwrap_or_else(lost)).collect();
+        let exits =
+            self.shards.into_iter().map(|shard| shard.join().unwrap_or_else(lost)).collect();
         drop(self.watchdog);
         self.file_threads.join();
-        ends
+        exits
     }
 }
 
@@ -234,7 +236,7 @@ fn start_timeout(shards: usize, cpus: usize) -> Duration {
 /// signal.
 struct StartingShard {
     shard: usize,
-    ready: mpsc::Receiver<Readiness>,
+    ready: mpsc::Receiver<StartupResult>,
     start_signal: mpsc::Sender<()>,
     thread: JoinHandle<ShardExit>,
 }
@@ -257,7 +259,7 @@ impl StartingShard {
         mut self,
         mut timeout: Duration,
         launch_replacement: impl Fn() -> Result<StartingShard, StartError>,
-    ) -> Result<(StartingShard, ShardFacts), StartError> {
+    ) -> Result<(StartingShard, ShardProperties), StartError> {
         let began = Instant::now();
         for attempt in 1..=START_ATTEMPTS {
             match self.ready.recv_timeout(timeout) {
@@ -296,7 +298,7 @@ mod tests {
     use super::*;
 
     fn starting_shard(
-        body: impl FnOnce(mpsc::Sender<Readiness>) -> ShardExit + Send + 'static,
+        body: impl FnOnce(mpsc::Sender<StartupResult>) -> ShardExit + Send + 'static,
     ) -> StartingShard {
         let ((ready_sender, ready), (start_signal, _)) = (mpsc::channel(), mpsc::channel());
         StartingShard {
@@ -318,8 +320,8 @@ mod tests {
             panics.wait_ready_or_replace(Duration::MAX, no_replacement).map(drop).unwrap_err();
         let text = error.to_string();
         assert!(text.contains("shard 7") && text.contains("for want of luck"), "{text}");
-        let ends = starting_shard(|_ready_sender| ShardExit::ExecutorLost("no memory".to_owned()));
-        let text = ends.signal_start().map(drop).unwrap_err().to_string();
+        let exits = starting_shard(|_ready_sender| ShardExit::ExecutorLost("no memory".to_owned()));
+        let text = exits.signal_start().map(drop).unwrap_err().to_string();
         assert!(text.contains("shard 7") && text.contains("no memory"), "{text}");
     }
 

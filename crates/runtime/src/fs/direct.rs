@@ -9,7 +9,7 @@ use corelog_io::BLOCK;
 use rustix::fs::{MemfdFlags, Mode, OFlags};
 
 use super::file_system::{FileSystem, FileSystemKind};
-use super::page_cache::buffers_writes;
+use super::page_cache::is_direct_write_buffered;
 
 /// What to do on a file system that refuses O_DIRECT.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -123,7 +123,7 @@ fn try_probe(
     let file_system = FileSystem::of(&file);
     // This check overwrites the probe file. If there is no probe file, it has to suffice that the
     // flag was accepted.
-    let is_buffered = || is_direct_probe && buffers_writes(&file).unwrap_or(false);
+    let is_buffered = || is_direct_probe && is_direct_write_buffered(&file).unwrap_or(false);
     let bypasses_cache = direct && !(file_system.kind.may_buffer_direct_writes() && is_buffered());
     let file =
         if is_direct_probe { file } else { memory_file().map_err(|error| ("open", error))? };

@@ -24,7 +24,7 @@ use crate::choice::Runtime;
 use crate::memory::budget::{Budget, Charge};
 use crate::memory::buffer::{BufferCache, RealBuf, RealBytes};
 use crate::memory::lease::Leases;
-use crate::observer::{IoMonitor, IoObserver, Operation};
+use crate::observer::{IoMonitor, IoObserver, ObservedOperation};
 
 /// How often a shard that is waiting for buffers checks for returned leases. It has to poll,
 /// because a thread that returns a lease does not wake the shard.
@@ -172,7 +172,7 @@ impl ShardIo {
         op: IoOp,
         path: &Rc<Path>,
         position: Option<u64>,
-    ) -> Operation {
+    ) -> ObservedOperation {
         self.monitor.begin(self.runtime, op, path, position)
     }
 
@@ -285,12 +285,13 @@ impl Disk for RealDisk {
                 return opened
                     .map(|opened| (identity::file_id(&opened.0, open_options), opened, None));
             }
-            let (home, ops) = (volumes.primary_device, volumes.primary.file_ops.clone());
+            let (primary_device, ops) = (volumes.primary_device, volumes.primary.file_ops.clone());
             let open = move |path: &Path| {
                 let opened = fileops::open(path, flags, direct)?;
-                let device = rustix::fs::fstat(&opened.0).map_or(home, |stat| stat.st_dev);
-                let other =
-                    (device != home).then(|| (FileSystem::of(&opened.0), ops.for_device(device)));
+                let device =
+                    rustix::fs::fstat(&opened.0).map_or(primary_device, |stat| stat.st_dev);
+                let other = (device != primary_device)
+                    .then(|| (FileSystem::of(&opened.0), ops.for_device(device)));
                 Ok((identity::file_id(&opened.0, open_options), opened, other))
             };
             volumes.file_ops_for(path).run_or_refuse(IoOp::Open, path, open).await

@@ -40,12 +40,16 @@ pub(super) async fn write_on_thread(
     file: &FileOpGuard,
     (bytes, done): (&RealBytes, usize),
     at: u64,
-    is_synced: bool,
+    with_dsync: bool,
 ) -> (IoThreads, io::Result<usize>) {
     let mut kept = ManuallyDrop::new((thread, bytes.clone(), file.keep_open()));
     let (thread, bytes, _) = &mut *kept;
-    let request =
-        Request::write(file.handle().as_fd(), &bytes.as_ref()[done..], at + done as u64, is_synced);
+    let request = Request::write(
+        file.handle().as_fd(),
+        &bytes.as_ref()[done..],
+        at + done as u64,
+        with_dsync,
+    );
     // SAFETY: `kept` holds the immutable bytes and the open file until the completion has been
     // taken. If this future is dropped before then, `ManuallyDrop` leaks them, so they stay valid.
     unsafe { thread.push(request, 0) };

@@ -25,7 +25,7 @@ use super::writer::WritePlan;
 use crate::executor::spawn::catch_panic;
 use crate::memory::budget::Charge;
 use crate::memory::buffer::RealBytes;
-use crate::observer::Operation;
+use crate::observer::ObservedOperation;
 
 /// A file on the real disk. See [`File`] for the guarantees of its operations.
 ///
@@ -371,7 +371,7 @@ fn check_block_alignment(at: u64, len: usize) -> io::Result<()> {
 
 impl FileOpGuard {
     /// Starts timing the operation, until the returned guard is dropped.
-    fn start_timing(&self, op: IoOp, position: Option<u64>) -> Operation {
+    fn start_timing(&self, op: IoOp, position: Option<u64>) -> ObservedOperation {
         self.file.shard.start_timing(op, &self.file.path, position)
     }
 

@@ -58,17 +58,17 @@ impl Handle {
         bytes: &RealBytes,
         done: usize,
         at: u64,
-        is_synced: bool,
+        with_dsync: bool,
     ) -> io::Result<usize> {
         let to = at + done as u64;
         match (self, bytes.as_write_source()) {
             (Handle::Ring(file), Some(RuntimeBuffer::Ring(shared))) => {
-                file.write(shared.data(), done, to, is_synced).await
+                file.write(shared.data(), done, to, with_dsync).await
             }
             (Handle::Ring(file), _) => {
-                file.write(&copy_remainder(bytes, done), 0, to, is_synced).await
+                file.write(&copy_remainder(bytes, done), 0, to, with_dsync).await
             }
-            (Handle::Glommio(_), _) if is_synced => unreachable!("glommio syncs by descriptor"),
+            (Handle::Glommio(_), _) if with_dsync => unreachable!("glommio syncs by descriptor"),
             (Handle::Glommio(file), Some(RuntimeBuffer::Glommio(shared))) if done == 0 => {
                 file.write_rc_at(Rc::clone(shared.data()), to).await.map_err(os_error)
             }

@@ -14,7 +14,7 @@ use rustix::mm::{self, MapFlags, ProtFlags};
 /// A direct write evicts its pages from the cache. If the kernel falls back to a buffered write, it
 /// evicts them too, but skips mapped pages. So a mapped page that stays cached reveals the
 /// fallback.
-pub(super) fn buffers_writes(file: &OwnedFd) -> io::Result<bool> {
+pub(super) fn is_direct_write_buffered(file: &OwnedFd) -> io::Result<bool> {
     let memory = vec![0_u8; 2 * BLOCK];
     let block = &memory[memory.as_ptr().align_offset(BLOCK)..][..BLOCK];
     let flags = MapFlags::SHARED | MapFlags::POPULATE;

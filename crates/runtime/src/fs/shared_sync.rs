@@ -12,8 +12,8 @@ use super::inflight::InFlightCounter;
 pub(super) struct SharedSync {
     in_flight: InFlightCounter,
     /// Syncs are numbered from 1, in the order in which they begin.
-    begun: Cell<u64>,
-    completed: Cell<u64>,
+    last_begun: Cell<u64>,
+    last_completed: Cell<u64>,
     /// The number of the last sync that failed, and its `errno`.
     last_failure: Cell<(u64, i32)>,
 }
@@ -26,18 +26,18 @@ impl SharedSync {
         write: impl Future<Output = io::Result<()>>,
         sync: impl AsyncFn() -> io::Result<()>,
     ) -> io::Result<()> {
-        let completed_before = self.completed.get();
+        let completed_before = self.last_completed.get();
         write.await?;
-        let begun_before = self.begun.get();
-        let is_synced = || self.completed.get() > begun_before;
+        let begun_before = self.last_begun.get();
+        let is_synced = || self.last_completed.get() > begun_before;
         self.in_flight.wait_until(|| is_synced() || self.in_flight.count() == 0).await;
         if !is_synced() {
-            let (_guard, number) = (self.in_flight.begin(), self.begun.get() + 1);
-            self.begun.set(number);
+            let (_guard, number) = (self.in_flight.begin(), self.last_begun.get() + 1);
+            self.last_begun.set(number);
             if let Err(error) = sync().await {
                 self.last_failure.set((number, error.raw_os_error().unwrap_or(libc::EIO)));
             }
-            self.completed.set(number);
+            self.last_completed.set(number);
         }
         match self.last_failure.get() {
             (number, errno) if number > completed_before => {

@@ -165,7 +165,11 @@ mod tests {
 
     /// Simulates `writes` writes with the given latency per method, and returns how often each
     /// method was used.
-    fn uses(chooser: &mut SyncMethodChooser, latencies_us: [u64; 3], writes: u32) -> [u32; 3] {
+    fn simulate_writes(
+        chooser: &mut SyncMethodChooser,
+        latencies_us: [u64; 3],
+        writes: u32,
+    ) -> [u32; 3] {
         let mut uses = [0; 3];
         for _ in 0..writes {
             let method = chooser.next();
@@ -185,9 +189,9 @@ mod tests {
             ([200, 260, 300], 6_200, 0),
             ([4_000, 1_700, 4_100], 40, 1),
         ] {
-            uses(&mut chooser, latencies_us, settles_in);
+            simulate_writes(&mut chooser, latencies_us, settles_in);
             assert_eq!(chooser.chosen as usize, best, "{latencies_us:?}");
-            let uses = uses(&mut chooser, latencies_us, 20_000);
+            let uses = simulate_writes(&mut chooser, latencies_us, 20_000);
             assert!(uses[best] >= 19_900, "{latencies_us:?}: {uses:?}");
         }
     }
@@ -195,7 +199,7 @@ mod tests {
     #[test]
     fn writes_that_are_fast_enough_cause_no_trials() {
         let mut chooser = SyncMethodChooser::new(&[SyncMethod::Dsync, SyncMethod::Thread], 1_000);
-        assert_eq!(uses(&mut chooser, [100, 0, 50], 10_000), [10_000, 0, 0]);
-        assert!(uses(&mut chooser, [4_000, 0, 150], 100)[2] >= 75);
+        assert_eq!(simulate_writes(&mut chooser, [100, 0, 50], 10_000), [10_000, 0, 0]);
+        assert!(simulate_writes(&mut chooser, [4_000, 0, 150], 100)[2] >= 75);
     }
 }

@@ -15,7 +15,7 @@ use crate::memory::budget::{Budget, Charge};
 
 /// The limit on writes and syncs in flight on each file system other than the data directory's.
 /// Each may block one of the shard's 64 kernel workers.
-const OPERATIONS_MAX: usize = 24;
+const IN_FLIGHT_WRITES_MAX: usize = 24;
 
 pub(super) struct Volume {
     /// See [`corelog_io::File::device`].
@@ -29,7 +29,7 @@ pub(super) struct Volume {
 
 impl Volume {
     fn new(device: u64, file_ops: FileOps, options: WriteOptions) -> Rc<Volume> {
-        let permits = (device != 0).then(|| Budget::new(OPERATIONS_MAX * BLOCK));
+        let permits = (device != 0).then(|| Budget::new(IN_FLIGHT_WRITES_MAX * BLOCK));
         Rc::new(Volume { device, file_ops, writer: Writer::new(options), permits })
     }
 

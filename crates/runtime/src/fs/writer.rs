@@ -184,17 +184,17 @@ impl Writer {
     ) -> io::Result<()> {
         let began_ns = ticks();
         let needs_fdatasync = plan.sync_mode == SyncMode::Fdatasync || plan.method == WriteThenSync;
-        let is_synced = plan.sync_mode == SyncMode::PerWrite && !needs_fdatasync;
+        let with_dsync = plan.sync_mode == SyncMode::PerWrite && !needs_fdatasync;
         let once = async |done| {
             // Bytes that came from a read may be unaligned, and only the handle's write path copies
             // them.
             if plan.method != Thread || bytes.as_write_source().is_none() {
-                return file.handle().write(bytes, done, at, is_synced).await;
+                return file.handle().write(bytes, done, at, with_dsync).await;
             }
             let idle = self.idle_threads.borrow_mut().pop();
             let thread = idle.unwrap_or_else(|| IoThreads::new("corelog-sync", self.options.cpus));
             let (thread, written) =
-                fd::write_on_thread(thread, file, (bytes, done), at, is_synced).await;
+                fd::write_on_thread(thread, file, (bytes, done), at, with_dsync).await;
             self.idle_threads.borrow_mut().push(thread);
             written
         };
@@ -225,12 +225,13 @@ mod tests {
         let unknown = FileSystemKind::at("/proc".as_ref());
         for runtime in [Runtime::Glommio, Runtime::Ring, Runtime::Epoll] {
             for (method, is_direct) in methods().flat_map(|it| [(it, true), (it, false)]) {
-                let home = WriteOptions::new(runtime, method, is_direct, unknown, CpuSet::new());
-                let trusting = WriteOptions { trusts_dsync: true, ..home };
+                let untrusting =
+                    WriteOptions::new(runtime, method, is_direct, unknown, CpuSet::new());
+                let trusting = WriteOptions { trusts_dsync: true, ..untrusting };
                 for short in [false, true] {
                     let open_options = Open { dsync: true, short, ..Open::default() };
                     assert_eq!(trusting.sync_mode(open_options, false), SyncMode::Fdatasync);
-                    assert_eq!(home.sync_mode(open_options, true), SyncMode::Fdatasync);
+                    assert_eq!(untrusting.sync_mode(open_options, true), SyncMode::Fdatasync);
                     assert_eq!(
                         trusting.for_other_file_system(unknown).sync_mode(open_options, true),
                         SyncMode::Fdatasync

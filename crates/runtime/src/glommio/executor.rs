@@ -54,7 +54,7 @@ impl Executor for GlommioExecutor {
         heartbeat.set_waker(&interrupt::waker_for_this_thread());
         let opened = executor.run(async {
             let (pool, pages) =
-                buffers::locate_pool(options.io_memory, options.huge_pages, options.prefault);
+                buffers::locate_pool(options.pool_bytes, options.huge_pages, options.prefault);
             let timers = Timers::start(Arc::clone(&heartbeat))?;
             let template =
                 OpenOptions::new().read(true).write(true).dma_open(&setup.template_path).await;
@@ -121,7 +121,7 @@ fn placement(setup: &ShardSetup) -> io::Result<Placement> {
 fn build_executor(setup: &ShardSetup, placement: Placement) -> io::Result<LocalExecutor> {
     LocalExecutorBuilder::new(placement)
         .name("corelog")
-        .io_memory(setup.options.io_memory)
+        .io_memory(setup.options.pool_bytes)
         .preempt_timer(PREEMPT_INTERVAL)
         .spin_before_park(setup.options.polling.spin)
         .blocking_thread_pool_placement(PoolPlacement::Unbound(1))

@@ -138,11 +138,11 @@ impl Timers {
 
     /// Handles a heartbeat tick. The period is reset to `BUSY_PERIOD` if the shard has run other
     /// tasks since the last tick, and is otherwise doubled up to `IDLE_PERIOD`.
-    fn on_heartbeat(&self, tasks: u64) {
+    fn on_heartbeat(&self, task_polls: u64) {
         self.heartbeat.beat();
         // The count does not include the current poll yet, so on an idle shard it grows by one
         // between two ticks.
-        let worked = tasks.saturating_sub(self.last_task_polls.replace(tasks)) > 1;
+        let worked = task_polls.saturating_sub(self.last_task_polls.replace(task_polls)) > 1;
         let period = if worked { BUSY_PERIOD } else { (self.period.get() * 2).min(IDLE_PERIOD) };
         if self.period.replace(period) != period {
             // This cannot fail with a valid descriptor and time. If it did, the old period would
@@ -155,15 +155,15 @@ impl Timers {
     fn on_alarm(&self, now: Instant) {
         self.alarm_deadline.set(None);
         loop {
-            let mut due = self.sleepers.borrow_mut();
-            let Some(first) = due.first_entry() else { return };
+            let mut sleepers = self.sleepers.borrow_mut();
+            let Some(first) = sleepers.first_entry() else { return };
             let at = first.key().0;
             if at > now {
-                drop(due);
+                drop(sleepers);
                 return self.arm(at, now);
             }
             let waker = first.remove();
-            drop(due);
+            drop(sleepers);
             waker.wake();
         }
     }

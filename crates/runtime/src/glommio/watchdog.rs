@@ -217,11 +217,11 @@ mod tests {
 
     #[test]
     fn the_watchdog_thread_wakes_stalled_executors_and_stops_on_drop() {
-        let watch = Watchdog::start().unwrap();
-        let (heartbeat, woken) = (watch.add_heartbeat(), Arc::new(WakeCounter::default()));
+        let watchdog = Watchdog::start().unwrap();
+        let (heartbeat, woken) = (watchdog.add_heartbeat(), Arc::new(WakeCounter::default()));
         heartbeat.set_waker(&Waker::from(Arc::clone(&woken)));
         until("a wake", || woken.0.load(Ordering::Relaxed), |wakes| *wakes > 0);
-        drop(watch);
+        drop(watchdog);
         assert_eq!(Arc::strong_count(&heartbeat), 1);
     }
 }

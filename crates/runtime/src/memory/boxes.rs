@@ -25,7 +25,7 @@ pub(crate) trait NativeBuffer: 'static {
     fn bytes_mut(&mut self) -> &mut [u8];
 
     /// Shortens the buffer to its first `len` bytes.
-    fn trim(&mut self, len: usize);
+    fn truncate(&mut self, len: usize);
 }
 
 /// A shard's unused boxes. A box cannot be empty, so a spare box holds a buffer of one block. A box

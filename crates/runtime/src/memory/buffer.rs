@@ -32,7 +32,7 @@ pub struct RealBytes {
 enum BytesOwner {
     RuntimeBuffer(RuntimeBuffer),
     /// The result of a glommio read, which uses a buffer that glommio allocated.
-    Read {
+    GlommioRead {
         #[expect(dead_code, reason = "held for the bytes that it keeps in their place")]
         result: ReadResult,
         charge: Rc<Charge>,
@@ -84,7 +84,7 @@ impl BufferCache {
             _ if len == 0 => RealBytes::new(&[], BytesOwner::Empty),
             (_, ReadData::Glommio(result)) => {
                 let (start, charge) = (NonNull::from(&*result).cast(), Rc::new(charge));
-                RealBytes { start, len, owner: BytesOwner::Read { result, charge } }
+                RealBytes { start, len, owner: BytesOwner::GlommioRead { result, charge } }
             }
             (BufferCache::Ring(spares), ReadData::Ring(buffer, _)) => {
                 RealBytes::from_buffer(RuntimeBuffer::Ring(spares.wrap(buffer, charge)), len)
@@ -162,8 +162,8 @@ impl Buf for RealBuf {
     fn freeze(mut self, len: usize) -> RealBytes {
         assert!(len.is_multiple_of(BLOCK), "{len} bytes are not whole blocks");
         match &mut self.shared {
-            RuntimeBuffer::Glommio(shared) => shared.unique_mut().trim(len),
-            RuntimeBuffer::Ring(shared) => shared.unique_mut().trim(len),
+            RuntimeBuffer::Glommio(shared) => shared.unique_mut().truncate(len),
+            RuntimeBuffer::Ring(shared) => shared.unique_mut().truncate(len),
         }
         RealBytes::from_buffer(self.shared, len)
     }
@@ -183,7 +183,7 @@ impl RealBytes {
     pub(crate) fn charged_bytes(&self) -> usize {
         match &self.owner {
             BytesOwner::RuntimeBuffer(shared) => shared.charged_bytes(),
-            BytesOwner::Read { charge, .. } => charge.bytes(),
+            BytesOwner::GlommioRead { charge, .. } => charge.bytes(),
             BytesOwner::Empty => 0,
         }
     }
@@ -193,7 +193,9 @@ impl RealBytes {
     pub(crate) fn as_write_source(&self) -> Option<&RuntimeBuffer> {
         match &self.owner {
             BytesOwner::RuntimeBuffer(shared) if shared.bytes().len() == self.len => Some(shared),
-            BytesOwner::RuntimeBuffer(_) | BytesOwner::Read { .. } | BytesOwner::Empty => None,
+            BytesOwner::RuntimeBuffer(_) | BytesOwner::GlommioRead { .. } | BytesOwner::Empty => {
+                None
+            }
         }
     }
 }
@@ -229,7 +231,7 @@ impl NativeBuffer for DmaBuffer {
         self.as_bytes_mut()
     }
 
-    fn trim(&mut self, len: usize) {
+    fn truncate(&mut self, len: usize) {
         self.trim_to_size(len);
     }
 }
@@ -247,7 +249,7 @@ impl NativeBuffer for ring::Buffer {
         self.as_bytes_mut()
     }
 
-    fn trim(&mut self, len: usize) {
+    fn truncate(&mut self, len: usize) {
         self.trim_to_size(len);
     }
 }

@@ -11,7 +11,7 @@ use rustix::thread::{CapabilitySet, capabilities};
 /// The bytes that each of `shards` shards with a pool of `pool` bytes may register.
 pub(crate) fn lockable_per_shard(pool: usize, shards: usize) -> usize {
     match getrlimit(Resource::Memlock).current.and_then(|limit| usize::try_from(limit).ok()) {
-        Some(limit) if !is_exempt() => divide_limit(limit, pool, shards),
+        Some(limit) if !is_exempt_from_limit() => divide_limit(limit, pool, shards),
         _ => usize::MAX,
     }
 }
@@ -23,7 +23,7 @@ fn divide_limit(limit: usize, pool: usize, shards: usize) -> usize {
 }
 
 /// CAP_IPC_LOCK lifts the limit, but only in the initial user namespace.
-fn is_exempt() -> bool {
+fn is_exempt_from_limit() -> bool {
     let is_partial = |map: String| !map.split_whitespace().eq(["0", "0", "4294967295"]);
     capabilities(None).is_ok_and(|sets| sets.effective.contains(CapabilitySet::IPC_LOCK))
         && !fs::read_to_string("/proc/self/uid_map").is_ok_and(is_partial)

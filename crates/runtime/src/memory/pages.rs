@@ -107,7 +107,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn counts_huge_pages_of_overlapping_mappings_only() {
+    fn huge_pages_are_counted_only_in_overlapping_mappings() {
         let smaps = "1000000-1800000 rw-p 00000000 00:00 0 \nAnonHugePages:      6144 kB\n\
                      2000000-2200000 rw-p 00000000 00:00 0 \nAnonHugePages:      2048 kB\n";
         assert_eq!(huge_page_bytes_in_range(smaps, 0x100_0000, 8 << 20), 6 << 20);

@@ -157,17 +157,17 @@ impl Epoll {
     }
 
     fn poll(&mut self, timeout: Option<&Timespec>) -> Result<(), Errno> {
-        let direct = self.ppoll_waits;
+        let ppoll_waits = self.ppoll_waits;
         let mut fds = [self.set.as_fd(); PPOLL_WAITS_MAX + 1];
         let mut len = 1;
-        for (_, fd) in direct.iter().flatten() {
+        for (_, fd) in ppoll_waits.iter().flatten() {
             fds[len] = *fd;
             len += 1;
         }
         let mut fds = fds.map(|fd| PollFd::from_borrowed_fd(fd, PollFlags::IN));
         rustix::event::poll(&mut fds[..len], timeout)?;
         let [is_set_ready, are_ready @ ..] = fds.map(|fd| !fd.revents().is_empty());
-        for ((key, _), is_ready) in direct.into_iter().flatten().zip(are_ready) {
+        for ((key, _), is_ready) in ppoll_waits.into_iter().flatten().zip(are_ready) {
             if is_ready {
                 self.complete_wait(key, 0);
             }
@@ -194,8 +194,8 @@ impl Epoll {
     }
 
     pub(super) fn cancel_all(&mut self) {
-        let direct = self.ppoll_waits.iter().flatten().map(|(key, _)| key);
-        let keys: Vec<u64> = direct.chain(self.epoll_waits.keys()).copied().collect();
+        let ppoll_waits = self.ppoll_waits.iter().flatten().map(|(key, _)| key);
+        let keys: Vec<u64> = ppoll_waits.chain(self.epoll_waits.keys()).copied().collect();
         keys.into_iter().for_each(|key| self.cancel_wait(key));
         self.pools.values_mut().for_each(IoThreads::cancel_queued);
     }

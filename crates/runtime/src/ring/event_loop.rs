@@ -165,8 +165,8 @@ impl LocalState {
         }
     }
 
-    fn count_ops(&self, of: impl Fn(&IoQueues) -> usize) -> usize {
-        self.io_queues.borrow().as_ref().map_or(0, of)
+    fn count_ops(&self, count: impl Fn(&IoQueues) -> usize) -> usize {
+        self.io_queues.borrow().as_ref().map_or(0, count)
     }
 
     /// Runs the tasks that are ready, and continues until no file operation is in flight or
@@ -215,7 +215,7 @@ impl LocalState {
     /// Waits for all operations to complete, and cancels them after a timeout. Returns whether all
     /// of them completed.
     pub(super) fn finish_io(&self) -> bool {
-        let ended = |timeout: Duration, cancel: bool| {
+        let wait_for_ops = |timeout: Duration, cancel: bool| {
             let until = Instant::now() + timeout;
             while self.count_ops(IoQueues::outstanding_ops) > 0 {
                 let now = Instant::now();
@@ -234,7 +234,7 @@ impl LocalState {
             }
             true
         };
-        ended(DRAIN_TIMEOUT, false) || ended(CANCEL_TIMEOUT, true)
+        wait_for_ops(DRAIN_TIMEOUT, false) || wait_for_ops(CANCEL_TIMEOUT, true)
     }
 }
 
@@ -265,8 +265,8 @@ impl Future for IterationEnd {
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
         let local = local::expect_current();
-        let turns = local.iterations.get();
-        if *self.started_in.get_or_insert(turns) != turns {
+        let iterations = local.iterations.get();
+        if *self.started_in.get_or_insert(iterations) != iterations {
             return Poll::Ready(());
         }
         local.iteration_waiters.borrow_mut().push(cx.waker().clone());

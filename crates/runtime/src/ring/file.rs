@@ -75,13 +75,13 @@ impl File {
         bytes: &Rc<Buffer>,
         from: usize,
         at: u64,
-        is_synced: bool,
+        with_dsync: bool,
     ) -> io::Result<usize> {
         assert!(from < bytes.len(), "a write from {from} of {bytes:?}");
         let memory = bytes.memory().pointer().wrapping_add(from);
         let (len, fixed_index) =
             (capped_len(bytes.len() - from), bytes.memory().registered_index());
-        let write = Action::Write(Transfer { memory, len, at, fixed_index }, is_synced);
+        let write = Action::Write(Transfer { memory, len, at, fixed_index }, with_dsync);
         let (bytes, file) = (Some(Rc::clone(bytes)), Rc::clone(&self.inner));
         // SAFETY: the request refers only to the bytes and the file that the `OpResources` hold.
         unsafe { self.run(write, OpResources { buffer: None, bytes, file }) }.await.0

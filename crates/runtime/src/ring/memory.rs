@@ -137,7 +137,7 @@ pub(super) struct Memory {
 }
 
 enum MemoryOrigin {
-    BufferPool {
+    Pool {
         pool: Rc<BufferPool>,
         at: u32,
         order: u8,
@@ -166,11 +166,7 @@ impl Memory {
         // SAFETY: the allocated range lies within the pool's mapping, so the pointer is in bounds
         // and not null.
         let start = unsafe { NonNull::new_unchecked(pool.start.add(at as usize * BLOCK)) };
-        Some(Memory {
-            start,
-            len,
-            origin: MemoryOrigin::BufferPool { pool: Rc::clone(pool), at, order },
-        })
+        Some(Memory { start, len, origin: MemoryOrigin::Pool { pool: Rc::clone(pool), at, order } })
     }
 
     fn from_heap(len: usize) -> Memory {
@@ -195,7 +191,7 @@ impl Memory {
     /// Returns the index of the chunk that contains all of this memory, if there is one and it is
     /// in `state`.
     fn chunk_in_state(&self, state: ChunkState) -> Option<u16> {
-        let MemoryOrigin::BufferPool { pool, at, .. } = &self.origin else { return None };
+        let MemoryOrigin::Pool { pool, at, .. } = &self.origin else { return None };
         // A range is aligned to its size, so a range that fits into a chunk never spans two.
         let index = (*at as usize * BLOCK) >> pool.chunk_shift;
         let fits = self.len <= 1 << pool.chunk_shift;
@@ -225,7 +221,7 @@ impl Memory {
 impl Drop for Memory {
     fn drop(&mut self) {
         match &self.origin {
-            MemoryOrigin::BufferPool { pool, at, order } => {
+            MemoryOrigin::Pool { pool, at, order } => {
                 pool.allocator.borrow_mut().release(*at, *order)
             }
             // SAFETY: the memory was allocated with this layout, and is freed only once.
@@ -250,19 +246,16 @@ mod tests {
         for (number, memory) in all.iter().enumerate() {
             assert_eq!(memory.bytes(), [number as u8 + 1; BLOCK]);
         }
-        assert!(matches!(all[7].origin, MemoryOrigin::BufferPool { .. }));
+        assert!(matches!(all[7].origin, MemoryOrigin::Pool { .. }));
         assert!(matches!(all[8].origin, MemoryOrigin::Heap(_)), "the ninth of eight");
         all.clear();
-        assert!(matches!(
-            Memory::new(Some(&pool), 8 * BLOCK).origin,
-            MemoryOrigin::BufferPool { .. }
-        ));
+        assert!(matches!(Memory::new(Some(&pool), 8 * BLOCK).origin, MemoryOrigin::Pool { .. }));
         assert!(matches!(Memory::new(Some(&pool), 9 * BLOCK).origin, MemoryOrigin::Heap(_)));
         assert!(matches!(Memory::new(None, BLOCK).origin, MemoryOrigin::Heap(_)));
     }
 
     #[test]
-    fn memory_outlives_its_pool_handle() {
+    fn an_allocation_stays_valid_after_the_pool_handle_is_dropped() {
         let pool = BufferPool::new(4 << 20, true).expect("a pool");
         let mut memory = Memory::new(Some(&pool), 3 * BLOCK);
         drop(pool);

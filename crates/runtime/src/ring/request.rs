@@ -44,14 +44,14 @@ pub(super) fn capped_len(len: usize) -> u32 {
 
 impl Request {
     /// Creates a request that writes from unregistered memory.
-    pub(crate) fn write(fd: BorrowedFd<'_>, bytes: &[u8], at: u64, is_synced: bool) -> Request {
+    pub(crate) fn write(fd: BorrowedFd<'_>, bytes: &[u8], at: u64, with_dsync: bool) -> Request {
         let transfer = Transfer {
             memory: bytes.as_ptr().cast_mut(),
             len: capped_len(bytes.len()),
             at,
             fixed_index: None,
         };
-        Request { fd: fd.as_raw_fd(), device: 0, action: Action::Write(transfer, is_synced) }
+        Request { fd: fd.as_raw_fd(), device: 0, action: Action::Write(transfer, with_dsync) }
     }
 
     #[inline]
@@ -62,8 +62,8 @@ impl Request {
                 Some(index) => opcode::ReadFixed::new(fd, memory, len, index).offset(at).build(),
                 None => opcode::Read::new(fd, memory, len).offset(at).build(),
             },
-            Action::Write(Transfer { memory, len, at, fixed_index }, is_synced) => {
-                let sync = if is_synced { libc::RWF_DSYNC } else { 0 };
+            Action::Write(Transfer { memory, len, at, fixed_index }, with_dsync) => {
+                let sync = if with_dsync { libc::RWF_DSYNC } else { 0 };
                 match fixed_index {
                     Some(index) => opcode::WriteFixed::new(fd, memory, len, index)
                         .offset(at)

@@ -33,8 +33,8 @@ impl Timers {
 
     /// Removes and returns the waker with the earliest deadline, if that is due by `now`.
     pub(super) fn pop_due(&self, now: Instant) -> Option<Waker> {
-        let mut due = self.sleepers.borrow_mut();
-        let first = due.first_entry().filter(|first| first.key().0 <= now)?;
+        let mut sleepers = self.sleepers.borrow_mut();
+        let first = sleepers.first_entry().filter(|first| first.key().0 <= now)?;
         Some(first.remove())
     }
 }

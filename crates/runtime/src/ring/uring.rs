@@ -33,7 +33,7 @@ pub(super) struct Uring {
     /// The number of operations that are in the submission queue or submitted.
     in_flight: usize,
     /// How many of `in_flight` are readiness waits or their cancellations.
-    waits: usize,
+    readiness_waits: usize,
     /// The limit on operations in flight, not counting `waits`.
     in_flight_max: usize,
     /// The eventfd through which other threads wake the event loop.
@@ -59,7 +59,7 @@ impl Uring {
             ring,
             backlog: VecDeque::new(),
             in_flight: 0,
-            waits: 0,
+            readiness_waits: 0,
             in_flight_max,
             eventfd,
             is_eventfd_armed: false,
@@ -120,7 +120,7 @@ impl Uring {
 
     /// Returns the number of operations in flight, not counting readiness waits.
     fn file_ops_in_flight(&self) -> usize {
-        self.in_flight - self.waits
+        self.in_flight - self.readiness_waits
     }
 
     /// Pushes an entry onto the submission queue. The caller has checked that there is capacity.
@@ -129,7 +129,7 @@ impl Uring {
         // completion has been taken.
         if unsafe { self.ring.submission().push(entry) }.is_ok() {
             self.in_flight += 1;
-            self.waits += usize::from(is_wait(entry.get_user_data()));
+            self.readiness_waits += usize::from(is_wait(entry.get_user_data()));
         } else {
             self.backlog.push_front(entry.clone());
         }
@@ -239,10 +239,10 @@ impl Uring {
                 CANCEL_ALL_KEY => {}
                 CANCEL_WAIT_KEY => {
                     self.in_flight -= 1;
-                    self.waits -= 1;
+                    self.readiness_waits -= 1;
                 }
                 number => {
-                    self.waits -= usize::from(is_wait(number));
+                    self.readiness_waits -= usize::from(is_wait(number));
                     into[count] =
                         Completion { key: number & !WAIT_FLAG, result: completion.result() };
                     count += 1;

@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn the_real_platform_keeps_the_contract() {
+fn direct_io_satisfies_the_platform_contract() {
     on_shard("contract", |platform, dir| async move {
         corelog_io::contract::suite(&platform, &dir).await;
     });

@@ -63,7 +63,7 @@ fn abandoned_reads_complete_before_the_executor_is_dropped() {
 fn a_shard_exits_only_after_its_writes_complete() {
     for_each_runtime(|runtime| {
         const BLOCKS: usize = 400;
-        let dir = on_shard_of(runtime, "last_writes", |platform, dir| async move {
+        let dir = on_shard_with_runtime(runtime, "last_writes", |platform, dir| async move {
             let disk = platform.disk();
             let file = disk.open(&dir.join("file"), CREATE).await.expect("create");
             for block in 0..BLOCKS {
@@ -81,7 +81,7 @@ fn a_shard_exits_only_after_its_writes_complete() {
 }
 
 #[test]
-fn a_dropped_read_leaves_the_queue_for_read_memory() {
+fn a_dropped_read_stops_waiting_for_the_read_budget() {
     on_shard("dropped_wait", |platform, dir| async move {
         let disk = platform.disk();
         let file = disk.open(&dir.join("file"), CREATE).await.expect("create");
@@ -107,7 +107,7 @@ fn new_operations_are_refused_during_shutdown() {
     for_each_runtime(|runtime| {
         let refused = Arc::new(Mutex::new(None));
         let last_error = Arc::clone(&refused);
-        on_shard_of(runtime, "ending", move |platform, dir| {
+        on_shard_with_runtime(runtime, "ending", move |platform, dir| {
             let last_error = Arc::clone(&last_error);
             async move {
                 let disk = platform.disk().clone();

@@ -85,16 +85,16 @@ fn file_operations_can_complete_while_their_thread_drops_the_waker() {
             let file = platform.disk().open(&path, CREATE).await.expect("create");
             for _ in 0..20 {
                 assert_eq!(file.len().await.expect("length"), 0);
-                pause(&platform).await;
+                pause_for_file_thread(&platform).await;
             }
             file.close().await.expect("close");
-            pause(&platform).await;
+            pause_for_file_thread(&platform).await;
         }
     });
 }
 
 /// Gives the file thread time to drop its waker, before the next task reuses the same memory.
-async fn pause(platform: &RealPlatform) {
+async fn pause_for_file_thread(platform: &RealPlatform) {
     let until = Instant::now() + Duration::from_micros(300);
     while Instant::now() < until {
         platform.spawn().yield_now().await;

@@ -30,9 +30,9 @@ fn open_flags_are_set_on_the_descriptor_that_does_the_io() {
     on_shard("flags", |platform, dir| async move {
         let disk = platform.disk();
         let path = dir.join("file");
-        let how =
+        let open_options =
             Open { create_new: true, dsync: true, lock: true, short: true, ..Open::default() };
-        let file = disk.open(&path, how).await.expect("create");
+        let file = disk.open(&path, open_options).await.expect("create");
         file.write_at(pattern_buffer(disk, BLOCK, 1), 0).await.expect("write");
         let [flags] = open_flags_of(&path)[..] else { panic!("{:?}", open_flags_of(&path)) };
         for (flag, name, want) in [
@@ -69,8 +69,13 @@ fn opening_a_fifo_or_directory_is_refused() {
                 let kind = rustix::fs::FileType::Fifo;
                 rustix::fs::mknodat(rustix::fs::CWD, &fifo, kind, mode, 0).expect("a FIFO");
                 for (path, write) in [(&fifo, false), (&fifo, true), (&dir, false)] {
-                    let how = Open { write, ..Open::default() };
-                    let error = platform.disk().open(path, how).await.err().expect("it is no file");
+                    let open_options = Open { write, ..Open::default() };
+                    let error = platform
+                        .disk()
+                        .open(path, open_options)
+                        .await
+                        .err()
+                        .expect("it is no file");
                     assert_eq!((error.op, &error.path), (IoOp::Open, path));
                     assert_eq!(error.source.to_string(), "not a regular file");
                 }
@@ -94,8 +99,8 @@ fn running_out_of_descriptors_is_an_error_like_any_other() {
         let disk = platform.disk();
         let mut open = Vec::new();
         let error = loop {
-            let how = Open { create_new: true, ..Open::default() };
-            match disk.open(&dir.join(open.len().to_string()), how).await {
+            let open_options = Open { create_new: true, ..Open::default() };
+            match disk.open(&dir.join(open.len().to_string()), open_options).await {
                 Ok(file) => open.push(file),
                 Err(error) => break error,
             }
@@ -108,8 +113,8 @@ fn running_out_of_descriptors_is_an_error_like_any_other() {
         first.set_len(100).await.expect("cut");
         first.sync().await.expect("sync");
         first.close().await.expect("close");
-        let how = Open { create_new: true, ..Open::default() };
-        open.push(disk.open(&dir.join("again"), how).await.expect("there is room again"));
+        let open_options = Open { create_new: true, ..Open::default() };
+        open.push(disk.open(&dir.join("again"), open_options).await.expect("there is room again"));
         for file in open {
             file.close().await.expect("close");
         }

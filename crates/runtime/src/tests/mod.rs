@@ -91,7 +91,7 @@ fn options(runtime: Runtime, dir: &Path, shards: usize) -> RuntimeOptions {
         sync_method: None,
         direct_io: DirectIo::Required,
         probe_fallback: |_, _| None,
-        io_memory: MIB,
+        pool_bytes: MIB,
         huge_pages: true,
         prefault: false,
         memory: MemoryLimits {
@@ -129,12 +129,12 @@ where
     let test = Arc::new(test);
     for_each_runtime(|runtime| {
         let test = Arc::clone(&test);
-        on_shard_of(runtime, name, move |platform, dir| test(platform, dir));
+        on_shard_with_runtime(runtime, name, move |platform, dir| test(platform, dir));
     });
 }
 
 /// Like `on_shard`, for one runtime. Returns the test's directory.
-fn on_shard_of<F>(
+fn on_shard_with_runtime<F>(
     runtime: Runtime,
     name: &str,
     test: impl Fn(RealPlatform, PathBuf) -> F + Send + Sync + 'static,

@@ -56,7 +56,11 @@ fn dropped_readiness_waits_close_their_descriptors() {
         drop(waits);
         let (end, ended) = oneshot::channel();
         std::thread::spawn(move || {
-            until("every descriptor is closed", || is_reader_closed(&write), |is_alone| *is_alone);
+            until(
+                "every descriptor is closed",
+                || is_reader_closed(&write),
+                |is_closed| *is_closed,
+            );
             end.send(()).expect("the shard waits");
         });
         ended.await.expect("no descriptor is kept");

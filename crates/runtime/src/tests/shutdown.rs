@@ -43,8 +43,8 @@ fn a_panic_in_the_main_future_ends_its_shard_with_its_io_drained() {
             let path = file.clone();
             async move {
                 if shard == 1 {
-                    let how = Open { create_new: true, ..Open::default() };
-                    let file = platform.disk().open(&path, how).await.expect("create");
+                    let open_options = Open { create_new: true, ..Open::default() };
+                    let file = platform.disk().open(&path, open_options).await.expect("create");
                     let write = file.write_at(pattern_buffer(platform.disk(), MIB, 1), 0);
                     let mut write = std::pin::pin!(write);
                     std::future::poll_fn(|cx| {
@@ -76,8 +76,8 @@ fn bytes_lent_to_another_thread_stay_intact_and_are_returned() {
         let send = send.clone();
         async move {
             let disk = platform.disk();
-            let how = Open { create_new: true, ..Open::default() };
-            let file = disk.open(&dir.join("file"), how).await.expect("create");
+            let open_options = Open { create_new: true, ..Open::default() };
+            let file = disk.open(&dir.join("file"), open_options).await.expect("create");
             for round in 0..200_u8 {
                 // Lend alternately from a frozen buffer and from a read, which are the two sources
                 // of polled data.
@@ -103,8 +103,8 @@ fn bytes_lent_to_another_thread_stay_intact_and_are_returned() {
 fn a_read_waits_until_a_lease_returns_its_memory() {
     on_shard("lease_wait", |platform, dir| async move {
         let disk = platform.disk();
-        let how = Open { create_new: true, ..Open::default() };
-        let file = disk.open(&dir.join("file"), how).await.expect("create");
+        let open_options = Open { create_new: true, ..Open::default() };
+        let file = disk.open(&dir.join("file"), open_options).await.expect("create");
         file.write_at(pattern_buffer(disk, 4 * MIB, 1), 0).await.expect("write");
         let lent = disk.lend(&file.read_at(0, 4 * MIB).await.expect("all of it"), 0..1);
         assert_eq!(disk.bytes_held().1, 4 * MIB, "nothing is left for another read");
@@ -142,7 +142,7 @@ fn leases_outstanding_at_shutdown_are_counted_and_stay_readable() {
 
 /// After the engine is closed, its file system must be free to be unmounted.
 #[test]
-fn nothing_in_the_directory_stays_open() {
+fn no_file_in_the_data_directory_stays_open_after_shutdown() {
     for_each_runtime(|runtime| {
         let dir = fresh_dir(runtime, "all_closed");
         let main = shard_main_from(|_, _| async {});
@@ -163,9 +163,9 @@ fn nothing_in_the_directory_stays_open() {
 fn no_wakeup_from_a_file_thread_is_lost() {
     for_each_runtime(|runtime| {
         let trips = if runtime == Runtime::Glommio { 20_000 } else { 2_000 };
-        on_shard_of(runtime, "hops", move |platform, dir| async move {
-            let how = Open { create_new: true, ..Open::default() };
-            let file = platform.disk().open(&dir.join("file"), how).await.expect("create");
+        on_shard_with_runtime(runtime, "hops", move |platform, dir| async move {
+            let open_options = Open { create_new: true, ..Open::default() };
+            let file = platform.disk().open(&dir.join("file"), open_options).await.expect("create");
             for _ in 0..trips {
                 assert_eq!(file.len().await.expect("length"), 0);
             }

@@ -47,7 +47,7 @@ fn a_pinned_shard_gets_a_cpu_and_requests_huge_pages() {
         let dir = fresh_dir(runtime, "pinned");
         let options = RuntimeOptions {
             pinning: crate::Pinning::Always,
-            io_memory: 4 * crate::memory::huge_alloc::huge_page_bytes(),
+            pool_bytes: 4 * crate::memory::huge_alloc::huge_page_bytes(),
             ..options(runtime, &dir, 1)
         };
         let threads = ShardThreads::start(options, empty_main()).expect("the runtime starts");

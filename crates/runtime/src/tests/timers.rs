@@ -49,7 +49,7 @@ fn sleeps_complete_in_deadline_order_and_never_early() {
 
 #[test]
 fn reading_the_executor_counts_does_not_reset_them() {
-    on_shard_of(Runtime::Glommio, "counts", |platform, _| async move {
+    on_shard_with_runtime(Runtime::Glommio, "counts", |platform, _| async move {
         let before = counts();
         for _ in 0..10 {
             platform.spawn().spawn(async {

@@ -123,7 +123,7 @@ impl Client {
     /// The call completes when the batch has reached `ack`. Invalid bytes fail with `Refused`,
     /// which names the field and its position, and never reach a shard.
     pub fn append(&self, partition: PartitionId, bytes: Bytes, ack: Ack) -> AppendCall {
-        self.append_by_mailbox(partition, UnsentBatch::Raw(bytes), ack)
+        self.append_via_mailbox(partition, UnsentBatch::Raw(bytes), ack)
     }
 
     /// As [`Client::append`], but encodes `messages` as the batch, which then needs no verification.
@@ -133,11 +133,11 @@ impl Client {
         messages: impl IntoIterator<Item = Message<'a>>,
         ack: Ack,
     ) -> AppendCall {
-        let append = |batch| self.append_by_mailbox(partition, batch, ack);
+        let append = |batch| self.append_via_mailbox(partition, batch, ack);
         self.build_batch(partition, messages).map_or_else(Call::refused, append)
     }
 
-    fn append_by_mailbox(
+    fn append_via_mailbox(
         &self,
         partition: PartitionId,
         batch: UnsentBatch,
@@ -155,7 +155,7 @@ impl Client {
         partition: PartitionId,
         messages: impl IntoIterator<Item = Message<'a>>,
     ) -> Result<UnsentBatch, AppendError> {
-        let built = AdmittedBatch::build_in(messages, &self.shards.owner_of(partition).scratch);
+        let built = AdmittedBatch::build_in(messages, &self.shards.owner_handle(partition).scratch);
         built.map(UnsentBatch::Admitted).map_err(AppendError::Build)
     }
 
@@ -256,7 +256,7 @@ impl Client {
         partition: PartitionId,
         count: u32,
     ) -> Call<Trimmed, ControlError> {
-        let (handle, client) = (self.shards.owner_of(partition), Some(&self.budget));
+        let (handle, client) = (self.shards.owner_handle(partition), Some(&self.budget));
         handle.call(&handle.trims, client, &MailboxRoute, |reply| {
             Request::PartitionOp(
                 partition,
@@ -290,7 +290,7 @@ impl Client {
         batch: UnsentBatch,
         ack: Ack,
     ) -> (AppendCall, Option<UnsentBatch>) {
-        let (handle, epoch) = (self.shards.owner_of(partition), self.epoch(route));
+        let (handle, epoch) = (self.shards.owner_handle(partition), self.epoch(route));
         // Reserve capacity before verifying the batch, so that an overloaded engine does not verify
         // batches that it will refuse.
         let waiting = handle.appends.budget().waiters.reserved().requests;
@@ -315,7 +315,7 @@ impl Client {
     }
 
     pub(crate) fn flush_via(&self, route: &impl Route, id: PartitionId, ack: Ack) -> FlushCall {
-        let (handle, client) = (self.shards.owner_of(id), Some(&self.budget));
+        let (handle, client) = (self.shards.owner_handle(id), Some(&self.budget));
         handle.call(&handle.flushes, client, route, |reply| {
             Request::PartitionOp(id, self.epoch(route), PartitionOp::Flush { ack, reply })
         })
@@ -327,8 +327,9 @@ impl Client {
         id: PartitionId,
         query: PollQuery,
     ) -> PollCall {
-        let (handle, client) = (self.shards.owner_of(id), Some(&self.budget));
-        let (sampled_start, reader) = (handle.sampled_start(), Reader::Consumer(route.batch_max()));
+        let (handle, client) = (self.shards.owner_handle(id), Some(&self.budget));
+        let (sampled_start, reader) =
+            (handle.sampled_start(), Reader::Consumer(route.batch_bytes_max()));
         handle.call(&handle.polls, client, route, |reply| {
             Request::PartitionOp(
                 id,
@@ -346,7 +347,7 @@ impl Client {
         offset: Option<u64>,
         ack: Ack,
     ) -> Call<(), OffsetError> {
-        let (handle, client) = (self.shards.owner_of(id), Some(&self.budget));
+        let (handle, client) = (self.shards.owner_handle(id), Some(&self.budget));
         handle.call(&handle.offset_stores, client, route, |reply| {
             Request::PartitionOp(
                 id,
@@ -362,14 +363,14 @@ impl Client {
         id: PartitionId,
         consumer: ConsumerKey,
     ) -> Call<Option<u64>, OffsetError> {
-        let (handle, client) = (self.shards.owner_of(id), Some(&self.budget));
+        let (handle, client) = (self.shards.owner_handle(id), Some(&self.budget));
         handle.call(&handle.offset_reads, client, route, |reply| {
             Request::PartitionOp(id, self.epoch(route), PartitionOp::GetOffset { consumer, reply })
         })
     }
 
     pub(crate) fn watermarks_via(&self, route: &impl Route, id: PartitionId) -> WatermarksCall {
-        let (handle, client) = (self.shards.owner_of(id), Some(&self.budget));
+        let (handle, client) = (self.shards.owner_handle(id), Some(&self.budget));
         handle.call(&handle.watermarks, client, route, |reply| {
             Request::PartitionOp(id, self.epoch(route), PartitionOp::Watermarks { reply })
         })

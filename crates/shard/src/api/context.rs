@@ -30,7 +30,7 @@ pub struct ShardContext<P: Platform, L: Lend<BytesOf<P>>> {
     client: Rc<Client>,
     order: Rc<SendOrder>,
     epoch: Option<u64>,
-    batch_max: u32,
+    batch_bytes_max: u32,
 }
 
 impl<P: Platform, L: Lend<BytesOf<P>>> Route for ShardContext<P, L> {
@@ -50,8 +50,8 @@ impl<P: Platform, L: Lend<BytesOf<P>>> Route for ShardContext<P, L> {
         self.epoch
     }
 
-    fn batch_max(&self) -> u32 {
-        self.batch_max
+    fn batch_bytes_max(&self) -> u32 {
+        self.batch_bytes_max
     }
 }
 
@@ -81,7 +81,7 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardContext<P, L> {
             client: Rc::new(client),
             order: Rc::default(),
             epoch: None,
-            batch_max: u32::MAX,
+            batch_bytes_max: u32::MAX,
         }
     }
 
@@ -95,7 +95,7 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardContext<P, L> {
     /// [`corelog_storage::Partition::poll_within`].
     #[must_use]
     pub fn with_batch_limit(&self, bytes: usize) -> Self {
-        ShardContext { batch_max: u32::try_from(bytes).unwrap_or(u32::MAX), ..self.clone() }
+        ShardContext { batch_bytes_max: u32::try_from(bytes).unwrap_or(u32::MAX), ..self.clone() }
     }
 
     /// The shard's index.

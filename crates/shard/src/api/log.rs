@@ -24,7 +24,7 @@ impl Client {
 
     /// See [`corelog_storage::Partition::read_batches`].
     pub fn read_batches(&self, id: PartitionId, query: PollQuery) -> PollCall {
-        let handle = self.shards().owner_of(id);
+        let handle = self.shards().owner_handle(id);
         let sampled_start = handle.sampled_start();
         self.call_partition(id, &handle.polls, |reply| PartitionOp::Poll {
             query,
@@ -36,8 +36,8 @@ impl Client {
 
     /// See [`corelog_storage::Partition::set_start`].
     pub fn set_start(&self, id: PartitionId, start: u64) -> Call<LogBounds, ControlError> {
-        self.call_partition(id, &self.shards().owner_of(id).log_bounds, |reply| {
-            PartitionOp::SetStart { start, reply }
+        self.call_partition(id, &self.shards().owner_handle(id).log_bounds, |reply| {
+            PartitionOp::SetStartOffset { start, reply }
         })
     }
 
@@ -47,29 +47,29 @@ impl Client {
         id: PartitionId,
         deletion: Deletion,
     ) -> Call<Option<PlannedStart>, ControlError> {
-        self.call_partition(id, &self.shards().owner_of(id).start_plans, |reply| {
-            PartitionOp::PlanStart { deletion, reply }
+        self.call_partition(id, &self.shards().owner_handle(id).start_offset_plans, |reply| {
+            PartitionOp::PlanStartOffset { deletion, reply }
         })
     }
 
     /// See [`corelog_storage::Partition::holders`].
     pub fn holders(&self, id: PartitionId, count: u32) -> Call<Vec<RetentionHold>, ControlError> {
-        self.call_partition(id, &self.shards().owner_of(id).retention_holders, |reply| {
-            PartitionOp::RetentionHolders { count, reply }
+        self.call_partition(id, &self.shards().owner_handle(id).retention_holds, |reply| {
+            PartitionOp::ListRetentionHolds { count, reply }
         })
     }
 
     /// See [`corelog_storage::Partition::set_visible`].
     pub fn set_visible(&self, id: PartitionId, end: u64) -> Call<LogBounds, ControlError> {
-        self.call_partition(id, &self.shards().owner_of(id).log_bounds, |reply| {
-            PartitionOp::SetVisible { end, reply }
+        self.call_partition(id, &self.shards().owner_handle(id).log_bounds, |reply| {
+            PartitionOp::SetVisibleEnd { end, reply }
         })
     }
 
     /// See [`corelog_storage::Partition::cut`]. Later requests to the partition wait for it.
     pub fn cut(&self, id: PartitionId, change: Cut) -> Call<LogBounds, ControlError> {
         let change = LogChange::TruncateOrReset(change);
-        self.call_partition(id, &self.shards().owner_of(id).log_bounds, |reply| {
+        self.call_partition(id, &self.shards().owner_handle(id).log_bounds, |reply| {
             PartitionOp::ChangeLog { change, reply }
         })
     }
@@ -81,21 +81,21 @@ impl Client {
         offsets: Range<u64>,
     ) -> Call<LogBounds, ControlError> {
         let change = LogChange::ExtendOffsetRange(offsets);
-        self.call_partition(id, &self.shards().owner_of(id).log_bounds, |reply| {
+        self.call_partition(id, &self.shards().owner_handle(id).log_bounds, |reply| {
             PartitionOp::ChangeLog { change, reply }
         })
     }
 
     /// See [`corelog_storage::Partition::known_consumer_offsets`].
     pub fn offsets(&self, id: PartitionId) -> Call<Vec<(ConsumerKey, u64)>, OffsetError> {
-        self.call_partition(id, &self.shards().owner_of(id).all_offsets, |reply| {
+        self.call_partition(id, &self.shards().owner_handle(id).offset_lists, |reply| {
             PartitionOp::ListOffsets { reply }
         })
     }
 
     /// See [`corelog_storage::Partition::trim`].
     pub fn trim(&self, id: PartitionId, up_to: u64) -> Call<Trimmed, ControlError> {
-        self.call_partition(id, &self.shards().owner_of(id).trims, |reply| PartitionOp::Trim {
+        self.call_partition(id, &self.shards().owner_handle(id).trims, |reply| PartitionOp::Trim {
             up_to,
             reply,
         })
@@ -103,16 +103,15 @@ impl Client {
 
     /// See [`corelog_storage::Partition::snapshot`].
     pub fn snapshot(&self, id: PartitionId) -> Call<Box<Snapshot>, ControlError> {
-        self.call_partition(id, &self.shards().owner_of(id).snapshots, |reply| {
+        self.call_partition(id, &self.shards().owner_handle(id).snapshots, |reply| {
             PartitionOp::Snapshot { reply }
         })
     }
 
     /// See [`corelog_storage::Partition::losses`].
     pub fn losses(&self, id: PartitionId, query: LossQuery) -> Call<Vec<LostRange>, ControlError> {
-        self.call_partition(id, &self.shards().owner_of(id).losses, |reply| PartitionOp::Losses {
-            query,
-            reply,
+        self.call_partition(id, &self.shards().owner_handle(id).lost_ranges, |reply| {
+            PartitionOp::ListLostRanges { query, reply }
         })
     }
 
@@ -123,10 +122,8 @@ impl Client {
         offset: u64,
         bytes_per_second: u64,
     ) -> Call<Scrubbed, ControlError> {
-        self.call_partition(id, &self.shards().owner_of(id).scrubs, |reply| PartitionOp::Scrub {
-            offset,
-            bytes_per_second,
-            reply,
+        self.call_partition(id, &self.shards().owner_handle(id).scrubs, |reply| {
+            PartitionOp::Scrub { offset, bytes_per_second, reply }
         })
     }
 
@@ -136,7 +133,7 @@ impl Client {
         id: PartitionId,
         source: Option<Arc<dyn RepairSource>>,
     ) -> Call<LogBounds, ControlError> {
-        self.call_partition(id, &self.shards().owner_of(id).log_bounds, |reply| {
+        self.call_partition(id, &self.shards().owner_handle(id).log_bounds, |reply| {
             PartitionOp::SetRepairSource { source, reply }
         })
     }
@@ -147,7 +144,7 @@ impl Client {
         replies: &Arc<ReplyTable<V, E>>,
         make_op: impl FnOnce(Reply<V, E>) -> PartitionOp,
     ) -> Call<V, E> {
-        self.shards().owner_of(id).call(replies, Some(&self.budget), &MailboxRoute, |reply| {
+        self.shards().owner_handle(id).call(replies, Some(&self.budget), &MailboxRoute, |reply| {
             Request::PartitionOp(id, self.epoch(&MailboxRoute), make_op(reply))
         })
     }

@@ -139,9 +139,9 @@ impl Producer {
     }
 
     fn submit(&mut self, batch: UnsentBatch, ack: Ack) -> AppendCall {
-        let (call, back) = self.client.append_via(&MailboxRoute, self.partition, batch, ack);
+        let (call, unsent) = self.client.append_via(&MailboxRoute, self.partition, batch, ack);
         if matches!(call.refusal(), Some(AppendError::Busy)) {
-            self.refused_batch = back.map(|batch| (batch, ack));
+            self.refused_batch = unsent.map(|batch| (batch, ack));
         }
         call
     }

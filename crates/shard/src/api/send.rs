@@ -80,7 +80,7 @@ impl Client {
             async move { position.until(|| Some(())).await }
         };
         self.shards()
-            .owner_of(partition)
+            .owner_handle(partition)
             .watchdog
             .acquire(turn)
             .await
@@ -108,7 +108,7 @@ impl Client {
         mut batch: UnsentBatch,
         ack: Ack,
     ) -> SendResult {
-        let (handle, len) = (self.shards().owner_of(partition), batch.len());
+        let (handle, len) = (self.shards().owner_handle(partition), batch.len());
         let is_direct = route.is_direct(handle);
         let wait = || reserve(Arc::clone(&self.budget), Arc::clone(handle), len, is_direct);
         loop {

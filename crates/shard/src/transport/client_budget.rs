@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn threads_are_refused_only_above_the_limit() {
+    fn concurrent_requests_are_refused_only_above_the_limit() {
         for threads in [3, 6] {
             let (budget, held) = (ClientBudget::new(3, 30, 8), AtomicUsize::new(0));
             let work = || {

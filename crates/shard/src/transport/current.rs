@@ -52,8 +52,8 @@ pub(crate) fn enter(
     shard: Rc<dyn PollMailbox>,
 ) -> CurrentShardGuard {
     let current = CurrentShard { wake_queue: Arc::clone(wake_queue), shard };
-    CURRENT_SHARD.with_borrow_mut(|now| {
-        now.get_or_insert(current);
+    CURRENT_SHARD.with_borrow_mut(|registered| {
+        registered.get_or_insert(current);
     });
     CurrentShardGuard { wake_queue: Arc::clone(wake_queue) }
 }

@@ -10,7 +10,7 @@ const NO_CPU: usize = usize::MAX;
 /// The polling state shared by one shard and its callers. If both run on the same CPU, neither
 /// polls, because that would only delay the other.
 #[repr(align(128))]
-pub(crate) struct SharedPolling {
+pub(crate) struct BusyPollState {
     pub(crate) scheduler: Scheduler,
     shard_cpu: AtomicUsize,
     /// The CPU of the last caller that blocked on the shard. Reset to [`NO_CPU`] when the shard
@@ -18,14 +18,14 @@ pub(crate) struct SharedPolling {
     caller_cpu: AtomicUsize,
 }
 
-impl SharedPolling {
-    pub(crate) fn new(scheduler: Scheduler) -> SharedPolling {
-        SharedPolling { scheduler, shard_cpu: (scheduler.cpu)().into(), caller_cpu: NO_CPU.into() }
+impl BusyPollState {
+    pub(crate) fn new(scheduler: Scheduler) -> BusyPollState {
+        BusyPollState { scheduler, shard_cpu: (scheduler.cpu)().into(), caller_cpu: NO_CPU.into() }
     }
 
     /// Polls on a caller's thread until `is_completed` returns true, or until it is better to
     /// sleep.
-    pub(crate) fn await_response(&self, is_completed: impl Fn() -> bool) {
+    pub(crate) fn busy_poll_for_response(&self, is_completed: impl Fn() -> bool) {
         if self.record_cpu(&self.caller_cpu) != self.shard_cpu.load(Relaxed)
             && let Some(wait) = self.scheduler.begin(Expected::Response)
         {
@@ -47,10 +47,10 @@ impl SharedPolling {
 
     /// Stores the current CPU in `noted` and returns it. It writes only on a change, so that the
     /// cache line stays shared.
-    fn record_cpu(&self, noted: &AtomicUsize) -> usize {
+    fn record_cpu(&self, last_cpu: &AtomicUsize) -> usize {
         let cpu = (self.scheduler.cpu)();
-        if noted.load(Relaxed) != cpu {
-            noted.store(cpu, Relaxed);
+        if last_cpu.load(Relaxed) != cpu {
+            last_cpu.store(cpu, Relaxed);
         }
         cpu
     }
@@ -72,17 +72,17 @@ mod tests {
         NOW_NS.replace(NOW_NS.get() + ns)
     }
 
-    fn with_shard_on_cpu_0(yield_cpu: fn()) -> SharedPolling {
+    fn with_shard_on_cpu_0(yield_cpu: fn()) -> BusyPollState {
         CPU.set(0);
-        SharedPolling::new(Scheduler {
+        BusyPollState::new(Scheduler {
             ticks: || advance_clock(1_000),
             yield_cpu,
             cpu: || CPU.get(),
         })
     }
 
-    type WaitFn = fn(&SharedPolling, &dyn Fn() -> bool);
-    const WAIT_AS_CALLER: WaitFn = |polling, is_done| polling.await_response(is_done);
+    type WaitFn = fn(&BusyPollState, &dyn Fn() -> bool);
+    const WAIT_AS_CALLER: WaitFn = |polling, is_done| polling.busy_poll_for_response(is_done);
     const WAIT_AS_SHARD: WaitFn =
         |polling, is_done| _ = polling.scheduler.poll(Expected::Response, is_done);
 
@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn a_caller_polls_for_responses_from_memory_but_not_from_the_disk() {
+    fn a_caller_busy_polls_for_responses_from_memory_but_not_from_the_disk() {
         assert_eq!(count_polled_waits(WAIT_AS_CALLER, 10_000, || {}), 10_000);
         assert!(count_polled_waits(WAIT_AS_CALLER, 100_000, || {}) < 250, "a fast device");
         assert!(count_polled_waits(WAIT_AS_CALLER, 10_000, || {}) > 7_500, "memory again");
@@ -132,12 +132,12 @@ mod tests {
     }
 
     #[test]
-    fn polling_needs_a_blocked_caller_on_another_cpu() {
+    fn busy_polling_needs_a_blocked_caller_on_another_cpu() {
         let polling = with_shard_on_cpu_0(|| {});
         for cpu in [0, 1] {
             CPU.set(cpu);
             let before_ns = advance_clock(0);
-            polling.await_response(|| true);
+            polling.busy_poll_for_response(|| true);
             CPU.set(0);
             assert_eq!([advance_clock(0) > before_ns, polling.has_remote_caller()], [cpu == 1; 2]);
         }

@@ -26,7 +26,7 @@ use crate::error::Unavailable;
 use crate::thread::{ShardThread, block_on};
 use crate::transport::budget::{Budget, ClientAndShard, Permit};
 use crate::transport::current::Waiter;
-use crate::transport::polling::SharedPolling;
+use crate::transport::polling::BusyPollState;
 use crate::transport::slab::Slab;
 
 /// The reply slots for one kind of request to one shard. The alignment avoids false sharing with
@@ -35,7 +35,7 @@ use crate::transport::slab::Slab;
 pub(crate) struct ReplyTable<V, E> {
     slab: Slab<Slot<V, E>>,
     /// Set if a blocking caller may poll before it sleeps.
-    pub(crate) polling: OnceLock<Arc<SharedPolling>>,
+    pub(crate) busy_poll: OnceLock<Arc<BusyPollState>>,
     budget: Arc<Budget>,
     closed: AtomicBool,
     /// Called with the slot number when a caller drops a call that has `notify_on_cancel` set.
@@ -93,7 +93,7 @@ impl<V, E: From<Unavailable>> ReplyTable<V, E> {
     ) -> Arc<Self> {
         Arc::new(ReplyTable {
             slab: Slab::new(requests),
-            polling: OnceLock::new(),
+            busy_poll: OnceLock::new(),
             budget: Arc::new(Budget::new(requests, bytes)),
             closed: AtomicBool::new(false),
             on_cancel,
@@ -147,9 +147,9 @@ impl<V, E: From<Unavailable>> ReplyTable<V, E> {
             *state = SlotState::Waiting { waiter: None, permit, notify_on_cancel: false };
             self.slab.get(slot).is_completed.store(false, Ordering::Relaxed);
         }
-        let claim = CallerSlot { replies: Arc::clone(self), slot };
+        let caller_slot = CallerSlot { replies: Arc::clone(self), slot };
         let reply = Reply { replies: Arc::clone(self), slot, sent: false };
-        Ok((Call { state: CallState::Waiting(claim), batch: None }, reply))
+        Ok((Call { state: CallState::Waiting(caller_slot), batch: None }, reply))
     }
 
     pub(crate) fn is_closed(&self) -> bool {
@@ -308,13 +308,13 @@ impl<V, E: From<Unavailable>> Call<V, E> {
             return Err(Unavailable::OnShard.into());
         }
         if let CallState::Waiting(CallerSlot { replies, slot }) = &self.state
-            && let Some(polling) = replies.polling.get()
+            && let Some(polling) = replies.busy_poll.get()
         {
             let flag = &replies.slab.get(*slot).is_completed;
             // Busy-poll only for a lone request. With several in flight, one wake-up serves many of
             // them.
             if !flag.load(Ordering::Relaxed) && replies.budget.in_flight().0 <= 1 {
-                polling.await_response(|| flag.load(Ordering::Relaxed));
+                polling.busy_poll_for_response(|| flag.load(Ordering::Relaxed));
             }
         }
         block_on(self)
@@ -332,10 +332,10 @@ impl<V, E> Future for Call<V, E> {
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<V, E>> {
         match mem::replace(&mut self.state, CallState::Done) {
             CallState::Refused(error) => Poll::Ready(Err(error)),
-            CallState::Waiting(claim) => match claim.poll(cx) {
+            CallState::Waiting(caller_slot) => match caller_slot.poll(cx) {
                 Ok(result) => Poll::Ready(result),
-                Err(claim) => {
-                    self.state = CallState::Waiting(claim);
+                Err(caller_slot) => {
+                    self.state = CallState::Waiting(caller_slot);
                     Poll::Pending
                 }
             },
@@ -348,7 +348,9 @@ impl<V, E: fmt::Debug> fmt::Debug for Call<V, E> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.state {
             CallState::Refused(error) => f.debug_tuple("Call::Refused").field(error).finish(),
-            CallState::Waiting(claim) => f.debug_tuple("Call::Waiting").field(&claim.slot).finish(),
+            CallState::Waiting(caller_slot) => {
+                f.debug_tuple("Call::Waiting").field(&caller_slot.slot).finish()
+            }
             CallState::Done => f.write_str("Call::Done"),
         }
     }
@@ -365,11 +367,11 @@ impl<V, E> CallerSlot<V, E> {
     /// Returns the response if it has arrived. Otherwise registers the waker of `cx` and returns
     /// `Err(self)`.
     fn poll(self, cx: &Context<'_>) -> Result<Result<V, E>, Self> {
-        let mine = Waiter::new(cx.waker().clone());
+        let new_waiter = Waiter::new(cx.waker().clone());
         let mut state = self.replies.lock(self.slot);
         match mem::take(&mut *state) {
             SlotState::Waiting { waiter: old, permit, notify_on_cancel } => {
-                *state = SlotState::Waiting { waiter: Some(mine), permit, notify_on_cancel };
+                *state = SlotState::Waiting { waiter: Some(new_waiter), permit, notify_on_cancel };
                 drop(state);
                 drop(old);
                 Err(self)

@@ -125,19 +125,19 @@ pub(crate) enum PartitionOp {
         reply: Reply<Trimmed, ControlError>,
     },
     /// Raises the start offset, below which messages are hidden and then deleted.
-    SetStart {
+    SetStartOffset {
         start: u64,
         reply: Reply<LogBounds, ControlError>,
     },
-    PlanStart {
+    PlanStartOffset {
         deletion: corelog_storage::Deletion,
         reply: Reply<Option<corelog_storage::PlannedStart>, ControlError>,
     },
-    RetentionHolders {
+    ListRetentionHolds {
         count: u32,
         reply: Reply<Vec<corelog_storage::RetentionHold>, ControlError>,
     },
-    SetVisible {
+    SetVisibleEnd {
         end: u64,
         reply: Reply<LogBounds, ControlError>,
     },
@@ -148,7 +148,7 @@ pub(crate) enum PartitionOp {
     Snapshot {
         reply: Reply<Box<Snapshot>, ControlError>,
     },
-    Losses {
+    ListLostRanges {
         query: corelog_storage::LossQuery,
         reply: Reply<Vec<corelog_storage::LostRange>, ControlError>,
     },
@@ -255,14 +255,14 @@ impl PartitionOp {
             PartitionOp::DeleteSegments { reply, .. } | PartitionOp::Trim { reply, .. } => {
                 reply.send(Err(why.into()))
             }
-            PartitionOp::PlanStart { reply, .. } => reply.send(Err(why.into())),
-            PartitionOp::RetentionHolders { reply, .. } => reply.send(Err(why.into())),
-            PartitionOp::SetStart { reply, .. }
-            | PartitionOp::SetVisible { reply, .. }
+            PartitionOp::PlanStartOffset { reply, .. } => reply.send(Err(why.into())),
+            PartitionOp::ListRetentionHolds { reply, .. } => reply.send(Err(why.into())),
+            PartitionOp::SetStartOffset { reply, .. }
+            | PartitionOp::SetVisibleEnd { reply, .. }
             | PartitionOp::ChangeLog { reply, .. }
             | PartitionOp::SetRepairSource { reply, .. } => reply.send(Err(why.into())),
             PartitionOp::Snapshot { reply } => reply.send(Err(why.into())),
-            PartitionOp::Losses { reply, .. } => reply.send(Err(why.into())),
+            PartitionOp::ListLostRanges { reply, .. } => reply.send(Err(why.into())),
             PartitionOp::Scrub { reply, .. } => reply.send(Err(why.into())),
             PartitionOp::SetTopicSettings(_) | PartitionOp::SetPolicy(_) => {}
         }

@@ -70,18 +70,18 @@ pub(crate) struct ShardHandle {
     pub(crate) watermarks: Arc<ReplyTable<Watermarks, PollError>>,
     pub(crate) offset_stores: Arc<ReplyTable<(), OffsetError>>,
     pub(crate) offset_reads: Arc<ReplyTable<Option<u64>, OffsetError>>,
-    pub(crate) start_plans: Arc<ReplyTable<Option<corelog_storage::PlannedStart>, ControlError>>,
-    pub(crate) retention_holders:
-        Arc<ReplyTable<Vec<corelog_storage::RetentionHold>, ControlError>>,
-    pub(crate) losses: Arc<ReplyTable<Vec<corelog_storage::LostRange>, ControlError>>,
+    pub(crate) start_offset_plans:
+        Arc<ReplyTable<Option<corelog_storage::PlannedStart>, ControlError>>,
+    pub(crate) retention_holds: Arc<ReplyTable<Vec<corelog_storage::RetentionHold>, ControlError>>,
+    pub(crate) lost_ranges: Arc<ReplyTable<Vec<corelog_storage::LostRange>, ControlError>>,
     pub(crate) scrubs: Arc<ReplyTable<corelog_storage::Scrubbed, ControlError>>,
     pub(crate) trims: Arc<ReplyTable<Trimmed, ControlError>>,
     pub(crate) log_bounds: Arc<ReplyTable<corelog_storage::LogBounds, ControlError>>,
-    pub(crate) all_offsets: Arc<ReplyTable<Vec<(corelog_storage::ConsumerKey, u64)>, OffsetError>>,
+    pub(crate) offset_lists: Arc<ReplyTable<Vec<(corelog_storage::ConsumerKey, u64)>, OffsetError>>,
     pub(crate) snapshots: Arc<ReplyTable<Box<corelog_storage::Snapshot>, ControlError>>,
     opens: Arc<ReplyTable<OpenReport, ControlError>>,
-    pub(super) closes: Arc<ReplyTable<(), ControlError>>,
-    pub(super) journals: Arc<ReplyTable<corelog_storage::Recovered, ControlError>>,
+    pub(super) control_acks: Arc<ReplyTable<(), ControlError>>,
+    pub(super) journal_reads: Arc<ReplyTable<corelog_storage::Recovered, ControlError>>,
     pub(super) requested_partitions: Arc<ReplyTable<Vec<PartitionId>, ControlError>>,
     stats: Arc<ReplyTable<ShardStats, ControlError>>,
     usage: Arc<ReplyTable<Vec<(PartitionId, Figures)>, ControlError>>,
@@ -147,7 +147,7 @@ impl Shards {
         config: LogConfig,
         is_lost: bool,
     ) -> Call<OpenReport, ControlError> {
-        let handle = self.owner_of(partition);
+        let handle = self.owner_handle(partition);
         handle.call(&handle.opens, None, &MailboxRoute, |reply| {
             Request::Open(Box::new(OpenRequest { partition, location, config, is_lost, reply }))
         })
@@ -156,9 +156,11 @@ impl Shards {
     /// Closes a partition. Everything appended so far becomes durable, and its files are truncated
     /// to their exact length. Later requests fail with `UnknownPartition`.
     pub fn close(&self, partition: PartitionId) -> Call<(), ControlError> {
-        let handle = self.owner_of(partition);
-        handle
-            .call(&handle.closes, None, &MailboxRoute, |reply| Request::Close { partition, reply })
+        let handle = self.owner_handle(partition);
+        handle.call(&handle.control_acks, None, &MailboxRoute, |reply| Request::Close {
+            partition,
+            reply,
+        })
     }
 
     /// Recovers in place an open partition that has had a fault
@@ -166,7 +168,7 @@ impl Shards {
     /// until the old instance's I/O has ended, and later requests wait for the recovery. If
     /// recovery fails, requests return the failure until a later open succeeds.
     pub fn reopen(&self, partition: PartitionId) -> Call<OpenReport, ControlError> {
-        let handle = self.owner_of(partition);
+        let handle = self.owner_handle(partition);
         handle
             .call(&handle.opens, None, &MailboxRoute, |reply| Request::Reopen { partition, reply })
     }
@@ -178,7 +180,7 @@ impl Shards {
     /// `Busy` if the mailbox is full: call again. A partition that is not being served discards the
     /// settings.
     pub fn follow(&self, partition: PartitionId, follow: Follow) -> Result<(), Unavailable> {
-        self.notify(
+        self.send_without_reply(
             partition,
             Request::PartitionOp(partition, self.epoch(), PartitionOp::SetTopicSettings(follow)),
         )
@@ -189,7 +191,7 @@ impl Shards {
     /// # Errors
     /// As [`Shards::follow`].
     pub fn set_policy(&self, partition: PartitionId, policy: Policy) -> Result<(), Unavailable> {
-        self.notify(
+        self.send_without_reply(
             partition,
             Request::PartitionOp(partition, self.epoch(), PartitionOp::SetPolicy(policy)),
         )
@@ -202,19 +204,19 @@ impl Shards {
     /// `Busy` if the mailbox is full: call again.
     pub fn retire(&self, partition: PartitionId) -> Result<(), Unavailable> {
         let epoch = self.epoch.fetch_add(1, Ordering::AcqRel) + 1;
-        self.notify(partition, Request::Retire(partition, epoch))
+        self.send_without_reply(partition, Request::Retire(partition, epoch))
     }
 
     pub(crate) fn epoch(&self) -> u64 {
         self.epoch.load(Ordering::Acquire)
     }
 
-    pub(super) fn notify(
+    pub(super) fn send_without_reply(
         &self,
         partition: PartitionId,
         request: Request,
     ) -> Result<(), Unavailable> {
-        match MailboxRoute.deliver(self.owner_of(partition), request) {
+        match MailboxRoute.deliver(self.owner_handle(partition), request) {
             None => Ok(()),
             Some((_, why)) => Err(why),
         }
@@ -297,7 +299,7 @@ impl Shards {
         &self.handles[index]
     }
 
-    pub(crate) fn owner_of(&self, partition: PartitionId) -> &Arc<ShardHandle> {
+    pub(crate) fn owner_handle(&self, partition: PartitionId) -> &Arc<ShardHandle> {
         &self.handles[self.owner(partition)]
     }
 }
@@ -322,7 +324,7 @@ pub(crate) trait Route {
     }
 
     /// The length in bytes of the longest batch that polls on this route accept.
-    fn batch_max(&self) -> u32 {
+    fn batch_bytes_max(&self) -> u32 {
         u32::MAX
     }
 }
@@ -403,17 +405,17 @@ impl ShardHandle {
             watermarks: control_reply_table(),
             offset_stores: control_reply_table(),
             offset_reads: control_reply_table(),
-            start_plans: control_reply_table(),
-            retention_holders: control_reply_table(),
-            losses: control_reply_table(),
+            start_offset_plans: control_reply_table(),
+            retention_holds: control_reply_table(),
+            lost_ranges: control_reply_table(),
             scrubs: control_reply_table(),
             trims: control_reply_table(),
             log_bounds: control_reply_table(),
-            all_offsets: control_reply_table(),
+            offset_lists: control_reply_table(),
             snapshots: control_reply_table(),
             opens: control_reply_table(),
-            closes: control_reply_table(),
-            journals: ReplyTable::new(STATS_IN_FLIGHT, usize::MAX),
+            control_acks: control_reply_table(),
+            journal_reads: ReplyTable::new(STATS_IN_FLIGHT, usize::MAX),
             requested_partitions: ReplyTable::new(STATS_IN_FLIGHT, usize::MAX),
             stats: ReplyTable::new(STATS_IN_FLIGHT, usize::MAX),
             usage: control_reply_table(),
@@ -468,17 +470,17 @@ impl ShardHandle {
         self.watermarks.close();
         self.offset_stores.close();
         self.offset_reads.close();
-        self.start_plans.close();
-        self.retention_holders.close();
-        self.losses.close();
+        self.start_offset_plans.close();
+        self.retention_holds.close();
+        self.lost_ranges.close();
         self.scrubs.close();
         self.trims.close();
         self.log_bounds.close();
-        self.all_offsets.close();
+        self.offset_lists.close();
         self.snapshots.close();
         self.opens.close();
-        self.closes.close();
-        self.journals.close();
+        self.control_acks.close();
+        self.journal_reads.close();
         self.requested_partitions.close();
         self.stats.close();
         self.usage.close();
@@ -494,17 +496,17 @@ impl ShardHandle {
         self.watermarks.fail_all();
         self.offset_stores.fail_all();
         self.offset_reads.fail_all();
-        self.start_plans.fail_all();
-        self.retention_holders.fail_all();
-        self.losses.fail_all();
+        self.start_offset_plans.fail_all();
+        self.retention_holds.fail_all();
+        self.lost_ranges.fail_all();
         self.scrubs.fail_all();
         self.trims.fail_all();
         self.log_bounds.fail_all();
-        self.all_offsets.fail_all();
+        self.offset_lists.fail_all();
         self.snapshots.fail_all();
         self.opens.fail_all();
-        self.closes.fail_all();
-        self.journals.fail_all();
+        self.control_acks.fail_all();
+        self.journal_reads.fail_all();
         self.requested_partitions.fail_all();
         self.stats.fail_all();
         self.usage.fail_all();

@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn a_large_slab_starts_small_and_keeps_its_limit() {
+    fn a_large_slab_starts_small_and_still_grows_to_its_limit() {
         let slab: Slab<()> = Slab::new(128);
         assert_eq!(slab.iter().count(), 64);
         assert_eq!(std::iter::from_fn(|| slab.take()).count(), 128 << EXCESS_BITS);

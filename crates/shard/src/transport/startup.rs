@@ -18,7 +18,7 @@ impl Shards {
     /// [`corelog_storage::Journal`].
     pub fn read_journal(&self, index: usize, path: PathBuf) -> Call<Recovered, ControlError> {
         let handle = self.handle(index);
-        handle.call(&handle.journals, None, &MailboxRoute, |reply| {
+        handle.call(&handle.journal_reads, None, &MailboxRoute, |reply| {
             Request::Journal(Box::new(JournalRequest::Read(path, reply)))
         })
     }
@@ -56,7 +56,7 @@ impl Shards {
     /// # Errors
     /// `Busy` if the mailbox is full: call again.
     pub fn forget_journaled(&self, id: PartitionId, incarnation: u64) -> Result<(), Unavailable> {
-        self.notify(id, Request::Journal(Box::new(JournalRequest::Forget(incarnation))))
+        self.send_without_reply(id, Request::Journal(Box::new(JournalRequest::Forget(incarnation))))
     }
 
     /// Makes requests to these partitions of shard `index` wait until [`Shards::admit`]. The first
@@ -70,7 +70,7 @@ impl Shards {
     ) -> Call<(), ControlError> {
         let handle = self.handle(index);
         let request = |reply| Request::Defer(Box::new((partitions, bell)), reply);
-        handle.call(&handle.closes, None, &MailboxRoute, request)
+        handle.call(&handle.control_acks, None, &MailboxRoute, request)
     }
 
     /// The deferred partitions of shard `index` for which a request waits.
@@ -89,7 +89,7 @@ impl Shards {
     /// # Errors
     /// `Busy` if the mailbox is full: call again.
     pub fn admit(&self, id: PartitionId) -> Result<(), Unavailable> {
-        self.notify(id, Request::EndDeferral(id))
+        self.send_without_reply(id, Request::EndDeferral(id))
     }
 
     fn call_journal(
@@ -99,6 +99,6 @@ impl Shards {
     ) -> Call<(), ControlError> {
         let handle = self.handle(index);
         let request = |reply| Request::Journal(Box::new(make(reply)));
-        handle.call(&handle.closes, None, &MailboxRoute, request)
+        handle.call(&handle.control_acks, None, &MailboxRoute, request)
     }
 }

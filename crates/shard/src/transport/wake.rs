@@ -39,8 +39,8 @@ impl SleepState {
     /// Marks the receiver as sleeping. The receiver must then check the queue once more, and park
     /// only if it is empty. Otherwise it calls [`SleepState::mark_awake`].
     pub(crate) fn prepare_to_sleep(&self, waker: &Waker) {
-        let mine = waker.clone();
-        let old = self.swap_waker(Some(mine));
+        let new_waker = waker.clone();
+        let old = self.swap_waker(Some(new_waker));
         // Both sides change the flag only with `swap`, so each change synchronises with the
         // previous one.
         self.sleeping.swap(true, Ordering::AcqRel);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use corelog_io::{Platform, Spawn};
 
-use crate::transport::polling::{Expected, Scheduler, SharedPolling};
+use crate::transport::polling::{BusyPollState, Expected, Scheduler};
 use crate::transport::records::Lend;
 use crate::worker::shard::{BytesOf, Shard, ShardState};
 
@@ -13,12 +13,12 @@ impl<P: Platform, L: Lend<BytesOf<P>>> Shard<P, L> {
     /// Lets this shard and a thread that blocks on it poll briefly before they sleep.
     pub fn poll_before_sleeping(&self, scheduler: Scheduler) {
         let (handle, polling) =
-            (&self.state.endpoint.handle, Arc::new(SharedPolling::new(scheduler)));
+            (&self.state.endpoint.handle, Arc::new(BusyPollState::new(scheduler)));
         for cell in [
-            &handle.appends.polling,
-            &handle.flushes.polling,
-            &handle.polls.polling,
-            &handle.offset_stores.polling,
+            &handle.appends.busy_poll,
+            &handle.flushes.busy_poll,
+            &handle.polls.busy_poll,
+            &handle.offset_stores.busy_poll,
         ] {
             cell.get_or_init(|| Arc::clone(&polling));
         }
@@ -30,24 +30,24 @@ impl<P: Platform, L> ShardState<P, L> {
     /// I/O keep running.
     pub(super) async fn busy_poll(&self) {
         let handle = &self.endpoint.handle;
-        let Some(polling) = handle.appends.polling.get() else { return };
+        let Some(polling) = handle.appends.busy_poll.get() else { return };
         let has_work = || {
             !self.endpoint.inbox.is_empty()
                 || !handle.wake_queue.is_empty()
                 || self.is_shutting_down()
         };
-        let awaited =
+        let in_flight =
             || handle.appends.budget().in_flight().0 + handle.flushes.budget().in_flight().0;
         while polling.has_remote_caller() && !has_work() {
-            let awaited_before = awaited();
-            if awaited_before > 1 {
+            let in_flight_before = in_flight();
+            if in_flight_before > 1 {
                 return;
             }
-            let is_serving = awaited_before > 0;
+            let is_serving = in_flight_before > 0;
             let expected = if is_serving { Expected::Response } else { Expected::Request };
             let Some(mut wait) = polling.scheduler.begin(expected) else { return };
             loop {
-                match wait.step(|| has_work() || (is_serving && awaited() == 0)) {
+                match wait.step(|| has_work() || (is_serving && in_flight() == 0)) {
                     Some(true) => break,
                     Some(false) => return polling.forget_caller(),
                     None => self.platform().spawn().turn_to_io().await,

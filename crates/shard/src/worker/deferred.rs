@@ -23,7 +23,7 @@ const OPEN_CHECK_INTERVAL: Duration = Duration::from_millis(1);
 struct DeferredEntry {
     /// The queued operations. The in-flight limits bound their number.
     waiting: Vec<PartitionOp>,
-    is_requested: bool,
+    is_open_requested: bool,
     is_empty: bool,
 }
 
@@ -31,7 +31,7 @@ struct DeferredEntry {
 pub(crate) struct DeferredPartitions {
     entries: RefCell<BTreeMap<PartitionId, DeferredEntry>>,
     requested: RefCell<Vec<PartitionId>>,
-    on_request: RefCell<Option<Bell>>,
+    on_open_request: RefCell<Option<Bell>>,
 }
 
 impl DeferredPartitions {
@@ -44,12 +44,12 @@ impl DeferredPartitions {
     }
 
     pub(crate) fn defer(&self, partitions: Vec<Deferred>, bell: Bell) {
-        self.on_request.replace(Some(bell));
+        self.on_open_request.replace(Some(bell));
         let mut entries = self.entries.borrow_mut();
         for Deferred { partition, is_empty } in partitions {
             entries.entry(partition).or_insert(DeferredEntry {
                 waiting: Vec::new(),
-                is_requested: false,
+                is_open_requested: false,
                 is_empty,
             });
         }
@@ -74,9 +74,9 @@ impl DeferredPartitions {
     }
 
     fn request_open(&self, id: PartitionId, entry: &mut DeferredEntry) {
-        if !std::mem::replace(&mut entry.is_requested, true) {
+        if !std::mem::replace(&mut entry.is_open_requested, true) {
             self.requested.borrow_mut().push(id);
-            self.on_request.borrow().iter().for_each(|callback| callback());
+            self.on_open_request.borrow().iter().for_each(|callback| callback());
         }
     }
 
@@ -84,7 +84,7 @@ impl DeferredPartitions {
     pub(crate) fn requested(&self) -> Vec<PartitionId> {
         let entries = self.entries.borrow();
         let mut requested = self.requested.borrow_mut();
-        requested.retain(|id| entries.get(id).is_some_and(|entry| entry.is_requested));
+        requested.retain(|id| entries.get(id).is_some_and(|entry| entry.is_open_requested));
         requested.clone()
     }
 
@@ -131,7 +131,7 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
                 }
             }
             let is_waiting =
-                |id| self.deferred.entries.borrow().get(id).is_some_and(|g| g.is_requested);
+                |id| self.deferred.entries.borrow().get(id).is_some_and(|g| g.is_open_requested);
             while ids.iter().any(is_waiting) && !self.is_shutting_down() {
                 self.platform().clock().sleep(OPEN_CHECK_INTERVAL).await;
             }

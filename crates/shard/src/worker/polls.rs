@@ -57,11 +57,11 @@ impl InlinePolls {
     }
 
     fn on_task_end(&self, id: PartitionId, query: &PollQuery) {
-        let mut ordered = self.offset_poll_tasks.borrow_mut();
+        let mut tasks = self.offset_poll_tasks.borrow_mut();
         if uses_consumer_offset(query)
-            && let Some(count @ 2..) = ordered.remove(&id)
+            && let Some(count @ 2..) = tasks.remove(&id)
         {
-            ordered.insert(id, count - 1);
+            tasks.insert(id, count - 1);
         }
         self.reset_inline_bytes();
     }

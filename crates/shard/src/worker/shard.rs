@@ -76,7 +76,7 @@ pub(crate) struct ShardState<P: Platform, L> {
     pub(crate) drain_count: Cell<u64>,
     pub(crate) retention_rules: RetentionRules,
     /// Whether a task is measuring sealed segments.
-    pub(crate) is_measuring: Cell<bool>,
+    pub(crate) is_measuring_segments: Cell<bool>,
     pub(crate) reporter: EventReporter,
 }
 
@@ -132,7 +132,7 @@ impl<P: Platform, L: Lend<BytesOf<P>>> Shard<P, L> {
             request_count: Cell::new(0),
             drain_count: Cell::new(0),
             retention_rules: RetentionRules::default(),
-            is_measuring: Cell::new(false),
+            is_measuring_segments: Cell::new(false),
         };
         Shard { state: Rc::new(state) }
     }
@@ -235,8 +235,8 @@ impl<P: Platform, L> ShardState<P, L> {
             pin!(self.endpoint.inbox.ready_or(|| self.is_shutting_down() || has_work()));
         poll_fn(|cx| {
             let ready = ready.as_mut().poll(cx);
-            let mine = ready.is_pending().then(|| cx.waker().clone());
-            let old = self.idle_waker.replace(mine);
+            let new_waker = ready.is_pending().then(|| cx.waker().clone());
+            let old = self.idle_waker.replace(new_waker);
             drop(old);
             ready
         })
@@ -304,9 +304,9 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
     /// limit.
     fn next_request(&self, drained: &mut DrainStats) -> Option<Request> {
         let limits = &self.endpoint.limits;
-        let is_over = drained.requests >= limits.run_requests.max(1)
+        let is_limit_reached = drained.requests >= limits.run_requests.max(1)
             || drained.bytes >= limits.run_bytes.max(1);
-        let request = if is_over { None } else { self.endpoint.inbox.pop() }?;
+        let request = if is_limit_reached { None } else { self.endpoint.inbox.pop() }?;
         drained.requests += 1;
         drained.bytes += request.batch_len();
         Some(request)
@@ -402,22 +402,22 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
             }
             PartitionOp::Trim { up_to, reply } => catch_panic(|| partition.trim(up_to))
                 .map(|trimmed| self.spawn_control_op(id, trimmed, ControlError::Trim, reply)),
-            PartitionOp::SetStart { start, reply } => catch_panic(|| {
+            PartitionOp::SetStartOffset { start, reply } => catch_panic(|| {
                 partition.set_start(start);
                 reply.send(Ok(partition.bounds()));
             }),
-            PartitionOp::PlanStart { deletion, reply } => {
+            PartitionOp::PlanStartOffset { deletion, reply } => {
                 let rule = self.retention_rules.rule(id);
                 let planned = async move { Ok(partition.plan_start(rule, deletion).await) };
                 self.spawn_control_op(id, planned, ControlError::Trim, reply);
                 Ok(())
             }
-            PartitionOp::RetentionHolders { count, reply } => {
+            PartitionOp::ListRetentionHolds { count, reply } => {
                 let holders = async move { Ok(partition.holders(count).await) };
                 self.spawn_control_op(id, holders, ControlError::Trim, reply);
                 Ok(())
             }
-            PartitionOp::SetVisible { end, reply } => catch_panic(|| {
+            PartitionOp::SetVisibleEnd { end, reply } => catch_panic(|| {
                 partition.set_visible(end);
                 reply.send(Ok(partition.bounds()));
             }),
@@ -429,7 +429,7 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
                 let taken = async move { taken.await.map(Box::new) };
                 self.spawn_control_op(id, taken, ControlError::Log, reply);
             }),
-            PartitionOp::Losses { query, reply } => {
+            PartitionOp::ListLostRanges { query, reply } => {
                 self.spawn_control_op(
                     id,
                     async move { partition.losses(query).await },
@@ -489,8 +489,8 @@ impl<P: Platform, L: Lend<BytesOf<P>>> PollMailbox for Rc<ShardState<P, L>> {
         // Serve the requests immediately, because the main loop would run only after all other
         // tasks. Drain only once, and leave the rest to the loop.
         self.inline_polls.reset_inline_bytes();
-        let is_long = self.drain().bytes >= self.endpoint.limits.run_bytes;
-        if is_long || !self.endpoint.inbox.is_empty() {
+        let reached_byte_limit = self.drain().bytes >= self.endpoint.limits.run_bytes;
+        if reached_byte_limit || !self.endpoint.inbox.is_empty() {
             let idle_waker = self.idle_waker.take();
             idle_waker.into_iter().for_each(wake);
         }

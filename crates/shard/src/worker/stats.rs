@@ -37,13 +37,14 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
             state.yield_now().await;
             let mut all = Vec::with_capacity(ids.len());
             let (mut consumers, mut groups, mut failed) = (Vec::new(), Vec::new(), Vec::new());
-            for run in ids.chunks(PARTITIONS_PER_YIELD) {
+            for chunk in ids.chunks(PARTITIONS_PER_YIELD) {
                 {
                     let partitions = state.partitions.borrow();
                     // Collect failures and statistics without yielding in between, so that a
                     // partition cannot be missing from both lists.
-                    failed.extend(run.iter().filter_map(|id| partitions.failure(*id)));
-                    let known = run.iter().filter_map(|id| Some((*id, partitions.instance(*id)?)));
+                    failed.extend(chunk.iter().filter_map(|id| partitions.failure(*id)));
+                    let known =
+                        chunk.iter().filter_map(|id| Some((*id, partitions.instance(*id)?)));
                     for (id, partition) in known {
                         all.push((id, partition.stats()));
                         let (start, end) =

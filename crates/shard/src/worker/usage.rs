@@ -50,8 +50,8 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
     ) {
         let state = Rc::clone(self);
         let partitions = self.partitions.borrow();
-        let mut unused = self.deferred.in_scope(scope, true);
-        unused.retain(|id| partitions.instance(*id).is_none());
+        let mut empty_deferred = self.deferred.in_scope(scope, true);
+        empty_deferred.retain(|id| partitions.instance(*id).is_none());
         let selected: Vec<_> = match scope {
             Scope::Partition(id) => partitions.get(id).map(|open| (id, open)).into_iter().collect(),
             _ => {
@@ -72,7 +72,7 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
                     state.yield_now().await;
                 }
             }
-            all.extend(unused.into_iter().map(empty_usage));
+            all.extend(empty_deferred.into_iter().map(empty_usage));
             all.sort_by_key(|(id, _)| *id);
             reply.send(Ok(all));
         });
@@ -89,9 +89,11 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
             let mut all = state.collect_known_usage().await;
             let unmeasured = all.iter().filter(|(_, usage)| usage.unmeasured_segments > 0);
             let unmeasured: Vec<_> = unmeasured.map(|(id, _)| *id).collect();
-            if !unmeasured.is_empty() && !state.is_measuring.replace(true) {
+            if !unmeasured.is_empty() && !state.is_measuring_segments.replace(true) {
                 state.spawn(Rc::clone(&state).measure_segments(unmeasured));
-                for _ in (0..MEASUREMENT_CHECKS_MAX).take_while(|_| state.is_measuring.get()) {
+                for _ in
+                    (0..MEASUREMENT_CHECKS_MAX).take_while(|_| state.is_measuring_segments.get())
+                {
                     state.platform().clock().sleep(MEASUREMENT_CHECK_INTERVAL).await;
                 }
                 all = state.collect_known_usage().await;
@@ -102,16 +104,18 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
 
     async fn collect_known_usage(&self) -> Vec<(PartitionId, Figures)> {
         let mut ids = self.partitions.borrow().ids();
-        let unused = self.deferred.in_scope(Scope::All, true);
-        ids.extend(&unused);
+        let empty_deferred = self.deferred.in_scope(Scope::All, true);
+        ids.extend(&empty_deferred);
         ids.sort_unstable();
         ids.dedup();
         let mut all = Vec::with_capacity(ids.len());
-        for run in ids.chunks(PARTITIONS_PER_YIELD) {
-            all.extend(run.iter().filter_map(|&id| match self.partitions.borrow().instance(id) {
-                Some(partition) => Some((id, partition.known_figures())),
-                None => unused.binary_search(&id).is_ok().then(|| empty_usage(id)),
-            }));
+        for chunk in ids.chunks(PARTITIONS_PER_YIELD) {
+            all.extend(chunk.iter().filter_map(
+                |&id| match self.partitions.borrow().instance(id) {
+                    Some(partition) => Some((id, partition.known_figures())),
+                    None => empty_deferred.binary_search(&id).is_ok().then(|| empty_usage(id)),
+                },
+            ));
             self.yield_now().await;
         }
         all
@@ -125,7 +129,7 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
                 drop(self.fail_partition(id, message));
             }
         }
-        self.is_measuring.set(false);
+        self.is_measuring_segments.set(false);
     }
 }
 

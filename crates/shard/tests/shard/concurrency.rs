@@ -15,9 +15,9 @@ use corelog_storage::{Ack, LogConfig};
 /// pace. Offsets are unique and dense, each batch is at its acknowledged offset, and each task's
 /// batches are stored in call order.
 #[test]
-fn many_appenders_share_one_partition_without_a_gap() {
+fn concurrent_appends_to_one_partition_get_unique_consecutive_offsets() {
     const TASKS: u64 = 16;
-    const EACH: u64 = 25;
+    const APPENDS_PER_TASK: u64 = 25;
     for seed in 0..10 {
         let sim = Sim::new(seed);
         sim.run(async {
@@ -29,8 +29,8 @@ fn many_appenders_share_one_partition_without_a_gap() {
                 let (acknowledged, spawner) = (Rc::clone(&acknowledged), spawn.clone());
                 spawn.spawn(async move {
                     let mut calls = Vec::new();
-                    for n in 0..EACH {
-                        let number = task * EACH + n;
+                    for n in 0..APPENDS_PER_TASK {
+                        let number = task * APPENDS_PER_TASK + n;
                         let ack =
                             [Ack::Appended, Ack::Written, Ack::Durable][(number % 3) as usize];
                         calls.push((number, client.append(id(0), batch([number]), ack)));
@@ -48,7 +48,7 @@ fn many_appenders_share_one_partition_without_a_gap() {
                     }
                 });
             }
-            while acknowledged.borrow().len() < (TASKS * EACH) as usize {
+            while acknowledged.borrow().len() < (TASKS * APPENDS_PER_TASK) as usize {
                 spawn.yield_now().await;
             }
             let mut acknowledged = acknowledged.take();
@@ -59,11 +59,11 @@ fn many_appenders_share_one_partition_without_a_gap() {
             assert_eq!(acknowledged, expected, "seed {seed}");
             let mut next = [0; TASKS as usize];
             for number in stored {
-                let task = (number / EACH) as usize;
-                assert_eq!(number % EACH, next[task], "seed {seed}, task {task}");
+                let task = (number / APPENDS_PER_TASK) as usize;
+                assert_eq!(number % APPENDS_PER_TASK, next[task], "seed {seed}, task {task}");
                 next[task] += 1;
             }
-            assert_eq!(next, [EACH; TASKS as usize]);
+            assert_eq!(next, [APPENDS_PER_TASK; TASKS as usize]);
             close_shards(&shards).await;
         });
     }
@@ -118,10 +118,10 @@ fn flushes_from_many_tasks_store_everything_once() {
                 let (client, done, spawner) = (client.clone(), Rc::clone(&done), spawn.clone());
                 spawn.spawn(async move {
                     for n in 0..10 {
-                        let made = client.append(id(0), batch([task * 10 + n]), Ack::Appended);
+                        let append = client.append(id(0), batch([task * 10 + n]), Ack::Appended);
                         let ack = [Ack::Written, Ack::Durable][(task + n) as usize % 2];
                         client.flush(id(0), ack).await.unwrap();
-                        let offset = made.await.unwrap().base_offset;
+                        let offset = append.await.unwrap().base_offset;
                         let marks = client.watermarks(id(0)).await.unwrap();
                         let reached =
                             if ack == Ack::Durable { marks.durable() } else { marks.written() };

@@ -35,7 +35,7 @@ fn committing_query(from: From) -> PollQuery {
 
 fn now_or_never<T>(call: impl Future<Output = T>) -> Option<T> {
     match pin!(call).poll(&mut Context::from_waker(Waker::noop())) {
-        Poll::Ready(answer) => Some(answer),
+        Poll::Ready(result) => Some(result),
         Poll::Pending => None,
     }
 }
@@ -44,8 +44,8 @@ fn now_or_never<T>(call: impl Future<Output = T>) -> Option<T> {
 fn a_poll_from_memory_completes_and_commits_its_offset_inline() {
     on_shard(async |context| {
         for expected in [[0, 1], [2, 3]] {
-            let answer = now_or_never(context.poll(id(0), committing_query(From::Next(CONSUMER))));
-            assert_eq!(message_numbers(&answer.expect("no task is needed").unwrap()), expected);
+            let result = now_or_never(context.poll(id(0), committing_query(From::Next(CONSUMER))));
+            assert_eq!(message_numbers(&result.expect("no task is needed").unwrap()), expected);
         }
     });
 }
@@ -76,11 +76,11 @@ fn an_inline_poll_does_not_overtake_a_waiting_poll_that_commits() {
 fn a_poll_for_part_of_a_long_batch_is_not_served_inline() {
     on_shard(async |context| {
         context.append(id(0), batch(10..2010), Ack::Written).await.unwrap();
-        for (offset, count, is) in [(10, 2000, true), (11, 1999, false), (0, 11, false)] {
+        for (offset, count, is_inline) in [(10, 2000, true), (11, 1999, false), (0, 11, false)] {
             let query = PollQuery::new(From::Offset(offset), count, usize::MAX);
             assert_eq!(
                 now_or_never(context.poll(id(0), query)).is_some(),
-                is,
+                is_inline,
                 "{count} at {offset}"
             );
         }

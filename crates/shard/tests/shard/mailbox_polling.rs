@@ -44,22 +44,22 @@ fn partition_owned_by(shards: &Shards, owner: usize) -> corelog_shard::Partition
 
 /// Starts a call to shard `of`, which is not running, and registers `wakes` as its waker on this
 /// thread.
-fn pending_call(shards: &Shards, of: usize, wakes: &Arc<WakeCounter>) -> WatermarksCall {
+fn pending_call(shards: &Shards, owner: usize, wakes: &Arc<WakeCounter>) -> WatermarksCall {
     let client = shards.client(&ClientLimits::default());
-    let mut call = client.watermarks(partition_owned_by(shards, of));
+    let mut call = client.watermarks(partition_owned_by(shards, owner));
     assert!(poll(Pin::new(&mut call), wakes).is_pending());
     call
 }
 
 fn assert_all_closed<const N: usize>(calls: [WatermarksCall; N]) {
     for mut call in calls {
-        let answer = poll(Pin::new(&mut call), &Arc::default());
-        assert!(matches!(answer, Poll::Ready(Err(PollError::Closed))), "{answer:?}");
+        let result = poll(Pin::new(&mut call), &Arc::default());
+        assert!(matches!(result, Poll::Ready(Err(PollError::Closed))), "{result:?}");
     }
 }
 
 #[test]
-fn a_mailbox_poll_serves_one_round_and_leaves_the_rest_to_the_main_loop() {
+fn a_mailbox_poll_drains_once_and_leaves_the_rest_to_the_main_loop() {
     let sim = Sim::new(1);
     sim.run(async {
         let limits = ShardLimits { run_requests: 2, ..ShardLimits::default() };
@@ -75,8 +75,8 @@ fn a_mailbox_poll_serves_one_round_and_leaves_the_rest_to_the_main_loop() {
         assert_eq!(loop_wakes.count(), 1);
         assert!(poll(Pin::new(&mut call), &call_wakes).is_pending());
         glance();
-        let answer = poll(Pin::new(&mut call), &call_wakes);
-        assert!(matches!(answer, Poll::Ready(Err(PollError::UnknownPartition(_)))), "{answer:?}");
+        let result = poll(Pin::new(&mut call), &call_wakes);
+        assert!(matches!(result, Poll::Ready(Err(PollError::UnknownPartition(_)))), "{result:?}");
         assert_eq!(loop_wakes.count(), 1, "it has nothing to do");
 
         let mut calls: Vec<_> = (0..5).map(|_| send_request()).collect();
@@ -114,7 +114,7 @@ fn a_task_on_a_shard_is_woken_by_that_shard_not_by_the_responding_thread() {
 }
 
 #[test]
-fn a_sleeping_shard_wakes_tasks_with_responses_when_it_next_runs() {
+fn a_sleeping_shard_delivers_queued_wake_ups_when_it_next_runs() {
     let sim = Sim::new(1);
     sim.run(async {
         let (shards, mut seats) = Shards::new(2, &ShardLimits::default());
@@ -142,7 +142,7 @@ fn the_responding_thread_wakes_a_task_if_the_wake_queue_is_full_or_closed() {
         let (loop_wakes, task_wakes) =
             (Arc::new(WakeCounter::default()), Arc::new(WakeCounter::default()));
         assert!(poll(run.as_mut(), &loop_wakes).is_pending());
-        let calls = [1, 2, 3].map(|of| pending_call(&shards, of, &task_wakes));
+        let calls = [1, 2, 3].map(|owner| pending_call(&shards, owner, &task_wakes));
         on_other_thread(|| shards.fail_all(1));
         assert_eq!(task_wakes.count(), 0);
         on_other_thread(|| shards.fail_all(2));

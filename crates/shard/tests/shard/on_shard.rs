@@ -22,8 +22,8 @@ fn a_context_calls_its_own_partitions_directly_and_others_by_mailbox() {
     sim.run(async {
         let limits = ShardLimits { mailbox_requests: 1, ..ShardLimits::default() };
         let (shards, seats) = Shards::new(2, &limits);
-        let of = |shard| (0..).map(id).find(|id| shards.owner(*id) == shard).unwrap();
-        let (own, other) = (of(0), of(1));
+        let owned_by = |shard| (0..).map(id).find(|id| shards.owner(*id) == shard).unwrap();
+        let (own, other) = (owned_by(0), owned_by(1));
         let mut both: Vec<_> = seats.into_iter().map(|seat| shard(seat, &sim)).collect();
         for (shard, partition) in both.iter().zip([own, other]) {
             let opened = shard.open_all(vec![(partition, location_of(partition), config())]).await;
@@ -43,8 +43,8 @@ fn a_context_calls_its_own_partitions_directly_and_others_by_mailbox() {
         context.flush(own, Ack::Durable).await.unwrap();
 
         let queued = client.append(own, batch([10]), Ack::Appended);
-        for crosses in [&client, context.client()] {
-            let full = crosses.append(own, batch([11]), Ack::Appended);
+        for mailbox_client in [&client, context.client()] {
+            let full = mailbox_client.append(own, batch([11]), Ack::Appended);
             assert!(matches!(full.refusal(), Some(AppendError::Busy)));
         }
         assert_eq!(context.append(own, batch([3]), Ack::Durable).await.unwrap().base_offset, 2);
@@ -52,11 +52,11 @@ fn a_context_calls_its_own_partitions_directly_and_others_by_mailbox() {
         assert!(!context.look());
         assert_eq!(queued.await.unwrap().base_offset, 3);
 
-        let crossing = context.append(other, batch([3]), Ack::Durable);
+        let cross_shard = context.append(other, batch([3]), Ack::Durable);
         let full = context.poll(other, query_from(0));
         assert!(matches!(full.refusal(), Some(PollError::Busy)));
         sim.platform().spawn().spawn(both.pop().unwrap().run());
-        assert_eq!(crossing.await.unwrap().base_offset, 0);
+        assert_eq!(cross_shard.await.unwrap().base_offset, 0);
         assert_eq!(message_numbers(&context.poll(other, query_from(0)).await.unwrap()), [3]);
 
         let unknown = context.append(PartitionId::new(9, 9, 9), batch([1]), Ack::Appended).await;
@@ -141,11 +141,11 @@ impl Drop for Lease {
 fn leases_are_returned_wherever_their_records_are_dropped() {
     let sim = Sim::new(3);
     sim.run(async {
-        let out = Arc::new(AtomicUsize::new(0));
-        let lent = || out.load(Ordering::Relaxed);
+        let outstanding = Arc::new(AtomicUsize::new(0));
+        let lent = || outstanding.load(Ordering::Relaxed);
         let (shards, seats) = Shards::new(1, &ShardLimits::default());
         let seat = seats.into_iter().next().unwrap();
-        let lender = CountingLender(Arc::clone(&out));
+        let lender = CountingLender(Arc::clone(&outstanding));
         let shard = Shard::new(seat, sim.platform().clone(), lender, SharedLimits::default());
         shard.open_all(vec![(id(0), location_of(id(0)), config())]).await;
         sim.platform().spawn().spawn(shard.run());

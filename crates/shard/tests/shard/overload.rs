@@ -151,6 +151,6 @@ fn busy_is_returned_before_the_batch_is_verified() {
     let (shards, _seat) = shard_with_mailbox_capacity(1);
     let client = shards.client(&ClientLimits::default());
     let _first = client.append(id(0), batch([1]), Ack::Appended);
-    let unsound = client.append(id(0), batch([1]).slice(..99), Ack::Appended);
-    assert!(matches!(unsound.refusal(), Some(AppendError::Busy)));
+    let invalid = client.append(id(0), batch([1]).slice(..99), Ack::Appended);
+    assert!(matches!(invalid.refusal(), Some(AppendError::Busy)));
 }

@@ -47,27 +47,34 @@ fn a_new_retention_rule_takes_effect_within_a_second() {
     let by_age = Retention { expiry: Some(Duration::from_secs(1)), sealed_bytes: None };
     let by_size = Retention { expiry: None, sealed_bytes: Some(2 * SEGMENT_BYTES) };
     for rule in [by_age, by_size] {
-        for (had_one, after_ms) in
+        for (had_rule, after_ms) in
             [(false, 0), (true, 0), (true, 100), (true, 450), (true, 850), (true, 950)]
         {
             let sim = Sim::new(after_ms);
             sim.run(async {
                 let (shards, client) = setup_with_sealed_segments(&sim).await;
-                if had_one {
-                    let calm = Some(Duration::from_secs(86_400));
+                if had_rule {
+                    let long_expiry = Some(Duration::from_secs(86_400));
                     set_retention(
                         &shards,
                         0,
-                        Retention { expiry: calm, sealed_bytes: Some(1 << 40) },
+                        Retention { expiry: long_expiry, sealed_bytes: Some(1 << 40) },
                     );
-                    set_retention(&shards, 1, Retention { expiry: calm, sealed_bytes: None });
+                    set_retention(
+                        &shards,
+                        1,
+                        Retention { expiry: long_expiry, sealed_bytes: None },
+                    );
                 }
                 sim.clock().sleep(Duration::from_millis(3_600 + after_ms)).await;
                 assert_eq!(start_offset(&client).await, 0, "nothing is old or too much so far");
                 set_retention(&shards, 0, rule);
                 sim.clock().sleep(RETENTION_DEADLINE).await;
-                let acted = start_offset(&client).await;
-                assert!(acted > 0, "{rule:?}, {had_one}, {after_ms} ms into the time between two");
+                let trimmed_start = start_offset(&client).await;
+                assert!(
+                    trimmed_start > 0,
+                    "{rule:?}, {had_rule}, {after_ms} ms into the time between two"
+                );
                 // One pass deletes a limited number of segments. Later passes delete the rest that
                 // the rule allows.
                 sim.clock().sleep(3 * RETENTION_DEADLINE).await;
@@ -90,17 +97,17 @@ fn a_removed_retention_rule_deletes_no_more_segments() {
         let rule = Retention { expiry: None, sealed_bytes: Some(10 * SEGMENT_BYTES) };
         set_retention(&shards, 0, rule);
         sim.clock().sleep(2 * RETENTION_DEADLINE).await;
-        let acted = start_offset(&client).await;
-        assert!(acted > 0);
+        let trimmed_start = start_offset(&client).await;
+        assert!(trimmed_start > 0);
         set_retention(&shards, 0, Retention::default());
         for number in 40..60 {
             client.append(id(0), large_batch(number), Ack::Durable).await.unwrap();
         }
         sim.clock().sleep(5 * RETENTION_DEADLINE).await;
-        assert_eq!(start_offset(&client).await, acted);
+        assert_eq!(start_offset(&client).await, trimmed_start);
         set_retention(&shards, 0, rule);
         sim.clock().sleep(RETENTION_DEADLINE).await;
-        assert!(start_offset(&client).await > acted, "and again");
+        assert!(start_offset(&client).await > trimmed_start, "and again");
         close_shards(&shards).await;
     });
 }

@@ -72,7 +72,7 @@ fn small_appends_do_not_overtake_a_large_send() {
 }
 
 #[test]
-fn a_send_sleeps_until_an_unread_call_is_dropped() {
+fn a_send_waits_for_a_reply_slot_until_an_unread_call_is_dropped() {
     let sim = Sim::new(1);
     sim.run(async {
         let shards =
@@ -93,7 +93,7 @@ fn a_send_sleeps_until_an_unread_call_is_dropped() {
 }
 
 #[test]
-fn a_send_that_waits_for_its_client_fails_when_its_shard_ends() {
+fn a_send_waiting_for_client_capacity_fails_when_its_shard_stops() {
     let (shards, mut seats) = Shards::new(2, &ShardLimits::default());
     let on = |shard| (0..).map(id).find(|id| id.owner(2) == shard).unwrap();
     let client = shards.client(&limits(1, 1 << 20));
@@ -106,12 +106,12 @@ fn a_send_that_waits_for_its_client_fails_when_its_shard_ends() {
     assert!(matches!(Sim::new(1).run(send), Err(AppendError::Closed)));
 }
 
-async fn pause(sim: &Sim, millis: u64) {
+async fn sleep_ms(sim: &Sim, millis: u64) {
     sim.platform().clock().sleep(Duration::from_millis(millis)).await;
 }
 
 #[test]
-fn unpolled_sends_release_every_limit_and_complete_later() {
+fn unpolled_sends_release_their_reservations_and_complete_later() {
     let (default_limits, one) = (ClientLimits::default, batch([0]).len());
     for (shard_limit, client_limit) in [
         (ShardLimits { appends_in_flight: 1, ..ShardLimits::default() }, default_limits()),
@@ -136,7 +136,7 @@ fn unpolled_sends_release_every_limit_and_complete_later() {
             }
             first.await.unwrap();
             // This pause would be too short if the watchdog needed one grace period per send.
-            pause(&sim, 100).await;
+            sleep_ms(&sim, 100).await;
             for client in [&client, &shards.client(&client_limit)] {
                 client.append(id(0), batch([0]), Ack::Written).await.unwrap();
             }
@@ -164,7 +164,7 @@ fn a_large_send_on_a_slow_executor_is_not_starved() {
         // once the send's reservation outlasts a round, so that the small append is refused.
         while client.append(id(0), batch([0]), Ack::Written).refusal().is_none() {
             assert_pending(large.as_mut());
-            pause(&sim, 100).await;
+            sleep_ms(&sim, 100).await;
             rounds += 1;
             assert!(rounds <= 5, "the grace period must have grown to 160 ms");
         }
@@ -174,7 +174,7 @@ fn a_large_send_on_a_slow_executor_is_not_starved() {
 }
 
 #[test]
-fn an_unpolled_send_of_a_context_keeps_its_order_only_within_its_partition() {
+fn an_unpolled_context_send_blocks_only_later_sends_to_its_partition() {
     let sim = Sim::new(1);
     sim.run(async {
         let (shards, mut seats) =
@@ -197,7 +197,7 @@ fn an_unpolled_send_of_a_context_keeps_its_order_only_within_its_partition() {
 }
 
 #[test]
-fn a_close_wakes_every_send_and_releases_its_capacity() {
+fn closing_a_shard_wakes_every_waiting_send_and_releases_its_capacity() {
     let (shards, seats) =
         Shards::new(1, &ShardLimits { appends_in_flight: 1, ..ShardLimits::default() });
     let clients = [(); 2].map(|()| shards.client(&ClientLimits::default()));

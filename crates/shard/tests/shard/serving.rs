@@ -104,8 +104,8 @@ fn a_partition_that_fails_to_open_does_not_affect_others() {
             sim.disk().inject(Fault::fail(errno::EACCES).of(IoOp::Open).on("/2-1/").for_ever());
         let all = (0..3).map(|n| (id(n), location_of(id(n)), config())).collect();
         let results = shard.open_all(all).await;
-        let went: Vec<_> = results.iter().map(|(id, result)| (*id, result.is_ok())).collect();
-        assert_eq!(went, [(id(0), true), (id(1), false), (id(2), true)]);
+        let outcomes: Vec<_> = results.iter().map(|(id, result)| (*id, result.is_ok())).collect();
+        assert_eq!(outcomes, [(id(0), true), (id(1), false), (id(2), true)]);
         sim.platform().spawn().spawn(shard.run());
 
         let client = shards.client(&ClientLimits::default());
@@ -260,7 +260,7 @@ fn concurrent_partition_opens_are_limited() {
 }
 
 #[test]
-fn a_poll_gets_no_more_than_the_shards_limit() {
+fn a_poll_returns_no_more_than_the_shards_byte_limit() {
     let sim = Sim::new(6);
     sim.run(async {
         let limits = ShardLimits { poll_bytes: 1000, ..ShardLimits::default() };

@@ -80,8 +80,8 @@ fn fail_all_fails_the_pending_calls_of_a_leaked_shard() {
 fn dropping_an_unused_endpoint_closes_only_its_shard() {
     let (shards, mut seats) = Shards::new(2, &ShardLimits::default());
     let client = shards.client(&ClientLimits::default());
-    let of = |shard| (0..).map(id).find(|id| shards.owner(*id) == shard).unwrap();
-    let (gone, there) = (of(1), of(0));
+    let owned_by = |shard| (0..).map(id).find(|id| shards.owner(*id) == shard).unwrap();
+    let (gone, there) = (owned_by(1), owned_by(0));
     let waiting = client.append(gone, batch([1]), Ack::Appended);
     drop(seats.pop());
     assert!(matches!(waiting.wait(), Err(AppendError::Closed)));
@@ -108,8 +108,8 @@ fn blocking_calls_on_a_shards_own_thread_are_errors_and_do_nothing() {
         assert!(matches!(client.watermarks_blocking(id(0)), Err(PollError::OnShard)));
         assert_eq!(client.in_flight(), (0, 0));
         // An append that was already queued proceeds, although waiting for it fails.
-        let made = client.append(id(0), batch([2]), Ack::Appended);
-        assert!(matches!(made.wait(), Err(AppendError::OnShard)));
+        let queued = client.append(id(0), batch([2]), Ack::Appended);
+        assert!(matches!(queued.wait(), Err(AppendError::OnShard)));
         let stored = client.append(id(0), batch([3]), Ack::Durable).await.unwrap();
         assert_eq!(stored.base_offset, 1);
         assert_eq!(message_numbers(&client.poll(id(0), query_from(0)).await.unwrap()), [2, 3]);
@@ -180,13 +180,13 @@ impl<B: AsRef<[u8]>> Lend<B> for PanickingLender {
 fn a_panic_takes_one_partition_out_of_service() {
     let sim = Sim::new(3);
     sim.run(async {
-        let (clock_fuse, lender_fuse) = (Rc::new(Cell::new(false)), Rc::new(Cell::new(false)));
+        let (clock_armed, lender_armed) = (Rc::new(Cell::new(false)), Rc::new(Cell::new(false)));
         let (shards, seats) = Shards::new(1, &ShardLimits::default());
-        let clock = PanickingClock { sim: sim.clock().clone(), is_armed: Rc::clone(&clock_fuse) };
+        let clock = PanickingClock { sim: sim.clock().clone(), is_armed: Rc::clone(&clock_armed) };
         let shard = Shard::new(
             seats.into_iter().next().unwrap(),
             PanickingPlatform { sim: sim.platform().clone(), clock },
-            PanickingLender(Rc::clone(&lender_fuse)),
+            PanickingLender(Rc::clone(&lender_armed)),
             SharedLimits::default(),
         );
         shard.open_all((0..3).map(|n| (id(n), location_of(id(n)), config())).collect()).await;
@@ -196,11 +196,11 @@ fn a_panic_takes_one_partition_out_of_service() {
             client.append(id(n), batch([1, 2]), Ack::Durable).await.unwrap();
         }
 
-        clock_fuse.set(true);
+        clock_armed.set(true);
         let lost = client.append(id(0), batch([3]), Ack::Durable).await;
         assert!(matches!(lost, Err(AppendError::Closed)), "{lost:?}");
-        assert!(!clock_fuse.get());
-        lender_fuse.set(true);
+        assert!(!clock_armed.get());
+        lender_armed.set(true);
         let error = client.poll(id(1), query_from(0)).await.unwrap_err();
         assert!(error.to_string().contains("the lender's fuse"), "{error}");
 
@@ -241,8 +241,8 @@ fn a_panic_in_a_callers_waker_does_not_fail_the_partition() {
         let shards = start_with_partitions(&sim, 1, 1).await;
         let client = shards.client(&ClientLimits::default());
         let mut call = client.append(id(0), batch([1]), Ack::Durable);
-        let bomb = Waker::from(std::sync::Arc::new(PanickingWaker));
-        assert!(pin!(&mut call).poll(&mut Context::from_waker(&bomb)).is_pending());
+        let panicking_waker = Waker::from(std::sync::Arc::new(PanickingWaker));
+        assert!(pin!(&mut call).poll(&mut Context::from_waker(&panicking_waker)).is_pending());
         client.append(id(0), batch([2]), Ack::Durable).await.unwrap();
         assert_eq!(call.await.unwrap().base_offset, 0);
         assert_eq!(message_numbers(&client.poll(id(0), query_from(0)).await.unwrap()), [1, 2]);

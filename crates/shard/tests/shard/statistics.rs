@@ -42,12 +42,12 @@ fn shard_totals_keep_the_counts_of_closed_partitions() {
         );
         assert_eq!((sums.polls, sums.polled_messages), (1, records.messages().into()));
         assert_eq!(sums.polled_bytes, records.len() as u64);
-        let of = |which: fn(&corelog_storage::Counts) -> u64| -> u64 {
+        let sum_of = |which: fn(&corelog_storage::Counts) -> u64| -> u64 {
             before.partitions.iter().map(|(_, partition)| which(&partition.counts())).sum()
         };
-        assert_eq!(of(|c| c.bytes), bytes);
-        assert_eq!(of(|c| c.syncs), sums.syncs);
-        assert_eq!(of(|c| c.writes), sums.writes);
+        assert_eq!(sum_of(|c| c.bytes), bytes);
+        assert_eq!(sum_of(|c| c.syncs), sums.syncs);
+        assert_eq!(sum_of(|c| c.writes), sums.writes);
         assert_eq!((before.open, before.poisoned), (2, 0));
 
         shards.close(id(0)).await.unwrap();
@@ -194,8 +194,8 @@ fn an_observer_receives_latencies_and_events() {
         let (shards, mut seats) = Shards::timed(1, &ShardLimits::default(), ticks);
         let (platform, recorder) = (sim.platform().clone(), Rc::new(RecordingObserver::default()));
         let observer = Rc::clone(&recorder);
-        let limits_of_all = SharedLimits::default();
-        let shard = Shard::observed(seats.remove(0), platform, CopyOut, limits_of_all, observer);
+        let shared_limits = SharedLimits::default();
+        let shard = Shard::observed(seats.remove(0), platform, CopyOut, shared_limits, observer);
         sim.platform().spawn().spawn(shard.run());
         shards.open(id(0), location_of(id(0)), config()).await.unwrap();
         let client = shards.client(&limits(100, 8 << 20));

@@ -20,12 +20,16 @@ use corelog_testkit::campaign_size;
 
 /// Starts `count` shards, each on its own thread. Each opens the partitions in `0..partitions` that
 /// it owns.
-fn start(count: usize, partitions: u32, limits: &ShardLimits) -> (Shards, Vec<JoinHandle<()>>) {
-    start_with(count, partitions, limits, |_| {})
+fn start_shard_threads(
+    count: usize,
+    partitions: u32,
+    limits: &ShardLimits,
+) -> (Shards, Vec<JoinHandle<()>>) {
+    start_shard_threads_with(count, partitions, limits, |_| {})
 }
 
 /// As [`start`], but each shard first calls `spawn_tasks` with its context.
-fn start_with(
+fn start_shard_threads_with(
     count: usize,
     partitions: u32,
     limits: &ShardLimits,
@@ -46,7 +50,7 @@ fn start_with(
                     let opened = shard.open_all(own).await;
                     assert!(opened.iter().all(|(_, result)| result.is_ok()));
                     let spawn = sim.platform().spawn().clone();
-                    let keeper = spawn.clone();
+                    let spinner = spawn.clone();
                     spawn.spawn(async move {
                         for turn in 0_u64.. {
                             // Yield the CPU only rarely: on a busy machine, it gives away a whole
@@ -54,7 +58,7 @@ fn start_with(
                             if turn.is_multiple_of(128) {
                                 thread::yield_now();
                             }
-                            keeper.yield_now().await;
+                            spinner.yield_now().await;
                         }
                     });
                     spawn_tasks(shard.context(&ClientLimits::default()));
@@ -66,7 +70,7 @@ fn start_with(
     (shards, threads)
 }
 
-fn stop(shards: &Shards, threads: Vec<JoinHandle<()>>) {
+fn stop_shard_threads(shards: &Shards, threads: Vec<JoinHandle<()>>) {
     for index in 0..shards.count() {
         let report = shards.close_all(index).wait().unwrap();
         assert!(report.failed.is_empty(), "{report:?}");
@@ -76,12 +80,12 @@ fn stop(shards: &Shards, threads: Vec<JoinHandle<()>>) {
 
 /// Appends `each` numbered batches, several at a time, and retries after `Busy`. Returns how often
 /// it got `Busy`.
-fn produce(client: &Client, partition: u32, who: u64, each: u64) -> u64 {
+fn produce(client: &Client, partition: u32, producer_id: u64, each: u64) -> u64 {
     let mut producer = client.producer(id(partition));
     let (mut calls, mut busy) = (Vec::new(), 0);
     let mut last = None;
     for n in 0..each {
-        let mut call = producer.append(batch([who << 32 | n]), Ack::Appended);
+        let mut call = producer.append(batch([producer_id << 32 | n]), Ack::Appended);
         while let Some(error) = call.refusal() {
             assert!(matches!(error, AppendError::Busy), "{error}");
             busy += 1;
@@ -106,12 +110,12 @@ fn producers_on_threads_keep_their_order_through_busy_mailboxes() {
     let each: u64 = campaign_size(400, 1_500);
     let limits =
         ShardLimits { mailbox_requests: 8, appends_in_flight: 16, ..ShardLimits::default() };
-    let (shards, threads) = start(2, 2, &limits);
+    let (shards, threads) = start_shard_threads(2, 2, &limits);
     let busy: u64 = thread::scope(|scope| {
         let producers: Vec<_> = (0..PRODUCERS)
-            .map(|who| {
+            .map(|producer_id| {
                 let client = shards.client(&ClientLimits::default());
-                scope.spawn(move || produce(&client, (who % 2) as u32, who, each))
+                scope.spawn(move || produce(&client, (producer_id % 2) as u32, producer_id, each))
             })
             .collect();
         producers.into_iter().map(|producer| producer.join().unwrap()).sum()
@@ -130,16 +134,16 @@ fn producers_on_threads_keep_their_order_through_busy_mailboxes() {
             assert_eq!(records.first_offset(), Some(offset), "a gap");
             offset = records.next_offset();
             for number in message_numbers(&records) {
-                let (who, n) = ((number >> 32) as usize, number & 0xFFFF_FFFF);
-                assert_eq!(n, next[who], "producer {who}");
-                next[who] += 1;
+                let (producer_id, n) = ((number >> 32) as usize, number & 0xFFFF_FFFF);
+                assert_eq!(n, next[producer_id], "producer {producer_id}");
+                next[producer_id] += 1;
             }
         }
         assert_eq!(offset, PRODUCERS / 2 * each);
     }
     assert_eq!(next, [each; PRODUCERS as usize]);
     assert_eq!(client.in_flight(), (0, 0));
-    stop(&shards, threads);
+    stop_shard_threads(&shards, threads);
 }
 
 /// Threads make calls while the shard shuts down. Each call either succeeds or fails with `Closed`,
@@ -147,17 +151,18 @@ fn producers_on_threads_keep_their_order_through_busy_mailboxes() {
 #[test]
 fn calls_that_race_with_shutdown_all_complete() {
     for round in 0..20 {
-        let (shards, threads) = start(1, 1, &ShardLimits::default());
+        let (shards, threads) = start_shard_threads(1, 1, &ShardLimits::default());
         let (completed, completions) = mpsc::channel();
         thread::scope(|scope| {
             let callers: Vec<_> = (0..3)
-                .map(|who| {
+                .map(|producer_id| {
                     let (client, completed) =
                         (shards.client(&ClientLimits::default()), completed.clone());
                     scope.spawn(move || {
                         let mut offsets = Vec::new();
                         loop {
-                            match client.append_blocking(id(0), batch([who]), Ack::Appended) {
+                            match client.append_blocking(id(0), batch([producer_id]), Ack::Appended)
+                            {
                                 Ok(done) => offsets.push(done.base_offset),
                                 Err(AppendError::Closed) => break,
                                 Err(error) => panic!("{error}"),
@@ -176,7 +181,7 @@ fn calls_that_race_with_shutdown_all_complete() {
             // Shut down after a different number of appends in each round.
             drop(completed);
             completions.iter().take(3 + round).for_each(drop);
-            stop(&shards, threads);
+            stop_shard_threads(&shards, threads);
             let mut offsets: Vec<u64> =
                 callers.into_iter().flat_map(|caller| caller.join().unwrap()).collect();
             offsets.sort_unstable();
@@ -198,10 +203,10 @@ fn requests_between_two_shards_lose_no_response() {
     // some of them directly.
     let limits = ShardLimits { mailbox_requests: 2, ..ShardLimits::default() };
     let (done, all_done) = mpsc::channel();
-    let (shards, threads) = start_with(2, 2, &limits, move |here| {
+    let (shards, threads) = start_shard_threads_with(2, 2, &limits, move |context| {
         for _ in 0..TASKS {
-            let (task, done) = (here.clone(), done.clone());
-            here.spawn(async move {
+            let (task, done) = (context.clone(), done.clone());
+            context.spawn(async move {
                 let other = (0..2).map(id).find(|id| !task.owns(*id)).unwrap();
                 let mut completed = 0;
                 while completed < each {
@@ -225,5 +230,5 @@ fn requests_between_two_shards_lose_no_response() {
         let _ = client.watermarks(id(0)).wait();
         ended += all_done.try_iter().count();
     }
-    stop(&shards, threads);
+    stop_shard_threads(&shards, threads);
 }

@@ -29,7 +29,7 @@ pub(super) async fn consume(world: Rc<World>, partition: usize, number: usize, m
     let params = world.params.partition(partition).clone();
     let consumer = consumer_key(number);
     while !world.winding_down.get() {
-        world.sleep_us(1 + rng.below(params.pause_us * 2 + 100)).await;
+        world.sleep_us(1 + rng.below(params.max_pause_us * 2 + 100)).await;
         let Some(handle) = world.handle(partition) else { continue };
         match rng.below(8) {
             0..4 => poll_next(&world, partition, &handle, consumer, &mut rng).await,
@@ -76,15 +76,15 @@ async fn store_offset(
         let oracle = world.partitions[partition].oracle.borrow();
         (oracle.known_offset(consumer), oracle.incarnation())
     };
-    let (least, end) = match (params.rewinds, next) {
-        (true, _) | (false, Some(None)) => (0, before.may + 1),
-        (false, Some(Some(stored))) => (stored, before.may + 1),
+    let (min_offset, end) = match (params.rewinds, next) {
+        (true, _) | (false, Some(None)) => (0, before.allowed_end + 1),
+        (false, Some(Some(stored))) => (stored, before.allowed_end + 1),
         // The stored offset is unknown, so a store could lower it by accident. Read it first.
         (false, None) => return check_stored_offset(world, partition, handle, consumer).await,
     };
     let offset = match rng.below(6) {
-        0 => [before.may, before.may + 1, u64::MAX][rng.index(3)].max(least),
-        _ => least + rng.below(end.saturating_sub(least).max(1)),
+        0 => [before.allowed_end, before.allowed_end + 1, u64::MAX][rng.index(3)].max(min_offset),
+        _ => min_offset + rng.below(end.saturating_sub(min_offset).max(1)),
     };
     let ack = [Ack::Appended, Ack::Durable][rng.index(2)];
     let now_us = world.platform().clock().now_us();
@@ -99,23 +99,23 @@ async fn store_offset(
     world.log_event(&format!("p{partition} {consumer:?} stores {offset} for {ack:?}: {outcome:?}"));
     let after = handle.watermarks().await.map(|marks| poll_bounds(world, partition, handle, marks));
     // A fault during the store may have discarded unwritten batches.
-    let must = match world.injected_faults.borrow().has_errors() {
-        true => poll_bounds(world, partition, handle, marks).must,
-        false => before.must,
+    let required_end = match world.injected_faults.borrow().has_errors() {
+        true => poll_bounds(world, partition, handle, marks).required_end,
+        false => before.required_end,
     };
     if world.partitions[partition].oracle.borrow().incarnation() != incarnation {
         return;
     }
     match &outcome {
-        OffsetOutcome::OutOfRange if offset < must => {
+        OffsetOutcome::OutOfRange if offset < required_end => {
             world.fail(format!("partition {partition}: offset {offset} is there, and refused"));
         }
-        OffsetOutcome::Ok(()) if after.is_some_and(|after| offset >= after.may) => {
+        OffsetOutcome::Ok(()) if after.is_some_and(|after| offset >= after.allowed_end) => {
             world.fail(format!("partition {partition}: offset {offset} is not there, and stored"));
         }
         // Another consumer's offset may have counted towards the limit and been deleted before this
         // response arrived.
-        OffsetOutcome::TooMany
+        OffsetOutcome::TooManyConsumers
             if !is_at_limit
                 && world.partitions[partition].oracle.borrow().offset_attempts()
                     == attempts_before =>
@@ -139,7 +139,7 @@ async fn delete_offset(
     let (attempt, may_have_no_offset) = {
         let mut oracle = world.partitions[partition].oracle.borrow_mut();
         let may_have_no_offset = oracle.may_have_no_offset(consumer);
-        (oracle.record_offset_attempt(consumer, OffsetValue::Nothing, now_us), may_have_no_offset)
+        (oracle.record_offset_attempt(consumer, OffsetValue::Absent, now_us), may_have_no_offset)
     };
     let outcome = handle.store_offset(consumer, None, ack).await;
     world.log_event(&format!(
@@ -229,18 +229,18 @@ fn record_offset_outcome(
             oracle.record_offset_stored(consumer, attempt, durable);
         }
         OffsetOutcome::NotDurable(_) => {
-            world.hit(Probe::OffsetFailed);
+            world.hit(Probe::OffsetNotDurable);
             oracle.record_offset_stored(consumer, attempt, false);
         }
-        OffsetOutcome::TooMany => {
-            world.hit(Probe::OffsetsMany);
+        OffsetOutcome::TooManyConsumers => {
+            world.hit(Probe::TooManyConsumers);
             oracle.record_offset_refusal(consumer, attempt);
         }
         OffsetOutcome::OutOfRange | OffsetOutcome::NothingStored => {
             world.hit(Probe::OffsetRefused);
             oracle.record_offset_refusal(consumer, attempt);
         }
-        OffsetOutcome::Busy | OffsetOutcome::Away | OffsetOutcome::Unreadable(_) => {
+        OffsetOutcome::Busy | OffsetOutcome::UnknownPartition | OffsetOutcome::Unreadable(_) => {
             oracle.record_offset_refusal(consumer, attempt)
         }
         OffsetOutcome::Closed | OffsetOutcome::Unopened(_) | OffsetOutcome::Bug(_) => {}

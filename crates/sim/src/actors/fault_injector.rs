@@ -48,30 +48,30 @@ enum FaultKind {
 
 /// Injects faults one at a time, with pauses. Stops early if the process winds down.
 pub(super) async fn inject_faults(world: Rc<World>, mut rng: Rng) {
-    let faults = world.params.wrongs;
+    let faults = world.params.faults;
     let kinds = [
-        (faults.slow, FaultKind::Slow),
-        (faults.stall, FaultKind::Stall),
-        (faults.errors, FaultKind::Error),
-        (faults.errors, FaultKind::Error),
-        (faults.full, FaultKind::DiskFull),
-        (faults.descriptors, FaultKind::FewDescriptors),
-        (faults.buffers, FaultKind::FewBuffers),
-        (faults.clock, FaultKind::Clock),
-        (faults.rot, FaultKind::BitFlip),
-        (faults.lies, FaultKind::BadWrite),
-        (faults.stall && world.params.journal, FaultKind::Hang),
-        (faults.errors && world.params.journal, FaultKind::JournalError),
+        (faults.slow_io, FaultKind::Slow),
+        (faults.stalled_io, FaultKind::Stall),
+        (faults.io_errors, FaultKind::Error),
+        (faults.io_errors, FaultKind::Error),
+        (faults.disk_full, FaultKind::DiskFull),
+        (faults.descriptor_shortage, FaultKind::FewDescriptors),
+        (faults.buffer_shortage, FaultKind::FewBuffers),
+        (faults.clock_jumps, FaultKind::Clock),
+        (faults.bit_flips, FaultKind::BitFlip),
+        (faults.bad_writes, FaultKind::BadWrite),
+        (faults.stalled_io && world.params.uses_journals, FaultKind::Hang),
+        (faults.io_errors && world.params.uses_journals, FaultKind::JournalError),
     ];
     let kinds: Vec<FaultKind> = kinds.iter().filter(|(is, _)| *is).map(|(_, kind)| *kind).collect();
     // Inject journal faults early, while producers still have batches to send.
-    match (world.params.journal && faults.actions > 0).then(|| rng.below(4)) {
-        Some(0) if faults.stall => hang_partition_io(&world, &mut rng),
-        Some(1) if faults.errors => fail_journal(&world, &mut rng),
+    match (world.params.uses_journals && faults.count > 0).then(|| rng.below(4)) {
+        Some(0) if faults.stalled_io => hang_partition_io(&world, &mut rng),
+        Some(1) if faults.io_errors => fail_journal(&world, &mut rng),
         _ => {}
     }
-    for _ in 0..faults.actions {
-        world.sleep_us(rng.below(if world.params.journal { 60_000 } else { 20_000 })).await;
+    for _ in 0..faults.count {
+        world.sleep_us(rng.below(if world.params.uses_journals { 60_000 } else { 20_000 })).await;
         if world.winding_down.get() || kinds.is_empty() {
             return;
         }
@@ -126,18 +126,18 @@ fn lose_or_misdirect_write(world: &World, rng: &mut Rng) {
 /// Sometimes injects faults before a process opens its partitions, so that recovery encounters
 /// errors.
 pub(crate) fn inject_recovery_faults(world: &World, rng: &mut Rng) {
-    if world.params.journal && world.params.wrongs.full && rng.chance(1, 3) {
+    if world.params.uses_journals && world.params.faults.disk_full && rng.chance(1, 3) {
         world.log_event("the disk is full");
         world.injected_faults.borrow_mut().may_be_full = true;
         world.sim.disk().set_capacity(world.sim.disk().used() + [0, 16 << 10][rng.index(2)]);
     }
-    if !world.params.wrongs.errors || !rng.chance(1, 2) {
+    if !world.params.faults.io_errors || !rng.chance(1, 2) {
         return;
     }
     if rng.chance(1, 2) {
         return fail_operations(world, rng);
     }
-    if world.params.journal && rng.chance(1, 2) {
+    if world.params.uses_journals && rng.chance(1, 2) {
         let at = rng.below(64) << 12;
         world.log_event(&format!("byte {at} of the journals is unreadable"));
         world.injected_faults.borrow_mut().record_error(IoOp::Read, errno::EIO);
@@ -247,7 +247,7 @@ async fn disturb_clock(world: &World, rng: &mut Rng) {
         world.latest_us();
         world.sleep_us(rng.between(1_000, 100_000)).await;
         if corelog_io::Clock::now_us(clock) >= corelog_io::Clock::ceiling_us(clock) {
-            world.hit(Probe::CeilingHeld);
+            world.hit(Probe::TimestampBoundReached);
         }
         clock.hold_ceiling(false);
         return;
@@ -255,7 +255,7 @@ async fn disturb_clock(world: &World, rng: &mut Rng) {
     let by = [-3_600_000_000, -1_500_000, -1, 500_000, 3_600_000_000][rng.index(5)];
     world.log_event(&format!("the clock steps by {by} us"));
     if by < 0 {
-        world.hit(Probe::ClockBack);
+        world.hit(Probe::ClockJumpedBack);
     }
     clock.step(by);
 }

@@ -19,7 +19,7 @@ use crate::world::World;
 pub(super) async fn operate(world: Rc<World>, engine: Rc<Engine>, partition: usize, mut rng: Rng) {
     let params = world.params.partition(partition).clone();
     while !world.winding_down.get() {
-        world.sleep_us(1 + rng.below(params.pause_us * 8 + 500)).await;
+        world.sleep_us(1 + rng.below(params.max_pause_us * 8 + 500)).await;
         let part = &world.partitions[partition];
         if part.poisoned.get() {
             reopen(&world, &engine, partition).await;
@@ -58,14 +58,14 @@ async fn flush(world: &World, partition: usize, rng: &mut Rng) {
         }
         // A sync needs the segment file, so a partition that has closed it to save descriptors must
         // open it again.
-        AppendOutcome::Unopened(cause) | AppendOutcome::NoFile(cause) => {
+        AppendOutcome::Unopened(cause) | AppendOutcome::FileReopenFailed(cause) => {
             world.injected_faults.borrow().explains_error(cause)
         }
-        AppendOutcome::Closed | AppendOutcome::Busy | AppendOutcome::Gone => true,
+        AppendOutcome::Closed | AppendOutcome::Busy | AppendOutcome::ShardClosed => true,
         // A flush needs no space, creates no segment and assigns no offset.
-        AppendOutcome::Full(_)
-        | AppendOutcome::NoSegment(_)
-        | AppendOutcome::NoOffsets(_)
+        AppendOutcome::StorageFull(_)
+        | AppendOutcome::SegmentCreationFailed(_)
+        | AppendOutcome::OffsetsUnreadable(_)
         | AppendOutcome::OutOfTurn
         | AppendOutcome::OtherIncarnation(_)
         | AppendOutcome::Bug(_) => false,
@@ -121,7 +121,7 @@ async fn apply_retention(world: &World, partition: usize, rng: &mut Rng) {
     }
     if let Some(result) = handle.apply_retention(params.retention).await {
         world.log_event(&format!("p{partition} retention: {result:?}"));
-        check_trim(world, partition, "trim", result, Probe::Retained);
+        check_trim(world, partition, "trim", result, Probe::RetentionAdvancedStart);
     }
     // Deleting a consumer group also deletes its stored offset.
     let keys: Vec<_> = (0..params.consumers).map(super::consumer_key).collect();
@@ -172,9 +172,9 @@ pub(crate) async fn delete_segments(world: &World, partition: usize, count: impl
         && file_damage::segments(world, partition).len() > 1
         && trimmed.segments == 0
     {
-        world.hit(Probe::HeldBack);
+        world.hit(Probe::DeletionBlockedByConsumer);
     }
-    check_trim(world, partition, "trim", result, Probe::Deleted);
+    check_trim(world, partition, "trim", result, Probe::SegmentsDeleted);
 }
 
 fn check_trim(
@@ -193,7 +193,7 @@ fn check_trim(
         }
         Err(error) => {
             check_control_failure(world, partition, operation, &error);
-            let ControlFailure::Unremoved(start, _) = error else { return };
+            let ControlFailure::RemovalFailed(start, _) = error else { return };
             start
         }
     };

@@ -27,7 +27,7 @@ pub(super) async fn produce(
     let params = world.params.partition(partition).clone();
     let mut producer: Option<Producer> = None;
     for _ in 0..params.appends {
-        world.pause(&mut rng, params.pause_us).await;
+        world.pause(&mut rng, params.max_pause_us).await;
         if world.winding_down.get() {
             break;
         }
@@ -35,7 +35,7 @@ pub(super) async fn produce(
             world.sleep_us(1_000).await;
             continue;
         };
-        if params.way == AccessPath::Producer {
+        if params.access_path == AccessPath::Producer {
             let task_world = Rc::clone(&world);
             let kept = producer.get_or_insert_with(|| handle.producer().expect("it has a client"));
             append_with_retries(&task_world, partition, kept, &actors, &mut rng).await;
@@ -43,11 +43,11 @@ pub(super) async fn produce(
         }
         let batch = next_batch(&world, partition, &mut rng);
         let ack = [Ack::Appended, Ack::Written, Ack::Durable][rng.index(3)];
-        let (call, response) = append(&world, partition, number, &handle, batch, ack);
+        let (batch_number, response) = append(&world, partition, number, &handle, batch, ack);
         let task_world = Rc::clone(&world);
         let check_response = async move {
             let outcome = response.await;
-            record_append_outcome(&task_world, partition, call, outcome);
+            record_append_outcome(&task_world, partition, batch_number, outcome);
         };
         // Usually the next append does not wait for this response.
         if rng.chance(1, 4) { check_response.await } else { actors.spawn(&world, check_response) }
@@ -56,7 +56,7 @@ pub(super) async fn produce(
 
 fn next_batch(world: &World, partition: usize, rng: &mut Rng) -> ProducerBatch {
     let number = world.partitions[partition].oracle.borrow().next_batch_number() as u64;
-    ProducerBatch::random(number, world.params.partition(partition).sizes, rng)
+    ProducerBatch::random(number, world.params.partition(partition).batch_sizes, rng)
 }
 
 fn append(
@@ -74,8 +74,8 @@ fn append(
         batch.message_count(),
         bytes.len()
     ));
-    let call = world.partitions[partition].oracle.borrow_mut().record_append(batch, ack);
-    (call, handle.append(bytes, ack))
+    let batch_number = world.partitions[partition].oracle.borrow_mut().record_append(batch, ack);
+    (batch_number, handle.append(bytes, ack))
 }
 
 /// Appends one batch through a `Producer`, retrying until the shard accepts it.
@@ -89,16 +89,16 @@ async fn append_with_retries(
     let batch = next_batch(world, partition, rng);
     let ack = [Ack::Appended, Ack::Written, Ack::Durable][rng.index(3)];
     let bytes = batch.bytes.clone();
-    let call = world.partitions[partition].oracle.borrow_mut().record_append(batch, ack);
+    let batch_number = world.partitions[partition].oracle.borrow_mut().record_append(batch, ack);
     world.log_event(&format!(
-        "p{partition} batch {call} ({} bytes) in turn for {ack:?}",
+        "p{partition} batch {batch_number} ({} bytes) in turn for {ack:?}",
         bytes.len()
     ));
     let response = producer.append(bytes.clone(), ack);
     if !producer.is_behind() {
-        return spawn_response_check(world, partition, call, response, actors);
+        return spawn_response_check(world, partition, batch_number, response, actors);
     }
-    record_append_outcome(world, partition, call, classify_shard_append(response.await));
+    record_append_outcome(world, partition, batch_number, classify_shard_append(response.await));
     // Until the refused batch is retried, any other append must fail with `OutOfTurn`.
     let late = producer.append(bytes, ack).await;
     match classify_shard_append(late) {
@@ -116,12 +116,17 @@ async fn append_with_retries(
         }
         // Each retry gets a new position in the call order, because other producers' appends may
         // precede it by now.
-        world.partitions[partition].oracle.borrow_mut().record_retry(call);
+        world.partitions[partition].oracle.borrow_mut().record_retry(batch_number);
         let Some(response) = producer.retry() else { break };
         if !producer.is_behind() {
-            return spawn_response_check(world, partition, call, response, actors);
+            return spawn_response_check(world, partition, batch_number, response, actors);
         }
-        record_append_outcome(world, partition, call, classify_shard_append(response.await));
+        record_append_outcome(
+            world,
+            partition,
+            batch_number,
+            classify_shard_append(response.await),
+        );
     }
     producer.skip();
 }
@@ -129,14 +134,14 @@ async fn append_with_retries(
 fn spawn_response_check(
     world: &Rc<World>,
     partition: usize,
-    call: usize,
+    batch_number: usize,
     response: corelog_shard::AppendCall,
     actors: &ActorSet,
 ) {
     let task_world = Rc::clone(world);
     actors.spawn(world, async move {
         let outcome = classify_shard_append(response.await);
-        record_append_outcome(&task_world, partition, call, outcome);
+        record_append_outcome(&task_world, partition, batch_number, outcome);
     });
 }
 
@@ -144,17 +149,17 @@ fn spawn_response_check(
 pub(crate) fn record_append_outcome(
     world: &World,
     partition: usize,
-    call: usize,
+    batch_number: usize,
     outcome: AppendOutcome<Appended>,
 ) {
-    world.log_event(&format!("p{partition} batch {call}: {outcome:?}"));
+    world.log_event(&format!("p{partition} batch {batch_number}: {outcome:?}"));
     let part = &world.partitions[partition];
     let injected_faults = world.injected_faults.borrow();
     let mut oracle = part.oracle.borrow_mut();
     let (checked, is_valid) = match outcome {
         AppendOutcome::Ok(appended) => {
             if part.full.get() {
-                world.hit(Probe::FullRecovered);
+                world.hit(Probe::ResumedAfterStorageFull);
             }
             let ceiling = corelog_io::Clock::ceiling_us(world.sim.clock());
             if appended.base_timestamp > ceiling {
@@ -163,34 +168,34 @@ pub(crate) fn record_append_outcome(
                 world.fail(format!("stamped {time}, above the ceiling {ceiling}"));
                 return;
             }
-            (oracle.record_ack(call, appended), true)
+            (oracle.record_ack(batch_number, appended), true)
         }
-        AppendOutcome::Full(cause) => {
+        AppendOutcome::StorageFull(cause) => {
             world.hit(Probe::StorageFull);
             part.full.set(true);
-            (oracle.record_refusal(call), injected_faults.may_be_full(cause))
+            (oracle.record_refusal(batch_number), injected_faults.may_be_full(cause))
         }
-        AppendOutcome::NoSegment(cause) => {
+        AppendOutcome::SegmentCreationFailed(cause) => {
             world.hit(Probe::NoSegment);
-            (oracle.record_refusal(call), injected_faults.explains_error(cause))
+            (oracle.record_refusal(batch_number), injected_faults.explains_error(cause))
         }
-        AppendOutcome::NoFile(cause) => {
+        AppendOutcome::FileReopenFailed(cause) => {
             world.hit(Probe::NoFile);
-            (oracle.record_refusal(call), injected_faults.explains_error(cause))
+            (oracle.record_refusal(batch_number), injected_faults.explains_error(cause))
         }
-        AppendOutcome::NoOffsets(cause) => {
+        AppendOutcome::OffsetsUnreadable(cause) => {
             world.hit(Probe::NoOffsets);
-            (oracle.record_refusal(call), injected_faults.explains_error(cause))
+            (oracle.record_refusal(batch_number), injected_faults.explains_error(cause))
         }
         AppendOutcome::Closed => {
-            world.hit(Probe::ClosedMidway);
-            (oracle.record_refusal(call), true)
+            world.hit(Probe::AppendDuringClose);
+            (oracle.record_refusal(batch_number), true)
         }
         AppendOutcome::Busy => {
             world.hit(Probe::Busy);
-            (oracle.record_refusal(call), true)
+            (oracle.record_refusal(batch_number), true)
         }
-        AppendOutcome::OutOfTurn => (oracle.record_refusal(call), false),
+        AppendOutcome::OutOfTurn => (oracle.record_refusal(batch_number), false),
         AppendOutcome::Poisoned(cause) => {
             world.hit(Probe::Poisoned);
             part.poisoned.set(true);
@@ -199,16 +204,18 @@ pub(crate) fn record_append_outcome(
         AppendOutcome::Unopened(cause) => (Ok(()), injected_faults.explains_error(cause)),
         // An injected fault has kept a purge from moving the old directory away.
         AppendOutcome::OtherIncarnation(found) => (
-            oracle.record_refusal(call),
+            oracle.record_refusal(batch_number),
             found < incarnation(world, partition) && injected_faults.has_faults(),
         ),
-        AppendOutcome::Gone => (Ok(()), true),
+        AppendOutcome::ShardClosed => (Ok(()), true),
         AppendOutcome::Bug(text) => (Err(text), true),
     };
     drop((oracle, injected_faults));
     if let Err(violation) = checked {
         world.fail(format!("partition {partition}, at {} us: {violation}", now_us(world)));
     } else if !is_valid {
-        world.fail(format!("partition {partition}: batch {call} was refused without a cause"));
+        world.fail(format!(
+            "partition {partition}: batch {batch_number} was refused without a cause"
+        ));
     }
 }

@@ -24,7 +24,7 @@ pub(super) async fn read(world: Rc<World>, partition: usize, mut rng: Rng) {
     let params = world.params.partition(partition).clone();
     let mut next = 0;
     while !world.winding_down.get() {
-        world.sleep_us(1 + rng.below(params.pause_us * 2 + 100)).await;
+        world.sleep_us(1 + rng.below(params.max_pause_us * 2 + 100)).await;
         let Some(handle) = world.handle(partition) else { continue };
         let times = world.partitions[partition].oracle.borrow().timestamps();
         let end = world.partitions[partition].oracle.borrow().known_end();
@@ -67,16 +67,16 @@ pub(super) async fn poll(
     let before = handle.poll_bounds(marks, fsync, world.injected_faults.borrow().has_errors());
     let read = world.sim.disk().count(IoOp::Read);
     let PollQuery { from, max_messages, max_bytes, .. } = query;
-    let next = match from {
+    let stored_offset = match from {
         From::Next(consumer) => part.oracle.borrow().known_offset(consumer),
         _ => None,
     };
     let external_changes = part.oracle.borrow().external_offset_changes();
     let commit = AutoCommit::begin(world, partition, query.commit);
     let long_poll = LongPoll::begin(world, partition);
-    let (outcome, middle) = long_poll.run(world, handle, query).await;
+    let (outcome, halfway) = long_poll.run(world, handle, query).await;
     if world.sim.disk().count(IoOp::Read) > read {
-        world.hit(Probe::FromDisk);
+        world.hit(Probe::ReadFromDisk);
     }
     // The partition was purged during the poll, and the oracle no longer knows its old content.
     if part.oracle.borrow().incarnation() != incarnation {
@@ -85,8 +85,9 @@ pub(super) async fn poll(
     // A fault during the poll may have discarded unwritten batches.
     let faults = world.injected_faults.borrow().has_errors();
     let before = if faults { handle.poll_bounds(marks, fsync, true) } else { before };
-    let next = next.filter(|_| part.oracle.borrow().external_offset_changes() == external_changes);
-    let request = PollRequest { from, max_messages, max_bytes, next, before };
+    let stored_offset = stored_offset
+        .filter(|_| part.oracle.borrow().external_offset_changes() == external_changes);
+    let request = PollRequest { from, max_messages, max_bytes, stored_offset, before };
     commit.record_outcome(world, partition, &outcome, long_poll.is_interrupted(world, partition));
     let PollOutcome::Ok(response) = &outcome else {
         // The requested offset may have been trimmed meanwhile, in which case the poll began at the
@@ -106,17 +107,21 @@ pub(super) async fn poll(
     }
     world.log_event(&format!(
         "p{partition} poll {from:?} ({max_messages}, {max_bytes}): {} messages from {:?} to {}",
-        response.messages, response.first, response.next
+        response.messages, response.first_offset, response.next_offset
     ));
-    let middle =
-        middle.map(|marks| handle.poll_bounds(marks, fsync, faults).without_trimmed(after));
-    let waited = long_poll.check_wait(world, partition, &query, next, response, middle);
+    let halfway =
+        halfway.map(|marks| handle.poll_bounds(marks, fsync, faults).without_trimmed(after));
+    let waited = long_poll.check_wait(world, partition, &query, stored_offset, response, halfway);
     let summary =
         waited.and_then(|()| part.oracle.borrow_mut().check_poll(&request, response, after));
     match summary {
         Ok(summary) => {
-            hit_poll_probes(world, summary, next.flatten().is_some() && response.messages > 0);
-            Some(response.next)
+            hit_poll_probes(
+                world,
+                summary,
+                stored_offset.flatten().is_some() && response.messages > 0,
+            );
+            Some(response.next_offset)
         }
         Err(violation) => {
             world.fail(format!("partition {partition}: {violation}"));
@@ -127,16 +132,16 @@ pub(super) async fn poll(
 
 fn hit_poll_probes(world: &World, summary: PollSummary, is_next: bool) {
     if is_next {
-        world.hit(Probe::NextServed);
+        world.hit(Probe::ResumedFromStoredOffset);
     }
     if summary.has_partial_batch {
-        world.hit(Probe::Sliced);
+        world.hit(Probe::PartialBatchServed);
     }
     if summary.has_unacknowledged_batch {
-        world.hit(Probe::UnansweredKept);
+        world.hit(Probe::UnacknowledgedBatchSurvived);
     }
     if summary.is_timestamp_checked {
-        world.hit(Probe::TimePoll);
+        world.hit(Probe::TimestampPoll);
     }
 }
 
@@ -160,7 +165,7 @@ impl AutoCommit {
         let mut oracle = world.partitions[partition].oracle.borrow_mut();
         AutoCommit(consumer.map(|consumer| {
             // The committed offset is unknown until the response arrives.
-            let number = oracle.record_offset_attempt(consumer, OffsetValue::Anything, now_us);
+            let number = oracle.record_offset_attempt(consumer, OffsetValue::Unknown, now_us);
             CommitAttempt {
                 consumer,
                 number,
@@ -184,14 +189,14 @@ impl AutoCommit {
         let mut oracle = world.partitions[partition].oracle.borrow_mut();
         match outcome {
             PollOutcome::Ok(response) if response.messages > 0 => {
-                world.hit(Probe::AutoStored);
+                world.hit(Probe::AutoCommitted);
                 // Another consumer may have stored an offset and deleted it again during the poll.
                 let too_many = world.params.partition(partition).consumers
                     > world.params.limits.consumers
                     && (is_full || oracle.offset_attempts() != attempts_before);
                 let may_fail =
                     too_many || is_interrupted || world.injected_faults.borrow().has_faults();
-                oracle.record_auto_commit(consumer, number, response.next - 1, may_fail);
+                oracle.record_auto_commit(consumer, number, response.next_offset - 1, may_fail);
             }
             PollOutcome::Closed | PollOutcome::Unopened(_) | PollOutcome::Bug(_) => {}
             _ => oracle.record_offset_refusal(consumer, number),
@@ -237,21 +242,21 @@ impl LongPoll {
             world.platform().clock().sleep(half).await;
             handle.watermarks().await
         });
-        let mut middle = None;
+        let mut halfway = None;
         let outcome = poll_fn(|cx| {
             if let Poll::Ready(outcome) = outcome.as_mut().poll(cx) {
                 return Poll::Ready(outcome);
             }
             if !half.is_zero()
-                && middle.is_none()
+                && halfway.is_none()
                 && let Poll::Ready(marks) = halfway_marks.as_mut().poll(cx)
             {
-                middle = Some(marks);
+                halfway = Some(marks);
             }
             Poll::Pending
         })
         .await;
-        (outcome, middle.flatten())
+        (outcome, halfway.flatten())
     }
 
     /// Checks that an empty poll waited for all of `max_wait`, and that a poll stopped waiting once
@@ -263,7 +268,7 @@ impl LongPoll {
         query: &PollQuery,
         next: Option<Option<u64>>,
         response: &PollResponse,
-        middle: Option<PollBounds>,
+        halfway: Option<PollBounds>,
     ) -> Result<(), Violation> {
         let PollQuery { from, max_wait, max_messages, .. } = *query;
         if max_wait.is_zero() || max_messages == 0 || self.is_interrupted(world, partition) {
@@ -278,12 +283,13 @@ impl LongPoll {
             (From::Next(_), Some(Some(stored))) => stored + 1,
             _ => return Ok(()),
         };
-        let was_there = middle.is_some_and(|middle| first < middle.must && middle.start <= first);
-        if !was_there {
+        let was_available =
+            halfway.is_some_and(|halfway| first < halfway.required_end && halfway.start <= first);
+        if !was_available {
             if response.messages == 0 {
-                world.hit(Probe::WaitedInVain);
-            } else if middle.is_some() {
-                world.hit(Probe::Woken);
+                world.hit(Probe::LongPollTimedOut);
+            } else if halfway.is_some() {
+                world.hit(Probe::LongPollWoken);
             }
             return Ok(());
         }
@@ -327,7 +333,7 @@ fn check_poll_error(
                 world
                     .fail(format!("partition {partition}, {from:?}: {outcome:?}, but {violation}"));
             }
-            return reported.resume;
+            return reported.resume_offset;
         }
         PollOutcome::Bug(_) => false,
     };
@@ -353,7 +359,8 @@ pub(crate) async fn read_all(world: &World, partition: usize, rng: &mut Rng) {
     if !world.check_watermarks(partition, marks, known) {
         return;
     }
-    let end = handle.poll_bounds(marks, fsync, world.injected_faults.borrow().has_errors()).must;
+    let end =
+        handle.poll_bounds(marks, fsync, world.injected_faults.borrow().has_errors()).required_end;
     let mut next = marks.start();
     let mut tries = 0;
     while next < end && !world.has_failed() {
@@ -370,7 +377,7 @@ pub(crate) async fn read_all(world: &World, partition: usize, rng: &mut Rng) {
             if let Err(violation) = checked {
                 return world.fail(format!("partition {partition}: {violation}"));
             }
-            world.hit(Probe::SteppedOver);
+            world.hit(Probe::CorruptionSkipped);
             next = resume;
             continue;
         }

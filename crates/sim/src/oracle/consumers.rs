@@ -22,10 +22,10 @@ const DURABLE_AFTER_US: u64 = 2_000_000;
 /// A possible value of a consumer's stored offset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum OffsetValue {
-    Nothing,
+    Absent,
     At(u64),
     /// The value is unknown, for example because a response was lost.
-    Anything,
+    Unknown,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -57,7 +57,7 @@ struct OffsetHistory {
 
 impl Default for OffsetHistory {
     fn default() -> Self {
-        let updates = vec![OffsetUpdate { value: OffsetValue::Nothing, at_us: 0 }];
+        let updates = vec![OffsetUpdate { value: OffsetValue::Absent, at_us: 0 }];
         OffsetHistory {
             updates,
             first_attempt: 0,
@@ -72,11 +72,11 @@ impl Default for OffsetHistory {
 
 impl OffsetHistory {
     fn possible_values(&self) -> impl Iterator<Item = OffsetValue> + '_ {
-        self.updates[self.current_from..].iter().map(|set| set.value)
+        self.updates[self.current_from..].iter().map(|update| update.value)
     }
 
     fn is_certainly_absent(&self) -> bool {
-        self.possible_values().all(|value| value == OffsetValue::Nothing)
+        self.possible_values().all(|value| value == OffsetValue::Absent)
     }
 
     /// Returns the highest possible current offset, or `None` if there may be no offset.
@@ -85,7 +85,7 @@ impl OffsetHistory {
             // No log contains this offset, so storing it is always refused.
             OffsetValue::At(u64::MAX) => Some(highest),
             OffsetValue::At(offset) => Some(offset.max(highest)),
-            OffsetValue::Nothing | OffsetValue::Anything => None,
+            OffsetValue::Absent | OffsetValue::Unknown => None,
         })
     }
 }
@@ -112,7 +112,7 @@ impl ConsumerOffsets {
     /// may have left any value. A recovered offset may be a killed process's unsynced write, so it
     /// is durable only a second after `at_us`. Returns the number of possible offsets that were
     /// lowered to fit the log.
-    pub(super) fn record_open(&mut self, end: u64, lost: bool, at_us: u64) -> u64 {
+    pub(super) fn record_open(&mut self, end: u64, had_read_errors: bool, at_us: u64) -> u64 {
         let mut lowered = 0;
         for history in self.histories.values_mut() {
             let first_attempt = history.first_attempt + history.updates.len();
@@ -123,19 +123,19 @@ impl ConsumerOffsets {
                     lowered += u64::from(*offset >= end);
                     match end.checked_sub(1) {
                         Some(last) => *offset = (*offset).min(last),
-                        None => update.value = OffsetValue::Nothing,
+                        None => update.value = OffsetValue::Absent,
                     }
                 }
             }
-            if lost {
-                updates.push(OffsetUpdate { value: OffsetValue::Anything, at_us: u64::MAX });
+            if had_read_errors {
+                updates.push(OffsetUpdate { value: OffsetValue::Unknown, at_us: u64::MAX });
             }
             updates.dedup_by_key(|update| update.value);
             *history = OffsetHistory {
                 updates,
                 first_attempt,
                 is_unchanged_since_open: true,
-                was_unreadable: lost,
+                was_unreadable: had_read_errors,
                 ..OffsetHistory::default()
             };
         }
@@ -144,8 +144,8 @@ impl ConsumerOffsets {
 
     /// Records a crash. Offsets that were only in memory can no longer become durable with time.
     pub(super) fn record_crash(&mut self) {
-        let sets = self.histories.values_mut().flat_map(|history| &mut history.updates);
-        sets.for_each(|set| set.at_us = u64::MAX);
+        let updates = self.histories.values_mut().flat_map(|history| &mut history.updates);
+        updates.for_each(|update| update.at_us = u64::MAX);
     }
 
     /// Records a clean close, which makes the current offsets durable.
@@ -164,9 +164,9 @@ impl ConsumerOffsets {
     /// offset.
     pub(super) fn lowest_offset_lower_bound(&self) -> Option<u64> {
         let least = |value| match value {
-            OffsetValue::Nothing => None,
+            OffsetValue::Absent => None,
             OffsetValue::At(offset) => Some(offset),
-            OffsetValue::Anything => Some(0),
+            OffsetValue::Unknown => Some(0),
         };
         self.histories.values().flat_map(OffsetHistory::possible_values).filter_map(least).min()
     }
@@ -234,7 +234,7 @@ impl Oracle {
         let history = self.consumers.history_mut(consumer);
         history.is_deletion_pending = is_pending;
         history.is_unchanged_since_open = false;
-        history.updates.push(OffsetUpdate { value: OffsetValue::Anything, at_us: u64::MAX });
+        history.updates.push(OffsetUpdate { value: OffsetValue::Unknown, at_us: u64::MAX });
         self.update_consumer_barrier();
     }
 
@@ -249,7 +249,8 @@ impl Oracle {
     ) {
         let history = self.consumers.history_mut(consumer);
         let Some(attempt) = attempt.checked_sub(history.first_attempt) else { return };
-        let Some(OffsetValue::Anything) = history.updates.get(attempt).map(|set| set.value) else {
+        let Some(OffsetValue::Unknown) = history.updates.get(attempt).map(|update| update.value)
+        else {
             return;
         };
         // A concurrent change may have been applied before or after this commit.
@@ -257,14 +258,16 @@ impl Oracle {
             return;
         }
         let at_us = history.updates[attempt].at_us;
-        let before: Vec<OffsetValue> =
-            history.updates[history.current_from..attempt].iter().map(|set| set.value).collect();
+        let before: Vec<OffsetValue> = history.updates[history.current_from..attempt]
+            .iter()
+            .map(|update| update.value)
+            .collect();
         let mut after: Vec<OffsetValue> = Vec::new();
         for value in before {
             after.push(match value {
                 OffsetValue::At(offset) => OffsetValue::At(offset.max(last)),
-                OffsetValue::Nothing => OffsetValue::At(last),
-                OffsetValue::Anything => OffsetValue::Anything,
+                OffsetValue::Absent => OffsetValue::At(last),
+                OffsetValue::Unknown => OffsetValue::Unknown,
             });
             if may_fail {
                 after.push(value);
@@ -290,23 +293,23 @@ impl Oracle {
         // A group deletion may have changed the offset while the response was in flight.
         let still_holds = self.consumers.external_changes == external_changes;
         let history = self.consumers.history_mut(consumer);
-        let value = reported.map_or(OffsetValue::Nothing, OffsetValue::At);
+        let value = reported.map_or(OffsetValue::Absent, OffsetValue::At);
         let fits = history.possible_values().any(|one| match one {
-            OffsetValue::Anything => reported.is_none_or(|offset| offset < end.max(1)),
+            OffsetValue::Unknown => reported.is_none_or(|offset| offset < end.max(1)),
             one => one == value,
         });
         if !fits {
             let possible: Vec<_> = history.possible_values().collect();
             return Err(format!("{consumer:?} has stored {reported:?}, not one of {possible:?}"));
         }
-        let newest = history.updates.last().map(|set| set.value);
+        let newest = history.updates.last().map(|update| update.value);
         let is_older = history.is_unchanged_since_open
             && newest != Some(value)
-            && newest != Some(OffsetValue::Anything);
+            && newest != Some(OffsetValue::Unknown);
         if !history.is_deletion_pending && still_holds {
             let at_us = history.updates[history.current_from..]
                 .iter()
-                .map(|set| set.at_us)
+                .map(|update| update.at_us)
                 .max()
                 .unwrap_or(0);
             history.updates.push(OffsetUpdate { value, at_us });
@@ -337,8 +340,8 @@ impl Oracle {
         let is_sure = !history.is_deletion_pending && possible.all(|value| value == first);
         match first {
             _ if !is_sure => None,
-            OffsetValue::Anything => None,
-            OffsetValue::Nothing => Some(None),
+            OffsetValue::Unknown => None,
+            OffsetValue::Absent => Some(None),
             OffsetValue::At(offset) => Some(Some(offset)),
         }
     }

@@ -19,7 +19,7 @@ pub(crate) struct CorruptionReport {
     pub(crate) segment: u64,
     #[expect(dead_code, reason = "for the message")]
     pub(crate) position: u64,
-    pub(crate) resume: Option<u64>,
+    pub(crate) resume_offset: Option<u64>,
 }
 
 #[derive(Default)]
@@ -106,11 +106,11 @@ impl Oracle {
     /// new segment. The evidence is an `end` beyond all possible appends, or the segment's presence
     /// in the `recorded` damage.
     pub(crate) fn infer_skipped_bytes(&mut self, end: u64, recorded: &[u64]) {
-        let open = self.sent.iter().filter(|sent| sent.state == BatchState::Unknown);
-        let most: usize = open.map(|sent| sent.batch.frame_ends.len()).sum();
+        let unacknowledged = self.sent.iter().filter(|sent| sent.state == BatchState::Unknown);
+        let max_messages: usize = unacknowledged.map(|sent| sent.batch.frame_ends.len()).sum();
         let known = self.known_end();
         let segment = self.damage.segment_of(known.saturating_sub(1));
-        if end > known + most as u64 || (end > known && recorded.contains(&segment)) {
+        if end > known + max_messages as u64 || (end > known && recorded.contains(&segment)) {
             let position =
                 self.known_batches_in(segment).last().map_or(0, |(_, _, bytes)| bytes.end);
             self.record_damage(segment, position..u64::MAX);
@@ -192,7 +192,7 @@ impl Oracle {
             if *base != next {
                 return None;
             }
-            let len = self.sent[entry.call].batch.bytes.len() as u64;
+            let len = self.sent[entry.batch_number].batch.bytes.len() as u64;
             let bytes = position..position + len;
             (next, position) = (entry.end, bytes.end);
             Some((*base, entry.end, bytes))
@@ -206,7 +206,7 @@ impl Oracle {
         let batch = self.known_batches_in(segment).find(|(_, end, _)| *end > offset);
         // A batch with an unknown position follows a gap, so any damage in the segment may hide it.
         let end = batch.map_or(u64::MAX, |(_, _, bytes)| bytes.end);
-        self.damage.ranges_in(segment).any(|harm| harm.start < end)
+        self.damage.ranges_in(segment).any(|damaged| damaged.start < end)
             || self.damage.lost_from_journal.iter().any(|lost| lost.contains(&offset))
     }
 
@@ -223,7 +223,7 @@ impl Oracle {
         if !self.may_be_hidden_by_damage(offset) {
             return Err(format!("nothing is wrong at {offset} or before it in its segment"));
         }
-        match reported.resume {
+        match reported.resume_offset {
             Some(resume) if resume <= offset => Err(format!("resumes at {resume}, not behind it")),
             _ => Ok(()),
         }
@@ -246,6 +246,6 @@ impl Oracle {
     /// index would list them.
     pub(crate) fn index_entries(&self, segment: u64) -> Vec<(u64, u64, u64)> {
         let known = self.known_batches_in(segment);
-        known.map(|(base, _, bytes)| (base, self.log[&base].time, bytes.start)).collect()
+        known.map(|(base, _, bytes)| (base, self.log[&base].timestamp, bytes.start)).collect()
     }
 }

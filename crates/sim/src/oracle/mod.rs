@@ -61,8 +61,8 @@ struct SentBatch {
 /// A batch in the log.
 #[derive(Debug, Clone, Copy)]
 struct LogEntry {
-    call: usize,
-    time: u64,
+    batch_number: usize,
+    timestamp: u64,
     end: u64,
 }
 
@@ -148,28 +148,32 @@ impl Oracle {
     }
 
     /// Records that a refused batch is being sent again.
-    pub(crate) fn record_retry(&mut self, call: usize) {
-        self.sent[call].state = BatchState::Unknown;
-        self.sent[call].order = self.calls;
+    pub(crate) fn record_retry(&mut self, batch_number: usize) {
+        self.sent[batch_number].state = BatchState::Unknown;
+        self.sent[batch_number].order = self.calls;
         self.calls += 1;
     }
 
     /// Records and checks the acknowledgement of batch `call`.
-    pub(crate) fn record_ack(&mut self, call: usize, appended: Appended) -> Result<(), Violation> {
-        if self.is_from_old_incarnation(call) {
+    pub(crate) fn record_ack(
+        &mut self,
+        batch_number: usize,
+        appended: Appended,
+    ) -> Result<(), Violation> {
+        if self.is_from_old_incarnation(batch_number) {
             return Ok(());
         }
         let Appended { base_offset, base_timestamp, message_count } = appended;
-        let count = self.sent[call].batch.message_count();
+        let count = self.sent[batch_number].batch.message_count();
         if message_count as usize != count {
             return Err(format!(
-                "call {call} sent {count} messages, the answer says {message_count}"
+                "call {batch_number} sent {count} messages, the answer says {message_count}"
             ));
         }
-        self.record_stored_batch(call, base_offset, base_timestamp)?;
-        let ack = self.sent[call].ack;
+        self.record_stored_batch(batch_number, base_offset, base_timestamp)?;
+        let ack = self.sent[batch_number].ack;
         let level = [(Ack::Written, 0), (Ack::Durable, 1)];
-        let order = self.sent[call].order;
+        let order = self.sent[batch_number].order;
         let flushed = level.iter().filter(|(_, at)| order < self.flushed[*at]).map(|(ack, _)| *ack);
         let ack = flushed.fold(ack, Ack::max);
         self.record_guarantee(base_offset + u64::from(message_count), ack);
@@ -177,14 +181,16 @@ impl Oracle {
     }
 
     /// Records that batch `call` was refused. Fails if the batch is known to be in the log.
-    pub(crate) fn record_refusal(&mut self, call: usize) -> Result<(), Violation> {
-        if self.is_from_old_incarnation(call) {
+    pub(crate) fn record_refusal(&mut self, batch_number: usize) -> Result<(), Violation> {
+        if self.is_from_old_incarnation(batch_number) {
             return Ok(());
         }
-        if let BatchState::Stored(at) = self.sent[call].state {
-            return Err(format!("call {call} was refused, but its batch is at offset {at}"));
+        if let BatchState::Stored(at) = self.sent[batch_number].state {
+            return Err(format!(
+                "call {batch_number} was refused, but its batch is at offset {at}"
+            ));
         }
-        self.sent[call].state = BatchState::Absent;
+        self.sent[batch_number].state = BatchState::Absent;
         Ok(())
     }
 
@@ -197,7 +203,7 @@ impl Oracle {
         if ack == Ack::Durable {
             self.flushed[1] = self.flushed[1].max(calls);
         }
-        let covered = self.log.values().filter(|entry| self.sent[entry.call].order < calls);
+        let covered = self.log.values().filter(|entry| self.sent[entry.batch_number].order < calls);
         if let Some(end) = covered.map(|entry| entry.end).max() {
             self.record_guarantee(end, ack);
         }
@@ -243,48 +249,53 @@ impl Oracle {
     }
 
     /// Records that batch `call` is stored at offset `base`, and checks that against the known log.
-    fn record_stored_batch(&mut self, call: usize, base: u64, time: u64) -> Result<(), Violation> {
-        let Some(sent) = self.sent.get(call) else {
-            return Err(format!("batch {call} at offset {base} was never sent"));
+    fn record_stored_batch(
+        &mut self,
+        batch_number: usize,
+        base: u64,
+        timestamp: u64,
+    ) -> Result<(), Violation> {
+        let Some(sent) = self.sent.get(batch_number) else {
+            return Err(format!("batch {batch_number} at offset {base} was never sent"));
         };
         match sent.state {
             BatchState::Absent => {
                 return Err(format!(
-                    "batch {call} at offset {base} was refused or lost before, and is there now"
+                    "batch {batch_number} at offset {base} was refused or lost before, and is there now"
                 ));
             }
             BatchState::Stored(at) if at != base => {
-                return Err(format!("batch {call} is at offset {at} and at {base}"));
+                return Err(format!("batch {batch_number} is at offset {at} and at {base}"));
             }
             _ => {}
         }
         let order = sent.order;
         let end = base + sent.batch.message_count() as u64;
         if let Some(known) = self.log.get(&base) {
-            if (known.call, known.time) != (call, time) {
-                let (was, at) = (known.call, known.time);
+            if (known.batch_number, known.timestamp) != (batch_number, timestamp) {
+                let (was, at) = (known.batch_number, known.timestamp);
                 return Err(format!(
-                    "offset {base} held batch {was} of time {at}, now batch {call} of time {time}"
+                    "offset {base} held batch {was} of time {at}, now batch {batch_number} of time {timestamp}"
                 ));
             }
             return Ok(());
         }
-        self.check_neighbours(call, base, end, time)?;
+        self.check_neighbours(batch_number, base, end, timestamp)?;
         if order >= self.first_call_since_open && base < self.end_at_open {
             return Err(format!(
-                "batch {call} got offset {base}, but the log ended at {} when it was opened",
+                "batch {batch_number} got offset {base}, but the log ended at {} when it was opened",
                 self.end_at_open
             ));
         }
-        if order >= self.first_call_since_open && time <= self.time_max_at_open {
+        if order >= self.first_call_since_open && timestamp <= self.time_max_at_open {
             return Err(format!(
-                "batch {call} got time {time}, but {} was given away before",
+                "batch {batch_number} got time {timestamp}, but {} was given away before",
                 self.time_max_at_open
             ));
         }
-        self.log.insert(base, LogEntry { call, time, end });
-        self.sent[call].state = BatchState::Stored(base);
-        self.time_max = self.time_max.max(time);
+        self.log.insert(base, LogEntry { batch_number, timestamp, end });
+        self.sent[batch_number].state = BatchState::Stored(base);
+        self.time_max = self.time_max.max(timestamp);
         Ok(())
     }
 
@@ -292,30 +303,34 @@ impl Oracle {
     /// log.
     fn check_neighbours(
         &self,
-        call: usize,
+        batch_number: usize,
         base: u64,
         end: u64,
         time: u64,
     ) -> Result<(), Violation> {
-        let order = |call: usize| self.sent[call].order;
+        let order = |batch_number: usize| self.sent[batch_number].order;
         let before = self.log.range(..base).next_back();
         let after = self.log.range(base..).next();
         if let Some((at, entry)) = before
-            && (entry.end > base || order(entry.call) >= order(call) || entry.time >= time)
+            && (entry.end > base
+                || order(entry.batch_number) >= order(batch_number)
+                || entry.timestamp >= time)
         {
             return Err(format!(
-                "batch {call} at {base}..{end}, time {time}, does not follow batch {} at {at}..{}, \
+                "batch {batch_number} at {base}..{end}, time {time}, does not follow batch {} at {at}..{}, \
                  time {}",
-                entry.call, entry.end, entry.time
+                entry.batch_number, entry.end, entry.timestamp
             ));
         }
         if let Some((at, entry)) = after
-            && (end > *at || order(call) >= order(entry.call) || time >= entry.time)
+            && (end > *at
+                || order(batch_number) >= order(entry.batch_number)
+                || time >= entry.timestamp)
         {
             return Err(format!(
-                "batch {call} at {base}..{end}, time {time}, does not precede batch {} at {at}..{}, \
+                "batch {batch_number} at {base}..{end}, time {time}, does not precede batch {} at {at}..{}, \
                  time {}",
-                entry.call, entry.end, entry.time
+                entry.batch_number, entry.end, entry.timestamp
             ));
         }
         Ok(())
@@ -328,6 +343,6 @@ impl Oracle {
 
     /// Returns the timestamps of the batches that are known to be in the log.
     pub(crate) fn timestamps(&self) -> Vec<u64> {
-        self.log.values().map(|entry| entry.time).collect()
+        self.log.values().map(|entry| entry.timestamp).collect()
     }
 }

@@ -12,9 +12,9 @@ pub(crate) struct PollBounds {
     /// First retained offset.
     pub(crate) start: u64,
     /// Every message below this offset must be available.
-    pub(crate) must: u64,
+    pub(crate) required_end: u64,
     /// No message at or above this offset may be served.
-    pub(crate) may: u64,
+    pub(crate) allowed_end: u64,
 }
 
 impl PollBounds {
@@ -32,7 +32,7 @@ pub(crate) struct PollRequest {
     pub(crate) max_messages: u32,
     pub(crate) max_bytes: usize,
     /// For `From::Next`, the consumer's stored offset, if the oracle knows it.
-    pub(crate) next: Option<Option<u64>>,
+    pub(crate) stored_offset: Option<Option<u64>>,
     /// The bounds before the poll was sent.
     pub(crate) before: PollBounds,
 }
@@ -42,8 +42,8 @@ pub(crate) struct PollRequest {
 pub(crate) struct PollResponse {
     pub(crate) bytes: Vec<u8>,
     pub(crate) messages: u32,
-    pub(crate) first: Option<u64>,
-    pub(crate) next: u64,
+    pub(crate) first_offset: Option<u64>,
+    pub(crate) next_offset: u64,
 }
 
 /// The properties of a checked response, which are used for probes.
@@ -75,15 +75,15 @@ impl Oracle {
             let len = response.bytes.len();
             return Err(format!("{len} bytes in {} batches for {request:?}", summary.batches));
         }
-        if response.messages > 0 && response.next > after.may {
+        if response.messages > 0 && response.next_offset > after.allowed_end {
             return Err(format!(
                 "served up to {}, but polls end at {} ({request:?})",
-                response.next, after.may
+                response.next_offset, after.allowed_end
             ));
         }
         if self.enforce_fsync && response.messages > 0 {
             // With `enforce_fsync`, any message that a poll returns must survive a power cut.
-            self.record_guarantee(response.next, Ack::Durable);
+            self.record_guarantee(response.next_offset, Ack::Durable);
         }
         self.check_first_offset(request, response, after, &mut summary)?;
         Ok(summary)
@@ -98,7 +98,7 @@ impl Oracle {
         summary: &mut PollSummary,
     ) -> Result<(), Violation> {
         let before = request.before;
-        if let Some(first) = response.first
+        if let Some(first) = response.first_offset
             && first < before.start
         {
             return Err(format!("served {first}, below the start {} ({request:?})", before.start));
@@ -108,13 +108,14 @@ impl Oracle {
         let (low, high) = match request.from {
             From::Offset(offset) => (offset.max(before.start), offset.max(after.start)),
             From::First => (before.start, after.start),
-            From::Last(count) => {
-                (back(before.must, count, before.start), back(after.may, count, after.start))
-            }
+            From::Last(count) => (
+                back(before.required_end, count, before.start),
+                back(after.allowed_end, count, after.start),
+            ),
             From::Timestamp(time) => {
                 return self.check_timestamp_poll(request, response, after, time, summary);
             }
-            From::Next(_) => match request.next {
+            From::Next(_) => match request.stored_offset {
                 Some(Some(stored)) => {
                     let next = stored.saturating_add(1);
                     (next.max(before.start), next.max(after.start))
@@ -123,14 +124,15 @@ impl Oracle {
                 None => (before.start, u64::MAX),
             },
         };
-        match response.first {
+        match response.first_offset {
             Some(first) if !(low..=high).contains(&first) => {
                 Err(format!("begins at {first} instead of {low}..={high} ({request:?})"))
             }
             Some(_) => Ok(()),
-            None if request.max_messages > 0 && high < before.must => {
-                Err(format!("nothing at {low}..={high}, below {} ({request:?})", before.must))
-            }
+            None if request.max_messages > 0 && high < before.required_end => Err(format!(
+                "nothing at {low}..={high}, below {} ({request:?})",
+                before.required_end
+            )),
             None => Ok(()),
         }
     }
@@ -146,14 +148,14 @@ impl Oracle {
         summary: &mut PollSummary,
     ) -> Result<(), Violation> {
         let mut known = self.log.range(request.before.start..);
-        let expected = known.find(|(_, entry)| entry.time >= time);
-        match (response.first, expected) {
+        let expected = known.find(|(_, entry)| entry.timestamp >= time);
+        match (response.first_offset, expected) {
             (Some(first), Some((base, _))) if first > (*base).max(after.start) => {
                 Err(format!("begins at {first}, but offset {base} has time {time} ({request:?})"))
             }
             (Some(first), _) => {
                 // `record_served_batches` has already added this batch to `log`.
-                let stamped = self.log.get(&first).map(|entry| entry.time);
+                let stamped = self.log.get(&first).map(|entry| entry.timestamp);
                 if stamped.is_none_or(|stamped| stamped < time) {
                     return Err(format!(
                         "begins at {first} of time {stamped:?}, before {time} ({request:?})"
@@ -165,10 +167,11 @@ impl Oracle {
             (None, _) => {
                 // A batch that was trimmed during the poll need not be found.
                 let mut kept = self.log.range(request.before.start..);
-                let kept = kept.find(|(_, entry)| entry.time >= time && entry.end > after.start);
+                let kept =
+                    kept.find(|(_, entry)| entry.timestamp >= time && entry.end > after.start);
                 match kept {
                     Some((base, entry))
-                        if request.max_messages > 0 && entry.end <= request.before.must =>
+                        if request.max_messages > 0 && entry.end <= request.before.required_end =>
                     {
                         let what = format!("nothing at time {time}, but offset {base} is there");
                         Err(format!("{what} ({request:?})"))
@@ -184,7 +187,7 @@ impl Oracle {
     fn record_served_batches(&mut self, response: &PollResponse) -> Result<PollSummary, Violation> {
         let mut rest = &response.bytes[..];
         let mut summary = PollSummary::default();
-        let (mut next, mut messages) = (response.first, 0);
+        let (mut next, mut messages) = (response.first_offset, 0);
         while !rest.is_empty() {
             let (batch, remaining) = UnverifiedBatch::split_first(rest)
                 .map_err(|error| format!("served bytes that are no batch: {error}"))?;
@@ -205,10 +208,10 @@ impl Oracle {
             summary.batches += 1;
             rest = remaining;
         }
-        if messages != response.messages || (messages > 0 && next != Some(response.next)) {
+        if messages != response.messages || (messages > 0 && next != Some(response.next_offset)) {
             return Err(format!(
                 "{messages} messages up to {next:?}; the answer says {} up to {}",
-                response.messages, response.next
+                response.messages, response.next_offset
             ));
         }
         Ok(summary)
@@ -231,24 +234,26 @@ impl Oracle {
         first: u64,
     ) -> Result<bool, Violation> {
         let (number, index) = parse_message_id(message_id);
-        let call = number as usize;
+        let batch_number = number as usize;
         let base = header.base_offset;
-        self.record_stored_batch(call, base, header.base_timestamp)?;
-        let sent = &self.sent[call].batch;
+        self.record_stored_batch(batch_number, base, header.base_timestamp)?;
+        let sent = &self.sent[batch_number].batch;
         let count = header.message_count as usize;
         if first != base + index as u64 || index + count > sent.message_count() {
             return Err(format!(
-                "batch {call} of {} messages at {base}: served {count} from message {index} at \
+                "batch {batch_number} of {} messages at {base}: served {count} from message {index} at \
                  offset {first}",
                 sent.message_count()
             ));
         }
         let frames = sent.frames(index, index + count);
         if bytes[256..] != *frames {
-            return Err(format!("the frames of batch {call} at {first} are not as they were sent"));
+            return Err(format!(
+                "the frames of batch {batch_number} at {first} are not as they were sent"
+            ));
         }
         let original = BatchHeader::parse(sent.header())
-            .map_err(|error| format!("the sent batch {call} has no header: {error}"))?;
+            .map_err(|error| format!("the sent batch {batch_number} has no header: {error}"))?;
         let expected = BatchHeader {
             partition_id: self.partition_id.into(),
             base_offset: base,
@@ -260,7 +265,7 @@ impl Oracle {
             ..original
         };
         if bytes[..256] != expected.encode() {
-            return Err(format!("the header of batch {call} at {first} is {header:?}"));
+            return Err(format!("the header of batch {batch_number} at {first} is {header:?}"));
         }
         Ok(count != sent.message_count())
     }

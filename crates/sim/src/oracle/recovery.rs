@@ -61,8 +61,8 @@ impl Oracle {
     }
 
     /// Whether the batch was sent to an earlier incarnation of the partition.
-    pub(super) fn is_from_old_incarnation(&self, call: usize) -> bool {
-        self.sent[call].order < self.first_call_of_incarnation
+    pub(super) fn is_from_old_incarnation(&self, batch_number: usize) -> bool {
+        self.sent[batch_number].order < self.first_call_of_incarnation
     }
 
     /// Checks that a recovered log that ends at `end` includes every guaranteed batch.
@@ -81,7 +81,7 @@ impl Oracle {
     pub(crate) fn record_open(
         &mut self,
         marks: Watermarks,
-        lost: bool,
+        had_read_errors: bool,
         latest_us: u64,
     ) -> Result<RecoveryLosses, Violation> {
         let end = marks.appended();
@@ -91,15 +91,18 @@ impl Oracle {
             && entry.end > end
             && !self.damage.has_any()
         {
-            return Err(format!("the log ends at {end}, within batch {} at {base}", entry.call));
+            return Err(format!(
+                "the log ends at {end}, within batch {} at {base}",
+                entry.batch_number
+            ));
         }
         for (_, entry) in self.log.split_off(&end) {
-            self.sent[entry.call].state = BatchState::Absent;
+            self.sent[entry.batch_number].state = BatchState::Absent;
             losses.lost_batches += 1;
         }
         self.kill_safe_end = self.kill_safe_end.min(end);
         self.power_cut_safe_end = self.power_cut_safe_end.min(end);
-        losses.lowered_offsets = self.consumers.record_open(end, lost, latest_us);
+        losses.lowered_offsets = self.consumers.record_open(end, had_read_errors, latest_us);
         self.update_consumer_barrier();
         self.check_watermarks(marks, ObservedBounds { start: self.start(), end: 0 }, latest_us)?;
         self.finish_open(end);

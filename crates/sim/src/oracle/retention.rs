@@ -96,8 +96,8 @@ impl Oracle {
     fn may_be_batch_boundary(&self, start: u64) -> bool {
         let before = self.log.range(..start).next_back();
         let is_gap = before.is_none_or(|(_, entry)| entry.end <= start);
-        let is_open = self.sent.iter().any(|sent| sent.state == BatchState::Unknown);
-        self.log.contains_key(&start) || is_gap && is_open
+        let has_unacknowledged = self.sent.iter().any(|sent| sent.state == BatchState::Unknown);
+        self.log.contains_key(&start) || is_gap && has_unacknowledged
     }
 
     /// Checks a reported `start`. `before` is the start when the request was issued, and
@@ -150,24 +150,24 @@ impl Oracle {
     ) -> Result<(), Violation> {
         // A trim request covers the batches below this offset, whatever their age.
         let trimmed = from.max(self.retention.max_trim_offset);
-        let young = rule.expiry.and_then(|expiry| {
+        let unexpired = rule.expiry.and_then(|expiry| {
             let expiry_us = expiry.as_micros() as u64;
             let mut gone = self.log.range(trimmed.min(start)..start);
-            gone.find(|(_, entry)| entry.time.saturating_add(expiry_us) > latest_us)
+            gone.find(|(_, entry)| entry.timestamp.saturating_add(expiry_us) > latest_us)
         });
-        let is_old = rule.expiry.is_some() && young.is_none();
-        let bytes = |call: usize| self.sent[call].batch.bytes.len() as u64;
-        let known: u64 = self.log.range(from..).map(|(_, entry)| bytes(entry.call)).sum();
-        let unknown =
-            (0..self.sent.len()).filter(|call| self.sent[*call].state == BatchState::Unknown);
-        let most = known + unknown.map(bytes).sum::<u64>();
-        let is_over_budget = rule.sealed_bytes.is_some_and(|budget| most > budget);
+        let is_old = rule.expiry.is_some() && unexpired.is_none();
+        let bytes = |batch_number: usize| self.sent[batch_number].batch.bytes.len() as u64;
+        let known: u64 = self.log.range(from..).map(|(_, entry)| bytes(entry.batch_number)).sum();
+        let unknown = (0..self.sent.len())
+            .filter(|batch_number| self.sent[*batch_number].state == BatchState::Unknown);
+        let max_bytes = known + unknown.map(bytes).sum::<u64>();
+        let is_over_budget = rule.sealed_bytes.is_some_and(|budget| max_bytes > budget);
         if is_old || is_over_budget || self.damage.has_any() {
             return Ok(());
         }
         Err(format!(
-            "the log was trimmed to {start} by {rule:?}, but {young:?} is young, and there were \
-             {most} bytes at most"
+            "the log was trimmed to {start} by {rule:?}, but {unexpired:?} is young, and there were \
+             {max_bytes} bytes at most"
         ))
     }
 
@@ -187,7 +187,7 @@ impl Oracle {
         }
         let last = self.log.range(first..end).next_back().filter(|(_, last)| last.end == end);
         let is_old = rule.expiry.is_some_and(|expiry| {
-            last.is_some_and(|(_, last)| last.time + (expiry.as_micros() as u64) < now_us)
+            last.is_some_and(|(_, last)| last.timestamp + (expiry.as_micros() as u64) < now_us)
         });
         let sealed: u64 = segments[..segments.len() - 1].iter().map(|(_, len)| len).sum();
         let is_over_budget = rule.sealed_bytes.is_some_and(|budget| sealed > budget);

@@ -6,7 +6,7 @@ use corelog_storage::{Ack, Appended, ConsumerKey, From};
 use super::{Crash, OffsetValue, Oracle, PollBounds, PollRequest, PollResponse, Violation};
 use crate::batches::{BatchSizes, ProducerBatch};
 
-const SIZES: BatchSizes = BatchSizes { messages: 1, bytes: 100, giant_in: 1_000_000 };
+const SIZES: BatchSizes = BatchSizes { max_messages: 1, max_bytes: 100, large_one_in: 1_000_000 };
 
 /// Returns an oracle with three unacknowledged appends of one message each, at the levels `acks`.
 fn oracle_with_pending_appends(acks: [Ack; 3]) -> Oracle {
@@ -28,15 +28,15 @@ fn served_batch(number: u64, base: u64, time: u64) -> PollResponse {
     let mut admitted = corelog_format::admit(&batch.bytes).unwrap();
     let mut bytes = admitted.stamp(7, base, time).to_vec();
     bytes.extend_from_slice(&batch.bytes[256..]);
-    PollResponse { bytes, messages: 1, first: Some(base), next: base + 1 }
+    PollResponse { bytes, messages: 1, first_offset: Some(base), next_offset: base + 1 }
 }
 
 fn bounds(end: u64) -> PollBounds {
-    PollBounds { start: 0, must: end, may: end }
+    PollBounds { start: 0, required_end: end, allowed_end: end }
 }
 
 fn poll_request(from: From) -> PollRequest {
-    PollRequest { from, max_messages: 10, max_bytes: 1_000, next: None, before: bounds(3) }
+    PollRequest { from, max_messages: 10, max_bytes: 1_000, stored_offset: None, before: bounds(3) }
 }
 
 /// Returns an oracle with three acknowledged batches at offsets 0, 1 and 2, with timestamps 10, 11
@@ -117,7 +117,8 @@ fn polls_with_a_wrong_first_offset_or_end_are_rejected() {
     served(From::Timestamp(11), 1, 3).unwrap();
     served(From::Timestamp(11), 2, 3).unwrap_err();
     served(From::Timestamp(11), 0, 3).unwrap_err();
-    let nothing = PollResponse { bytes: Vec::new(), messages: 0, first: None, next: 2 };
+    let nothing =
+        PollResponse { bytes: Vec::new(), messages: 0, first_offset: None, next_offset: 2 };
     let mut oracle = oracle_with_acked_appends([Ack::Written; 3]);
     oracle.check_poll(&poll_request(From::Offset(2)), &nothing, bounds(3)).unwrap_err();
     oracle.check_poll(&poll_request(From::Offset(3)), &nothing, bounds(3)).unwrap();
@@ -292,7 +293,7 @@ fn a_reported_consumer_offset_must_be_a_possible_value() {
     check_offset(&mut oracle, consumer_key(1), Some(1)).unwrap();
     check_offset(&mut oracle, consumer_key(2), None).unwrap();
     // Auto-commit never lowers the offset.
-    let attempt = oracle.record_offset_attempt(consumer_key(1), OffsetValue::Anything, 1);
+    let attempt = oracle.record_offset_attempt(consumer_key(1), OffsetValue::Unknown, 1);
     oracle.record_auto_commit(consumer_key(1), attempt, 0, false);
     check_offset(&mut oracle, consumer_key(1), Some(0)).unwrap_err();
     check_offset(&mut oracle, consumer_key(1), Some(1)).unwrap();
@@ -302,12 +303,12 @@ fn a_reported_consumer_offset_must_be_a_possible_value() {
 /// unless it was overwritten.
 #[test]
 fn an_offset_hidden_by_a_read_error_may_reappear_unless_overwritten() {
-    let later = |store: bool, lost: bool| {
+    let later = |store: bool, had_read_errors: bool| {
         let mut oracle = oracle_with_acked_appends([Ack::Durable; 3]);
         let attempt = oracle.record_offset_attempt(consumer_key(1), OffsetValue::At(1), 1);
         oracle.record_offset_stored(consumer_key(1), attempt, true);
-        oracle.consumers.record_open(3, lost, 1);
-        if lost {
+        oracle.consumers.record_open(3, had_read_errors, 1);
+        if had_read_errors {
             check_offset(&mut oracle, consumer_key(1), None)?;
         }
         if store {
@@ -341,7 +342,7 @@ fn an_offset_read_during_a_group_deletion_may_be_stale() {
 }
 
 #[test]
-fn acknowledged_batches_cannot_count_as_torn_or_trimmed_without_a_request() {
+fn a_written_batch_is_never_torn_and_is_trimmed_only_on_request() {
     let mut oracle = oracle_with_pending_appends([Ack::Written; 3]);
     for number in 0..2 {
         oracle.record_ack(number, appended(number as u64, 10 + number as u64)).unwrap();
@@ -406,7 +407,7 @@ fn an_offset_attempt_before_a_reopen_is_not_confused_with_a_later_one() {
     oracle.record_offset_stored(consumer_key(1), stored, true);
     let late = oracle.record_offset_attempt(consumer_key(1), OffsetValue::At(1), 1);
     oracle.consumers.record_open(3, false, 2);
-    oracle.record_offset_attempt(consumer_key(1), OffsetValue::Nothing, 3);
+    oracle.record_offset_attempt(consumer_key(1), OffsetValue::Absent, 3);
     oracle.record_offset_refusal(consumer_key(1), late);
     assert!(oracle.may_have_no_offset(consumer_key(1)));
 }

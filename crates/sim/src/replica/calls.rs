@@ -58,8 +58,10 @@ pub(super) fn send(client: &Client, request: &Request) -> Pin<Box<dyn Future<Out
             let call = client.append_stamped(ID, batch.bytes.clone(), ack);
             map_response(call, |_| Ok(Reply::Appended), classify_append_error)
         }
-        Request::Cut(cut) => map_response(client.cut(ID, cut), bounds, classify_control_error),
-        Request::Expect { start, ref missing } => {
+        Request::TruncateOrReset(cut) => {
+            map_response(client.cut(ID, cut), bounds, classify_control_error)
+        }
+        Request::ExpectOffsets { start, ref missing } => {
             let end = missing.last().map_or(0, |last| last.offsets.end);
             map_response(client.expect_offsets(ID, start..end), bounds, classify_control_error)
         }

@@ -11,9 +11,9 @@
 //! | `world` | the state that survives a crash: the disk, its hard links, the history |
 
 mod calls;
-mod copies;
 mod oracle;
 mod process;
+mod remote_copies;
 mod requests;
 mod world;
 
@@ -86,12 +86,12 @@ fn run_processes(world: &World, rng: &mut Rng) -> CheckResult {
         }
         let is_power_cut = rng.chance(1, 2);
         match world.oracle.borrow().oldest_pending() {
-            Some(Request::Cut(Cut::Truncate(_))) => world.hit(Probe::CrashInTruncation),
-            Some(Request::Cut(Cut::Reset(_))) => world.hit(Probe::CrashInReset),
-            Some(Request::Expect { .. }) => world.hit(Probe::CrashInExpect),
+            Some(Request::TruncateOrReset(Cut::Truncate(_))) => world.hit(Probe::CrashInTruncation),
+            Some(Request::TruncateOrReset(Cut::Reset(_))) => world.hit(Probe::CrashInReset),
+            Some(Request::ExpectOffsets { .. }) => world.hit(Probe::CrashInExpectOffsets),
             None if process.is_recovering => world.hit(Probe::CrashInRecovery),
             None if process.has_just_truncated && is_power_cut => {
-                world.hit(Probe::PowerCutAfterCut)
+                world.hit(Probe::PowerCutAfterTruncation)
             }
             _ => {}
         }

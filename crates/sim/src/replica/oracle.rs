@@ -45,7 +45,7 @@ pub(super) struct LogModel {
     /// trim.
     pub(super) batches: Vec<Rc<Batch>>,
     /// The start after the last recovery or reset.
-    pub(super) origin: u64,
+    pub(super) initial_start: u64,
     /// The highest start that was acknowledged.
     pub(super) start: u64,
     /// The highest offset up to which a trim was requested.
@@ -57,7 +57,7 @@ pub(super) struct LogModel {
     /// Recovery must always find the batches below this offset.
     durable: u64,
     /// An interrupted truncation or reset may have removed the written batches in this range.
-    cutting: Range<u64>,
+    interrupted_truncation: Range<u64>,
     /// Offsets that may be unreadable, because `expect_offsets` reserved them instead of an append
     /// storing them.
     pub(super) holes: BTreeSet<u64>,
@@ -73,21 +73,21 @@ impl LogModel {
                 log.end = batch.offsets.end;
                 log.batches.push(Rc::clone(batch));
             }
-            Request::Cut(Cut::Truncate(to) | Cut::Reset(to))
+            Request::TruncateOrReset(Cut::Truncate(to) | Cut::Reset(to))
                 if to < self.visible.min(self.end).max(self.start) =>
             {
                 return None;
             }
-            Request::Cut(Cut::Truncate(end)) if !self.is_boundary(end) => return None,
-            Request::Cut(Cut::Truncate(end)) => {
+            Request::TruncateOrReset(Cut::Truncate(end)) if !self.is_boundary(end) => return None,
+            Request::TruncateOrReset(Cut::Truncate(end)) => {
                 log.batches.retain(|batch| batch.offsets.end <= end);
                 log.holes.retain(|offset| *offset < end);
                 log = LogModel { end, written: end, durable: end, ..log };
             }
-            Request::Cut(Cut::Reset(at)) => {
+            Request::TruncateOrReset(Cut::Reset(at)) => {
                 log = LogModel::durable(at..at, Vec::new(), self.visible)
             }
-            Request::Expect { start, ref missing } => {
+            Request::ExpectOffsets { start, ref missing } => {
                 log.batches.extend_from_slice(missing);
                 log.end = missing.last().map_or(self.end, |last| last.offsets.end);
                 log.holes.extend((start..self.start).chain(self.end..log.end));
@@ -110,27 +110,36 @@ impl LogModel {
         batches: Vec<Rc<Batch>>,
         visible: u64,
     ) -> LogModel {
-        let (origin, written, durable) = (start, end, end);
-        LogModel { batches, origin, start, visible, end, written, durable, ..LogModel::default() }
+        let (initial_start, written, durable) = (start, end, end);
+        LogModel {
+            batches,
+            initial_start,
+            start,
+            visible,
+            end,
+            written,
+            durable,
+            ..LogModel::default()
+        }
     }
 
     /// The logs that `request` may leave if its outcome is unknown.
     fn possible_after(mut self, request: &Request) -> Vec<LogModel> {
         let Some(after) = self.after(request) else { return vec![self] };
         let kept = match *request {
-            Request::Append(..) | Request::Expect { .. } => return vec![self, after],
-            Request::Cut(Cut::Truncate(end)) => end,
-            Request::Cut(Cut::Reset(_)) => self.origin,
+            Request::Append(..) | Request::ExpectOffsets { .. } => return vec![self, after],
+            Request::TruncateOrReset(Cut::Truncate(end)) => end,
+            Request::TruncateOrReset(Cut::Reset(_)) => self.initial_start,
             _ => return vec![after],
         };
-        self.cutting = kept..self.written;
+        self.interrupted_truncation = kept..self.written;
         (self.written, self.durable) = (self.written.min(kept), self.durable.min(kept));
         vec![self, after]
     }
 
     /// True if `request` truncates inside a batch that the replica may never have seen.
     pub(super) fn splits_hole(&self, request: &Request) -> bool {
-        matches!(request, Request::Cut(Cut::Truncate(end)) if self.holes.contains(end) && !self.is_boundary(*end))
+        matches!(request, Request::TruncateOrReset(Cut::Truncate(end)) if self.holes.contains(end) && !self.is_boundary(*end))
     }
 
     fn is_boundary(&self, offset: u64) -> bool {
@@ -139,7 +148,7 @@ impl LogModel {
 
     /// Returns the highest offset to which a trim may move the start.
     fn start_max(&self) -> u64 {
-        self.trim_to.min(self.visible).max(self.origin)
+        self.trim_to.min(self.visible).max(self.initial_start)
     }
 
     fn overlapping(&self, offsets: &Range<u64>) -> impl Iterator<Item = &Rc<Batch>> {
@@ -173,22 +182,22 @@ impl LogModel {
     }
 
     /// True if `request` may return `seen` from this log.
-    fn may_return(&self, request: &Request, seen: &ReadResult) -> bool {
+    fn may_return(&self, request: &Request, read: &ReadResult) -> bool {
         let (from, limit) = match *request {
             Request::Poll(query) => (query.from, self.visible),
             Request::ReadBatches(query) => (query.from, u64::MAX),
             _ => (From::First, u64::MAX),
         };
         let latest = match from {
-            _ if matches!(seen.content, ReadContent::Suffix(_) | ReadContent::Hole) => u64::MAX,
+            _ if matches!(read.content, ReadContent::Suffix(_) | ReadContent::Hole) => u64::MAX,
             From::Offset(offset) => offset.max(self.start_max()),
             From::First => self.start_max(),
             _ => u64::MAX,
         };
-        match (seen.offsets.is_empty(), from) {
+        match (read.offsets.is_empty(), from) {
             (true, _) => latest >= self.durable.min(limit),
-            (false, From::Offset(offset)) if seen.offsets.end <= offset => false,
-            (false, _) => seen.offsets.start <= latest && self.contains(seen),
+            (false, From::Offset(offset)) if read.offsets.end <= offset => false,
+            (false, _) => read.offsets.start <= latest && self.contains(read),
         }
     }
 }
@@ -229,7 +238,10 @@ impl Oracle {
     /// True if `offset` is visible and retained, and no pending request deletes anything.
     pub(super) fn must_keep(&self, offset: u64) -> bool {
         (self.log().start..self.log().visible).contains(&offset)
-            && !self.pending.iter().any(|it| matches!(it, Request::Cut(_) | Request::Trim(_)))
+            && !self
+                .pending
+                .iter()
+                .any(|it| matches!(it, Request::TruncateOrReset(_) | Request::Trim(_)))
     }
 
     /// Records that all holes are filled, so every offset must be readable from now on.
@@ -275,16 +287,19 @@ impl Oracle {
                     (log.written, log.durable) = (log.end, log.end);
                 }
                 (Request::Append(_, Ack::Written), _) => log.written = log.end,
-                (Request::Cut(_) | Request::Expect { .. }, Reply::Bounds(bounds))
-                    if bounds.end != log.end =>
+                (
+                    Request::TruncateOrReset(_) | Request::ExpectOffsets { .. },
+                    Reply::Bounds(bounds),
+                ) if bounds.end != log.end => {
+                    return None;
+                }
+                (Request::ExpectOffsets { .. }, Reply::Bounds(bounds))
+                    if bounds.start != log.start =>
                 {
                     return None;
                 }
-                (Request::Expect { .. }, Reply::Bounds(bounds)) if bounds.start != log.start => {
-                    return None;
-                }
-                (Request::Snapshot, Reply::Read(seen)) => {
-                    log.durable = log.durable.max(seen.offsets.end.min(log.end));
+                (Request::Snapshot, Reply::Read(read)) => {
+                    log.durable = log.durable.max(read.offsets.end.min(log.end));
                     log.written = log.written.max(log.durable);
                 }
                 (_, Reply::Trimmed { start, .. }) => log.start = log.start.max(*start),
@@ -292,9 +307,9 @@ impl Oracle {
             }
             Some(log)
         })?;
-        if let Reply::Read(seen) = reply {
+        if let Reply::Read(read) = reply {
             // A read may miss batches that were still in flight when it began.
-            self.reads.push((if seen.offsets.is_empty() { 0 } else { index }, request, seen));
+            self.reads.push((if read.offsets.is_empty() { 0 } else { index }, request, read));
         }
         Ok(())
     }
@@ -319,10 +334,10 @@ impl Oracle {
         while !self.pending.is_empty() {
             self.record_unknown()?;
         }
-        for (index, request, seen) in self.reads.drain(..) {
+        for (index, request, read) in self.reads.drain(..) {
             let logs = &self.past_logs[index..];
-            if !logs.iter().any(|log| log.may_return(&request, &seen)) {
-                return Err(format!("{request:?} returned {seen:?}, which is wrong for {logs:?}"));
+            if !logs.iter().any(|log| log.may_return(&request, &read)) {
+                return Err(format!("{request:?} returned {read:?}, which is wrong for {logs:?}"));
             }
         }
         match self.possible.iter().any(|log| log.start <= log.start_max()) {
@@ -345,7 +360,7 @@ impl Oracle {
     pub(super) fn record_recovery(
         &mut self,
         bounds: LogBounds,
-        seen: &[ReadResult],
+        read: &[ReadResult],
         is_in_place: bool,
     ) -> CheckResult<bool> {
         let LogBounds { start, end, .. } = bounds;
@@ -354,11 +369,11 @@ impl Oracle {
                 && end >= log.written
                 && log.is_boundary(start)
                 && log.is_boundary(end)
-                && seen.iter().all(|part| log.contains(part))
+                && read.iter().all(|part| log.contains(part))
         };
         let Some(log) = self.possible.iter().find(fits) else {
             return Err(format!(
-                "recovery found {start}..{end} as {seen:?}, which is none of {:?}",
+                "recovery found {start}..{end} as {read:?}, which is none of {:?}",
                 self.possible
             ));
         };
@@ -366,7 +381,8 @@ impl Oracle {
         if bounds.visible != visible.clamp(start, end) {
             return Err(format!("recovery has {bounds:?}, but the visible end is {visible}"));
         }
-        let is_halfway = log.cutting.start < end && end < log.cutting.end;
+        let is_halfway =
+            log.interrupted_truncation.start < end && end < log.interrupted_truncation.end;
         let batches = log.overlapping(&(start..end)).cloned().collect();
         let holes = log.holes.range(start..end).copied().collect();
         self.possible = vec![LogModel { holes, ..LogModel::durable(start..end, batches, visible) }];

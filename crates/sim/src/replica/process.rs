@@ -10,12 +10,12 @@ use corelog_storage::{Bucket, Cut, From, OpenReport, Place, PollQuery};
 
 use super::CheckResult;
 use super::calls::{ErrorClass, ID, Reply, Response, classify_control_error, send};
-use super::copies::INCARNATION;
 use super::oracle::{LogModel, ReadContent, ReadResult};
+use super::remote_copies::INCARNATION;
 use super::requests::Request;
 use super::world::{DIR, JOURNAL, World, segment_path};
 use crate::Probe;
-use crate::feature_setup::{self, BacklogState};
+use crate::journal_tier_setup::{self, BacklogState};
 use crate::params::one_of;
 
 /// Each injected error occurs once, so recovery must succeed within this many attempts.
@@ -60,7 +60,7 @@ impl<'a> Process<'a> {
                 let (ownership, owner) = (Arc::default(), tier.owner.clone());
                 shard.use_tier(tier.store.shared(), Arc::clone(&ownership), tier.config.clone());
                 let bucket = Bucket::new(tier.store.shared(), ownership, owner.get(), 0);
-                feature_setup::claim_bucket(&world.sim, bucket, INCARNATION, move |new| {
+                journal_tier_setup::claim_bucket(&world.sim, bucket, INCARNATION, move |new| {
                     owner.set(new)
                 });
             }
@@ -82,8 +82,11 @@ impl<'a> Process<'a> {
     pub(super) async fn run(&mut self, exists: bool, has_faults: bool) -> CheckResult {
         let world = self.world;
         if world.is_journaled {
-            let restored =
-                feature_setup::restore_journal(JOURNAL.into(), &world.has_journal, &self.shards);
+            let restored = journal_tier_setup::restore_journal(
+                JOURNAL.into(),
+                &world.has_journal,
+                &self.shards,
+            );
             restored.await.map_err(|error| error.to_string())?;
         }
         if exists && has_faults && self.rng.chance(1, 5) {
@@ -91,7 +94,7 @@ impl<'a> Process<'a> {
         }
         self.recover().await?;
         if world.is_journaled
-            && let Err(error) = feature_setup::replace_journal(
+            && let Err(error) = journal_tier_setup::replace_journal(
                 &world.sim,
                 JOURNAL.into(),
                 &world.has_journal,
@@ -224,7 +227,7 @@ impl<'a> Process<'a> {
         let script = if !script.is_empty() {
             script
         } else if world.peers.is_some()
-            && self.rng.chance(if expected.origin < expected.start { 3 } else { 1 }, 4)
+            && self.rng.chance(if expected.initial_start < expected.start { 3 } else { 1 }, 4)
         {
             vec![Request::random_expect(&expected, &mut self.rng)]
         } else if world.peers.is_some() && self.rng.chance(1, 4) {
@@ -244,7 +247,9 @@ impl<'a> Process<'a> {
             }
             expected = expected.after(&request).unwrap_or(expected);
             match request {
-                Request::Cut(_) | Request::Expect { .. } if has_faults && self.rng.chance(1, 2) => {
+                Request::TruncateOrReset(_) | Request::ExpectOffsets { .. }
+                    if has_faults && self.rng.chance(1, 2) =>
+                {
                     self.inject_fault()?
                 }
                 _ if has_faults && self.rng.chance(1, 40) => self.inject_fault()?,
@@ -257,12 +262,12 @@ impl<'a> Process<'a> {
             }
             world.log_event(&format!("{request:?}"))?;
             match request {
-                Request::Cut(Cut::Truncate(_))
+                Request::TruncateOrReset(Cut::Truncate(_))
                     if world.backlog.get() == BacklogState::Journaled =>
                 {
                     world.hit(Probe::TruncatedWithBacklog)
                 }
-                Request::Cut(Cut::Reset(_)) if self.is_uploading() => {
+                Request::TruncateOrReset(Cut::Reset(_)) if self.is_uploading() => {
                     world.hit(Probe::ResetInUpload)
                 }
                 _ => {}
@@ -329,36 +334,42 @@ impl<'a> Process<'a> {
     fn hit_response_probes(&mut self, request: &Request, response: &Response) {
         let oracle = self.world.oracle.borrow();
         let (log, follows_truncation) = (oracle.log(), self.has_just_truncated);
-        self.has_just_truncated =
-            matches!((request, response), (Request::Cut(_) | Request::Expect { .. }, Ok(_)));
+        self.has_just_truncated = matches!(
+            (request, response),
+            (Request::TruncateOrReset(_) | Request::ExpectOffsets { .. }, Ok(_))
+        );
         self.world.hit(match (request, response) {
-            (Request::Expect { start, .. }, Ok(_)) if *start < log.start => Probe::StartLowered,
+            (Request::ExpectOffsets { start, .. }, Ok(_)) if *start < log.start => {
+                Probe::StartLowered
+            }
             (_, Err((ErrorClass::Hole(_), _))) => Probe::HoleRead,
-            (Request::Cut(Cut::Truncate(end)), Ok(_)) if log.holes.contains(end) => {
+            (Request::TruncateOrReset(Cut::Truncate(end)), Ok(_)) if log.holes.contains(end) => {
                 Probe::TruncatedInHole
             }
-            (Request::Cut(Cut::Truncate(end)), Ok(_)) if *end < log.end => {
+            (Request::TruncateOrReset(Cut::Truncate(end)), Ok(_)) if *end < log.end => {
                 match *end > log.start && self.world.sim.disk().exists(segment_path(*end)) {
                     true => Probe::TruncatedAtSegment,
                     false => Probe::Truncated,
                 }
             }
-            (Request::Cut(Cut::Reset(_)), Ok(_)) if log.start < log.end => Probe::Reset,
-            (Request::Cut(_), Err((ErrorClass::Unknown, _))) => Probe::CutFailed,
-            (Request::Append(..), Ok(_)) if follows_truncation => Probe::QueuedBehindCut,
+            (Request::TruncateOrReset(Cut::Reset(_)), Ok(_)) if log.start < log.end => Probe::Reset,
+            (Request::TruncateOrReset(_), Err((ErrorClass::Unknown, _))) => Probe::TruncationFailed,
+            (Request::Append(..), Ok(_)) if follows_truncation => {
+                Probe::AppendQueuedAfterTruncation
+            }
             (Request::ReadBatches(_), Ok(Reply::Read(ReadResult { offsets, .. })))
                 if !offsets.is_empty() && offsets.end > log.visible =>
             {
-                Probe::HiddenRead
+                Probe::HiddenBatchRead
             }
             (Request::Poll(_), Ok(Reply::Read(ReadResult { offsets, .. })))
                 if !offsets.is_empty() && offsets.end == log.visible && log.visible < log.end =>
             {
-                Probe::HiddenWithheld
+                Probe::PollStoppedAtVisibleEnd
             }
             (_, Ok(Reply::Trimmed { segments: 1.., .. })) => Probe::ReplicaTrimmed,
             (_, Err((ErrorClass::Invalid, _))) => Probe::InvalidRefused,
-            (_, Err((ErrorClass::Pinned, _))) => Probe::PinRefused,
+            (_, Err((ErrorClass::Pinned, _))) => Probe::RefusedForSnapshot,
             _ => return,
         });
     }
@@ -446,7 +457,7 @@ impl<'a> Process<'a> {
         }
         self.world.log_event(&format!("recovered {bounds:?}"))?;
         if self.world.oracle.borrow_mut().record_recovery(bounds, &seen, is_in_place)? {
-            self.world.hit(Probe::PartlyCut);
+            self.world.hit(Probe::PartlyTruncated);
         }
         if is_in_place {
             self.world.hit(Probe::ReplicaReopened);

@@ -60,10 +60,10 @@ impl fmt::Debug for Batch {
 #[derive(Debug, Clone)]
 pub(super) enum Request {
     Append(Rc<Batch>, Ack),
-    Cut(Cut),
+    TruncateOrReset(Cut),
     /// Calls `expect_offsets`: lowers the log's start to `start`, unless that is `u64::MAX`, and
     /// moves the end past the `missing` batches, which only the peers have.
-    Expect {
+    ExpectOffsets {
         start: u64,
         missing: Vec<Rc<Batch>>,
     },
@@ -84,7 +84,10 @@ impl Request {
                 rng,
             )));
         }
-        Request::Expect { start: one_of(rng, &[log.origin, log.origin, u64::MAX]), missing }
+        Request::ExpectOffsets {
+            start: one_of(rng, &[log.initial_start, log.initial_start, u64::MAX]),
+            missing,
+        }
     }
 
     /// Returns appends that fill a segment and begin the next.
@@ -111,7 +114,9 @@ impl Request {
     /// learns of a commit before it has the batch.
     pub(super) fn adapt_to_state_machine(self, log: &LogModel, rng: &mut Rng) -> Self {
         match self {
-            Request::Cut(Cut::Reset(_)) => Request::Cut(Cut::Reset(log.end + 1_000)),
+            Request::TruncateOrReset(Cut::Reset(_)) => {
+                Request::TruncateOrReset(Cut::Reset(log.end + 1_000))
+            }
             _ if rng.chance(1, 8) => Request::SetVisible(log.end + rng.below(6)),
             request => request,
         }
@@ -119,7 +124,7 @@ impl Request {
 
     pub(super) fn random(log: &LogModel, rng: &mut Rng) -> Self {
         let (start, end) = (log.start, log.end);
-        let lowest_cut = log.visible.min(end).max(start);
+        let min_truncation_offset = log.visible.min(end).max(start);
         let anywhere = rng.between(start, end + 1);
         match rng.below(50) {
             0..26 => {
@@ -129,15 +134,19 @@ impl Request {
             }
             26..32 => {
                 let starts = log.batches.iter().map(|batch| batch.offsets.start);
-                let mut valid: Vec<_> = starts.filter(|offset| *offset >= lowest_cut).collect();
+                let mut valid: Vec<_> =
+                    starts.filter(|offset| *offset >= min_truncation_offset).collect();
                 valid.push(end);
                 // Short truncations are more common, so that logs grow to several segments.
-                Request::Cut(Cut::Truncate(one_of(rng, &valid).max(one_of(rng, &valid))))
+                Request::TruncateOrReset(Cut::Truncate(
+                    one_of(rng, &valid).max(one_of(rng, &valid)),
+                ))
             }
-            32 => Request::Cut(Cut::Truncate(anywhere)),
-            33 | 48 => {
-                Request::Cut(Cut::Reset(one_of(rng, &[lowest_cut, anywhere, end, end + 100])))
-            }
+            32 => Request::TruncateOrReset(Cut::Truncate(anywhere)),
+            33 | 48 => Request::TruncateOrReset(Cut::Reset(one_of(
+                rng,
+                &[min_truncation_offset, anywhere, end, end + 100],
+            ))),
             34..37 => Request::SetVisible(anywhere),
             37..39 | 49 => Request::Trim(one_of(rng, &[anywhere, u64::MAX])),
             39..42 => Request::Poll(random_query(anywhere, rng)),

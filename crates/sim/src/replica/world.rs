@@ -13,10 +13,10 @@ use corelog_io::sim::{Event, Rng, Sim};
 use corelog_storage::{LogConfig, SEGMENT_BYTES_MIN, SharedLimits, Snapshot};
 
 use super::CheckResult;
-use super::copies::{Peers, Tier};
 use super::oracle::{Oracle, ReadContent, ReadResult};
-use crate::feature_setup::BacklogState;
+use super::remote_copies::{Peers, Tier};
 use crate::history::History;
+use crate::journal_tier_setup::BacklogState;
 use crate::params::one_of;
 use crate::{Probe, Probes, Scenario};
 

@@ -6,7 +6,7 @@ use corelog_format::journal_file_name;
 use corelog_io::sim::Event;
 
 use super::ledger::NodeLedger;
-use crate::feature_setup::BacklogState;
+use crate::journal_tier_setup::BacklogState;
 
 pub(super) fn path(ledger: &NodeLedger) -> PathBuf {
     Path::new("/").join(journal_file_name(ledger.number as u32))

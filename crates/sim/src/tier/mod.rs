@@ -161,7 +161,7 @@ async fn run_faulty_process(world: &World, mut rng: Rng) -> CheckResult {
         async move {
             if is_former {
                 node.run_workload(&mut rng, 30, false).await?;
-                node.is_fenced().then(|| world.hit(Probe::FencedRunning));
+                node.is_fenced().then(|| world.hit(Probe::RunningOwnerFenced));
                 return Ok(());
             }
             world.restore().await?;

@@ -21,7 +21,7 @@ use super::ledger::NodeLedger;
 use super::world::{INCARNATION, World};
 use super::{CheckResult, journal};
 use crate::params::one_of;
-use crate::{Probe, feature_setup};
+use crate::{Probe, journal_tier_setup};
 
 const ID: PartitionId = PartitionId::new(0, 0, 0);
 
@@ -80,7 +80,7 @@ impl<'a> Node<'a> {
         }
         let owned = Rc::clone(&ledger);
         let bucket = Bucket::new(world.store.shared(), Arc::clone(&ownership), owner, 0);
-        feature_setup::claim_bucket(&world.sim, bucket, INCARNATION, move |owner| {
+        journal_tier_setup::claim_bucket(&world.sim, bucket, INCARNATION, move |owner| {
             owned.owner.set(owner)
         });
         let location = Place {
@@ -92,7 +92,7 @@ impl<'a> Node<'a> {
         let config = LogConfig { segment_bytes: 1 << 20, ..LogConfig::default() };
         let open = async {
             if world.is_journaled {
-                feature_setup::restore_journal(
+                journal_tier_setup::restore_journal(
                     journal::path(&ledger),
                     &ledger.has_journal,
                     &shards,
@@ -102,7 +102,7 @@ impl<'a> Node<'a> {
             let report = shards.open(ID, location, config).await?;
             (report.replayed_batches > 0).then(|| world.hit(Probe::TieredReplay));
             if world.is_journaled {
-                feature_setup::replace_journal(
+                journal_tier_setup::replace_journal(
                     &world.sim,
                     journal::path(&ledger),
                     &ledger.has_journal,
@@ -238,7 +238,7 @@ impl<'a> Node<'a> {
     }
 
     async fn trim(&self, up_to: u64) {
-        self.ledger.start_max.update(|asked| asked.max(up_to));
+        self.ledger.start_max.update(|requested| requested.max(up_to));
         let local_start = self.world.local_start(&self.ledger);
         if let Ok(trimmed) = self.client.trim(ID, up_to).await {
             self.world
@@ -290,8 +290,11 @@ impl<'a> Node<'a> {
                 ));
             }
         }
-        let probe =
-            if from == From::Offset(first) { Probe::RemoteRead } else { Probe::RemoteTimePoll };
+        let probe = if from == From::Offset(first) {
+            Probe::RemoteRead
+        } else {
+            Probe::RemoteTimestampPoll
+        };
         is_remote.then(|| self.world.hit(probe));
         Ok(records.next_offset())
     }

@@ -19,8 +19,8 @@ use super::CheckResult;
 use super::damage::InjectedDamage;
 use super::journal::backlog_after;
 use super::ledger::NodeLedger;
-use crate::feature_setup::BacklogState;
 use crate::history::History;
+use crate::journal_tier_setup::BacklogState;
 use crate::params::one_of;
 use crate::{Probe, Probes, Scenario};
 
@@ -244,7 +244,7 @@ impl World {
             let copy =
                 disk.contents(format!("{}/{MANIFEST_COPY_FILE}", ledger.dir())).unwrap_or_default();
             let known = RemoteManifest::decode(&copy, INCARNATION).map_or(0, |copy| copy.end());
-            (known < local.first_offset).then(|| self.hit(Probe::CopyOutdated));
+            (known < local.first_offset).then(|| self.hit(Probe::ManifestCopyOutdated));
             let published = self.published.borrow().end();
             if published < local.first_offset {
                 return Err(format!(

@@ -57,8 +57,11 @@ fn a_skipped_sync_is_caught() {
 fn trusting_an_index_entry_above_the_durable_mark_is_caught() {
     let failure = first_failure(Canary::TrustedIndex);
     // Either recovery or a poll finds the hole, whichever reaches it first.
-    let broken = &failure.violation;
-    assert!(["missing", "Corrupt", "open"].iter().any(|what| broken.contains(what)), "{failure}");
+    let violation = &failure.violation;
+    assert!(
+        ["missing", "Corrupt", "open"].iter().any(|what| violation.contains(what)),
+        "{failure}"
+    );
 }
 
 #[test]
@@ -72,9 +75,9 @@ fn deleting_a_segment_before_the_new_start_is_durable_is_caught() {
     let failure = first_failure(Canary::EarlyUnlink);
     // The hole is found by recovery after a crash, or by a poll if the new start could not be
     // stored.
-    let broken = &failure.violation;
+    let violation = &failure.violation;
     assert!(
-        ["missing", "Missing", "Corrupt", "open", "NotFound"].iter().any(|w| broken.contains(w)),
+        ["missing", "Missing", "Corrupt", "open", "NotFound"].iter().any(|w| violation.contains(w)),
         "{failure}"
     );
 }
@@ -82,8 +85,8 @@ fn deleting_a_segment_before_the_new_start_is_durable_is_caught() {
 #[test]
 fn an_early_consumer_offset_acknowledgement_is_caught() {
     let failure = first_failure(Canary::EarlyOffset);
-    let broken = &failure.violation;
-    assert!(broken.contains("has stored") || broken.contains("begins at"), "{failure}");
+    let violation = &failure.violation;
+    assert!(violation.contains("has stored") || violation.contains("begins at"), "{failure}");
 }
 
 #[test]

@@ -11,9 +11,14 @@ const SEEDS_PER_STEP: u64 = 20;
 #[test]
 fn journal_seeds_pass_and_reach_every_probe() {
     let mut reached: Option<Probes> = None;
-    for from in (FIRST_SEED..FIRST_SEED + SEEDS_MAX).step_by(SEEDS_PER_STEP as usize) {
-        let campaign =
-            Campaign { from, count: SEEDS_PER_STEP, until: None, threads: 2, events: 60 };
+    for first_seed in (FIRST_SEED..FIRST_SEED + SEEDS_MAX).step_by(SEEDS_PER_STEP as usize) {
+        let campaign = Campaign {
+            first_seed,
+            count: SEEDS_PER_STEP,
+            deadline: None,
+            threads: 2,
+            events_shown: 60,
+        };
         let CampaignResult { seeds, mut probes, failure } =
             campaign.run_scenario(Scenario::Journal);
         if let Some(failure) = failure {

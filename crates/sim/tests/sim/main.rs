@@ -3,9 +3,9 @@
 mod canaries;
 #[path = "../../../storage/tests/storage/common/mod.rs"]
 mod common;
-mod day;
 mod journal;
 mod replica;
 mod seeds;
+mod simulated_day;
 mod tier;
 mod verdicts;

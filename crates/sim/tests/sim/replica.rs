@@ -7,7 +7,8 @@ const SEEDS: u64 = 64;
 
 #[test]
 fn replica_seeds_pass_and_reach_every_probe() {
-    let campaign = Campaign { from: 0, count: SEEDS, until: None, threads: 2, events: 100 };
+    let campaign =
+        Campaign { first_seed: 0, count: SEEDS, deadline: None, threads: 2, events_shown: 100 };
     let CampaignResult { seeds, probes, failure } = campaign.run_scenario(Scenario::Replica);
     if let Some(failure) = failure {
         panic!("{failure}");
@@ -36,8 +37,11 @@ fn a_truncation_that_is_not_synced_is_caught() {
 }
 
 #[test]
-fn a_truncation_below_the_durable_mark_is_caught() {
+fn a_truncation_that_does_not_lower_the_durable_mark_is_caught() {
     let failure = first_failure(Canary::HighMark);
-    let broken = &failure.violation;
-    assert!(broken.contains("response to Cut") || broken.contains("damage"), "{failure}");
+    let violation = &failure.violation;
+    assert!(
+        violation.contains("response to TruncateOrReset") || violation.contains("damage"),
+        "{failure}"
+    );
 }

@@ -8,7 +8,8 @@ const SEEDS: u64 = 200;
 
 #[test]
 fn storage_seeds_pass_and_reach_every_probe() {
-    let campaign = Campaign { from: 0, count: SEEDS, until: None, threads: 2, events: 60 };
+    let campaign =
+        Campaign { first_seed: 0, count: SEEDS, deadline: None, threads: 2, events_shown: 60 };
     let CampaignResult { seeds, probes, failure } = campaign.run();
     if let Some(failure) = failure {
         panic!("{failure}");

@@ -7,7 +7,8 @@ const SEEDS: u64 = 100;
 
 #[test]
 fn tier_seeds_pass_and_reach_every_probe() {
-    let campaign = Campaign { from: 0, count: SEEDS, until: None, threads: 2, events: 100 };
+    let campaign =
+        Campaign { first_seed: 0, count: SEEDS, deadline: None, threads: 2, events_shown: 100 };
     let CampaignResult { seeds, probes, failure } = campaign.run_scenario(Scenario::Tier);
     if let Some(failure) = failure {
         panic!("{failure}");

@@ -140,7 +140,7 @@ fn damage_random_segment(files: &mut PartitionFiles, rng: &mut Rng) -> (u64, Dam
     let whole = segment.batches[rng.index(segment.batches.len())].clone();
     let whole = whole.start.min(len)..whole.end.min(len);
     let bytes = &mut segment.bytes;
-    let harm = match rng.below(8) {
+    let damage = match rng.below(8) {
         0 | 1 => DamageKind::BitFlip,
         2 => DamageKind::Truncation,
         3 => DamageKind::Zeros,
@@ -149,7 +149,7 @@ fn damage_random_segment(files: &mut PartitionFiles, rng: &mut Rng) -> (u64, Dam
         6 => DamageKind::DuplicatedBatch,
         _ => DamageKind::TrailingZeros,
     };
-    match harm {
+    match damage {
         DamageKind::BitFlip => bytes[at] ^= 1 << rng.below(8),
         DamageKind::Truncation => bytes.truncate(at),
         DamageKind::Zeros => bytes[part].fill(0),
@@ -161,7 +161,7 @@ fn damage_random_segment(files: &mut PartitionFiles, rng: &mut Rng) -> (u64, Dam
         }
         DamageKind::TrailingZeros => bytes.resize(len + rng.between(1, 9_000) as usize, 0),
     }
-    (segment.first_offset, harm)
+    (segment.first_offset, damage)
 }
 
 /// A batch as it was written, and its state after the damage.
@@ -188,27 +188,27 @@ fn batch_states(
 }
 
 fn segment_batch_states(
-    was: &Segment,
-    is: &Segment,
+    before: &Segment,
+    after: &Segment,
     damages: &[(u64, DamageKind)],
 ) -> BTreeMap<u64, WrittenBatch> {
-    let had = |harm: fn(&DamageKind) -> bool| {
-        damages.iter().any(|(segment, one)| *segment == was.first_offset && harm(one))
+    let had = |damage: fn(&DamageKind) -> bool| {
+        damages.iter().any(|(segment, one)| *segment == before.first_offset && damage(one))
     };
-    let spliced = had(|harm| matches!(harm, DamageKind::RemovedBatch))
-        && had(|harm| matches!(harm, DamageKind::DuplicatedBatch));
-    let (mut from, mut offset) = (0, was.first_offset);
+    let spliced = had(|damage| matches!(damage, DamageKind::RemovedBatch))
+        && had(|damage| matches!(damage, DamageKind::DuplicatedBatch));
+    let (mut from, mut offset) = (0, before.first_offset);
     let mut all = BTreeMap::new();
-    for range in &was.batches {
-        let bytes = was.bytes[range.clone()].to_vec();
-        let rest = is.bytes.get(from..).unwrap_or_default();
+    for range in &before.batches {
+        let bytes = before.bytes[range.clone()].to_vec();
+        let rest = after.bytes.get(from..).unwrap_or_default();
         let at = rest.windows(bytes.len()).position(|here| here == bytes).map(|at| from + at);
         let header = range.start..range.start + 256;
-        let has_header = is.bytes.get(header.clone()) == was.bytes.get(header);
+        let has_header = after.bytes.get(header.clone()) == before.bytes.get(header);
         from = at.map_or(from, |at| at + bytes.len());
         let is_moved = at.is_some_and(|at| spliced || at != range.start);
         all.insert(offset, WrittenBatch { bytes, is_intact: at.is_some(), is_moved, has_header });
-        offset += message_count(was, range);
+        offset += message_count(before, range);
     }
     all
 }
@@ -293,11 +293,11 @@ fn engine_reports_damage(report: &OpenReport, read: &ReadResult) -> bool {
 
 /// One damaged log, and the results of `verify`, recovery and polling.
 struct DamageCase {
-    random_partition: PartitionFiles,
+    files: PartitionFiles,
     written: Vec<BTreeMap<u64, WrittenBatch>>,
     verified: Verdicts,
     report: OpenReport,
-    read_whole_log: ReadResult,
+    read: ReadResult,
     /// The contents of the files that recovery moved to quarantine.
     quarantined: Vec<Vec<u8>>,
 }
@@ -332,10 +332,10 @@ fn skip_reason(case: &DamageCase, number: usize, offset: u64) -> Option<SkipReas
     if case.quarantined.iter().any(holds) {
         return Some(SkipReason::Quarantined);
     }
-    if batch.is_moved && offset >= case.read_whole_log.end && !case.report.damage.is_empty() {
+    if batch.is_moved && offset >= case.read.end && !case.report.damage.is_empty() {
         return Some(SkipReason::Moved);
     }
-    if !case.read_whole_log.corrupt_ranges.iter().any(|named| named.contains(&offset)) {
+    if !case.read.corrupt_ranges.iter().any(|corrupt| corrupt.contains(&offset)) {
         return None;
     }
     if batch.is_moved {
@@ -353,14 +353,14 @@ fn skip_reason(case: &DamageCase, number: usize, offset: u64) -> Option<SkipReas
 /// Checks that `verify` and the engine agree with each other and with the files. Returns the
 /// reasons for all skipped batches, or a description of the disagreement.
 fn check_agreement(case: &DamageCase) -> Result<Vec<SkipReason>, String> {
-    let DamageCase { random_partition, written, verified, report, read_whole_log, .. } = case;
-    let harmed = damaged_files(random_partition, verified);
+    let DamageCase { files, written, verified, report, read, .. } = case;
+    let damaged = damaged_files(files, verified);
     if verified.files.iter().all(|f| f.verdict == Verdict::Clean)
-        && engine_reports_damage(report, read_whole_log)
+        && engine_reports_damage(report, read)
     {
         return Err("verify calls it clean, the engine names damage".to_string());
     }
-    if !harmed.is_empty() && !engine_reports_damage(report, read_whole_log) {
+    if !damaged.is_empty() && !engine_reports_damage(report, read) {
         return Err("verify names damage, the engine does not".to_string());
     }
     let batches: u64 = verified.files.iter().map(|file| file.batches).sum();
@@ -374,50 +374,47 @@ fn check_agreement(case: &DamageCase) -> Result<Vec<SkipReason>, String> {
         let same = |file: &&FileVerdict| file.first_offset == Some(segment.first_offset);
         verified.files.iter().find(same).is_some_and(|file| file.verdict == Verdict::TornTail)
     };
-    let of_segments = written.iter().zip(&random_partition.segments);
-    let doubted: usize = of_segments
+    let of_segments = written.iter().zip(&files.segments);
+    let uncountable: usize = of_segments
         .map(|(batches, segment)| {
-            let doubted = |(o, batch): &(&u64, &WrittenBatch)| {
+            let uncountable = |(o, batch): &(&u64, &WrittenBatch)| {
                 batch.is_moved && (is_lost(o) || is_torn(segment))
             };
-            batches.iter().filter(doubted).count()
+            batches.iter().filter(uncountable).count()
         })
         .sum();
     let uncounted = (intact_count as u64).wrapping_sub(batches);
-    if uncounted > doubted as u64 {
+    if uncounted > uncountable as u64 {
         return Err(format!("{intact_count} batches stand there, verify reads {batches}"));
     }
     let all: BTreeMap<u64, &WrittenBatch> =
         written.iter().flatten().map(|(offset, batch)| (*offset, batch)).collect();
     let mut served = BTreeMap::new();
-    for (offset, bytes) in &read_whole_log.served {
-        let is_it = all.get(offset).is_some_and(|batch| batch.is_intact && batch.bytes == *bytes);
-        if !is_it || served.insert(*offset, ()).is_some() {
+    for (offset, bytes) in &read.served {
+        let is_expected =
+            all.get(offset).is_some_and(|batch| batch.is_intact && batch.bytes == *bytes);
+        if !is_expected || served.insert(*offset, ()).is_some() {
             return Err(format!("the engine serves something else, or again, as {offset}"));
         }
     }
-    let mut excused = vec![SkipReason::UncountedByVerify; uncounted as usize];
+    let mut skip_reasons = vec![SkipReason::UncountedByVerify; uncounted as usize];
     for (number, batches) in written.iter().enumerate() {
         for (offset, _) in batches.iter().filter(|(o, b)| b.is_intact && !served.contains_key(o)) {
             match skip_reason(case, number, *offset) {
-                Some(excuse) => excused.push(excuse),
+                Some(reason) => skip_reasons.push(reason),
                 None => return Err(format!("batch {offset} verifies and is not served")),
             }
         }
     }
-    let only_torn = harmed.iter().all(|file| file.verdict == Verdict::TornTail);
-    if !harmed.is_empty()
-        && only_torn
-        && random_partition.manifest.is_some()
-        && report.cut_bytes == 0
-    {
+    let only_torn = damaged.iter().all(|file| file.verdict == Verdict::TornTail);
+    if !damaged.is_empty() && only_torn && files.manifest.is_some() && report.cut_bytes == 0 {
         return Err("verify says a torn tail, the engine cuts nothing".to_string());
     }
     let none_corrupt = verified.files.iter().all(|file| file.verdict != Verdict::Corrupt);
-    if none_corrupt && !report.damage.is_empty() && random_partition.manifest.is_some() {
+    if none_corrupt && !report.damage.is_empty() && files.manifest.is_some() {
         return Err("verify knows of no corruption, the engine does".to_string());
     }
-    Ok(excused)
+    Ok(skip_reasons)
 }
 
 /// Generates, damages, verifies, opens and reads the log of one seed. Also returns the damage that
@@ -446,39 +443,27 @@ fn run_case(seed: u64) -> (DamageCase, Vec<(u64, DamageKind)>) {
     let quarantined = sim.disk().files().into_iter().filter(is_quarantined);
     let quarantined =
         quarantined.map(|path| sim.disk().contents(path).expect("it is there")).collect();
-    (
-        DamageCase {
-            random_partition: files,
-            written,
-            verified,
-            report,
-            read_whole_log: read,
-            quarantined,
-        },
-        damages,
-    )
+    (DamageCase { files, written, verified, report, read, quarantined }, damages)
 }
 
 #[test]
 fn verify_and_recovery_agree_on_randomly_damaged_logs() {
-    let (mut verdict_counts, mut excused, mut failures) = ([0_u32; 3], Vec::new(), Vec::new());
+    let (mut verdict_counts, mut skip_reasons, mut failures) = ([0_u32; 3], Vec::new(), Vec::new());
     let seeds = seed_range(campaign_seeds(600, VERIFY_SEEDS));
     for seed in seeds.clone() {
         let (case, damages) = run_case(seed);
-        let DamageCase { verified, report, read_whole_log, .. } = &case;
+        let DamageCase { verified, report, read, .. } = &case;
         let worst = verified.files.iter().map(|file| file.verdict as usize).max().unwrap_or(0);
         verdict_counts[worst] += 1;
         match check_agreement(&case) {
-            Ok(more) => excused.extend(more),
+            Ok(more) => skip_reasons.extend(more),
             Err(why) => {
-                let (served, named) = (
-                    read_whole_log.served.iter().map(|(at, _)| *at),
-                    &read_whole_log.corrupt_ranges,
-                );
+                let (served, corrupt) =
+                    (read.served.iter().map(|(at, _)| *at), &read.corrupt_ranges);
                 let served: Vec<u64> = served.collect();
                 failures.push(format!(
                     "seed {seed}: {why}\n  {damages:?}\n  {verified:?}\n  {report:?}\n  served \
-                     {served:?}, named {named:?}"
+                     {served:?}, named {corrupt:?}"
                 ));
             }
         }
@@ -491,13 +476,13 @@ fn verify_and_recovery_agree_on_randomly_damaged_logs() {
     }
     // A full campaign must produce every verdict often, and need each of these skip reasons.
     assert!(verdict_counts.iter().all(|count| *count > 100), "{verdict_counts:?}");
-    for excuse in [SkipReason::Quarantined, SkipReason::Moved, SkipReason::BetweenLostHeaders] {
-        let count = excused.iter().filter(|one| **one == excuse).count();
-        assert!(count > 10, "{excuse:?}: {count}");
+    for reason in [SkipReason::Quarantined, SkipReason::Moved, SkipReason::BetweenLostHeaders] {
+        let count = skip_reasons.iter().filter(|one| **one == reason).count();
+        assert!(count > 10, "{reason:?}: {count}");
     }
-    let doubted =
-        excused.iter().filter(|one| **one == SkipReason::UncountedByVerify).count() as u64;
-    assert!(doubted <= rounds / 1_000, "{doubted} batches are taken for others");
+    let uncountable =
+        skip_reasons.iter().filter(|one| **one == SkipReason::UncountedByVerify).count() as u64;
+    assert!(uncountable <= rounds / 1_000, "{uncountable} batches are taken for others");
 }
 
 /// Appends batches, enough to fill several segments if `rolls` is set. Sometimes trims old
@@ -603,11 +588,12 @@ fn a_repaired_log_is_served_with_only_the_announced_losses() {
             assert!(appended >= durable_end(&files), "{}", what());
         }
         // The repair must have announced every hole that polls report.
-        for named in &read.corrupt_ranges {
+        for corrupt in &read.corrupt_ranges {
             let is_announced = done.lost.iter().any(|(from, to)| {
-                *from <= named.start && to.is_none_or(|to| named.end <= to || named.end == u64::MAX)
+                *from <= corrupt.start
+                    && to.is_none_or(|to| corrupt.end <= to || corrupt.end == u64::MAX)
             });
-            assert!(is_announced, "{named:?} was not announced: {}", what());
+            assert!(is_announced, "{corrupt:?} was not announced: {}", what());
         }
     }
     let rounds = seeds.end - seeds.start;

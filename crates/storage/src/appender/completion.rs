@@ -47,7 +47,7 @@ impl<D: Disk, A> Appender<D, A> {
 
     /// Handles the completion of a sync that covered `mark`. `None` means that the sync failed.
     pub(crate) fn on_sync_completed(&mut self, mark: Option<Mark>) {
-        self.end_step(|busy| &mut busy.syncing);
+        self.end_step(|in_flight| &mut in_flight.syncing);
         if let Some(mark) = mark {
             self.set_durable(mark);
             self.complete_waiters();
@@ -74,7 +74,7 @@ impl<D: Disk, A> Appender<D, A> {
     /// Records that the file is allocated up to `to`. `None` means that the allocation caused a
     /// fault.
     pub(crate) fn on_allocation_completed(&mut self, to: Option<u64>) {
-        self.end_step(|busy| &mut busy.allocating);
+        self.end_step(|in_flight| &mut in_flight.allocating);
         if let Some(to) = to {
             self.preallocation.on_allocated(to);
         }
@@ -83,7 +83,7 @@ impl<D: Disk, A> Appender<D, A> {
     /// Handles an allocation up to `to` that failed for lack of space. If a smaller allocation
     /// would not fit the next batch, this refuses the batch and returns true.
     pub(crate) fn on_disk_full(&mut self, to: u64, error: IoError) -> bool {
-        self.end_step(|busy| &mut busy.allocating);
+        self.end_step(|in_flight| &mut in_flight.allocating);
         let need = self.next_batch_len().map(|len| align_up(self.tail.end() + len));
         let least = need.filter(|need| *need > self.preallocation.allocated_bytes());
         self.preallocation.on_disk_full();
@@ -96,7 +96,7 @@ impl<D: Disk, A> Appender<D, A> {
 
     /// The length of the batch that goes to the segment next.
     fn next_batch_len(&self) -> Option<u64> {
-        match (self.next_to_drain(), self.pending.front()) {
+        match (self.next_to_drain(), self.pending_requests.front()) {
             (Some((location, _)), _) => Some(location.len),
             (None, Some(PendingRequest::Append { batch, .. })) => Some(batch.len() as u64),
             _ => None,
@@ -107,7 +107,7 @@ impl<D: Disk, A> Appender<D, A> {
     pub(super) fn refuse_next_batch(&mut self, error: AppendError) {
         if self.is_draining() {
             self.abort_drain(error);
-        } else if matches!(self.pending.front(), Some(PendingRequest::Append { .. })) {
+        } else if matches!(self.pending_requests.front(), Some(PendingRequest::Append { .. })) {
             self.refuse_first_pending(error);
         }
     }
@@ -169,12 +169,12 @@ impl<D: Disk, A> Appender<D, A> {
     }
 
     pub(crate) fn on_flush_timer(&mut self) {
-        self.end_step(|busy| &mut busy.flush_timer);
-        self.flush_now = self.tail.is_dirty();
+        self.end_step(|in_flight| &mut in_flight.has_flush_timer);
+        self.is_flush_due = self.tail.is_dirty();
     }
 
     pub(crate) fn on_retry_timer(&mut self) {
-        self.end_step(|busy| &mut busy.retrying);
+        self.end_step(|in_flight| &mut in_flight.has_retry_timer);
         self.sync_ahead.on_retry();
     }
 
@@ -194,7 +194,7 @@ impl<D: Disk, A> Appender<D, A> {
             let error = AppendError::Poisoned(Arc::clone(&fault));
             self.ready_responses.push_back(ReadyResponse::Append(responder, Err(error)));
         }
-        for request in self.pending.drain(..) {
+        for request in self.pending_requests.drain(..) {
             self.ready_responses
                 .extend(request.into_error_response(AppendError::Poisoned(Arc::clone(&fault))));
         }

@@ -77,7 +77,7 @@ impl<D: Disk, A> Appender<D, A> {
         let backlog = backlog.borrow();
         let entries = backlog.entries_after(self.appended.next_offset);
         context
-            .memory
+            .tail_cache
             .borrow_mut()
             .reserve_batches(entries.len().min(self.tail.free_bytes() / BATCH_HEADER_LEN));
         for entry in entries {
@@ -116,7 +116,7 @@ impl<D: Disk, A> Appender<D, A> {
         (journaling.drain_target, journaling.drain_failure) = (0, Some(error.clone()));
         self.leave_fast_path();
         self.waiters.refuse_above(self.appended.next_offset, &error, &mut self.ready_responses);
-        if !matches!(self.pending.front(), Some(PendingRequest::Close)) {
+        if !matches!(self.pending_requests.front(), Some(PendingRequest::Close)) {
             self.refuse_first_pending(error);
         }
     }

@@ -17,7 +17,7 @@ const GROUP_WRITE_BYTES_MAX: u64 = 64 << 10;
 
 /// The number of groups that are acknowledged without a yield, after a yield that collected too few
 /// appends.
-const BACKOFF_GROUPS: u32 = 64;
+const BACKOFF_WRITES: u32 = 64;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum GroupCommit {
@@ -61,7 +61,7 @@ impl GroupCommit {
     /// Ends the yield, and suspends yielding if too few appends have arrived.
     pub(super) fn end_yield(&mut self) {
         let was_worthwhile = matches!(self, GroupCommit::Yielding { missing_appends: 0, .. });
-        *self = GroupCommit::Inactive(if was_worthwhile { 0 } else { BACKOFF_GROUPS });
+        *self = GroupCommit::Inactive(if was_worthwhile { 0 } else { BACKOFF_WRITES });
     }
 }
 

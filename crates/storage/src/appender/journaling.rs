@@ -105,7 +105,7 @@ impl<D: Disk, A> Appender<D, A> {
     pub(super) fn may_skip_queue(&self) -> bool {
         self.journaling.as_ref().is_some_and(|j| j.has_journaled && j.drain_failure.is_none())
             && self.ends_in_journal()
-            && self.pending.is_empty()
+            && self.pending_requests.is_empty()
             && self.refusal_error().is_none()
     }
 
@@ -115,7 +115,10 @@ impl<D: Disk, A> Appender<D, A> {
             !self.is_on_fast_path() || self.may_skip_queue(),
             "the fast path outlived its condition"
         );
-        assert!(self.pending_bytes == 0 || !self.pending.is_empty(), "an empty queue has bytes");
+        assert!(
+            self.pending_bytes == 0 || !self.pending_requests.is_empty(),
+            "an empty queue has bytes"
+        );
         let ends = [self.durable, self.written, self.appended].map(|mark| mark.next_offset);
         assert!(ends.is_sorted(), "durable, written and appended are {ends:?}");
     }
@@ -130,8 +133,11 @@ impl<D: Disk, A> Appender<D, A> {
     /// allocating recently freed memory is faster than reusing a partition's own, which is no
     /// longer in the CPU's cache.
     pub(crate) fn free_empty_queues(&mut self) {
-        if self.ends_in_journal() && self.pending.is_empty() && self.ready_responses.is_empty() {
-            self.pending.shrink_to_fit();
+        if self.ends_in_journal()
+            && self.pending_requests.is_empty()
+            && self.ready_responses.is_empty()
+        {
+            self.pending_requests.shrink_to_fit();
             self.ready_responses.shrink_to_fit();
         }
     }

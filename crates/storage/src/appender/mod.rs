@@ -25,8 +25,8 @@
 mod completion;
 mod draining;
 mod group_commit;
-mod handle;
 mod journaling;
+mod parking;
 mod prealloc;
 mod routing;
 mod scheduling;
@@ -93,7 +93,7 @@ pub(crate) enum Action<S> {
     FlushTimer { is_awaited: bool },
     /// Call [`Appender::on_retry_timer`] shortly. An append is blocked by backpressure, or for lack
     /// of a buffer or a timestamp.
-    Retry,
+    RetryTimer,
     /// Push this batch into the journal, before performing any other action.
     PushToJournal(StampedBatch, FlushUrgency),
     /// Make the journal flush the batches below this offset to this level, then call
@@ -108,7 +108,7 @@ pub(crate) enum Action<S> {
 /// The partition's resources and state that the appender borrows for one step.
 pub(crate) struct StepContext<'a, D: Disk> {
     pub(crate) alloc: &'a dyn Fn(usize) -> Option<D::Buf>,
-    pub(crate) memory: &'a RefCell<TailCache<D::Bytes>>,
+    pub(crate) tail_cache: &'a RefCell<TailCache<D::Bytes>>,
     pub(crate) index: &'a RefCell<SparseIndex>,
     /// Reads the clock. It is called lazily, because most steps do not need the time.
     pub(crate) now_us: &'a dyn Fn() -> u64,
@@ -138,8 +138,8 @@ struct CurrentBatch<A> {
 struct InFlightSteps {
     allocating: bool,
     syncing: bool,
-    flush_timer: bool,
-    retrying: bool,
+    has_flush_timer: bool,
+    has_retry_timer: bool,
     opening: bool,
     closing_idle_file: bool,
 }
@@ -165,7 +165,7 @@ pub(crate) struct Appender<D: Disk, A> {
     journaling: Option<JournalingState<A>>,
     sizing: WindowSizing,
     group_commit: GroupCommit,
-    pending: VecDeque<PendingRequest<A>>,
+    pending_requests: VecDeque<PendingRequest<A>>,
     pending_bytes: usize,
     current_batch: Option<CurrentBatch<A>>,
     tail: Tail<D::Buf>,
@@ -181,7 +181,7 @@ pub(crate) struct Appender<D: Disk, A> {
     in_flight: InFlightSteps,
     /// The number of messages in the tail buffer that are not part of a write yet.
     unsent_messages: u64,
-    flush_now: bool,
+    is_flush_due: bool,
     roll: RollState,
     lifecycle: Lifecycle,
 }
@@ -207,7 +207,7 @@ impl<D: Disk, A> Appender<D, A> {
             partition_id,
             sizing: WindowSizing::new(limits.write_bytes, config.flush_after),
             group_commit: GroupCommit::Inactive(0),
-            pending: VecDeque::new(),
+            pending_requests: VecDeque::new(),
             pending_bytes: 0,
             current_batch: None,
             tail: Tail::new(end.position, last_block),
@@ -225,7 +225,7 @@ impl<D: Disk, A> Appender<D, A> {
             config,
             in_flight: InFlightSteps::default(),
             unsent_messages: 0,
-            flush_now: false,
+            is_flush_due: false,
             roll: RollState::Open,
             lifecycle: Lifecycle::Open,
             fault: None,
@@ -276,7 +276,7 @@ impl<D: Disk, A> Appender<D, A> {
     }
 
     pub(crate) fn waiting_appends(&self) -> usize {
-        self.pending.len()
+        self.pending_requests.len()
     }
 
     pub(crate) fn fault(&self) -> Option<&Arc<Fault>> {
@@ -320,14 +320,14 @@ impl<D: Disk, A> Appender<D, A> {
             (None, PendingRequest::Close) => {
                 self.lifecycle.advance(Lifecycle::Closing);
                 self.clear_drain_failure();
-                self.pending.push_back(PendingRequest::Close);
+                self.pending_requests.push_back(PendingRequest::Close);
             }
             (None, request) => {
                 if let PendingRequest::Append { batch, .. } = &request {
                     self.pending_bytes += batch.len();
                     self.group_commit.on_append();
                 }
-                self.pending.push_back(request);
+                self.pending_requests.push_back(request);
             }
         }
     }
@@ -383,8 +383,8 @@ impl<D: Disk, A> Appender<D, A> {
             if self.is_partial_write_due()
                 && self.admit_write(context, self.tail.dispatched_end()..self.tail.end()).is_some()
             {
-                self.queue_tail_write(context.memory);
-                self.flush_now = false;
+                self.queue_tail_write(context.tail_cache);
+                self.is_flush_due = false;
                 continue;
             }
             if self.is_sync_due(context.has_file) {
@@ -402,9 +402,9 @@ impl<D: Disk, A> Appender<D, A> {
                 self.roll.apply(RollEvent::SealBegan);
                 return Some(Action::Seal);
             }
-            self.flush_now &= self.tail.is_dirty();
-            if self.tail.is_dirty() && !self.in_flight.flush_timer && !self.flush_now {
-                self.in_flight.flush_timer = true;
+            self.is_flush_due &= self.tail.is_dirty();
+            if self.tail.is_dirty() && !self.in_flight.has_flush_timer && !self.is_flush_due {
+                self.in_flight.has_flush_timer = true;
                 return Some(Action::FlushTimer { is_awaited: !self.waiters.is_empty() });
             }
             if !self.tail.is_dirty() && self.current_batch.is_none() {
@@ -434,11 +434,13 @@ impl<D: Disk, A> Appender<D, A> {
         if let Some(step) = self.drain(context) {
             return step;
         }
-        match self.pending.front().filter(|_| is_direct) {
+        match self.pending_requests.front().filter(|_| is_direct) {
             None | Some(PendingRequest::Close) if !context.has_file => StepResult::Blocked,
             None | Some(PendingRequest::Close) => self.allocate_ahead(),
             Some(PendingRequest::Flush { .. }) => {
-                if let Some(PendingRequest::Flush { ack, waiter }) = self.pending.pop_front() {
+                if let Some(PendingRequest::Flush { ack, waiter }) =
+                    self.pending_requests.pop_front()
+                {
                     self.acknowledge_or_wait(self.effective_ack(ack), waiter);
                 }
                 StepResult::Progressed
@@ -494,7 +496,7 @@ impl<D: Disk, A> Appender<D, A> {
     }
 
     fn refuse_first_pending(&mut self, error: AppendError) {
-        if let Some(request) = self.pending.pop_front() {
+        if let Some(request) = self.pending_requests.pop_front() {
             if let PendingRequest::Append { batch, .. } = &request {
                 self.pending_bytes -= batch.len();
             }
@@ -503,15 +505,15 @@ impl<D: Disk, A> Appender<D, A> {
     }
 
     fn retry_later(&mut self) -> StepResult<D::Bytes> {
-        if self.in_flight.retrying {
+        if self.in_flight.has_retry_timer {
             return StepResult::Blocked;
         }
-        self.in_flight.retrying = true;
-        StepResult::Perform(Action::Retry)
+        self.in_flight.has_retry_timer = true;
+        StepResult::Perform(Action::RetryTimer)
     }
 
     fn allocate_ahead(&mut self) -> StepResult<D::Bytes> {
-        let Some(to) = self.preallocation.advance_allocation(self.tail.end()) else {
+        let Some(to) = self.preallocation.allocation_in_advance(self.tail.end()) else {
             return StepResult::Blocked;
         };
         // Do not allocate ahead for a drain, because no append waits for a drain's allocation.
@@ -525,12 +527,12 @@ impl<D: Disk, A> Appender<D, A> {
     fn is_partial_write_due(&self) -> bool {
         // If a single batch is awaited, its end can be written while its beginning is still in
         // flight.
-        let is_lone = self.unwritten_batch_ends.len() == 1
+        let is_single_awaited_batch = self.unwritten_batch_ends.len() == 1
             && self.current_batch.is_none()
-            && self.pending.is_empty()
+            && self.pending_requests.is_empty()
             && !self.waiters.is_empty();
         if !self.tail.is_dirty()
-            || !(self.writes.is_empty() || is_lone)
+            || !(self.writes.is_empty() || is_single_awaited_batch)
             || self.group_commit.delays_partial_write()
         {
             return false;
@@ -538,7 +540,7 @@ impl<D: Disk, A> Appender<D, A> {
         let unsent_bytes = self.tail.end() - self.tail.dispatched_end();
         // A request that waits for an offset above `written` needs the tail buffer to be written.
         self.waiters.highest_awaited_offset() > self.written.next_offset
-            || self.flush_now
+            || self.is_flush_due
             || self.awaits_sync()
             || self.roll.blocks_appends()
             || !self.lifecycle.is_open()
@@ -560,7 +562,7 @@ impl<D: Disk, A> Appender<D, A> {
     }
 
     fn close_if_quiescent(&mut self) -> Option<Action<D::Bytes>> {
-        let drained = match self.pending.front() {
+        let drained = match self.pending_requests.front() {
             None => self.fault.is_some(),
             Some(request) => matches!(request, PendingRequest::Close),
         };
@@ -571,13 +573,13 @@ impl<D: Disk, A> Appender<D, A> {
         {
             return None;
         }
-        self.pending.clear();
+        self.pending_requests.clear();
         self.lifecycle.advance(Lifecycle::Closed);
         Some(Action::Close)
     }
 
     /// Moves the tail's new bytes to the write queue and to the memory that readers use.
-    fn queue_tail_write(&mut self, memory: &RefCell<TailCache<D::Bytes>>) {
+    fn queue_tail_write(&mut self, tail_cache: &RefCell<TailCache<D::Bytes>>) {
         let was_full = self.tail.is_full();
         let Some(write) = self.tail.take_write() else { return };
         let (buffer_start, from, end, memory_bytes) =
@@ -591,7 +593,7 @@ impl<D: Disk, A> Appender<D, A> {
             memory_bytes,
             charge: None,
         };
-        memory.borrow_mut().push_chunk(chunk);
+        tail_cache.borrow_mut().push_chunk(chunk);
         // The bytes before the new ones were copied from the previous write's partial last block.
         self.counters.add(|c| &c.bytes_carried, from - buffer_start);
         self.unsent_messages = 0;

@@ -9,14 +9,14 @@ use corelog_io::align_up;
 
 use crate::config::LogConfig;
 
-const STEP_MIN: u64 = 64 << 10;
+const STEP_BYTES_MIN: u64 = 64 << 10;
 /// The largest extent that ext4 takes from its buddy lists, which are aligned. A longer extent is
 /// placed wherever it fits, usually right after a block group's bitmaps.
-const STEP_MAX: u64 = 32 << 20;
+const STEP_BYTES_MAX: u64 = 32 << 20;
 /// The largest step that is filled with zeros, as is done for small synced batches (see
 /// `Partition::allocate`). Zero-filling writes every byte twice, so it stays only slightly ahead of
 /// the log.
-const STEP_MAX_ZEROED: u64 = 4 << 20;
+const ZERO_FILL_STEP_BYTES_MAX: u64 = 4 << 20;
 
 /// Zero-filling saves a metadata update per write. At or above this mean batch length, it costs
 /// more than it saves.
@@ -47,7 +47,7 @@ impl Preallocation {
             (config.segment_bytes, config.preallocate_segments);
         Preallocation {
             allocated_bytes,
-            step: STEP_MIN,
+            step: STEP_BYTES_MIN,
             enforces_fsync: config.enforce_fsync,
             mean_batch_bytes: 0,
             segment_bytes,
@@ -76,7 +76,7 @@ impl Preallocation {
     }
 
     fn step_max(&self) -> u64 {
-        if self.should_zero_fill() { STEP_MAX_ZEROED } else { STEP_MAX }
+        if self.should_zero_fill() { ZERO_FILL_STEP_BYTES_MAX } else { STEP_BYTES_MAX }
     }
 
     pub(crate) fn allocated_bytes(&self) -> u64 {
@@ -93,9 +93,9 @@ impl Preallocation {
     /// The file length to allocate in advance when the log ends at `end`. Returns `None` if enough
     /// space is left, if nothing was allocated yet, if the disk is full, or if the whole segment is
     /// allocated.
-    pub(crate) fn advance_allocation(&self, end: u64) -> Option<u64> {
+    pub(crate) fn allocation_in_advance(&self, end: u64) -> Option<u64> {
         let left = self.allocated_bytes.saturating_sub(end);
-        let grown = self.step > STEP_MIN;
+        let grown = self.step > STEP_BYTES_MIN;
         // `step / 8` is half of the previous step.
         let wanted = grown && !self.is_disk_full && left < self.step / 8;
         (wanted && self.allocated_bytes < self.segment_bytes).then(|| self.target_len(end))
@@ -121,7 +121,7 @@ impl Preallocation {
 
     pub(crate) fn on_disk_full(&mut self) {
         self.is_disk_full = true;
-        self.step = STEP_MIN;
+        self.step = STEP_BYTES_MIN;
     }
 }
 
@@ -132,18 +132,22 @@ mod tests {
     #[test]
     fn allocation_steps_grow_and_stop_at_the_segment_size() {
         let config = LogConfig { segment_bytes: 4 << 20, ..LogConfig::default() };
-        let mut space = Preallocation::new(0, &config);
-        assert_eq!(space.advance_allocation(0), None, "an idle partition reserves nothing");
-        let to = space.required_allocation(1000).unwrap();
-        assert_eq!(to, align_up(1000 + STEP_MIN));
-        space.on_allocated(to);
-        assert_eq!(space.required_allocation(to), None);
-        assert_eq!(space.advance_allocation(1000), None);
-        let to = space.advance_allocation(to - 1000).unwrap();
-        space.on_allocated(to);
+        let mut preallocation = Preallocation::new(0, &config);
+        assert_eq!(
+            preallocation.allocation_in_advance(0),
+            None,
+            "an idle partition reserves nothing"
+        );
+        let to = preallocation.required_allocation(1000).unwrap();
+        assert_eq!(to, align_up(1000 + STEP_BYTES_MIN));
+        preallocation.on_allocated(to);
+        assert_eq!(preallocation.required_allocation(to), None);
+        assert_eq!(preallocation.allocation_in_advance(1000), None);
+        let to = preallocation.allocation_in_advance(to - 1000).unwrap();
+        preallocation.on_allocated(to);
         let mut end = to;
-        while let Some(to) = space.required_allocation(end + 4096) {
-            space.on_allocated(to);
+        while let Some(to) = preallocation.required_allocation(end + 4096) {
+            preallocation.on_allocated(to);
             end = to;
             if end >= config.segment_bytes {
                 break;
@@ -151,20 +155,20 @@ mod tests {
         }
         assert_eq!(end, config.segment_bytes, "steps end with the segment");
         assert_eq!(
-            space.required_allocation(end + 1),
+            preallocation.required_allocation(end + 1),
             Some(end + 4096),
             "a last batch may cross it"
         );
-        assert_eq!(space.advance_allocation(end), None);
+        assert_eq!(preallocation.allocation_in_advance(end), None);
     }
 
     #[test]
     fn large_allocation_steps_are_powers_of_two_that_ext4_aligns() {
-        let mut space = Preallocation::new(0, &LogConfig::default());
-        while space.allocated_bytes() < 256 << 20 {
-            let from = space.allocated_bytes();
-            space.on_allocated(space.required_allocation(from + 1000).unwrap());
-            let step = space.allocated_bytes() - from;
+        let mut preallocation = Preallocation::new(0, &LogConfig::default());
+        while preallocation.allocated_bytes() < 256 << 20 {
+            let from = preallocation.allocated_bytes();
+            preallocation.on_allocated(preallocation.required_allocation(from + 1000).unwrap());
+            let step = preallocation.allocated_bytes() - from;
             assert!(
                 from < STEP_ALIGNMENT || (step.is_power_of_two() && step <= 32 << 20),
                 "{step}"
@@ -174,10 +178,10 @@ mod tests {
 
     #[test]
     fn after_a_full_disk_only_the_needed_blocks_are_allocated() {
-        let mut space = Preallocation::new(0, &LogConfig::default());
-        space.on_disk_full();
-        assert_eq!(space.required_allocation(5000), Some(8192));
-        assert_eq!(space.advance_allocation(5000), None);
+        let mut preallocation = Preallocation::new(0, &LogConfig::default());
+        preallocation.on_disk_full();
+        assert_eq!(preallocation.required_allocation(5000), Some(8192));
+        assert_eq!(preallocation.allocation_in_advance(5000), None);
     }
 
     #[test]

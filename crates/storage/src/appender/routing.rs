@@ -85,18 +85,19 @@ impl<D: Disk, A> Appender<D, A> {
         let earliest_us = self.earliest_timestamp();
         let Some(journaling) = &mut self.journaling else { return false };
         journaling.traffic.record_batch(batch.len(), now_us);
-        let is_plain = journaling.mode == JournalMode::FastPath
+        let is_eligible = journaling.mode == JournalMode::FastPath
             && batch.stamped_header().is_none()
             && batch.allows_offset(journaling.end)
             && earliest_us.max(now_us) <= max_timestamp_us
             && journaling.end.checked_add(batch.message_count().into()).is_some();
-        if is_plain && self.offer_to_journal(batch.len(), ack, now_us, offer) == OfferResult::Accept
+        if is_eligible
+            && self.offer_to_journal(batch.len(), ack, now_us, offer) == OfferResult::Accept
         {
             return true;
         }
-        if self.pending.capacity() == 0 {
+        if self.pending_requests.capacity() == 0 {
             // The queue is freed after each batch, so allocate just one entry.
-            self.pending.reserve_exact(1);
+            self.pending_requests.reserve_exact(1);
         }
         false
     }
@@ -154,7 +155,7 @@ impl<D: Disk, A> Appender<D, A> {
     pub(super) fn route_first_pending(&mut self, context: &StepContext<'_, D>) -> Route<D::Bytes> {
         let Some(journaling) = &mut self.journaling else { return Route::Segment };
         journaling.mode.leave(JournalMode::AwaitsSync);
-        let route = match self.pending.front() {
+        let route = match self.pending_requests.front() {
             None => {
                 if journaling.mode == JournalMode::Queued && self.may_skip_queue() {
                     self.journaling().mode.change(JournalMode::FastPath);
@@ -190,7 +191,7 @@ impl<D: Disk, A> Appender<D, A> {
         if !is_reached && !self.ends_in_journal() {
             return Route::Segment;
         }
-        let Some(PendingRequest::Flush { waiter, .. }) = self.pending.pop_front() else {
+        let Some(PendingRequest::Flush { waiter, .. }) = self.pending_requests.pop_front() else {
             panic!("the front of the queue was a flush");
         };
         if is_reached {
@@ -207,15 +208,16 @@ impl<D: Disk, A> Appender<D, A> {
         len: usize,
         ack: Ack,
     ) -> Route<D::Bytes> {
-        let is_held_up = self.is_in_mode(JournalMode::Replay) || self.drain_failure().is_some();
-        if is_held_up
+        let must_use_segment =
+            self.is_in_mode(JournalMode::Replay) || self.drain_failure().is_some();
+        if must_use_segment
             || !self.lifecycle.is_open()
             || !self.may_journal_first_pending(context.visible_end)
         {
             return Route::Segment;
         }
         let (now_us, ends_in_journal) = ((context.now_us)(), self.ends_in_journal());
-        let is_anchored = ends_in_journal
+        let are_predecessors_safe = ends_in_journal
             || self.durable.next_offset == self.watermarks.appended()
             || canary::is(Canary::UnanchoredJournal);
         let offer = self.offer_to_journal(len, ack, now_us, context.offer_to_journal);
@@ -230,7 +232,7 @@ impl<D: Disk, A> Appender<D, A> {
                     false => Route::Handled(StepResult::Perform(Action::Drain)),
                 }
             }
-            _ if !is_anchored => {
+            _ if !are_predecessors_safe => {
                 journaling.mode.change(JournalMode::AwaitsSync);
                 Route::Wait
             }
@@ -250,7 +252,9 @@ impl<D: Disk, A> Appender<D, A> {
     /// Returns false for an already stamped batch that does not continue the log, or that is not
     /// visible yet. Such a batch may still be truncated, and a journal replay would bring it back.
     fn may_journal_first_pending(&self, visible: u64) -> bool {
-        let Some(PendingRequest::Append { batch, .. }) = self.pending.front() else { return true };
+        let Some(PendingRequest::Append { batch, .. }) = self.pending_requests.front() else {
+            return true;
+        };
         batch.stamped_header().is_none_or(|header| {
             self.check_continues_log(header, self.watermarks.appended()).is_ok()
                 && header.end_offset().is_some_and(|end| end <= visible)
@@ -264,7 +268,7 @@ impl<D: Disk, A> Appender<D, A> {
         now_us: u64,
         max_timestamp_us: u64,
     ) -> StepResult<D::Bytes> {
-        let Some(PendingRequest::Append { batch, .. }) = self.pending.front() else {
+        let Some(PendingRequest::Append { batch, .. }) = self.pending_requests.front() else {
             panic!("the front of the queue was an append");
         };
         let next_offset = self.watermarks.appended();
@@ -277,7 +281,8 @@ impl<D: Disk, A> Appender<D, A> {
         {
             return self.retry_later();
         }
-        let Some(PendingRequest::Append { batch, ack, responder }) = self.pending.pop_front()
+        let Some(PendingRequest::Append { batch, ack, responder }) =
+            self.pending_requests.pop_front()
         else {
             panic!("the front of the queue was an append");
         };

@@ -64,12 +64,12 @@ impl<D: Disk, A> Appender<D, A> {
     /// Moves a full window into a larger buffer that has space for `more` bytes, if that is cheaper
     /// than writing it. Returns whether it did.
     pub(super) fn grow_window(&mut self, context: &StepContext<'_, D>, more: usize) -> bool {
-        let held = self.tail.buffer_len();
-        let wanted = (held + more)
+        let buffer_len = self.tail.buffer_len();
+        let wanted = (buffer_len + more)
             .next_power_of_two()
             .min(self.sizing.max_write_bytes(context.scheduler.max_write_bytes()));
-        let buf =
-            (wanted > held && context.scheduler.is_congested()).then(|| (context.alloc)(wanted));
+        let buf = (wanted > buffer_len && context.scheduler.is_congested())
+            .then(|| (context.alloc)(wanted));
         let Some(buf) = buf.flatten() else { return false };
         let copied = self.tail.grow(buf);
         self.counters.add(|c| &c.bytes_carried, copied as u64);

@@ -46,10 +46,10 @@ impl WindowSizing {
 
     /// Records that a window with `new` new bytes, in a buffer of `held` bytes, was queued for
     /// writing.
-    pub(super) fn record_window(&mut self, new: u64, held: usize, was_full: bool) {
-        self.current_burst_bytes += new;
+    pub(super) fn record_window(&mut self, new_bytes: u64, buffer_len: usize, was_full: bool) {
+        self.current_burst_bytes += new_bytes;
         (self.expected_burst_bytes, self.doubled_window_bytes) = match was_full {
-            true => (0, held * 2),
+            true => (0, buffer_len * 2),
             false => (
                 std::mem::take(&mut self.current_burst_bytes).min(self.max_burst_bytes) as usize,
                 0,
@@ -69,15 +69,15 @@ impl WindowSizing {
         &self,
         start: u64,
         carry: usize,
-        known: usize,
+        waiting_bytes: usize,
         limit: usize,
     ) -> (usize, usize) {
         let largest = self.max_write_bytes(limit);
         let guessed = (carry + self.expected_burst_bytes).min(BURST_BYTES_MAX as usize);
-        let wanted = (carry + known).max(guessed).max(self.doubled_window_bytes);
+        let wanted = (carry + waiting_bytes).max(guessed).max(self.doubled_window_bytes);
         let buffer = wanted.clamp(BLOCK, largest).next_power_of_two();
         // Do not split data that fits into one write just to align it.
-        if (carry + known).max(self.doubled_window_bytes) <= largest {
+        if (carry + waiting_bytes).max(self.doubled_window_bytes) <= largest {
             return (buffer, buffer);
         }
         (buffer, largest - (start % largest as u64) as usize)

@@ -45,10 +45,10 @@ impl<D: Disk, A> Appender<D, A> {
         let end = self.watermarks.appended();
         let conflicts = |request: &mut PendingRequest<A>| matches!(request, PendingRequest::Append { batch, .. } if !batch.allows_offset(end));
         if let Some(PendingRequest::Append { batch, ack, responder }) =
-            self.pending.pop_front_if(conflicts)
+            self.pending_requests.pop_front_if(conflicts)
         {
             self.pending_bytes -= batch.len();
-            self.pending.push_front(PendingRequest::Flush {
+            self.pending_requests.push_front(PendingRequest::Flush {
                 ack,
                 waiter: Waiter::Conflict(responder, end),
             });
@@ -90,7 +90,7 @@ impl<D: Disk, A> Appender<D, A> {
         if self.is_throttled_by_sync() {
             return self.retry_later();
         }
-        if let Some(PendingRequest::Append { ack, .. }) = self.pending.front()
+        if let Some(PendingRequest::Append { ack, .. }) = self.pending_requests.front()
             && self.effective_ack(*ack) == Ack::Appended
             && !context.scheduler.may_buffer(len as usize)
         {
@@ -107,7 +107,8 @@ impl<D: Disk, A> Appender<D, A> {
         if existing_timestamp.is_none() && base_timestamp > context.max_timestamp_us {
             return self.retry_later();
         }
-        let Some(PendingRequest::Append { batch, ack, responder }) = self.pending.pop_front()
+        let Some(PendingRequest::Append { batch, ack, responder }) =
+            self.pending_requests.pop_front()
         else {
             panic!("the front of the queue was an append");
         };
@@ -134,7 +135,7 @@ impl<D: Disk, A> Appender<D, A> {
         let Some(current) = &self.current_batch else { return StepResult::Blocked };
         let left = current.bytes.len() - current.copied_bytes;
         if self.tail.is_full() && !self.grow_window(context, left) {
-            self.queue_tail_write(context.memory);
+            self.queue_tail_write(context.tail_cache);
             return StepResult::Progressed;
         }
         if self.tail.free_bytes() == 0 && self.writes.is_backed_up() {
@@ -160,12 +161,16 @@ impl<D: Disk, A> Appender<D, A> {
     /// Opens a window for `left` bytes and the batches after them. False if no buffer is available.
     fn open_window(&mut self, context: &StepContext<'_, D>, left: usize) -> bool {
         let (start, carry) = (align_down(self.tail.end()), self.tail.partial_block_len());
-        let known = left.max(self.uncopied_bytes()) + self.pending_bytes;
-        if !context.scheduler.may_hold(self.unwritten_bytes() + known) {
+        let waiting_bytes = left.max(self.uncopied_bytes()) + self.pending_bytes;
+        if !context.scheduler.may_hold(self.unwritten_bytes() + waiting_bytes) {
             return false;
         }
-        let (mut capacity, usable) =
-            self.sizing.next_window_size(start, carry, known, context.scheduler.max_write_bytes());
+        let (mut capacity, usable) = self.sizing.next_window_size(
+            start,
+            carry,
+            waiting_bytes,
+            context.scheduler.max_write_bytes(),
+        );
         loop {
             match (context.alloc)(capacity) {
                 Some(buf) => {
@@ -190,13 +195,13 @@ impl<D: Disk, A> Appender<D, A> {
         if self.written.position < self.appended.position {
             return false;
         }
-        let mut memory = context.memory.borrow_mut();
-        let first = memory.first_chunk();
+        let mut tail_cache = context.tail_cache.borrow_mut();
+        let first = tail_cache.first_chunk();
         let Some(last_written) = self.first_incomplete_write_id().checked_sub(1) else {
             return false;
         };
-        memory.evict(last_written);
-        memory.first_chunk() > first
+        tail_cache.evict(last_written);
+        tail_cache.first_chunk() > first
     }
 
     /// Records that a batch is completely copied, so that readers can see it.
@@ -218,7 +223,7 @@ impl<D: Disk, A> Appender<D, A> {
             journaling.uncopied_bytes -= location.len as usize;
         }
         self.unsent_messages += u64::from(location.message_count);
-        context.memory.borrow_mut().push_batch(location);
+        context.tail_cache.borrow_mut().push_batch(location);
         let BatchLocation { base_offset, base_timestamp, position, .. } = location;
         let entry = IndexEntry { base_offset, base_timestamp, position };
         context.index.borrow_mut().record_batch(entry, self.config.index_step);

@@ -26,7 +26,7 @@ pub(crate) struct Tail<B> {
 }
 
 struct Window<B> {
-    junk_buffer: B,
+    buf: B,
     /// The file position of the buffer's first byte, which is block-aligned.
     start: u64,
     capacity: usize,
@@ -88,26 +88,26 @@ impl<B: Buf> Tail<B> {
     /// Opens a window in `buf`, starting at the block that contains the logical end. The window
     /// uses at most `usable` bytes, which must be whole blocks. The tail must not be dirty. An open
     /// window without new bytes is replaced.
-    pub(crate) fn open_window(&mut self, mut junk_buffer: B, usable: usize) {
+    pub(crate) fn open_window(&mut self, mut buf: B, usable: usize) {
         assert!(!self.is_dirty(), "a window with undispatched bytes cannot be replaced");
         let (start, carry) = (align_down(self.end), self.partial_block_len());
-        let bytes = junk_buffer.as_mut();
+        let bytes = buf.as_mut();
         bytes[..carry].copy_from_slice(&self.partial_block[..carry]);
         let capacity = bytes.len().min(usable);
-        self.window = Some(Window { junk_buffer, start, capacity });
+        self.window = Some(Window { buf, start, capacity });
     }
 
     /// The length of the window's buffer; 0 without a window.
     pub(crate) fn buffer_len(&self) -> usize {
-        self.window.as_ref().map_or(0, |window| window.junk_buffer.as_ref().len())
+        self.window.as_ref().map_or(0, |window| window.buf.as_ref().len())
     }
 
     /// Moves the window into `buf`, which is longer, and returns the bytes copied.
     pub(crate) fn grow(&mut self, mut buf: B) -> usize {
         let window = self.window.as_mut().expect("only an open window grows");
         let used = (self.end - window.start) as usize;
-        buf.as_mut()[..used].copy_from_slice(&window.junk_buffer.as_ref()[..used]);
-        (window.capacity, window.junk_buffer) = (buf.as_ref().len(), buf);
+        buf.as_mut()[..used].copy_from_slice(&window.buf.as_ref()[..used]);
+        (window.capacity, window.buf) = (buf.as_ref().len(), buf);
         used
     }
 
@@ -116,7 +116,7 @@ impl<B: Buf> Tail<B> {
         let count = bytes.len().min(self.free_bytes());
         if let Some(window) = &mut self.window {
             let at = (self.end - window.start) as usize;
-            let pieces = window.junk_buffer.as_mut()[at..at + count].chunks_mut(COPY_PIECE_BYTES);
+            let pieces = window.buf.as_mut()[at..at + count].chunks_mut(COPY_PIECE_BYTES);
             for (to, from) in pieces.zip(bytes[..count].chunks(COPY_PIECE_BYTES)) {
                 corelog_io::prefetch_bytes(
                     to.as_ptr().wrapping_add(2 * COPY_PIECE_BYTES),
@@ -136,7 +136,7 @@ impl<B: Buf> Tail<B> {
             Some(window) => {
                 let from = (self.dispatched_end - window.start) as usize;
                 let to = (self.end - window.start) as usize;
-                &window.junk_buffer.as_ref()[from..to]
+                &window.buf.as_ref()[from..to]
             }
             None => &[],
         }
@@ -148,17 +148,17 @@ impl<B: Buf> Tail<B> {
         if !self.is_dirty() {
             return None;
         }
-        let Window { mut junk_buffer, start, .. } = self.window.take()?;
+        let Window { mut buf, start, .. } = self.window.take()?;
         let used = (self.end - start) as usize;
         let padded = (align_up(self.end) - start) as usize;
         // A reused buffer contains bytes of an earlier write, which must not reach the file.
-        junk_buffer.as_mut()[used..padded].fill(0);
+        buf.as_mut()[used..padded].fill(0);
         let kept = self.partial_block_len();
         self.partial_block.clear();
         self.partial_block.reserve_exact(BLOCK);
-        self.partial_block.extend_from_slice(&junk_buffer.as_ref()[used - kept..used]);
-        let (from, end, buffer_len) = (self.dispatched_end, self.end, junk_buffer.as_ref().len());
-        let write = TailWrite { bytes: junk_buffer.freeze(padded), start, from, end, buffer_len };
+        self.partial_block.extend_from_slice(&buf.as_ref()[used - kept..used]);
+        let (from, end, buffer_len) = (self.dispatched_end, self.end, buf.as_ref().len());
+        let write = TailWrite { bytes: buf.freeze(padded), start, from, end, buffer_len };
         self.dispatched_end = self.end;
         Some(write)
     }

@@ -54,8 +54,9 @@ fn violated_preconditions(condition: Condition) -> &'static [Precondition] {
 }
 
 fn required_preconditions() -> [(Operation, Vec<Precondition>); Retain as usize + 1] {
-    let writing = |facts: &[Precondition]| {
-        [&[Open, DiskWritable, FilesAtTheirPaths, DirectoryIntact, JournalIntact], facts].concat()
+    let writing = |preconditions: &[Precondition]| {
+        [&[Open, DiskWritable, FilesAtTheirPaths, DirectoryIntact, JournalIntact], preconditions]
+            .concat()
     };
     [
         (Poll, vec![Open]),
@@ -102,7 +103,7 @@ fn every_verdict_in_the_table_follows_from_the_preconditions() {
             let expected = match (condition, operation) {
                 _ if !violated_preconditions(condition)
                     .iter()
-                    .any(|fact| needed.contains(fact)) =>
+                    .any(|precondition| needed.contains(precondition)) =>
                 {
                     Verdict::Proceed
                 }

@@ -18,12 +18,12 @@ use crate::resources::{FileOf, Shared};
 /// The name of the consumer offsets file in a partition's directory.
 pub(crate) const CONSUMERS_FILE: &str = "consumer_offsets";
 /// The name of a new consumer offsets file while it is being written.
-pub(crate) const CONSUMERS_TEMPORARY: &str = "consumer_offsets.tmp";
+pub(crate) const CONSUMERS_TEMPORARY_FILE: &str = "consumer_offsets.tmp";
 /// An empty file that marks [`CONSUMERS_FILE`] as lacking offsets which the bucket has yet to restore.
-pub(crate) const CONSUMERS_PARTIAL: &str = "consumer_offsets.partial";
+pub(crate) const CONSUMERS_PARTIAL_MARKER: &str = "consumer_offsets.partial";
 /// The directory in which the reference server (Iggy) stores offsets, with one subdirectory for
 /// consumers and one for groups.
-pub(crate) const REFERENCE_DIR: &str = "offsets";
+pub(crate) const IGGY_OFFSETS_DIR: &str = "offsets";
 
 /// The maximum length of one read, in bytes.
 const READ_BYTES_MAX: usize = 1 << 20;
@@ -71,7 +71,7 @@ pub(crate) struct OffsetFileListing {
     /// Whether [`CONSUMERS_PARTIAL`] exists.
     pub(crate) has_partial_marker: bool,
     /// Whether [`REFERENCE_DIR`] exists.
-    pub(crate) has_reference_dir: bool,
+    pub(crate) has_iggy_dir: bool,
 }
 
 impl OffsetFileListing {
@@ -82,7 +82,7 @@ impl OffsetFileListing {
         has_offsets_file: true,
         has_temporary_file: false,
         has_partial_marker: false,
-        has_reference_dir: true,
+        has_iggy_dir: true,
     };
 }
 
@@ -97,7 +97,7 @@ pub(crate) async fn load<P: Platform>(
     listed: OffsetFileListing,
 ) -> (LoadedOffsets, OffsetsFile, bool) {
     let (disk, path) = (shared.platform().disk(), dir.join(CONSUMERS_FILE));
-    let (mut table, mut is_damaged) = (OffsetsFile::default(), false);
+    let (mut offsets_file, mut is_damaged) = (OffsetsFile::default(), false);
     let mut read = async || {
         let bytes = if listed.has_offsets_file {
             read_offsets_file(disk, dir, listed.is_retry).await?
@@ -105,14 +105,14 @@ pub(crate) async fn load<P: Platform>(
             None
         };
         Ok(match bytes.as_deref().map(OffsetTable::pick) {
-            None if listed.has_offsets_file || listed.has_reference_dir => {
-                import_reference_offsets(disk, dir).await?
+            None if listed.has_offsets_file || listed.has_iggy_dir => {
+                import_iggy_offsets(disk, dir).await?
             }
             None | Some(Ok(None)) => LoadedOffsets::Absent,
             Some(Ok(Some((stored, slot, slot_len)))) if stored.incarnation == incarnation => {
                 let is_blank = bytes.iter().flatten().skip(slot_len).all(|byte| *byte == 0);
                 let slot_len = if listed.has_temporary_file { 0 } else { slot_len };
-                table = OffsetsFile {
+                offsets_file = OffsetsFile {
                     sequence: stored.sequence,
                     next_slot: slot.other(),
                     slot_len,
@@ -137,7 +137,7 @@ pub(crate) async fn load<P: Platform>(
         Err(error) if shared.reclaim_descriptors(&error).await => read().await,
         found => found,
     };
-    (found.unwrap_or_else(LoadedOffsets::Unreadable), table, is_damaged)
+    (found.unwrap_or_else(LoadedOffsets::Unreadable), offsets_file, is_damaged)
 }
 
 /// The bytes of [`CONSUMERS_FILE`], if it exists.
@@ -168,8 +168,8 @@ async fn read_file<D: Disk>(
             Ok(read) if read.is_empty() => break,
             Ok(read) => bytes.extend(read),
             Err(error) if error.is_unreadable() && !is_retry => {
-                let gone = (step as u64).min(len - at) as usize;
-                bytes.resize(bytes.len() + gone, 0xFF);
+                let unreadable_len = (step as u64).min(len - at) as usize;
+                bytes.resize(bytes.len() + unreadable_len, 0xFF);
             }
             Err(error) => return Err(error),
         }
@@ -181,12 +181,12 @@ async fn read_file<D: Disk>(
 /// Imports the reference server's offset files. There is one per consumer, named by its id. A
 /// damaged file is skipped, so that consumer starts again from the beginning, as it would on the
 /// reference server.
-async fn import_reference_offsets<D: Disk>(disk: &D, dir: &Path) -> Result<LoadedOffsets, IoError> {
+async fn import_iggy_offsets<D: Disk>(disk: &D, dir: &Path) -> Result<LoadedOffsets, IoError> {
     let mut entries = Vec::new();
     for (kind, name) in
         [(ConsumerKind::Consumer, "consumers"), (ConsumerKind::ConsumerGroup, "groups")]
     {
-        let dir = dir.join(REFERENCE_DIR).join(name);
+        let dir = dir.join(IGGY_OFFSETS_DIR).join(name);
         for (name, is_dir) in found(disk.list(&dir).await)?.unwrap_or_default() {
             let id = name.to_str().and_then(|name| name.parse::<u32>().ok());
             let Some(id) = id.filter(|_| !is_dir && entries.len() < OFFSET_ENTRIES_MAX) else {
@@ -275,9 +275,9 @@ impl OffsetsFile {
                 (sequence, self.next_slot.other(), None);
             return Ok(());
         }
-        let drafted = async {
+        let write_temporary = async {
             let file = dir
-                .recreate(CONSUMERS_TEMPORARY, Open { dsync: false, ..OPEN_FOR_SLOT_WRITE })
+                .recreate(CONSUMERS_TEMPORARY_FILE, Open { dsync: false, ..OPEN_FOR_SLOT_WRITE })
                 .await?;
             // Slot B gets its blocks now, so that later stores work on a full disk.
             let mut slots = vec![0; 2 * slot_len];
@@ -286,19 +286,19 @@ impl OffsetsFile {
             file.sync().await?;
             file.close().await
         };
-        if let Err(error) = drafted.await {
+        if let Err(error) = write_temporary.await {
             if self.slot_len > 0 {
                 // The old file stays in use. A leftover temporary file would make the next startup
                 // replace it.
-                dir.remove_incomplete(CONSUMERS_TEMPORARY).await;
+                dir.remove_incomplete(CONSUMERS_TEMPORARY_FILE).await;
             }
             return Err(error);
         }
         // If the rename or its sync fails, it is unknown which file has the name, and how long its
         // slots are.
         self.abandon_file();
-        dir.rename(CONSUMERS_TEMPORARY, CONSUMERS_FILE).await?;
-        dir.leave_marker_on_error(dir.sync().await, CONSUMERS_TEMPORARY).await?;
+        dir.rename(CONSUMERS_TEMPORARY_FILE, CONSUMERS_FILE).await?;
+        dir.leave_marker_on_error(dir.sync().await, CONSUMERS_TEMPORARY_FILE).await?;
         *self = OffsetsFile { sequence, next_slot: Slot::B, slot_len, ..OffsetsFile::default() };
         Ok(())
     }

@@ -27,7 +27,9 @@ use crate::consumer_key::ConsumerKey;
 use crate::signal::{Promise, Signal};
 
 pub use error::OffsetError;
-pub(crate) use file::{CONSUMERS_FILE, CONSUMERS_PARTIAL, CONSUMERS_TEMPORARY, REFERENCE_DIR};
+pub(crate) use file::{
+    CONSUMERS_FILE, CONSUMERS_PARTIAL_MARKER, CONSUMERS_TEMPORARY_FILE, IGGY_OFFSETS_DIR,
+};
 pub(crate) use file::{LoadedOffsets, OffsetFileListing, OffsetsFile, load};
 use reread::OffsetsReadFailure;
 pub(crate) use reread::RereadsOffsets;
@@ -145,7 +147,8 @@ struct KnownGroups {
 
 impl KnownGroups {
     fn is_deleted(&self, id: u32) -> bool {
-        id < self.next_id && self.existing_ids.as_ref().is_none_or(|alive| !alive.contains(&id))
+        id < self.next_id
+            && self.existing_ids.as_ref().is_none_or(|existing_ids| !existing_ids.contains(&id))
     }
 }
 
@@ -160,7 +163,7 @@ impl OffsetsState {
             return Err(OffsetError::Closed);
         }
         match &self.read_failure {
-            Some(unread) => Err(OffsetError::Unreadable(Arc::clone(&unread.error))),
+            Some(failure) => Err(OffsetError::Unreadable(Arc::clone(&failure.error))),
             None => Ok(()),
         }
     }
@@ -169,7 +172,7 @@ impl OffsetsState {
     /// they must be stored before anything is appended, or `None` if they could not be read.
     fn apply_loaded(&mut self, loaded: LoadedOffsets) -> Option<bool> {
         // The last offsets that a killed process wrote may not be durable yet.
-        let settled = !matches!(loaded, LoadedOffsets::Stored(_));
+        let is_known_durable = !matches!(loaded, LoadedOffsets::Stored(_));
         let is_retryable = !matches!(loaded, LoadedOffsets::NewerFormat(_));
         let (entries, mut must_store) = match loaded {
             LoadedOffsets::Absent => {
@@ -193,7 +196,7 @@ impl OffsetsState {
             }
             must_store |= offset >= self.initial_log_end;
         }
-        self.last_change = self.last_durable_change + u64::from(must_store || !settled);
+        self.last_change = self.last_durable_change + u64::from(must_store || !is_known_durable);
         self.last_written_change =
             if must_store { self.last_durable_change } else { self.last_change };
         Some(must_store)
@@ -201,9 +204,10 @@ impl OffsetsState {
 
     /// Removes the offsets of deleted groups. Returns whether there were any.
     fn remove_deleted_groups(&mut self) -> bool {
-        let Some(alive) = self.groups.existing_ids.clone() else { return false };
+        let Some(existing_ids) = self.groups.existing_ids.clone() else { return false };
         let before = self.offsets.len();
-        self.offsets.retain(|key, _| key.kind == ConsumerKind::Consumer || alive.contains(&key.id));
+        self.offsets
+            .retain(|key, _| key.kind == ConsumerKind::Consumer || existing_ids.contains(&key.id));
         let is_changed = self.offsets.len() < before;
         self.last_change += u64::from(is_changed);
         is_changed
@@ -228,9 +232,9 @@ impl ConsumerOffsets {
     }
 
     /// Removes the offsets of the groups that are not in `alive`. Returns whether there were any.
-    pub(crate) fn retain_groups(&self, alive: &Arc<[u32]>, next_id: u32) -> bool {
+    pub(crate) fn retain_groups(&self, existing_ids: &Arc<[u32]>, next_id: u32) -> bool {
         let mut state = self.state.borrow_mut();
-        state.groups = KnownGroups { existing_ids: Some(Arc::clone(alive)), next_id };
+        state.groups = KnownGroups { existing_ids: Some(Arc::clone(existing_ids)), next_id };
         // If the offsets are unreadable now, they are filtered once they have been read.
         state.check_usable().is_ok() && state.remove_deleted_groups()
     }

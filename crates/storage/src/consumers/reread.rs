@@ -29,7 +29,7 @@ impl ConsumerOffsets {
     /// The error that keeps the stored offsets from being read, and so blocks appends. `None` if
     /// the offsets are known.
     pub(crate) fn read_error(&self) -> Option<Arc<IoError>> {
-        self.state.borrow().read_failure.as_ref().map(|unread| Arc::clone(&unread.error))
+        self.state.borrow().read_failure.as_ref().map(|failure| Arc::clone(&failure.error))
     }
 }
 
@@ -49,7 +49,7 @@ pub(crate) trait RereadsOffsets: OffsetsOwner {
         {
             let state = self.consumers().state.borrow();
             if state.is_closed
-                || state.read_failure.as_ref().is_none_or(|unread| !unread.is_retryable)
+                || state.read_failure.as_ref().is_none_or(|failure| !failure.is_retryable)
             {
                 return;
             }
@@ -73,14 +73,14 @@ pub(crate) trait RereadsOffsets: OffsetsOwner {
         // Holding the writer makes a close wait for this read.
         let mut writer = OffsetWriter::begin(self);
         let location = &self.dir().location;
-        let (loaded, table, damaged) = load(
+        let (loaded, offsets_file, damaged) = load(
             &self.dir().shared,
             &location.dir,
             location.incarnation,
             OffsetFileListing::FOR_RETRY,
         )
         .await;
-        writer.file = table;
+        writer.file = offsets_file;
         let must_store = state.borrow_mut().apply_loaded(loaded);
         let is_read = match must_store {
             None => false,

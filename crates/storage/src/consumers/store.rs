@@ -7,7 +7,7 @@ use std::time::Duration;
 use corelog_format::{ConsumerKind, OffsetEntry, OffsetTable};
 use corelog_io::{Clock, IoError, Platform};
 
-use super::{CONSUMERS_PARTIAL, ConsumerOffsets, OffsetError, OffsetsFile, OffsetsState};
+use super::{CONSUMERS_PARTIAL_MARKER, ConsumerOffsets, OffsetError, OffsetsFile, OffsetsState};
 use crate::batch::Ack;
 use crate::canary::{self, Canary};
 use crate::consumer_key::ConsumerKey;
@@ -29,7 +29,7 @@ pub(crate) trait OffsetsOwner: Sized + 'static {
     /// Runs a task whose panic poisons the partition.
     fn spawn_guarded(self: &Rc<Self>, task: impl Future<Output = ()> + 'static);
     /// Reports whether the stored offsets are unreadable.
-    fn set_offsets_unreadable(&self, is_unread: bool);
+    fn set_offsets_unreadable(&self, is_unreadable: bool);
     /// Reports that offsets which were unreadable have turned out to be damaged.
     fn report_offsets_lost(&self);
     /// True while lost offsets have yet to be restored from the bucket.
@@ -214,12 +214,12 @@ impl<O: OffsetsOwner> OffsetWriter<O> {
         let (is_partial, is_marked) =
             (self.owner.awaits_offset_restore(), state.borrow().is_marked_partial);
         if is_partial && !is_marked {
-            Box::pin(dir.create_marker_file(CONSUMERS_PARTIAL)).await?;
+            Box::pin(dir.create_marker_file(CONSUMERS_PARTIAL_MARKER)).await?;
             state.borrow_mut().is_marked_partial = true;
         }
         self.file.store(dir, entries).await?;
         if is_marked && !is_partial {
-            dir.remove(CONSUMERS_PARTIAL).await?;
+            dir.remove(CONSUMERS_PARTIAL_MARKER).await?;
             dir.sync().await?;
             state.borrow_mut().is_marked_partial = false;
         }

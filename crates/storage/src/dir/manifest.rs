@@ -93,7 +93,7 @@ pub(crate) struct ManifestState {
     /// Whether the older slot holds an earlier mark than the newer slot.
     is_older_slot_stale: bool,
     /// Whether this run has stored the last advance of the mark durably.
-    is_advance_flushed: bool,
+    is_advance_durable: bool,
     /// Whether a commit has failed, so that the file may hold the uncommitted bounds.
     needs_rollback: bool,
 }
@@ -212,24 +212,24 @@ impl<P: Platform> PartitionDir<P> {
         &self,
         manifest: &mut ManifestState,
         mark: Mark,
-        is_flushed: bool,
+        is_durable: bool,
     ) -> Result<(), IoError> {
         self.settle_manifest(manifest).await?;
         self.write_next_slot(
             manifest,
             ManifestBounds { mark, ..manifest.bounds },
-            Open { dsync: is_flushed, ..OPEN_FOR_SLOT_WRITE },
+            Open { dsync: is_durable, ..OPEN_FOR_SLOT_WRITE },
         )
         .await?;
         (manifest.bounds.mark, manifest.is_older_slot_stale) = (mark, true);
-        manifest.is_advance_flushed = is_flushed;
+        manifest.is_advance_durable = is_durable;
         Ok(())
     }
 
     /// Copies the last advance to the other slot, so that damage to one slot cannot move the mark back.
     pub(crate) async fn mirror_mark(&self, manifest: &mut ManifestState) -> Result<(), IoError> {
         if manifest.is_older_slot_stale && manifest.is_settled {
-            if !manifest.is_advance_flushed {
+            if !manifest.is_advance_durable {
                 return self.rewrite_manifest(manifest).await;
             }
             self.write_next_slot(manifest, manifest.bounds, OPEN_FOR_SLOT_WRITE).await?;

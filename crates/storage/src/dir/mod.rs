@@ -4,9 +4,9 @@
 //! A failed sync of a directory may have dropped any change that was pending, and no later sync covers those.
 //! The first failure is therefore latched: it poisons the partition, and every later change is refused.
 
-pub(crate) mod copy;
 mod files;
 pub(crate) mod manifest;
+pub(crate) mod manifest_copy;
 pub(crate) mod quarantine;
 mod reader;
 mod segment;
@@ -144,10 +144,10 @@ impl<P: Platform> PartitionDir<P> {
     pub(crate) async fn leave_marker_on_error(
         &self,
         synced: Result<(), IoError>,
-        trace: &str,
+        marker_name: &str,
     ) -> Result<(), IoError> {
         if synced.is_err() {
-            let _ = self.create_empty(trace).await;
+            let _ = self.create_empty(marker_name).await;
         }
         synced
     }

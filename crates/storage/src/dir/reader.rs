@@ -8,7 +8,7 @@ use corelog_format::tier::RemoteManifest;
 use corelog_format::{index_file_name, segment_file_name};
 use corelog_io::{Disk, File, IoError, Open, Platform};
 
-use super::{PartitionDir, copy, manifest};
+use super::{PartitionDir, manifest, manifest_copy};
 use crate::config::Place;
 use crate::error::OpenError;
 use crate::resources::FileOf;
@@ -67,7 +67,7 @@ impl<'a, P: Platform> DirReader<'a, P> {
     }
 
     pub(crate) async fn remote_manifest(&self) -> Result<Option<RemoteManifest>, IoError> {
-        copy::load(self.dir.disk(), &self.location.dir, self.location.incarnation).await
+        manifest_copy::load(self.dir.disk(), &self.location.dir, self.location.incarnation).await
     }
 
     /// The index of `segment`; empty if it cannot be read.

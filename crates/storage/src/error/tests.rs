@@ -31,7 +31,7 @@ const NO_REQUIRED_PARTS: &[&str] = &[];
 fn append_errors() -> Vec<(AppendError, &'static [&'static str])> {
     // This exhaustive match stops compiling when a variant is added, as a reminder to add it to the
     // list below.
-    let _known = |error: &AppendError| match error {
+    let _exhaustive = |error: &AppendError| match error {
         AppendError::StorageFull(_)
         | AppendError::NoSegment(_)
         | AppendError::NoFile(_)
@@ -66,7 +66,7 @@ fn append_errors() -> Vec<(AppendError, &'static [&'static str])> {
 }
 
 fn poll_errors() -> Vec<(PollError, &'static [&'static str])> {
-    let _known = |error: &PollError| match error {
+    let _exhaustive = |error: &PollError| match error {
         PollError::Corrupt { .. }
         | PollError::Unreadable { .. }
         | PollError::Io(_)
@@ -101,7 +101,7 @@ fn poll_errors() -> Vec<(PollError, &'static [&'static str])> {
 }
 
 fn offset_errors() -> Vec<(OffsetError, &'static [&'static str])> {
-    let _known = |error: &OffsetError| match error {
+    let _exhaustive = |error: &OffsetError| match error {
         OffsetError::OutOfRange { .. }
         | OffsetError::NothingStored
         | OffsetError::GroupIsGone { .. }
@@ -123,7 +123,7 @@ fn offset_errors() -> Vec<(OffsetError, &'static [&'static str])> {
 }
 
 fn open_errors() -> Vec<(OpenError, &'static [&'static str])> {
-    let _known = |error: &OpenError| match error {
+    let _exhaustive = |error: &OpenError| match error {
         OpenError::Io(_)
         | OpenError::Config(_)
         | OpenError::Locked { .. }
@@ -157,7 +157,7 @@ fn open_errors() -> Vec<(OpenError, &'static [&'static str])> {
 }
 
 fn close_errors() -> Vec<(CloseError, &'static [&'static str])> {
-    let _known = |error: &CloseError| match error {
+    let _exhaustive = |error: &CloseError| match error {
         CloseError::Poisoned(_) | CloseError::Io(_) | CloseError::Closed => {}
     };
     vec![
@@ -168,7 +168,7 @@ fn close_errors() -> Vec<(CloseError, &'static [&'static str])> {
 }
 
 fn trim_errors() -> Vec<(TrimError, &'static [&'static str])> {
-    let _known = |error: &TrimError| match error {
+    let _exhaustive = |error: &TrimError| match error {
         TrimError::Manifest(_)
         | TrimError::Remove { .. }
         | TrimError::Poisoned(_)
@@ -187,7 +187,7 @@ fn trim_errors() -> Vec<(TrimError, &'static [&'static str])> {
 }
 
 fn reopen_errors() -> Vec<(ReopenError, &'static [&'static str])> {
-    let _known = |error: &ReopenError| match error {
+    let _exhaustive = |error: &ReopenError| match error {
         ReopenError::NotPoisoned | ReopenError::Closed | ReopenError::Open(_) => {}
     };
     vec![

@@ -59,7 +59,7 @@ struct PeriodCounts {
 
 /// The cost statistics for one class of a shard's batches: either the buffered or the awaited ones.
 #[derive(Default)]
-struct ClassCosts {
+struct BatchClassCosts {
     period: u64,
     counts: PeriodCounts,
     last_journal_write_us: u64,
@@ -69,43 +69,47 @@ struct ClassCosts {
     saved_writes: u64,
 }
 
-impl ClassCosts {
+impl BatchClassCosts {
     /// Whether the journal is cheaper or more expensive for this period's batches; `None` if it
     /// makes no difference.
     fn is_journal_cheaper(&self, is_awaited: bool, device: DeviceCapacity) -> Option<bool> {
         let (bytes, writes) = (self.counts.bytes as f64, self.counts.segment_writes as f64);
         let margin = if self.remaining_periods > 0 { HYSTERESIS } else { 1.0 };
-        let scarce = device.requests_per_second.filter(|rate| *rate < LOW_IOPS);
+        let low_iops = device.requests_per_second.filter(|rate| *rate < LOW_IOPS);
         let bandwidth = device.bytes_per_second.unwrap_or(ASSUMED_BANDWIDTH);
         let rate = bytes * 1e6 / PERIOD_US as f64;
         let is_light = rate < margin * BANDWIDTH_EFFICIENCY * bandwidth.min(ASSUMED_BANDWIDTH);
         // On a saturated device, buffered writes grow while they wait, for about a period.
-        let fewest = if is_awaited { writes } else { self.counts.partitions as f64 };
-        let is_cheaper = match scarce {
+        let fewest_writes = if is_awaited { writes } else { self.counts.partitions as f64 };
+        let is_cheaper = match low_iops {
             _ if is_light && bytes <= margin * SMALL_WRITE_BYTES * writes => true,
             Some(requests) => {
-                bytes / (BANDWIDTH_EFFICIENCY * bandwidth) <= margin * fewest / requests
+                bytes / (BANDWIDTH_EFFICIENCY * bandwidth) <= margin * fewest_writes / requests
             }
             None => bytes <= margin * TINY_WRITE_BYTES * writes,
         };
-        let sharing =
-            if is_awaited && scarce.is_none() { PARALLEL_WRITE_RATIO_MIN } else { WRITE_RATIO_MIN };
+        let min_write_ratio = if is_awaited && low_iops.is_none() {
+            PARALLEL_WRITE_RATIO_MIN
+        } else {
+            WRITE_RATIO_MIN
+        };
         let is_shared = margin * writes
-            >= WRITES_PER_PERIOD_MIN.max(sharing * self.counts.journal_writes as f64);
+            >= WRITES_PER_PERIOD_MIN.max(min_write_ratio * self.counts.journal_writes as f64);
         // Backpressure can slow the load so much that its batches no longer appear to share journal
         // writes.
         let is_throttled = !is_awaited
-            && fewest >= PARALLEL_WRITE_RATIO_MIN
-            && scarce.is_some_and(|requests| 2.0 * fewest * 1e6 / PERIOD_US as f64 >= requests);
+            && fewest_writes >= PARALLEL_WRITE_RATIO_MIN
+            && low_iops
+                .is_some_and(|requests| 2.0 * fewest_writes * 1e6 / PERIOD_US as f64 >= requests);
         (is_shared || is_throttled || !is_cheaper).then_some(is_cheaper)
     }
 
     fn begin_period(&mut self, period: u64, is_awaited: bool, device: DeviceCapacity) {
-        let gains = self.is_journal_cheaper(is_awaited, device);
-        let had_gained = std::mem::replace(&mut self.was_cheaper, gains == Some(true));
+        let is_cheaper = self.is_journal_cheaper(is_awaited, device);
+        let was_cheaper = std::mem::replace(&mut self.was_cheaper, is_cheaper == Some(true));
         let counts = std::mem::take(&mut self.counts);
-        match gains {
-            Some(true) if had_gained => {
+        match is_cheaper {
+            Some(true) if was_cheaper => {
                 self.remaining_periods = GRACE_PERIODS;
                 self.saved_writes += counts
                     .segment_writes
@@ -124,7 +128,7 @@ impl ClassCosts {
 }
 
 #[derive(Default)]
-pub(super) struct CostModel([ClassCosts; 2]);
+pub(super) struct CostModel([BatchClassCosts; 2]);
 
 impl CostModel {
     /// Records `batch`, and returns whether it is cheaper in the journal. `write_us` is the
@@ -132,7 +136,7 @@ impl CostModel {
     pub(super) fn record_batch(
         &mut self,
         batch: BatchArrival,
-        write_us: &mut u64,
+        last_segment_write_us: &mut u64,
         device: DeviceCapacity,
     ) -> bool {
         let (now_us, is_awaited) = (batch.now_us, batch.flush_after.is_none());
@@ -145,11 +149,12 @@ impl CostModel {
         }
         let gather_us =
             batch.flush_after.map_or(device.write_latency_us, |after| after.as_micros() as u64);
-        let is_rare = *write_us > 0 && now_us.abs_diff(*write_us) > RARE_BATCH_GAP_US + gather_us;
+        let is_rare = *last_segment_write_us > 0
+            && now_us.abs_diff(*last_segment_write_us) > RARE_BATCH_GAP_US + gather_us;
         class.counts.bytes += batch.bytes;
-        if now_us.abs_diff(*write_us) >= gather_us {
+        if now_us.abs_diff(*last_segment_write_us) >= gather_us {
             class.counts.partitions +=
-                u64::from(std::mem::replace(write_us, now_us) / PERIOD_US != period);
+                u64::from(std::mem::replace(last_segment_write_us, now_us) / PERIOD_US != period);
             class.counts.segment_writes += 1;
         }
         if now_us.abs_diff(class.last_journal_write_us) >= gather_us {

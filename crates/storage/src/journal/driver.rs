@@ -12,16 +12,16 @@ use super::file::JournalFile;
 use super::state::{JournalState, JournalStep, TICK};
 use super::{Journal, JournalCore, JournalNotice, JournaledPartition};
 use crate::batch::Ack;
-use crate::resources::scheduler::{TimedLog, TimedSync, UnsyncedAge};
+use crate::resources::scheduler::{SyncableLog, TimedSyncGuard, UnsyncedAge};
 
 /// The journal's tick syncs written groups every second. The sync timer is needed only for a
 /// shorter interval or a long `flush_after`.
-impl<P: Platform> TimedLog for JournalCore<P> {
+impl<P: Platform> SyncableLog for JournalCore<P> {
     fn age(&self) -> &UnsyncedAge {
         &self.unsynced_age
     }
 
-    fn sync_all(self: Rc<Self>, _sync: TimedSync) {
+    fn sync_all(self: Rc<Self>, _sync: TimedSyncGuard) {
         Journal { core: self }.request_flush(Ack::Durable);
     }
 }
@@ -53,9 +53,9 @@ impl<P: Platform> JournalCore<P> {
             JournalStep::Write(group) => {
                 let (position, is_durable) = (group.position, group.is_durable);
                 self.spawn_io(
-                    async move |core, files| {
+                    async move |core, file| {
                         let began_us = core.now_us();
-                        files.write(&group).await?;
+                        file.write(&group).await?;
                         let mut state = core.state.borrow_mut();
                         state.unwritten_bytes_max = Some(core.shared.max_buffered_bytes() as u64);
                         if is_durable {
@@ -69,17 +69,17 @@ impl<P: Platform> JournalCore<P> {
                 );
             }
             JournalStep::ZeroFill(bytes) => self.spawn_io(
-                async move |_, files| files.write_zeros(bytes).await,
+                async move |_, file| file.write_zeros(bytes).await,
                 |core, _| core.state.borrow_mut().on_zero_fill_completed(),
             ),
             JournalStep::Sync(position) => self.spawn_io(
-                async |_, files| files.sync().await,
+                async |_, file| file.sync().await,
                 move |core, is_ok| {
                     core.state.borrow_mut().on_sync_completed(is_ok.then_some(position))
                 },
             ),
             JournalStep::StoreHead(head) => self.spawn_io(
-                async move |_, files| files.store_head(head).await,
+                async move |_, file| file.store_head(head).await,
                 move |core, is_ok| {
                     if core.state.borrow_mut().on_head_stored(is_ok.then_some(head)) {
                         (core.observer)(&JournalNotice::Resumed);
@@ -94,10 +94,11 @@ impl<P: Platform> JournalCore<P> {
                 self.shared.platform().spawn().turn_to_io(),
                 JournalState::on_submitted,
             ),
-            JournalStep::StartFlushTimer(time, position) => {
-                self.sleep(self.shared.write_delay(time), move |s| s.on_flush_timer(position))
-            }
-            JournalStep::Tick => self.sleep(TICK, JournalState::tick),
+            JournalStep::StartFlushTimer(time, position) => self
+                .update_after_delay(self.shared.write_delay(time), move |s| {
+                    s.on_flush_timer(position)
+                }),
+            JournalStep::Tick => self.update_after_delay(TICK, JournalState::tick),
             JournalStep::Drain(partition) => {
                 self.update_after(caught(partition.drain(), drop), JournalState::on_drain_ended)
             }
@@ -122,14 +123,14 @@ impl<P: Platform> JournalCore<P> {
     fn spawn_io(
         self: &Rc<Self>,
         work: impl AsyncFnOnce(&Self, &JournalFile<P>) -> Result<(), IoError> + 'static,
-        ended: impl FnOnce(&Self, bool) + 'static,
+        on_completed: impl FnOnce(&Self, bool) + 'static,
     ) {
         let core = Rc::clone(self);
-        let files = self.file.borrow().clone().expect("a journal that runs has its file");
+        let file = self.file.borrow().clone().expect("a journal that runs has its file");
         self.shared.platform().spawn().spawn(async move {
-            let result = caught(work(&core, &files), |_| files.panic_error()).await.flatten();
-            drop(files);
-            ended(&core, result.is_ok());
+            let result = caught(work(&core, &file), |_| file.panic_error()).await.flatten();
+            drop(file);
+            on_completed(&core, result.is_ok());
             if let Err(error) = result
                 && core.state.borrow_mut().record_fault(&error)
             {
@@ -139,7 +140,11 @@ impl<P: Platform> JournalCore<P> {
         });
     }
 
-    fn sleep(self: &Rc<Self>, time: Duration, then: impl FnOnce(&mut JournalState) + 'static) {
+    fn update_after_delay(
+        self: &Rc<Self>,
+        time: Duration,
+        then: impl FnOnce(&mut JournalState) + 'static,
+    ) {
         self.update_after(self.shared.platform().clock().sleep(time), then);
     }
 

@@ -48,7 +48,7 @@ impl<P: Platform> JournalFile<P> {
         handle.sync().await?;
         let how = Open { write: true, dsync: true, ..Open::default() };
         let dsync_handle = shared.open(&path, how).await?;
-        let files = JournalFile {
+        let file = JournalFile {
             shared: shared.clone(),
             path,
             handle,
@@ -56,11 +56,11 @@ impl<P: Platform> JournalFile<P> {
             sequence: Cell::new(0),
             is_removed: Cell::new(false),
         };
-        files.store_head(head).await?;
-        if let Some(dir) = files.path.parent() {
+        file.store_head(head).await?;
+        if let Some(dir) = file.path.parent() {
             shared.platform().disk().sync_dir(dir).await?;
         }
-        Ok((files, head))
+        Ok((file, head))
     }
 
     /// Stores `head` in both slots, so that damage to one slot cannot bring back an older start

@@ -254,8 +254,8 @@ impl<P: Platform> Journal<P> {
     pub async fn create(&self, config: &JournalConfig) -> Result<(), IoError> {
         let earlier = self.core.file.take();
         drop(earlier);
-        let (files, head) = JournalFile::create(&self.core.shared, config).await?;
-        self.core.file.replace(Some(Rc::new(files)));
+        let (file, head) = JournalFile::create(&self.core.shared, config).await?;
+        self.core.file.replace(Some(Rc::new(file)));
         self.core.state.borrow_mut().on_file_created(Ring::new(head), config.direct_partitions);
         if config.routes_by_cost {
             self.core.cost_model.borrow_mut().get_or_insert_default();
@@ -282,12 +282,12 @@ impl<P: Platform> Journal<P> {
             core.became_idle.wait().await;
         }
         let head = core.state.borrow_mut().stop();
-        let Some(files) = core.file.take() else { return Ok(()) };
+        let Some(file) = core.file.take() else { return Ok(()) };
         if let Some(head) = head {
-            files.store_head(head).await?;
+            file.store_head(head).await?;
         }
-        match Rc::into_inner(files) {
-            Some(files) => files.close().await,
+        match Rc::into_inner(file) {
+            Some(file) => file.close().await,
             None => Ok(()),
         }
     }
@@ -304,10 +304,14 @@ impl<P: Platform> Journal<P> {
     /// Records a small batch in the cost model, and returns whether it is cheaper in the journal
     /// than in its segment. `write_us` is state that the partition keeps between calls,
     /// initially 0.
-    pub(crate) fn is_cheaper(&self, batch: BatchArrival, write_us: &mut u64) -> bool {
-        let Some(costs) = &mut *self.core.cost_model.borrow_mut() else { return false };
-        let is_cheaper = costs.record_batch(batch, write_us, self.core.shared.capacity());
-        if costs.justifies_journal()
+    pub(crate) fn is_cheaper(&self, batch: BatchArrival, last_segment_write_us: &mut u64) -> bool {
+        let Some(cost_model) = &mut *self.core.cost_model.borrow_mut() else { return false };
+        let is_cheaper = cost_model.record_batch(
+            batch,
+            last_segment_write_us,
+            self.core.shared.device_capacity(),
+        );
+        if cost_model.justifies_journal()
             && let Some(on_need) = self.core.on_file_needed.take()
         {
             on_need();
@@ -322,9 +326,9 @@ impl<P: Platform> Journal<P> {
         &self,
         now_us: u64,
         benefits: (bool, bool),
-        period: &mut u64,
+        last_active_period: &mut u64,
     ) -> OfferResult {
-        self.core.state.borrow_mut().offer(now_us, benefits, period)
+        self.core.state.borrow_mut().offer(now_us, benefits, last_active_period)
     }
 
     /// Calls [`JournaledPartition::on_journal_space`] once an offer would no longer return
@@ -356,8 +360,8 @@ impl<P: Platform> Journal<P> {
     /// pushed are written.
     pub(crate) fn notify_when_written(&self, incarnation: u64) {
         let mut state = self.core.state.borrow_mut();
-        if let Some(receipt) = state.pins.waiter_for(incarnation) {
-            state.add_waiter(Ack::Written, receipt);
+        if let Some(waiter) = state.pins.waiter_for(incarnation) {
+            state.add_waiter(Ack::Written, waiter);
         }
     }
 
@@ -394,7 +398,7 @@ impl<P: Platform> Journal<P> {
 
     /// Whether the partition's replay was marked with [`Replay::forked`]. This clears the flag.
     pub(crate) fn take_fork_flag(&self, incarnation: u64) -> bool {
-        self.core.state.borrow_mut().pins.forked.remove(&incarnation)
+        self.core.state.borrow_mut().pins.pending_forks.remove(&incarnation)
     }
 
     /// Returns the batches that a partition must replay as it opens, from an earlier run or an

@@ -38,12 +38,12 @@ pub(super) struct Pins {
     /// The pins whose partitions have not been requested to drain yet.
     without_drain_request: BTreeSet<(u64, u64)>,
     /// Pins of partitions that receive no more batches.
-    idle: Vec<(u64, u64)>,
+    idle_pins: Vec<(u64, u64)>,
     /// For each partition that may have lost batches, the error that explains why.
     possible_losses: HashMap<u64, Arc<IoError>>,
     /// The partitions that have yet to record a fork: a point from which offsets are assigned again
     /// after an accepted loss.
-    pub(super) forked: std::collections::HashSet<u64>,
+    pub(super) pending_forks: std::collections::HashSet<u64>,
     /// Bytes of the pinned backlogs.
     bytes: u64,
 }
@@ -57,7 +57,7 @@ impl Pins {
         self.bytes
     }
 
-    pub(super) fn len(&self) -> usize {
+    pub(super) fn pin_count(&self) -> usize {
         self.by_position.len()
     }
 
@@ -125,7 +125,7 @@ impl Pins {
             let backlog = self.backlogs[incarnation].backlog.borrow();
             backlog.end_offset_below_position(position) == backlog.end_offset()
         };
-        self.idle =
+        self.idle_pins =
             self.without_drain_request.range(..(position, 0)).copied().filter(is_idle).collect();
     }
 
@@ -137,7 +137,7 @@ impl Pins {
             .first()
             .copied()
             .filter(|pin| pin.0 < position)
-            .or_else(|| self.idle.pop())
+            .or_else(|| self.idle_pins.pop())
         {
             if !self.without_drain_request.remove(&pin) {
                 continue;
@@ -175,7 +175,7 @@ impl Pins {
                 RegisteredBacklog { backlog, partition: None, pin: None, is_unsynced, salt };
             self.backlogs.entry(incarnation).or_insert(registered);
         }
-        self.forked.extend(replay.is_forked.then_some(incarnation));
+        self.pending_forks.extend(replay.is_forked.then_some(incarnation));
         self.possible_losses
             .extend(replay.possible_loss.map(|possible_loss| (incarnation, possible_loss)));
     }

@@ -14,11 +14,11 @@ impl<P: Platform> Journal<P> {
     /// Cancel-safe.
     pub async fn check_file(&self) {
         // The file is not held during the lookup, so that a close can release it.
-        let Some(path) = self.file_if_running().map(|files| files.path.clone()) else { return };
+        let Some(path) = self.file_if_running().map(|file| file.path.clone()) else { return };
         let found = self.core.shared.platform().disk().look_up(vec![path]).await.pop();
-        let Some(files) = self.file_if_running() else { return };
-        let Some(is_removed) = found.and_then(|it| it.is_removed(files.id())) else { return };
-        files.is_removed.set(is_removed);
+        let Some(file) = self.file_if_running() else { return };
+        let Some(is_removed) = found.and_then(|it| it.is_removed(file.id())) else { return };
+        file.is_removed.set(is_removed);
         if is_removed {
             self.core.state.borrow_mut().drain_all();
             self.core.run_steps();
@@ -27,8 +27,8 @@ impl<P: Platform> Journal<P> {
 
     /// The journal's path, if the last check did not find its file there.
     pub(crate) fn removed_path(&self) -> Option<PathBuf> {
-        let files = self.core.file.borrow();
-        files.as_ref().filter(|files| files.is_removed.get()).map(|files| files.path.clone())
+        let file = self.core.file.borrow();
+        file.as_ref().filter(|file| file.is_removed.get()).map(|file| file.path.clone())
     }
 
     /// Returns the file only while the journal is running. Before that, its owner may remove the

@@ -107,7 +107,7 @@ pub(super) struct Ring {
     write_target: u64,
     sync_target: u64,
     /// The shortest flush timer that is running for the open group.
-    timer: Option<Duration>,
+    flush_timer: Option<Duration>,
     timer_to_start: Option<Duration>,
     /// The end of the zero-filled space, and the range of the zero-fill that is in flight.
     zeroed_end: u64,
@@ -129,7 +129,7 @@ impl Ring {
             synced: head.start,
             write_target: 0,
             sync_target: 0,
-            timer: None,
+            flush_timer: None,
             timer_to_start: None,
             zeroed_end: head.start,
             zero_fill_in_flight: None,
@@ -179,9 +179,9 @@ impl Ring {
         self.open_group.is_durable &= urgency.ack == Ack::Durable;
         let is_due = self.open_group.len >= urgency.flush_bytes;
         match if is_due { urgency.ack.max(Ack::Written) } else { urgency.ack } {
-            Ack::Appended if self.timer.is_none_or(|timer| urgency.flush_after < timer) => {
-                self.timer = Some(urgency.flush_after);
-                self.timer_to_start = self.timer;
+            Ack::Appended if self.flush_timer.is_none_or(|timer| urgency.flush_after < timer) => {
+                self.flush_timer = Some(urgency.flush_after);
+                self.timer_to_start = self.flush_timer;
             }
             level => self.request_flush(level),
         }
@@ -198,13 +198,13 @@ impl Ring {
     }
 
     /// An exclusive upper bound for the positions of all groups that have records.
-    pub(super) fn pushed_bound(&self) -> u64 {
+    pub(super) fn group_position_bound(&self) -> u64 {
         self.open_group.position + u64::from(!self.open_group.records.is_empty())
     }
 
     /// Requests that all records pushed so far reach `level`.
     pub(super) fn request_flush(&mut self, level: Ack) {
-        let below = self.pushed_bound();
+        let below = self.group_position_bound();
         if level >= Ack::Written {
             self.write_target = below;
         }
@@ -242,7 +242,7 @@ impl Ring {
         if !self.open_group.records.is_empty() {
             let next = RecordGroup::new(&self.head, self.end(), self.open_group.records.len());
             self.queued.push_back(std::mem::replace(&mut self.open_group, next));
-            (self.timer, self.timer_to_start) = (None, None);
+            (self.flush_timer, self.timer_to_start) = (None, None);
         }
     }
 

@@ -81,7 +81,7 @@ pub(super) enum JournalStep {
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-enum Phase {
+enum JournalPhase {
     #[default]
     Stopped,
     Running,
@@ -118,13 +118,13 @@ struct ActivePartitionCounter {
 }
 
 impl ActivePartitionCounter {
-    fn record_and_count(&mut self, now_us: u64, seen: &mut u64) -> usize {
+    fn record_and_count(&mut self, now_us: u64, last_active_period: &mut u64) -> usize {
         let period = now_us / ACTIVITY_PERIOD_US + 1;
         if period != self.period {
             self.counts = [if period == self.period + 1 { self.counts[1] } else { 0 }, 0];
             self.period = period;
         }
-        self.counts[1] += usize::from(std::mem::replace(seen, period) != period);
+        self.counts[1] += usize::from(std::mem::replace(last_active_period, period) != period);
         self.counts[0].max(self.counts[1])
     }
 }
@@ -145,7 +145,7 @@ pub(super) struct JournalState {
     /// writes than the journal saves.
     is_bursty: bool,
     ring: Option<Ring>,
-    phase: Phase,
+    phase: JournalPhase,
     in_flight: InFlightJournalSteps,
     /// The error that stopped the journal. It is cleared once every backlog is drained and the
     /// stored head has passed all records.
@@ -172,19 +172,19 @@ pub(super) struct JournalState {
 
 /// Drains begin when fewer than this many bytes are free. The later they begin, the larger each
 /// drain's write is.
-fn headroom(ring: &Ring) -> u64 {
+fn drain_headroom(ring: &Ring) -> u64 {
     (ring.head.size / 4).max(2 * JOURNAL_GROUP_ROOM)
 }
 
 impl JournalState {
     pub(super) fn on_file_created(&mut self, ring: Ring, direct_partitions: usize) {
-        assert_eq!(self.phase, Phase::Stopped, "a running journal is not created again");
+        assert_eq!(self.phase, JournalPhase::Stopped, "a running journal is not created again");
         (self.ring, self.direct_partitions) = (Some(ring), direct_partitions);
     }
 
     pub(super) fn start(&mut self) {
         if self.ring.is_some() {
-            self.phase = Phase::Running;
+            self.phase = JournalPhase::Running;
         }
     }
 
@@ -193,7 +193,7 @@ impl JournalState {
     }
 
     fn is_active(&self) -> bool {
-        self.phase == Phase::Running && self.fault.is_none() && !self.is_stalled
+        self.phase == JournalPhase::Running && self.fault.is_none() && !self.is_stalled
     }
 
     /// The oldest position that is needed or still being written.
@@ -203,7 +203,7 @@ impl JournalState {
     }
 
     fn is_nearly_full(&self, ring: &Ring) -> bool {
-        ring.end() - self.oldest_needed_position(ring) > ring.head.size - headroom(ring) / 2
+        ring.end() - self.oldest_needed_position(ring) > ring.head.size - drain_headroom(ring) / 2
     }
 
     fn can_accept_batch(&self, ring: &Ring) -> bool {
@@ -216,11 +216,12 @@ impl JournalState {
         &mut self,
         now_us: u64,
         (is_small, is_cheaper): (bool, bool),
-        period: &mut u64,
+        last_active_period: &mut u64,
     ) -> OfferResult {
         let is_wanted = self.direct_partitions == 0
             || (is_small
-                && self.activity.record_and_count(now_us, period) > self.direct_partitions)
+                && self.activity.record_and_count(now_us, last_active_period)
+                    > self.direct_partitions)
             || is_cheaper;
         match &self.ring {
             Some(ring) if is_wanted && self.is_active() => match self.can_accept_batch(ring) {
@@ -276,7 +277,7 @@ impl JournalState {
     /// The positions that wait for a sync. Nothing is synced after a fault.
     pub(super) fn unsynced_positions(&self) -> Range<u64> {
         let ring = self.ring.as_ref().filter(|_| self.fault.is_none());
-        ring.map_or(0..0, |ring| ring.synced..ring.pushed_bound())
+        ring.map_or(0..0, |ring| ring.synced..ring.group_position_bound())
     }
 
     pub(super) fn request_flush(&mut self, level: Ack) {
@@ -298,7 +299,7 @@ impl JournalState {
 
     /// The next step; `None` if only a completion or a new batch can lead to one.
     pub(super) fn next_step(&mut self) -> Option<JournalStep> {
-        if self.phase == Phase::Stopped {
+        if self.phase == JournalPhase::Stopped {
             return None;
         }
         // Start I/O before notifying partitions, so that the device is busy while they run.
@@ -355,9 +356,9 @@ impl JournalState {
         }
         let below = match self.fault {
             Some(_) => u64::MAX,
-            None => {
-                (ring.end() + headroom(ring)).saturating_sub(ring.head.size).max(self.drain_below)
-            }
+            None => (ring.end() + drain_headroom(ring))
+                .saturating_sub(ring.head.size)
+                .max(self.drain_below),
         };
         if self.in_flight.drains < CONCURRENT_DRAINS_MAX
             && let Some(partition) = self.pins.next_to_drain(below)
@@ -374,7 +375,7 @@ impl JournalState {
             self.in_flight.gathering = true;
             return Some(JournalStep::GatherRecords);
         }
-        if self.phase == Phase::Closing {
+        if self.phase == JournalPhase::Closing {
             return None;
         }
         let head =
@@ -397,7 +398,7 @@ impl JournalState {
                 return Some(JournalStep::ReportStalled);
             }
         }
-        let is_idle = self.pins.len() == 0 && ring.synced == ring.end() && head.is_none();
+        let is_idle = self.pins.pin_count() == 0 && ring.synced == ring.end() && head.is_none();
         (!is_idle && !std::mem::replace(&mut self.in_flight.ticking, true))
             .then_some(JournalStep::Tick)
     }
@@ -407,7 +408,7 @@ impl JournalState {
     fn current_head(&self, ring: &Ring) -> Option<JournalHead> {
         let start = match self.fault {
             None => self.oldest_needed_position(ring),
-            Some(_) if self.pins.len() == 0 && self.is_ring_idle() => ring.end(),
+            Some(_) if self.pins.pin_count() == 0 && self.is_ring_idle() => ring.end(),
             Some(_) => return None,
         };
         Some(JournalHead { start, synced: ring.synced.max(start), ..ring.head })
@@ -467,7 +468,7 @@ impl JournalState {
         self.in_flight.storing_head = false;
         let Some(head) = head else { return false };
         let is_unused =
-            self.pins.len() == 0 && self.is_ring_idle() && head.start == self.ring().end();
+            self.pins.pin_count() == 0 && self.is_ring_idle() && head.start == self.ring().end();
         let is_repaired = is_unused && self.fault.take().is_some();
         match is_repaired {
             true => (self.ring, self.is_stalled) = (Some(Ring::new(head)), false),
@@ -478,7 +479,7 @@ impl JournalState {
     }
 
     pub(super) fn is_running(&self) -> bool {
-        self.phase == Phase::Running
+        self.phase == JournalPhase::Running
     }
 
     /// Makes every batch that is in the ring now due for a drain.
@@ -507,7 +508,7 @@ impl JournalState {
             if self.space_waiters.is_empty() { 0 } else { self.ticks_without_progress + 1 };
         self.ring().request_sync_of_written();
         let end = self.ring().end();
-        if self.ends_by_tick.back() == Some(&end) || self.pins.len() == 0 {
+        if self.ends_by_tick.back() == Some(&end) || self.pins.pin_count() == 0 {
             self.arena.shrink();
         }
         self.ticks += 1;
@@ -527,8 +528,8 @@ impl JournalState {
     }
 
     pub(super) fn begin_closing(&mut self) {
-        if self.phase == Phase::Running {
-            self.phase = Phase::Closing;
+        if self.phase == JournalPhase::Running {
+            self.phase = JournalPhase::Closing;
             self.request_flush(Ack::Durable);
         }
     }
@@ -550,7 +551,7 @@ impl JournalState {
 
     /// Stops the journal, and returns its last head.
     pub(super) fn stop(&mut self) -> Option<JournalHead> {
-        self.phase = Phase::Stopped;
+        self.phase = JournalPhase::Stopped;
         let head = self.current_head(self.ring.as_ref()?)?;
         Some(JournalHead { is_closed: true, ..head })
     }
@@ -565,7 +566,7 @@ impl JournalState {
                 ring.head.size.min(ring.end() - self.oldest_needed_position(ring))
             }),
             backlog_bytes: self.pins.bytes(),
-            backlog_partitions: self.pins.len(),
+            backlog_partitions: self.pins.pin_count(),
             drain_lag_us: self.pins.oldest_timestamp().map_or(0, |at| now_us.saturating_sub(at)),
             waiting_partitions: self.space_waiters.len(),
             replays: self.pins.replay_count(),

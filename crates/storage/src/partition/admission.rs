@@ -37,7 +37,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
     ) -> Result<T, LogError> {
         let closed = async {
             self.view.status.wait_until_refused(Operation::Poll).await;
-            self.files.marks.wait_until_closed().await;
+            self.files.checkpoints.wait_until_closed().await;
         };
         run_with_deadline(closed, work).await.ok_or(AppendError::Closed)?
     }

@@ -77,8 +77,8 @@ impl CheckpointState {
 
     /// The flag that says whether an immediate checkpoint (`now`) or a timed one is scheduled. One
     /// of each kind is enough.
-    fn scheduled_flag(&self, now: bool) -> &Cell<bool> {
-        if now { &self.has_immediate_checkpoint } else { &self.has_timed_checkpoint }
+    fn scheduled_flag(&self, is_immediate: bool) -> &Cell<bool> {
+        if is_immediate { &self.has_immediate_checkpoint } else { &self.has_timed_checkpoint }
     }
 
     pub(super) async fn wait_until_closed(&self) {
@@ -115,34 +115,34 @@ impl<P: Platform, A: Answer> Inner<P, A> {
             return;
         }
         let durable = self.appender.borrow().durable();
-        let checkpoints = &self.files.marks;
+        let checkpoints = &self.files.checkpoints;
         let stored = checkpoints.stored_mark.get();
-        let far = durable.segment != stored.segment
+        let lags_far = durable.segment != stored.segment
             || durable.position.saturating_sub(stored.position) >= LAG_BYTES_MAX;
-        let now = far && !checkpoints.last_store_failed.get();
-        if checkpoints.scheduled_flag(now).replace(true) {
+        let is_immediate = lags_far && !checkpoints.last_store_failed.get();
+        if checkpoints.scheduled_flag(is_immediate).replace(true) {
             return;
         }
-        let wait = if now { Duration::ZERO } else { LAG_TIME_MAX };
+        let wait = if is_immediate { Duration::ZERO } else { LAG_TIME_MAX };
         let sleep = self.shared.platform().clock().sleep(wait);
         let this = Rc::clone(self);
         self.spawn(async move {
             sleep.await;
-            let guard = this.files.marks.lock_manifest().await;
-            this.files.marks.scheduled_flag(now).set(false);
+            let guard = this.files.checkpoints.lock_manifest().await;
+            this.files.checkpoints.scheduled_flag(is_immediate).set(false);
             this.store_checkpoint(guard).await;
         });
     }
 
     /// Stores the mark now, instead of when its timer ends.
     pub(super) async fn checkpoint_without_delay(&self) {
-        self.store_checkpoint(self.files.marks.lock_manifest().await).await;
+        self.store_checkpoint(self.files.checkpoints.lock_manifest().await).await;
     }
 
     async fn store_checkpoint(&self, guard: Option<ManifestGuard<'_>>) {
         let Some(guard) = guard else { return };
         let durable = self.appender.borrow().durable();
-        let skips_index = durable == self.files.marks.stored_mark()
+        let skips_index = durable == self.files.checkpoints.stored_mark()
             || (self.appender.borrow().ends_in_journal() && !self.is_index_due());
         // An error is ignored. The stored mark then lags until the next sync, which is always safe.
         let _ = match skips_index {
@@ -161,7 +161,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
 
     /// Stores the mark and the active index now, and returns the mark. `None` if the partition is closed.
     pub(super) async fn checkpoint_now(&self) -> Option<Mark> {
-        let guard = self.files.marks.lock_manifest().await?;
+        let guard = self.files.checkpoints.lock_manifest().await?;
         let mark = self.appender.borrow().durable();
         // An error is ignored, because it is always safe for the stored mark to lag.
         let _ = self.store_index_and_mark(guard, mark, false).await;
@@ -171,7 +171,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
     /// Stores the mark after a drain has synced the segment. Also stores the index if it has enough
     /// new entries.
     pub(super) async fn checkpoint_drain(&self) {
-        let Some(guard) = self.files.marks.lock_manifest().await else { return };
+        let Some(guard) = self.files.checkpoints.lock_manifest().await else { return };
         let mark = self.appender.borrow().durable();
         if self.is_index_due() {
             let _ = self.save_index(false).await;
@@ -187,17 +187,17 @@ impl<P: Platform, A: Answer> Inner<P, A> {
     /// Stores the index and the mark for the last time, at `end`. After a fault there is no `end`: the durable
     /// end is stored instead, if the disk allows it, so that recovery truncates nothing below it.
     pub(super) async fn checkpoint_close(&self, end: Option<Mark>) -> Result<(), IoError> {
-        let Some(guard) = self.files.marks.lock_manifest().await else { return Ok(()) };
+        let Some(guard) = self.files.checkpoints.lock_manifest().await else { return Ok(()) };
         let mark = end.unwrap_or(self.appender.borrow().durable());
         let result = self.store_index_and_mark(guard, mark, end.is_some()).await;
-        if !self.files.marks.is_frozen
-            && !self.files.marks.last_store_failed.get()
-            && let Some(mut guard) = self.files.marks.lock_manifest().await
+        if !self.files.checkpoints.is_frozen
+            && !self.files.checkpoints.last_store_failed.get()
+            && let Some(mut guard) = self.files.checkpoints.lock_manifest().await
             && let Err(error) = self.files.dir.mirror_mark(&mut guard.manifest).await
         {
             self.shared.notify(&Notice::MarkLags(&error));
         }
-        self.files.marks.close();
+        self.files.checkpoints.close();
         result
     }
 
@@ -207,10 +207,10 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         &self,
         guard: ManifestGuard<'_>,
         mark: Mark,
-        durable: bool,
+        syncs_index: bool,
     ) -> Result<(), IoError> {
         // The index is a hint: if it cannot be stored now, it is stored or rebuilt later.
-        let _ = self.save_index(durable).await;
+        let _ = self.save_index(syncs_index).await;
         self.store_mark(guard, mark, true).await
     }
 
@@ -218,18 +218,18 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         &self,
         mut guard: ManifestGuard<'_>,
         mark: Mark,
-        is_flushed: bool,
+        is_durable: bool,
     ) -> Result<(), IoError> {
         let manifest = &mut guard.manifest;
         let before = manifest.bounds().mark;
         let ahead = (mark.next_offset, mark.segment, mark.position)
             > (before.next_offset, before.segment, before.position);
-        let result = match (self.files.marks.is_frozen, ahead) {
+        let result = match (self.files.checkpoints.is_frozen, ahead) {
             (true, _) => Ok(()),
-            (false, true) => self.files.dir.advance_mark(manifest, mark, is_flushed).await,
+            (false, true) => self.files.dir.advance_mark(manifest, mark, is_durable).await,
             (false, false) => self.files.dir.roll_back_manifest(manifest).await,
         };
-        self.files.marks.last_store_failed.set(result.is_err());
+        self.files.checkpoints.last_store_failed.set(result.is_err());
         if let Err(error) = &result {
             self.shared.notify(&Notice::MarkLags(error));
         }
@@ -238,11 +238,11 @@ impl<P: Platform, A: Answer> Inner<P, A> {
     }
 
     /// Brings the index file of the active segment up to date.
-    async fn save_index(&self, durable: bool) -> Result<(), IoError> {
+    async fn save_index(&self, syncs_index: bool) -> Result<(), IoError> {
         let active = self.view.segments.borrow().active();
         let write = self.view.index.borrow().prepare_write(|len| self.shared.alloc(len));
         let Some(write) = write else { return Ok(()) };
-        let entries = self.files.write_index(active, write, durable).await?;
+        let entries = self.files.write_index(active, write, syncs_index).await?;
         // A roll may have replaced the index with that of the next segment meanwhile.
         if self.view.segments.borrow().active() == active {
             self.view.index.borrow_mut().mark_saved(entries);
@@ -258,14 +258,14 @@ impl<P: Platform> LogFiles<P> {
         &self,
         sealed: u64,
         index: &SparseIndex,
-        durable: bool,
+        syncs_index: bool,
     ) -> Option<ManifestGuard<'_>> {
-        let guard = self.marks.lock_manifest().await?;
+        let guard = self.checkpoints.lock_manifest().await?;
         // A trim may have removed the segment meanwhile. An index file without its log would never
         // be deleted.
         let is_kept = self.segments.borrow().first() <= sealed;
         if is_kept && let Some(write) = index.prepare_write(|len| self.shared.alloc(len)) {
-            let _ = self.write_index(sealed, write, durable).await;
+            let _ = self.write_index(sealed, write, syncs_index).await;
         }
         Some(guard)
     }
@@ -276,7 +276,7 @@ impl<P: Platform> LogFiles<P> {
         &self,
         segment: u64,
         write: IndexWrite<BytesOf<P>>,
-        durable: bool,
+        syncs_index: bool,
     ) -> Result<usize, IoError> {
         let shared = &self.shared;
         let path = index_path(&self.location.dir, segment);
@@ -287,9 +287,9 @@ impl<P: Platform> LogFiles<P> {
             }
             opened => opened?,
         };
-        let file = shared.scheduled(IoClass::Metadata, file);
+        let file = shared.scheduled_file(IoClass::Metadata, file);
         let entries = write.run(&file).await?;
-        if durable {
+        if syncs_index {
             file.sync().await?;
         }
         file.close().await?;

@@ -79,8 +79,13 @@ impl<P: Platform> JournalLink<P> {
         self.last_segment_write_us.set(write_us);
     }
 
-    pub(super) fn offer(&self, now_us: u64, is_small: bool, period: &mut u64) -> OfferResult {
-        self.journal.offer(now_us, (is_small, self.is_cheaper.get()), period)
+    pub(super) fn offer(
+        &self,
+        now_us: u64,
+        is_small: bool,
+        last_active_period: &mut u64,
+    ) -> OfferResult {
+        self.journal.offer(now_us, (is_small, self.is_cheaper.get()), last_active_period)
     }
 
     pub(super) fn is_draining(&self) -> bool {
@@ -106,8 +111,8 @@ impl<P: Platform, A: Answer> Drop for DrainGuard<P, A> {
 
 impl<P: Platform, A: Answer> JournaledPartition for Inner<P, A> {
     fn on_journal_progress(self: Rc<Self>, level: Ack, end_offset: u64) {
-        let watch = PoisonOnPanic::new(self, |_| {});
-        let inner = &watch.inner;
+        let panic_guard = PoisonOnPanic::new(self, |_| {});
+        let inner = &panic_guard.inner;
         inner.update_appender(|appender| appender.on_journal_progress(level, end_offset));
         inner.send_journaled_acks();
     }
@@ -130,9 +135,9 @@ impl<P: Platform, A: Answer> JournaledPartition for Inner<P, A> {
     }
 
     fn drain(self: Rc<Self>) -> Pin<Box<dyn Future<Output = ()>>> {
-        let watch = PoisonOnPanic::new(self, |_| {});
+        let panic_guard = PoisonOnPanic::new(self, |_| {});
         Box::pin(async move {
-            let _ = drain(&watch.inner).await;
+            let _ = drain(&panic_guard.inner).await;
         })
     }
 }
@@ -192,8 +197,9 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         let incarnation = self.view.location.incarnation;
         // After a fault, keep the replay, because batches that could not be replayed may not be in
         // quarantine yet.
-        let is_sound = self.appender.borrow().fault().is_none();
-        let is_replayed = link.replay_end.get().is_some_and(|end| end <= next_offset && is_sound);
+        let has_no_fault = self.appender.borrow().fault().is_none();
+        let is_replayed =
+            link.replay_end.get().is_some_and(|end| end <= next_offset && has_no_fault);
         match link.replay_end.get() {
             None => link.journal.release(incarnation, next_offset),
             Some(_) if is_replayed => {
@@ -252,7 +258,7 @@ fn drain_or_retry<P: Platform, A: Answer>(
             inner.checkpoint_drain().await;
         }
         drop(draining);
-        let stored = inner.files.marks.stored_mark();
+        let stored = inner.files.checkpoints.stored_mark();
         let is_over = matches!(result, Err(AppendError::Closed | AppendError::Poisoned(_)));
         if stored.next_offset < end && !is_over {
             inner.schedule_drain_retry(retry_after);

@@ -23,9 +23,9 @@ pub(super) trait PartitionHost {
     /// Sets whether each of the conditions holds.
     fn set_conditions(self: Rc<Self>, conditions: &[(Condition, bool)]);
     /// Keeps the partition alive while `task` runs, and poisons it if the task panics.
-    fn guard(self: Rc<Self>, task: BoxedTask) -> BoxedTask;
+    fn with_panic_guard(self: Rc<Self>, task: BoxedTask) -> BoxedTask;
     /// Seals the active segment if its first batch is at least `age` old.
-    fn seal(self: Rc<Self>, age: Duration) -> BoxedTask;
+    fn seal_if_older(self: Rc<Self>, age: Duration) -> BoxedTask;
     /// Stores the durable mark.
     fn checkpoint(self: Rc<Self>) -> BoxedTask;
     /// Deletes the segments below `start`, which the bucket has recorded.
@@ -35,7 +35,7 @@ pub(super) trait PartitionHost {
     /// Keeps new timestamps above that of a repaired batch.
     fn raise_timestamp(&self, timestamp: u64);
     /// The consumer offsets, unless they are unreadable or have yet to be restored.
-    fn offsets(&self) -> Option<Vec<OffsetEntry>>;
+    fn consumer_offset_entries(&self) -> Option<Vec<OffsetEntry>>;
     /// Raises the consumer offsets to the bucket's `entries`, unless they are unreadable.
     fn restore_offsets(self: Rc<Self>, entries: &[OffsetEntry]);
 }
@@ -46,12 +46,12 @@ impl<P: Platform, A: Answer> PartitionHost for Inner<P, A> {
         PoisonOnPanic::new(self, |_| {}).inner.admit_delayed();
     }
 
-    fn guard(self: Rc<Self>, task: BoxedTask) -> BoxedTask {
-        let watch = PoisonOnPanic::new(self, |_| {});
-        Box::pin(then(task, move |()| watch.disarm()))
+    fn with_panic_guard(self: Rc<Self>, task: BoxedTask) -> BoxedTask {
+        let panic_guard = PoisonOnPanic::new(self, |_| {});
+        Box::pin(then(task, move |()| panic_guard.disarm()))
     }
 
-    fn seal(self: Rc<Self>, age: Duration) -> BoxedTask {
+    fn seal_if_older(self: Rc<Self>, age: Duration) -> BoxedTask {
         Box::pin(async move { Partition { inner: self }.roll_if_expired(age).await })
     }
 
@@ -71,7 +71,7 @@ impl<P: Platform, A: Answer> PartitionHost for Inner<P, A> {
         self.update_appender(|appender| appender.record_repaired_timestamp(timestamp));
     }
 
-    fn offsets(&self) -> Option<Vec<OffsetEntry>> {
+    fn consumer_offset_entries(&self) -> Option<Vec<OffsetEntry>> {
         let is_complete = self.consumers.read_error().is_none() && !self.files.awaits_offsets.get();
         is_complete.then(|| self.consumers.entries())
     }

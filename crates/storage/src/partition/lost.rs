@@ -24,13 +24,13 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     /// [`OpenError::Missing`] if the bucket holds nothing of it, or the store cannot be read.
     pub async fn open_lost(
         shared: Shared<P>,
-        place: Place,
+        location: Place,
         config: LogConfig,
     ) -> Result<(Self, OpenReport), OpenError> {
         let Some((remote, tier)) =
-            fetch_published_manifest(&shared, &place).await?.zip(shared.tier())
+            fetch_published_manifest(&shared, &location).await?.zip(shared.tier())
         else {
-            return Err(OpenError::Missing { dir: place.dir });
+            return Err(OpenError::Missing { dir: location.dir });
         };
         let offsets = LoadedOffsets::Stored(remote.offsets.clone());
         let (consumers, _) = ConsumerOffsets::new(
@@ -45,25 +45,30 @@ impl<P: Platform, A: Answer> Partition<P, A> {
              or accept their loss with `corelog-broker losses` to continue at offset {}",
             end.next_offset
         );
-        let fault = IoError::other(IoOp::Open, &place.dir, why);
-        let gaps = recorded_gaps(&*tier.store, place.incarnation).await.unwrap_or_default();
+        let fault = IoError::other(IoOp::Open, &location.dir, why);
+        let accepted_gaps =
+            recorded_gaps(&*tier.store, location.incarnation).await.unwrap_or_default();
         let opened = OpenedLog {
             segments: vec![end.segment],
             end,
             index: Default::default(),
             file: None,
             last_block: Vec::new(),
-            marker: ManifestState::new(ManifestBounds::empty(end).starting_at(remote.start)),
-            records: DirRecords { gaps, remote: Some(Box::new(remote)), ..DirRecords::default() },
+            manifest: ManifestState::new(ManifestBounds::empty(end).starting_at(remote.start)),
+            records: DirRecords {
+                accepted_gaps,
+                remote: Some(Box::new(remote)),
+                ..DirRecords::default()
+            },
             fault: Some(fault.duplicate()),
             unsynced_from: None,
         };
-        let start =
+        let initial =
             InitialState { condition: Condition::DirectoryLost, ..InitialState::new(opened) };
-        let inner = Self::assemble(shared, place, config, start, consumers);
+        let inner = Self::assemble(shared, location, config, initial, consumers);
         // Consumer offsets are kept in memory only.
         inner.files.dir.latch_failure(&fault);
-        inner.files.marks.close();
+        inner.files.checkpoints.close();
         inner.view.remote.iter().for_each(|remote| remote.mark_reconciled(false));
         let report = OpenReport {
             row: "missing segment",

@@ -173,12 +173,12 @@ impl<P: Platform> InitialState<P> {
 /// is safe because recovery is idempotent.
 async fn recover<P: Platform>(
     shared: &Shared<P>,
-    place: &Place,
+    location: &Place,
     config: &LogConfig,
     journaled: &[BacklogEntry],
     synced: Option<Mark>,
 ) -> Result<(OpenedLog<P>, OpenReport), OpenError> {
-    let open = || crate::recover::open(shared, place, config, journaled, synced);
+    let open = || crate::recover::open(shared, location, config, journaled, synced);
     match open().await {
         Err(OpenError::Io(error)) if shared.reclaim_descriptors(&error).await => open().await,
         recovered => recovered,
@@ -190,10 +190,10 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     /// not closed cleanly. Damaged data is reported, and never makes this fail.
     pub async fn open(
         shared: Shared<P>,
-        place: Place,
+        location: Place,
         config: LogConfig,
     ) -> Result<(Self, OpenReport), OpenError> {
-        Self::open_with(shared, None, place, config, None).await
+        Self::open_with(shared, None, location, config, None).await
     }
 
     /// The common path of every open. `synced` is how far an earlier, poisoned instance of the
@@ -201,52 +201,55 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     async fn open_with(
         shared: Shared<P>,
         journal: Option<Journal<P>>,
-        mut place: Place,
+        mut location: Place,
         config: LogConfig,
         synced: Option<Mark>,
     ) -> Result<(Self, OpenReport), OpenError> {
         config.validate().map_err(OpenError::Config)?;
-        if place.dir.ends_with(ACCEPT_LOSS) && place.dir == place.root && place.dir.pop() {
-            return Box::pin(Self::open_lost(shared, place, config)).await;
+        if location.dir.ends_with(ACCEPT_LOSS)
+            && location.dir == location.root
+            && location.dir.pop()
+        {
+            return Box::pin(Self::open_lost(shared, location, config)).await;
         }
         if let Some(journal) = journal {
-            return Self::recover_and_replay(shared, journal, place, config, synced).await;
+            return Self::recover_and_replay(shared, journal, location, config, synced).await;
         }
-        let (opened, mut report) = recover(&shared, &place, &config, &[], synced).await?;
+        let (opened, mut report) = recover(&shared, &location, &config, &[], synced).await?;
         let partition =
-            Self::finish_opening(shared, place, config, InitialState::new(opened), &mut report)
+            Self::finish_opening(shared, location, config, InitialState::new(opened), &mut report)
                 .await;
         Ok((partition, report))
     }
 
     async fn finish_opening(
         shared: Shared<P>,
-        place: Place,
+        location: Place,
         config: LogConfig,
-        mut start: InitialState<P>,
+        mut initial: InitialState<P>,
         report: &mut OpenReport,
     ) -> Self {
-        let shared = shared.on_device(start.opened.file.as_ref().map_or(0, |file| file.device()));
-        let listed = start.opened.records.offsets;
-        let (loaded, table, damaged) =
-            crate::consumers::load(&shared, &place.dir, place.incarnation, listed).await;
+        let shared = shared.on_device(initial.opened.file.as_ref().map_or(0, |file| file.device()));
+        let listed = initial.opened.records.offset_files;
+        let (loaded, offsets_file, damaged) =
+            crate::consumers::load(&shared, &location.dir, location.incarnation, listed).await;
         if damaged {
             report.damage.push(OpenDamage::ConsumerOffsets);
         }
         // A lost journal may still be restored, so the consumer offsets are not lowered.
-        let end = if start.condition == Condition::JournalLost { u64::MAX } else { start.end };
-        let (consumers, must_store) = ConsumerOffsets::new(loaded, table, listed, end);
+        let end = if initial.condition == Condition::JournalLost { u64::MAX } else { initial.end };
+        let (consumers, must_store) = ConsumerOffsets::new(loaded, offsets_file, listed, end);
         report.stored_groups = consumers.group_ids();
-        let recorded = std::mem::take(&mut start.opened.records.damaged);
+        let recorded_damage = std::mem::take(&mut initial.opened.records.damaged);
         // A log without consumers has no offsets file either, so only the copy of the bucket's
         // manifest shows that the file is missing.
-        let copy = start.opened.records.remote.as_ref();
+        let copy = initial.opened.records.remote.as_ref();
         let is_missing =
             !listed.has_offsets_file && copy.is_some_and(|copy| !copy.offsets.is_empty());
         let is_lost = is_missing
             || ((damaged || listed.has_partial_marker)
                 && (copy.is_some() || shared.tier().is_some()));
-        let inner = Self::assemble(shared, place, config, start, consumers);
+        let inner = Self::assemble(shared, location, config, initial, consumers);
         inner.files.awaits_offsets.set(is_lost && !inner.shared.has_replicas());
         // Lowered offsets must be durable before an append reuses an offset that counts as consumed.
         if !must_store {
@@ -261,21 +264,21 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         if let Some(tiering) = &inner.tiering {
             tiering.start(report.created, is_lost || !listed.has_offsets_file);
         }
-        if !report.damage.is_empty() || !recorded.is_empty() {
-            inner.repairer().report_recovery(&report.damage, recorded);
+        if !report.damage.is_empty() || !recorded_damage.is_empty() {
+            inner.repairer().report_startup_damage(&report.damage, recorded_damage);
         }
         Partition { inner }
     }
 
     fn assemble(
         shared: Shared<P>,
-        place: Place,
+        location: Place,
         config: LogConfig,
         start: InitialState<P>,
         consumers: ConsumerOffsets,
     ) -> Rc<Inner<P, A>> {
         let InitialState { opened, journal_link, timestamp_floor_us, condition, .. } = start;
-        let ManifestBounds { start, local_start, adopted_end, .. } = opened.marker.bounds();
+        let ManifestBounds { start, local_start, adopted_end, .. } = opened.manifest.bounds();
         // A manifest that was rebuilt from the local files starts at the first of them, although
         // the bucket may hold earlier segments.
         let is_start_unknown = shared.tier().is_some()
@@ -283,10 +286,10 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             && start == local_start
             && (1..=adopted_end).contains(&start);
         let start = if is_start_unknown { 0 } else { start };
-        let (place, config) = (Rc::new(place), shared.intern_config(config));
+        let (location, config) = (Rc::new(location), shared.intern_config(config));
         let instance = shared.open_instance();
         let mut appender = Appender::new(
-            place.partition_id,
+            location.partition_id,
             Rc::clone(&config),
             shared.limits(),
             instance.counters.clone(),
@@ -294,13 +297,14 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             opened.end,
             &opened.last_block,
         )
-        .with_timestamp_floor(shared.last_timestamp_us(&place).max(timestamp_floor_us))
+        .with_timestamp_floor(shared.last_timestamp_us(&location).max(timestamp_floor_us))
         .with_durable_mark(opened.unsynced_from.unwrap_or(opened.end));
         journal_link.iter().for_each(|journal_link| journal_link.attach(&mut appender));
         let backlog = journal_link.as_ref().map(|journal_link| Rc::clone(&journal_link.backlog));
         let appender = Rc::new(RefCell::new(appender));
         let remote = (shared.tier().is_some() || start < local_start).then(|| {
-            let empty = || RemoteManifest { incarnation: place.incarnation, ..Default::default() };
+            let empty =
+                || RemoteManifest { incarnation: location.incarnation, ..Default::default() };
             let known = opened.records.remote.map_or_else(empty, |known| *known);
             Rc::new(RemoteLog::new(known, start, local_start, opened.records.evicted_with_file))
         });
@@ -308,7 +312,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         let view = Rc::new(LogView {
             status: Default::default(),
             shared: shared.clone(),
-            location: Rc::clone(&place),
+            location: Rc::clone(&location),
             config: Rc::clone(&config),
             counters: instance.counters.clone(),
             end: appender.clone(),
@@ -318,8 +322,8 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             backlog,
             remote,
             hints: RefCell::default(),
-            slices: BatchSlicer::default(),
-            adopted: ForeignTimestamps::new(adopted_end, shared.platform().clock().now_us()),
+            slicer: BatchSlicer::default(),
+            foreign: ForeignTimestamps::new(adopted_end, shared.platform().clock().now_us()),
             index_to_rebuild: Cell::new(None),
             visible_start: Cell::new(0),
             visible: Cell::new(if shared.has_replicas() { 0 } else { u64::MAX }),
@@ -329,12 +333,12 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             let files = Rc::new(LogFiles {
                 view: Rc::clone(&view),
                 host: host.clone(),
-                dir: PartitionDir::new(shared.clone(), place),
-                marks: CheckpointState::new(opened.marker, opened.fault.is_some()),
-                gaps: Gaps::new(opened.records.gaps),
+                dir: PartitionDir::new(shared.clone(), location),
+                checkpoints: CheckpointState::new(opened.manifest, opened.fault.is_some()),
+                gaps: Gaps::new(opened.records.accepted_gaps),
                 forks: RefCell::new(opened.records.forks),
                 awaits_offsets: Cell::new(false),
-                pin: RefCell::default(),
+                snapshot_pin: RefCell::default(),
                 replacement_count: Cell::new(0),
                 reindexed: RefCell::default(),
             });
@@ -346,7 +350,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
                 file_id: Cell::new(opened.file.as_ref().and_then(|file| file.id())),
                 device: opened.file.as_ref().map(|file| file.device()),
                 was_file_used: Cell::new(false),
-                writer: shared.new_writer(),
+                writer: shared.new_writer_state(),
                 unsynced_age: shared.new_unsynced_age(),
                 policy: Cell::default(),
                 retention_block: RetentionBlockState::default(),
@@ -528,7 +532,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             writes_in_flight: appender.writes_in_flight(),
             waiting_appends: appender.waiting_appends(),
             storage_full: inner.is_storage_full.get(),
-            retention_hold: inner.retention_block.hold.get(),
+            retention_hold: inner.retention_block.blocker.get(),
             ..PartitionStats::new(appender.watermarks(), conditions, inner.view.counters.read())
         }
     }
@@ -543,7 +547,11 @@ impl<P: Platform, A: Answer> Inner<P, A> {
     fn segment_count(&self) -> usize {
         let local = self.view.segments.borrow();
         local.len()
-            + self.view.remote.as_ref().map_or(0, |remote| remote.evicted(local.first()).len())
+            + self
+                .view
+                .remote
+                .as_ref()
+                .map_or(0, |remote| remote.evicted_segments(local.first()).len())
     }
 
     /// The active segment's file, or `None` if the partition is closed or its file is parked.

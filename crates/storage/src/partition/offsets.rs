@@ -24,8 +24,8 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     }
 
     /// Returns the offset stored for the consumer or group `who`, or `None` if there is none.
-    pub fn consumer_offset(&self, who: ConsumerKey) -> Result<Option<u64>, OffsetError> {
-        self.inner.consumers.offset(who)
+    pub fn consumer_offset(&self, consumer: ConsumerKey) -> Result<Option<u64>, OffsetError> {
+        self.inner.consumers.offset(consumer)
     }
 
     /// Stores `offset`, the offset of the last message that the consumer `who` has processed. It
@@ -42,11 +42,11 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     /// effect but not durable, and the write is retried.
     pub fn store_offset(
         &self,
-        who: ConsumerKey,
+        consumer: ConsumerKey,
         offset: u64,
         ack: Ack,
     ) -> impl Future<Output = Result<(), OffsetError>> + use<P, A> {
-        let changed = self.inner.put_offset(who, offset);
+        let changed = self.inner.put_offset(consumer, offset);
         self.inner.acknowledge_offset_change(changed, ack)
     }
 
@@ -57,18 +57,18 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     /// The I/O errors of `store_offset`, or [`OffsetError::NothingStored`] if no offset was stored.
     pub fn delete_offset(
         &self,
-        who: ConsumerKey,
+        consumer: ConsumerKey,
         ack: Ack,
     ) -> impl Future<Output = Result<(), OffsetError>> + use<P, A> {
-        let changed = self.inner.consumers.remove(who);
+        let changed = self.inner.consumers.remove(consumer);
         self.inner.acknowledge_offset_change(changed, ack)
     }
 
     /// Deletes the offsets of the consumer groups that are not in `alive`. Group ids below `next`
     /// are never reused, so no further offsets are stored for such deleted groups. The change
     /// becomes durable within a second.
-    pub fn keep_groups(&self, alive: &Arc<[u32]>, next: u32) {
-        if self.inner.consumers.retain_groups(alive, next) {
+    pub fn keep_groups(&self, existing_ids: &Arc<[u32]>, next_id: u32) {
+        if self.inner.consumers.retain_groups(existing_ids, next_id) {
             self.inner.store_offsets_soon();
         }
     }
@@ -93,8 +93,8 @@ impl<P: Platform, A: Answer> OffsetsOwner for Inner<P, A> {
         self.spawn(task);
     }
 
-    fn set_offsets_unreadable(&self, is_unread: bool) {
-        self.set_condition(Condition::OffsetsUnread, is_unread);
+    fn set_offsets_unreadable(&self, is_unreadable: bool) {
+        self.set_condition(Condition::OffsetsUnread, is_unreadable);
     }
 
     fn report_offsets_lost(&self) {

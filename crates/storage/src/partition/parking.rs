@@ -79,7 +79,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         let appender = self.appender.borrow();
         appender.allocated_bytes() == end.position
             && appender.durable() == end
-            && self.files.marks.stored_mark() == end
+            && self.files.checkpoints.stored_mark() == end
             && !self.view.index.borrow().is_unsaved()
     }
 
@@ -94,9 +94,9 @@ impl<P: Platform, A: Answer> Inner<P, A> {
     /// Registers the active segment's `file`, which recovery opened, with the shard's open-file
     /// limit.
     pub(super) fn register_active_file(self: &Rc<Self>, file: Rc<FileOf<P>>) {
-        let actives = self.shared.active_files();
-        self.set_active_file(file, actives.force_permit());
-        actives.park_surplus();
+        let active_files = self.shared.active_files();
+        self.set_active_file(file, active_files.force_permit());
+        active_files.park_surplus();
     }
 
     /// Stores `file` as the active segment's handle, together with its open-file `permit`.
@@ -117,20 +117,21 @@ impl<P: Platform, A: Answer> Inner<P, A> {
     /// If another partition is waiting for a file handle and this one has become idle, schedules a
     /// scan for partitions to park. The scan runs after the current task has finished.
     pub(super) fn schedule_parking_scan(self: &Rc<Self>) {
-        let actives = self.shared.active_files();
-        if !actives.needs_parking() || (self.journal_link.is_some() && self.file.borrow().is_none())
+        let active_files = self.shared.active_files();
+        if !active_files.needs_parking()
+            || (self.journal_link.is_some() && self.file.borrow().is_none())
         {
             return;
         }
         self.flush_before_parking();
-        if !self.appender.borrow().is_idle() || !actives.try_schedule_scan() {
+        if !self.appender.borrow().is_idle() || !active_files.try_schedule_scan() {
             return;
         }
-        let (actives, spawn) = (Rc::clone(actives), self.shared.platform().spawn());
-        let turn = spawn.yield_now();
+        let (active_files, spawn) = (Rc::clone(active_files), self.shared.platform().spawn());
+        let yielded = spawn.yield_now();
         spawn.spawn(async move {
-            turn.await;
-            actives.run_scan();
+            yielded.await;
+            active_files.run_scan();
         });
     }
 }

@@ -55,8 +55,8 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     }
 
     async fn poll_as(&self, reader: ReaderKind, query: PollQuery) -> PollResult<P> {
-        let tally = &self.inner.view.counters;
-        tally.add(|c| &c.polls, 1);
+        let counters = &self.inner.view.counters;
+        counters.add(|c| &c.polls, 1);
         let polled = match query.max_wait.is_zero() || query.max_messages == 0 {
             true => self.inner.poll_once(reader, query).await,
             false => Box::pin(self.inner.poll_waiting(reader, query)).await,
@@ -64,7 +64,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         match &polled {
             Ok(polled) => self.commit_and_count(query, polled),
             Err(PollError::Fetching | PollError::BatchTooLong(_)) => {}
-            Err(_) => tally.add(|c| &c.poll_errors, 1),
+            Err(_) => counters.add(|c| &c.poll_errors, 1),
         }
         polled
     }
@@ -92,8 +92,8 @@ impl<P: Platform, A: Answer> Partition<P, A> {
 
     /// Commits the consumer offset, if the query requests that, and updates the poll counters.
     fn commit_and_count(&self, query: PollQuery, polled: &Polled<BytesOf<P>>) {
-        if let (Some(who), true) = (query.commit, polled.messages > 0) {
-            self.inner.commit_offset(who, polled.next_offset - 1);
+        if let (Some(consumer), true) = (query.commit, polled.messages > 0) {
+            self.inner.commit_offset(consumer, polled.next_offset - 1);
         }
         self.inner.view.counters.add(|c| &c.polled_messages, polled.messages.into());
         self.inner.view.counters.add(|c| &c.polled_bytes, polled.len() as u64);
@@ -104,8 +104,8 @@ impl<P: Platform, A: Answer> Inner<P, A> {
     /// Returns `query` with a `From::Next` start replaced by the offset after the consumer's stored
     /// one.
     fn resolve_start(&self, query: PollQuery) -> Result<PollQuery, PollError> {
-        let From::Next(who) = query.from else { return Ok(query) };
-        let stored = self.consumers.get(who).map_err(PollError::Offsets)?;
+        let From::Next(consumer) = query.from else { return Ok(query) };
+        let stored = self.consumers.get(consumer).map_err(PollError::Offsets)?;
         let from = stored.map_or(From::First, |stored| From::Offset(stored.saturating_add(1)));
         Ok(PollQuery { from, ..query })
     }
@@ -134,7 +134,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         let mut query = self.resolve_start(query)?;
         loop {
             let (start, end) = self.view.readable_range(reader)?;
-            let files = self.file_versions();
+            let versions = self.file_versions();
             // The error handling is boxed, and awaited after the result is dropped, so that a
             // poll's future stays small.
             let failed = {
@@ -147,7 +147,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
                     // instance that replaced it.
                     self.view.readable_range(reader)?;
                 }
-                if self.files.replacement_count.get() != files.1 {
+                if self.files.replacement_count.get() != versions.1 {
                     // The poll may have cached a file that a repair has replaced meanwhile.
                     self.view.invalidate_sealed_caches();
                     continue;
@@ -156,7 +156,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
                     Ok(_) | Err(PollError::BatchTooLong(_)) => return polled,
                     Err(error) => error,
                 };
-                Box::pin(self.handle_poll_error((query, reader), (start, end), files, error))
+                Box::pin(self.handle_poll_error((query, reader), (start, end), versions, error))
             };
             match failed.await? {
                 ControlFlow::Break(polled) => return Ok(polled),
@@ -175,7 +175,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
     }
 
     /// True if a replica's segment ends early, and neither a refill nor an accepted loss explains that.
-    fn is_new_hole(self: &Rc<Self>, error: &PollError, wanted: Option<u64>) -> bool {
+    fn is_unexpected_hole(self: &Rc<Self>, error: &PollError, wanted: Option<u64>) -> bool {
         let PollError::Corrupt { segment, why, .. } = error else { return false };
         why.kind == SEGMENT_ENDED_EARLY
             && self.shared.has_replicas()
@@ -189,7 +189,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         self: &Rc<Self>,
         (query, reader): (PollQuery, ReaderKind),
         (start, end): (u64, u64),
-        files: (u64, u64),
+        versions: (u64, u64),
         mut error: PollError,
     ) -> Result<ControlFlow<Polled<BytesOf<P>>, From>, PollError> {
         // Whether the data that the poll was about to read was deleted, evicted or repaired
@@ -197,10 +197,13 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         let has_changed = || {
             self.view
                 .readable_range(reader)
-                .map(|(first, _)| first > start || self.file_versions() != files)
+                .map(|(first, _)| first > start || self.file_versions() != versions)
         };
         let (wanted, repairer) = (query.from.offset(start, end), self.repairer());
-        if reader != ReaderKind::Replicator && self.is_new_hole(&error, wanted) && !has_changed()? {
+        if reader != ReaderKind::Replicator
+            && self.is_unexpected_hole(&error, wanted)
+            && !has_changed()?
+        {
             self.view.counters.add(|c| &c.corrupt_reads, 1);
         }
         if !has_changed()?
@@ -272,7 +275,7 @@ impl<D: Disk, A> LogEnd for RefCell<Appender<D, A>> {
         self.borrow().durable()
     }
 
-    fn unsent(&self, positions: Range<u64>) -> Ref<'_, [u8]> {
+    fn undispatched_bytes(&self, positions: Range<u64>) -> Ref<'_, [u8]> {
         Ref::map(self.borrow(), |appender| {
             let sent = appender.tail().dispatched_end();
             &appender.tail().undispatched_bytes()

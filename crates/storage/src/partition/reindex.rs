@@ -24,7 +24,7 @@ const READ_BYTES: usize = 256 << 10;
 /// Begins to rebuild the index of `segment`, unless it is active or that was tried before.
 pub(super) fn start_rebuild<P: Platform>(log: &Rc<LogFiles<P>>, segment: u64) {
     let Some(after) = log.segments.borrow().after(segment) else { return };
-    let Some(turn) = log.shared.begin_reindex() else { return };
+    let Some(token) = log.shared.begin_reindex() else { return };
     if !log.reindexed.borrow_mut().insert(segment) {
         return;
     }
@@ -35,7 +35,7 @@ pub(super) fn start_rebuild<P: Platform>(log: &Rc<LogFiles<P>>, segment: u64) {
             task.view.instance.cache_index(segment, &index);
             task.save_sealed_index(segment, &index, false).await;
         }
-        drop(turn);
+        drop(token);
     });
 }
 
@@ -48,7 +48,7 @@ async fn build_index<P: Platform>(
     after: u64,
 ) -> Option<SparseIndex> {
     let file = log.instance.open_for_reading(segment, &log.log_path(segment)).await.ok()?;
-    let file = Rc::new(log.shared.scheduled(IoClass::Repair, file));
+    let file = Rc::new(log.shared.scheduled_file(IoClass::Repair, file));
     let expect = expect_at(log.location.partition_id, segment);
     // The batch of an entry is verified when the entry is used.
     let walker = BatchWalker::new(file, 0, u64::MAX, u64::MAX, expect, READ_BYTES);

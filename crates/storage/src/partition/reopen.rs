@@ -61,13 +61,14 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         synced: Option<Mark>,
     ) -> Result<(Self, OpenReport), OpenError> {
         let inner = &self.inner;
-        let (place, config) = (inner.view.location.as_ref().clone(), inner.config.as_ref().clone());
+        let (location, config) =
+            (inner.view.location.as_ref().clone(), inner.config.as_ref().clone());
         if inner.view.status.holds(Condition::DirectoryLost) {
-            return Box::pin(Self::open_lost(inner.shared.clone(), place, config)).await;
+            return Box::pin(Self::open_lost(inner.shared.clone(), location, config)).await;
         }
         let journal = inner.journal_link.as_ref().map(|link| link.journal.clone());
         let (partition, report) =
-            Self::open_with(inner.shared.clone(), journal, place, config, synced).await?;
+            Self::open_with(inner.shared.clone(), journal, location, config, synced).await?;
         let new = &partition.inner;
         if let Some((new, old)) = new.tiering.as_ref().zip(inner.tiering.as_ref()) {
             new.inherit(old);
@@ -81,7 +82,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         partition.set_policy(inner.policy.get());
         new.view.visible.set(inner.view.visible.get());
         new.view.visible_start.set(inner.view.visible_start.get());
-        new.files.pin.replace(inner.files.pin.borrow().clone());
+        new.files.snapshot_pin.replace(inner.files.snapshot_pin.borrow().clone());
         if let Some(repairer) = inner.repairer.get() {
             partition.set_repair_source(repairer.source.borrow().clone());
         }

@@ -31,41 +31,42 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     pub async fn open_journaled(
         shared: Shared<P>,
         journal: Journal<P>,
-        place: Place,
+        location: Place,
         config: LogConfig,
     ) -> Result<(Self, OpenReport), OpenError> {
-        Self::open_with(shared, Some(journal), place, config, None).await
+        Self::open_with(shared, Some(journal), location, config, None).await
     }
 
     /// Recovers the segments, and replays what `journal` holds for them.
     pub(super) async fn recover_and_replay(
         shared: Shared<P>,
         journal: Journal<P>,
-        place: Place,
+        location: Place,
         config: LogConfig,
         synced: Option<Mark>,
     ) -> Result<(Self, OpenReport), OpenError> {
-        let (mut entries, journal_error) = journal.batches_to_replay(place.incarnation);
-        let (opened, mut report) = recover(&shared, &place, &config, &entries, synced).await?;
+        let (mut entries, journal_error) = journal.batches_to_replay(location.incarnation);
+        let (opened, mut report) = recover(&shared, &location, &config, &entries, synced).await?;
         let condition =
             if journal_error.is_some() { Condition::JournalLost } else { Condition::Serving };
         let start = InitialState { condition, ..InitialState::new(opened) };
         let partition = if entries.is_empty() {
             let start = InitialState {
-                journal_link: Some(JournalLink::new(journal, place.incarnation, None)),
+                journal_link: Some(JournalLink::new(journal, location.incarnation, None)),
                 ..start
             };
-            Self::finish_opening(shared, place, config, start, &mut report).await
+            Self::finish_opening(shared, location, config, start, &mut report).await
         } else {
             let is_damaged = !report.damage.is_empty();
             let (salt, tears) =
-                (journal.replayed_salt(place.incarnation), &start.opened.records.tears);
+                (journal.replayed_salt(location.incarnation), &start.opened.records.tears);
             let marks = (start.opened.end, start.opened.unsynced_from);
             let superseded =
                 entries.split_off(entries.len() - start.opened.records.superseded_batches);
             let mut plan = ReplayPlan::new(entries, marks, is_damaged, salt, tears);
             plan.unreplayed.extend(superseded.into_iter().filter(|entry| !entry.bytes.is_empty()));
-            Box::pin(Self::replay(shared, journal, place, config, start, plan, &mut report)).await?
+            Box::pin(Self::replay(shared, journal, location, config, start, plan, &mut report))
+                .await?
         };
         let (inner, bounds) = (&partition.inner, partition.bounds());
         let fork = Fork { offset: bounds.end, epoch: bounds.last_timestamp.saturating_add(1) };
@@ -86,7 +87,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     async fn replay(
         shared: Shared<P>,
         journal: Journal<P>,
-        place: Place,
+        location: Place,
         config: LogConfig,
         InitialState { mut opened, condition, .. }: InitialState<P>,
         plan: ReplayPlan,
@@ -101,7 +102,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             lost,
             timestamp_floor_us,
         } = plan;
-        let dir = PartitionDir::new(shared.clone(), place.clone().into());
+        let dir = PartitionDir::new(shared.clone(), location.clone().into());
         let is_read_only = opened.is_read_only();
         match quarantine_batches(&dir, &config, &unreplayed, tear, report).await {
             // The journal keeps these batches until a replay succeeds.
@@ -111,9 +112,9 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         }
         let lost = lost.into_iter().map(|gap| (gap.start, gap.end));
         report.damage.extend(lost.map(|(start, end)| OpenDamage::JournaledBatches { start, end }));
-        let recover_to = async |end| match recover(&shared, &place, &config, &[], None).await? {
+        let recover_to = async |end| match recover(&shared, &location, &config, &[], None).await? {
             (opened, _) if opened.end.next_offset == end => Ok(opened),
-            _ => Err(OpenError::from(replay_lost_error(&place))),
+            _ => Err(OpenError::from(replay_lost_error(&location))),
         };
         for ReplayRun { start, mut entries } in runs {
             let first_us = entries.first().map(|entry| entry.base_timestamp);
@@ -142,24 +143,29 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             // segment.
             let synced = opened.unsynced_from.unwrap_or(opened.end).next_offset;
             let copied = unsynced_copies.last().map_or(synced, BacklogEntry::end_offset);
-            let anchored = match (copied == start, entries.is_empty()) {
+            let durable_limit = match (copied == start, entries.is_empty()) {
                 (true, _) => end,
                 (false, true) => copied,
                 (false, false) => synced,
             };
-            if anchored > synced {
+            if durable_limit > synced {
                 // A snapshot reads the durable batches above the segment's mark from the backlog,
                 // so they must be in it.
                 entries.splice(..0, std::mem::take(&mut unsynced_copies));
             }
             let journal_link =
-                Some(JournalLink::new(journal.clone(), place.incarnation, Some((entries, end))));
+                Some(JournalLink::new(journal.clone(), location.incarnation, Some((entries, end))));
             let begin = InitialState { opened, journal_link, end, timestamp_floor_us, condition };
-            let partition =
-                Self::finish_opening(shared.clone(), place.clone(), config.clone(), begin, report)
-                    .await;
+            let partition = Self::finish_opening(
+                shared.clone(),
+                location.clone(),
+                config.clone(),
+                begin,
+                report,
+            )
+            .await;
             let cause = |why: AppendError| {
-                why.io_error().map_or_else(|| replay_lost_error(&place), IoError::duplicate)
+                why.io_error().map_or_else(|| replay_lost_error(&location), IoError::duplicate)
             };
             let drained = drain(&partition.inner).await.map_err(cause);
             let reached = match drained {
@@ -167,12 +173,12 @@ impl<P: Platform, A: Answer> Partition<P, A> {
                 Ok(()) => Some(JournaledOffsets::all_durable(end)),
                 // A read-only journal of an earlier run cannot be synced, and is served as it was found.
                 Err(_) => journal
-                    .sync_partition_batches(place.incarnation)
+                    .sync_partition_batches(location.incarnation)
                     .await
                     .or(is_read_only.then(|| JournaledOffsets::all_durable(end))),
             };
             if let Some(mut reached) = reached {
-                reached.durable = reached.durable.min(anchored);
+                reached.durable = reached.durable.min(durable_limit);
                 partition.finish_replay(drained.err(), reached, report);
                 return Ok(partition);
             }
@@ -206,7 +212,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     }
 }
 
-fn replay_lost_error(place: &Place) -> IoError {
+fn replay_lost_error(location: &Place) -> IoError {
     let why = std::io::Error::other("the log did not keep the batches replayed from the journal");
-    IoError::new(corelog_io::IoOp::Write, &place.dir, why)
+    IoError::new(corelog_io::IoOp::Write, &location.dir, why)
 }

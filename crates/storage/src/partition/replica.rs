@@ -48,7 +48,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         if self.inner.policy.get().ignore_consumers {
             self.report_overtaken(previous.max(self.watermarks().start())..start);
         }
-        if trim::first_kept(&self.inner, start).is_none() {
+        if trim::start_after_trim(&self.inner, start).is_none() {
             return;
         }
         let partition = self.clone();

@@ -15,7 +15,7 @@ use crate::coordinator::{Deletion, PlannedStart};
 use crate::error::TrimError;
 use crate::notice::Notice;
 use crate::policy::{Policy, RetentionHold};
-use crate::read::latest_foreign;
+use crate::read::max_foreign_timestamp;
 use crate::tier::permit::{DeletionDenial, DeletionReason};
 
 /// The maximum number of segments that one retention pass deletes. The next pass continues with the
@@ -31,14 +31,14 @@ const REPORT_EVERY_US: u64 = 600_000_000;
 /// reported.
 #[derive(Default)]
 pub(super) struct RetentionBlockState {
-    pub(super) hold: Cell<Option<RetentionHold>>,
+    pub(super) blocker: Cell<Option<RetentionHold>>,
     last_reported: Cell<Option<(ConsumerKey, u64)>>,
 }
 
 impl RetentionBlockState {
     /// Records that a consumer blocks retention. Returns whether that should be reported now.
     fn record(&self, hold: RetentionHold, now_us: u64) -> bool {
-        self.hold.set(Some(hold));
+        self.blocker.set(Some(hold));
         let is_due = self.last_reported.get().is_none_or(|(consumer, at_us)| {
             consumer != hold.consumer || now_us.abs_diff(at_us) >= REPORT_EVERY_US
         });
@@ -78,7 +78,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     /// Applies `policy` from now on.
     pub fn set_policy(&self, policy: Policy) {
         self.inner.policy.set(policy);
-        self.inner.retention_block.hold.set(None);
+        self.inner.retention_block.blocker.set(None);
     }
 
     /// Deletes the oldest segments that exceed the limits of `rule`, in the same way as
@@ -110,7 +110,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             }
             // A segment below the visible start may have been sealed since that start was set.
             let start = self.inner.view.visible_start.get();
-            return match trim::first_kept(&self.inner, start) {
+            return match trim::start_after_trim(&self.inner, start) {
                 Some(_) => self.trim(start).await,
                 None => Ok(self.nothing_trimmed()),
             };
@@ -168,7 +168,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         let by_policy =
             count_over_budget(&sealed, policy.sealed_bytes).min(sealed.len().saturating_sub(1));
         let count = by_age.max(by_size.min(MAX_SEGMENTS_PER_PASS)).max(by_policy);
-        let due = expired(&sealed, rule.expiry, now_us).max(by_size).max(by_policy);
+        let due = count_expired(&sealed, rule.expiry, now_us).max(by_size).max(by_policy);
         match self.slowest_blocking_consumer(&sealed[..due]) {
             // The pass that follows a seal does not know the expiry, so it cannot determine whether
             // a consumer blocks retention.
@@ -177,7 +177,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
                 self.inner.shared.notify(&Notice::RetentionBlocked(hold));
             }
             Some(_) => {}
-            None => self.inner.retention_block.hold.set(None),
+            None => self.inner.retention_block.blocker.set(None),
         }
         sealed.truncate(count);
         sealed
@@ -289,8 +289,8 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         expiry: Option<Duration>,
         now_us: u64,
     ) -> usize {
-        let foreign = &self.inner.view.adopted;
-        let by_end = expired(sealed, expiry, now_us).min(MAX_SEGMENTS_PER_PASS);
+        let foreign = &self.inner.view.foreign;
+        let by_end = count_expired(sealed, expiry, now_us).min(MAX_SEGMENTS_PER_PASS);
         let mut has_walked = false;
         for (index, segment) in sealed[..by_end].iter().enumerate() {
             if segment.first_offset >= foreign.end() {
@@ -300,15 +300,15 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             if segment.first_offset < self.inner.view.segments.borrow().first() {
                 continue;
             }
-            let is_new = foreign.latest(segment.first_offset).is_none();
+            let is_new = foreign.max_timestamp(segment.first_offset).is_none();
             if is_new && std::mem::replace(&mut has_walked, true) {
                 return index;
             }
-            let latest = latest_foreign(&self.inner.view, segment.first_offset).await;
+            let latest = max_foreign_timestamp(&self.inner.view, segment.first_offset).await;
             // A segment that cannot be read now is kept for now.
             let Ok(latest) = latest else { return index };
             let last_timestamp = segment.last_timestamp.max(latest);
-            if expired(&[SealedSegment { last_timestamp, ..*segment }], expiry, now_us) == 0 {
+            if count_expired(&[SealedSegment { last_timestamp, ..*segment }], expiry, now_us) == 0 {
                 return index;
             }
         }
@@ -322,7 +322,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
 
 /// Returns how many of the oldest segments have expired. Counting stops at the first segment that
 /// has not.
-fn expired(sealed: &[SealedSegment], expiry: Option<Duration>, now_us: u64) -> usize {
+fn count_expired(sealed: &[SealedSegment], expiry: Option<Duration>, now_us: u64) -> usize {
     let Some(expiry) = expiry else { return 0 };
     let expiry_us = u64::try_from(expiry.as_micros()).unwrap_or(u64::MAX);
     // A timestamp of 0 means that the age is unknown.
@@ -338,12 +338,12 @@ fn expired(sealed: &[SealedSegment], expiry: Option<Duration>, now_us: u64) -> u
 fn count_over_budget(sealed: &[SealedSegment], budget: Option<u64>) -> usize {
     let Some(budget) = budget else { return 0 };
     let mut all: u64 = sealed.iter().filter_map(|segment| segment.bytes).sum();
-    let is_deleted = |segment: &&SealedSegment| {
+    let must_delete = |segment: &&SealedSegment| {
         let is_over = all > budget;
         all -= segment.bytes.unwrap_or(0);
         is_over
     };
-    sealed.iter().take_while(is_deleted).count()
+    sealed.iter().take_while(must_delete).count()
 }
 
 #[cfg(test)]
@@ -369,12 +369,12 @@ mod tests {
             [(10, 19, 0), (10, 20, 1), (10, 30, 2), (10, 99, 2), (10, 100, 4), (u64::MAX, 9, 0)]
         {
             let expiry = Some(Duration::from_micros(expiry));
-            assert_eq!(expired(&segments, expiry, now), count, "{expiry:?} at {now}");
+            assert_eq!(count_expired(&segments, expiry, now), count, "{expiry:?} at {now}");
         }
-        assert_eq!(expired(&segments, None, u64::MAX), 0);
+        assert_eq!(count_expired(&segments, None, u64::MAX), 0);
         let zero = sealed(&[(None, 0), (None, 1)]);
-        assert_eq!(expired(&zero, Some(Duration::from_micros(1)), 1000), 0);
-        assert_eq!(expired(&segments, Some(Duration::MAX), u64::MAX), 0);
+        assert_eq!(count_expired(&zero, Some(Duration::from_micros(1)), 1000), 0);
+        assert_eq!(count_expired(&segments, Some(Duration::MAX), u64::MAX), 0);
     }
 
     #[test]

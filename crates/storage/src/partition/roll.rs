@@ -55,7 +55,7 @@ async fn seal_and_start_next<P: Platform, A: Answer>(
     inner: &Rc<Inner<P, A>>,
     end: Mark,
 ) -> Option<Rc<SparseIndex>> {
-    if let Err(error) = finish_file(inner, end).await {
+    if let Err(error) = truncate_and_sync_active_file(inner, end).await {
         inner.poison(error);
         return None;
     }
@@ -89,7 +89,7 @@ async fn seal_and_start_next<P: Platform, A: Answer>(
 }
 
 /// Truncates the active file to its logical end, and syncs it.
-async fn finish_file<P: Platform, A: Answer>(
+async fn truncate_and_sync_active_file<P: Platform, A: Answer>(
     inner: &Rc<Inner<P, A>>,
     end: Mark,
 ) -> Result<(), IoError> {
@@ -181,7 +181,7 @@ async fn close_cleanly<P: Platform, A: Answer>(inner: &Rc<Inner<P, A>>) -> Resul
     if inner.is_in_closed_state(end) {
         return Ok(inner.checkpoint_close(Some(end)).await?);
     }
-    if let Err(error) = finish_file(inner, end).await {
+    if let Err(error) = truncate_and_sync_active_file(inner, end).await {
         let _ = inner.checkpoint_close(None).await;
         return Err(error.into());
     }

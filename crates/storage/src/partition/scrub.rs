@@ -25,10 +25,10 @@ use crate::tier::remote::DamageState;
 const PAUSE_MIN: Duration = Duration::from_millis(2);
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 /// A repair that is postponed for longer counts as failed.
-const REPAIR_GRACE: Duration = Duration::from_secs(30);
+const POSTPONED_REPAIR_TIMEOUT: Duration = Duration::from_secs(30);
 /// The number of bytes that the rate limit charges for one segment's requests, in addition to the
 /// bytes read.
-const SEGMENT_COST: u64 = 32 << 10;
+const SEGMENT_OVERHEAD_BYTES: u64 = 32 << 10;
 
 /// The result of [`Partition::scrub`].
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -83,7 +83,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             scrub.result.replace_with(|it| Scrubbed { bytes: it.bytes, ..Scrubbed::default() });
         }
         repairer.record_damage().await;
-        scrub.throttle(SEGMENT_COST).await.map_err(|_| AppendError::Closed)?;
+        scrub.throttle(SEGMENT_OVERHEAD_BYTES).await.map_err(|_| AppendError::Closed)?;
         if next.is_none() && inner.view.status.holds(Condition::DirectoryLost) {
             scrub.count_damage(false);
         }
@@ -117,7 +117,7 @@ impl<P: Platform, A: Answer> Scrub<'_, P, A> {
             self.inner.shared.platform().clock().sleep(pause).await;
             self.pending_delay.update(|pending_delay| pending_delay - pause);
         }
-        self.inner.files.unthrottled()(bytes).await
+        self.inner.files.no_rate_limit()(bytes).await
     }
 
     fn count_damage(&self, is_repaired: bool) {
@@ -139,7 +139,8 @@ impl<P: Platform, A: Answer> Scrub<'_, P, A> {
     async fn check_local_segment(&self, segment: u64) -> Option<u64> {
         let (offsets, bytes) = self.inner.files.extent_of(segment);
         match self.repairer.verify(segment, &async |len| self.count_and_throttle(len).await).await {
-            Ok(true) => self.count_damage(self.repairer.await_attempt(segment, REPAIR_GRACE).await),
+            Ok(true) => self
+                .count_damage(self.repairer.await_attempt(segment, POSTPONED_REPAIR_TIMEOUT).await),
             verified => self.report_if_failed(verified.map(drop).map_err(TierError::from)),
         }
         (bytes == u64::MAX).then_some(offsets.end)
@@ -179,7 +180,7 @@ impl<P: Platform, A: Answer> Scrub<'_, P, A> {
                 return Ok(());
             };
             offsets.start = segment.end;
-            let suspicion = || remote.suspects.borrow().get(&segment.base).copied();
+            let damage_state = || remote.suspect_segments.borrow().get(&segment.base).copied();
             let object = inner.files.object(segment);
             if inner.files.gaps.overlaps(&(segment.base..segment.end)) {
                 let audit =
@@ -188,23 +189,23 @@ impl<P: Platform, A: Answer> Scrub<'_, P, A> {
                 self.repairer.update_object_acceptance(&segment, &audit);
             }
             let is_local = || segment.end > inner.files.local_start();
-            let has_log = if is_local() || suspicion().is_some() || segment.bytes == 0 {
-                tier.is_intact(object, &async |len| self.count_and_throttle(len).await).await?
+            let has_log = if is_local() || damage_state().is_some() || segment.bytes == 0 {
+                tier.is_log_intact(object, &async |len| self.count_and_throttle(len).await).await?
             } else {
                 tier.has_full_length(object).await?
             };
-            if has_log && tier.has_index(object).await? {
-                remote.suspects.borrow_mut().remove(&segment.base);
+            if has_log && tier.has_valid_index(object).await? {
+                remote.suspect_segments.borrow_mut().remove(&segment.base);
                 // The local file may have been put back from a backup.
                 if segment.is_damaged && is_local() {
                     remote.request_verification(segment.base);
                 }
             } else if inner.files.published_segment(segment.base) == Some(segment) {
-                remote.suspects.borrow_mut().insert(segment.base, DamageState::Unchecked);
-                let is_pending = || suspicion().is_some_and(|known| known != DamageState::Lost);
+                remote.suspect_segments.borrow_mut().insert(segment.base, DamageState::Unchecked);
+                let is_pending = || damage_state().is_some_and(|known| known != DamageState::Lost);
                 tiering.await_rounds(is_pending).await;
                 if !self.repairer.is_object_accepted(segment.base) {
-                    self.count_damage(suspicion().is_none());
+                    self.count_damage(damage_state().is_none());
                 }
             }
         }
@@ -212,19 +213,19 @@ impl<P: Platform, A: Answer> Scrub<'_, P, A> {
 
     async fn check_manifests(&self) -> Result<(), TierError> {
         let inner = self.inner;
-        let Some(mut taken) =
-            inner.files.marks.lock_manifest().await.filter(|_| inner.files.may_maintain())
+        let Some(mut manifest_lock) =
+            inner.files.checkpoints.lock_manifest().await.filter(|_| inner.files.may_maintain())
         else {
             return Ok(());
         };
         if let Ok(LoadedManifest::Missing | LoadedManifest::Damaged) =
             inner.files.dir.load_manifest().await
         {
-            let marker = &mut taken.manifest;
-            inner.files.dir.commit_manifest(marker, marker.bounds()).await?;
+            let manifest = &mut manifest_lock.manifest;
+            inner.files.dir.commit_manifest(manifest, manifest.bounds()).await?;
             self.count_damage(true);
         }
-        drop(taken);
+        drop(manifest_lock);
         // A damaged offsets file signals that the offsets must be restored from the bucket, so it
         // is not rewritten before then.
         let is_awaited = inner.tiering.as_ref().is_some_and(|it| it.state().lacks_offsets);

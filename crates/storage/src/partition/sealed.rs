@@ -53,13 +53,13 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         let local = self.inner.files.local_segments().await;
         let Some(remote) = &self.inner.view.remote else { return local };
         let first = self.inner.view.segments.borrow().first();
-        let evicted = remote.evicted(first);
+        let evicted = remote.evicted_segments(first);
         let evicted = evicted.iter().map(SealedSegment::from_remote);
         evicted.chain(local.into_iter().filter(|segment| segment.first_offset >= first)).collect()
     }
 }
 
-type SizedFile<P> = (Rc<FileOf<P>>, u64);
+type FileWithLen<P> = (Rc<FileOf<P>>, u64);
 
 impl<P: Platform> LogFiles<P> {
     /// The sealed segments that have local files.
@@ -70,7 +70,7 @@ impl<P: Platform> LogFiles<P> {
             let (first_offset, end_offset) = (pair[0], pair[1]);
             let known = self.segments.borrow().sealed_info(first_offset);
             let (bytes, last_timestamp) = match known {
-                Some(facts) => (Some(facts.bytes), Some(facts.last_timestamp)),
+                Some(info) => (Some(info.bytes), Some(info.last_timestamp)),
                 None => {
                     let measured = self.read_len_and_last_timestamp(first_offset, end_offset).await;
                     if let Ok((bytes, _)) = measured {
@@ -84,18 +84,18 @@ impl<P: Platform> LogFiles<P> {
                 continue;
             }
             if let (Some(bytes), Some(last_timestamp)) = (bytes, last_timestamp) {
-                let facts = SealedInfo { bytes, last_timestamp };
-                self.segments.borrow_mut().set_sealed_info(first_offset, facts);
+                let info = SealedInfo { bytes, last_timestamp };
+                self.segments.borrow_mut().set_sealed_info(first_offset, info);
             }
-            let youngest = self.end.appended().last_timestamp;
-            let last_timestamp = last_timestamp.unwrap_or(youngest);
+            let log_last_timestamp = self.end.appended().last_timestamp;
+            let last_timestamp = last_timestamp.unwrap_or(log_last_timestamp);
             sealed.push(SealedSegment { first_offset, end_offset, bytes, last_timestamp });
         }
         sealed
     }
 
     /// A new handle of a segment's log and the file's length, unless the file is missing.
-    pub(super) async fn open_log(&self, segment: u64) -> Result<Option<SizedFile<P>>, IoError> {
+    pub(super) async fn open_log(&self, segment: u64) -> Result<Option<FileWithLen<P>>, IoError> {
         let opened = found(self.shared.open(&self.log_path(segment), Open::default()).await)?;
         let Some(file) = opened.map(Rc::new) else { return Ok(None) };
         Ok(Some((Rc::clone(&file), file.len().await?)))
@@ -119,7 +119,7 @@ impl<P: Platform> LogFiles<P> {
     /// Calls [`walk_to`] for a file of this log.
     pub(super) async fn walk(
         &self,
-        (file, len): &SizedFile<P>,
+        (file, len): &FileWithLen<P>,
         offsets: Range<u64>,
         hint: Option<IndexEntry>,
     ) -> Result<Option<WalkTarget>, IoError> {

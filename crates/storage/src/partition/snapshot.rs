@@ -211,8 +211,8 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     /// The partition's condition refuses [`Operation::Backup`].
     pub fn snapshot(&self) -> impl Future<Output = Result<Snapshot, LogError>> + use<P, A> {
         let inner = Rc::clone(&self.inner);
-        let pin = inner.files.pin.borrow().upgrade().unwrap_or_default();
-        inner.files.pin.replace(Arc::downgrade(&pin));
+        let pin = inner.files.snapshot_pin.borrow().upgrade().unwrap_or_default();
+        inner.files.snapshot_pin.replace(Arc::downgrade(&pin));
         // The consumer offsets are read before the flush, so that none is beyond the durable
         // prefix.
         let offsets = inner.check_allowed(Operation::Backup).map(|()| inner.consumers.entries());
@@ -240,7 +240,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
                 sequence: 0,
                 incarnation: inner.view.location.incarnation,
                 first_offset: inner.files.local_start(),
-                adopted_end: inner.view.adopted.end(),
+                adopted_end: inner.view.foreign.end(),
                 mark,
             };
             let sealed = inner

@@ -6,15 +6,15 @@ use corelog_io::Platform;
 
 use super::Inner;
 use crate::batch::Answer;
-use crate::resources::scheduler::{TimedLog, TimedSync, UnsyncedAge};
+use crate::resources::scheduler::{SyncableLog, TimedSyncGuard, UnsyncedAge};
 use crate::signal::Promise;
 
-impl<P: Platform, A: Answer> TimedLog for Inner<P, A> {
+impl<P: Platform, A: Answer> SyncableLog for Inner<P, A> {
     fn age(&self) -> &UnsyncedAge {
         &self.unsynced_age
     }
 
-    fn sync_all(self: Rc<Self>, sync: TimedSync) {
+    fn sync_all(self: Rc<Self>, sync: TimedSyncGuard) {
         Rc::clone(&self).spawn(async move {
             let (promise, synced) = Promise::new();
             self.drive(|appender| appender.sync_segment(promise));

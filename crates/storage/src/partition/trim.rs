@@ -88,14 +88,16 @@ async fn trim<P: Platform, A: Answer>(
     if let DeletionReason::Requested { .. } = reason {
         inner.view.status.wait_until_decided(Operation::Trim).await;
     }
-    let spares = reason.spares_unread() && !canary::is(Canary::IgnoredBarrier);
+    let spares_unread = reason.spares_unread() && !canary::is(Canary::IgnoredBarrier);
     let read_to = |lowest: Option<u64>| lowest.map_or(u64::MAX, |lowest| lowest.saturating_add(1));
-    if spares && first_kept(inner, up_to.min(read_to(inner.consumers.lowest_offset()))).is_some() {
+    if spares_unread
+        && start_after_trim(inner, up_to.min(read_to(inner.consumers.lowest_offset()))).is_some()
+    {
         // The consumer offsets that allow this deletion must be durable first, or a crash could
         // move them back.
         inner.flush_offset_changes().await;
     }
-    let mut taken = inner.files.marks.lock_manifest().await;
+    let mut manifest_lock = inner.files.checkpoints.lock_manifest().await;
     let permit = match inner.files.deletion_permit(reason) {
         Ok(permit) => Some(permit),
         Err(DeletionDenial::Postponed) => None,
@@ -111,15 +113,15 @@ async fn trim<P: Platform, A: Answer>(
         }
     };
     // A close waits for a trim that holds the manifest lock.
-    let marker = &mut taken.as_mut().ok_or(TrimError::Closed)?.manifest;
+    let manifest = &mut manifest_lock.as_mut().ok_or(TrimError::Closed)?.manifest;
     // A consumer may have stored a lower offset while this task waited for the manifest lock.
-    let up_to =
-        up_to.min(read_to(inner.consumers.lowest_current_or_durable_offset().filter(|_| spares)));
+    let up_to = up_to
+        .min(read_to(inner.consumers.lowest_current_or_durable_offset().filter(|_| spares_unread)));
     let (durable, start) = (inner.appender.borrow().durable(), inner.appender.borrow().start());
     // A segment that is not fully durable does not count as sealed, even if another segment follows
     // it.
     let up_to = up_to.min(durable.segment).min(inner.view.visible.get());
-    let Some((first, permit)) = first_kept(inner, up_to).zip(permit) else {
+    let Some((first, permit)) = start_after_trim(inner, up_to).zip(permit) else {
         return Ok(Trimmed { start, segments: 0 });
     };
     if inner.files.is_pinned() {
@@ -130,27 +132,30 @@ async fn trim<P: Platform, A: Answer>(
             inner.view.segments.borrow().first_offsets().take_while(|s| *s < first).collect();
         let _ = inner.files.dir.remove_segments(&early).await;
     }
-    let bounds = ManifestBounds { mark: durable, ..marker.bounds() }.starting_at(first);
-    inner.files.dir.commit_manifest(marker, bounds).await.map_err(TrimError::Manifest)?;
+    let bounds = ManifestBounds { mark: durable, ..manifest.bounds() }.starting_at(first);
+    inner.files.dir.commit_manifest(manifest, bounds).await.map_err(TrimError::Manifest)?;
     inner.update_appender(|appender| appender.on_trimmed(first));
     let before = inner.segment_count();
     let dropped = inner.files.forget_below(first);
     if let Some(remote) = &inner.view.remote {
         remote.manifest.borrow_mut().trim(first);
-        remote.local_start.set(marker.bounds().local_start);
+        remote.local_start.set(manifest.bounds().local_start);
     }
     let segments = before - inner.segment_count();
     inner.view.counters.add(|c| &c.dropped_segments, segments as u64);
     inner.shared.notify(&Notice::Dropped { start: first, segments });
     inner.repairer.get().inspect(|repairer| repairer.forget_removed());
-    let removed = inner.files.unlink(&dropped, &permit).await;
+    let removed = inner.files.remove_segment_files(&dropped, &permit).await;
     removed.map_err(|error| TrimError::Remove { start: first, error })?;
     Ok(Trimmed { start: first, segments })
 }
 
 /// Returns the log's start after deleting the segments entirely below `up_to`, or `None` if there
 /// are no such segments.
-pub(super) fn first_kept<P: Platform, A: Answer>(inner: &Inner<P, A>, up_to: u64) -> Option<u64> {
+pub(super) fn start_after_trim<P: Platform, A: Answer>(
+    inner: &Inner<P, A>,
+    up_to: u64,
+) -> Option<u64> {
     let local = inner.view.segments.borrow();
     let Some(remote) = &inner.view.remote else {
         return Some(local.first_kept(up_to)).filter(|first| *first != local.first());

@@ -107,8 +107,8 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             super::drain::drain(&self.inner).await?;
         }
         self.inner.running_trims.wait_until_idle().await;
-        let hold = self.inner.repairer().suspend().await;
-        if self.inner.files.is_pinned() { Err(LogError::BackupRunning) } else { Ok(hold) }
+        let repair_guard = self.inner.repairer().suspend().await;
+        if self.inner.files.is_pinned() { Err(LogError::BackupRunning) } else { Ok(repair_guard) }
     }
 
     /// Closes this partition, carries out `plan` durably and returns the partition that replaces it.

@@ -22,7 +22,7 @@ pub(super) fn serve<P: Platform>(view: &LogView<P>, selection: &mut Selection<By
                 selection.push_copied(run.concat().into());
                 run.clear();
                 let read = |at, into: &mut [u8]| into.copy_from_slice(&bytes[at..][..into.len()]);
-                let slice = view.slices.slice(messages, read);
+                let slice = view.slicer.slice(messages, read);
                 selection.push_header(&slice);
                 run.push(&bytes[slice.frames]);
             }

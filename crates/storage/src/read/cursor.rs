@@ -9,7 +9,7 @@ use std::rc::Rc;
 use corelog_format::{BATCH_HEADER_LEN, BatchHeader, FormatError, Scan, Step, first_nonzero};
 use corelog_io::{IoError, Platform, Spawn};
 
-use super::damage::segment_ended;
+use super::damage::premature_end_error;
 use super::plan::ReadDemand;
 use super::source::{ReadPosition, SegmentSource};
 use crate::resources::BytesOf;
@@ -83,7 +83,7 @@ impl<P: Platform> Cursor<P> {
 
     /// Returns the memory used by the window that holds the last batch.
     pub(super) fn window_cost(&self) -> usize {
-        self.window.as_ref().map_or(0, |window| window.cost())
+        self.window.as_ref().map_or(0, |window| window.memory_bytes())
     }
 
     /// Returns the unverified length of the next batch, if that batch is available without waiting.
@@ -101,9 +101,9 @@ impl<P: Platform> Cursor<P> {
     }
 
     /// Starts reading ahead for a reader whose poll ends at this position.
-    pub(super) fn read_ahead(&self, want: &ReadDemand) {
+    pub(super) fn read_ahead(&self, demand: &ReadDemand) {
         if let Some(window) = &self.window {
-            self.source.read_ahead(window, self.at.position, want);
+            self.source.read_ahead(window, self.at.position, demand);
         }
     }
 
@@ -123,11 +123,12 @@ impl<P: Platform> Cursor<P> {
         };
         let hints = view.hints.borrow();
         let readers = if hints.is_empty() { view.shared.sequential_readers() as u64 } else { 1 };
-        let drops = run > cache / readers && !hints.is_followed(*segment, self.at.position, cache);
+        let drops = run > cache / readers
+            && !hints.has_reader_close_behind(*segment, self.at.position, cache);
         drop(hints);
         match drops {
             true => view.instance.remove_window(*segment, window),
-            false => view.instance.touch(*segment, window, WindowStage::Consumed),
+            false => view.instance.touch_window(*segment, window, WindowStage::Consumed),
         }
     }
 
@@ -135,7 +136,7 @@ impl<P: Platform> Cursor<P> {
     /// exceeds the size limit. Cancel-safe.
     pub(super) async fn next(
         &mut self,
-        want: &ReadDemand,
+        demand: &ReadDemand,
     ) -> Result<Option<CursorBatch<BytesOf<P>>>, ReadFault> {
         if self.work_since_yield >= WORK_BETWEEN_YIELDS {
             self.work_since_yield = 0;
@@ -147,12 +148,12 @@ impl<P: Platform> Cursor<P> {
         }
         let (mut need, mut is_retry) = (left.min(BATCH_HEADER_LEN as u64), false);
         loop {
-            let window = self.window(need, want).await.map_err(ReadFault::Io)?;
+            let window = self.window(need, demand).await.map_err(ReadFault::Io)?;
             let bytes = window.bytes().expect("it was waited for");
             let range = window.range(&bytes, self.at.position);
             let at = self.at.position;
             let why = match self.parse_batch(&window, &bytes.as_ref()[range.clone()], left) {
-                Ok(ParseResult::NeedBytes(len)) if len > want.batch_max.max(need) => {
+                Ok(ParseResult::NeedBytes(len)) if len > demand.batch_max.max(need) => {
                     self.oversized_batch_len = Some(len);
                     return Ok(None);
                 }
@@ -163,7 +164,7 @@ impl<P: Platform> Cursor<P> {
                 Ok(ParseResult::NeedBytes(_))
                     if range.is_empty() && self.source.end == u64::MAX =>
                 {
-                    segment_ended(at)
+                    premature_end_error(at)
                 }
                 // A short read has reached the end of the file.
                 Ok(ParseResult::NeedBytes(_)) => truncation_error(at, need, range.len() as u64),
@@ -190,7 +191,7 @@ impl<P: Platform> Cursor<P> {
     async fn window(
         &mut self,
         need: u64,
-        want: &ReadDemand,
+        demand: &ReadDemand,
     ) -> Result<Rc<Window<BytesOf<P>>>, IoError> {
         if let Some(window) = &self.window
             && window.covers(self.at.position, need)
@@ -201,9 +202,13 @@ impl<P: Platform> Cursor<P> {
         // for it.
         let is_urgent = self.window.is_some();
         if let Some(left) = self.window.take() {
-            self.source.view.instance.touch(self.source.segment, &left, WindowStage::Consumed);
+            self.source.view.instance.touch_window(
+                self.source.segment,
+                &left,
+                WindowStage::Consumed,
+            );
         }
-        let window = self.source.window(self.at.position, need, want, is_urgent).await?;
+        let window = self.source.window(self.at.position, need, demand, is_urgent).await?;
         self.window = Some(Rc::clone(&window));
         Ok(window)
     }
@@ -232,7 +237,7 @@ impl<P: Platform> Cursor<P> {
         let positions = at..at.saturating_add(len);
         let is_known = !self.at.is_from_index && window.is_verified(&positions);
         if !is_known || header.base_offset != self.at.offset {
-            self.check(rest)?;
+            self.verify_batch(rest)?;
             window.mark_verified(positions.clone());
             self.work_since_yield += len + u64::from(header.message_count) * WORK_PER_MESSAGE;
         } else {
@@ -244,7 +249,7 @@ impl<P: Platform> Cursor<P> {
     }
 
     /// Verifies the batch and its offset with the scanner that the whole engine uses.
-    fn check(&self, rest: &[u8]) -> Result<(), FormatError> {
+    fn verify_batch(&self, rest: &[u8]) -> Result<(), FormatError> {
         let view = &self.source.view;
         let expect = expect_at(view.location.partition_id, self.at.offset);
         let scan = Scan::new(self.at.position, self.source.end, u64::MAX, expect);

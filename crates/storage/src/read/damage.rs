@@ -10,13 +10,18 @@ use corelog_io::{BLOCK, IoError, Platform, align_down};
 use super::cursor::Cursor;
 use super::plan::ReadDemand;
 use super::source::ReadPosition;
-use crate::error::{HOLE_FIELD, PollError, SEGMENT_ENDED_EARLY, newer_format};
+use crate::error::{MISSING_SEGMENT_FIELD, PollError, SEGMENT_ENDED_EARLY, newer_format_error};
 use crate::segment::audit::{READ_BYTES, UNREADABLE_FILL};
 use crate::segment::scanner::{Damage, ReadFault};
 
 /// A read request for a single batch, without read-ahead.
-pub(super) const ONE_BATCH: ReadDemand =
-    ReadDemand { bytes: 0, until: 0, skip_bytes: 0, run: 0, batch_max: u64::MAX };
+pub(super) const ONE_BATCH: ReadDemand = ReadDemand {
+    bytes: 0,
+    until_offset: 0,
+    skip_bytes: 0,
+    sequential_bytes: 0,
+    batch_max: u64::MAX,
+};
 
 /// A search skips up to this many unreadable blocks one at a time. It gives up after the same
 /// number of longer reads have failed too.
@@ -28,8 +33,8 @@ pub(super) async fn error_with_resume_offset<P: Platform>(
     cursor: &Cursor<P>,
     fault: ReadFault,
 ) -> PollError {
-    let behind = if fault.is_localised() { next_intact_batch(cursor).await } else { Ok(None) };
-    behind.map_or_else(PollError::Io, |behind| poll_error(cursor, fault, behind))
+    let next_intact = if fault.is_localised() { next_intact_batch(cursor).await } else { Ok(None) };
+    next_intact.map_or_else(PollError::Io, |next_intact| poll_error(cursor, fault, next_intact))
 }
 
 /// Like `error_with_resume_offset`, for a caller that has already searched for the next intact
@@ -50,7 +55,7 @@ pub(super) fn poll_error<P: Platform>(
     match fault {
         // Not `Corrupt`, which would be skipped or repaired.
         ReadFault::Damage(Damage { why, .. }) if why.is_newer_format() => {
-            PollError::Io(newer_format(view.log_path(segment), why))
+            PollError::Io(newer_format_error(view.log_path(segment), why))
         }
         ReadFault::Damage(Damage { at: position, why, .. }) => {
             let error = PollError::Corrupt { segment, position, resume_offset, why };
@@ -125,16 +130,21 @@ pub(super) async fn next_intact_batch<P: Platform>(
 /// `first` are missing.
 pub(super) fn hole_error(offset: u64, first: u64) -> PollError {
     let kind = FormatErrorKind::Mismatch { expected: offset, found: first };
-    let why = FormatError::new(0, HOLE_FIELD, kind);
+    let why = FormatError::new(0, MISSING_SEGMENT_FIELD, kind);
     PollError::Corrupt { segment: first, position: 0, resume_offset: Some(first), why }
 }
 
 /// Returns the error for a segment whose batches end before the next segment begins.
 pub(super) fn ended_early_error(segment: u64, position: u64, after: Option<u64>) -> PollError {
-    PollError::Corrupt { segment, position, resume_offset: after, why: segment_ended(position) }
+    PollError::Corrupt {
+        segment,
+        position,
+        resume_offset: after,
+        why: premature_end_error(position),
+    }
 }
 
 /// Returns the error for a sealed file that ends at `position`, where another batch should begin.
-pub(super) fn segment_ended(position: u64) -> FormatError {
+pub(super) fn premature_end_error(position: u64) -> FormatError {
     FormatError::new(position, "batch_header", SEGMENT_ENDED_EARLY)
 }

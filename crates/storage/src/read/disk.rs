@@ -8,7 +8,7 @@ use super::BatchSlicer;
 use super::LogView;
 use super::cursor::{Cursor, CursorBatch};
 use super::damage::{self, ended_early_error};
-use super::hints::Hint;
+use super::hints::ReaderHint;
 use super::plan::ReadDemand;
 use super::select::{BatchDecision, Selection};
 use super::source::{ReadPosition, SegmentSource};
@@ -18,7 +18,7 @@ use crate::resources::{BytesOf, HeldBuffers};
 
 /// The minimum and maximum number of bytes to verify ahead of a poll. Fewer are not worthwhile, and
 /// more would delay other tasks.
-const VERIFY_AHEAD_MIN_MAX: [u64; 2] = [64 << 10, 2 << 20];
+const VERIFY_AHEAD_BYTES_MIN_MAX: [u64; 2] = [64 << 10, 2 << 20];
 
 /// Serves at least one batch from `segment`, which holds the selection's next offset, or returns an
 /// error.
@@ -34,7 +34,7 @@ pub(super) async fn serve<P: Platform>(
     let (mut looked_up, mut reader) = (hint.is_none(), resume_reader(view, hint));
     let source = SegmentSource::resume(view, segment, &reader).await?;
     let start = match looked_up {
-        true => source.start(|index| index.at_offset(wanted)),
+        true => source.start_from_index(|index| index.at_offset(wanted)),
         false => ReadPosition {
             position: reader.position,
             offset: reader.base_offset,
@@ -42,14 +42,14 @@ pub(super) async fn serve<P: Platform>(
         },
     };
     let skip_bytes = if start.is_from_index { view.config.index_step } else { 0 };
-    let mut want = want(selection, skip_bytes, &reader);
+    let mut want = read_demand(selection, skip_bytes, &reader);
     let mut cursor = Cursor::new(source, start);
-    let mut found = next(&mut cursor, &want, wanted).await?;
+    let mut found = next_batch(&mut cursor, &want, wanted).await?;
     let after = view.segments.borrow().after(segment);
-    let (mut resume_at, run_before) = (None, reader.run);
+    let (mut resume_at, run_before) = (None, reader.sequential_bytes);
     while let Some(batch) = found {
         let (begin, end) = (cursor.at.position - batch.header.batch_length, cursor.at.position);
-        let taken = select_from_batch(selection, &view.slices, &batch, cursor.window_cost(), held);
+        let taken = select_from_batch(selection, &view.slicer, &batch, cursor.window_cost(), held);
         if taken > 0 && std::mem::take(&mut looked_up) {
             view.record_index_lookup(
                 segment,
@@ -58,7 +58,8 @@ pub(super) async fn serve<P: Platform>(
             );
         }
         let next = selection.next();
-        (reader.run, reader.recent_bytes) = (reader.run + taken, reader.recent_bytes + taken);
+        (reader.sequential_bytes, reader.recent_bytes) =
+            (reader.sequential_bytes + taken, reader.recent_bytes + taken);
         reader.batch_bytes = batch.header.batch_length;
         let is_finished = batch.header.end_offset() == Some(next);
         resume_at = match is_finished {
@@ -71,7 +72,7 @@ pub(super) async fn serve<P: Platform>(
         // began.
         let is_last = after.is_some() && batch.header.end_offset() >= after;
         if is_finished {
-            cursor.release_consumed_window(reader.run, is_last);
+            cursor.release_consumed_window(reader.sequential_bytes, is_last);
         }
         if is_last || selection.is_done() || should_end_poll(selection, &cursor, held) {
             break;
@@ -80,8 +81,8 @@ pub(super) async fn serve<P: Platform>(
         // released.
         drop(batch);
         cursor.has_served = next > wanted;
-        want = self::want(selection, 0, &reader);
-        found = self::next(&mut cursor, &want, wanted).await?;
+        want = self::read_demand(selection, 0, &reader);
+        found = self::next_batch(&mut cursor, &want, wanted).await?;
     }
     if let Some(len) = cursor.oversized_batch_len {
         selection.stop_at_oversized_batch(len);
@@ -89,19 +90,30 @@ pub(super) async fn serve<P: Platform>(
     let next = selection.next();
     if let Some((base_offset, position)) = resume_at {
         if reader.is_counted {
-            cursor.read_ahead(&ReadDemand { bytes: 0, run: reader.recent_bytes, ..want });
+            cursor.read_ahead(&ReadDemand {
+                bytes: 0,
+                sequential_bytes: reader.recent_bytes,
+                ..want
+            });
             // Verifying ahead only helps a single reader. With several, the shard serves one while
             // another consumes.
-            let served = reader.run - run_before;
+            let served = reader.sequential_bytes - run_before;
             if view.shared.sequential_readers() == 1
                 && view.config.verify_reads
-                && served >= VERIFY_AHEAD_MIN_MAX[0]
+                && served >= VERIFY_AHEAD_BYTES_MIN_MAX[0]
             {
-                cursor.source.verify_ahead(cursor.at, served.min(VERIFY_AHEAD_MIN_MAX[1]));
+                cursor.source.verify_ahead(cursor.at, served.min(VERIFY_AHEAD_BYTES_MIN_MAX[1]));
             }
         }
         let index = cursor.source.index_excerpt(position);
-        view.hints.borrow_mut().put(Hint { next, segment, position, base_offset, index, ..reader });
+        view.hints.borrow_mut().put(ReaderHint {
+            next,
+            segment,
+            position,
+            base_offset,
+            index,
+            ..reader
+        });
     }
     if next > wanted || selection.is_done() {
         return Ok(());
@@ -111,21 +123,21 @@ pub(super) async fn serve<P: Platform>(
 
 /// Returns the reader's state for this poll. A reader counts as sequential if it continues soon
 /// after its previous poll.
-fn resume_reader<P: Platform>(view: &LogView<P>, hint: Option<Hint>) -> Hint {
+fn resume_reader<P: Platform>(view: &LogView<P>, hint: Option<ReaderHint>) -> ReaderHint {
     let tick = view.shared.advance_read_tick();
-    let Some(hint) = hint else { return Hint { tick, ..Hint::default() } };
+    let Some(hint) = hint else { return ReaderHint { tick, ..ReaderHint::default() } };
     let idle = tick - hint.tick;
     if idle >= IDLE_TICKS {
-        return Hint { tick, recent_bytes: 0, is_counted: false, ..hint };
+        return ReaderHint { tick, recent_bytes: 0, is_counted: false, ..hint };
     }
     if idle > 0 || !hint.is_counted {
         view.shared.count_reader();
     }
-    Hint { tick, recent_bytes: (hint.recent_bytes >> idle).max(1), is_counted: true, ..hint }
+    ReaderHint { tick, recent_bytes: (hint.recent_bytes >> idle).max(1), is_counted: true, ..hint }
 }
 
 /// The next batch. Wrong index entries, and damage that ends at or before offset `wanted`, are skipped.
-async fn next<P: Platform>(
+async fn next_batch<P: Platform>(
     cursor: &mut Cursor<P>,
     want: &ReadDemand,
     wanted: u64,
@@ -145,20 +157,20 @@ async fn next<P: Platform>(
     }
 }
 
-fn want<S: corelog_io::SharedBytes>(
+fn read_demand<S: corelog_io::SharedBytes>(
     selection: &Selection<S>,
     skip_bytes: u64,
-    reader: &Hint,
+    reader: &ReaderHint,
 ) -> ReadDemand {
-    let (bytes, until) = (selection.bytes_left() as u64, selection.until());
+    let (bytes, until_offset) = (selection.bytes_left() as u64, selection.until_offset());
     // A poll's byte limit is a poor estimate of how much it will read. A sequential reader's recent
     // rate is a better one.
-    let (bytes, run) = if reader.is_counted {
+    let (bytes, sequential_bytes) = if reader.is_counted {
         (bytes.min(reader.recent_bytes), reader.recent_bytes)
     } else {
         (bytes, 0)
     };
-    ReadDemand { bytes, until, skip_bytes, run, batch_max: selection.batch_max }
+    ReadDemand { bytes, until_offset, skip_bytes, sequential_bytes, batch_max: selection.batch_max }
 }
 
 /// Adds the selected part of `batch` to the reply, and returns its length in bytes.

@@ -38,7 +38,7 @@ pub(crate) fn poll_fetched<P: Platform>(
             BatchDecision::Whole => selection.push_copied(Bytes::copy_from_slice(batch)),
             BatchDecision::Part(messages) => {
                 let read = |at, into: &mut [u8]| into.copy_from_slice(&batch[at..][..into.len()]);
-                let slice = view.slices.slice(messages, read);
+                let slice = view.slicer.slice(messages, read);
                 selection.push_header(&slice);
                 selection.push_copied(Bytes::copy_from_slice(&batch[slice.frames]));
             }

@@ -37,7 +37,7 @@ pub(crate) struct ForeignTimestamps {
     /// The time index of each scanned segment, by its first offset.
     indexes: RefCell<BTreeMap<u64, Rc<TimeIndex>>>,
     /// The latest time of each segment that was walked, by its first offset.
-    latest: RefCell<BTreeMap<u64, u64>>,
+    max_timestamp: RefCell<BTreeMap<u64, u64>>,
     /// Whether a task is scanning a segment. Only one scan runs at a time, and other tasks wait for
     /// it.
     is_scanning: Cell<bool>,
@@ -55,20 +55,20 @@ impl ForeignTimestamps {
     }
 
     /// Returns the cached time index of a segment's foreign batches.
-    pub(super) fn times(&self, segment: u64) -> Option<Rc<TimeIndex>> {
+    pub(super) fn time_index(&self, segment: u64) -> Option<Rc<TimeIndex>> {
         self.indexes.borrow().get(&segment).cloned()
     }
 
     /// Returns an upper bound on the timestamps of the foreign batches in `segment`, or `None` if
     /// [`latest_foreign`] has not computed it yet.
-    pub(crate) fn latest(&self, segment: u64) -> Option<u64> {
-        self.latest.borrow().get(&segment).copied()
+    pub(crate) fn max_timestamp(&self, segment: u64) -> Option<u64> {
+        self.max_timestamp.borrow().get(&segment).copied()
     }
 
     /// Forgets the segments below `first`, which were trimmed.
     pub(crate) fn trim(&self, first: u64) {
         self.indexes.borrow_mut().retain(|segment, _| *segment >= first);
-        self.latest.borrow_mut().retain(|segment, _| *segment >= first);
+        self.max_timestamp.borrow_mut().retain(|segment, _| *segment >= first);
     }
 }
 
@@ -150,21 +150,21 @@ impl TimeIndex {
 
 /// Returns the time index of the foreign part of `segment`, and scans the segment if the index is
 /// not cached. Cancel-safe.
-pub(super) async fn times<P: Platform>(
+pub(super) async fn time_index<P: Platform>(
     view: &Rc<LogView<P>>,
     segment: u64,
 ) -> Result<Rc<TimeIndex>, PollError> {
-    let foreign = &view.adopted;
+    let foreign = &view.foreign;
     loop {
-        if let Some(times) = foreign.times(segment) {
+        if let Some(times) = foreign.time_index(segment) {
             return Ok(times);
         }
-        let walked = foreign.scan_finished.wait();
+        let scan_finished = foreign.scan_finished.wait();
         if foreign.is_scanning.replace(true) {
-            walked.await;
+            scan_finished.await;
             continue;
         }
-        let _walking = ScanGuard(foreign);
+        let _scan_guard = ScanGuard(foreign);
         let times = Rc::new(scan_timestamps(view, segment).await?);
         if !times.has_read_errors && segment >= view.segments.borrow().first() {
             foreign.indexes.borrow_mut().insert(segment, Rc::clone(&times));
@@ -176,19 +176,19 @@ pub(super) async fn times<P: Platform>(
 /// Returns an upper bound on the timestamps of the foreign batches in `segment`. An unreadable
 /// batch may have any timestamp up to the time when the log was opened. Scans the segment once.
 /// Cancel-safe.
-pub(crate) async fn latest_foreign<P: Platform>(
+pub(crate) async fn max_foreign_timestamp<P: Platform>(
     view: &Rc<LogView<P>>,
     segment: u64,
 ) -> Result<u64, PollError> {
-    let foreign = &view.adopted;
-    if let Some(latest) = foreign.latest(segment) {
+    let foreign = &view.foreign;
+    if let Some(latest) = foreign.max_timestamp(segment) {
         return Ok(latest);
     }
-    let times = times(view, segment).await?;
+    let times = time_index(view, segment).await?;
     let unread = if times.has_damage { foreign.opened_us } else { 0 };
     let latest = times.highest.unwrap_or(0).max(unread);
     if segment >= view.segments.borrow().first() {
-        foreign.latest.borrow_mut().insert(segment, latest);
+        foreign.max_timestamp.borrow_mut().insert(segment, latest);
     }
     Ok(latest)
 }
@@ -205,12 +205,12 @@ async fn scan_timestamps<P: Platform>(
         let file = view.instance.open_for_reading(segment, &view.log_path(segment)).await?;
         let source = SegmentSource::open(view, segment).await?;
         let expect = expect_at(view.location.partition_id, at.offset);
-        let file = Rc::new(view.shared.scheduled(IoClass::Poll, file));
+        let file = Rc::new(view.shared.scheduled_file(IoClass::Poll, file));
         let mut walker =
             BatchWalker::new(file, at.position, source.end, source.end, expect, READ_BYTES);
         let fault = loop {
             match walker.next().await {
-                Ok(Some(found)) if found.header.base_offset < view.adopted.end => {
+                Ok(Some(found)) if found.header.base_offset < view.foreign.end => {
                     times.record_position(at.position, at.offset);
                     times.record_timestamp(found.header.base_timestamp);
                     at.position = walker.position();

@@ -16,7 +16,7 @@ const EXCERPTS_MAX: usize = 4;
 
 /// The position at which a poll ended. `position` is the start or the end of a verified batch.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Hint {
+pub(crate) struct ReaderHint {
     /// The offset from which the reader will continue.
     pub(crate) next: u64,
     /// First offset of the segment.
@@ -26,7 +26,7 @@ pub(crate) struct Hint {
     /// Offset of the first message of that batch.
     pub(crate) base_offset: u64,
     /// Bytes that the reader has read in sequence.
-    pub(crate) run: u64,
+    pub(crate) sequential_bytes: u64,
     /// Like `run`, but halved at every tick: roughly the bytes that the reader reads in one to two
     /// seconds.
     pub(crate) recent_bytes: u64,
@@ -43,27 +43,28 @@ pub(crate) struct Hint {
 /// The positions at which recent polls ended. A hint never becomes wrong, because a log never moves
 /// a batch.
 #[derive(Default)]
-pub(crate) struct Hints {
-    recent: VecDeque<Hint>,
+pub(crate) struct ReaderHints {
+    recent: VecDeque<ReaderHint>,
     /// Cloned by each poll that is reading files. Such a poll has removed its hint, so its position
     /// is unknown.
-    reading: Rc<()>,
+    active_poll_token: Rc<()>,
 }
 
-impl Hints {
+impl ReaderHints {
     /// Removes and returns the hint for a reader that continues at offset `next` in `segment`. The
     /// reader stores a new hint afterwards. Several readers at the same position each have their
     /// own hint.
-    pub(crate) fn take(&mut self, next: u64, segment: u64) -> Option<Hint> {
-        let continues = |h: &Hint| h.next == next && (h.segment == segment || next == segment);
+    pub(crate) fn take(&mut self, next: u64, segment: u64) -> Option<ReaderHint> {
+        let continues =
+            |h: &ReaderHint| h.next == next && (h.segment == segment || next == segment);
         let hint = self.recent.remove(self.recent.iter().position(continues)?)?;
         Some(match hint.segment == segment {
             true => hint,
-            false => Hint { segment, position: 0, base_offset: next, index: None, ..hint },
+            false => ReaderHint { segment, position: 0, base_offset: next, index: None, ..hint },
         })
     }
 
-    pub(crate) fn put(&mut self, hint: Hint) {
+    pub(crate) fn put(&mut self, hint: ReaderHint) {
         while self.recent.len() >= HINTS_MAX
             || self.recent.len() >= IDLE_HINTS_MAX && self.recent[0].tick + IDLE_TICKS < hint.tick
         {
@@ -82,14 +83,19 @@ impl Hints {
 
     /// Counts a poll as reading files until the returned guard is dropped.
     pub(crate) fn begin_reading(&self) -> Rc<()> {
-        Rc::clone(&self.reading)
+        Rc::clone(&self.active_poll_token)
     }
 
     /// Whether another reader may be within `distance` bytes behind the calling poll, which is at
     /// `position` in `segment`.
-    pub(crate) fn is_followed(&self, segment: u64, position: u64, distance: u64) -> bool {
+    pub(crate) fn has_reader_close_behind(
+        &self,
+        segment: u64,
+        position: u64,
+        distance: u64,
+    ) -> bool {
         let near = position.saturating_sub(distance)..=position;
-        Rc::strong_count(&self.reading) > 2
+        Rc::strong_count(&self.active_poll_token) > 2
             || self.recent.iter().any(|h| h.segment == segment && near.contains(&h.position))
     }
 
@@ -103,13 +109,20 @@ impl Hints {
 mod tests {
     use super::*;
 
-    fn hint(next: u64, segment: u64) -> Hint {
-        Hint { next, segment, position: next * 100, base_offset: next, run: 5, ..Hint::default() }
+    fn hint(next: u64, segment: u64) -> ReaderHint {
+        ReaderHint {
+            next,
+            segment,
+            position: next * 100,
+            base_offset: next,
+            sequential_bytes: 5,
+            ..ReaderHint::default()
+        }
     }
 
     #[test]
     fn the_oldest_hint_is_evicted_at_capacity() {
-        let mut hints = Hints::default();
+        let mut hints = ReaderHints::default();
         for offset in 0..=HINTS_MAX as u64 {
             hints.put(hint(offset, 0));
         }
@@ -120,24 +133,28 @@ mod tests {
     }
 
     #[test]
-    fn a_reader_counts_as_followed_with_a_nearby_earlier_hint_or_a_concurrent_poll() {
-        let mut hints = Hints::default();
+    fn a_nearby_earlier_hint_or_a_concurrent_poll_counts_as_a_reader_close_behind() {
+        let mut hints = ReaderHints::default();
         let _own = hints.begin_reading();
         hints.put(hint(7, 5));
         for (segment, position, is) in
             [(5, 699, false), (5, 700, true), (5, 800, true), (5, 801, false), (6, 750, false)]
         {
-            assert_eq!(hints.is_followed(segment, position, 100), is, "{position} of {segment}");
+            assert_eq!(
+                hints.has_reader_close_behind(segment, position, 100),
+                is,
+                "{position} of {segment}"
+            );
         }
         let other = hints.begin_reading();
-        assert!(hints.is_followed(6, 750, 100));
+        assert!(hints.has_reader_close_behind(6, 750, 100));
         drop(other);
-        assert!(!hints.is_followed(6, 750, 100));
+        assert!(!hints.has_reader_close_behind(6, 750, 100));
     }
 
     #[test]
     fn readers_at_one_position_keep_separate_hints_and_a_trim_drops_old_hints() {
-        let mut hints = Hints::default();
+        let mut hints = ReaderHints::default();
         for _ in 0..3 {
             hints.put(hint(7, 5));
         }

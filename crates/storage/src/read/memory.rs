@@ -15,27 +15,28 @@ const FAST_SLICE_BYTES_MAX: u64 = 64 << 10;
 
 /// Whether `offset` is inside a long batch, so that slicing there may have to scan the whole batch.
 pub(super) fn is_slow_to_slice<P: Platform>(view: &LogView<P>, offset: u64) -> bool {
-    let memory = view.tail_cache.borrow();
-    let batch = memory.find_offset(offset).map(|index| memory.batches()[index]);
+    let tail = view.tail_cache.borrow();
+    let batch = tail.find_offset(offset).map(|index| tail.batches()[index]);
     batch.is_some_and(|batch| batch.base_offset < offset && batch.len > FAST_SLICE_BYTES_MAX)
 }
 
 /// Adds batches from memory until the selection is full, if its next offset is in memory. Memory
 /// extends to the end of the log, so this completes the poll.
 pub(super) fn serve<P: Platform>(view: &LogView<P>, selection: &mut Selection<BytesOf<P>>) {
-    let memory = view.tail_cache.borrow();
-    let Some(first) = memory.find_offset(selection.next()) else { return };
+    let tail = view.tail_cache.borrow();
+    let Some(first) = tail.find_offset(selection.next()) else { return };
     view.shared.record_tail_read();
-    let start = memory.batches()[first].position;
+    let start = tail.batches()[first].position;
     let mut run = start..start;
-    for batch in memory.batches().range(first..) {
+    for batch in tail.batches().range(first..) {
         match selection.take(batch.base_offset, batch.message_count, batch.len) {
             BatchDecision::Skip | BatchDecision::Stop => break,
             BatchDecision::Whole => run.end = batch.end(),
             BatchDecision::Part(messages) => {
                 let position = |at: usize| batch.position + at as u64;
-                let slice = view.slices.slice(messages, |at, into| copy(view, position(at), into));
-                add(view, selection, run);
+                let slice =
+                    view.slicer.slice(messages, |at, into| copy_range(view, position(at), into));
+                push_range(view, selection, run);
                 selection.push_header(&slice);
                 run = position(slice.frames.start)..position(slice.frames.end);
             }
@@ -44,36 +45,40 @@ pub(super) fn serve<P: Platform>(view: &LogView<P>, selection: &mut Selection<By
             break;
         }
     }
-    add(view, selection, run);
+    push_range(view, selection, run);
 }
 
 /// Adds the bytes at the file positions `run` to the selection.
-fn add<P: Platform>(view: &LogView<P>, selection: &mut Selection<BytesOf<P>>, run: Range<u64>) {
-    let memory = view.tail_cache.borrow();
+fn push_range<P: Platform>(
+    view: &LogView<P>,
+    selection: &mut Selection<BytesOf<P>>,
+    run: Range<u64>,
+) {
+    let tail = view.tail_cache.borrow();
     let rest =
-        memory.visit_range(run.start, run.end, |bytes, range| selection.push_view(bytes, range));
+        tail.visit_range(run.start, run.end, |bytes, range| selection.push_view(bytes, range));
     if rest < run.end {
-        selection.push_copied(Bytes::copy_from_slice(&view.end.unsent(rest..run.end)));
+        selection.push_copied(Bytes::copy_from_slice(&view.end.undispatched_bytes(rest..run.end)));
     }
 }
 
 /// Fills `into` with the bytes at position `from`.
-fn copy<P: Platform>(view: &LogView<P>, from: u64, into: &mut [u8]) {
+fn copy_range<P: Platform>(view: &LogView<P>, from: u64, into: &mut [u8]) {
     let (to, mut filled) = (from + into.len() as u64, 0);
     let rest = view.tail_cache.borrow().visit_range(from, to, |bytes, range| {
         into[filled..][..range.len()].copy_from_slice(&bytes.as_ref()[range.clone()]);
         filled += range.len();
     });
     if rest < to {
-        into[filled..].copy_from_slice(&view.end.unsent(rest..to));
+        into[filled..].copy_from_slice(&view.end.undispatched_bytes(rest..to));
     }
 }
 
 /// Returns the offset of the first batch at or after `time`, if it is in memory and no earlier
 /// batch outside memory can match.
 pub(super) fn offset_at_time<P: Platform>(view: &LogView<P>, time: u64, start: u64) -> Option<u64> {
-    let memory = view.tail_cache.borrow();
-    let found = memory.find_time(time).map(|index| memory.batches()[index].base_offset);
+    let tail = view.tail_cache.borrow();
+    let found = tail.find_time(time).map(|index| tail.batches()[index].base_offset);
     found.or_else(|| offset_at_time_from(view, time, start))
 }
 
@@ -84,8 +89,8 @@ pub(super) fn offset_at_time_from<P: Platform>(
     time: u64,
     from: u64,
 ) -> Option<u64> {
-    let memory = view.tail_cache.borrow();
-    let batches = memory.batches();
+    let tail = view.tail_cache.borrow();
+    let batches = tail.batches();
     batches.front().filter(|first| first.base_offset <= from)?;
     batches.get(batches.partition_point(|batch| batch.base_timestamp < time)).map(|b| b.base_offset)
 }

@@ -27,10 +27,10 @@ use corelog_format::BATCH_HEADER_LEN;
 use corelog_io::{Platform, SharedBytes};
 
 pub(crate) use fetched::{poll_fetched, read_published};
-pub(crate) use foreign::{ForeignTimestamps, latest_foreign};
+pub(crate) use foreign::{ForeignTimestamps, max_foreign_timestamp};
 pub(crate) use gaps::Gaps;
-pub(crate) use hints::Hints;
-pub(crate) use remote::published_offset_at_time as first_published_at;
+pub(crate) use hints::ReaderHints;
+pub(crate) use remote::published_offset_at_time;
 pub(crate) use slices::BatchSlicer;
 pub(crate) use view::{LogEnd, LogExtent, LogView, ReaderKind};
 
@@ -38,7 +38,7 @@ use crate::consumer_key::ConsumerKey;
 use crate::error::PollError;
 use crate::journal::backlog::Backlog;
 use crate::resources::BytesOf;
-use plan::{PollStart, Source};
+use plan::{PollSource, PollStart};
 use select::Selection;
 
 /// The start position of a poll. It is clamped to the retained, readable range.
@@ -162,12 +162,16 @@ pub(crate) fn poll_memory<P: Platform>(
 ) -> Option<Polled<BytesOf<P>>> {
     let (start, end) = view.readable_range(reader).ok()?;
     let from = query.from.offset(start, end)?;
-    let is_in_memory = matches!(current_source(view, from, end), Source::Memory | Source::Backlog);
+    let is_in_memory =
+        matches!(current_source(view, from, end), PollSource::Memory | PollSource::Backlog);
     if query.max_messages == 0 || !is_in_memory {
         return None;
     }
     let mut selection = Selection::new(from, end, query.max_messages, query.max_bytes);
-    if [from, selection.until()].into_iter().any(|cut| memory::is_slow_to_slice(view, cut)) {
+    if [from, selection.until_offset()]
+        .into_iter()
+        .any(|boundary| memory::is_slow_to_slice(view, boundary))
+    {
         return None;
     }
     selection.batch_max = reader.batch_max();
@@ -183,8 +187,8 @@ fn serve_memory<P: Platform>(
 ) -> bool {
     let before = into.next();
     match current_source(view, before, end) {
-        Source::Memory => memory::serve(view, into),
-        Source::Backlog => backlog::serve(view, into),
+        PollSource::Memory => memory::serve(view, into),
+        PollSource::Backlog => backlog::serve(view, into),
         _ => {}
     }
     into.next() > before
@@ -214,26 +218,28 @@ pub(crate) async fn poll<P: Platform>(
     while !selection.is_done() {
         let step = match current_source(view, selection.next(), end) {
             // Batches after the backlog may no longer be in the tail buffer.
-            Source::Memory | Source::Backlog if serve_memory(view, &mut selection, end) => Ok(()),
-            Source::EndOfLog | Source::Memory | Source::Backlog => break,
+            PollSource::Memory | PollSource::Backlog if serve_memory(view, &mut selection, end) => {
+                Ok(())
+            }
+            PollSource::EndOfLog | PollSource::Memory | PollSource::Backlog => break,
             // Reading the next segment would wait while polls hold too many buffers: see
             // `Held::is_over_limit`.
-            Source::Segment(_) if selection.has_any() && held.is_over_limit() => break,
-            Source::Segment(segment) => {
+            PollSource::Segment(_) if selection.has_messages() && held.is_over_limit() => break,
+            PollSource::Segment(segment) => {
                 served = Served::FromFiles;
                 Box::pin(disk::serve(view, segment, &mut selection, &mut held)).await
             }
-            Source::Remote(first) => {
+            PollSource::Remote(first) => {
                 let remote = view.remote.as_ref().expect("only a tiered log has this source");
                 served = Served::FromFiles;
                 Box::pin(remote::serve(view, remote, &mut selection, first, query.max_bytes)).await
             }
-            Source::Hole(first) => Err(damage::hole_error(selection.next(), first)),
+            PollSource::Hole(first) => Err(damage::hole_error(selection.next(), first)),
         };
         match step {
             Ok(()) => {}
             // Return the intact prefix. The next poll starts at the damage and reports it.
-            Err(_) if selection.has_any() => break,
+            Err(_) if selection.has_messages() => break,
             Err(error) => return Err(error),
         }
     }
@@ -241,14 +247,14 @@ pub(crate) async fn poll<P: Platform>(
 }
 
 /// Returns the source that currently serves `offset`.
-fn current_source<P: Platform>(view: &LogView<P>, offset: u64, end: u64) -> Source {
+fn current_source<P: Platform>(view: &LogView<P>, offset: u64, end: u64) -> PollSource {
     if offset < end && view.query_backlog(|backlog| backlog.contains_offset(offset)) {
-        return Source::Backlog;
+        return PollSource::Backlog;
     }
     let memory = view.tail_cache.borrow().batches().front().map(|batch| batch.base_offset);
     let segments = view.segments.borrow();
     match plan::source(offset, end, memory, segments.containing(offset), segments.first()) {
-        Source::Hole(first) if view.remote.is_some() => Source::Remote(first),
+        PollSource::Hole(first) if view.remote.is_some() => PollSource::Remote(first),
         source => source,
     }
 }
@@ -265,7 +271,7 @@ async fn offset_at_time<P: Platform>(
     };
     loop {
         let first = view.segments.borrow().first();
-        let last = remote.evicted(first).last().copied();
+        let last = remote.evicted_segments(first).last().copied();
         if let Some(offset) =
             remote::published_offset_at_time(view, remote, time, || view.segments.borrow().first())
                 .await?
@@ -277,7 +283,7 @@ async fn offset_at_time<P: Platform>(
         if found <= local && !remote.unlisted_offsets().is_empty() {
             remote::await_evicted_segments(view, remote).await?;
         } else if view.segments.borrow().first() == first
-            && remote.evicted(first).last() == last.as_ref()
+            && remote.evicted_segments(first).last() == last.as_ref()
         {
             // The result is valid, because no segments were evicted or became known during the
             // search.
@@ -295,20 +301,23 @@ async fn local_offset_at_time<P: Platform>(
 ) -> Result<u64, PollError> {
     // Files that are missing before the first one may have held the requested batch.
     let first = view.segments.borrow().first();
-    let unhidden = |found: u64| match start < first.min(view.adopted.end()) && found <= first {
-        true => Err(damage::hole_error(start, first)),
-        false => Ok(found),
+    let fail_if_hole_precedes =
+        |found: u64| match start < first.min(view.foreign.end()) && found <= first {
+            true => Err(damage::hole_error(start, first)),
+            false => Ok(found),
+        };
+    let damaged_ends = match time::find_in_foreign_batches(view, time, start).await? {
+        time::ForeignLookup::Found(offset) => return fail_if_hole_precedes(offset),
+        time::ForeignLookup::NotFound(damaged_ends) => damaged_ends,
     };
-    let torn = match time::find_in_foreign_batches(view, time, start).await? {
-        time::ForeignLookup::Found(offset) => return unhidden(offset),
-        time::ForeignLookup::None(torn) => torn,
-    };
-    let ours = start.max(view.adopted.end());
+    let ours = start.max(view.foreign.end());
     let found = own_offset_at_time(view, time, ours, end).await?;
     // Damage just before that batch, or at the end of the log, may hide an earlier match.
-    let torn = if found <= ours || found >= end { &torn[..] } else { &[] };
-    unhidden(
-        time::find_in_segments(view, torn, time).await?.map_or(found, |hidden| hidden.max(start)),
+    let damaged_ends = if found <= ours || found >= end { &damaged_ends[..] } else { &[] };
+    fail_if_hole_precedes(
+        time::find_in_segments(view, damaged_ends, time)
+            .await?
+            .map_or(found, |hidden| hidden.max(start)),
     )
 }
 

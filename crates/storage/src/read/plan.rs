@@ -45,7 +45,7 @@ pub(crate) fn resolve_start(from: From, start: u64, end: u64) -> PollStart {
 
 /// The source that serves an offset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Source {
+pub(crate) enum PollSource {
     /// No source: the offset is at or beyond the readable end.
     EndOfLog,
     /// The tail buffer, which also holds all later offsets.
@@ -69,14 +69,14 @@ pub(crate) fn source(
     memory: Option<u64>,
     segment: Option<u64>,
     first: u64,
-) -> Source {
+) -> PollSource {
     if offset >= end {
-        return Source::EndOfLog;
+        return PollSource::EndOfLog;
     }
     if memory.is_some_and(|from| from <= offset) {
-        return Source::Memory;
+        return PollSource::Memory;
     }
-    segment.map_or(Source::Hole(first), Source::Segment)
+    segment.map_or(PollSource::Hole(first), PollSource::Segment)
 }
 
 /// How much a reader that is at the start of a batch needs to read.
@@ -85,13 +85,13 @@ pub(crate) struct ReadDemand {
     /// The number of bytes that the poll may still return.
     pub(crate) bytes: u64,
     /// The first offset that the poll does not return.
-    pub(crate) until: u64,
+    pub(crate) until_offset: u64,
     /// The maximum number of bytes between an index entry and the first batch that the poll
     /// returns.
     pub(crate) skip_bytes: u64,
     /// The bytes that the reader has recently read in sequence, or 0 if it is not known to be
     /// sequential.
-    pub(crate) run: u64,
+    pub(crate) sequential_bytes: u64,
     /// The scan stops before a batch of more than this many bytes, unless that batch has been read
     /// already.
     pub(crate) batch_max: u64,
@@ -106,9 +106,9 @@ pub(crate) struct WindowLimits {
     /// batch.
     extended_size: u64,
     /// How many bytes to read ahead of the reader's position.
-    ahead: u64,
+    read_ahead_bytes: u64,
     /// The first offset that need not be read.
-    until: u64,
+    until_offset: u64,
     /// If set, windows have this length instead of ending at index entries, which are too far
     /// apart.
     stride: Option<u64>,
@@ -129,14 +129,14 @@ impl WindowLimits {
         let whole = 1 << share.max(WINDOW_MIN / 2).ilog2();
         if whole <= WINDOW_MIN && batch > 0 {
             let stride = Some(((whole - BLOCK as u64) / batch).max(1) * batch);
-            return WindowLimits { stride, ahead: 0, ..self };
+            return WindowLimits { stride, read_ahead_bytes: 0, ..self };
         }
         let size = self.size.min((whole / 2).max(2 * WINDOW_MIN));
         let cost = size.max((batch + BLOCK as u64).next_power_of_two());
         let ahead = (share / cost).saturating_sub(1) * cost / 2;
         WindowLimits {
             size,
-            ahead: self.ahead.min(ahead),
+            read_ahead_bytes: self.read_ahead_bytes.min(ahead),
             batches_fit: batch > 0 && cost == size,
             ..self
         }
@@ -149,17 +149,25 @@ impl ReadDemand {
     /// wastes little. `step` is the log's index step.
     pub(crate) fn window_limits(&self, limits: &SharedLimits, step: u64) -> WindowLimits {
         let (window_max, ahead_max) = (limits.read_bytes as u64, limits.read_ahead_bytes as u64);
-        let size = self.bytes.saturating_add(self.skip_bytes).max(self.run);
+        let size = self.bytes.saturating_add(self.skip_bytes).max(self.sequential_bytes);
         let size = size.clamp(WINDOW_MIN, window_max.max(WINDOW_MIN)).next_power_of_two();
-        let until = if self.run > 0 { u64::MAX } else { self.until };
-        let ahead = self.bytes.saturating_add(self.skip_bytes).max(self.run).min(ahead_max);
+        let until_offset = if self.sequential_bytes > 0 { u64::MAX } else { self.until_offset };
+        let read_ahead_bytes =
+            self.bytes.saturating_add(self.skip_bytes).max(self.sequential_bytes).min(ahead_max);
         let size = size.min(window_max.next_power_of_two()).max(BLOCK as u64);
         // Entries further apart than a window usually mean one long batch, which must be read whole
         // anyway. But if the configured step is that long, only a reader that consumes a whole step
         // should read one at once.
         let extended_size =
-            if step <= size.max(self.run) { (2 * ahead_max).max(size) } else { size };
-        WindowLimits { size, extended_size, ahead, until, stride: None, batches_fit: false }
+            if step <= size.max(self.sequential_bytes) { (2 * ahead_max).max(size) } else { size };
+        WindowLimits {
+            size,
+            extended_size,
+            read_ahead_bytes,
+            until_offset,
+            stride: None,
+            batches_fit: false,
+        }
     }
 }
 
@@ -175,13 +183,14 @@ pub(crate) fn window(
     let base = align_down(position);
     let entries = index.entries();
     let entries = &entries[entries.partition_point(|entry| entry.position <= position)..];
-    let unwanted = entries.get(entries.partition_point(|e| e.base_offset < window_limits.until));
+    let unwanted =
+        entries.get(entries.partition_point(|e| e.base_offset < window_limits.until_offset));
     let stop = unwanted.map_or(end, |entry| entry.position.min(end));
     let fits = |to: u64, len: u64| align_up(to).saturating_sub(base) <= len;
     let first = entries.first().map(|entry| entry.position).filter(|first| *first < end);
     let fitting =
         entries.partition_point(|e| e.position <= stop && fits(e.position, window_limits.size));
-    let cut = if let Some(stride) = window_limits.stride {
+    let bounds = if let Some(stride) = window_limits.stride {
         WindowBounds { from: position, to: (position + stride).min(end), ends_at_batch: false }
     } else if fits(stop, window_limits.size) {
         WindowBounds { from: position, to: stop, ends_at_batch: true }
@@ -196,7 +205,11 @@ pub(crate) fn window(
         WindowBounds { from: position, to, ends_at_batch: false }
     };
     let need = position.saturating_add(at_least).min(end);
-    if cut.to < need { WindowBounds { from: position, to: need, ends_at_batch: true } } else { cut }
+    if bounds.to < need {
+        WindowBounds { from: position, to: need, ends_at_batch: true }
+    } else {
+        bounds
+    }
 }
 
 /// The longest window at `position`, of at most `size` bytes, that the poll reads to its end.
@@ -204,12 +217,13 @@ pub(crate) fn fully_consumed_window(
     index: &SparseIndex,
     end: u64,
     position: u64,
-    want: &ReadDemand,
+    demand: &ReadDemand,
     size: u64,
 ) -> Option<WindowBounds> {
-    let limit = position.saturating_add(want.bytes).min(align_down(position) + size).min(end);
+    let limit = position.saturating_add(demand.bytes).min(align_down(position) + size).min(end);
     let entries = index.entries();
-    let count = entries.partition_point(|e| e.position <= limit && e.base_offset <= want.until);
+    let count =
+        entries.partition_point(|e| e.position <= limit && e.base_offset <= demand.until_offset);
     let to = entries[..count].last()?.position;
     (to > position).then_some(WindowBounds { from: position, to, ends_at_batch: true })
 }
@@ -224,15 +238,16 @@ pub(crate) fn next_read_ahead(
     window_limits: WindowLimits,
     mut cached_at: impl FnMut(u64) -> Option<(u64, bool)>,
 ) -> Option<WindowBounds> {
-    let horizon = position.saturating_add(window_limits.ahead).min(end);
+    let horizon = position.saturating_add(window_limits.read_ahead_bytes).min(end);
     let mut at = position;
     while at < horizon {
         match cached_at(at) {
             Some((to, true)) if to > at => at = to,
             Some(_) => return None,
             None => {
-                let wanted =
-                    index.at_position(at).is_none_or(|e| e.base_offset < window_limits.until);
+                let wanted = index
+                    .at_position(at)
+                    .is_none_or(|e| e.base_offset < window_limits.until_offset);
                 return wanted.then(|| window(index, end, at, 0, window_limits));
             }
         }

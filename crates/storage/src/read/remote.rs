@@ -28,12 +28,12 @@ use crate::tier::remote::{DamageState, RemoteLog};
 /// other requests.
 const WAITING_POLLS_MAX: u64 = 512;
 /// A poll that has collected this many bytes does not wait for more.
-const ENOUGH_BYTES: usize = 256 << 10;
+const NO_WAIT_AFTER_BYTES: usize = 256 << 10;
 /// A reader that has read this many bytes in sequence is expected to read the rest of a fetched
 /// range too.
 const SEQUENTIAL_READER_BYTES: u64 = 32 << 20;
 /// How long to wait after [`CacheMiss::RetryLater`].
-const PAUSE: Duration = Duration::from_millis(10);
+const RETRY_PAUSE: Duration = Duration::from_millis(10);
 
 /// Serves one range from the selection's next offset, which is below the local segment `first`.
 pub(super) async fn serve<P: Platform>(
@@ -56,13 +56,13 @@ pub(super) async fn serve<P: Platform>(
         next => return Err(hole_error(offset, next.map_or(first, |next| next.base.min(first)))),
     };
     let reader = SegmentReader::new(view, remote, segment)?;
-    let (tier, may_wait) = (reader.tier, max_bytes - selection.bytes_left() < ENOUGH_BYTES);
+    let (tier, may_wait) = (reader.tier, max_bytes - selection.bytes_left() < NO_WAIT_AFTER_BYTES);
     let attempt = || {
         let entry = tier.range_entry(reader.object, offset, false)?;
         let served = select_batches(
             view,
             tier,
-            tier.batches(&entry)?,
+            tier.cached_batches(&entry)?,
             entry.sequential_bytes >= SEQUENTIAL_READER_BYTES,
             selection,
         );
@@ -74,7 +74,7 @@ pub(super) async fn serve<P: Platform>(
                 Some(SegmentObject { segment, ..reader.object })
             });
         }
-        if selection.next() == entry.end {
+        if selection.next() == entry.end_offset {
             entry.mark_consumed();
         }
         Ok(Ok(()))
@@ -108,19 +108,19 @@ fn select_batches<P: Platform>(
             false => Bytes::copy_from_slice(&bytes[range]),
         });
     };
-    let first = locations.partition_point(|place| place.base_offset <= selection.next()) - 1;
-    let mut run = locations[first].at as usize..locations[first].at as usize;
-    for place in &locations[first..] {
-        let (at, len) = (place.at as usize, place.len as usize);
-        if place.base_offset > selection.next() || at != run.end {
+    let first = locations.partition_point(|location| location.base_offset <= selection.next()) - 1;
+    let mut run = locations[first].position as usize..locations[first].position as usize;
+    for location in &locations[first..] {
+        let (at, len) = (location.position as usize, location.len as usize);
+        if location.base_offset > selection.next() || at != run.end {
             break;
         }
-        match selection.take(place.base_offset, place.message_count, len as u64) {
+        match selection.take(location.base_offset, location.message_count, len as u64) {
             BatchDecision::Whole => run.end += len,
             BatchDecision::Part(messages) => {
                 let batch = &bytes[at..at + len];
                 let read = |at, into: &mut [u8]| into.copy_from_slice(&batch[at..][..into.len()]);
-                let slice = view.slices.slice(messages, read);
+                let slice = view.slicer.slice(messages, read);
                 add(selection, run);
                 selection.push_header(&slice);
                 run = at + slice.frames.start..at + slice.frames.end;
@@ -143,7 +143,7 @@ pub(crate) async fn published_offset_at_time<P: Platform>(
     let mut offset = 0;
     loop {
         let may_hold = |s: &&RemoteSegment| s.base >= offset && s.last_timestamp >= time;
-        let Some(segment) = remote.evicted(limit()).iter().find(may_hold).copied() else {
+        let Some(segment) = remote.evicted_segments(limit()).iter().find(may_hold).copied() else {
             return Ok(None);
         };
         let reader = SegmentReader::new(view, remote, segment)?;
@@ -162,13 +162,13 @@ pub(crate) async fn published_offset_at_time<P: Platform>(
         while offset < segment.end {
             let attempt = || {
                 let entry = tier.range_entry(object, offset, false)?;
-                let FetchedBatches { locations, lost, .. } = tier.batches(&entry)?;
+                let FetchedBatches { locations, lost, .. } = tier.cached_batches(&entry)?;
                 let found = locations.iter().find(|batch| batch.timestamp >= time);
                 let found = found.map(|batch| batch.base_offset);
                 // Damage just before the match may hide the requested batch.
-                let hides = |lost: &&Lost| lost.offsets.end == found.unwrap_or(entry.end);
+                let hides = |lost: &&Lost| lost.offsets.end == found.unwrap_or(entry.end_offset);
                 entry.mark_consumed();
-                Ok(lost.iter().find(hides).cloned().map_or(Ok((found, entry.end)), Err))
+                Ok(lost.iter().find(hides).cloned().map_or(Ok((found, entry.end_offset)), Err))
             };
             match reader.read(true, attempt).await? {
                 (Some(found), _) => return Ok(Some(found)),
@@ -309,7 +309,7 @@ impl<'a, P: Platform> SegmentReader<'a, P> {
             let changed = async {
                 match arrival {
                     Some(arrival) => arrival.await,
-                    None => clock.sleep(PAUSE).await,
+                    None => clock.sleep(RETRY_PAUSE).await,
                 }
             };
             let changed =

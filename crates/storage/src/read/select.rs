@@ -70,7 +70,7 @@ impl<S: SharedBytes> Selection<S> {
     }
 
     /// First offset that is certainly not served.
-    pub(crate) fn until(&self) -> u64 {
+    pub(crate) fn until_offset(&self) -> u64 {
         self.end.min(self.next.saturating_add(u64::from(self.messages_left)))
     }
 
@@ -81,7 +81,7 @@ impl<S: SharedBytes> Selection<S> {
 
     /// Ends the selection, unless it is still empty.
     pub(crate) fn stop(&mut self) {
-        self.stopped |= self.has_any();
+        self.stopped |= self.has_messages();
     }
 
     /// Ends a non-empty selection if the next batch, of `len` bytes, would not fit. If `len` is
@@ -92,7 +92,7 @@ impl<S: SharedBytes> Selection<S> {
             Some(len) => usize::try_from(len).is_ok_and(|len| len <= self.bytes_left),
             None => self.bytes_left >= MIN_BYTES_FOR_ANOTHER_READ,
         };
-        self.stopped |= self.has_any() && !fits;
+        self.stopped |= self.has_messages() && !fits;
         self.stopped
     }
 
@@ -103,13 +103,13 @@ impl<S: SharedBytes> Selection<S> {
 
     /// The reply, unless a refused batch has kept this poll from serving anything.
     pub(crate) fn into_reply(self, served: Served) -> Result<Polled<S>, PollError> {
-        match self.oversized_batch_len.filter(|_| !self.has_any()) {
+        match self.oversized_batch_len.filter(|_| !self.has_messages()) {
             Some(len) => Err(PollError::BatchTooLong(len as usize)),
             None => Ok(Polled { served, ..self.finish() }),
         }
     }
 
-    pub(crate) fn has_any(&self) -> bool {
+    pub(crate) fn has_messages(&self) -> bool {
         self.messages > 0
     }
 
@@ -127,7 +127,7 @@ impl<S: SharedBytes> Selection<S> {
         let low = self.next.max(base);
         let high = batch_end.min(self.end).min(low.saturating_add(u64::from(self.messages_left)));
         let len = usize::try_from(len).unwrap_or(usize::MAX);
-        let too_long = self.has_any() && len > self.bytes_left;
+        let too_long = self.has_messages() && len > self.bytes_left;
         if self.is_done() || low >= high || too_long {
             self.stopped = true;
             return BatchDecision::Stop;

@@ -6,7 +6,7 @@ use corelog_format::{IndexEntry, Scan, Step};
 use corelog_io::{IoError, IoOp, Open, Platform, Spawn};
 
 use super::LogView;
-use super::hints::Hint;
+use super::hints::ReaderHint;
 use super::plan::{self, ReadDemand, WindowLimits};
 use crate::dir::read_range;
 use crate::error::PollError;
@@ -57,7 +57,7 @@ pub(super) struct SegmentSource<P: Platform> {
 
 impl<P: Platform> SegmentSource<P> {
     pub(super) async fn open(view: &Rc<LogView<P>>, segment: u64) -> Result<Self, PollError> {
-        Self::resume(view, segment, &Hint::default()).await
+        Self::resume(view, segment, &ReaderHint::default()).await
     }
 
     /// The index entries for the reader's next poll, if there are more readers than loaded indexes:
@@ -79,7 +79,7 @@ impl<P: Platform> SegmentSource<P> {
     pub(super) async fn resume(
         view: &Rc<LogView<P>>,
         segment: u64,
-        hint: &Hint,
+        hint: &ReaderHint,
     ) -> Result<Self, PollError> {
         let is_active = || segment == view.segments.borrow().active();
         let end = match is_active() {
@@ -87,7 +87,7 @@ impl<P: Platform> SegmentSource<P> {
             false => u64::MAX,
         };
         let file = view.instance.open_for_reading(segment, &view.log_path(segment)).await?;
-        let index = match hint.index.clone().or_else(|| view.instance.index(segment)) {
+        let index = match hint.index.clone().or_else(|| view.instance.cached_index(segment)) {
             Some(index) => index,
             None if is_active() => Rc::default(),
             None => Self::load_index(view, segment).await,
@@ -107,7 +107,7 @@ impl<P: Platform> SegmentSource<P> {
     async fn load_index(view: &Rc<LogView<P>>, segment: u64) -> Rc<SparseIndex> {
         let path = index_path(&view.location.dir, segment);
         let opened = view.shared.open(&path, Open::default()).await;
-        let opened = opened.map(|file| view.shared.scheduled(IoClass::Poll, file));
+        let opened = opened.map(|file| view.shared.scheduled_file(IoClass::Poll, file));
         let loaded = index::load(opened, view.config.index_step).await;
         let Some(index) = loaded else { return Rc::default() };
         let index = Rc::new(index);
@@ -123,7 +123,7 @@ impl<P: Platform> SegmentSource<P> {
             return inspect(&self.view.index.borrow());
         }
         if self.index.entries().is_empty()
-            && let Some(index) = self.view.instance.index(self.segment)
+            && let Some(index) = self.view.instance.cached_index(self.segment)
         {
             return inspect(&index);
         }
@@ -136,7 +136,7 @@ impl<P: Platform> SegmentSource<P> {
     }
 
     /// The index entry that `find` selects, or the start of the segment.
-    pub(super) fn start(
+    pub(super) fn start_from_index(
         &self,
         find: impl FnOnce(&SparseIndex) -> Option<IndexEntry>,
     ) -> ReadPosition {
@@ -148,7 +148,7 @@ impl<P: Platform> SegmentSource<P> {
     /// Returns an earlier start after `wrong_entries` consecutive index entries have proved wrong.
     /// It goes back twice as far each time, so that even a completely wrong index costs few reads.
     pub(super) fn earlier_start(&self, start: ReadPosition, wrong_entries: u32) -> ReadPosition {
-        self.start(|index| {
+        self.start_from_index(|index| {
             let entries = index.entries();
             let below = entries.partition_point(|entry| entry.position < start.position);
             let back = 1usize.checked_shl(wrong_entries.saturating_sub(1))?;
@@ -166,23 +166,23 @@ impl<P: Platform> SegmentSource<P> {
         &self,
         position: u64,
         at_least: u64,
-        want: &ReadDemand,
+        demand: &ReadDemand,
         is_urgent: bool,
     ) -> Result<Rc<Window<BytesOf<P>>>, IoError> {
         let mut is_minimal = false;
         loop {
-            let found = self.view.instance.window(self.segment, position).filter(|window| {
+            let found = self.view.instance.cached_window(self.segment, position).filter(|window| {
                 let is_useful = window.covers(position, at_least) && !window.is_failed();
-                let stage = if is_useful { stage(want) } else { WindowStage::Consumed };
-                self.view.instance.touch(self.segment, window, stage);
+                let stage = if is_useful { cache_stage(demand) } else { WindowStage::Consumed };
+                self.view.instance.touch_window(self.segment, window, stage);
                 is_useful
             });
             let is_ours = found.is_none();
             let window = found.unwrap_or_else(|| {
-                self.start_read(position, at_least, is_minimal, want, is_urgent)
+                self.start_read(position, at_least, is_minimal, demand, is_urgent)
             });
-            self.read_ahead(&window, position, want);
-            window.ended().await;
+            self.read_ahead(&window, position, demand);
+            window.read_finished().await;
             self.view.shared.wait_for_read_submission().await;
             if window.bytes().is_some() {
                 return Ok(window);
@@ -209,21 +209,22 @@ impl<P: Platform> SegmentSource<P> {
         position: u64,
         at_least: u64,
     ) -> Option<Rc<Window<BytesOf<P>>>> {
-        let window = self.view.instance.window(self.segment, position)?;
+        let window = self.view.instance.cached_window(self.segment, position)?;
         (window.covers(position, at_least) && window.bytes().is_some()).then_some(window)
     }
 
     /// Reads up to `len` bytes of the file from `position`, bypassing the cache.
     pub(super) async fn read_uncached(&self, position: u64, len: u64) -> Result<Vec<u8>, IoError> {
-        let file = self.view.shared.scheduled(IoClass::Poll, Rc::clone(&self.file));
+        let file = self.view.shared.scheduled_file(IoClass::Poll, Rc::clone(&self.file));
         read_range(&file, position..position + len).await
     }
 
-    fn window_limits(&self, want: &ReadDemand) -> WindowLimits {
+    fn window_limits(&self, demand: &ReadDemand) -> WindowLimits {
         let shared = &self.view.shared;
-        want.window_limits(shared.limits(), self.view.config.index_step)
+        demand
+            .window_limits(shared.limits(), self.view.config.index_step)
             .at_most(self.window_max())
-            .for_cache_share(shared.read_share(), self.batch_bytes)
+            .for_cache_share(shared.cache_bytes_per_reader(), self.batch_bytes)
     }
 
     fn window_max(&self) -> u64 {
@@ -238,11 +239,11 @@ impl<P: Platform> SegmentSource<P> {
         position: u64,
         at_least: u64,
         is_minimal: bool,
-        want: &ReadDemand,
+        demand: &ReadDemand,
         is_urgent: bool,
     ) -> Rc<Window<BytesOf<P>>> {
-        let window_limits = self.window_limits(want);
-        let cut = match is_minimal {
+        let window_limits = self.window_limits(demand);
+        let bounds = match is_minimal {
             true => WindowBounds { from: position, to: position + at_least, ends_at_batch: false },
             false => self.with_index(|index| {
                 plan::window(index, self.end, position, at_least, window_limits)
@@ -250,22 +251,28 @@ impl<P: Platform> SegmentSource<P> {
         };
         // A window that this poll reads to its end need not stay cached, so it may exceed the
         // reader's share of the cache.
-        let taken = self.with_index(|index| {
-            plan::fully_consumed_window(index, self.end, position, want, self.window_max())
+        let consumed = self.with_index(|index| {
+            plan::fully_consumed_window(index, self.end, position, demand, self.window_max())
         });
-        let (cut, stage) = match taken.filter(|taken| !is_minimal && taken.to > cut.to) {
-            Some(taken) => (taken, WindowStage::Consumed),
-            None => (cut, stage(want)),
-        };
-        let window = Rc::new(Window::new(cut, self.end));
+        let (bounds, stage) =
+            match consumed.filter(|consumed| !is_minimal && consumed.to > bounds.to) {
+                Some(consumed) => (consumed, WindowStage::Consumed),
+                None => (bounds, cache_stage(demand)),
+            };
+        let window = Rc::new(Window::new(bounds, self.end));
         self.view.instance.start_read(self.segment, &window, &self.file, stage, is_urgent);
         window
     }
 
     /// Starts reading the windows after `window` for a reader at `position`, which is inside
     /// `window`.
-    pub(super) fn read_ahead(&self, window: &Window<BytesOf<P>>, position: u64, want: &ReadDemand) {
-        let window_limits = self.window_limits(want);
+    pub(super) fn read_ahead(
+        &self,
+        window: &Window<BytesOf<P>>,
+        position: u64,
+        demand: &ReadDemand,
+    ) {
+        let window_limits = self.window_limits(demand);
         if !window.bounds.ends_at_batch {
             return;
         }
@@ -273,7 +280,7 @@ impl<P: Platform> SegmentSource<P> {
         let cached_at = |at| match at < window.bounds.to {
             true => Some((window.bounds.to, true)),
             false => {
-                let window = self.view.instance.window(self.segment, at)?;
+                let window = self.view.instance.cached_window(self.segment, at)?;
                 Some((window.bounds.to, window.bounds.ends_at_batch))
             }
         };
@@ -282,8 +289,8 @@ impl<P: Platform> SegmentSource<P> {
                 plan::next_read_ahead(index, self.end, position, window_limits, cached_at)
             })
         };
-        while let Some(cut) = next() {
-            let window = Rc::new(Window::new(cut, self.end));
+        while let Some(bounds) = next() {
+            let window = Rc::new(Window::new(bounds, self.end));
             if !self.view.instance.start_read(
                 self.segment,
                 &window,
@@ -306,7 +313,7 @@ impl<P: Platform> SegmentSource<P> {
         self.view.shared.platform().spawn().spawn(async move {
             view.shared.wait_for_read_submission().await;
             while scan.position() < until
-                && let Some(window) = view.instance.window(segment, scan.position())
+                && let Some(window) = view.instance.cached_window(segment, scan.position())
                 && !window.is_verified(&(scan.position()..scan.position() + 1))
                 && let Some(read) = window.bytes()
                 && let Step::Batch { at, .. } =
@@ -320,6 +327,6 @@ impl<P: Platform> SegmentSource<P> {
 
 /// Returns the cache stage for a window in use. Only a sequential reader is expected to read its
 /// window again.
-fn stage(want: &ReadDemand) -> WindowStage {
-    if want.run > 0 { WindowStage::Current } else { WindowStage::Consumed }
+fn cache_stage(demand: &ReadDemand) -> WindowStage {
+    if demand.sequential_bytes > 0 { WindowStage::Current } else { WindowStage::Consumed }
 }

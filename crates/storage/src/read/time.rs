@@ -25,7 +25,7 @@ pub(super) enum ForeignLookup {
     Found(u64),
     /// No readable foreign batch matches. The listed segments have damage after the last readable
     /// batch.
-    None(Vec<(u64, Rc<TimeIndex>)>),
+    NotFound(Vec<(u64, Rc<TimeIndex>)>),
 }
 
 /// Finds the first batch at or after `time` among the batches that another server has timestamped.
@@ -34,25 +34,28 @@ pub(super) async fn find_in_foreign_batches<P: Platform>(
     time: u64,
     start: u64,
 ) -> Result<ForeignLookup, PollError> {
-    let end = if start < view.adopted.end() { view.adopted.end() } else { 0 };
+    let end = if start < view.foreign.end() { view.foreign.end() } else { 0 };
     let segments: Vec<u64> =
         view.segments.borrow().first_offsets().take_while(|segment| *segment < end).collect();
-    let mut torn = Vec::new();
+    let mut damaged_ends = Vec::new();
     for segment in segments {
-        let times = foreign::times(view, segment).await?;
+        let times = foreign::time_index(view, segment).await?;
         let this = [(segment, Rc::clone(&times))];
         if times.reaches(time)
             && let Some(found) = find_in_segments(view, &this, time).await?
         {
-            let hidden =
-                if found == segment { find_in_segments(view, &torn, time).await? } else { None };
+            let hidden = if found == segment {
+                find_in_segments(view, &damaged_ends, time).await?
+            } else {
+                None
+            };
             return clamp_to_start(view, hidden.unwrap_or(found), start).map(ForeignLookup::Found);
         }
         // Damage continues through a segment that has no readable batch.
-        torn.retain(|_| !times.reaches(0));
-        torn.extend(this.into_iter().filter(|_| times.ends_in_damage));
+        damaged_ends.retain(|_| !times.reaches(0));
+        damaged_ends.extend(this.into_iter().filter(|_| times.ends_in_damage));
     }
-    Ok(ForeignLookup::None(torn))
+    Ok(ForeignLookup::NotFound(damaged_ends))
 }
 
 /// The offset of the first batch of `segments` at or after `time`.
@@ -81,7 +84,7 @@ pub(super) async fn find_in_own_batches<P: Platform>(
     let mut segments: Vec<u64> = view.segments.borrow().first_offsets().collect();
     // The last foreign batches may share a segment with this server's first batches. That segment
     // begins before `time`.
-    let foreign = segments.partition_point(|segment| *segment < view.adopted.end());
+    let foreign = segments.partition_point(|segment| *segment < view.foreign.end());
     segments.drain(..foreign.saturating_sub(1));
     // The batch is in the last segment that is known to begin before `time`, or is the first batch
     // of a later segment.
@@ -127,11 +130,11 @@ fn clamp_to_start<P: Platform>(
 /// Returns a position in the segment before which no batch timestamped by this server is at or
 /// after `time`.
 fn own_scan_start<P: Platform>(source: &SegmentSource<P>, time: u64) -> ReadPosition {
-    let foreign = &source.view.adopted;
+    let foreign = &source.view.foreign;
     let older = source
         .with_index(|index| index.before_time(foreign.end(), time))
         .map(ReadPosition::from_entry);
-    let after_foreign = || foreign.times(source.segment)?.scan_start(u64::MAX);
+    let after_foreign = || foreign.time_index(source.segment)?.scan_start(u64::MAX);
     older.or_else(after_foreign).unwrap_or(source.segment_start())
 }
 
@@ -165,17 +168,20 @@ async fn scan_for_time<P: Platform>(
     time: u64,
 ) -> Result<Option<u64>, PollError> {
     let after = source.view.segments.borrow().after(source.segment);
-    let want = ReadDemand { bytes: source.view.config.index_step, until: u64::MAX, ..ONE_BATCH };
+    let demand =
+        ReadDemand { bytes: source.view.config.index_step, until_offset: u64::MAX, ..ONE_BATCH };
     let mut cursor = Cursor::new(source, start);
     loop {
-        let is_at_hint = cursor.is_at_index_entry();
-        match cursor.next(&want).await.map(|found| found.map(|batch| batch.header)) {
+        let is_at_index_entry = cursor.is_at_index_entry();
+        match cursor.next(&demand).await.map(|found| found.map(|batch| batch.header)) {
             // The index entry is wrong, or its batch is damaged.
-            Err(fault) if fault.is_localised() && is_at_hint => cursor.step_back(),
+            Err(fault) if fault.is_localised() && is_at_index_entry => cursor.step_back(),
             Err(fault) => return Err(error_with_resume_offset(&cursor, fault).await),
             // The index entry wrongly claimed to be older than `time`, so an earlier batch may
             // match.
-            Ok(Some(batch)) if batch.base_timestamp >= time && is_at_hint => cursor.step_back(),
+            Ok(Some(batch)) if batch.base_timestamp >= time && is_at_index_entry => {
+                cursor.step_back()
+            }
             Ok(Some(batch)) if batch.base_timestamp >= time => return Ok(Some(batch.base_offset)),
             // A sealed file ends with its last batch, whatever its length.
             Ok(Some(batch)) if after.is_none() || batch.end_offset() != after => {}

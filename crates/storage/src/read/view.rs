@@ -8,7 +8,7 @@ use std::rc::Rc;
 use corelog_format::Mark;
 use corelog_io::{IoError, IoOp, Platform};
 
-use super::{BatchSlicer, ForeignTimestamps, Hints};
+use super::{BatchSlicer, ForeignTimestamps, ReaderHints};
 use crate::condition::{Condition, Operation, PartitionStatus, Verdict};
 use crate::config::{LogConfig, Place};
 use crate::error::PollError;
@@ -32,7 +32,7 @@ pub(crate) trait LogEnd {
 
     /// Borrows bytes of the active segment that have not been submitted in a write yet. Do not hold
     /// the borrow across an await.
-    fn unsent(&self, positions: Range<u64>) -> Ref<'_, [u8]>;
+    fn undispatched_bytes(&self, positions: Range<u64>) -> Ref<'_, [u8]>;
 }
 
 /// The kind of client that reads a log.
@@ -91,9 +91,9 @@ pub(crate) struct LogView<P: Platform> {
     /// The log's uploaded segments. Set if an object store is configured or already holds segments
     /// of this log.
     pub(crate) remote: Option<Rc<RemoteLog>>,
-    pub(crate) hints: RefCell<Hints>,
-    pub(crate) slices: BatchSlicer,
-    pub(crate) adopted: ForeignTimestamps,
+    pub(crate) hints: RefCell<ReaderHints>,
+    pub(crate) slicer: BatchSlicer,
+    pub(crate) foreign: ForeignTimestamps,
     /// A segment whose index proved wrong or too sparse in a lookup. The partition takes this value
     /// and rebuilds the index.
     pub(crate) index_to_rebuild: Cell<Option<u64>>,
@@ -187,7 +187,7 @@ impl<P: Platform> LogView<P> {
     pub(crate) fn invalidate_sealed_caches(&self) {
         let active = self.segments.borrow().active();
         self.hints.borrow_mut().trim(active);
-        self.adopted.trim(active);
+        self.foreign.trim(active);
         self.instance.release_segments_below(active);
     }
 

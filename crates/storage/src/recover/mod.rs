@@ -32,7 +32,7 @@ use self::execute::Executor;
 use self::plan::change::ClosedLogChange;
 use self::plan::{DiskSpace, RecoveryContext};
 use self::step::Step;
-use self::survey::Survey;
+use self::survey::DirSurvey;
 use self::survey::walk::{self, TailWalk};
 use self::table::RecoveryAction;
 use crate::config::{LogConfig, Place};
@@ -54,7 +54,7 @@ pub(crate) struct OpenedLog<P: Platform> {
     pub(crate) file: Option<Rc<FileOf<P>>>,
     /// The bytes of the active segment from its last block boundary to its end.
     pub(crate) last_block: Vec<u8>,
-    pub(crate) marker: ManifestState,
+    pub(crate) manifest: ManifestState,
     pub(crate) records: DirRecords,
     /// The error that makes the partition refuse appends.
     pub(crate) fault: Option<IoError>,
@@ -81,7 +81,7 @@ pub(crate) async fn open<P: Platform>(
     location: &Place,
     config: &LogConfig,
     journaled: &[BacklogEntry],
-    synced: Option<Mark>,
+    synced_end: Option<Mark>,
 ) -> Result<(OpenedLog<P>, OpenReport), OpenError> {
     let (dir, clock) =
         (PartitionDir::new(shared.clone(), Rc::new(location.clone())), shared.platform().clock());
@@ -89,7 +89,7 @@ pub(crate) async fn open<P: Platform>(
         location,
         config,
         journaled,
-        synced,
+        synced_end,
         is_replica: shared.has_replicas(),
         is_tiered: shared.tier().is_some(),
         now_us: clock.now_us(),
@@ -98,13 +98,13 @@ pub(crate) async fn open<P: Platform>(
         progress: plan::RecoveryProgress::default(),
     };
     let (mut report, mut fault) = (OpenReport::default(), None);
-    for number in 0..context.rounds_max() {
+    for round in 0..context.rounds_max() {
         let reader = DirReader::new(&dir);
-        let (mut survey, marker) = Survey::read(&reader).await?;
+        let (mut survey, manifest) = DirSurvey::read(&reader).await?;
         if survey.has_quarantine && !journaled.is_empty() {
             survey.read_tears(&reader).await?;
         }
-        if number == 0 {
+        if round == 0 {
             report.earlier_damage.extend(&survey.records.damaged);
             // A replica's history is decided by its cluster.
             if !context.is_replica
@@ -114,7 +114,7 @@ pub(crate) async fn open<P: Platform>(
             }
         }
         survey.records.superseded_batches = journaled.len() - context.journaled.len();
-        let mut executor = Executor::new(&dir, config, marker, &mut report);
+        let mut executor = Executor::new(&dir, config, manifest, &mut report);
         match run_round(&mut context, survey, &mut executor).await {
             Ok(Some(mut opened)) => {
                 opened.fault = fault.or(opened.fault);
@@ -150,13 +150,13 @@ pub(crate) async fn open<P: Platform>(
 /// Plans and executes one round. Returns `None` if the directory must be surveyed again.
 async fn run_round<P: Platform>(
     context: &mut RecoveryContext<'_>,
-    mut survey: Survey,
+    mut survey: DirSurvey,
     executor: &mut Executor<'_, P>,
 ) -> Result<Option<OpenedLog<P>>, OpenError> {
     let (shared, dir) = (&executor.dir.shared, &DirReader::new(executor.dir));
     context.progress.is_creating = survey.is_new;
     if !context.is_replica && survey.needs_end_from_bucket(context.location) {
-        survey.published =
+        survey.bucket_manifest =
             Some(Box::pin(fetch_published_manifest(shared, context.location)).await?);
     }
     let steps = plan::directory::prepare(context, &mut survey, executor.report);
@@ -171,7 +171,7 @@ async fn run_round<P: Platform>(
         plan::end::plan_creation(&survey, executor.report)
     } else {
         let (walked, file) = walk::walk_tail(dir, context, &survey).await?;
-        executor.active = file.map(|file| (walked.end.segment, file));
+        executor.active_segment = file.map(|file| (walked.end.segment, file));
         executor.report.bytes_read += walked.bytes_read;
         if let Some(steps) = plan::end::plan_restore_from_journal(context, &walked) {
             if is_read_only {
@@ -206,9 +206,9 @@ async fn run_round<P: Platform>(
         segments: outcome.segments,
         end: outcome.bounds.mark,
         index: continued.index,
-        file: executor.active.take().map(|(_, file)| file),
+        file: executor.active_segment.take().map(|(_, file)| file),
         last_block: continued.last_block,
-        marker: executor.marker.take().unwrap_or(ManifestState::new(outcome.bounds)),
+        manifest: executor.manifest.take().unwrap_or(ManifestState::new(outcome.bounds)),
         records: survey.records,
         fault: executor.commit_error.take().or(executor.dir.check_not_failed().err()),
         unsynced_from: outcome.unsynced_from,
@@ -221,11 +221,11 @@ pub(crate) async fn apply_change<P: Platform>(
     config: &LogConfig,
     change: ClosedLogChange,
 ) -> Result<(), OpenError> {
-    let (survey, marker) = Survey::read(&DirReader::new(dir)).await?;
+    let (survey, manifest) = DirSurvey::read(&DirReader::new(dir)).await?;
     let lost =
         || IoError::other(IoOp::Read, dir.path(MANIFEST_FILE), "the manifest became unreadable");
     let steps = change.plan(&survey, survey.bounds.ok_or_else(lost)?, dir.shared.tier().is_some());
-    Executor::new(dir, config, marker, &mut OpenReport::default()).run(steps).await
+    Executor::new(dir, config, manifest, &mut OpenReport::default()).run(steps).await
 }
 
 /// Saves journaled batches that will not be replayed to the quarantine directory.

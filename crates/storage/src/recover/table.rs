@@ -37,7 +37,7 @@ pub(crate) enum StopPosition {
 
 /// Evidence other than the durable mark about the bytes at which the walk stopped.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) enum Proof {
+pub(crate) enum DurabilityProof {
     #[default]
     None,
     /// A gap in the journal or a closed segment proves that the bytes were synced, and the log ends
@@ -62,7 +62,7 @@ pub(crate) enum FollowingData {
 pub(crate) struct TailFacts {
     pub(crate) stop: WalkStopReason,
     pub(crate) position: StopPosition,
-    pub(crate) proof: Proof,
+    pub(crate) proof: DurabilityProof,
     pub(crate) following: FollowingData,
 }
 
@@ -93,19 +93,21 @@ pub(crate) struct RecoveryRule {
 }
 
 /// Matches a stop position combined with any of the listed proofs.
-type PositionPattern = (StopPosition, &'static [Proof]);
+type PositionPattern = (StopPosition, &'static [DurabilityProof]);
 
-const ANY_PROOF: &[Proof] = &[Proof::None, Proof::Synced, Proof::Journaled];
+const ANY_PROOF: &[DurabilityProof] =
+    &[DurabilityProof::None, DurabilityProof::Synced, DurabilityProof::Journaled];
 const BELOW_MARK: PositionPattern = (StopPosition::BelowMark, ANY_PROOF);
-const PROVEN_SYNCED: PositionPattern = (StopPosition::AboveMark, &[Proof::Synced]);
-const ABOVE_MARK: PositionPattern = (StopPosition::AboveMark, &[Proof::None, Proof::Journaled]);
+const PROVEN_SYNCED: PositionPattern = (StopPosition::AboveMark, &[DurabilityProof::Synced]);
+const ABOVE_MARK: PositionPattern =
+    (StopPosition::AboveMark, &[DurabilityProof::None, DurabilityProof::Journaled]);
 const MANIFEST_ABSENT: PositionPattern = (StopPosition::NoManifest, ANY_PROOF);
 const MANIFEST_LOST: PositionPattern = (StopPosition::ManifestLost, ANY_PROOF);
 const ANY_POSITION: &[PositionPattern] =
     &[BELOW_MARK, PROVEN_SYNCED, ABOVE_MARK, MANIFEST_ABSENT, MANIFEST_LOST];
-const JOURNALED: &[Proof] = &[Proof::Journaled];
-const UNJOURNALED: &[Proof] = &[Proof::None, Proof::Synced];
-const NO_MARK_OR_COPY: &[PositionPattern] =
+const JOURNALED: &[DurabilityProof] = &[DurabilityProof::Journaled];
+const UNJOURNALED: &[DurabilityProof] = &[DurabilityProof::None, DurabilityProof::Synced];
+const NO_MARK_UNJOURNALED: &[PositionPattern] =
     &[(StopPosition::NoManifest, UNJOURNALED), (StopPosition::ManifestLost, UNJOURNALED)];
 const ANY_FOLLOWING: &[FollowingData] =
     &[FollowingData::Nothing, FollowingData::BlankFiles, FollowingData::Bytes];
@@ -199,7 +201,7 @@ pub(crate) const RULES: &[RecoveryRule] = &[
     RecoveryRule {
         name: "incomplete batch",
         stop: &[WalkStopReason::Incomplete],
-        position: NO_MARK_OR_COPY,
+        position: NO_MARK_UNJOURNALED,
         following: &[FollowingData::Nothing],
         action: RecoveryAction::Truncate,
         why: "without a mark, only an incomplete last batch may be truncated",
@@ -207,7 +209,7 @@ pub(crate) const RULES: &[RecoveryRule] = &[
     RecoveryRule {
         name: "incomplete batch inside",
         stop: &[WalkStopReason::Incomplete],
-        position: NO_MARK_OR_COPY,
+        position: NO_MARK_UNJOURNALED,
         following: &[FollowingData::BlankFiles, FollowingData::Bytes],
         action: RecoveryAction::NewSegment,
         why: "data follows it, so its length is damaged rather than torn",
@@ -215,7 +217,7 @@ pub(crate) const RULES: &[RecoveryRule] = &[
     RecoveryRule {
         name: "damage without a mark",
         stop: &[WalkStopReason::Damage],
-        position: NO_MARK_OR_COPY,
+        position: NO_MARK_UNJOURNALED,
         following: ANY_FOLLOWING,
         action: RecoveryAction::NewSegment,
         why: "without a mark, a torn write cannot be told from damage, so it counts as damage",
@@ -304,7 +306,7 @@ mod tests {
     fn synced_or_unreadable_bytes_are_never_truncated() {
         for facts in all_facts() {
             let is_proven =
-                facts.position == StopPosition::AboveMark && facts.proof == Proof::Synced;
+                facts.position == StopPosition::AboveMark && facts.proof == DurabilityProof::Synced;
             if is_proven
                 || facts.position == StopPosition::BelowMark
                 || facts.stop == WalkStopReason::Unreadable
@@ -335,7 +337,7 @@ mod tests {
                 WalkStopReason::Unreadable => "at an unreadable sector",
                 WalkStopReason::Missing => "before it begins: no file",
             });
-            let place = format_cell(row.position, ANY_POSITION.len(), |case| match case {
+            let position = format_cell(row.position, ANY_POSITION.len(), |case| match case {
                 BELOW_MARK => "below the mark",
                 PROVEN_SYNCED => "proven",
                 ABOVE_MARK => "above the mark",
@@ -347,19 +349,22 @@ mod tests {
                 (StopPosition::ManifestLost, UNJOURNALED) => "lost (not journaled)",
                 _ => panic!("{case:?} has no description"),
             });
-            let behind = format_cell(row.following, ANY_FOLLOWING.len(), |behind| match behind {
-                FollowingData::Nothing => "nothing",
-                FollowingData::BlankFiles => "blank files",
-                FollowingData::Bytes => "bytes",
-            });
-            let done = match row.action {
+            let following =
+                format_cell(row.following, ANY_FOLLOWING.len(), |following| match following {
+                    FollowingData::Nothing => "nothing",
+                    FollowingData::BlankFiles => "blank files",
+                    FollowingData::Bytes => "bytes",
+                });
+            let action = match row.action {
                 RecoveryAction::Create => "create",
                 RecoveryAction::Keep => "keep",
                 RecoveryAction::Truncate => "truncate",
                 RecoveryAction::NewSegment => "new segment",
             };
             let (name, why) = (row.name, row.why);
-            lines.push(format!("| `{name}` | {stop} | {place} | {behind} | {done} | {why} |"));
+            lines.push(format!(
+                "| `{name}` | {stop} | {position} | {following} | {action} | {why} |"
+            ));
         }
         lines.join("\n")
     }

@@ -22,7 +22,7 @@ pub(super) struct BufferCache<S> {
     /// The written chunks of all tails, oldest first. Some may already have been dropped, for
     /// example after a segment roll.
     chunks: VecDeque<CachedChunk<S>>,
-    charged: Rc<ChunkUsage>,
+    chunk_usage: Rc<ChunkUsage>,
     pub(super) windows: WindowCache<S>,
     pub(super) readers: ReaderCount,
     /// The tick at which a poll was last served from a tail.
@@ -36,13 +36,15 @@ struct CachedChunk<S> {
 
 impl<S: SharedBytes> CachedChunk<S> {
     fn is_in_memory(&self) -> bool {
-        self.tail_cache.upgrade().is_some_and(|memory| memory.borrow().first_chunk() <= self.number)
+        self.tail_cache
+            .upgrade()
+            .is_some_and(|tail_cache| tail_cache.borrow().first_chunk() <= self.number)
     }
 }
 
 /// A buffer that was evicted from the cache. Drop it only while the cache is not borrowed.
 pub(super) enum EvictedBuffer<S> {
-    Chunk { memory: Weak<RefCell<TailCache<S>>>, number: u64 },
+    Chunk { tail_cache: Weak<RefCell<TailCache<S>>>, number: u64 },
     Window(Rc<Window<S>>),
 }
 
@@ -50,9 +52,9 @@ impl<S: SharedBytes> EvictedBuffer<S> {
     /// Releases the cache's reference to the bytes. Readers that hold the bytes can still use them.
     pub(super) fn drop_bytes(self) {
         match self {
-            EvictedBuffer::Chunk { memory, number } => {
-                if let Some(memory) = memory.upgrade() {
-                    memory.borrow_mut().evict(number);
+            EvictedBuffer::Chunk { tail_cache, number } => {
+                if let Some(tail_cache) = tail_cache.upgrade() {
+                    tail_cache.borrow_mut().evict(number);
                 }
             }
             EvictedBuffer::Window(window) => drop(window),
@@ -65,7 +67,7 @@ impl<S: SharedBytes> BufferCache<S> {
         BufferCache {
             limit,
             chunks: VecDeque::new(),
-            charged: Rc::default(),
+            chunk_usage: Rc::default(),
             windows: WindowCache::new(),
             readers: ReaderCount::default(),
             last_tail_read_tick: 0,
@@ -73,28 +75,29 @@ impl<S: SharedBytes> BufferCache<S> {
     }
 
     pub(super) fn bytes(&self) -> usize {
-        self.charged.bytes.get() + self.windows.bytes()
+        self.chunk_usage.bytes.get() + self.windows.bytes()
     }
 
-    pub(super) fn push_chunk(&mut self, memory: &Rc<RefCell<TailCache<S>>>, number: u64) {
+    pub(super) fn push_chunk(&mut self, tail_cache: &Rc<RefCell<TailCache<S>>>, number: u64) {
         // Prune the entries of dropped chunks. Eviction also removes them, but runs only while the
         // cache is full.
-        if self.chunks.len() > 2 * self.charged.chunks.get() {
+        if self.chunks.len() > 2 * self.chunk_usage.chunks.get() {
             self.chunks.retain(CachedChunk::is_in_memory);
         }
-        memory.borrow_mut().charge(number, &self.charged);
-        self.chunks.push_back(CachedChunk { tail_cache: Rc::downgrade(memory), number });
+        tail_cache.borrow_mut().charge(number, &self.chunk_usage);
+        self.chunks.push_back(CachedChunk { tail_cache: Rc::downgrade(tail_cache), number });
     }
 
     /// The number of bytes that windows may use while readers still need them.
     pub(super) fn window_budget(&self) -> usize {
         let has_tail_readers = self.readers.tick() <= self.last_tail_read_tick + IDLE_TICKS;
-        self.limit - self.charged.bytes.get().min(self.limit / if has_tail_readers { 2 } else { 8 })
+        self.limit
+            - self.chunk_usage.bytes.get().min(self.limit / if has_tail_readers { 2 } else { 8 })
     }
 
     /// Each sequential reader's share of the window budget, in bytes. Short scans inflate the
     /// reader count, so a minimum share applies while most of the budget is unused.
-    pub(super) fn read_share(&self) -> usize {
+    pub(super) fn bytes_per_reader(&self) -> usize {
         let budget = self.window_budget();
         let needed = self.windows.bytes() - self.windows.bytes_in(WindowStage::Consumed);
         let floor = if needed < budget / 2 { budget.min(128 << 10) } else { 0 };
@@ -103,7 +106,7 @@ impl<S: SharedBytes> BufferCache<S> {
 
     /// True if `window` can be read ahead without evicting a window that is still needed.
     pub(super) fn can_read_ahead(&self, window: &Window<S>) -> bool {
-        let ahead = self.windows.bytes_in(WindowStage::ReadAhead) + window.cost();
+        let ahead = self.windows.bytes_in(WindowStage::ReadAhead) + window.memory_bytes();
         ahead <= self.limit / 2
             && ahead + self.windows.bytes_in(WindowStage::Current) <= self.window_budget()
     }
@@ -117,7 +120,7 @@ impl<S: SharedBytes> BufferCache<S> {
             0 => self.window_budget(),
             _ => self.limit / 2,
         };
-        if self.windows.bytes() > allowed || self.charged.chunks.get() == 0 {
+        if self.windows.bytes() > allowed || self.chunk_usage.chunks.get() == 0 {
             return self.windows.evict().map(EvictedBuffer::Window);
         }
         self.evict_chunk()
@@ -126,7 +129,7 @@ impl<S: SharedBytes> BufferCache<S> {
     /// Evicts the oldest written chunk.
     pub(super) fn evict_chunk(&mut self) -> Option<EvictedBuffer<S>> {
         let CachedChunk { tail_cache, number } = self.chunks.pop_front()?;
-        Some(EvictedBuffer::Chunk { memory: tail_cache, number })
+        Some(EvictedBuffer::Chunk { tail_cache, number })
     }
 }
 
@@ -145,7 +148,7 @@ mod tests {
         ))
     }
 
-    fn cache_block(cache: &mut TestCache, memory: &Rc<RefCell<TailCache<Rc<[u8]>>>>) {
+    fn cache_block(cache: &mut TestCache, tail_cache: &Rc<RefCell<TailCache<Rc<[u8]>>>>) {
         let chunk = Chunk {
             bytes: [].into(),
             buffer_start: 0,
@@ -154,8 +157,8 @@ mod tests {
             memory_bytes: 4096,
             charge: None,
         };
-        let number = memory.borrow_mut().push_chunk(chunk);
-        cache.push_chunk(memory, number);
+        let number = tail_cache.borrow_mut().push_chunk(chunk);
+        cache.push_chunk(tail_cache, number);
     }
 
     /// Evicts until the cache fits. Returns one letter per eviction: `c` for a chunk, `w` for a
@@ -184,8 +187,8 @@ mod tests {
             (100, 4, &"c".repeat(96)),
         ] {
             let mut cache = TestCache::new(8 * 4096);
-            let memory = Rc::new(RefCell::new(TailCache::new(0)));
-            (0..chunks).for_each(|_| cache_block(&mut cache, &memory));
+            let tail_cache = Rc::new(RefCell::new(TailCache::new(0)));
+            (0..chunks).for_each(|_| cache_block(&mut cache, &tail_cache));
             for n in 0..windows {
                 cache.windows.insert(1, 0, &window(n * 4096, 1), WindowStage::Consumed);
             }

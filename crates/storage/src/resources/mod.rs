@@ -103,7 +103,7 @@ pub(crate) struct PartitionInstance<P: Platform> {
     shared: Shared<P>,
     id: u64,
     pub(crate) counters: PartitionCounters,
-    poisoned: Cell<bool>,
+    count_as_poisoned: Cell<bool>,
 }
 
 impl<P: Platform> Shared<P> {
@@ -240,8 +240,8 @@ impl<P: Platform> Shared<P> {
 
     /// Charges written chunk `number` of `memory` to the cache's budget. The chunks of one
     /// partition must be added in order.
-    pub(crate) fn cache_chunk(&self, memory: &Rc<TailCacheOf<P>>, number: u64) {
-        self.inner.cache.borrow_mut().push_chunk(memory, number);
+    pub(crate) fn cache_chunk(&self, tail_cache: &Rc<TailCacheOf<P>>, number: u64) {
+        self.inner.cache.borrow_mut().push_chunk(tail_cache, number);
         self.trim_cache();
     }
 
@@ -346,8 +346,8 @@ impl<P: Platform> Shared<P> {
     }
 
     /// Each sequential reader's share of the cache, in bytes.
-    pub(crate) fn read_share(&self) -> u64 {
-        self.inner.cache.borrow().read_share() as u64
+    pub(crate) fn cache_bytes_per_reader(&self) -> u64 {
+        self.inner.cache.borrow().bytes_per_reader() as u64
     }
 
     /// Records that a poll was served from a partition's cached tail.
@@ -398,7 +398,12 @@ impl<P: Platform> Shared<P> {
         self.inner.last_instance_id.set(id);
         self.inner.open_instances.borrow_mut().insert(id, 0);
         self.refill_spare_block();
-        PartitionInstance { shared: self.clone(), id, counters, poisoned: Cell::new(false) }
+        PartitionInstance {
+            shared: self.clone(),
+            id,
+            counters,
+            count_as_poisoned: Cell::new(false),
+        }
     }
 
     /// Returns a tracker for the buffers that a new poll holds. It starts at zero bytes.
@@ -451,8 +456,8 @@ impl<P: Platform> Drop for HeldBuffers<P> {
 
 impl<P: Platform> PartitionInstance<P> {
     /// Counts the partition as poisoned until this instance ends.
-    pub(crate) fn poisoned(&self) {
-        if !self.poisoned.replace(true) {
+    pub(crate) fn count_as_poisoned(&self) {
+        if !self.count_as_poisoned.replace(true) {
             self.counters.add(|c| &c.faults, 1);
             self.shared.inner.poisoned_count.update(|count| count + 1);
         }
@@ -478,7 +483,7 @@ impl<P: Platform> PartitionInstance<P> {
     }
 
     /// The index of a sealed segment, if it is cached.
-    pub(crate) fn index(&self, segment: u64) -> Option<Rc<SparseIndex>> {
+    pub(crate) fn cached_index(&self, segment: u64) -> Option<Rc<SparseIndex>> {
         self.shared.inner.indexes.borrow_mut().get((self.id, segment))
     }
 
@@ -490,12 +495,21 @@ impl<P: Platform> PartitionInstance<P> {
     }
 
     /// The cached window that contains `position`. Its read may still be in flight.
-    pub(crate) fn window(&self, segment: u64, position: u64) -> Option<Rc<Window<BytesOf<P>>>> {
+    pub(crate) fn cached_window(
+        &self,
+        segment: u64,
+        position: u64,
+    ) -> Option<Rc<Window<BytesOf<P>>>> {
         self.shared.inner.cache.borrow().windows.find(self.id, segment, position).cloned()
     }
 
     /// Moves `window` to `stage`, which determines how soon it is evicted.
-    pub(crate) fn touch(&self, segment: u64, window: &Rc<Window<BytesOf<P>>>, stage: WindowStage) {
+    pub(crate) fn touch_window(
+        &self,
+        segment: u64,
+        window: &Rc<Window<BytesOf<P>>>,
+        stage: WindowStage,
+    ) {
         self.shared.inner.cache.borrow_mut().windows.touch(self.id, segment, window, stage);
     }
 
@@ -512,13 +526,13 @@ impl<P: Platform> PartitionInstance<P> {
         stage: WindowStage,
         is_urgent: bool,
     ) -> bool {
-        let has_room = || self.shared.inner.cache.borrow().can_read_ahead(window);
+        let has_space = || self.shared.inner.cache.borrow().can_read_ahead(window);
         if stage == WindowStage::ReadAhead
-            && (!self.may_cache(segment) || !has_room() || self.shared.has_read_backlog())
+            && (!self.may_cache(segment) || !has_space() || self.shared.has_read_backlog())
         {
             return false;
         }
-        if window.cost() > self.shared.limits().cache_bytes {
+        if window.memory_bytes() > self.shared.limits().cache_bytes {
             // A large batch may need all the memory available for reads, so empty the window cache.
             self.shared.drop_windows();
         } else if self.may_cache(segment) {
@@ -563,7 +577,7 @@ impl<P: Platform> PartitionInstance<P> {
     /// after its last read.
     pub(crate) fn release_all(&self) {
         if self.shared.inner.open_instances.borrow_mut().remove(&self.id).is_some() {
-            if self.poisoned.get() {
+            if self.count_as_poisoned.get() {
                 self.shared.inner.poisoned_count.update(|count| count - 1);
             }
             self.release_segments_below(u64::MAX);
@@ -573,9 +587,9 @@ impl<P: Platform> PartitionInstance<P> {
     /// Drops the handles, indexes and windows of the segments below `first`.
     pub(crate) fn release_segments_below(&self, first: u64) {
         let inner = &self.shared.inner;
-        let stays = |(instance, segment)| instance != self.id || segment >= first;
-        inner.read_handles.borrow_mut().retain(stays);
-        inner.indexes.borrow_mut().retain(stays);
+        let is_kept = |(instance, segment)| instance != self.id || segment >= first;
+        inner.read_handles.borrow_mut().retain(is_kept);
+        inner.indexes.borrow_mut().retain(is_kept);
         let windows = inner.cache.borrow_mut().windows.trim(self.id, first);
         drop(windows);
     }

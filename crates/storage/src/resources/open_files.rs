@@ -23,7 +23,7 @@ pub(crate) struct ActiveFiles {
     /// The number of permits in use.
     issued: Cell<usize>,
     /// How many of the issued permits belong to partitions that are being parked.
-    parking: Cell<usize>,
+    parking_count: Cell<usize>,
     holders: RefCell<VecDeque<Weak<dyn HandleHolder>>>,
     permit_waiters: RefCell<VecDeque<Promise<HandlePermit>>>,
     /// Tasks that wait for any partition to finish parking, and do not need its permit.
@@ -66,7 +66,7 @@ impl ActiveFiles {
         Rc::new(ActiveFiles {
             limit: limit.max(1),
             issued: Cell::new(0),
-            parking: Cell::new(0),
+            parking_count: Cell::new(0),
             holders: RefCell::default(),
             permit_waiters: RefCell::default(),
             park_waiters: RefCell::default(),
@@ -92,10 +92,10 @@ impl ActiveFiles {
             if self.issued.get() < self.limit && self.permit_waiters.borrow().is_empty() {
                 return self.force_permit();
             }
-            let (promise, given) = Promise::new();
+            let (promise, reply) = Promise::new();
             self.permit_waiters.borrow_mut().push_back(promise);
             self.park_surplus();
-            if let Some(permit) = given.await {
+            if let Some(permit) = reply.await {
                 return permit;
             }
         }
@@ -110,7 +110,7 @@ impl ActiveFiles {
     /// after each step, so that a partition is found as soon as it becomes idle.
     pub(crate) fn needs_parking(&self) -> bool {
         let over = self.issued.get().saturating_sub(self.limit);
-        self.permit_waiters.borrow().len() + over > self.parking.get()
+        self.permit_waiters.borrow().len() + over > self.parking_count.get()
     }
 
     /// Parks idle partitions until enough are being parked or none is idle.
@@ -121,7 +121,7 @@ impl ActiveFiles {
     /// Parks one idle partition regardless of the limit, and waits until its handle is closed.
     /// Returns false if none is idle.
     pub(crate) async fn park_one(self: &Rc<Self>) -> bool {
-        let (promise, given) = Promise::new();
+        let (promise, reply) = Promise::new();
         self.park_waiters.borrow_mut().push_back(promise);
         if !self.park_next() {
             let mine = self.park_waiters.borrow_mut().pop_back();
@@ -130,7 +130,7 @@ impl ActiveFiles {
         }
         // Wait for the parking rather than for the permit, which is not passed on while the count
         // is above the limit.
-        given.await;
+        reply.await;
         true
     }
 
@@ -169,7 +169,7 @@ impl HandlePermit {
     /// Marks the permit's partition as being parked.
     pub(crate) fn parking(mut self) -> HandlePermit {
         self.parking = true;
-        self.active_files.parking.set(self.active_files.parking.get() + 1);
+        self.active_files.parking_count.set(self.active_files.parking_count.get() + 1);
         self
     }
 }
@@ -178,10 +178,10 @@ impl Drop for HandlePermit {
     fn drop(&mut self) {
         let active_files = &self.active_files;
         if self.parking {
-            active_files.parking.set(active_files.parking.get() - 1);
-            let ended = active_files.park_waiters.borrow_mut().pop_front();
-            if let Some(ended) = ended {
-                ended.resolve(());
+            active_files.parking_count.set(active_files.parking_count.get() - 1);
+            let waiter = active_files.park_waiters.borrow_mut().pop_front();
+            if let Some(waiter) = waiter {
+                waiter.resolve(());
             }
         }
         active_files.issued.set(active_files.issued.get() - 1);
@@ -269,12 +269,12 @@ mod tests {
     fn a_cancelled_waiter_passes_its_permit_to_the_next() {
         let active_files = ActiveFiles::new(1);
         let only = active_files.force_permit();
-        let (mut gone, mut stays) =
+        let (mut cancelled, mut remaining) =
             (Box::pin(active_files.acquire_permit()), pin!(active_files.acquire_permit()));
-        assert!(poll_once(gone.as_mut()).is_none() && poll_once(stays.as_mut()).is_none());
-        drop(gone);
+        assert!(poll_once(cancelled.as_mut()).is_none() && poll_once(remaining.as_mut()).is_none());
+        drop(cancelled);
         drop(only);
-        assert!(poll_once(stays).is_some());
+        assert!(poll_once(remaining).is_some());
         assert_eq!(active_files.len(), 0);
     }
 

@@ -4,7 +4,7 @@
 /// the wall clock, which may jump in either direction.
 #[derive(Default)]
 pub(super) struct ReaderCount {
-    second: u64,
+    clock_second: u64,
     tick: u64,
     current: usize,
     previous: usize,
@@ -14,7 +14,7 @@ impl ReaderCount {
     /// Advances to the time `now_us`, and returns the current tick.
     pub(super) fn advance(&mut self, now_us: u64) -> u64 {
         let second = now_us / 1_000_000;
-        let passed = std::mem::replace(&mut self.second, second).abs_diff(second).min(60);
+        let passed = std::mem::replace(&mut self.clock_second, second).abs_diff(second).min(60);
         if passed > 0 {
             self.tick += passed;
             self.previous = std::mem::take(&mut self.current) >> (passed - 1);

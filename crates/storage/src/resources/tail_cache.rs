@@ -38,7 +38,7 @@ pub(crate) struct Chunk<S> {
     /// The memory that the chunk occupies, in bytes.
     pub(crate) memory_bytes: usize,
     /// Set once the chunk is written and counts against the cache's budget.
-    pub(crate) charge: Option<Charge>,
+    pub(crate) charge: Option<ChunkCharge>,
 }
 
 /// The number and total size of the chunks that count against a cache's budget.
@@ -49,12 +49,12 @@ pub(super) struct ChunkUsage {
 }
 
 /// One chunk's share of [`ChunkUsage`]. It is subtracted automatically when the chunk is dropped.
-pub(crate) struct Charge {
+pub(crate) struct ChunkCharge {
     total: Rc<ChunkUsage>,
     bytes: usize,
 }
 
-impl Drop for Charge {
+impl Drop for ChunkCharge {
     fn drop(&mut self) {
         self.total.chunks.update(|chunks| chunks - 1);
         self.total.bytes.update(|bytes| bytes - self.bytes);
@@ -134,7 +134,7 @@ impl<S: SharedBytes> TailCache<S> {
         let chunk = &mut self.chunks[(number - self.first_chunk_number) as usize];
         total.chunks.update(|chunks| chunks + 1);
         total.bytes.update(|bytes| bytes + chunk.memory_bytes);
-        chunk.charge = Some(Charge { total: Rc::clone(total), bytes: chunk.memory_bytes });
+        chunk.charge = Some(ChunkCharge { total: Rc::clone(total), bytes: chunk.memory_bytes });
     }
 
     /// The number of the oldest cached chunk or, if there is none, of the next chunk.
@@ -248,44 +248,44 @@ mod tests {
     }
 
     fn sample_cache() -> TailCache<Rc<[u8]>> {
-        let mut memory = TailCache::new(10);
+        let mut cache = TailCache::new(10);
         for (n, position) in [(0, 10), (2, 30), (4, 50), (6, 70)] {
-            memory.push_batch(batch_at(n, position, 20));
+            cache.push_batch(batch_at(n, position, 20));
         }
-        assert_eq!(memory.push_chunk(chunk(0, 10, 40)), 0);
-        assert_eq!(memory.push_chunk(chunk(32, 40, 75)), 1);
-        memory
+        assert_eq!(cache.push_chunk(chunk(0, 10, 40)), 0);
+        assert_eq!(cache.push_chunk(chunk(32, 40, 75)), 1);
+        cache
     }
 
     #[test]
     fn a_range_is_read_from_the_chunks_up_to_the_unsubmitted_bytes() {
-        let memory = sample_cache();
+        let cache = sample_cache();
         let mut got = Vec::new();
-        let rest = memory.visit_range(30, 90, |bytes, range| got.extend_from_slice(&bytes[range]));
+        let rest = cache.visit_range(30, 90, |bytes, range| got.extend_from_slice(&bytes[range]));
         assert_eq!(rest, 75);
         assert_eq!(got, (30..75).map(|i| i as u8).collect::<Vec<_>>());
-        assert_eq!(memory.visit_range(80, 90, |_, _| panic!("only in the tail")), 80);
+        assert_eq!(cache.visit_range(80, 90, |_, _| panic!("only in the tail")), 80);
     }
 
     #[test]
     fn evicting_a_chunk_drops_the_batches_that_begin_in_it() {
-        let mut memory = sample_cache();
-        memory.evict(0);
-        assert_eq!(memory.batches().front().map(|b| b.base_offset), Some(4), "30..50 straddled");
-        assert_eq!(memory.find_offset(3), None);
-        assert_eq!(memory.find_offset(5), Some(0));
-        assert_eq!(memory.find_offset(8), None);
-        memory.evict(7);
-        assert!(memory.batches().is_empty(), "70..90 straddles the chunk and the tail");
-        memory.push_batch(batch_at(8, 90, 5));
-        assert_eq!(memory.find_offset(9), Some(0));
+        let mut cache = sample_cache();
+        cache.evict(0);
+        assert_eq!(cache.batches().front().map(|b| b.base_offset), Some(4), "30..50 straddled");
+        assert_eq!(cache.find_offset(3), None);
+        assert_eq!(cache.find_offset(5), Some(0));
+        assert_eq!(cache.find_offset(8), None);
+        cache.evict(7);
+        assert!(cache.batches().is_empty(), "70..90 straddles the chunk and the tail");
+        cache.push_batch(batch_at(8, 90, 5));
+        assert_eq!(cache.find_offset(9), Some(0));
     }
 
     #[test]
     fn a_timestamp_lookup_succeeds_only_if_no_evicted_batch_can_match() {
-        let memory = sample_cache();
-        assert_eq!(memory.find_time(100), None, "an evicted batch might match too");
-        assert_eq!(memory.find_time(101), Some(1));
-        assert_eq!(memory.find_time(107), None);
+        let cache = sample_cache();
+        assert_eq!(cache.find_time(100), None, "an evicted batch might match too");
+        assert_eq!(cache.find_time(101), Some(1));
+        assert_eq!(cache.find_time(107), None);
     }
 }

@@ -31,11 +31,11 @@ pub(crate) struct WindowBounds {
 /// | `limit` | the written end of the file when the read was planned; later bytes are never served |
 pub(crate) struct Window<S> {
     pub(crate) bounds: WindowBounds,
-    limit: u64,
+    written_end: u64,
     /// Set when the read ends. It holds `None` if the read failed or was dropped.
     bytes: OnceCell<Option<S>>,
     error: Cell<Option<IoError>>,
-    ended: Rc<Signal>,
+    read_finished: Rc<Signal>,
     /// The file range of consecutive batches that have been verified, so that other readers need
     /// not verify them again.
     verified_range: Cell<(u64, u64)>,
@@ -43,14 +43,14 @@ pub(crate) struct Window<S> {
 
 impl<S: SharedBytes> Window<S> {
     /// A window that is about to be read; bytes at `limit` and above are not served.
-    pub(crate) fn new(bounds: WindowBounds, limit: u64) -> Self {
-        let (bytes, error, ended) = Default::default();
+    pub(crate) fn new(bounds: WindowBounds, written_end: u64) -> Self {
+        let (bytes, error, read_finished) = Default::default();
         Window {
             bounds,
-            limit,
+            written_end,
             bytes,
             error,
-            ended,
+            read_finished,
             verified_range: Cell::new((bounds.from, bounds.from)),
         }
     }
@@ -66,7 +66,7 @@ impl<S: SharedBytes> Window<S> {
     }
 
     /// The memory that the window occupies. Buffer sizes are powers of two.
-    pub(crate) fn cost(&self) -> usize {
+    pub(crate) fn memory_bytes(&self) -> usize {
         self.len().next_power_of_two()
     }
 
@@ -82,7 +82,7 @@ impl<S: SharedBytes> Window<S> {
     /// Returns the range of the window's buffer `bytes` that may be served, starting at file
     /// position `position`.
     pub(crate) fn range(&self, bytes: &S, position: u64) -> Range<usize> {
-        let end = (self.start() + bytes.as_ref().len() as u64).min(self.limit);
+        let end = (self.start() + bytes.as_ref().len() as u64).min(self.written_end);
         let from = position.clamp(self.start(), end);
         (from - self.start()) as usize..(end - self.start()) as usize
     }
@@ -91,7 +91,7 @@ impl<S: SharedBytes> Window<S> {
     /// earlier end of the file.
     pub(crate) fn covers(&self, position: u64, len: u64) -> bool {
         let (read_end, need) =
-            (align_up(self.bounds.to).min(self.limit), position.saturating_add(len));
+            (align_up(self.bounds.to).min(self.written_end), position.saturating_add(len));
         let is_short = matches!(self.bytes.get(), Some(Some(it)) if it.as_ref().len() < self.len());
         (self.bounds.from..read_end).contains(&position) && (need <= read_end || is_short)
     }
@@ -129,9 +129,9 @@ impl<S: SharedBytes> Window<S> {
     }
 
     /// Waits until the read has succeeded or failed. Cancel-safe.
-    pub(crate) async fn ended(&self) {
+    pub(crate) async fn read_finished(&self) {
         if self.bytes.get().is_none() {
-            self.ended.wait().await;
+            self.read_finished.wait().await;
         }
     }
 
@@ -147,7 +147,7 @@ struct ReadGuard<'a, S>(&'a Window<S>);
 impl<S> Drop for ReadGuard<'_, S> {
     fn drop(&mut self) {
         self.0.bytes.get_or_init(|| None);
-        self.0.ended.raise();
+        self.0.read_finished.raise();
     }
 }
 
@@ -155,8 +155,8 @@ impl<S> Drop for ReadGuard<'_, S> {
 mod tests {
     use super::*;
 
-    fn window(from: u64, to: u64, limit: u64, bytes: usize) -> Window<Rc<[u8]>> {
-        let window = Window::new(WindowBounds { from, to, ends_at_batch: true }, limit);
+    fn window(from: u64, to: u64, written_end: u64, bytes: usize) -> Window<Rc<[u8]>> {
+        let window = Window::new(WindowBounds { from, to, ends_at_batch: true }, written_end);
         window.bytes.set(Some(vec![7; bytes].into())).unwrap();
         window
     }
@@ -164,18 +164,18 @@ mod tests {
     #[test]
     fn a_window_covers_whole_blocks_but_serves_only_written_bytes() {
         let whole = window(5_000, 20_000, u64::MAX, 16 << 10);
-        assert_eq!((whole.start(), whole.len(), whole.cost()), (4_096, 16 << 10, 16 << 10));
+        assert_eq!((whole.start(), whole.len(), whole.memory_bytes()), (4_096, 16 << 10, 16 << 10));
         let bytes = whole.bytes().unwrap();
         assert_eq!(whole.range(&bytes, 5_000), 904..16 << 10);
         // (position, length, whether the window covers that range)
-        for (position, len, is) in [
+        for (position, len, expected) in [
             (4_999, 1, false),
             (5_000, 15_480, true),
             (5_000, 15_481, false),
             (20_479, 1, true),
             (20_480, 1, false),
         ] {
-            assert_eq!(whole.covers(position, len), is, "{len} at {position}");
+            assert_eq!(whole.covers(position, len), expected, "{len} at {position}");
         }
         // The last block is written up to 20,000 only.
         let active = window(5_000, 20_000, 20_000, 16 << 10);

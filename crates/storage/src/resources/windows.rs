@@ -123,7 +123,7 @@ impl<S: SharedBytes> WindowCache<S> {
         let before = self.take(key);
         let sequence = self.next_sequence;
         self.next_sequence += 1;
-        self.bytes[stage as usize] += window.cost();
+        self.bytes[stage as usize] += window.memory_bytes();
         self.lru_order[stage as usize].insert(sequence, key);
         self.entries.insert(
             key,
@@ -148,8 +148,9 @@ impl<S: SharedBytes> WindowCache<S> {
     pub(crate) fn evict(&mut self) -> Option<Rc<Window<S>>> {
         // Among windows that are still needed, evict the newest. Readers poll in rotation, so
         // evicting the oldest would make every reader miss as soon as their windows do not all fit.
-        let [spent, ahead, current] = &self.lru_order;
-        let least = spent.first_key_value().or(ahead.last_key_value()).or(current.last_key_value());
+        let [consumed, ahead, current] = &self.lru_order;
+        let least =
+            consumed.first_key_value().or(ahead.last_key_value()).or(current.last_key_value());
         self.take(*least?.1)
     }
 
@@ -162,7 +163,7 @@ impl<S: SharedBytes> WindowCache<S> {
 
     fn take(&mut self, key: WindowKey) -> Option<Rc<Window<S>>> {
         let CachedWindow { window, sequence, stage, .. } = self.entries.remove(&key)?;
-        self.bytes[stage as usize] -= window.cost();
+        self.bytes[stage as usize] -= window.memory_bytes();
         self.lru_order[stage as usize].remove(&sequence);
         Some(window)
     }
@@ -175,13 +176,13 @@ mod tests {
 
     type TestWindowCache = WindowCache<Rc<[u8]>>;
 
-    fn add(windows: &mut TestWindowCache, instance: u64, from: u64, to: u64, is_used: bool) {
+    fn add(windows: &mut TestWindowCache, instance: u64, from: u64, to: u64, is_consumed: bool) {
         let window = Rc::new(Window::new(WindowBounds { from, to, ends_at_batch: true }, u64::MAX));
         windows.insert(
             instance,
             0,
             &window,
-            if is_used { WindowStage::Consumed } else { WindowStage::ReadAhead },
+            if is_consumed { WindowStage::Consumed } else { WindowStage::ReadAhead },
         );
     }
 
@@ -196,7 +197,7 @@ mod tests {
         add(&mut windows, 1, 10_000, 20_000, true);
         add(&mut windows, 2, 0, 5_000, true);
         // (partition instance, position, expected start of the window)
-        for (life, position, from) in [
+        for (instance, position, from) in [
             (1, 0, Some(0)),
             (1, 10_000, Some(10_000)),
             (1, 19_999, Some(10_000)),
@@ -206,8 +207,8 @@ mod tests {
             (2, 5_000, None),
             (3, 0, None),
         ] {
-            let found = windows.find(life, 0, position).map(|window| window.bounds.from);
-            assert_eq!(found, from, "life {life} at {position}");
+            let found = windows.find(instance, 0, position).map(|window| window.bounds.from);
+            assert_eq!(found, from, "life {instance} at {position}");
         }
         assert!(windows.find(1, 7, 0).is_none(), "another segment");
     }
@@ -239,16 +240,16 @@ mod tests {
     #[test]
     fn insert_replaces_the_same_key_and_trim_affects_only_one_instance() {
         let mut windows = TestWindowCache::new();
-        let cut = WindowBounds { from: 0, to: 4_096, ends_at_batch: true };
+        let bounds = WindowBounds { from: 0, to: 4_096, ends_at_batch: true };
         for (instance, segment) in [(1, 0), (1, 10), (1, 20), (2, 0)] {
             windows.insert(
                 instance,
                 segment,
-                &Rc::new(Window::new(cut, u64::MAX)),
+                &Rc::new(Window::new(bounds, u64::MAX)),
                 WindowStage::ReadAhead,
             );
         }
-        let again = Rc::new(Window::new(WindowBounds { to: 8_192, ..cut }, u64::MAX));
+        let again = Rc::new(Window::new(WindowBounds { to: 8_192, ..bounds }, u64::MAX));
         let before = windows.insert(2, 0, &again, WindowStage::Consumed).unwrap();
         assert_eq!((before.bounds.to, windows.bytes()), (4_096, 3 * 4_096 + 8_192));
         assert!(windows.remove(2, 0, &before).is_none(), "not the one that is kept");

@@ -24,7 +24,7 @@ pub(crate) struct ValidRun {
 
 /// The result of verifying one copy of a segment.
 #[derive(Debug, Default)]
-pub(crate) struct Audit {
+pub(crate) struct SegmentAudit {
     /// The runs of valid batches, in ascending order.
     pub(crate) runs: Vec<ValidRun>,
     /// The timestamp of the first valid batch.
@@ -35,7 +35,7 @@ pub(crate) struct Audit {
     pub(crate) newer_format: Option<FormatError>,
 }
 
-impl Audit {
+impl SegmentAudit {
     /// Whether the file is missing, is empty, or consists of one run of valid batches.
     pub(crate) fn has_no_bad_bytes(&self) -> bool {
         self.bytes == 0 || matches!(&self.runs[..], [run] if run.positions == (0..self.bytes))
@@ -49,8 +49,8 @@ impl Audit {
         (offsets, bytes): (Range<u64>, u64),
         hints: Vec<IndexEntry>,
         pace: impl AsyncFn(u64) -> Result<(), IoError>,
-    ) -> Result<Audit, IoError> {
-        let mut audit = Audit { bytes, ..Audit::default() };
+    ) -> Result<SegmentAudit, IoError> {
+        let mut audit = SegmentAudit { bytes, ..SegmentAudit::default() };
         let mut walk = Walk::new(partition_id, offsets, 0..bytes, hints);
         let (mut at, mut unreadable_below) = (0, 0);
         while at < bytes {
@@ -79,8 +79,8 @@ impl Audit {
     /// good copy. Returns `None` if the second run loses batches that the first one found.
     pub(crate) async fn run_confirmed<E>(
         offsets: Range<u64>,
-        audit: impl AsyncFn() -> Result<Audit, E>,
-    ) -> Result<Option<Audit>, E> {
+        audit: impl AsyncFn() -> Result<SegmentAudit, E>,
+    ) -> Result<Option<SegmentAudit>, E> {
         let first = audit().await?;
         if first.lost_offsets(offsets.clone()).next().is_none() {
             return Ok(Some(first));
@@ -121,7 +121,7 @@ impl Audit {
     }
 
     /// Whether every batch within `offsets` that is valid in `other` is also valid in this copy.
-    pub(crate) fn covers(&self, other: &Audit, offsets: Range<u64>) -> bool {
+    pub(crate) fn covers(&self, other: &SegmentAudit, offsets: Range<u64>) -> bool {
         self.lost_offsets(offsets).all(|lost| other.lost_offsets(lost.clone()).next() == Some(lost))
     }
 }

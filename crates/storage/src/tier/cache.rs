@@ -32,7 +32,7 @@ pub(crate) type CacheKey = (u64, bool, u64);
 /// The result of a fetch from the object store.
 pub(crate) enum FetchedContent {
     Index(Vec<IndexEntry>),
-    FetchedBatches(FetchedBatches),
+    Batches(FetchedBatches),
     /// The object is missing.
     Missing,
     Failed(StoreError),
@@ -53,14 +53,14 @@ pub(crate) struct FetchedBatch {
     pub(crate) base_offset: u64,
     pub(crate) timestamp: u64,
     pub(crate) message_count: u32,
-    pub(crate) at: u32,
+    pub(crate) position: u32,
     pub(crate) len: u32,
 }
 
 #[derive(Default)]
 pub(crate) struct CacheEntry {
     /// The offset after the entry's last message.
-    pub(crate) end: u64,
+    pub(crate) end_offset: u64,
     pub(crate) len: u64,
     /// The number of bytes that were read sequentially before this entry.
     pub(crate) sequential_bytes: u64,
@@ -98,7 +98,7 @@ impl CacheEntry {
     pub(super) fn fill(&self, content: FetchedContent, now_us: u64) {
         let cost = match &content {
             FetchedContent::Index(index) => size_of_val(&index[..]),
-            FetchedContent::FetchedBatches(batches) => {
+            FetchedContent::Batches(batches) => {
                 batches.bytes.len() + size_of_val(&batches.locations[..])
             }
             FetchedContent::Missing | FetchedContent::Failed(_) => 0,
@@ -129,14 +129,12 @@ impl CacheEntry {
     /// Whether a cached failure or damaged range has expired. These expire soon, because the store
     /// may have recovered.
     fn has_expired(&self, now_us: u64) -> bool {
-        let lasts = match self.content.get() {
+        let lifetime = match self.content.get() {
             Some(FetchedContent::Failed(_) | FetchedContent::Missing) => FRESH_PERIOD,
-            Some(FetchedContent::FetchedBatches(batches)) if !batches.lost.is_empty() => {
-                IDLE_TIMEOUT
-            }
+            Some(FetchedContent::Batches(batches)) if !batches.lost.is_empty() => IDLE_TIMEOUT,
             _ => return false,
         };
-        has_elapsed(lasts, self.arrived_us.get(), now_us)
+        has_elapsed(lifetime, self.arrived_us.get(), now_us)
     }
 }
 
@@ -164,7 +162,7 @@ impl RemoteCache {
             entries.remove(&found);
             return None;
         }
-        (key.2 < entry.end).then_some(entry)
+        (key.2 < entry.end_offset).then_some(entry)
     }
 
     /// Drops all entries of a partition. Called when one of its objects was replaced.
@@ -189,27 +187,28 @@ impl RemoteCache {
     pub(super) fn reserve(
         &self,
         key: CacheKey,
-        (end, len, sequential_bytes): (u64, u64, u64),
+        (end_offset, len, sequential_bytes): (u64, u64, u64),
         is_ahead: bool,
         now_us: u64,
     ) -> Option<Rc<CacheEntry>> {
         let mut bytes = self.bytes();
         let (mut entries, cost) = (self.entries.borrow_mut(), len.max(COST_MIN));
-        let stays = |entry: &CacheEntry| match is_ahead {
+        let is_protected = |entry: &CacheEntry| match is_ahead {
             true => entry.is_live(now_us),
             false => entry.is_pinned(now_us),
         };
-        let staying: u64 = entries.values().filter(|e| stays(e)).map(|e| e.cost.get()).sum();
+        let protected_bytes: u64 =
+            entries.values().filter(|e| is_protected(e)).map(|e| e.cost.get()).sum();
         let fits = match is_ahead {
-            true => staying + cost <= self.limit / 2,
+            true => protected_bytes + cost <= self.limit / 2,
             // A batch larger than the cache is admitted when no other entry is pinned.
-            false => staying + cost <= self.limit || staying == 0,
+            false => protected_bytes + cost <= self.limit || protected_bytes == 0,
         };
         if !fits {
             return None;
         }
         while bytes + cost > self.limit {
-            let others = entries.iter().filter(|(_, entry)| !stays(entry));
+            let others = entries.iter().filter(|(_, entry)| !is_protected(entry));
             let oldest =
                 others.min_by_key(|(_, entry)| (entry.is_live(now_us), entry.used_us.get()));
             let Some(oldest) = oldest.map(|(key, _)| *key) else { break };
@@ -217,7 +216,7 @@ impl RemoteCache {
         }
         let stage = Cell::new(if is_ahead { EntryStage::InUse } else { EntryStage::Requested });
         let entry = Rc::new(CacheEntry {
-            end,
+            end_offset,
             len,
             sequential_bytes,
             stage,

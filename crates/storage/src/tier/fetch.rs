@@ -22,7 +22,7 @@ pub(super) const RANGE_BYTES: u64 = 4 << 20;
 const FIRST_RANGE_BYTES: u64 = 1 << 20;
 /// On a slow link, ranges shrink until they arrive in this time, well within a poll's timeout.
 const RANGE_TARGET_US: u64 = 2_000_000;
-const SLOW_RANGE_BYTES: u64 = 128 << 10;
+const RANGE_BYTES_MIN: u64 = 128 << 10;
 /// The read-ahead distance is an eighth of the bytes read sequentially, up to this many ranges of
 /// the maximum size.
 const AHEAD_FULL_RANGES: u64 = 4;
@@ -74,8 +74,8 @@ impl<P: Platform> Tier<P> {
         }
         let before =
             offset.checked_sub(1).and_then(|last| self.cache.find((key.0, false, last), now_us));
-        let run = before.map_or(0, |before| before.sequential_bytes + before.len);
-        let wanted = if run == 0 { FIRST_RANGE_BYTES } else { RANGE_BYTES };
+        let sequential_bytes = before.map_or(0, |before| before.sequential_bytes + before.len);
+        let wanted = if sequential_bytes == 0 { FIRST_RANGE_BYTES } else { RANGE_BYTES };
         let share = self.cache.reader_share(now_us).min(self.max_range_bytes.get());
         let cached = self.cache.next_cached_offset(key).unwrap_or(u64::MAX);
         let is_uncached = self
@@ -89,7 +89,7 @@ impl<P: Platform> Tier<P> {
                 choose_range(index, &segment, offset, wanted.min(share), cached)
             })?,
         };
-        let extent = (offsets.end, positions.end - positions.start, run);
+        let extent = (offsets.end, positions.end - positions.start, sequential_bytes);
         let entry = self.cache.reserve((key.0, false, offsets.start), extent, is_ahead, now_us);
         let entry = entry.ok_or(CacheMiss::RetryLater)?;
         self.spawn_fetch(&entry, async move |it| {
@@ -99,12 +99,12 @@ impl<P: Platform> Tier<P> {
     }
 
     /// The batches of an entry from [`Tier::range_entry`].
-    pub(crate) fn batches<'a>(
+    pub(crate) fn cached_batches<'a>(
         &self,
         entry: &'a CacheEntry,
     ) -> Result<&'a FetchedBatches, CacheMiss> {
         match entry.content(self.now_us()).map_err(CacheMiss::Fetching)? {
-            FetchedContent::FetchedBatches(batches) => Ok(batches),
+            FetchedContent::Batches(batches) => Ok(batches),
             other => Err(other.to_miss()),
         }
     }
@@ -148,13 +148,13 @@ impl<P: Platform> Tier<P> {
         if entry.has_started_read_ahead.replace(true) {
             return;
         }
-        let (mut offset, mut ahead) = (entry.end, 0);
+        let (mut offset, mut ahead) = (entry.end_offset, 0);
         let wanted =
             (entry.sequential_bytes / 8).clamp(1, AHEAD_FULL_RANGES * self.max_range_bytes.get());
         for _ in 0..AHEAD_RANGES_MAX {
             let Some(object) = holding(offset).filter(|_| ahead < wanted) else { return };
             match self.range_entry(object, offset, true) {
-                Ok(next) => (offset, ahead) = (next.end, ahead + next.len),
+                Ok(next) => (offset, ahead) = (next.end_offset, ahead + next.len),
                 Err(miss) => {
                     return entry
                         .has_started_read_ahead
@@ -197,31 +197,31 @@ impl<P: Platform> Tier<P> {
         }
         let mut is_repeat = false;
         loop {
-            let Some(bytes) = self.get_log(object, positions.clone()).await? else {
+            let Some(bytes) = self.get_log_range(object, positions.clone()).await? else {
                 return Ok(None);
             };
             let known = hints.clone().unwrap_or_default();
             let mut walk =
                 Walk::new(object.partition_id, offsets.clone(), positions.clone(), known);
             let (mut locations, mut lost) = (Vec::new(), Vec::new());
-            let mut note = |found| match found {
+            let mut record = |found| match found {
                 Found::Batch(header, position) => locations.push(FetchedBatch {
                     base_offset: header.base_offset,
                     timestamp: header.base_timestamp,
                     message_count: header.message_count,
-                    at: (position - positions.start) as u32,
+                    position: (position - positions.start) as u32,
                     len: header.batch_length as u32,
                 }),
                 Found::Lost(range) => lost.push(range),
             };
             for slice in bytes.chunks(VERIFY_SLICE_BYTES) {
-                walk.feed(slice, &mut note);
+                walk.feed(slice, &mut record);
                 self.platform.spawn().yield_now().await;
             }
-            walk.finish(&mut note);
+            walk.finish(&mut record);
             if lost.is_empty() || std::mem::replace(&mut is_repeat, true) {
                 locations.shrink_to_fit();
-                return Ok(Some(FetchedContent::FetchedBatches(FetchedBatches {
+                return Ok(Some(FetchedContent::Batches(FetchedBatches {
                     bytes,
                     locations,
                     lost,
@@ -268,7 +268,7 @@ impl<P: Platform> Tier<P> {
         let mut summary = Summary::new(object.walk(stored.unwrap_or_default()));
         for at in (0..len).step_by(VERIFY_SLICE_BYTES) {
             let range = at..len.min(at + VERIFY_SLICE_BYTES as u64);
-            let Some(bytes) = self.get_log(object, range).await? else { return Ok(None) };
+            let Some(bytes) = self.get_log_range(object, range).await? else { return Ok(None) };
             summary.feed(&bytes);
         }
         summary.finish();
@@ -278,7 +278,7 @@ impl<P: Platform> Tier<P> {
     /// Downloads a range of a segment's log. Returns `None` only if the object is missing from a
     /// bucket that should have it. Fails with `Conflict` if the bucket's manifest lists a different
     /// object for the segment.
-    async fn get_log(
+    async fn get_log_range(
         &self,
         object: SegmentObject,
         range: Range<u64>,
@@ -321,9 +321,9 @@ impl<P: Platform> Tier<P> {
         let len = bytes.as_ref().map_or(0, Bytes::len) as u64;
         self.update_stats(|stats| stats.fetched_bytes += len);
         // The duration of a smaller read reflects latency, not bandwidth.
-        if len >= SLOW_RANGE_BYTES {
+        if len >= RANGE_BYTES_MIN {
             let in_time = len * RANGE_TARGET_US / self.now_us().saturating_sub(began_us).max(1);
-            self.max_range_bytes.set(in_time.clamp(SLOW_RANGE_BYTES, RANGE_BYTES));
+            self.max_range_bytes.set(in_time.clamp(RANGE_BYTES_MIN, RANGE_BYTES));
         }
         Ok(bytes)
     }

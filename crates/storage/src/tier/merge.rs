@@ -21,7 +21,7 @@ pub(crate) struct LocalSegment {
 pub(crate) struct LocalLog {
     pub(crate) sealed: Vec<LocalSegment>,
     /// The first offset of the active segment.
-    pub(crate) active: u64,
+    pub(crate) active_base: u64,
     pub(crate) forks: Vec<Fork>,
 }
 
@@ -75,7 +75,7 @@ pub(crate) fn merge(
     known: &RemoteManifest,
     local: &LocalLog,
 ) -> Result<Vec<RemoteSegment>, u64> {
-    let first = local.sealed.first().map_or(local.active, |first| first.base);
+    let first = local.sealed.first().map_or(local.active_base, |first| first.base);
     if stored.is_ended || stored.start > first {
         return Err(first);
     }
@@ -100,7 +100,9 @@ pub(crate) fn merge(
     }
     // Recovery may reopen a sealed segment for appends if the local manifest has lost a slot. Such
     // a segment must be uploaded again.
-    while merged.pop_if(|last| last.end > local.active || local.extends_beyond(last)).is_some() {}
+    while merged.pop_if(|last| last.end > local.active_base || local.extends_beyond(last)).is_some()
+    {
+    }
     Ok(merged)
 }
 
@@ -133,8 +135,11 @@ mod tests {
         known: &[u64],
         sealed: &[LocalSegment],
     ) -> Result<Vec<u64>, u64> {
-        let local =
-            LocalLog { sealed: sealed.into(), active: sealed.last().unwrap().end, forks: vec![] };
+        let local = LocalLog {
+            sealed: sealed.into(),
+            active_base: sealed.last().unwrap().end,
+            forks: vec![],
+        };
         let merged = merge(&manifest(stored), &manifest(known), &local)?;
         Ok(merged.iter().map(|segment| segment.base).collect())
     }
@@ -161,7 +166,7 @@ mod tests {
         let other = LocalSegment { last_timestamp: Some(77), ..local_segment(10) };
         assert_eq!(merged_bases(&[0, 10], &[0], &[other]), Err(10));
         assert_eq!(merged_bases(&[0, 10], &[], &[local_segment(0)]), Err(10));
-        let local = LocalLog { sealed: vec![local_segment(0)], active: 10, forks: vec![] };
+        let local = LocalLog { sealed: vec![local_segment(0)], active_base: 10, forks: vec![] };
         let trimmed = RemoteManifest { start: 10, ..manifest(&[]) };
         assert_eq!(merge(&trimmed, &manifest(&[]), &local), Err(0));
     }

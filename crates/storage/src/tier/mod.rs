@@ -80,10 +80,10 @@ pub struct TierConfig {
 impl TierConfig {
     /// The most memory that uploads and verification use.
     pub fn transfer_bytes(&self) -> usize {
-        self.upload_bytes() + self.verification_pieces() * read_back::PIECE_BYTES as usize
+        self.upload_memory_bytes() + self.verification_pieces() * read_back::PIECE_BYTES as usize
     }
 
-    fn upload_bytes(&self) -> usize {
+    fn upload_memory_bytes(&self) -> usize {
         self.parts.max(2) * self.part_bytes
     }
 
@@ -167,7 +167,7 @@ pub(crate) struct Tier<P: Platform> {
     pub(crate) ownership: Arc<Ownership>,
     pub(crate) config: TierConfig,
     pub(crate) cache: RemoteCache,
-    pub(crate) schedule: JobScheduler,
+    pub(crate) job_scheduler: JobScheduler,
     /// The largest range to fetch for a poll, derived from the speed of the last fetch.
     max_range_bytes: Cell<u64>,
     stats: RefCell<TierStats>,
@@ -191,11 +191,11 @@ impl<P: Platform> Tier<P> {
         ownership.shards.fetch_add(1, Ordering::Relaxed);
         let tier = Rc::new(Tier {
             cache: RemoteCache::new(config.cache_bytes),
-            schedule: JobScheduler::default(),
+            job_scheduler: JobScheduler::default(),
             max_range_bytes: Cell::new(fetch::RANGE_BYTES),
             stats: RefCell::default(),
             upload_permits: Semaphore::new(UPLOADS_MAX),
-            part_memory: Semaphore::new(config.upload_bytes()),
+            part_memory: Semaphore::new(config.upload_memory_bytes()),
             verification_permits: Semaphore::new(config.verification_pieces()),
             last_recovery_timeout_us: Cell::new(0),
             last_failed_probe: Cell::default(),

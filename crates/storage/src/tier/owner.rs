@@ -18,7 +18,7 @@ use corelog_io::store::{ObjectStore, StoreError, StoreErrorKind, Version, found}
 use corelog_io::task::join_all;
 
 use super::TierError;
-use super::permit::{DeletionReason, PartitionEvidence, Permit, Restrictions};
+use super::permit::{DeletionContext, DeletionPermit, DeletionReason, Restrictions};
 use super::space::DiskPressure;
 
 /// The number of a partition's objects that are deleted concurrently.
@@ -75,8 +75,8 @@ impl Ownership {
     /// The generation under which `incarnation` writes to the bucket, or `None` if it may not
     /// write.
     pub(crate) fn generation(&self, incarnation: u64) -> Option<u64> {
-        let is_named = incarnation < self.listed_below.load(Ordering::Acquire);
-        (is_named && !self.is_fenced()).then(|| self.generation.load(Ordering::Acquire))
+        let is_listed = incarnation < self.listed_below.load(Ordering::Acquire);
+        (is_listed && !self.is_fenced()).then(|| self.generation.load(Ordering::Acquire))
     }
 
     /// True once another owner was seen. Nothing is uploaded, evicted or deleted after that.
@@ -318,8 +318,8 @@ impl Bucket {
         let stored = self.check().await?.unzip();
         let listed = stored.0.iter().flat_map(|before| &before.partitions);
         let live: HashSet<u64> = catalog.partitions.iter().map(|p| p.incarnation).collect();
-        let gone = listed.filter(|p| !live.contains(&p.incarnation) && !is_kept(p));
-        catalog.ended = gone.map(|p| p.incarnation).collect();
+        let removed = listed.filter(|p| !live.contains(&p.incarnation) && !is_kept(p));
+        catalog.ended = removed.map(|p| p.incarnation).collect();
         self.replace(stored, catalog, remember).await.map(drop)
     }
 
@@ -376,8 +376,9 @@ impl Bucket {
         self.deletion_permit().is_some()
     }
 
-    fn deletion_permit(&self) -> Option<Permit> {
-        Permit::issue(DeletionReason::Garbage, &self.ownership, &PartitionEvidence::default()).ok()
+    fn deletion_permit(&self) -> Option<DeletionPermit> {
+        DeletionPermit::issue(DeletionReason::Garbage, &self.ownership, &DeletionContext::default())
+            .ok()
     }
 
     /// Concurrently deletes all objects of `incarnations`, which the catalog must record as ended.
@@ -396,7 +397,11 @@ impl Bucket {
         results.into_iter().collect()
     }
 
-    async fn delete_incarnation(&self, incarnation: u64, _: &Permit) -> Result<(), TierError> {
+    async fn delete_incarnation(
+        &self,
+        incarnation: u64,
+        _: &DeletionPermit,
+    ) -> Result<(), TierError> {
         let (store, key) = (&self.store, manifest_key(incarnation));
         let mut objects = store.list(&incarnation.to_string()).await?;
         if objects.is_empty() {

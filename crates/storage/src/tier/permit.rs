@@ -84,7 +84,7 @@ impl DeletionReason {
 /// The state of a partition that determines whether it may delete. The default describes a deleted
 /// partition.
 #[derive(Default)]
-pub(crate) struct PartitionEvidence {
+pub(crate) struct DeletionContext {
     pub(crate) conditions: ConditionSet,
     /// The partition's consumer offsets are lost, and have yet to be restored from the bucket.
     pub(crate) awaits_offsets: bool,
@@ -102,21 +102,21 @@ pub(crate) enum DeletionDenial {
 }
 
 /// Proves that a deletion was allowed. Request it immediately before the deletion, and do not store it.
-pub(crate) struct Permit(());
+pub(crate) struct DeletionPermit(());
 
-impl Permit {
+impl DeletionPermit {
     /// Checks whether a deletion is allowed. This is the only way to obtain a permit.
     pub(crate) fn issue(
         reason: DeletionReason,
         ownership: &Ownership,
-        evidence: &PartitionEvidence,
-    ) -> Result<Permit, DeletionDenial> {
+        context: &DeletionContext,
+    ) -> Result<DeletionPermit, DeletionDenial> {
         use Condition::{BehindBucket, Closed, Diverged, OffsetsUnread, RestoredBackup, Starting};
         // `Closed` can be ignored. A close waits for a deletion that holds the manifest's `Marker`,
         // and later deletions cannot acquire it.
-        let conditions = evidence.conditions.with(Closed, false);
-        let of_bucket = [Starting, RestoredBackup, Diverged, BehindBucket];
-        let local = of_bucket.into_iter().fold(conditions, |all, it| all.with(it, false));
+        let conditions = context.conditions.with(Closed, false);
+        let bucket_conditions = [Starting, RestoredBackup, Diverged, BehindBucket];
+        let local = bucket_conditions.into_iter().fold(conditions, |all, it| all.with(it, false));
         if let Verdict::Fail(condition) = local.verdict(Operation::Trim) {
             return Err(DeletionDenial::Unusable(condition));
         }
@@ -127,7 +127,7 @@ impl Permit {
             && !is_set(&restrictions.is_superseded)
             && conditions.verdict(Operation::Trim) == Verdict::Proceed;
         let lacks_offsets =
-            reason.spares_unread() && (evidence.awaits_offsets || conditions.holds(OffsetsUnread));
+            reason.spares_unread() && (context.awaits_offsets || conditions.holds(OffsetsUnread));
         let is_allowed = match reason {
             _ if canary::is(Canary::UnprovenDeletion) => true,
             DeletionReason::Recorded => true,
@@ -140,16 +140,16 @@ impl Permit {
                 let may_retain = match conditions.verdict(Operation::Retain) {
                     Verdict::Proceed => true,
                     // An unresponsive store must not keep the disk full.
-                    Verdict::Wait(_) => evidence.is_disk_full,
+                    Verdict::Wait(_) => context.is_disk_full,
                     Verdict::Fail(_) => false,
                 };
                 is_service && may_retain && !is_set(&restrictions.is_policy_unverified)
             }
             // A one-off command may evict if the disk is full, because handing over the bucket
             // needs space to seal the active segments.
-            DeletionReason::Eviction => is_service || evidence.is_disk_full,
+            DeletionReason::Eviction => is_service || context.is_disk_full,
             DeletionReason::Garbage => is_service && !ownership.is_provisional(),
         };
-        is_allowed.then_some(Permit(())).ok_or(DeletionDenial::Postponed)
+        is_allowed.then_some(DeletionPermit(())).ok_or(DeletionDenial::Postponed)
     }
 }

@@ -13,7 +13,7 @@ use corelog_io::{IoError, Platform, Spawn};
 
 use super::fetch::SegmentObject;
 use super::{Tier, TierError, has_elapsed, upload};
-use crate::segment::audit::Audit;
+use crate::segment::audit::SegmentAudit;
 
 pub(super) const PIECE_BYTES: u64 = 1 << 20;
 /// The maximum number of pieces of one object that are downloaded concurrently.
@@ -59,7 +59,7 @@ impl<P: Platform> Tier<P> {
     }
 
     /// Whether the index object exists and is valid.
-    pub(crate) async fn has_index(&self, object: SegmentObject) -> Result<bool, TierError> {
+    pub(crate) async fn has_valid_index(&self, object: SegmentObject) -> Result<bool, TierError> {
         if self.stored_index(object).await?.is_some() {
             return Ok(true);
         }
@@ -70,7 +70,7 @@ impl<P: Platform> Tier<P> {
     /// Whether the log object matches the checksum recorded at its upload, in at least one of two
     /// reads. `pace` is awaited with the length of each piece, and an error from it aborts the
     /// read.
-    pub(crate) async fn is_intact(
+    pub(crate) async fn is_log_intact(
         &self,
         object: SegmentObject,
         pace: &impl AsyncFn(u64) -> Result<(), IoError>,
@@ -90,12 +90,12 @@ impl<P: Platform> Tier<P> {
         &self,
         object: SegmentObject,
         pace: &impl AsyncFn(u64) -> Result<(), IoError>,
-    ) -> Result<Audit, TierError> {
+    ) -> Result<SegmentAudit, TierError> {
         let hints = self.stored_index(object).await?.unwrap_or_default();
-        let (mut audit, mut walk) = (Audit::default(), object.walk(hints));
-        let mut note = |found| audit.record(&found);
-        self.read_back(object, pace, |bytes| walk.feed(bytes, &mut note)).await?;
-        walk.finish(&mut note);
+        let (mut audit, mut walk) = (SegmentAudit::default(), object.walk(hints));
+        let mut record = |found| audit.record(&found);
+        self.read_back(object, pace, |bytes| walk.feed(bytes, &mut record)).await?;
+        walk.finish(&mut record);
         Ok(audit)
     }
 
@@ -128,7 +128,7 @@ impl<P: Platform> Tier<P> {
     ) -> Result<(), TierError> {
         let (key, len) =
             (object.segment.key(object.incarnation, FileKind::Log), object.segment.bytes);
-        let _turn = self
+        let _permits = self
             .verification_permits
             .acquire(PIECES_IN_FLIGHT_MAX.min(len.div_ceil(PIECE_BYTES) as usize))
             .await;

@@ -17,7 +17,7 @@ pub(crate) struct RemoteLog {
     /// compared with its object.
     pub(crate) evicted_with_file: RefCell<BTreeSet<u64>>,
     /// The published segments whose objects must be verified or repaired, by first offset.
-    pub(crate) suspects: RefCell<BTreeMap<u64, DamageState>>,
+    pub(crate) suspect_segments: RefCell<BTreeMap<u64, DamageState>>,
     /// A timestamp, and an offset below which all batches are older. A non-blocking poll resumes
     /// its search through unordered timestamps from there.
     pub(crate) time_search_progress: Cell<(u64, u64)>,
@@ -62,7 +62,7 @@ impl RemoteLog {
             local_start: Cell::new(local_start),
             manifest_trust: Cell::new(ManifestTrust::LocalCopy),
             evicted_with_file: RefCell::new(evicted_with_file),
-            suspects: RefCell::default(),
+            suspect_segments: RefCell::default(),
             time_search_progress: Cell::default(),
         }
     }
@@ -118,7 +118,8 @@ impl RemoteLog {
     /// surrounding gap in the evicted range.
     pub(crate) fn range_at(&self, offset: u64) -> Range<u64> {
         let (manifest, local_start) = (self.manifest.borrow(), self.local_start.get());
-        let start = self.evicted(offset).last().map_or(manifest.start, |before| before.end);
+        let start =
+            self.evicted_segments(offset).last().map_or(manifest.start, |before| before.end);
         match manifest.from(offset).first() {
             Some(next) if next.base <= offset => next.base..next.end,
             next => start..next.map_or(local_start, |next| next.base.min(local_start)),
@@ -144,13 +145,17 @@ impl RemoteLog {
     }
 
     pub(crate) fn raise_damage_state(&self, base: u64, to: DamageState) {
-        self.suspects.borrow_mut().entry(base).and_modify(|it| *it = to.max(*it)).or_insert(to);
+        self.suspect_segments
+            .borrow_mut()
+            .entry(base)
+            .and_modify(|it| *it = to.max(*it))
+            .or_insert(to);
     }
 
     /// Records that the local copy of `offset` has been repaired, so that it may now replace a
     /// damaged object.
-    pub(crate) fn check_again(&self, offset: u64) {
-        let (manifest, mut suspects) = (self.manifest.borrow(), self.suspects.borrow_mut());
+    pub(crate) fn retry_object_repair(&self, offset: u64) {
+        let (manifest, mut suspects) = (self.manifest.borrow(), self.suspect_segments.borrow_mut());
         if let Some(segment) =
             manifest.holding(offset).filter(|s| s.is_damaged || suspects.contains_key(&s.base))
         {
@@ -159,7 +164,7 @@ impl RemoteLog {
     }
 
     /// The segments that end at or below `first_local`.
-    pub(crate) fn evicted(&self, first_local: u64) -> Ref<'_, [RemoteSegment]> {
+    pub(crate) fn evicted_segments(&self, first_local: u64) -> Ref<'_, [RemoteSegment]> {
         Ref::map(self.manifest.borrow(), |manifest| {
             &manifest.segments[..manifest.segments.len() - manifest.from(first_local).len()]
         })
@@ -168,7 +173,7 @@ impl RemoteLog {
     /// The log's start if the evicted segments wholly below `up_to` are dropped.
     pub(crate) fn first_kept(&self, up_to: u64) -> u64 {
         let manifest = self.manifest.borrow();
-        let dropped = self.evicted(up_to).last().map_or(manifest.start, |last| last.end);
+        let dropped = self.evicted_segments(up_to).last().map_or(manifest.start, |last| last.end);
         // The segments before this one may no longer be listed.
         manifest.holding(up_to).map_or(dropped, |kept| kept.base.max(dropped))
     }

@@ -128,21 +128,21 @@ impl ObjectListing {
     }
 
     /// The log and index objects that no preserved manifest lists, ordered by first offset.
-    pub(crate) fn segments(&self) -> impl Iterator<Item = (&str, RemoteSegment, FileKind)> {
+    pub(crate) fn segment_objects(&self) -> impl Iterator<Item = (&str, RemoteSegment, FileKind)> {
         self.objects.iter().filter_map(|(key, &bytes)| {
             let (segment, kind) = RemoteSegment::of_key(key)?;
-            let is_kept = Some(segment.generation) <= self.preserved_up_to_generation
+            let is_preserved = Some(segment.generation) <= self.preserved_up_to_generation
                 || self
                     .preserved_segments
                     .binary_search_by_key(&upload_id(&segment), upload_id)
                     .is_ok();
-            (!is_kept).then_some((&**key, RemoteSegment { bytes, ..segment }, kind))
+            (!is_preserved).then_some((&**key, RemoteSegment { bytes, ..segment }, kind))
         })
     }
 
     /// The logs from offset `end` on that an owner of `generation` or later has uploaded.
-    pub(crate) fn logs_from(&self, end: u64, generation: u64) -> Vec<RemoteSegment> {
-        let logs = self.segments().filter(|(_, log, kind)| {
+    pub(crate) fn log_objects_from(&self, end: u64, generation: u64) -> Vec<RemoteSegment> {
+        let logs = self.segment_objects().filter(|(_, log, kind)| {
             *kind == FileKind::Log
                 && (end..OFFSET_MAX).contains(&log.base)
                 && (log.generation >= generation || log.base < self.evicted_end)
@@ -162,7 +162,7 @@ impl ObjectListing {
         manifest: &mut RemoteManifest,
         published: u64,
     ) -> Result<(), TierError> {
-        let logs = self.logs_from(manifest.end(), manifest.generation);
+        let logs = self.log_objects_from(manifest.end(), manifest.generation);
         for attempts in logs.chunk_by(|a, b| a.base == b.base) {
             let base = attempts[0].base;
             if base < manifest.end() || (base > manifest.end() && base > published) {
@@ -174,7 +174,7 @@ impl ObjectListing {
                 // Try twice, in case a transfer was corrupted.
                 for _ in 0..2 {
                     if best.is_none_or(|best: RemoteSegment| best.is_damaged) {
-                        let found = self.describe(store, *log, next).await?;
+                        let found = self.compute_entry(store, *log, next).await?;
                         best = found.filter(|found| !found.is_damaged).or(best).or(found);
                     }
                 }
@@ -195,7 +195,7 @@ impl ObjectListing {
         store: &dyn ObjectStore,
         manifest: &mut RemoteManifest,
     ) -> Result<(), TierError> {
-        for log in self.logs_from(manifest.start, 0) {
+        for log in self.log_objects_from(manifest.start, 0) {
             let Ok(at) = manifest.segments.binary_search_by_key(&log.base, |s| s.base) else {
                 continue;
             };
@@ -219,7 +219,7 @@ impl ObjectListing {
         segment: RemoteSegment,
     ) -> Result<bool, TierError> {
         let read = async || {
-            let found = self.describe(store, segment, Some(segment.end)).await?;
+            let found = self.compute_entry(store, segment, Some(segment.end)).await?;
             Ok::<_, TierError>(found.is_some_and(|found| found.checksum == segment.checksum))
         };
         Ok(self.has_log(&segment) && (read().await? || read().await?))
@@ -227,7 +227,7 @@ impl ObjectListing {
 
     /// Downloads `log` and computes its manifest entry. `next` is the first offset of the following
     /// log object. Returns `None` if the end offset cannot be determined.
-    async fn describe(
+    async fn compute_entry(
         &self,
         store: &dyn ObjectStore,
         log: RemoteSegment,
@@ -267,7 +267,10 @@ impl ObjectListing {
 
 impl FetchedManifest {
     /// Completes the manifest from the objects alone, for a reader without local files.
-    pub(crate) async fn complete(&mut self, store: &dyn ObjectStore) -> Result<(), TierError> {
+    pub(crate) async fn complete_from_objects(
+        &mut self,
+        store: &dyn ObjectStore,
+    ) -> Result<(), TierError> {
         let manifest = &mut self.manifest;
         if !manifest.is_ended {
             let listing = ObjectListing::load(store, manifest.incarnation).await?;

@@ -69,14 +69,14 @@ struct WorkerGuard<P: Platform>(Rc<Tier<P>>, TierJob);
 
 impl<P: Platform> Drop for WorkerGuard<P> {
     fn drop(&mut self) {
-        self.0.schedule.queues[self.1 as usize].workers.update(|count| count - 1);
+        self.0.job_scheduler.queues[self.1 as usize].workers.update(|count| count - 1);
     }
 }
 
 impl<P: Platform> Tier<P> {
     /// Queues a job. The partition is responsible for not queueing the same job twice.
-    pub(crate) fn queue(self: &Rc<Self>, job: TierJob, partition: Weak<dyn TieredPartition>) {
-        let queue = &self.schedule.queues[job as usize];
+    pub(crate) fn queue_job(self: &Rc<Self>, job: TierJob, partition: Weak<dyn TieredPartition>) {
+        let queue = &self.job_scheduler.queues[job as usize];
         queue.waiting.borrow_mut().push_back(partition);
         // All shards share the store's connections. Limit ordinary probes, so that urgent probes
         // and the claim of the bucket find a free one.
@@ -88,7 +88,7 @@ impl<P: Platform> Tier<P> {
         queue.workers.update(|count| count + 1);
         let (tier, worker) = (Rc::clone(self), WorkerGuard(Rc::clone(self), job));
         let work = async move {
-            let next = || tier.schedule.queues[job as usize].waiting.borrow_mut().pop_front();
+            let next = || tier.job_scheduler.queues[job as usize].waiting.borrow_mut().pop_front();
             while let Some(partition) = next() {
                 if let Some(partition) = partition.upgrade() {
                     partition.run_job(job).await;
@@ -116,7 +116,8 @@ impl<P: Platform> Tier<P> {
     }
 
     async fn check_partitions(&self) -> usize {
-        let (partitions, mut sum, mut at) = (&self.schedule.partitions, TierStats::default(), 0);
+        let (partitions, mut sum, mut at) =
+            (&self.job_scheduler.partitions, TierStats::default(), 0);
         for checked in 1_usize.. {
             let Some(partition) = partitions.borrow().get(at).map(Weak::upgrade) else { break };
             match partition.is_some_and(|partition| partition.check_due_jobs(&mut sum)) {

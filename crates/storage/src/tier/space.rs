@@ -31,7 +31,7 @@ pub(crate) struct DiskPressure {
 
 impl DiskPressure {
     /// Counts a change in the length of a partition's active segment.
-    pub(crate) fn count_active(&self, before: u64, now: u64) {
+    pub(crate) fn record_active_len(&self, before: u64, now: u64) {
         if before != now {
             self.active_bytes.fetch_add(now.wrapping_sub(before), Relaxed);
             self.active_segments.fetch_add(now.min(1).wrapping_sub(before.min(1)), Relaxed);

@@ -57,7 +57,7 @@ pub async fn claim_partition(
     loop {
         attempt += 1;
         let mut fetched = fetch_manifest(store, incarnation).await?;
-        fetched.complete(store).await?;
+        fetched.complete_from_objects(store).await?;
         let FetchedManifest { mut manifest, version, .. } = fetched;
         if manifest.generation > generation {
             return Err(TierError::Fenced);

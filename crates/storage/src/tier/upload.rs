@@ -69,7 +69,7 @@ impl<P: Platform> Tier<P> {
         // A batch of a newer format could not be served from the bucket, so the upload fails and
         // the local file stays.
         if let Some(lost) = summary.lost.as_ref().filter(|lost| lost.why.is_newer_format()) {
-            return Err(crate::error::newer_format(local.path.to_owned(), lost.why).into());
+            return Err(crate::error::newer_format_error(local.path.to_owned(), lost.why).into());
         }
         let index = self.store.put(&segment.key(local.object.incarnation, FileKind::Index), index);
         for part in sent {
@@ -96,7 +96,7 @@ impl<P: Platform> Tier<P> {
     }
 
     /// As [`Tier::upload`], for a log in memory.
-    pub(crate) async fn upload_bytes(
+    pub(crate) async fn upload_from_memory(
         &self,
         mut object: SegmentObject,
         log: Bytes,

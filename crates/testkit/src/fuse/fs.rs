@@ -22,7 +22,7 @@ use fuser::{
 use rustix::mount::UnmountFlags;
 
 use super::nodes::InodeTable;
-use super::rules::{Action, Delay, Op, Rule, Rules, Target};
+use super::rules::{Action, Delay, Op, Rule, RuleTarget, Rules};
 
 /// How long the kernel may cache names and attributes. Caching is safe because all changes go
 /// through the kernel.
@@ -72,7 +72,7 @@ impl Disk {
     fn mount_with(backing: &Path, point: &Path, direct_io: bool) -> io::Result<Disk> {
         let rules = Arc::new(Rules::default());
         let (nodes, own) = (Mutex::new(InodeTable::new(backing)), Arc::clone(&rules));
-        let inner = Inner { nodes, rules: own, direct_io };
+        let inner = PassthroughState { nodes, rules: own, direct_io };
         let mut config = Config::default();
         config.mount_options = vec![MountOption::FSName("corelog-hostile".to_owned())];
         config.n_threads = Some(SERVER_THREADS);
@@ -139,15 +139,15 @@ impl Drop for Disk {
     }
 }
 
-struct PassthroughFs(Arc<Inner>);
+struct PassthroughFs(Arc<PassthroughState>);
 
-struct Inner {
+struct PassthroughState {
     nodes: Mutex<InodeTable>,
     rules: Arc<Rules>,
     direct_io: bool,
 }
 
-impl Inner {
+impl PassthroughState {
     /// The reply flags for a file that is opened with `flags`.
     fn open_flags(&self, flags: i32) -> Result<FopenFlags, Errno> {
         match self.direct_io {
@@ -183,7 +183,7 @@ impl Inner {
     fn make_dir(&self, path: &Path) -> Result<fuser::FileAttr, Errno> {
         let mut nodes = self.nodes();
         fs::create_dir(nodes.backing_path(path))?;
-        nodes.find(path.to_owned(), None)
+        nodes.look_up_or_create(path.to_owned(), None)
     }
 
     fn read(&self, ino: INodeNo, at: u64, len: usize, action: Action) -> Result<Vec<u8>, Errno> {
@@ -224,8 +224,8 @@ impl PassthroughFs {
     fn serve(
         &self,
         op: Op,
-        target: Target,
-        act: impl FnOnce(&Inner, Result<Action, Errno>) + Send + 'static,
+        target: RuleTarget,
+        act: impl FnOnce(&PassthroughState, Result<Action, Errno>) + Send + 'static,
     ) {
         let (wait, action) = self.0.rules.evaluate(op, &target);
         let action = match action {
@@ -242,7 +242,7 @@ impl PassthroughFs {
         });
     }
 
-    fn target(&self, ino: INodeNo) -> Target {
+    fn target(&self, ino: INodeNo) -> RuleTarget {
         self.0.nodes().target(ino)
     }
 
@@ -250,9 +250,9 @@ impl PassthroughFs {
     fn serve_without_data(
         &self,
         op: Op,
-        target: Target,
+        target: RuleTarget,
         reply: ReplyEmpty,
-        act: impl FnOnce(&Inner) -> Result<(), Errno> + Send + 'static,
+        act: impl FnOnce(&PassthroughState) -> Result<(), Errno> + Send + 'static,
     ) {
         self.serve(op, target, move |inner, action| match action.and_then(|_| act(inner)) {
             Ok(()) => reply.ok(),
@@ -264,7 +264,7 @@ impl PassthroughFs {
 /// Resolves a name in a directory to its path, or replies with the error and returns.
 macro_rules! path {
     ($self:ident, $parent:expr, $name:expr, $reply:ident) => {{
-        let path = $self.0.nodes().path($parent, $name);
+        let path = $self.0.nodes().child_path($parent, $name);
         match path {
             Ok(path) => path,
             Err(error) => return $reply.error(error),
@@ -282,8 +282,8 @@ impl Filesystem for PassthroughFs {
 
     fn lookup(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
         let path = path!(self, parent, name, reply);
-        self.serve(Op::Lookup, Target::file(&path), move |inner, action| {
-            match action.and_then(|_| inner.nodes().find(path, None)) {
+        self.serve(Op::Lookup, RuleTarget::file(&path), move |inner, action| {
+            match action.and_then(|_| inner.nodes().look_up_or_create(path, None)) {
                 Ok(attr) => reply.entry(&TTL, &attr, Generation(0)),
                 Err(error) => reply.error(error),
             }
@@ -336,7 +336,7 @@ impl Filesystem for PassthroughFs {
 
     fn mkdir(&self, _: &Request, parent: INodeNo, name: &OsStr, _: u32, _: u32, reply: ReplyEntry) {
         let path = path!(self, parent, name, reply);
-        self.serve(Op::MakeDir, Target::dir(&path), move |inner, action| {
+        self.serve(Op::MakeDir, RuleTarget::dir(&path), move |inner, action| {
             match action.and_then(|_| inner.make_dir(&path)) {
                 Ok(attr) => reply.entry(&TTL, &attr, Generation(0)),
                 Err(error) => reply.error(error),
@@ -346,13 +346,13 @@ impl Filesystem for PassthroughFs {
 
     fn unlink(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let path = path!(self, parent, name, reply);
-        let target = Target::file(&path);
+        let target = RuleTarget::file(&path);
         self.serve_without_data(Op::Unlink, target, reply, move |inner| inner.unlink(&path, false));
     }
 
     fn rmdir(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let path = path!(self, parent, name, reply);
-        let target = Target::dir(&path);
+        let target = RuleTarget::dir(&path);
         self.serve_without_data(Op::Unlink, target, reply, move |inner| inner.unlink(&path, true));
     }
 
@@ -368,7 +368,7 @@ impl Filesystem for PassthroughFs {
     ) {
         let from = path!(self, parent, name, reply);
         let to = path!(self, newparent, newname, reply);
-        let target = Target::file(&to);
+        let target = RuleTarget::file(&to);
         self.serve_without_data(Op::Rename, target, reply, move |inner| inner.rename(&from, &to));
     }
 
@@ -407,11 +407,11 @@ impl Filesystem for PassthroughFs {
             Ok(opened) => opened,
             Err(error) => return reply.error(error),
         };
-        self.serve(Op::Create, Target::file(&path), move |inner, action| {
+        self.serve(Op::Create, RuleTarget::file(&path), move |inner, action| {
             let mut how = OpenOptions::new();
             how.read(true).write(true).create(true).mode(mode);
             how.create_new(flags & libc::O_EXCL != 0);
-            match action.and_then(|_| inner.nodes().find(path, Some(&how))) {
+            match action.and_then(|_| inner.nodes().look_up_or_create(path, Some(&how))) {
                 Ok(attr) => reply.created(&TTL, &attr, Generation(0), FileHandle(0), opened),
                 Err(error) => reply.error(error),
             }
@@ -499,7 +499,7 @@ impl Filesystem for PassthroughFs {
         mut reply: ReplyDirectory,
     ) {
         self.serve(Op::List, self.target(ino), move |inner, action| {
-            match action.and_then(|_| entries(inner, ino)) {
+            match action.and_then(|_| list_directory(inner, ino)) {
                 Ok(entries) => {
                     let rest = entries.iter().enumerate().skip(offset as usize);
                     for (number, (name, kind)) in rest {
@@ -563,8 +563,11 @@ impl Filesystem for PassthroughFs {
 }
 
 /// The names and types of a directory's entries, sorted by name.
-fn entries(inner: &Inner, ino: INodeNo) -> Result<Vec<(std::ffi::OsString, FileType)>, Errno> {
-    let dir = inner.nodes().dir(ino)?;
+fn list_directory(
+    inner: &PassthroughState,
+    ino: INodeNo,
+) -> Result<Vec<(std::ffi::OsString, FileType)>, Errno> {
+    let dir = inner.nodes().backing_dir(ino)?;
     let mut entries = Vec::new();
     for entry in fs::read_dir(dir)? {
         let entry = entry?;

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use fuser::{Errno, FileAttr, FileType, INodeNo};
 
-use super::rules::Target;
+use super::rules::RuleTarget;
 
 /// All inodes that the kernel has looked up.
 pub(super) struct InodeTable {
@@ -43,16 +43,16 @@ impl InodeTable {
     }
 
     /// Classifies this inode for matching against rules.
-    pub(super) fn target(&self, number: INodeNo) -> Target {
+    pub(super) fn target(&self, number: INodeNo) -> RuleTarget {
         match self.by_number.get(&number.0) {
-            Some(Inode { path, file: Some(_) }) => Target::file(path),
-            Some(Inode { path, file: None }) => Target::dir(path),
-            None => Target::dir(Path::new("")),
+            Some(Inode { path, file: Some(_) }) => RuleTarget::file(path),
+            Some(Inode { path, file: None }) => RuleTarget::dir(path),
+            None => RuleTarget::dir(Path::new("")),
         }
     }
 
     /// The path of `name` in the directory `parent`, relative to the root.
-    pub(super) fn path(&self, parent: INodeNo, name: &OsStr) -> Result<PathBuf, Errno> {
+    pub(super) fn child_path(&self, parent: INodeNo, name: &OsStr) -> Result<PathBuf, Errno> {
         Ok(self.node(parent)?.path.join(name))
     }
 
@@ -60,7 +60,7 @@ impl InodeTable {
         self.root.join(path)
     }
 
-    pub(super) fn dir(&self, number: INodeNo) -> Result<PathBuf, Errno> {
+    pub(super) fn backing_dir(&self, number: INodeNo) -> Result<PathBuf, Errno> {
         Ok(self.backing_path(&self.node(number)?.path))
     }
 
@@ -79,7 +79,7 @@ impl InodeTable {
 
     /// Returns the attributes of `path`, and assigns it an inode if it has none. With `create`,
     /// first opens the file with those options.
-    pub(super) fn find(
+    pub(super) fn look_up_or_create(
         &mut self,
         path: PathBuf,
         create: Option<&OpenOptions>,

@@ -137,7 +137,7 @@ impl Rule {
         Rule { when, ..self }
     }
 
-    fn matches(&self, op: Op, target: &Target) -> bool {
+    fn matches(&self, op: Op, target: &RuleTarget) -> bool {
         self.op == op
             && self.kind.is_none_or(|kind| kind == target.kind)
             && self.partition.is_none_or(|partition| Some(partition) == target.partition)
@@ -146,13 +146,13 @@ impl Rule {
 
 /// The file or directory that an operation acts on, as rules classify it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Target {
+pub(super) struct RuleTarget {
     pub(super) kind: Kind,
     pub(super) partition: Option<u32>,
 }
 
-impl Target {
-    pub(super) fn file(path: &Path) -> Target {
+impl RuleTarget {
+    pub(super) fn file(path: &Path) -> RuleTarget {
         let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
         let quarantined = path.components().any(|part| part.as_os_str() == "quarantine");
         let kind = match name {
@@ -166,11 +166,11 @@ impl Target {
             _ if name.contains(".index") => Kind::Index,
             _ => Kind::Other,
         };
-        Target { kind, partition: partition_of(path) }
+        RuleTarget { kind, partition: partition_of(path) }
     }
 
-    pub(super) fn dir(path: &Path) -> Target {
-        Target { kind: Kind::Dir, partition: partition_of(path) }
+    pub(super) fn dir(path: &Path) -> RuleTarget {
+        RuleTarget { kind: Kind::Dir, partition: partition_of(path) }
     }
 }
 
@@ -252,7 +252,7 @@ impl Rules {
 
     /// Returns the delay and action for an operation. The first rule that matches and is due
     /// decides.
-    pub(super) fn evaluate(&self, op: Op, target: &Target) -> (Delay, Action) {
+    pub(super) fn evaluate(&self, op: Op, target: &RuleTarget) -> (Delay, Action) {
         let mut state = self.state();
         let epoch = state.epoch;
         for counted in &mut state.rules {
@@ -336,7 +336,7 @@ mod tests {
     #[test]
     fn files_are_classified_by_name_and_directory() {
         let of = |path: &str| {
-            let target = Target::file(Path::new(path));
+            let target = RuleTarget::file(Path::new(path));
             (target.kind, target.partition)
         };
         let partition = "streams/0/topics/1/partitions/7";
@@ -354,26 +354,26 @@ mod tests {
     #[test]
     fn rules_count_matching_operations_and_are_deactivated_together() {
         let rules = Rules::default();
-        let log = Target { kind: Kind::Log, partition: Some(3) };
+        let log = RuleTarget { kind: Kind::Log, partition: Some(3) };
         let answer = Answer::Errno(libc::EIO);
         rules.activate(&[
             Rule::new(Op::Write, Kind::Log, answer).of(3).when(When::Nth(1)),
             Rule::any(Op::Write, Answer::Short).when(When::From(1)),
         ]);
-        let meet = || rules.evaluate(Op::Write, &log).1;
-        let want = [Action::Forward, Action::Errno(libc::EIO), Action::Short, Action::Short];
-        assert_eq!([meet(), meet(), meet(), meet()], want);
+        let next_action = || rules.evaluate(Op::Write, &log).1;
+        let expected = [Action::Forward, Action::Errno(libc::EIO), Action::Short, Action::Short];
+        assert_eq!([next_action(), next_action(), next_action(), next_action()], expected);
         assert_eq!(rules.evaluate(Op::Read, &log).1, Action::Forward);
         let counts = |rules: &Rules| rules.hits().iter().map(|(_, hits)| *hits).collect::<Vec<_>>();
         assert_eq!(counts(&rules), [1, 2]);
         rules.deactivate_all();
-        assert_eq!((meet(), counts(&rules)), (Action::Forward, vec![1, 2]));
+        assert_eq!((next_action(), counts(&rules)), (Action::Forward, vec![1, 2]));
     }
 
     #[test]
     fn a_stalled_operation_resumes_when_the_rules_are_deactivated() {
         let rules = Rules::default();
-        let target = Target { kind: Kind::Dir, partition: None };
+        let target = RuleTarget { kind: Kind::Dir, partition: None };
         rules.activate(&[Rule::any(Op::SyncDir, Answer::Held { then: Some(libc::EIO) })]);
         let (wait, action) = rules.evaluate(Op::SyncDir, &target);
         assert_eq!((action, rules.stalled_count()), (Action::Errno(libc::EIO), 1));

@@ -54,7 +54,7 @@ fn a_log_ten_times_its_local_limit_reads_back_by_offset_and_time_across_a_restar
 }
 
 #[test]
-fn retention_purge_and_deletion_reach_the_bucket() {
+fn trims_purges_and_deletions_remove_objects_from_the_bucket() {
     let fixture = Fixture::new();
     let (_engine, client) = fixture.open("data");
     create_orders(&client, 2, 1 << 20);
@@ -80,7 +80,7 @@ fn retention_purge_and_deletion_reach_the_bucket() {
 }
 
 #[test]
-fn a_size_limit_counts_both_tiers() {
+fn a_size_limit_counts_both_local_and_uploaded_segments() {
     let fixture = Fixture::new();
     let (_engine, client) = fixture.open("data");
     client.catalog().create_stream("shop").wait().unwrap();

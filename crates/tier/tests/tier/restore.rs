@@ -158,7 +158,7 @@ fn a_restore_that_fails_at_any_request_cannot_be_opened_but_can_be_repeated() {
 }
 
 #[test]
-fn a_used_directory_or_an_empty_bucket_is_refused_and_nothing_changes() {
+fn a_restore_into_a_used_directory_or_from_an_empty_bucket_is_refused() {
     let fixture = bucket_of_stopped_node();
     let before = block_on(fixture.store.get("catalog")).unwrap();
     assert!(matches!(

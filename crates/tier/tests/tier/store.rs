@@ -1,10 +1,10 @@
 //! The contract of `ObjectStore`, and credentials.
 
 mod backup;
+mod certificates_and_roles;
 mod directory;
 mod mock;
 mod network;
-mod trust;
 
 use std::io::{Read, Write};
 use std::net::TcpListener;

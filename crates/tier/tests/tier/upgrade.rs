@@ -48,7 +48,7 @@ fn check_contents(fixture: &Fixture, name: &str, tier: Tier, messages: u64) -> b
 }
 
 #[test]
-fn format_4_opens_after_a_close_and_after_a_kill_and_restores() {
+fn format_4_opens_after_a_close_or_a_kill_and_can_be_restored() {
     for (archive, published, has_origin) in
         [("format-4", 8, false), ("format-4-restored", 10, true)]
     {
@@ -63,7 +63,7 @@ fn format_4_opens_after_a_close_and_after_a_kill_and_restores() {
 }
 
 #[test]
-fn the_records_of_a_restored_directory_are_understood() {
+fn origin_fork_and_restore_records_of_format_4_can_be_parsed() {
     let (fixture, tier) = extract("format-4-restored", "closed");
     Origin::decode(&fs::read(fixture.path("closed/tier-owner.origin")).unwrap()).unwrap();
     let files = fs::read_dir(fixture.path("closed/streams/0/topics/0/partitions/0")).unwrap();

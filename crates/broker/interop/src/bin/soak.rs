@@ -92,9 +92,12 @@ async fn main() {
         tokio::time::timeout(2 * REQUEST_TIMEOUT, task).await.expect("a client hangs").unwrap();
     }
     for (partition, progress) in all.iter().enumerate() {
-        let (sent, seen) =
+        let (sent, consumed) =
             (progress.sent.load(Ordering::Relaxed), progress.consumed.load(Ordering::Relaxed));
-        assert!(sent > 0 && sent == seen, "partition {partition}: {sent} sent, {seen} polled");
+        assert!(
+            sent > 0 && sent == consumed,
+            "partition {partition}: {sent} sent, {consumed} polled"
+        );
     }
     assert_no_growth(&samples, length);
     await_resources_released(&broker, &endpoint.root_client().await).await;
@@ -207,7 +210,7 @@ fn open_paths(pid: u32) -> impl Iterator<Item = PathBuf> {
 }
 
 /// Counts descriptors, except for the first one of each existing file. Those of deleted files count.
-fn descriptors(pid: u32) -> usize {
+fn count_extra_descriptors(pid: u32) -> usize {
     let mut files = HashSet::new();
     open_paths(pid).filter(|path| !(path.is_file() && files.insert(path.clone()))).count()
 }
@@ -224,12 +227,13 @@ async fn sample_broker(
     println!("minutes, memory MB, files, broker CPU s, messages");
     while Instant::now() < until {
         tokio::time::sleep(length / 100).await;
-        let files = descriptors(pid);
+        let files = count_extra_descriptors(pid);
         let sample = Sample { at: begin.elapsed(), memory: memory(pid).resident, files };
-        let seen: u64 = all.iter().map(|progress| progress.consumed.load(Ordering::Relaxed)).sum();
+        let consumed: u64 =
+            all.iter().map(|progress| progress.consumed.load(Ordering::Relaxed)).sum();
         if samples.len() % 10 == 9 {
             println!(
-                "{:.1}, {:.1}, {}, {:.0}, {seen}",
+                "{:.1}, {:.1}, {}, {:.0}, {consumed}",
                 sample.at.as_secs_f64() / 60.0,
                 sample.memory as f64 / 1e6,
                 sample.files,

@@ -169,7 +169,7 @@ fn login_without_a_keyring_fails_only_after_its_requests() {
 /// The client trusts only its built-in public roots, so no test can complete the handshake.
 #[test]
 fn the_tls_handshake_fails_on_the_unknown_issuer() {
-    let broker = Broker::start_over(Transport::Tls);
+    let broker = Broker::start_with_transport(Transport::Tls);
     let log = tempfile::NamedTempFile::new().unwrap();
     let options = "--tcp-tls-enabled --tcp-reconnection-max-retries 0";
     run_as_root(&broker, &format!("{options} --debug {} stream list", log.path().display()))

@@ -164,7 +164,7 @@ impl FailoverFixture {
         let options = TopicCreateOptions { partitions_count: Some(1), ..Default::default() };
         client.create_stream("s").await.unwrap();
         client.create_topic(&id("s"), "t", &options).await.unwrap();
-        for work in RequestKind::ALL {
+        for kind in RequestKind::ALL {
             let mut builder = fixture.seed.builder();
             if route == Route::ProxyWithoutPacing {
                 builder = builder.with_reestablish_after(IggyDuration::from(0));
@@ -172,7 +172,7 @@ impl FailoverFixture {
             let client = builder.build().unwrap();
             client.connect().await.unwrap();
             client.login_user(USER, PASSWORD).await.unwrap();
-            work.send_once(&client).await.unwrap();
+            kind.send_once(&client).await.unwrap();
             fixture.clients.push(client);
         }
         // After 5 s, the SDK reconnects to the same node first. Its heartbeat is due then too, and
@@ -226,13 +226,13 @@ impl FailoverFixture {
     /// Prints and returns each client's longest outage in seconds. An outage longer than `seconds`
     /// is returned as infinity.
     pub async fn measure_outages(&self, seconds: u64, what: &str) -> Vec<f64> {
-        let pauses = RequestKind::ALL.iter().zip(&self.clients).map(async |(work, client)| {
-            let pause = timeout(Duration::from_secs(seconds), work.longest_outage(client)).await;
-            (work, pause.unwrap_or(f64::INFINITY))
+        let outages = RequestKind::ALL.iter().zip(&self.clients).map(async |(kind, client)| {
+            let outage = timeout(Duration::from_secs(seconds), kind.longest_outage(client)).await;
+            (kind, outage.unwrap_or(f64::INFINITY))
         });
-        let pauses = join_all(pauses).await;
-        println!("{what}: {pauses:.1?}");
-        pauses.into_iter().map(|(_, pause)| pause).collect()
+        let outages = join_all(outages).await;
+        println!("{what}: {outages:.1?}");
+        outages.into_iter().map(|(_, outage)| outage).collect()
     }
 
     /// Whether a new client that knows only the seed address can send within `seconds`.

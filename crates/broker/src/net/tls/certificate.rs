@@ -134,7 +134,7 @@ fn load(chain_path: &Path, key_path: &Path) -> Result<LoadedCertificate, TlsErro
     let fingerprint = fingerprint([&chain, &key]);
     let chain =
         chain.and_then(|text| parse_chain(&text)).map_err(failed("tls_cert", chain_path))?;
-    let is_authority = check(&chain[0], &provider).map_err(failed("tls_cert", chain_path))?;
+    let is_authority = check_leaf(&chain[0], &provider).map_err(failed("tls_cert", chain_path))?;
     let validity =
         Validity::from_chain(&chain, &provider).map_err(failed("tls_cert", chain_path))?;
     let key = key.and_then(|text| parse_key(&text)).map_err(failed("tls_key", key_path))?;
@@ -198,8 +198,8 @@ fn describe_pem_error(error: &pem::Error) -> String {
 /// Reads a PEM file, and strips any byte order mark.
 fn read(path: &Path) -> Result<Vec<u8>, String> {
     let read = || {
-        let about = fs::metadata(path)?;
-        if !about.is_file() || about.len() > FILE_BYTES_MAX {
+        let metadata = fs::metadata(path)?;
+        if !metadata.is_file() || metadata.len() > FILE_BYTES_MAX {
             return Err(io::Error::other("expected a PEM file of at most 1 MiB"));
         }
         let mut bytes = Vec::new();
@@ -210,7 +210,7 @@ fn read(path: &Path) -> Result<Vec<u8>, String> {
 }
 
 /// Checks what does not depend on the issuer, as a client would. True for a CA certificate.
-fn check(certificate: &CertificateDer<'_>, provider: &CryptoProvider) -> Result<bool, String> {
+fn check_leaf(certificate: &CertificateDer<'_>, provider: &CryptoProvider) -> Result<bool, String> {
     let parsed = ParsedCertificate::try_from(certificate)
         .map_err(|_| "expected an X.509 version 3 certificate; issue it with a subjectAltName")?;
     let (roots, algorithms) = (RootCertStore::empty(), provider.signature_verification_algorithms);

@@ -1,6 +1,6 @@
 //! Commands about streams, topics, partitions and consumer groups.
 
-use super::{Reader, Undecodable};
+use super::{MalformedBody, Reader};
 use corelog::format::{Identifier, OptionsBlock};
 
 /// CREATE_STREAM.
@@ -40,7 +40,7 @@ pub(crate) struct TopicPath<'a> {
 }
 
 /// CREATE_PARTITIONS and DELETE_PARTITIONS.
-pub(crate) struct Partitions<'a> {
+pub(crate) struct PartitionsChange<'a> {
     pub(crate) topic: TopicPath<'a>,
     pub(crate) count: u32,
 }
@@ -66,14 +66,14 @@ pub(crate) struct GroupPath<'a> {
 }
 
 impl<'a> CreateStream<'a> {
-    pub(crate) fn decode(body: &'a [u8]) -> Result<Self, Undecodable> {
+    pub(crate) fn decode(body: &'a [u8]) -> Result<Self, MalformedBody> {
         let mut reader = Reader::new(body);
         Ok(CreateStream { name: reader.name()?, options: reader.options()? })
     }
 }
 
 impl<'a> UpdateStream<'a> {
-    pub(crate) fn decode(body: &'a [u8]) -> Result<Self, Undecodable> {
+    pub(crate) fn decode(body: &'a [u8]) -> Result<Self, MalformedBody> {
         let mut reader = Reader::new(body);
         let (stream, name) = (reader.identifier()?, reader.name()?);
         Ok(UpdateStream { stream, name, options: reader.options()? })
@@ -81,7 +81,7 @@ impl<'a> UpdateStream<'a> {
 }
 
 impl<'a> CreateTopic<'a> {
-    pub(crate) fn decode(body: &'a [u8]) -> Result<Self, Undecodable> {
+    pub(crate) fn decode(body: &'a [u8]) -> Result<Self, MalformedBody> {
         let mut reader = Reader::new(body);
         let (stream, partitions, name) = (reader.identifier()?, reader.u32()?, reader.name()?);
         Ok(CreateTopic { stream, partitions, name, options: reader.options()? })
@@ -89,7 +89,7 @@ impl<'a> CreateTopic<'a> {
 }
 
 impl<'a> UpdateTopic<'a> {
-    pub(crate) fn decode(body: &'a [u8]) -> Result<Self, Undecodable> {
+    pub(crate) fn decode(body: &'a [u8]) -> Result<Self, MalformedBody> {
         let mut reader = Reader::new(body);
         let (topic, name) = (TopicPath::read(&mut reader)?, reader.name()?);
         Ok(UpdateTopic { topic, name, options: reader.options()? })
@@ -97,24 +97,24 @@ impl<'a> UpdateTopic<'a> {
 }
 
 impl<'a> TopicPath<'a> {
-    pub(crate) fn decode(body: &'a [u8]) -> Result<Self, Undecodable> {
+    pub(crate) fn decode(body: &'a [u8]) -> Result<Self, MalformedBody> {
         TopicPath::read(&mut Reader::new(body))
     }
 
-    pub(super) fn read(reader: &mut Reader<'a>) -> Result<Self, Undecodable> {
+    pub(super) fn read(reader: &mut Reader<'a>) -> Result<Self, MalformedBody> {
         Ok(TopicPath { stream: reader.identifier()?, topic: reader.identifier()? })
     }
 }
 
-impl<'a> Partitions<'a> {
-    pub(crate) fn decode(body: &'a [u8]) -> Result<Self, Undecodable> {
+impl<'a> PartitionsChange<'a> {
+    pub(crate) fn decode(body: &'a [u8]) -> Result<Self, MalformedBody> {
         let mut reader = Reader::new(body);
-        Ok(Partitions { topic: TopicPath::read(&mut reader)?, count: reader.u32()? })
+        Ok(PartitionsChange { topic: TopicPath::read(&mut reader)?, count: reader.u32()? })
     }
 }
 
 impl<'a> DeleteSegments<'a> {
-    pub(crate) fn decode(body: &'a [u8]) -> Result<Self, Undecodable> {
+    pub(crate) fn decode(body: &'a [u8]) -> Result<Self, MalformedBody> {
         let mut reader = Reader::new(body);
         let topic = TopicPath::read(&mut reader)?;
         Ok(DeleteSegments { topic, partition: reader.u32()?, count: reader.u32()? })
@@ -122,14 +122,14 @@ impl<'a> DeleteSegments<'a> {
 }
 
 impl<'a> CreateGroup<'a> {
-    pub(crate) fn decode(body: &'a [u8]) -> Result<Self, Undecodable> {
+    pub(crate) fn decode(body: &'a [u8]) -> Result<Self, MalformedBody> {
         let mut reader = Reader::new(body);
         Ok(CreateGroup { topic: TopicPath::read(&mut reader)?, name: reader.name()? })
     }
 }
 
 impl<'a> GroupPath<'a> {
-    pub(crate) fn decode(body: &'a [u8]) -> Result<Self, Undecodable> {
+    pub(crate) fn decode(body: &'a [u8]) -> Result<Self, MalformedBody> {
         let mut reader = Reader::new(body);
         Ok(GroupPath { topic: TopicPath::read(&mut reader)?, group: reader.identifier()? })
     }

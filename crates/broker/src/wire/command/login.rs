@@ -1,6 +1,6 @@
 //! Decodes a login, which has either a username and password or a token.
 
-use super::{Reader, Undecodable};
+use super::{MalformedBody, Reader};
 
 /// The body of a login request.
 pub(crate) struct Login<'a> {
@@ -14,12 +14,12 @@ pub(crate) struct Login<'a> {
 
 /// The credentials of a login.
 pub(crate) enum Secret<'a> {
-    Password { user: &'a str, decode_password: &'a [u8] },
+    Password { user: &'a str, password: &'a [u8] },
     Token(&'a [u8]),
 }
 
 impl<'a> Login<'a> {
-    pub(crate) fn decode(body: &'a [u8]) -> Result<Self, Undecodable> {
+    pub(crate) fn decode(body: &'a [u8]) -> Result<Self, MalformedBody> {
         let mut reader = Reader::new(body);
         let version = reader.u32()?;
         let (sdk, sdk_version) = (reader.name()?, reader.name()?);
@@ -31,23 +31,23 @@ impl<'a> Login<'a> {
 
 /// Decodes a username and password. Like a token, they are followed by a context field, which is
 /// ignored.
-fn decode_password(bytes: &[u8]) -> Result<Secret<'_>, Undecodable> {
+fn decode_password(bytes: &[u8]) -> Result<Secret<'_>, MalformedBody> {
     let mut reader = Reader::new(bytes);
     let user = reader.name()?;
-    let decode_password = reader.short_bytes()?;
+    let password = reader.short_bytes()?;
     skip_context(&mut reader)?;
-    Ok(Secret::Password { user, decode_password })
+    Ok(Secret::Password { user, password })
 }
 
-fn decode_token(bytes: &[u8]) -> Result<Secret<'_>, Undecodable> {
+fn decode_token(bytes: &[u8]) -> Result<Secret<'_>, MalformedBody> {
     let mut reader = Reader::new(bytes);
     let token = reader.short_bytes()?;
     skip_context(&mut reader)?;
     Ok(Secret::Token(token))
 }
 
-fn skip_context(reader: &mut Reader<'_>) -> Result<(), Undecodable> {
+fn skip_context(reader: &mut Reader<'_>) -> Result<(), MalformedBody> {
     let len = reader.u32()?;
-    reader.bytes(usize::try_from(len).map_err(|_| Undecodable)?)?;
+    reader.bytes(usize::try_from(len).map_err(|_| MalformedBody)?)?;
     Ok(())
 }

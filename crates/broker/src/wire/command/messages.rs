@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use super::{Reader, TopicPath, Undecodable};
+use super::{MalformedBody, Reader, TopicPath};
 use corelog::format::{Consumer, Partitioning, PollingStrategy};
 
 /// The metadata of SEND_MESSAGES, and the position of its batch.
@@ -48,12 +48,12 @@ pub(crate) struct Flush<'a> {
 }
 
 impl<'a> SendMessages<'a> {
-    pub(crate) fn decode(body: &'a [u8]) -> Result<Self, Undecodable> {
+    pub(crate) fn decode(body: &'a [u8]) -> Result<Self, MalformedBody> {
         let mut reader = Reader::new(body);
-        let metadata = usize::try_from(reader.u32()?).map_err(|_| Undecodable)?;
+        let metadata = usize::try_from(reader.u32()?).map_err(|_| MalformedBody)?;
         let begin = reader.position();
         let end =
-            begin.checked_add(metadata).filter(|end| *end <= body.len()).ok_or(Undecodable)?;
+            begin.checked_add(metadata).filter(|end| *end <= body.len()).ok_or(MalformedBody)?;
         let mut reader = Reader::new(&body[begin..end]);
         let topic = TopicPath::read(&mut reader)?;
         let partitioning = reader.decode_with(Partitioning::decode_prefix)?;
@@ -70,7 +70,7 @@ impl<'a> SendMessages<'a> {
 }
 
 impl<'a> PollMessages<'a> {
-    pub(crate) fn decode(body: &'a [u8]) -> Result<Self, Undecodable> {
+    pub(crate) fn decode(body: &'a [u8]) -> Result<Self, MalformedBody> {
         let mut reader = Reader::new(body);
         let OffsetPath { consumer, topic, partition } = OffsetPath::read(&mut reader)?;
         let strategy = reader.decode_with(PollingStrategy::decode_prefix)?;
@@ -80,27 +80,27 @@ impl<'a> PollMessages<'a> {
 }
 
 impl<'a> OffsetPath<'a> {
-    pub(crate) fn decode(body: &'a [u8]) -> Result<Self, Undecodable> {
+    pub(crate) fn decode(body: &'a [u8]) -> Result<Self, MalformedBody> {
         OffsetPath::read(&mut Reader::new(body))
     }
 
     /// Decodes DELETE_CONSUMER_OFFSET, in which the path is followed by an ack flag that must be 0
     /// or 1.
-    pub(crate) fn decode_delete(body: &'a [u8]) -> Result<Self, Undecodable> {
+    pub(crate) fn decode_delete(body: &'a [u8]) -> Result<Self, MalformedBody> {
         let mut reader = Reader::new(body);
         let path = OffsetPath::read(&mut reader)?;
         reader.flag()?;
         Ok(path)
     }
 
-    fn read(reader: &mut Reader<'a>) -> Result<Self, Undecodable> {
+    fn read(reader: &mut Reader<'a>) -> Result<Self, MalformedBody> {
         let (consumer, topic) = (reader.consumer()?, TopicPath::read(reader)?);
         Ok(OffsetPath { consumer, topic, partition: reader.optional_partition()? })
     }
 }
 
 impl<'a> StoreOffset<'a> {
-    pub(crate) fn decode(body: &'a [u8]) -> Result<Self, Undecodable> {
+    pub(crate) fn decode(body: &'a [u8]) -> Result<Self, MalformedBody> {
         let mut reader = Reader::new(body);
         let path = OffsetPath::read(&mut reader)?;
         let offset = reader.u64()?;
@@ -110,7 +110,7 @@ impl<'a> StoreOffset<'a> {
 }
 
 impl<'a> Flush<'a> {
-    pub(crate) fn decode(body: &'a [u8]) -> Result<Self, Undecodable> {
+    pub(crate) fn decode(body: &'a [u8]) -> Result<Self, MalformedBody> {
         let mut reader = Reader::new(body);
         let topic = TopicPath::read(&mut reader)?;
         Ok(Flush { topic, partition: reader.u32()?, is_durable: reader.flag()? })

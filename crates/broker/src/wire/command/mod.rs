@@ -12,7 +12,7 @@ mod messages;
 mod users;
 
 pub(crate) use catalog::{
-    CreateGroup, CreateStream, CreateTopic, DeleteSegments, GroupPath, Partitions, TopicPath,
+    CreateGroup, CreateStream, CreateTopic, DeleteSegments, GroupPath, PartitionsChange, TopicPath,
     UpdateStream, UpdateTopic,
 };
 pub(crate) use login::{Login, Secret};
@@ -21,7 +21,7 @@ pub(crate) use users::{ChangePassword, CreateToken, CreateUser, UpdatePermission
 
 /// The error for a malformed request body.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Undecodable;
+pub(crate) struct MalformedBody;
 
 /// A cursor that reads a body from the front.
 pub(crate) struct Reader<'a> {
@@ -39,34 +39,34 @@ impl<'a> Reader<'a> {
         self.total_len - self.rest.len()
     }
 
-    pub(crate) fn bytes(&mut self, len: usize) -> Result<&'a [u8], Undecodable> {
-        let (bytes, rest) = self.rest.split_at_checked(len).ok_or(Undecodable)?;
+    pub(crate) fn bytes(&mut self, len: usize) -> Result<&'a [u8], MalformedBody> {
+        let (bytes, rest) = self.rest.split_at_checked(len).ok_or(MalformedBody)?;
         self.rest = rest;
         Ok(bytes)
     }
 
-    fn array<const N: usize>(&mut self) -> Result<[u8; N], Undecodable> {
+    fn array<const N: usize>(&mut self) -> Result<[u8; N], MalformedBody> {
         self.bytes(N).map(|bytes| bytes.try_into().expect("so many were taken"))
     }
 
-    pub(crate) fn u8(&mut self) -> Result<u8, Undecodable> {
+    pub(crate) fn u8(&mut self) -> Result<u8, MalformedBody> {
         self.array::<1>().map(|[byte]| byte)
     }
 
-    pub(crate) fn u32(&mut self) -> Result<u32, Undecodable> {
+    pub(crate) fn u32(&mut self) -> Result<u32, MalformedBody> {
         self.array().map(u32::from_le_bytes)
     }
 
-    pub(crate) fn u64(&mut self) -> Result<u64, Undecodable> {
+    pub(crate) fn u64(&mut self) -> Result<u64, MalformedBody> {
         self.array().map(u64::from_le_bytes)
     }
 
     /// Reads a boolean, which must be exactly 0 or 1.
-    pub(crate) fn flag(&mut self) -> Result<bool, Undecodable> {
+    pub(crate) fn flag(&mut self) -> Result<bool, MalformedBody> {
         match self.u8()? {
             0 => Ok(false),
             1 => Ok(true),
-            _ => Err(Undecodable),
+            _ => Err(MalformedBody),
         }
     }
 
@@ -74,41 +74,41 @@ impl<'a> Reader<'a> {
     pub(crate) fn decode_with<T, E>(
         &mut self,
         decode: impl FnOnce(&'a [u8]) -> Result<(T, usize), E>,
-    ) -> Result<T, Undecodable> {
-        let (value, len) = decode(self.rest).map_err(|_| Undecodable)?;
+    ) -> Result<T, MalformedBody> {
+        let (value, len) = decode(self.rest).map_err(|_| MalformedBody)?;
         self.bytes(len)?;
         Ok(value)
     }
 
-    pub(crate) fn name(&mut self) -> Result<&'a str, Undecodable> {
+    pub(crate) fn name(&mut self) -> Result<&'a str, MalformedBody> {
         self.decode_with(Name::decode_prefix).map(|name| name.as_str())
     }
 
     /// Reads up to 255 arbitrary bytes, preceded by their length.
-    pub(crate) fn short_bytes(&mut self) -> Result<&'a [u8], Undecodable> {
+    pub(crate) fn short_bytes(&mut self) -> Result<&'a [u8], MalformedBody> {
         let len = self.u8()?;
         self.bytes(usize::from(len))
     }
 
-    pub(crate) fn identifier(&mut self) -> Result<Identifier<'a>, Undecodable> {
+    pub(crate) fn identifier(&mut self) -> Result<Identifier<'a>, MalformedBody> {
         self.decode_with(Identifier::decode_prefix)
     }
 
-    pub(crate) fn consumer(&mut self) -> Result<Consumer<'a>, Undecodable> {
+    pub(crate) fn consumer(&mut self) -> Result<Consumer<'a>, MalformedBody> {
         self.decode_with(Consumer::decode_prefix)
     }
 
-    pub(crate) fn optional_partition(&mut self) -> Result<Option<u32>, Undecodable> {
+    pub(crate) fn optional_partition(&mut self) -> Result<Option<u32>, MalformedBody> {
         self.decode_with(OptionalPartition::decode_prefix).map(|partition| partition.0)
     }
 
     /// Reads the rest of the body as options.
-    pub(crate) fn options(&mut self) -> Result<OptionsBlock<'a>, Undecodable> {
-        OptionsBlock::decode(std::mem::take(&mut self.rest)).map_err(|_| Undecodable)
+    pub(crate) fn options(&mut self) -> Result<OptionsBlock<'a>, MalformedBody> {
+        OptionsBlock::decode(std::mem::take(&mut self.rest)).map_err(|_| MalformedBody)
     }
 }
 
 /// Decodes a body that only names a stream: GET_STREAM, DELETE_STREAM, PURGE_STREAM and GET_TOPICS.
-pub(crate) fn decode_stream_id(body: &[u8]) -> Result<Identifier<'_>, Undecodable> {
+pub(crate) fn decode_stream_id(body: &[u8]) -> Result<Identifier<'_>, MalformedBody> {
     Reader::new(body).identifier()
 }

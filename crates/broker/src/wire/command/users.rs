@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use corelog::format::{Identifier, OptionsBlock};
 
-use super::{Reader, Undecodable};
+use super::{MalformedBody, Reader};
 use crate::users::{Grant, Grants, PermissionFlags, Permissions};
 
 /// The limit on stream and topic grants in one user's permissions.
@@ -15,7 +15,7 @@ pub(crate) struct CreateUser<'a> {
     pub(crate) name: &'a str,
     pub(crate) password: &'a [u8],
     pub(crate) is_active: bool,
-    pub(crate) read_permissions: Option<Permissions>,
+    pub(crate) permissions: Option<Permissions>,
     pub(crate) options: OptionsBlock<'a>,
 }
 
@@ -37,7 +37,7 @@ pub(crate) struct ChangePassword<'a> {
 /// UPDATE_PERMISSIONS.
 pub(crate) struct UpdatePermissions<'a> {
     pub(crate) user: Identifier<'a>,
-    pub(crate) read_permissions: Option<Permissions>,
+    pub(crate) permissions: Option<Permissions>,
 }
 
 /// CREATE_PERSONAL_ACCESS_TOKEN.
@@ -48,23 +48,17 @@ pub(crate) struct CreateToken<'a> {
 }
 
 impl<'a> CreateUser<'a> {
-    pub(crate) fn decode(body: &'a [u8]) -> Result<Self, Undecodable> {
+    pub(crate) fn decode(body: &'a [u8]) -> Result<Self, MalformedBody> {
         let mut reader = Reader::new(body);
         let (name, password, is_active) =
             (reader.name()?, reader.short_bytes()?, read_is_active(&mut reader)?);
         let permissions = read_optional(&mut reader, read_permissions)?;
-        Ok(CreateUser {
-            name,
-            password,
-            is_active,
-            read_permissions: permissions,
-            options: reader.options()?,
-        })
+        Ok(CreateUser { name, password, is_active, permissions, options: reader.options()? })
     }
 }
 
 impl<'a> UpdateUser<'a> {
-    pub(crate) fn decode(body: &'a [u8]) -> Result<Self, Undecodable> {
+    pub(crate) fn decode(body: &'a [u8]) -> Result<Self, MalformedBody> {
         let mut reader = Reader::new(body);
         let (user, name) = (reader.identifier()?, read_optional(&mut reader, Reader::name)?);
         let is_active = read_optional(&mut reader, read_is_active)?;
@@ -73,7 +67,7 @@ impl<'a> UpdateUser<'a> {
 }
 
 impl<'a> ChangePassword<'a> {
-    pub(crate) fn decode(body: &'a [u8]) -> Result<Self, Undecodable> {
+    pub(crate) fn decode(body: &'a [u8]) -> Result<Self, MalformedBody> {
         let mut reader = Reader::new(body);
         let user = reader.identifier()?;
         Ok(ChangePassword { user, current: reader.short_bytes()?, new: reader.short_bytes()? })
@@ -81,18 +75,15 @@ impl<'a> ChangePassword<'a> {
 }
 
 impl<'a> UpdatePermissions<'a> {
-    pub(crate) fn decode(body: &'a [u8]) -> Result<Self, Undecodable> {
+    pub(crate) fn decode(body: &'a [u8]) -> Result<Self, MalformedBody> {
         let mut reader = Reader::new(body);
         let user = reader.identifier()?;
-        Ok(UpdatePermissions {
-            user,
-            read_permissions: read_optional(&mut reader, read_permissions)?,
-        })
+        Ok(UpdatePermissions { user, permissions: read_optional(&mut reader, read_permissions)? })
     }
 }
 
 impl<'a> CreateToken<'a> {
-    pub(crate) fn decode(body: &'a [u8]) -> Result<Self, Undecodable> {
+    pub(crate) fn decode(body: &'a [u8]) -> Result<Self, MalformedBody> {
         let mut reader = Reader::new(body);
         let (name, lifetime_us) = (reader.name()?, reader.u64()?);
         let lifetime_us = Some(lifetime_us).filter(|us| (1..u64::MAX).contains(us));
@@ -102,21 +93,21 @@ impl<'a> CreateToken<'a> {
 
 fn read_optional<'a, T>(
     reader: &mut Reader<'a>,
-    read: impl FnOnce(&mut Reader<'a>) -> Result<T, Undecodable>,
-) -> Result<Option<T>, Undecodable> {
+    read: impl FnOnce(&mut Reader<'a>) -> Result<T, MalformedBody>,
+) -> Result<Option<T>, MalformedBody> {
     reader.flag()?.then(|| read(reader)).transpose()
 }
 
 /// Reads a user's status, and returns whether it is active.
-fn read_is_active(reader: &mut Reader<'_>) -> Result<bool, Undecodable> {
+fn read_is_active(reader: &mut Reader<'_>) -> Result<bool, MalformedBody> {
     match reader.u8()? {
         1 => Ok(true),
         2 => Ok(false),
-        _ => Err(Undecodable),
+        _ => Err(MalformedBody),
     }
 }
 
-fn read_permissions(reader: &mut Reader<'_>) -> Result<Permissions, Undecodable> {
+fn read_permissions(reader: &mut Reader<'_>) -> Result<Permissions, MalformedBody> {
     let len = reader.u32()? as usize;
     let (reader, mut remaining) = (&mut Reader::new(reader.bytes(len)?), GRANTS_MAX);
     let global = read_flags(reader, PermissionFlags::GLOBAL_BITS)?;
@@ -131,17 +122,17 @@ fn read_grants(
     reader: &mut Reader<'_>,
     bits: Range<u16>,
     remaining: &mut usize,
-) -> Result<Grants, Undecodable> {
+) -> Result<Grants, MalformedBody> {
     let mut all = Grants::new();
     while reader.flag()? {
-        *remaining = remaining.checked_sub(1).ok_or(Undecodable)?;
+        *remaining = remaining.checked_sub(1).ok_or(MalformedBody)?;
         let (id, flags) = (reader.u32()?, read_flags(reader, bits.clone())?);
         let topics = match bits == PermissionFlags::STREAM_BITS {
             true => read_grants(reader, PermissionFlags::TOPIC_BITS, remaining)?,
             false => Grants::new(),
         };
         if all.insert(id, Grant { flags, created_us: None, topics }).is_some() {
-            return Err(Undecodable);
+            return Err(MalformedBody);
         }
     }
     Ok(all)
@@ -150,7 +141,7 @@ fn read_grants(
 fn read_flags(
     reader: &mut Reader<'_>,
     mut bits: Range<u16>,
-) -> Result<PermissionFlags, Undecodable> {
+) -> Result<PermissionFlags, MalformedBody> {
     bits.try_fold(PermissionFlags(0), |all, bit| {
         Ok(all.or(PermissionFlags(u16::from(reader.flag()?) << bit)))
     })

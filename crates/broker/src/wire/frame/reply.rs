@@ -43,7 +43,7 @@ impl Eviction {
 pub(crate) fn encode_reply_header(
     request: &Request,
     operation: u8,
-    op: u64,
+    session: u64,
     status: u32,
     body_len: usize,
 ) -> [u8; HEADER_LEN] {
@@ -55,8 +55,8 @@ pub(crate) fn encode_reply_header(
     put(&mut header, position::SIZE, &len.to_le_bytes());
     header[position::COMMAND] = command::REPLY;
     put(&mut header, position::REPLY_CLIENT, &request.client.to_le_bytes());
-    put(&mut header, position::REPLY_OP, &op.to_le_bytes());
-    put(&mut header, position::REPLY_COMMIT, &op.to_le_bytes());
+    put(&mut header, position::REPLY_OP, &session.to_le_bytes());
+    put(&mut header, position::REPLY_COMMIT, &session.to_le_bytes());
     header[position::REPLY_TIMESTAMP..position::REPLY_TIMESTAMP + 8]
         .copy_from_slice(&request.header[position::TIMESTAMP..position::TIMESTAMP + 8]);
     put(&mut header, position::REPLY_REQUEST, &request.request.to_le_bytes());

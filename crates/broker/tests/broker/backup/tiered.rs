@@ -11,7 +11,7 @@ use crate::messages::{
 use crate::running::TestBroker;
 
 #[test]
-fn evicted_messages_are_reported_or_downloaded_by_a_running_and_a_stopped_broker() {
+fn backups_report_or_download_evicted_messages_whether_or_not_the_broker_runs() {
     let dir = directory();
     let path = |name: &str| dir.path().join(name);
     let untiered = Config::new(path("data"));

@@ -55,7 +55,7 @@ fn only_a_topic_manager_that_was_not_evicted_can_set_an_idle_groups_offset() {
 }
 
 #[test]
-fn an_attached_connection_is_fenced_with_its_member() {
+fn a_connection_attached_to_a_members_session_is_fenced_when_the_member_logs_out() {
     let mut nodes = Nodes::new();
     nodes.form(1);
     let mut root = with_group(&nodes);

@@ -2,7 +2,7 @@
 //! system tests.
 
 mod groups;
-mod sole;
+mod single_node;
 
 use crate::nodes::Nodes;
 use crate::nodes::segments::LARGE;

@@ -106,7 +106,7 @@ fn check_commands(
 ) -> Vec<String> {
     let RunningBroker { program: process, mut client, http, .. } =
         fixture.start("data", &format!("--tier {tier}"));
-    let (mut process, mut wrong) = (Some(process), Vec::new());
+    let (mut process, mut unexpected) = (Some(process), Vec::new());
     let cli = |flags: &str| {
         let launcher = program().dir(&fixture.dir).args(["--data", "data", "--tier", tier]);
         let exit = launcher.flags("--shards 1").flags(flags).envs(&AWS_KEYS).run();
@@ -141,15 +141,15 @@ fn check_commands(
         let lacks_remedy = |text: &String| !text.contains(remedy) || text.contains("no progress");
         if has_succeeded == must_fail || (must_fail && text.as_ref().is_some_and(lacks_remedy)) {
             let log = process.as_ref().map(|it| it.log());
-            wrong.push(format!("{command:?} succeeded: {has_succeeded}, {text:?}, {log:?}"));
+            unexpected.push(format!("{command:?} succeeded: {has_succeeded}, {text:?}, {log:?}"));
         }
     }
-    wrong
+    unexpected
 }
 
 #[test]
 fn every_command_succeeds_or_names_a_remedy_that_works() {
-    let mut wrong = Vec::new();
+    let mut unexpected = Vec::new();
     for &condition in Condition::ALL {
         let (fixture, Some((failing, remedy))) = (TierFixture::new(), expected_failures(condition))
         else {
@@ -157,12 +157,12 @@ fn every_command_succeeds_or_names_a_remedy_that_works() {
         };
         induce_condition(&fixture, condition);
         let tier = if condition == Condition::NoStore { "off" } else { &fixture.url };
-        wrong.push((condition, "before", check_commands(&fixture, tier, failing, remedy)));
+        unexpected.push((condition, "before", check_commands(&fixture, tier, failing, remedy)));
         if !failing.is_empty() {
             apply_remedy(&fixture, condition, remedy);
-            wrong.push((condition, "after", check_commands(&fixture, &fixture.url, &[], "")));
+            unexpected.push((condition, "after", check_commands(&fixture, &fixture.url, &[], "")));
         }
     }
-    wrong.retain(|(.., commands)| !commands.is_empty());
-    assert!(wrong.is_empty(), "{wrong:#?}");
+    unexpected.retain(|(.., commands)| !commands.is_empty());
+    assert!(unexpected.is_empty(), "{unexpected:#?}");
 }

@@ -17,7 +17,7 @@ fn lost_or_damaged_credentials_are_reported_and_come_back_at_the_next_start() {
     until("saved", || copy.exists(), |exists| *exists);
     let older = fs::read(&copy).unwrap();
     create_user(&mut run.client, "alice", &[0]).expect_ok();
-    fixture.await_published("alice");
+    fixture.await_user_in_catalog("alice");
     let paths = ["data/users", "data/root-password"].map(|name| fixture.path(name));
     let contents = || paths.each_ref().map(|path| fs::read(path).unwrap());
     let before = contents();
@@ -51,7 +51,7 @@ fn a_lost_catalog_fails_readiness_and_names_the_remedy() {
     run.program.await_log("tier_catalog_outdated");
     fixture.restore("new").run().success();
     drop(run);
-    assert_eq!(fixture.start("new", "").check(0), 4);
+    assert_eq!(fixture.start("new", "").verify_from(0), 4);
 }
 
 #[test]

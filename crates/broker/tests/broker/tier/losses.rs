@@ -116,92 +116,92 @@ fn a_running_broker_can_accept_the_loss_of_a_directory() {
     broker.http.await_get("/ready", 503, "corelog-broker losses");
     run(&fixture, "data", "--losses --accept 0/0/0 --yes", 0, "Accepted 0/0/0.");
     broker.send(0..1);
-    assert_eq!(broker.check(0), 1);
+    assert_eq!(broker.verify_from(0), 1);
 }
 
 #[test]
 fn accepted_losses_of_evicted_objects_reach_backups_and_restores() {
-    let (place, rest) = (fixture(), (vec![0, 2, 3, 8, 9, 10, 11, 12], 0));
-    drop(place.start_filled(13));
-    damage(&objects(&place, "log")[0], 1);
-    fs::remove_file(&objects(&place, "log")[1]).unwrap();
-    run(&place, "data", "--backup failed --self-contained", 1, "corelog-broker losses");
-    fs::create_dir(place.path("foreign")).unwrap();
-    fs::copy(place.path("cold/catalog"), place.path("foreign/catalog")).unwrap();
-    run(&place, "data", "--losses --tier off", 1, "name its bucket");
-    run(&place, "data", "--losses --full --accept all --yes --tier ./foreign", 1, "restore access");
+    let (setup, rest) = (fixture(), (vec![0, 2, 3, 8, 9, 10, 11, 12], 0));
+    drop(setup.start_filled(13));
+    damage(&objects(&setup, "log")[0], 1);
+    fs::remove_file(&objects(&setup, "log")[1]).unwrap();
+    run(&setup, "data", "--backup failed --self-contained", 1, "corelog-broker losses");
+    fs::create_dir(setup.path("foreign")).unwrap();
+    fs::copy(setup.path("cold/catalog"), setup.path("foreign/catalog")).unwrap();
+    run(&setup, "data", "--losses --tier off", 1, "name its bucket");
+    run(&setup, "data", "--losses --full --accept all --yes --tier ./foreign", 1, "restore access");
 
-    let catalog = fs::read(place.path("cold/catalog")).unwrap();
-    run(&place, "data", "--losses --full", 1, "unresolved losses: 2");
-    run(&place, "data", "--losses --accept 0/0/0:1-1 --yes", 0, "Accepted");
+    let catalog = fs::read(setup.path("cold/catalog")).unwrap();
+    run(&setup, "data", "--losses --full", 1, "unresolved losses: 2");
+    run(&setup, "data", "--losses --accept 0/0/0:1-1 --yes", 0, "Accepted");
     assert!(
-        fs::read(place.path("cold/catalog")).unwrap() == catalog,
+        fs::read(setup.path("cold/catalog")).unwrap() == catalog,
         "a stopped directory only reads"
     );
-    let mut broker = place.start("data", "");
+    let mut broker = setup.start("data", "");
     assert_eq!(consume(&mut broker), (vec![0, 2, 3], CANNOT_READ));
-    run(&place, "data", "--losses --accept all --yes", 0, "Accepted 0/0/0:4-7.");
+    run(&setup, "data", "--losses --accept all --yes", 0, "Accepted 0/0/0:4-7.");
     assert_eq!(consume(&mut broker), rest);
-    until("two gaps", || objects(&place, "gap"), |gaps| gaps.len() == 2);
+    until("two gaps", || objects(&setup, "gap"), |gaps| gaps.len() == 2);
     broker.await_value("damaged_objects", 0);
-    run(&place, "data", "--backup whole --self-contained", 0, "backup complete");
+    run(&setup, "data", "--backup whole --self-contained", 0, "backup complete");
     drop(broker);
-    assert_eq!(consume(&mut place.start("whole", "--tier off")), rest);
+    assert_eq!(consume(&mut setup.start("whole", "--tier off")), rest);
 
-    run(&place, "data", "--hand-over", 0, "tier restore");
-    run(&place, "new", "--restore", 0, "Restored 1");
-    let mut broker = place.start("new", "");
+    run(&setup, "data", "--hand-over", 0, "tier restore");
+    run(&setup, "new", "--restore", 0, "Restored 1");
+    let mut broker = setup.start("new", "");
     assert_eq!(consume(&mut broker), rest);
     broker.await_value("catalog_current", 1);
-    run(&place, "new", "--scrub", 0, "damaged: 0");
+    run(&setup, "new", "--scrub", 0, "damaged: 0");
     assert!(!broker.program.terminate().contains("object_lost"));
 }
 
 #[test]
 fn damage_that_the_bucket_can_repair_is_not_a_loss() {
-    let place = fixture();
-    drop(place.start_filled(5));
-    let mut broker = place.start("data", "--tier-local-bytes 1GiB");
+    let setup = fixture();
+    drop(setup.start_filled(5));
+    let mut broker = setup.start("data", "--tier-local-bytes 1GiB");
     broker.send(5..10);
     broker.await_above("remote_bytes", 2 << 20);
-    damage(&segment(&place, 4), 1);
-    damage(&segment(&place, 4), 2);
-    damage(&objects(&place, "log")[1], 2);
+    damage(&segment(&setup, 4), 1);
+    damage(&segment(&setup, 4), 2);
+    damage(&objects(&setup, "log")[1], 2);
     let listed = "6 to 6 (1 in all)\n  cause:        corrupt or unreadable on the disk\n  other copies: bucket (damaged too)";
-    run(&place, "data", "--losses --full --accept all --yes", 0, listed);
+    run(&setup, "data", "--losses --full --accept all --yes", 0, listed);
     drop(broker);
-    assert_eq!(consume(&mut place.start("data", "")), (vec![0, 1, 2, 3, 4, 5, 7, 8, 9], 0));
+    assert_eq!(consume(&mut setup.start("data", "")), (vec![0, 1, 2, 3, 4, 5, 7, 8, 9], 0));
 }
 
 #[test]
 fn tier_claim_adopts_an_empty_bucket() {
-    let place = fixture();
-    let broker = place.start_filled(1);
+    let setup = fixture();
+    let broker = setup.start_filled(1);
     broker.await_value("catalog_current", 1);
     drop(broker);
-    fs::remove_dir_all(place.path("cold")).unwrap();
-    run(&place, "data", "--tier-discard", 1, "add --yes");
-    run(&place, "typo", "--tier-claim", 1, "typo");
-    run(&place, "data", "--tier-claim", 0, "Restart the broker");
-    let broker = place.start("data", "");
+    fs::remove_dir_all(setup.path("cold")).unwrap();
+    run(&setup, "data", "--tier-discard", 1, "add --yes");
+    run(&setup, "typo", "--tier-claim", 1, "typo");
+    run(&setup, "data", "--tier-claim", 0, "Restart the broker");
+    let broker = setup.start("data", "");
     broker.await_value("catalog_current", 1);
 }
 
 #[test]
 fn an_accepted_loss_is_withdrawn_when_the_messages_return() {
-    let place = fixture();
-    let broker = place.start_filled(5);
-    let object = objects(&place, "log").remove(0);
+    let setup = fixture();
+    let broker = setup.start_filled(5);
+    let object = objects(&setup, "log").remove(0);
     let intact = fs::read(&object).unwrap();
     fs::remove_file(&object).unwrap();
-    run(&place, "data", "--losses --full --accept all --yes", 0, "Accepted 0/0/0:0-3.");
-    until("recorded", || objects(&place, "gap"), |gaps| gaps.len() == 1);
+    run(&setup, "data", "--losses --full --accept all --yes", 0, "Accepted 0/0/0:0-3.");
+    until("recorded", || objects(&setup, "gap"), |gaps| gaps.len() == 1);
     fs::write(&object, intact).unwrap();
-    run(&place, "data", "--scrub", 0, "damaged: 0");
-    until("withdrawn", || objects(&place, "gap"), Vec::is_empty);
+    run(&setup, "data", "--scrub", 0, "damaged: 0");
+    until("withdrawn", || objects(&setup, "gap"), Vec::is_empty);
     drop(broker);
     damage(&object, 1);
-    assert_eq!(consume(&mut place.start("data", "")), (vec![0], CANNOT_READ));
+    assert_eq!(consume(&mut setup.start("data", "")), (vec![0], CANNOT_READ));
 }
 
 const ACCEPT: &str = "--losses --accept all --yes";
@@ -211,7 +211,7 @@ fn rename(fixture: &TierFixture, from: &str, to: &str) {
 }
 
 /// Returns a fixture without a bucket that holds `messages` messages. Its broker is stopped.
-fn with_messages(segment_size: &str, messages: u64) -> TierFixture {
+fn untiered_with_messages(segment_size: &str, messages: u64) -> TierFixture {
     let fixture = untiered();
     let mut broker = fixture.start("data", "");
     let options = [("segment_size", segment_size), ("durability", "persisted")];
@@ -223,58 +223,58 @@ fn with_messages(segment_size: &str, messages: u64) -> TierFixture {
 
 #[test]
 fn a_lost_directory_is_accepted_only_after_its_own_bucket_was_read() {
-    let place = fixture();
-    drop(place.start_filled(9));
-    fs::remove_dir_all(place.path(PARTITION)).unwrap();
-    fs::create_dir(place.path("typo")).unwrap();
-    run(&place, "data", &format!("{ACCEPT} --tier ./typo"), 1, "not this directory's bucket");
-    let broker = place.start("data", "--tier off");
-    run(&place, "data", ACCEPT, 1, "restart with --tier");
+    let setup = fixture();
+    drop(setup.start_filled(9));
+    fs::remove_dir_all(setup.path(PARTITION)).unwrap();
+    fs::create_dir(setup.path("typo")).unwrap();
+    run(&setup, "data", &format!("{ACCEPT} --tier ./typo"), 1, "not this directory's bucket");
+    let broker = setup.start("data", "--tier off");
+    run(&setup, "data", ACCEPT, 1, "restart with --tier");
     drop(broker);
-    rename(&place, "cold", "unmounted");
-    fs::create_dir(place.path("cold")).unwrap();
-    let mut broker = place.start("data", "");
-    run(&place, "data", ACCEPT, 1, "the store is mounted");
-    assert!(!place.path(PARTITION).exists());
+    rename(&setup, "cold", "unmounted");
+    fs::create_dir(setup.path("cold")).unwrap();
+    let mut broker = setup.start("data", "");
+    run(&setup, "data", ACCEPT, 1, "the store is mounted");
+    assert!(!setup.path(PARTITION).exists());
 
-    rename(&place, "unmounted", "cold");
-    run(&place, "data", ACCEPT, 0, "any from 8 on");
+    rename(&setup, "unmounted", "cold");
+    run(&setup, "data", ACCEPT, 0, "any from 8 on");
     broker.send(8..9);
-    assert_eq!(broker.check(0), 9);
+    assert_eq!(broker.verify_from(0), 9);
 }
 
 #[test]
 fn a_directory_that_is_lost_with_its_bucket_is_accepted_after_a_claim() {
-    let place = fixture();
-    drop(place.start_filled(5));
-    [PARTITION, "cold"].iter().for_each(|it| fs::remove_dir_all(place.path(it)).unwrap());
-    run(&place, "data", ACCEPT, 1, "run `corelog-broker tier claim` and restart");
-    run(&place, "data", "--tier-claim", 0, "Restart");
-    let mut broker = place.start("data", "");
+    let setup = fixture();
+    drop(setup.start_filled(5));
+    [PARTITION, "cold"].iter().for_each(|it| fs::remove_dir_all(setup.path(it)).unwrap());
+    run(&setup, "data", ACCEPT, 1, "run `corelog-broker tier claim` and restart");
+    run(&setup, "data", "--tier-claim", 0, "Restart");
+    let mut broker = setup.start("data", "");
     broker.await_value("catalog_current", 1);
-    run(&place, "data", ACCEPT, 0, "Accepted 0/0/0.");
+    run(&setup, "data", ACCEPT, 0, "Accepted 0/0/0.");
     broker.send(0..1);
 }
 
 #[test]
 fn a_lost_directory_is_recreated_only_with_the_bucket_used_to_accept_the_loss() {
-    let place = fixture();
-    drop(place.start_filled(9));
-    fs::remove_dir_all(place.path(PARTITION)).unwrap();
-    run(&place, "data", ACCEPT, 0, "any from 8 on");
-    for tier in ["off".to_owned(), place.path("typo").display().to_string()] {
-        let mut broker = place.start("data", &format!("--tier {tier}"));
+    let setup = fixture();
+    drop(setup.start_filled(9));
+    fs::remove_dir_all(setup.path(PARTITION)).unwrap();
+    run(&setup, "data", ACCEPT, 0, "any from 8 on");
+    for tier in ["off".to_owned(), setup.path("typo").display().to_string()] {
+        let mut broker = setup.start("data", &format!("--tier {tier}"));
         assert_ne!(send(&mut broker.client, &to_partition(0), &["refused"]).status(), 0);
     }
-    let mut broker = place.start("data", "");
+    let mut broker = setup.start("data", "");
     broker.send(8..9);
-    assert_eq!(broker.check(0), 9);
-    assert!(!place.path(PARTITION).join("accept-loss").exists());
+    assert_eq!(broker.verify_from(0), 9);
+    assert!(!setup.path(PARTITION).join("accept-loss").exists());
 }
 
 #[test]
 fn a_truncated_tail_is_listed_until_it_is_accepted() {
-    let fixture = with_messages("16MiB", 2);
+    let fixture = untiered_with_messages("16MiB", 2);
     let manifest = fixture.path(PARTITION).join("manifest");
     let earlier_mark = fs::read(&manifest).unwrap();
     for first in ["--losses --full", "--backup backup"] {
@@ -300,7 +300,7 @@ fn a_truncated_tail_is_listed_until_it_is_accepted() {
 
 #[test]
 fn a_hand_over_fails_until_a_truncated_tail_is_accepted() {
-    let mut fixture = with_messages("16MiB", 2);
+    let mut fixture = untiered_with_messages("16MiB", 2);
     let manifest = fixture.path(PARTITION).join("manifest");
     let earlier_mark = fs::read(&manifest).unwrap();
     fixture.start("data", "").send(2..6);
@@ -317,7 +317,7 @@ fn a_hand_over_fails_until_a_truncated_tail_is_accepted() {
 
 #[test]
 fn files_that_have_returned_are_not_accepted_as_lost() {
-    let fixture = with_messages("1MiB", 13);
+    let fixture = untiered_with_messages("1MiB", 13);
     for lost in [segment(&fixture, 4), fixture.path(PARTITION)] {
         fs::rename(&lost, fixture.path("away")).unwrap();
         let broker = fixture.start("data", "");
@@ -325,7 +325,7 @@ fn files_that_have_returned_are_not_accepted_as_lost() {
         fs::rename(fixture.path("away"), &lost).unwrap();
         run(&fixture, "data", ACCEPT, 1, "files are back; restart the broker");
         drop(broker);
-        assert_eq!(fixture.start("data", "").check(0), 13);
+        assert_eq!(fixture.start("data", "").verify_from(0), 13);
         run(&fixture, "data", "--losses", 0, "No unresolved loss");
     }
 }
@@ -333,7 +333,7 @@ fn files_that_have_returned_are_not_accepted_as_lost() {
 #[test]
 fn a_dangling_symlink_is_named_in_the_remedy() {
     for link in [PARTITION, "data/streams/0"] {
-        let fixture = with_messages("1MiB", 1);
+        let fixture = untiered_with_messages("1MiB", 1);
         let link = fixture.path(link);
         fs::remove_dir_all(&link).unwrap();
         std::os::unix::fs::symlink(fixture.path("volume/gone"), &link).unwrap();
@@ -356,45 +356,45 @@ fn the_losses_command_times_out_on_a_silent_store() {
 
 #[test]
 fn tier_discard_is_refused_without_a_reported_conflict() {
-    let place = fixture();
-    drop(place.start_filled(1));
-    run(&place, "data", "--tier-discard --yes", 1, "nothing to discard");
-    assert!(!place.path("data/tier-discard").exists());
-    fs::remove_file(place.path("data/catalog.redb")).unwrap();
-    fs::remove_dir_all(place.path("data/streams")).unwrap();
-    let broker = place.start("data", "");
+    let setup = fixture();
+    drop(setup.start_filled(1));
+    run(&setup, "data", "--tier-discard --yes", 1, "nothing to discard");
+    assert!(!setup.path("data/tier-discard").exists());
+    fs::remove_file(setup.path("data/catalog.redb")).unwrap();
+    fs::remove_dir_all(setup.path("data/streams")).unwrap();
+    let broker = setup.start("data", "");
     broker.program.await_log("tier_catalog_outdated");
     drop(broker);
-    run(&place, "data", "--tier-discard", 1, "only the bucket has: 1");
-    run(&place, "data", "--tier-discard --yes", 0, "Recorded");
-    place.start("data", "").await_value("catalog_current", 1);
-    run(&place, "data", "--tier-discard --yes", 1, "nothing to discard");
+    run(&setup, "data", "--tier-discard", 1, "only the bucket has: 1");
+    run(&setup, "data", "--tier-discard --yes", 0, "Recorded");
+    setup.start("data", "").await_value("catalog_current", 1);
+    run(&setup, "data", "--tier-discard --yes", 1, "nothing to discard");
 }
 
 #[test]
 fn a_lost_object_is_not_a_loss_if_its_local_file_exists() {
-    let place = fixture();
-    drop(place.start_filled(5));
-    fs::rename(&objects(&place, "log")[0], segment(&place, 0)).unwrap();
-    run(&place, "data", &format!("{ACCEPT} --full"), 1, "files are back");
-    assert_eq!(place.start("data", "").check(0), 5);
+    let setup = fixture();
+    drop(setup.start_filled(5));
+    fs::rename(&objects(&setup, "log")[0], segment(&setup, 0)).unwrap();
+    run(&setup, "data", &format!("{ACCEPT} --full"), 1, "files are back");
+    assert_eq!(setup.start("data", "").verify_from(0), 5);
 }
 
 #[test]
 fn polls_use_a_replaced_file_once_it_is_verified() {
-    let fixture = with_messages("1MiB", 5);
+    let fixture = untiered_with_messages("1MiB", 5);
     fs::copy(segment(&fixture, 0), fixture.path("sound")).unwrap();
     damage(&segment(&fixture, 0), 0);
     let mut broker = fixture.start("data", "");
     assert_eq!(consume(&mut broker), (vec![], CANNOT_READ));
     fs::rename(fixture.path("sound"), segment(&fixture, 0)).unwrap();
     run(&fixture, "data", "--losses", 0, "No unresolved loss");
-    assert_eq!(broker.check(0), 5);
+    assert_eq!(broker.verify_from(0), 5);
 }
 
 #[test]
-fn a_second_truncation_at_one_offset_keeps_the_first_listed() {
-    let fixture = with_messages("16MiB", 2);
+fn a_second_truncation_at_the_same_offset_keeps_the_first_loss_listed() {
+    let fixture = untiered_with_messages("16MiB", 2);
     let (manifest, mut copies) = (fixture.path(PARTITION).join("manifest"), Vec::new());
     let earlier_mark = fs::read(&manifest).unwrap();
     let copy = |name| fs::read(fixture.path(&format!("{PARTITION}/quarantine/{:020}.{name}", 2)));
@@ -418,22 +418,22 @@ fn a_second_truncation_at_one_offset_keeps_the_first_listed() {
 
 #[test]
 fn a_recorded_discard_is_cancelled_when_another_catalog_is_opened() {
-    let place = fixture();
-    drop(place.start_filled(1));
-    rename(&place, "data/catalog.redb", "catalog");
-    rename(&place, "data/streams", "streams");
-    place.start("data", "").program.await_log("tier_catalog_outdated");
-    run(&place, "data", "--tier-discard --yes", 0, "Recorded");
-    rename(&place, "catalog", "data/catalog.redb");
-    rename(&place, "streams", "data/streams");
-    drop(place.start("data", "--tier off"));
-    assert!(!place.path("data/tier-discard").exists());
+    let setup = fixture();
+    drop(setup.start_filled(1));
+    rename(&setup, "data/catalog.redb", "catalog");
+    rename(&setup, "data/streams", "streams");
+    setup.start("data", "").program.await_log("tier_catalog_outdated");
+    run(&setup, "data", "--tier-discard --yes", 0, "Recorded");
+    rename(&setup, "catalog", "data/catalog.redb");
+    rename(&setup, "streams", "data/streams");
+    drop(setup.start("data", "--tier off"));
+    assert!(!setup.path("data/tier-discard").exists());
 }
 
 /// Removes `path` under a running broker and follows each remedy that `/ready` names. Returns the
 /// offsets that a consumer gets after one more send.
 fn remove_while_running(path: &str, flags: &str) -> Vec<u64> {
-    let fixture = with_messages("8MiB", 1);
+    let fixture = untiered_with_messages("8MiB", 1);
     let mut broker = fixture.start("data", flags);
     if !flags.is_empty() {
         broker.http.await_value("corelog_journal_active", 1.0);

@@ -18,7 +18,7 @@ pub(super) fn run(fixture: &TierFixture, data: &str, flags: &str, status: i32, e
 }
 
 #[test]
-fn a_killed_brokers_data_passes_to_a_read_only_restore_and_to_its_backup() {
+fn a_killed_brokers_bucket_can_be_handed_over_restored_read_only_and_taken_over() {
     let fixture = TierFixture::new();
     let mut former = fixture.start_filled(6);
     run(&fixture, "data", "--backup backup", 0, "backup");
@@ -30,7 +30,7 @@ fn a_killed_brokers_data_passes_to_a_read_only_restore_and_to_its_backup() {
     drop(former);
     run(&fixture, "data", "--hand-over", 0, "0 of 1 partitions verified");
     run(&fixture, "drill", "--restore --read-only", 0, "next offset 10");
-    assert_eq!(fixture.start("drill", "").check(0), 10);
+    assert_eq!(fixture.start("drill", "").verify_from(0), 10);
     run(&fixture, "data", "--hand-over", 0, "all 1 partitions");
 
     run(&fixture, "backup", "--hand-over", 1, "tier take-over");
@@ -43,14 +43,14 @@ fn a_killed_brokers_data_passes_to_a_read_only_restore_and_to_its_backup() {
     owner.send(10..15);
     owner.await_above("uploaded_segments_total", 0);
     owner.http.await_get("/ready", 200, "");
-    assert_eq!(owner.check(0), 15);
+    assert_eq!(owner.verify_from(0), 15);
     drop(owner);
 
     // Only a broker without its bucket assigns these offsets again.
     fixture.start("data", "--tier off").send(10..11);
     run(&fixture, "data", "--take-over", 1, "differs from offset 10");
     run(&fixture, "data", "--take-over --keep-local", 0, "kept the local messages from offset 10");
-    assert_eq!(fixture.start("data", "").check(0), 11);
+    assert_eq!(fixture.start("data", "").verify_from(0), 11);
 }
 
 #[test]
@@ -69,7 +69,7 @@ fn an_older_directory_refuses_sends_until_it_takes_the_bucket_over() {
     run(&fixture, "backup", "--take-over", 0, "next offset 8");
     let mut owner = fixture.start("backup", "");
     owner.send(8..9);
-    assert_eq!(owner.check(0), 9);
+    assert_eq!(owner.verify_from(0), 9);
 }
 
 #[test]
@@ -98,7 +98,7 @@ fn a_self_contained_backup_needs_no_bucket() {
     run(&fixture, "data", "--backup backup --self-contained", 0, "backup");
     assert!(fixture.path("data/catalog.tier").exists());
     fixture.url = fixture.path("empty").display().to_string();
-    assert_eq!(fixture.start("backup", "").check(0), 6);
+    assert_eq!(fixture.start("backup", "").verify_from(0), 6);
 }
 
 #[test]
@@ -128,5 +128,5 @@ fn a_new_volume_refuses_sends_until_it_is_restored() {
     run(&fixture, "new", "--restore", 1, "is not empty");
     let mut new = fixture.start("new", "");
     new.send(4..5);
-    assert_eq!(new.check(0), 5);
+    assert_eq!(new.verify_from(0), 5);
 }

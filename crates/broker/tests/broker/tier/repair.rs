@@ -24,7 +24,7 @@ fn a_scrub_repairs_a_published_segment_and_fails_on_one_without_a_copy() {
     };
     damage(4);
     run(&fixture, "data", "--scrub", 0, "damaged: 1, repaired: 1");
-    assert_eq!(broker.check(0), 10);
+    assert_eq!(broker.verify_from(0), 10);
     damage(8);
     run(&fixture, "data", "--scrub", 1, "damaged: 1, repaired: 0");
     broker.http.await_value("corelog_scrub_damaged_total", 2.0);
@@ -38,7 +38,7 @@ fn a_lost_directory_is_served_from_the_bucket_and_readiness_names_the_remedy() {
         drop(fixture.start_filled(10));
         fs::remove_dir_all(fixture.path(PARTITION)).unwrap();
         let mut broker = fixture.start("data", flags);
-        assert_eq!(broker.check(0), 8);
+        assert_eq!(broker.verify_from(0), 8);
         assert_ne!(send(&mut broker.client, &to_partition(0), &["refused"]).status(), 0);
         let advice = "corelog-broker losses` to continue at offset 8";
         broker.http.await_get("/ready", 503, advice);
@@ -50,6 +50,6 @@ fn a_lost_directory_is_served_from_the_bucket_and_readiness_names_the_remedy() {
         let mut broker = fixture.start("data", flags);
         broker.send(8..13);
         broker.await_value("evicted_segments_total", 1);
-        assert_eq!(broker.check(0), 13);
+        assert_eq!(broker.verify_from(0), 13);
     }
 }

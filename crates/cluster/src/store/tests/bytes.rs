@@ -28,7 +28,7 @@ use crate::replicate::snapshot::{ResumeOffsets, SnapshotMessage};
 use crate::store::Checkpoint;
 use crate::store::identity::Identity;
 use crate::store::state::HardState;
-use crate::store::wal::Record;
+use crate::store::wal::WalRecord;
 use crate::{Action, Addresses, Member, Role, Status};
 
 const END: LogEnd = LogEnd { offset: 310, timestamp: 1 << 50 };
@@ -95,7 +95,7 @@ fn entries() -> Vec<Entry> {
 }
 
 fn add_stored_types(lines: &mut HexLines) {
-    let own = HardState {
+    let hard_state = HardState {
         id: 11,
         cluster: Some(1 << 100),
         vote: Some(Vote::new(7, 12)),
@@ -105,11 +105,15 @@ fn add_stored_types(lines: &mut HexLines) {
     };
     lines.add(
         "record",
-        [Record::HardState(HardState::default()), Record::HardState(own), Record::Truncate(401)],
+        [
+            WalRecord::HardState(HardState::default()),
+            WalRecord::HardState(hard_state),
+            WalRecord::Truncate(401),
+        ],
     );
     lines.add(
         "entry",
-        entries().into_iter().map(|entry| Record::Entry {
+        entries().into_iter().map(|entry| WalRecord::Entry {
             entry,
             inline_at: Some(3),
             flushed: 399,
@@ -223,7 +227,7 @@ fn add_admin_messages(lines: &mut HexLines) {
 fn add_level_two_types(lines: &mut HexLines) {
     let starts = vec![(sample_partition(), 200)];
     lines.add("starts", [Command::Upgrade(starts.clone()), Command::Starts(starts)]);
-    lines.add("suspect", [Record::Suspect]);
+    lines.add("suspect", [WalRecord::Suspect]);
     let identity = Identity {
         sequence: 2,
         id: 11,
@@ -250,14 +254,14 @@ fn add_level_two_types(lines: &mut HexLines) {
         "query",
         [Query::Report(4), Query::Committed(sample_partition(), 5), Query::Batch(6, batch)],
     );
-    let holding = StoredRange { partition: sample_partition(), committed_start: 5, stored: 6..7 };
-    lines.add("holdings", [(Query::StoredRanges, Response::StoredRanges(vec![holding]))]);
+    let range = StoredRange { partition: sample_partition(), committed_start: 5, stored: 6..7 };
+    lines.add("holdings", [(Query::StoredRanges, Response::StoredRanges(vec![range]))]);
     let report = NodeReport {
-        supported: 2,
+        supported_level: 2,
         clock_us: 3,
         election_timeout_ms: 4,
         is_suspect: true,
-        is_fit: false,
+        is_fit_to_lead: false,
         last: Some(log_id(7, 400)),
         ahead_bytes: 5,
     };
@@ -301,13 +305,13 @@ fn add_level_two_types(lines: &mut HexLines) {
 #[test]
 fn an_unknown_variant_or_version_is_reported_as_from_a_newer_release() {
     for (version, bytes) in [(1, [99, 0]), (3, [2, 0])] {
-        let error = Record::decode(version, &bytes).map(drop).unwrap_err();
+        let error = WalRecord::decode(version, &bytes).map(drop).unwrap_err();
         assert!(error.to_string().contains("newer release"), "{error}");
     }
 }
 
 #[test]
-fn an_older_nodes_request_to_leave_out_batches_is_ignored() {
+fn an_older_nodes_request_for_a_snapshot_without_batches_is_ignored() {
     let wanted: ResumeOffsets = crate::codec::decode("the message", &[0, 1, 1, 1, 9]).unwrap();
     assert_eq!(wanted.ok(), Some(vec![1]));
 }

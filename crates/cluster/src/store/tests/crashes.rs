@@ -58,7 +58,7 @@ async fn reapplying_entries_is_idempotent_and_restores_unsynced_batches() {
 }
 
 #[tokio::test]
-async fn a_restart_keeps_the_latest_record_and_reverts_an_external_edit() {
+async fn a_restart_keeps_the_embedders_latest_record_and_reverts_an_external_edit() {
     let mut node = TestNode::bootstrapped().await;
     node.propose(1, [Command::Record(0, "old".into()), Command::Record(1, "new".into())]).await;
     node.apply().await;

@@ -9,7 +9,7 @@ use openraft::storage::RaftLogStorage;
 use super::harness::{LARGE, PARTITION_ID, SMALL, TestNode};
 use crate::Addresses;
 use crate::entry::{ClusterLevel, Vote};
-use crate::store::wal::{Record, ReplayItem, Wal};
+use crate::store::wal::{ReplayItem, Wal, WalRecord};
 
 const WAL_DIR: &str = "cluster/log";
 
@@ -81,8 +81,10 @@ async fn clearing_the_suspect_mark_at_level_one_removes_it_from_the_entry_log() 
     let has_mark = async || {
         let mut has_mark = false;
         let visit = |found| {
-            has_mark |=
-                matches!(found, ReplayItem::Damage(_) | ReplayItem::Record(_, Record::Suspect))
+            has_mark |= matches!(
+                found,
+                ReplayItem::Damage(_) | ReplayItem::WalRecord(_, WalRecord::Suspect)
+            )
         };
         Wal::replay(node.store.wal_client.clone(), visit).await.unwrap();
         has_mark
@@ -117,7 +119,7 @@ async fn damage_that_loses_no_entry_is_repaired_without_marking_the_node_suspect
 }
 
 #[tokio::test]
-async fn either_checkpoint_copy_identifies_a_member() {
+async fn either_checkpoint_file_alone_marks_a_directory_as_a_cluster_member() {
     let (_, mut node) = leader_and_follower().await;
     node.apply().await;
     node.checkpoint().await;

@@ -91,7 +91,7 @@ async fn small_batches_in_a_snapshot_gap_are_kept_if_the_term_or_next_batch_matc
 async fn a_suspect_node_keeps_batches_without_entries_if_a_snapshot_confirms_them() {
     let (mut holder, mut leader) = holder_and_peer([LARGE; 3]).await;
     fetch_without_payload(&mut leader, &holder, 1..4).await;
-    holder.store.save_hard_state(|own| own.is_suspect = true).await.unwrap();
+    holder.store.save_hard_state(|hard_state| hard_state.is_suspect = true).await.unwrap();
     holder.store.truncate_after(Some(log_id(0, 0))).await.unwrap();
     assert_eq!(after_snapshot(holder, leader, 2).await.tags_by_offset().await, [1, 2, 3]);
 }

@@ -206,7 +206,7 @@ impl TestNode {
     }
 
     pub(super) fn next_index(&self) -> u64 {
-        self.store.state().last().map_or(0, |last| last.index + 1)
+        self.store.state().last_log_id().map_or(0, |last| last.index + 1)
     }
 
     /// Appends `commands` as the leader of `term`, and waits until they are flushed.

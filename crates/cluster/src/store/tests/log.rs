@@ -84,7 +84,7 @@ async fn a_follower_continues_after_batches_that_retention_has_deleted() {
 }
 
 #[tokio::test]
-async fn batches_of_a_purged_topic_are_sent_without_payload_and_stay_out_of_the_new_incarnation() {
+async fn a_purged_topics_batches_are_sent_without_payload_and_do_not_reappear() {
     let mut leader = TestNode::bootstrapped().await;
     let mut follower = leader.new_follower().await;
     leader.send(1, &[(1, LARGE), (2, LARGE)]).await;
@@ -128,7 +128,7 @@ async fn a_deletion_that_waits_for_a_backup_does_not_block_appends_or_votes() {
 }
 
 #[tokio::test]
-async fn no_record_is_stored_after_one_that_the_engine_refused() {
+async fn the_entry_log_stores_no_record_after_a_refused_record() {
     let mut node = TestNode::bootstrapped().await;
     node.send(1, &[(1, SMALL)]).await;
     // Simulate a refused record, which advances the writer's offset but not the engine's.

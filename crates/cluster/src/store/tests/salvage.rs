@@ -83,7 +83,7 @@ async fn quarantined_batches_are_restored_on_a_suspect_node_and_during_a_snapsho
             .flip_bit("", 2);
         let state = (is_suspect, (!is_suspect).then_some(9));
         node.store
-            .save_hard_state(|own| (own.is_suspect, own.staging_until) = state)
+            .save_hard_state(|hard_state| (hard_state.is_suspect, hard_state.staging_until) = state)
             .await
             .unwrap();
         let mut node = node.disk_image().open_with(&engine).await.unwrap();
@@ -93,11 +93,14 @@ async fn quarantined_batches_are_restored_on_a_suspect_node_and_during_a_snapsho
 }
 
 #[tokio::test]
-async fn entries_do_not_restore_quarantined_batches_at_offsets_staged_by_a_snapshot() {
+async fn a_snapshots_staged_offsets_are_not_filled_from_quarantine_using_log_entries() {
     let mut node = TestNode::bootstrapped().await;
     let engine = image_with_old_durable_mark(&mut node, [1, 2, 3, 4, 5], 0).await.flip_bit("", 1);
     let state = (Some(9), vec![(node.partition(), 5)]);
-    node.store.save_hard_state(|own| (own.staging_until, own.staged) = state).await.unwrap();
+    node.store
+        .save_hard_state(|hard_state| (hard_state.staging_until, hard_state.staged) = state)
+        .await
+        .unwrap();
     assert_eq!(node.disk_image().open_with(&engine).await.unwrap().tags_by_offset().await, [0; 5]);
 }
 

@@ -24,7 +24,7 @@ async fn leader_and_diverged_follower() -> (TestNode, TestNode) {
 }
 
 #[tokio::test]
-async fn a_snapshot_replaces_hidden_batches_that_were_never_committed() {
+async fn a_snapshot_replaces_uncommitted_batches_on_a_diverged_follower() {
     let (mut leader, mut follower) = leader_and_diverged_follower().await;
     leader.checkpoint().await;
     follower.install_snapshot_from(&leader).await;
@@ -61,7 +61,8 @@ async fn uncommitted_batches_beyond_a_snapshot_are_dropped_unless_the_log_matche
 #[tokio::test]
 async fn entries_beyond_a_snapshot_from_the_same_leader_are_kept_and_applied() {
     let mut leader = TestNode::bootstrapped().await;
-    let (follower, bootstrap_log_id) = (leader.new_follower().await, leader.store.state().last());
+    let (follower, bootstrap_log_id) =
+        (leader.new_follower().await, leader.store.state().last_log_id());
     leader.send(2, &[1, 2, 3, 4].map(|tag| (tag, SMALL))).await;
     leader.store.evict_cached_batches(u64::MAX);
     let entries = leader.store.limited_get_log_entries(1, 5).await.unwrap();

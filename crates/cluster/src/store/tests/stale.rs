@@ -65,7 +65,7 @@ fn quarantined_messages(node: &TestNode) -> usize {
 }
 
 #[tokio::test]
-async fn an_abandoned_tail_is_quarantined_wherever_it_ends() {
+async fn a_stale_directorys_abandoned_batches_are_quarantined_whatever_their_length() {
     for counts in [&[1][..], &[1, 1], &[2], &[1, 3, 1]] {
         let mut pair = NodePair::new(counts).await;
         let volume = pair.node.disk_image();
@@ -133,7 +133,7 @@ async fn a_remounted_volume_keeps_only_the_batches_of_surviving_entries() {
 }
 
 #[tokio::test]
-async fn a_committed_batch_replayed_onto_a_stale_tail_does_not_validate_the_tail() {
+async fn a_committed_batch_appended_to_a_stale_directory_does_not_validate_earlier_batches() {
     let mut pair = NodePair::new(&[1]).await;
     let stale = pair.node.disk_image().open().await;
     pair.overwrite_uncommitted().await;
@@ -182,7 +182,7 @@ async fn an_interrupted_history_check_is_repeated_at_the_next_startup() {
 }
 
 #[tokio::test]
-async fn a_directory_with_the_latest_generation_is_kept_intact_without_a_peer() {
+async fn a_directory_with_the_latest_generation_keeps_its_batches_without_a_peer() {
     let mut pair = NodePair::new(&[1]).await;
     pair.overwrite_uncommitted().await;
     let volume = pair.node.disk_image();
@@ -211,10 +211,10 @@ async fn an_unrecorded_fork_is_detected_from_the_entries_or_startup_waits_for_a_
 #[tokio::test]
 async fn a_stale_entry_log_does_not_truncate_newer_batches() {
     let mut pair = NodePair::new(&[1]).await;
-    let folder = pair.node.disk_image();
+    let stale_image = pair.node.disk_image();
     pair.node.store.save_vote(&crate::entry::Vote::new(2, 1)).await.unwrap();
     pair.overwrite_uncommitted().await;
-    let mut node = folder.open_with(&pair.node.disk_image()).await.unwrap();
+    let mut node = stale_image.open_with(&pair.node.disk_image()).await.unwrap();
     assert_eq!((node.store.is_suspect(), node.visible_tags().await), (true, vec![]));
     assert_eq!(node.stored_batches().await, pair.leader.stored_batches().await);
     node.replicate_from(&pair.leader, node.next_index()..5).await;

@@ -53,11 +53,11 @@ async fn a_planned_deletion_is_dropped_if_the_catalog_or_consumer_offsets_change
 async fn a_start_offset_inside_a_segment_survives_a_restart_and_a_snapshot() {
     let mut node = node_with_six_batches().await;
     node.checkpoint().await;
-    let mut away = node.new_follower().await;
+    let mut follower = node.new_follower().await;
     node.trim(1, 2).await;
     node.checkpoint().await;
-    away.install_snapshot_from(&node).await;
-    for node in [node.disk_image().open().await, away] {
+    follower.install_snapshot_from(&node).await;
+    for node in [node.disk_image().open().await, follower] {
         assert_eq!(
             (node.visible_tags().await, node.stored_batches().await.len()),
             (vec![3, 4, 5, 6], 6)
@@ -76,18 +76,18 @@ async fn a_snapshot_can_skip_past_batches_that_became_visible_after_the_last_che
     for visible in [2, 3] {
         let mut leader = TestNode::bootstrapped().await;
         leader.checkpoint().await;
-        let (mut away, first) = (leader.new_follower().await, leader.next_index());
+        let (mut follower, first) = (leader.new_follower().await, leader.next_index());
         leader.send(1, &[1, 2, 3].map(|tag| (tag, LARGE))).await;
-        away.replicate_from(&leader, first..first + 3).await;
+        follower.replicate_from(&leader, first..first + 3).await;
         // Make the batches visible without applying them. As with evicted batches after a restart,
         // only the partition then records that they are committed.
-        away.store.client.log(PARTITION_ID).set_visible(visible).await.unwrap();
+        follower.store.client.log(PARTITION_ID).set_visible(visible).await.unwrap();
         leader.send(2, &[4, 5, 6].map(|tag| (tag, LARGE))).await;
         leader.apply().await;
         leader.trim(2, 4).await;
         leader.checkpoint().await;
-        away.install_snapshot_from(&leader).await;
-        assert_eq!(away.visible_tags().await, [5, 6]);
+        follower.install_snapshot_from(&leader).await;
+        assert_eq!(follower.visible_tags().await, [5, 6]);
     }
 }
 

@@ -5,7 +5,7 @@ use super::*;
 
 const P: PartitionId = PartitionId::new(STREAM, 0, 0);
 const CREATE_PLAIN_TOPIC: Change =
-    Change::Create { topic: 0, name: 1, partitions: 1, enforce_fsync: false };
+    Change::CreateTopic { topic: 0, name: 1, partitions: 1, enforce_fsync: false };
 
 fn key(nth: u32) -> BatchKey {
     BatchKey::new(7, 0, nth)
@@ -38,7 +38,7 @@ impl Fixture {
     fn submit(&mut self, level: Ack) -> BatchKey {
         let key = key(self.next_batch);
         self.next_batch += 1;
-        self.model.record_event(&Event::Offered { partition: P, key, level }).expect("it is new");
+        self.model.record_event(&Event::Submitted { partition: P, key, level }).expect("it is new");
         key
     }
 
@@ -57,7 +57,7 @@ impl Fixture {
     }
 
     fn store_offset(&mut self, offset: Option<u64>, level: Ack) {
-        self.apply(Change::Store { partition: P, who: 0, offset, level }, 0);
+        self.apply(Change::StoreOffset { partition: P, consumer_id: 0, offset, level }, 0);
     }
 
     /// Returns the snapshot of the first partition.
@@ -91,33 +91,36 @@ fn drop_last_batches(count: usize) -> impl FnOnce(&mut PartitionSnapshot) {
 #[test]
 fn acknowledged_changes_must_survive_and_unacknowledged_ones_must_be_atomic() {
     let mut fixture = Fixture::new();
-    fixture.apply(Change::Create { topic: 1, name: 2, partitions: 2, enforce_fsync: true }, 0);
+    fixture.apply(Change::CreateTopic { topic: 1, name: 2, partitions: 2, enforce_fsync: true }, 0);
     fixture.append(2, Ack::Durable);
     let changes = [
-        Change::Create { topic: 2, name: 3, partitions: 3, enforce_fsync: false },
-        Change::Rename { topic: 0, name: 4 },
-        Change::Purge { topic: 0 },
-        Change::Delete { topic: 1 },
-        Change::Add { topic: 1, count: 1 },
-        Change::Remove { topic: 1, count: 2 },
+        Change::CreateTopic { topic: 2, name: 3, partitions: 3, enforce_fsync: false },
+        Change::RenameTopic { topic: 0, name: 4 },
+        Change::PurgeTopic { topic: 0 },
+        Change::DeleteTopic { topic: 1 },
+        Change::AddPartitions { topic: 1, count: 1 },
+        Change::RemovePartitions { topic: 1, count: 2 },
     ];
     for change in changes {
         let before = fixture.model.snapshot();
-        let (mut asked, mut done) = (fixture.clone(), fixture.clone());
-        asked.request(change.clone());
+        let (mut requested, mut done) = (fixture.clone(), fixture.clone());
+        requested.request(change.clone());
         done.apply(change.clone(), 0);
         let after = done.model.snapshot();
         for crash in [Crash::Kill, Crash::PowerCut] {
-            assert!(asked.allows(crash, &before) && asked.allows(crash, &after), "{change}");
+            assert!(
+                requested.allows(crash, &before) && requested.allows(crash, &after),
+                "{change}"
+            );
             assert!(done.allows(crash, &after) && !done.allows(crash, &before), "{change} undone");
             assert!(!fixture.allows(crash, &after), "{change}, which nobody asked for");
         }
     }
     // A partly applied change is rejected.
-    fixture.request(Change::Create { topic: 2, name: 3, partitions: 3, enforce_fsync: false });
+    fixture.request(Change::CreateTopic { topic: 2, name: 3, partitions: 3, enforce_fsync: false });
     let mut half = fixture.clone();
     half.model.unacknowledged.clear();
-    half.apply(Change::Create { topic: 2, name: 3, partitions: 2, enforce_fsync: false }, 0);
+    half.apply(Change::CreateTopic { topic: 2, name: 3, partitions: 2, enforce_fsync: false }, 0);
     assert!(!fixture.allows(Crash::Kill, &half.model.snapshot()));
 }
 
@@ -125,7 +128,8 @@ fn acknowledged_changes_must_survive_and_unacknowledged_ones_must_be_atomic() {
 fn only_a_prefix_of_the_unacknowledged_changes_may_take_effect() {
     let mut fixture = Fixture::new();
     let mut states = vec![fixture.model.snapshot()];
-    let changes = [Change::Rename { topic: 0, name: 4 }, Change::Add { topic: 0, count: 1 }];
+    let changes =
+        [Change::RenameTopic { topic: 0, name: 4 }, Change::AddPartitions { topic: 0, count: 1 }];
     let mut all = fixture.clone();
     for change in &changes {
         fixture.request(change.clone());
@@ -145,11 +149,11 @@ fn a_log_must_keep_guaranteed_batches_and_contain_no_unexpected_ones() {
     fixture.append(1, Ack::Written);
     fixture.append(2, Ack::Appended);
     let open = fixture.submit(Ack::Durable);
-    let may = |crash, found: &StreamSnapshot| fixture.allows(crash, found);
+    let allowed = |crash, found: &StreamSnapshot| fixture.allows(crash, found);
     for lost in 0..=5 {
         let found = fixture.snapshot_with(drop_last_batches(lost));
-        assert_eq!(may(Crash::Kill, &found), lost <= 2, "{lost} were lost");
-        assert_eq!(may(Crash::PowerCut, &found), lost <= 3, "{lost} were lost");
+        assert_eq!(allowed(Crash::Kill, &found), lost <= 2, "{lost} were lost");
+        assert_eq!(allowed(Crash::PowerCut, &found), lost <= 3, "{lost} were lost");
     }
     let add = |key, base, time| {
         fixture.snapshot_with(|part| {
@@ -157,7 +161,7 @@ fn a_log_must_keep_guaranteed_batches_and_contain_no_unexpected_ones() {
             part.end = base + 1;
         })
     };
-    assert!(may(Crash::Kill, &add(open, 10, 200)));
+    assert!(allowed(Crash::Kill, &add(open, 10, 200)));
     let invalid_snapshots = [
         ("of no offer", add(key(99), 10, 200)),
         ("a time that went back", add(open, 10, 100)),
@@ -169,14 +173,14 @@ fn a_log_must_keep_guaranteed_batches_and_contain_no_unexpected_ones() {
         ("a start that moved", fixture.snapshot_with(|part| part.start = 2)),
     ];
     for (what, found) in invalid_snapshots {
-        assert!(!may(Crash::Kill, &found), "{what}");
+        assert!(!allowed(Crash::Kill, &found), "{what}");
     }
 }
 
 #[test]
 fn an_enforce_fsync_topic_must_keep_every_acknowledged_batch_and_offset() {
     let mut fixture = Fixture::default();
-    fixture.apply(Change::Create { topic: 0, name: 1, partitions: 1, enforce_fsync: true }, 0);
+    fixture.apply(Change::CreateTopic { topic: 0, name: 1, partitions: 1, enforce_fsync: true }, 0);
     fixture.append(2, Ack::Appended);
     fixture.store_offset(Some(1), Ack::Appended);
     assert!(fixture.allows(Crash::PowerCut, &fixture.model.snapshot()));
@@ -189,10 +193,10 @@ fn purged_or_deleted_batches_must_not_reappear() {
     let mut fixture = Fixture::new();
     fixture.append(3, Ack::Durable);
     let before = fixture.first_partition();
-    fixture.apply(Change::Purge { topic: 0 }, 0);
+    fixture.apply(Change::PurgeTopic { topic: 0 }, 0);
     assert!(fixture.allows(Crash::Kill, &fixture.model.snapshot()));
     assert!(!fixture.allows(Crash::Kill, &fixture.snapshot_with(|part| *part = before.clone())));
-    fixture.apply(Change::Delete { topic: 0 }, 0);
+    fixture.apply(Change::DeleteTopic { topic: 0 }, 0);
     fixture.apply(CREATE_PLAIN_TOPIC, 0);
     assert!(!fixture.allows(Crash::Kill, &fixture.snapshot_with(|part| *part = before)));
 }
@@ -204,15 +208,20 @@ fn a_stored_offset_must_not_be_older_than_its_last_durable_value() {
     fixture.store_offset(Some(2), Ack::Durable);
     fixture.store_offset(Some(4), Ack::Written);
     fixture.store_offset(Some(6), Ack::Appended);
-    fixture.request(Change::Store { partition: P, who: 0, offset: Some(8), level: Ack::Durable });
+    fixture.request(Change::StoreOffset {
+        partition: P,
+        consumer_id: 0,
+        offset: Some(8),
+        level: Ack::Durable,
+    });
     let at = |fixture: &Fixture, offset: Option<u64>| {
         let found = fixture.snapshot_with(|part| {
             part.offsets = offset.map(|offset| (0, offset)).into_iter().collect();
         });
         fixture.allows(Crash::PowerCut, &found)
     };
-    let may: Vec<_> = (0..10).filter(|offset| at(&fixture, Some(*offset))).collect();
-    assert_eq!((may, at(&fixture, None)), (vec![4, 6, 8], false));
+    let allowed: Vec<_> = (0..10).filter(|offset| at(&fixture, Some(*offset))).collect();
+    assert_eq!((allowed, at(&fixture, None)), (vec![4, 6, 8], false));
     assert!(
         !fixture
             .allows(Crash::PowerCut, &fixture.snapshot_with(|part| _ = part.offsets.insert(1, 4)))
@@ -251,9 +260,9 @@ fn a_trim_must_end_at_a_batch_boundary_and_keep_unconsumed_messages() {
     };
     let trim = Change::Trim { partition: P, count: 1 };
     fixture.request(trim.clone());
-    let may: Vec<_> =
+    let allowed: Vec<_> =
         (0..9).filter(|at| fixture.allows(Crash::Kill, &trimmed_to(&fixture, *at))).collect();
-    assert_eq!(may, [0, 2, 4, 6, 8], "not answered, so it may begin with any batch");
+    assert_eq!(allowed, [0, 2, 4, 6, 8], "not answered, so it may begin with any batch");
     fixture
         .model
         .record_event(&Event::Changed { change: trim.clone(), start: 4 })

@@ -133,7 +133,7 @@ fn each_loss_pattern_keeps_the_expected_unflushed_writes() {
         trace.possible_outcomes(LossPattern::One, 4),
         [[0, 0, 0, 9], [0, 0, 3, 9], [0, 2, 0, 9], [1, 0, 0, 9]]
     );
-    assert_eq!(trace.possible_outcomes(LossPattern::Any, 4).len(), 8, "every subset");
+    assert_eq!(trace.possible_outcomes(LossPattern::RandomSubset, 4).len(), 8, "every subset");
 }
 
 #[test]
@@ -174,7 +174,7 @@ fn only_concurrent_writes_are_reordered() {
     let (first, second) = (trace.submit(0, 1, 1), trace.submit(0, 1, 2));
     trace.complete(first);
     trace.complete(second);
-    assert_eq!(trace.possible_outcomes(LossPattern::Any, 1), [[0], [1], [2]]);
+    assert_eq!(trace.possible_outcomes(LossPattern::RandomSubset, 1), [[0], [1], [2]]);
     let mut both_kept = TraceBuilder::default();
     both_kept.write(0, 1, 1);
     both_kept.write(0, 1, 2);

@@ -86,7 +86,7 @@ fn check_log(script: &Script, dir: &Path, done: usize, begun: usize) -> BoxResul
         }
     }
     let client = engine.client();
-    let found = read(&client)?;
+    let found = read_log(&client)?;
     let (mut before, (step, after)) = (script.steps[done - 1].1.clone(), &script.steps[begun - 1]);
     match *step {
         Step::Truncate(end) if begun > done => before.durable = before.durable.min(end),
@@ -124,7 +124,7 @@ fn check_backup(script: &Script, dir: &Path, done: usize, begun: usize) -> BoxRe
     if !opened.not_clean.is_empty() || !opened.unlisted.is_empty() {
         return Err(format!("the backup does not open clean: {opened:?}").into());
     }
-    let found = read(&engine.client())?;
+    let found = read_log(&engine.client())?;
     if (found.start, &found.ids) != (expected.start, &expected.ids) {
         return Err(format!("the backup holds {found:?}, expected {expected:?}").into());
     }
@@ -133,7 +133,7 @@ fn check_backup(script: &Script, dir: &Path, done: usize, begun: usize) -> BoxRe
 }
 
 /// Reads the whole log of an engine that has just opened, and checks each batch byte for byte.
-fn read(client: &Client) -> BoxResult<LogState> {
+fn read_log(client: &Client) -> BoxResult<LogState> {
     let log = client.log(PARTITION);
     let bounds = log.bounds().wait()?;
     if !client.poll_blocking(PARTITION, Poll::first())?.is_empty() {

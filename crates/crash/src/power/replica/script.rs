@@ -50,14 +50,14 @@ impl Script {
         let enforce_fsync = random.once_in(3);
         let mut script = Script { enforce_fsync, steps: Vec::new(), log: LogState::default() };
         script.push(Step::Create);
-        script.fill(2 * BATCHES_PER_SEGMENT + 1, random);
+        script.append_until(2 * BATCHES_PER_SEGMENT + 1, random);
         script.push(Step::Backup);
         // Truncate within a segment that the backup has hard-linked.
         script
             .push(Step::Truncate(BATCHES_PER_SEGMENT + random.between(1, BATCHES_PER_SEGMENT - 1)));
         let mut kinds: Vec<u8> = (0..5).collect();
         while !kinds.is_empty() {
-            script.fill(BATCHES_PER_SEGMENT + 1, random);
+            script.append_until(BATCHES_PER_SEGMENT + 1, random);
             let (start, end) = (script.log.start, script.log.end());
             script.push(match kinds.swap_remove(random.below(kinds.len() as u64) as usize) {
                 0 => Step::Truncate(start + random.below(2) * BATCHES_PER_SEGMENT),
@@ -67,12 +67,12 @@ impl Script {
                 _ => Step::Reset(end + random.below(100)),
             });
         }
-        script.fill(0, random);
+        script.append_until(0, random);
         script
     }
 
     /// Appends at least one batch, until the log has `len` batches or slightly more.
-    fn fill(&mut self, len: u64, random: &mut Rng) {
+    fn append_until(&mut self, len: u64, random: &mut Rng) {
         let missing = len.saturating_sub(self.log.ids.len() as u64).max(1);
         for _ in 0..missing + random.below(2) {
             self.push(Step::Append(random.pick(&[Ack::Written, Ack::Durable])));

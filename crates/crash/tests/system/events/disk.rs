@@ -179,12 +179,12 @@ fn a_catalog_failure_and_the_rewrite_of_its_file_are_logged() {
     create("lost").expect_err("it cannot be written");
     // The second event is about the new file that should have replaced the catalog.
     for (name, renews) in [("catalog_failed", false), ("catalog_not_renewed", true)] {
-        let told = await_event(&mounted.data, name);
+        let event = await_event(&mounted.data, name);
         assert!(
-            told.field_is("path", &path) && told.field_contains("error", "os error 5"),
-            "{told:?}"
+            event.field_is("path", &path) && event.field_contains("error", "os error 5"),
+            "{event:?}"
         );
-        assert_eq!(told.field_contains("error", "catalog.tmp"), renews, "{told:?}");
+        assert_eq!(event.field_contains("error", "catalog.tmp"), renews, "{event:?}");
     }
     assert!(events_named(&mounted.data, "catalog_renewed").is_empty());
     mounted.disk.end();

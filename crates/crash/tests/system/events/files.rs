@@ -87,7 +87,7 @@ fn damage_found_at_startup_and_by_a_poll_is_logged() {
     let found = await_event(&data, "damage_found");
     assert!(["manifest", "corrupt"].iter().any(|what| found.field_is("what", what)), "{found:?}");
     assert!(
-        events_named(&data, "damage_found").iter().any(|told| told.field_is("what", "manifest"))
+        events_named(&data, "damage_found").iter().any(|event| event.field_is("what", "manifest"))
     );
     let recovered = await_event(&data, "partition_recovered");
     assert!(recovered.field_is("reopened", "false"));

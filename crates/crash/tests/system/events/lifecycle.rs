@@ -76,8 +76,8 @@ fn partition_events_carry_the_stream_topic_and_partition_ids() {
     }
     let created = events_named(&data, "partition_created");
     let numbers =
-        |told: &LoggedEvent| ["stream", "topic", "partition"].map(|field| told.number(field));
-    let last = created.iter().find(|told| numbers(told) == [1, 2, 3]);
+        |event: &LoggedEvent| ["stream", "topic", "partition"].map(|field| event.number(field));
+    let last = created.iter().find(|event| numbers(event) == [1, 2, 3]);
     assert!(last.expect("it was created").field_is("shard", "0"), "{created:?}");
     assert_eq!(created.len(), 7, "{created:?}");
     engine.close_blocking().expect("nothing is wrong");

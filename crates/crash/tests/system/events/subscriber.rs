@@ -58,7 +58,7 @@ impl LoggedEvent {
 
 /// Returns the events called `name` from the engine on `dir`.
 pub(crate) fn events_named(dir: &Path, name: &str) -> Vec<LoggedEvent> {
-    engine_events(dir).into_iter().filter(|told| told.name == name).collect()
+    engine_events(dir).into_iter().filter(|event| event.name == name).collect()
 }
 
 fn engine_events(dir: &Path) -> Vec<LoggedEvent> {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use corelog::error::AppendError;
 use corelog::{Ack, Client, Limits, PartitionId, TopicConfig};
-use corelog_crash::content::{BatchKey, Content};
+use corelog_crash::content::{BatchGenerator, BatchKey};
 use corelog_crash::hostile::{Answer, Kind, Op, Rule, When};
 
 use super::support::{RunningEngine, builder, create_topics, has_progressed, small_limits};
@@ -26,15 +26,15 @@ fn a_hung_partition_uses_no_more_memory_than_the_limits_allow() {
     create_topics(&client);
     mounted.disk.begin(&[Rule::new(Op::Write, Kind::Log, Answer::Held { then: None }).of(0)]);
     let (stuck, free) = (PartitionId::new(0, 0, 0), PartitionId::new(0, 0, 2));
-    let content = Content::new(5);
+    let generator = BatchGenerator::new(5);
     let mut calls = Vec::new();
     let mut refused = 0;
     for nth in 0..20_000 {
-        let batch = content.batch(stuck, BatchKey::new(0, 0, nth));
+        let batch = generator.batch(stuck, BatchKey::new(0, 0, nth));
         let call = engine.client().append(stuck, batch, Ack::Written);
         calls.push(call);
         if nth % 64 == 0 {
-            let batch = content.batch(free, BatchKey::new(0, 0, nth));
+            let batch = generator.batch(free, BatchKey::new(0, 0, nth));
             let appended = engine.client().append_blocking(free, batch, Ack::Durable);
             match appended {
                 Ok(_) => {}

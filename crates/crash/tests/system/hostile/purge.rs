@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use corelog::consumers::ConsumerKey;
 use corelog::{Ack, Client, PartitionId, Poll};
-use corelog_crash::content::{BatchKey, Content};
+use corelog_crash::content::{BatchGenerator, BatchKey};
 use corelog_crash::hostile::{Answer, Op, Rule};
 
 use super::support::{builder, create_topics, unused_rules};
@@ -21,9 +21,9 @@ fn a_failed_purge_returns_an_error_and_old_data_does_not_reappear() {
         let client = engine.client();
         create_topics(&client);
         let (id, consumer) = (PartitionId::new(0, 0, 0), ConsumerKey::group(7));
-        let content = Content::new(7);
+        let generator = BatchGenerator::new(7);
         let append = |client: &Client, nth| {
-            let batch = content.batch(id, BatchKey::new(0, 0, nth));
+            let batch = generator.batch(id, BatchKey::new(0, 0, nth));
             client.append_blocking(id, batch, Ack::Durable)
         };
         let offsets: Vec<_> =
@@ -37,22 +37,22 @@ fn a_failed_purge_returns_an_error_and_old_data_does_not_reappear() {
             text.contains("Input/output error") && text.contains("partition 0"),
             "{op:?}: {text}"
         );
-        let forgotten = |client: &Client, what: &str| {
+        let assert_purged = |client: &Client, what: &str| {
             let stored = client.offset(id, consumer).wait();
             assert!(!matches!(stored, Ok(Some(_))), "{op:?}, {what}: {stored:?}");
             let served = client.poll_blocking(id, Poll::next(consumer));
             assert!(served.is_err() || served.is_ok_and(|got| got.is_empty()), "{op:?}, {what}");
         };
-        forgotten(&client, "in trouble");
+        assert_purged(&client, "in trouble");
         assert_eq!(unused_rules(&mounted.disk), []);
         mounted.disk.end();
-        forgotten(&client, "behind it");
+        assert_purged(&client, "behind it");
         engine.close_blocking().expect("what is open closes in order");
         for round in 0..2 {
             let engine = builder(&mounted.mount_point).open().expect("a healthy disk");
             let client = engine.client();
             if round == 0 {
-                forgotten(&client, "opened again");
+                assert_purged(&client, "opened again");
                 assert_eq!(append(&client, 90).expect("it is open").base_offset, 0, "{op:?}");
             }
             let served = client.poll_blocking(id, Poll::next(consumer)).expect("it is open");

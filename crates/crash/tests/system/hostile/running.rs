@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use corelog::error::{AppendError, storage};
 use corelog::{Ack, BatchBuilder, Limits, Message, PartitionId, TopicConfig};
-use corelog_crash::content::{BatchKey, Content};
-use corelog_crash::hostile::{Answer, Counts, Kind, Op, Rule, When};
+use corelog_crash::content::{BatchGenerator, BatchKey};
+use corelog_crash::hostile::{Answer, Kind, Op, Rule, TrafficCounts, When};
 use corelog_testkit::wait::{LIMIT, until};
 
 use super::support::{
@@ -20,7 +20,7 @@ use crate::mounted::mount_disk;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Effect {
     /// Producers and consumers are unaffected.
-    Nothing,
+    Unaffected,
     /// Appends are rejected, and succeed again once the fault ends.
     Refused,
     /// Appends fail with `Poisoned` until the partition is reopened. Polls continue.
@@ -28,9 +28,9 @@ enum Effect {
     /// Polls that must read from disk fail with the I/O error. Appends continue.
     PollErrors,
     /// Requests that need the disk wait until the fault ends.
-    Waits,
+    Blocked,
 }
-use Effect::{Nothing, Poisoned, PollErrors, Refused, Waits};
+use Effect::{Blocked, Poisoned, PollErrors, Refused, Unaffected};
 
 struct Scenario {
     rules: Vec<Rule>,
@@ -99,7 +99,7 @@ fn expected_effect(scenario: &Scenario, id: PartitionId) -> Effect {
     match scenario.rules.iter().any(about) {
         true if id.topic == FSYNC_TOPIC => scenario.fsync_effect,
         true => scenario.plain_effect,
-        false => Nothing,
+        false => Unaffected,
     }
 }
 
@@ -112,22 +112,22 @@ fn inject_and_await_effects(
     running.traffic.allow_reopen(false);
     disk.begin(&scenario.rules);
     let start = running.counts();
-    let seen = |id: PartitionId, new: &Counts| match expected_effect(scenario, id) {
-        Nothing => has_progressed(new, 6),
+    let seen = |id: PartitionId, new: &TrafficCounts| match expected_effect(scenario, id) {
+        Unaffected => has_progressed(new, 6),
         Refused => new.refused >= 3 && new.polls >= 3,
         Poisoned => new.poisoned >= 1,
         PollErrors => new.poll_errors >= 2 && new.acked.iter().all(|acked| *acked >= 3),
-        Waits => true,
+        Blocked => true,
     };
     running.wait(&start, |id, new| seen(id, new) && unused_rules(disk).is_empty())?;
     // While the faults are still active, unaffected partitions and operations must keep making
     // progress.
     let then = running.counts();
     running.wait(&then, |id, new| match expected_effect(scenario, id) {
-        Nothing => has_progressed(new, 3),
+        Unaffected => has_progressed(new, 3),
         Refused | Poisoned => new.polls >= 3,
         PollErrors => new.acked.iter().all(|acked| *acked >= 1),
-        Waits => true,
+        Blocked => true,
     })
 }
 
@@ -181,11 +181,11 @@ fn interrupted_and_short_io_is_retried_transparently() {
                 errno_rule(Op::Read, Kind::Log, libc::EINTR).when(When::Nth(0)),
                 errno_rule(Op::Read, Kind::Log, libc::EAGAIN).when(When::Nth(1)),
             ],
-            Nothing,
-            Nothing,
+            Unaffected,
+            Unaffected,
         ),
-        scenario([Rule::new(Op::Read, Kind::Log, Answer::Short).of(0)], Nothing, Nothing),
-        scenario([Rule::new(Op::Read, Kind::Log, Answer::Ragged).of(0)], Nothing, Nothing),
+        scenario([Rule::new(Op::Read, Kind::Log, Answer::Short).of(0)], Unaffected, Unaffected),
+        scenario([Rule::new(Op::Read, Kind::Log, Answer::Ragged).of(0)], Unaffected, Unaffected),
     ]);
 }
 
@@ -208,11 +208,11 @@ fn index_and_manifest_write_errors_do_not_affect_appends_or_polls() {
                 errno_rule(Op::Write, Kind::Index, libc::ENOSPC).when(When::From(0)),
                 errno_rule(Op::Write, Kind::Manifest, libc::ENOSPC),
             ],
-            Nothing,
-            Nothing,
+            Unaffected,
+            Unaffected,
         ),
-        scenario([errno_rule(Op::Create, Kind::Index, libc::EIO)], Nothing, Nothing),
-        scenario([errno_rule(Op::Write, Kind::Manifest, libc::EIO)], Nothing, Nothing),
+        scenario([errno_rule(Op::Create, Kind::Index, libc::EIO)], Unaffected, Unaffected),
+        scenario([errno_rule(Op::Write, Kind::Manifest, libc::EIO)], Unaffected, Unaffected),
     ]);
 }
 
@@ -228,11 +228,11 @@ fn read_errors_fail_polls_but_do_not_affect_appends() {
 #[test]
 fn a_hung_operation_blocks_only_its_own_partition() {
     run_all(&[
-        scenario([hang_rule(Op::Write, Kind::Log)], Waits, Waits),
-        scenario([hang_rule(Op::Read, Kind::Log)], Waits, Waits),
-        scenario([hang_rule(Op::Create, Kind::Log)], Waits, Waits),
-        scenario([hang_rule(Op::SyncDir, Kind::Dir)], Waits, Waits),
-        scenario([hang_rule(Op::Write, Kind::Manifest)], Waits, Waits),
+        scenario([hang_rule(Op::Write, Kind::Log)], Blocked, Blocked),
+        scenario([hang_rule(Op::Read, Kind::Log)], Blocked, Blocked),
+        scenario([hang_rule(Op::Create, Kind::Log)], Blocked, Blocked),
+        scenario([hang_rule(Op::SyncDir, Kind::Dir)], Blocked, Blocked),
+        scenario([hang_rule(Op::Write, Kind::Manifest)], Blocked, Blocked),
     ]);
 }
 
@@ -247,9 +247,9 @@ fn an_append_whose_sync_fails_is_not_acknowledged() {
     let client = engine.client();
     create_topics(&client);
     let id = PartitionId::new(0, PLAIN_TOPIC, 0);
-    let content = Content::new(9);
+    let generator = BatchGenerator::new(9);
     let append =
-        |nth, ack| client.append_blocking(id, content.batch(id, BatchKey::new(0, 0, nth)), ack);
+        |nth, ack| client.append_blocking(id, generator.batch(id, BatchKey::new(0, 0, nth)), ack);
     append(0, Ack::Durable).expect("the disk is healthy");
     mounted.disk.begin(&[errno_rule(Op::Fdatasync, Kind::Log, libc::EIO)]);
     append(1, Ack::Written).expect("nothing is synced for it");

@@ -23,9 +23,9 @@ struct CrashImage {
 /// Returns a crash image whose recovery must write to a topic's partition 0. This may take several
 /// attempts: on a busy machine, the durable mark may reach the log's end before the copy is made.
 fn crash_image_needing_rewrite() -> CrashImage {
-    let needs_a_write = |left: &CrashImage| {
+    let needs_a_write = |image: &CrashImage| {
         let trial = temp_dir();
-        copy_files(&left.mounted.backing, trial.path());
+        copy_files(&image.mounted.backing, trial.path());
         let engine = builder(trial.path()).open().expect("a healthy disk");
         engine.opened().not_clean.iter().any(|(id, report)| {
             id.partition == 0 && report.as_ref().expect("it recovers").rewritten_bytes > 0
@@ -150,7 +150,7 @@ const fn errno_rule(op: Op, kind: Kind, errno: i32) -> Rule {
 
 #[test]
 fn a_startup_fault_in_one_partition_does_not_affect_the_others() {
-    let left = crash_image_needing_rewrite();
+    let image = crash_image_needing_rewrite();
     let rules = [
         errno_rule(Op::Read, Kind::Log, libc::EIO),
         errno_rule(Op::Read, Kind::Log, libc::EIO).when(When::Nth(0)),
@@ -165,16 +165,16 @@ fn a_startup_fault_in_one_partition_does_not_affect_the_others() {
         errno_rule(Op::List, Kind::Dir, libc::EIO),
     ];
     for rule in rules {
-        check_startup_with_fault(&left, rule.of(0), true);
+        check_startup_with_fault(&image, rule.of(0), true);
     }
 }
 
 #[test]
 fn a_fault_in_a_file_that_the_engine_needs_fails_startup_with_a_clear_error() {
-    let left = crash_image_needing_rewrite();
-    check_startup_with_fault(&left, errno_rule(Op::Write, Kind::Lock, libc::ENOSPC), true);
-    check_startup_with_fault(&left, errno_rule(Op::Write, Kind::Other, libc::ENOSPC), true);
-    std::fs::write(left.mounted.backing.join("clock"), [0; 8192]).unwrap();
+    let image = crash_image_needing_rewrite();
+    check_startup_with_fault(&image, errno_rule(Op::Write, Kind::Lock, libc::ENOSPC), true);
+    check_startup_with_fault(&image, errno_rule(Op::Write, Kind::Other, libc::ENOSPC), true);
+    std::fs::write(image.mounted.backing.join("clock"), [0; 8192]).unwrap();
     let rules = [
         errno_rule(Op::Open, Kind::Lock, libc::EIO),
         errno_rule(Op::Write, Kind::Lock, libc::EIO),
@@ -186,6 +186,6 @@ fn a_fault_in_a_file_that_the_engine_needs_fails_startup_with_a_clear_error() {
         errno_rule(Op::Read, Kind::Catalog, libc::EIO),
     ];
     for rule in rules {
-        check_startup_with_fault(&left, rule, false);
+        check_startup_with_fault(&image, rule, false);
     }
 }

@@ -4,7 +4,9 @@ use std::sync::Arc;
 
 use corelog::{Client, Engine, Limits, PartitionId};
 use corelog_crash::history::{Crash, History};
-use corelog_crash::hostile::{Counts, Disk, Rule, Traffic, TrafficCounters, verify_partition};
+use corelog_crash::hostile::{
+    Disk, Rule, Traffic, TrafficCounters, TrafficCounts, verify_partition,
+};
 use corelog_testkit::wait::{LIMIT, within};
 
 pub(crate) use corelog_crash::hostile::{FSYNC_TOPIC, PLAIN_TOPIC, builder};
@@ -41,7 +43,7 @@ impl RunningEngine {
         RunningEngine { engine, traffic, counters }
     }
 
-    pub(crate) fn counts(&self) -> Vec<Counts> {
+    pub(crate) fn counts(&self) -> Vec<TrafficCounts> {
         self.counters.iter().map(|(_, counters)| counters.counts()).collect()
     }
 
@@ -49,8 +51,8 @@ impl RunningEngine {
     /// counts since `since`. On a timeout, the error lists the partitions for which it is not.
     pub(crate) fn wait(
         &self,
-        since: &[Counts],
-        reached: impl Fn(PartitionId, &Counts) -> bool,
+        since: &[TrafficCounts],
+        reached: impl Fn(PartitionId, &TrafficCounts) -> bool,
     ) -> Result<(), String> {
         let stalled = || -> Vec<_> {
             let now = self.counts();
@@ -93,7 +95,7 @@ pub(crate) fn assert_serves_all(engine: &Engine, histories: Vec<(PartitionId, Hi
 }
 
 /// Whether at least `times` polls, and `times` appends of each level, have succeeded.
-pub(crate) fn has_progressed(new: &Counts, times: u64) -> bool {
+pub(crate) fn has_progressed(new: &TrafficCounts, times: u64) -> bool {
     new.shows_progress(times)
 }
 

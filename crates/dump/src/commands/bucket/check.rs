@@ -19,12 +19,12 @@ use crate::failure::Failure;
 const RANGE_BYTES: u64 = 4 << 20;
 const CONCURRENT_RANGES: usize = 4;
 
-pub(super) async fn partition(
+pub(super) async fn check_partition(
     store: &Store,
-    of: RemotePartition,
+    remote_partition: RemotePartition,
     args: &BucketArgs,
 ) -> Result<Report, Failure> {
-    let RemotePartition { stream, topic, partition, incarnation } = of;
+    let RemotePartition { stream, topic, partition, incarnation } = remote_partition;
     let mut report = Report { stream, topic, partition, incarnation, ..Report::default() };
     let key = manifest_key(incarnation);
     // Read the manifest before listing the objects, because an object is uploaded before the
@@ -51,7 +51,8 @@ pub(super) async fn partition(
             faults.push((segment, Fault { key: key.clone(), detail }));
         }
         next = segment.end;
-        let found = check_segment(store, of, segment, &mut objects, args.verify).await?;
+        let found =
+            check_segment(store, remote_partition, segment, &mut objects, args.verify).await?;
         faults.extend(found.into_iter().map(|fault| (segment, fault)));
     }
     if !faults.is_empty() {
@@ -134,18 +135,18 @@ async fn fetch_manifest(
 /// Returns the faults of a segment and its index, and removes their keys from `objects`.
 async fn check_segment(
     store: &Store,
-    of: RemotePartition,
+    remote_partition: RemotePartition,
     segment: &RemoteSegment,
     objects: &mut HashMap<String, u64>,
-    downloads: bool,
+    verify_contents: bool,
 ) -> Result<Vec<Fault>, Failure> {
-    let [log, index] =
-        [FileKind::Log, FileKind::Index].map(|kind| segment.key(of.incarnation, kind));
+    let [log, index] = [FileKind::Log, FileKind::Index]
+        .map(|kind| segment.key(remote_partition.incarnation, kind));
     let (mut faults, mut hints) = (Vec::new(), Vec::new());
     let mut fault = |key: &str, detail: String| faults.push(Fault { key: key.to_owned(), detail });
     if objects.remove(&index).is_none() {
         fault(&index, "is missing; polls rebuild it".to_owned());
-    } else if downloads {
+    } else if verify_contents {
         let bytes = found(store.get_range(&index, 0..segment.bytes / 8 + 1).await)?;
         match bytes.filter(|bytes| checksum::xxh3(bytes) == segment.index_checksum) {
             Some(bytes) => {
@@ -162,9 +163,14 @@ async fn check_segment(
         Some(len) if len != segment.bytes => {
             fault(&log, format!("has {len} bytes instead of {}", segment.bytes))
         }
-        Some(_) if !downloads => {}
+        Some(_) if !verify_contents => {}
         Some(_) => {
-            let walk = Walk::new(of.partition, segment.base..segment.end, 0..segment.bytes, hints);
+            let walk = Walk::new(
+                remote_partition.partition,
+                segment.base..segment.end,
+                0..segment.bytes,
+                hints,
+            );
             let mut summary = Summary::new(walk);
             download(store, &log, segment.bytes, &mut summary).await?;
             let checksum = summary.finish();

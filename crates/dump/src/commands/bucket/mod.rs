@@ -15,7 +15,7 @@ use futures_lite::future::block_on;
 
 use self::args::BucketArgs;
 use crate::failure::{EscapedPath, Failure};
-use crate::output::json::{self, List};
+use crate::output::json::{self, ListWriter};
 use crate::session::Session;
 
 /// The number of partitions that are checked concurrently.
@@ -53,7 +53,8 @@ pub(crate) fn run(session: &mut Session, args: &BucketArgs) -> Result<(), Failur
             return Err(Failure::unusable_path(location, why));
         }
     }
-    let mut list = args.json.then(|| List::begin(&mut session.out, "partitions")).transpose()?;
+    let mut list =
+        args.json.then(|| ListWriter::begin(&mut session.out, "partitions")).transpose()?;
     if list.is_none() {
         let RemoteCatalog { generation, partitions, ended, .. } = &catalog;
         let (shown, live, ended) = (EscapedPath(location), partitions.len(), ended.len());
@@ -63,7 +64,7 @@ pub(crate) fn run(session: &mut Session, args: &BucketArgs) -> Result<(), Failur
         )?;
     }
     for partitions in catalog.partitions.chunks(CONCURRENT_PARTITIONS) {
-        let check = |partition: &RemotePartition| check::partition(&store, *partition, args);
+        let check = |partition: &RemotePartition| check::check_partition(&store, *partition, args);
         for checked in block_on(join_all(partitions.iter().map(check))) {
             let report = match checked {
                 Ok(report) => report,

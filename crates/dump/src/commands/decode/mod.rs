@@ -15,7 +15,7 @@ use serde_json::json;
 
 use crate::commands::decode::args::WireType;
 use crate::failure::Failure;
-use crate::output::json::{self, Out, Seq};
+use crate::output::json::{self, LazySeq, Out};
 use crate::output::render::{self, BatchFields};
 use crate::session::Session;
 
@@ -71,7 +71,7 @@ fn decode_line(out: Out<'_>, wire_type: WireType, line: &[u8]) -> io::Result<boo
 }
 
 fn write_error(out: Out<'_>, why: String) -> io::Result<()> {
-    json::line(out, &json!({"error": why}))
+    json::write_line(out, &json!({"error": why}))
 }
 
 /// Decodes `bytes` and writes the value. The outer result is the decoder's, and the inner one the
@@ -98,7 +98,7 @@ fn write_value(
 }
 
 fn write_options(out: Out<'_>, block: OptionsBlock<'_>) -> io::Result<()> {
-    json::write(out, &Seq(|| block.iter().map(|(key, value)| render::header(key, value))))
+    json::write(out, &LazySeq(|| block.iter().map(|(key, value)| render::header(key, value))))
 }
 
 /// Verifies a batch, and checks that all keys of its user headers are strings.
@@ -121,7 +121,7 @@ fn write_batch(out: Out<'_>, batch: Batch<'_>) -> io::Result<()> {
         messages: M,
     }
     let header = batch.header();
-    let messages = Seq(|| batch.frames().map(|frame| render::message(header, &frame)));
+    let messages = LazySeq(|| batch.frames().map(|frame| render::message(header, &frame)));
     json::write(out, &Decoded { header: header.into(), messages })
 }
 

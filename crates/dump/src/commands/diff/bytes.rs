@@ -27,7 +27,7 @@ const WINDOW_BYTES: u64 = 1 << 20;
 const SHOWN_BYTES: usize = 16;
 
 /// The number of identical bytes, and what follows them on each side if the logs differ.
-pub(super) type ByteComparison = (u64, Option<(Side, Side)>);
+pub(super) type ByteComparison = (u64, Option<(DifferenceSide, DifferenceSide)>);
 
 /// Returns `None` if retention deletes a segment before it is read.
 pub(super) fn compare(
@@ -94,7 +94,7 @@ fn first_difference(
 struct LogReader<'a> {
     partition: &'a Partition,
     segments: std::slice::Iter<'a, Segment>,
-    open: Option<(&'a Segment, Source)>,
+    current_segment: Option<(&'a Segment, Source)>,
     at: u64,
     /// The end position of the batch that contains `at`, or `u64::MAX` after an invalid header.
     batch_end: u64,
@@ -105,7 +105,14 @@ struct LogReader<'a> {
 impl<'a> LogReader<'a> {
     fn new(partition: &'a Partition) -> LogReader<'a> {
         let segments = partition.segments.iter();
-        LogReader { partition, segments, open: None, at: 0, batch_end: 0, matched_bytes: 0 }
+        LogReader {
+            partition,
+            segments,
+            current_segment: None,
+            at: 0,
+            batch_end: 0,
+            matched_bytes: 0,
+        }
     }
 
     /// Returns the next bytes, up to the end of the current batch, or `None` at the end of the log.
@@ -113,9 +120,9 @@ impl<'a> LogReader<'a> {
         while !self.is_in_batch()? {
             let Some(segment) = self.segments.next() else { return Ok(None) };
             let source = segment.open(session.access)?;
-            (self.open, self.at, self.batch_end) = (Some((segment, source)), 0, 0);
+            (self.current_segment, self.at, self.batch_end) = (Some((segment, source)), 0, 0);
         }
-        let Some((_, source)) = &mut self.open else { return Ok(None) };
+        let Some((_, source)) = &mut self.current_segment else { return Ok(None) };
         let (at, len) = (self.at, WINDOW_BYTES.min(self.batch_end - self.at));
         source.retry_if_truncated(|source| source.window(at, len).map(|_| ()))?;
         let window = source.window(at, len)?;
@@ -125,7 +132,7 @@ impl<'a> LogReader<'a> {
     /// Whether the current position is in a batch or in damaged bytes. False at the end of the
     /// segment.
     fn is_in_batch(&mut self) -> Result<bool, Failure> {
-        let Some((_, source)) = &mut self.open else { return Ok(false) };
+        let Some((_, source)) = &mut self.current_segment else { return Ok(false) };
         if self.at < self.batch_end {
             return Ok(self.at < source.len());
         }
@@ -146,7 +153,7 @@ impl<'a> LogReader<'a> {
     /// Returns the length of the file hole at the current position. Holes are skipped only after
     /// damage.
     fn hole_len(&self) -> u64 {
-        match &self.open {
+        match &self.current_segment {
             Some((_, source)) if self.batch_end == u64::MAX => source.next_data(self.at) - self.at,
             _ => 0,
         }
@@ -158,37 +165,38 @@ impl<'a> LogReader<'a> {
     }
 
     /// Describes the byte at the current position.
-    fn describe_position(&mut self, session: &Session) -> Result<Side, Failure> {
+    fn describe_position(&mut self, session: &Session) -> Result<DifferenceSide, Failure> {
         let dir = self.partition.dir.clone();
         if self.next_bytes(session)?.is_none() {
-            return Ok(Side { path: dir, location: None });
+            return Ok(DifferenceSide { path: dir, location: None });
         }
         let (partition, at) = (self.partition, self.at);
-        let Some((segment, source)) = &mut self.open else {
-            return Ok(Side { path: dir, location: None });
+        let Some((segment, source)) = &mut self.current_segment else {
+            return Ok(DifferenceSide { path: dir, location: None });
         };
         let durable = durable::DurableState::unknown();
-        let known = durable::segment_facts(partition, segment, &durable);
+        let facts = durable::segment_facts(partition, segment, &durable);
         let index = Index::open(&segment.path, segment.links, session.access);
         let start = match index {
-            Some(mut index) => index.seek_at_or_before(source, known, at, u64::MAX)?,
+            Some(mut index) => index.seek_at_or_before(source, facts, at, u64::MAX)?,
             None => None,
         };
-        let start = start.unwrap_or(BatchBoundary::segment_start(known));
-        let place = source.retry_if_truncated(|source| location(source, known, start, at))?;
-        Ok(Side { path: segment.path.clone(), location: Some(place) })
+        let start = start.unwrap_or(BatchBoundary::segment_start(facts));
+        let byte_location =
+            source.retry_if_truncated(|source| location(source, facts, start, at))?;
+        Ok(DifferenceSide { path: segment.path.clone(), location: Some(byte_location) })
     }
 }
 
 /// Finds the message and the field that the byte at `at` belongs to.
 fn location(
     source: &mut Source,
-    known: SegmentFacts,
+    facts: SegmentFacts,
     start: BatchBoundary,
     at: u64,
 ) -> Result<ByteLocation, Failure> {
     let mut location = ByteLocation::outside_batch(at);
-    walk_from(source, known, start, &mut |event| {
+    walk_from(source, facts, start, &mut |event| {
         let WalkEvent::Batch { at: batch_start, batch, .. } = event else {
             return Ok(Flow::Continue);
         };
@@ -207,13 +215,13 @@ fn location(
 }
 
 /// One side of a difference.
-pub(super) struct Side {
+pub(super) struct DifferenceSide {
     path: PathBuf,
     /// `None` if this side's log has ended.
     location: Option<ByteLocation>,
 }
 
-impl Side {
+impl DifferenceSide {
     pub(super) fn has_ended(&self) -> bool {
         self.location.is_none()
     }
@@ -246,7 +254,7 @@ impl ByteLocation {
         let base = batch.header().base_offset;
         self.offset = Some(base);
         let mut delta = None;
-        annotate::batch(batch.bytes(), &mut |piece| {
+        annotate::annotate_batch(batch.bytes(), &mut |piece| {
             if holds(&piece) {
                 self.field = Some(piece.name);
                 if let Part::Frame(index) = piece.part {
@@ -265,8 +273,8 @@ impl ByteLocation {
 pub(super) fn print_difference(
     session: &mut Session,
     compared: u64,
-    a: &Side,
-    b: &Side,
+    a: &DifferenceSide,
+    b: &DifferenceSide,
 ) -> Result<(), Failure> {
     let style = session.style;
     let named = [a, b].into_iter().filter_map(|side| side.location.as_ref());
@@ -304,7 +312,7 @@ pub(super) fn json_document((compared, sides): &ByteComparison) -> Value {
     })
 }
 
-fn side_json(side: &Side) -> Value {
+fn side_json(side: &DifferenceSide) -> Value {
     let location = side.location.as_ref();
     json!({
         "path": side.path.to_string_lossy(),

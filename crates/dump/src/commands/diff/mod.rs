@@ -26,25 +26,26 @@ use crate::scan::headers::each_header;
 use crate::scan::journal::backlog::Backlog;
 use crate::scan::select::Selection;
 use crate::scan::visit::Order;
-use crate::scan::watch::{Outcome, PartitionWatcher, Snapshot};
+use crate::scan::watch::{PartitionSnapshot, PartitionWatcher, WatchedRead};
 use crate::session::Session;
 use crate::source::discover::{AcceptedInputs, Partition};
 
 /// Runs the comparison. A difference makes the exit code 1.
 pub(crate) fn run(session: &mut Session, args: &DiffArgs) -> Result<(), Failure> {
-    let find =
-        |path| TopicArgs::default().discover(std::slice::from_ref(path), AcceptedInputs::Streams);
+    let find = |path| {
+        TopicArgs::default().discover(std::slice::from_ref(path), AcceptedInputs::AnySegments)
+    };
     let (a, b) =
         (report_discovery(session, find(&args.a))?, report_discovery(session, find(&args.b))?);
     if session.has_failed() && (a.is_empty() || b.is_empty()) {
         return Ok(());
     }
-    let watch = &mut PartitionWatcher::new(a.iter().chain(&b));
-    match (&a[..], &b[..], tree::pair([(&args.a, &a), (&args.b, &b)])) {
-        (.., Some(pairs)) if pairs.len() == 1 || !is_one_log_each(&a, &b, args) => {
-            tree::run(session, watch, &pairs, args)?
+    let watcher = &mut PartitionWatcher::new(a.iter().chain(&b));
+    match (&a[..], &b[..], tree::pair_partitions([(&args.a, &a), (&args.b, &b)])) {
+        (.., Some(pairs)) if pairs.len() == 1 || !is_single_log_comparison(&a, &b, args) => {
+            tree::run(session, watcher, &pairs, args)?
         }
-        ([a], [b], _) => compare_two_logs(session, watch, a, b, args)?,
+        ([a], [b], _) => compare_two_logs(session, watcher, a, b, args)?,
         _ => {
             let why = "does not correspond to the other path; pass two directories of the same \
                        level or, to compare single logs, one on each side";
@@ -61,25 +62,27 @@ pub(crate) fn run(session: &mut Session, args: &DiffArgs) -> Result<(), Failure>
 /// Whether each path holds exactly one log, and the two are to be compared even if their ids
 /// differ. With `--shared` and two data directories, different ids instead mean a deleted and a new
 /// partition.
-fn is_one_log_each(a: &[Partition], b: &[Partition], args: &DiffArgs) -> bool {
+fn is_single_log_comparison(a: &[Partition], b: &[Partition], args: &DiffArgs) -> bool {
     let has_catalog = |path: &Path| path.join(CATALOG_FILE).exists();
     a.len() == 1 && b.len() == 1 && !(args.shared && has_catalog(&args.a) && has_catalog(&args.b))
 }
 
 fn compare_two_logs(
     session: &mut Session,
-    watch: &mut PartitionWatcher<'_>,
+    watcher: &mut PartitionWatcher<'_>,
     a: &Partition,
     b: &Partition,
     args: &DiffArgs,
 ) -> Result<(), Failure> {
     let pair = [Some(a), Some(b)];
-    let outcome = match watch.replacement(a, b) {
-        Some(_) => Outcome::Read(None),
-        None => watch.read(session, pair, |session, pair| compare_by_bytes(session, pair, args))?,
+    let outcome = match watcher.replacement(a, b) {
+        Some(_) => WatchedRead::Read(None),
+        None => {
+            watcher.read(session, pair, |session, pair| compare_by_bytes(session, pair, args))?
+        }
     };
-    let Outcome::Read(Some((compared, not_compared))) = outcome else {
-        return tree::run(session, watch, &[(Path::new(""), pair)].into(), args);
+    let WatchedRead::Read(Some((compared, not_compared))) = outcome else {
+        return tree::run(session, watcher, &[(Path::new(""), pair)].into(), args);
     };
     let is_equal = session.is_clean() && not_compared.is_empty();
     if args.json {
@@ -91,7 +94,7 @@ fn compare_two_logs(
         if args.shared {
             document["shared_equal"] = json!(session.is_clean());
         }
-        return Ok(json::line(&mut session.out, &document)?);
+        return Ok(json::write_line(&mut session.out, &document)?);
     }
     match &compared {
         (bytes, None) if is_equal => writeln!(session.out, "identical, {bytes} bytes")?,
@@ -107,7 +110,7 @@ fn compare_two_logs(
 /// Compares the bytes of two logs. Returns `None` if they must be compared by offset instead.
 fn compare_by_bytes(
     session: &mut Session,
-    pair: [Option<&Snapshot>; 2],
+    pair: [Option<&PartitionSnapshot>; 2],
     args: &DiffArgs,
 ) -> Result<Option<(ByteComparison, Vec<EvictedRange>)>, Failure> {
     let both_have_manifests = pair.iter().flatten().all(|it| it.manifest.is_some());

@@ -10,11 +10,11 @@ use serde::Serialize;
 use super::unread::{EvictedRange, compare_gaps, start_offsets};
 use crate::commands::topic_args::CATALOG_FILE;
 use crate::failure::Failure;
-use crate::scan::cursor::{Cursor, Entry};
+use crate::scan::cursor::{BatchEntry, Cursor};
 use crate::scan::records::data_dir;
 use crate::scan::select::Selection;
 use crate::scan::visit::Order;
-use crate::scan::watch::Snapshot;
+use crate::scan::watch::PartitionSnapshot;
 use crate::session::Session;
 use crate::source::discover::Partition;
 
@@ -61,33 +61,33 @@ pub(super) struct Comparison {
 }
 
 /// One of the two logs.
-struct Side<'a> {
+struct LogCursor<'a> {
     partition: &'a Partition,
     cursor: Cursor<'a>,
     /// The next batch.
-    head: Option<Entry>,
+    next_batch: Option<BatchEntry>,
     /// The offset that the log must reach at least.
     min_end: u64,
     /// The first offset of the log, if it cannot be derived from a manifest or a file name.
     fixed_start: Option<u64>,
     /// The cached result of [`start_offsets`]. It is cleared whenever `head` advances.
-    starts: Option<Range<u64>>,
+    bucket_only_offsets: Option<Range<u64>>,
     /// The first offset that was skipped because this side had it only in its bucket.
     first_skipped: u64,
 }
 
-impl<'a> Side<'a> {
+impl<'a> LogCursor<'a> {
     fn open(
         session: &mut Session,
-        Snapshot { manifest, partition }: &'a Snapshot,
+        PartitionSnapshot { manifest, partition }: &'a PartitionSnapshot,
         everything: &'a Selection,
-    ) -> Result<Side<'a>, Failure> {
+    ) -> Result<LogCursor<'a>, Failure> {
         if let Some(export) = partition.segments.iter().find(|it| it.is_export) {
             let why = "an export may repeat offsets, so it can only be compared with another file";
             return Err(Failure::unusable_path(&export.path, why));
         }
         let mut cursor = Cursor::new(partition, everything, Order::Forwards, 2);
-        let head = cursor.next(session)?;
+        let next_batch = cursor.next(session)?;
         let has_catalog =
             || data_dir(&partition.dir).is_some_and(|it| it.join(CATALOG_FILE).exists());
         let (fixed_start, min_end) = match (manifest, partition.segments.first()) {
@@ -95,30 +95,30 @@ impl<'a> Side<'a> {
             // An engine's log has lost its manifest, so nothing shows where it should start and end.
             (None, Some(_)) if partition.is_whole_dir && has_catalog() => (Some(0), u64::MAX),
             (None, Some(file)) if file.named_offset.is_none() => {
-                (head.as_ref().map(|it| it.offsets().start), 0)
+                (next_batch.as_ref().map(|it| it.offsets().start), 0)
             }
             (None, _) => (None, 0),
         };
-        Ok(Side {
+        Ok(LogCursor {
             partition,
             cursor,
-            head,
+            next_batch,
             min_end,
             fixed_start,
-            starts: None,
+            bucket_only_offsets: None,
             first_skipped: u64::MAX,
         })
     }
 
     fn advance(&mut self, session: &mut Session) -> Result<(), Failure> {
-        (self.head, self.starts) = (self.cursor.next(session)?, None);
+        (self.next_batch, self.bucket_only_offsets) = (self.cursor.next(session)?, None);
         Ok(())
     }
 
     /// Returns why this side lacks the first of `offsets`, and shortens the range to the offsets
     /// that are absent for that same reason.
     fn explain_absence(&mut self, offsets: &mut Range<u64>) -> AbsenceReason {
-        let starts = self.starts.get_or_insert_with(|| match self.fixed_start {
+        let starts = self.bucket_only_offsets.get_or_insert_with(|| match self.fixed_start {
             Some(start) => start..start,
             None => start_offsets(self.partition),
         });
@@ -129,7 +129,7 @@ impl<'a> Side<'a> {
             offsets.end = offsets.end.min(starts.end);
             self.first_skipped = self.first_skipped.min(offsets.start);
             AbsenceReason::InBucket
-        } else if self.head.is_none() && offsets.start >= self.min_end {
+        } else if self.next_batch.is_none() && offsets.start >= self.min_end {
             AbsenceReason::OutOfRange(OutOfRange::AfterEnd)
         } else {
             AbsenceReason::Unexplained
@@ -152,24 +152,24 @@ enum AbsenceReason {
 /// Compares two logs, or lists the offsets of one. A conflict or an unexplained gap counts as damage.
 pub(super) fn compare(
     session: &mut Session,
-    pair: [Option<&Snapshot>; 2],
+    pair: [Option<&PartitionSnapshot>; 2],
 ) -> Result<Comparison, Failure> {
     session.gaps = Some(Default::default());
     let (mut result, everything) = (Comparison::default(), Selection::everything());
     let mut open =
-        |side: usize| pair[side].map(|it| Side::open(session, it, &everything)).transpose();
+        |side: usize| pair[side].map(|it| LogCursor::open(session, it, &everything)).transpose();
     let mut sides = [open(0)?, open(1)?];
     // Offsets below this are accounted for. The two sides may split them into batches differently.
     let mut done = 0;
     loop {
-        let heads = sides.each_ref().map(|side| side.as_ref()?.head.as_ref());
+        let heads = sides.each_ref().map(|side| side.as_ref()?.next_batch.as_ref());
         let identical = match heads {
             [None, None] => break,
             [Some(a), Some(b)] if a.header == b.header => Some(a.header),
             _ => None,
         };
         let [a, b] = heads.map(|head| {
-            let offsets = head.map_or(u64::MAX..u64::MAX, Entry::offsets);
+            let offsets = head.map_or(u64::MAX..u64::MAX, BatchEntry::offsets);
             offsets.start.max(done)..offsets.end
         });
         let (kind, mut offsets) = match a.start.cmp(&b.start) {
@@ -194,7 +194,7 @@ pub(super) fn compare(
         }
         done = done.max(offsets.end);
         for side in sides.iter_mut().flatten() {
-            if side.head.as_ref().is_some_and(|it| it.offsets().end <= done) {
+            if side.next_batch.as_ref().is_some_and(|it| it.offsets().end <= done) {
                 side.advance(session)?;
             }
         }

@@ -14,12 +14,12 @@ use super::offsets::{self, Comparison, Difference, DifferenceKind, OutOfRange};
 use crate::failure::{EscapedPath, Failure};
 use crate::output::fold::WrappedLine;
 use crate::output::json;
-use crate::output::names::Names;
+use crate::output::names::TopicNames;
 use crate::output::style::{Colour, Style};
 use crate::output::units::Count;
 use crate::scan::identity::Replacement;
 use crate::scan::journal::set::Journals;
-use crate::scan::watch::{Outcome, PartitionWatcher};
+use crate::scan::watch::{PartitionWatcher, WatchedRead};
 use crate::session::Session;
 use crate::source::discover::Partition;
 
@@ -45,7 +45,7 @@ enum SkipReason {
 struct Report<'a> {
     path: String,
     #[serde(flatten)]
-    names: Option<&'a Names>,
+    names: Option<&'a TopicNames>,
     #[serde(flatten)]
     comparison: Comparison,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -55,7 +55,7 @@ struct Report<'a> {
 }
 
 /// Pairs the partitions, if both paths are directories at the same level above them.
-pub(super) fn pair<'a>(sides: [(&Path, &'a [Partition]); 2]) -> Option<Pairs<'a>> {
+pub(super) fn pair_partitions<'a>(sides: [(&Path, &'a [Partition]); 2]) -> Option<Pairs<'a>> {
     let mut pairs = Pairs::new();
     for (side, (root, partitions)) in sides.into_iter().enumerate() {
         for partition in partitions {
@@ -70,22 +70,23 @@ pub(super) fn pair<'a>(sides: [(&Path, &'a [Partition]); 2]) -> Option<Pairs<'a>
 
 pub(super) fn run(
     session: &mut Session,
-    watch: &mut PartitionWatcher<'_>,
+    watcher: &mut PartitionWatcher<'_>,
     pairs: &Pairs<'_>,
     args: &DiffArgs,
 ) -> Result<(), Failure> {
     let (mut all, mut first) = (Vec::new(), None);
     for (path, pair) in pairs {
-        let report = compare(session, watch, path, *pair)?;
+        let report = compare(session, watcher, path, *pair)?;
         if args.json {
             if first.is_none() && !report.comparison.differences.is_empty() {
-                first = first_difference(session, watch, *pair, false)?;
+                first = first_difference(session, watcher, *pair, false)?;
             }
         } else {
             // A single log is reported in the same form at every directory level.
             if pairs.len() == 1
                 && report.comparison.has_conflict
-                && let Some((bytes, Some((a, b)))) = first_difference(session, watch, *pair, true)?
+                && let Some((bytes, Some((a, b)))) =
+                    first_difference(session, watcher, *pair, true)?
             {
                 bytes::print_difference(session, bytes, &a, &b)?;
             }
@@ -94,12 +95,12 @@ pub(super) fn run(
         all.push(report);
     }
     let comparisons = || all.iter().map(|it| &it.comparison);
-    let is_sound = session.is_clean();
+    let is_clean = session.is_clean();
     let unequal = comparisons().filter(|it| !it.differences.is_empty()).count();
     if unequal > 0 && !args.shared {
         session.damage_found();
     }
-    let is_equal = is_sound && unequal == 0 && all.iter().all(Report::is_complete);
+    let is_equal = is_clean && unequal == 0 && all.iter().all(Report::is_complete);
     let differing = match args.shared {
         true => comparisons().filter(|it| it.has_conflict).count(),
         false => unequal,
@@ -114,9 +115,9 @@ pub(super) fn run(
         {
             document["not_compared"] = json!(only.comparison.not_compared);
         }
-        document["shared_equal"] = json!(is_sound);
+        document["shared_equal"] = json!(is_clean);
         document["partitions"] = json!(all);
-        return Ok(json::line(&mut session.out, &document)?);
+        return Ok(json::write_line(&mut session.out, &document)?);
     }
     if is_equal && all.len() == 1 {
         return Ok(writeln!(session.out, "identical, {bytes} bytes")?);
@@ -126,8 +127,8 @@ pub(super) fn run(
     let matching = format!("{partitions}; {messages} messages match");
     let mut verdict = match differing {
         0 if is_equal => format!("identical logs in {matching}"),
-        _ if is_sound && messages == 0 => format!("no messages to compare in {partitions}"),
-        _ if is_sound => format!("all {messages} compared messages match in {partitions}"),
+        _ if is_clean && messages == 0 => format!("no messages to compare in {partitions}"),
+        _ if is_clean => format!("all {messages} compared messages match in {partitions}"),
         0 => format!("incomplete comparison of {matching}"),
         count => format!("logs differ in {count} of {matching}"),
     };
@@ -135,9 +136,9 @@ pub(super) fn run(
     if skipped > 0 && !is_equal {
         verdict += &format!("; {} not compared", Count(skipped, "partition"));
     }
-    let style = if is_sound { Style::default() } else { session.style };
+    let style = if is_clean { Style::default() } else { session.style };
     writeln!(session.out, "{}", style.paint(Colour::Error, verdict))?;
-    if is_sound && !session.is_clean() {
+    if is_clean && !session.is_clean() {
         session
             .report("the logs cover different offsets; with --shared, that is not a difference")?;
     }
@@ -146,32 +147,32 @@ pub(super) fn run(
 
 fn compare<'a>(
     session: &mut Session,
-    watch: &mut PartitionWatcher<'_>,
+    watcher: &mut PartitionWatcher<'_>,
     path: &Path,
     pair: Pair<'a>,
 ) -> Result<Report<'a>, Failure> {
     for partition in pair.into_iter().flatten() {
         Journals::for_partition(session, partition)?.report_losses(session)?;
     }
-    let replacement = pair[0].zip(pair[1]).and_then(|(a, b)| watch.replacement(a, b));
+    let replacement = pair[0].zip(pair[1]).and_then(|(a, b)| watcher.replacement(a, b));
     let mut skipped = replacement.map(|it| match it {
         Replacement::Topic => SkipReason::DifferentTopics,
         Replacement::Partition => SkipReason::DifferentPartitions,
         Replacement::Purge => SkipReason::Purged,
-        Replacement::Unspecified => SkipReason::DifferentIncarnations,
+        Replacement::UnknownCause => SkipReason::DifferentIncarnations,
     });
     // A side that is replaced during the read is dropped, and the other side is then read alone.
     let mut remaining = pair;
     let comparison = loop {
         let outcome =
-            watch.read(session, remaining, |session, [a, b]| match replacement {
+            watcher.read(session, remaining, |session, [a, b]| match replacement {
                 Some(_) => Ok(offsets::compare(session, [a, None])?
                     .join(offsets::compare(session, [None, b])?)),
                 None => offsets::compare(session, [a, b]),
             })?;
         match outcome {
-            Outcome::Read(comparison) => break comparison,
-            Outcome::Replaced(side) => {
+            WatchedRead::Read(comparison) => break comparison,
+            WatchedRead::Replaced(side) => {
                 (remaining[side], skipped) = (None, Some(SkipReason::ReplacedDuringRun))
             }
         }
@@ -185,11 +186,11 @@ fn compare<'a>(
 /// offsets.
 fn first_difference(
     session: &mut Session,
-    watch: &mut PartitionWatcher<'_>,
+    watcher: &mut PartitionWatcher<'_>,
     pair: Pair<'_>,
     only_if_aligned: bool,
 ) -> Result<Option<ByteComparison>, Failure> {
-    let outcome = watch.read(session, pair, |session, pair| match pair {
+    let outcome = watcher.read(session, pair, |session, pair| match pair {
         [Some(a), Some(b)]
             if !only_if_aligned || bytes::have_same_first_offset(&a.partition, &b.partition) =>
         {
@@ -197,7 +198,7 @@ fn first_difference(
         }
         _ => Ok(None),
     })?;
-    Ok(if let Outcome::Read(compared) = outcome { compared } else { None })
+    Ok(if let WatchedRead::Read(compared) = outcome { compared } else { None })
 }
 
 impl Report<'_> {

@@ -35,22 +35,22 @@ pub(super) fn pipe_payloads(
     let Some(stdin) = child.stdin.take() else {
         return Err(failed("write to the command", io::Error::other("no pipe")));
     };
-    let mut feeder = Some(BufWriter::with_capacity(1 << 16, stdin));
+    let mut command_stdin = Some(BufWriter::with_capacity(1 << 16, stdin));
     let walked = oldest_first(session, partitions, selection, &mut |_, _, batch, from| {
         for frame in selection.messages(&batch, from) {
-            let Some(pipe) = &mut feeder else { return Ok(Flow::Stop) };
+            let Some(pipe) = &mut command_stdin else { return Ok(Flow::Stop) };
             match write_payload(pipe, frame.payload(), framing) {
                 Ok(()) => {}
                 // The command has closed its input.
                 Err(error) if error.kind() == ErrorKind::BrokenPipe => {
-                    close_broken_pipe(&mut feeder)
+                    close_broken_pipe(&mut command_stdin)
                 }
                 Err(error) => return Err(failed("write to the command", error)),
             }
         }
         Ok(Flow::Continue)
     });
-    let fed = match feeder.take().map(|mut pipe| pipe.flush()) {
+    let flushed = match command_stdin.take().map(|mut pipe| pipe.flush()) {
         Some(Err(error)) if error.kind() != ErrorKind::BrokenPipe => {
             Err(failed("write to the command", error))
         }
@@ -60,7 +60,7 @@ pub(super) fn pipe_payloads(
     // failed.
     let status = child.wait().map_err(|error| failed("wait for the command", error))?;
     walked?;
-    fed?;
+    flushed?;
     match describe_failure(status) {
         None => Ok(()),
         Some(why) => session.fail(Failure::PipeCommand { command: command.to_string(), why }),
@@ -83,8 +83,8 @@ fn write_payload(pipe: &mut impl Write, payload: &[u8], framing: Framing) -> io:
 }
 
 /// Closes a broken pipe and discards the buffered bytes.
-fn close_broken_pipe(feeder: &mut Option<BufWriter<ChildStdin>>) {
-    if let Some(pipe) = feeder.take() {
+fn close_broken_pipe(command_stdin: &mut Option<BufWriter<ChildStdin>>) {
+    if let Some(pipe) = command_stdin.take() {
         drop(pipe.into_parts());
     }
 }

@@ -108,7 +108,7 @@ fn copy_messages(
     let mut line = Vec::new();
     oldest_first(session, partitions, selection, &mut |session, at, batch, from| {
         let (header, journal, names) = (batch.header(), at.journal, at.names);
-        let shape = RowFormat {
+        let row_format = RowFormat {
             messages: true,
             show_partition: false,
             ndjson: true,
@@ -119,8 +119,14 @@ fn copy_messages(
         };
         for frame in selection.messages(&batch, from) {
             line.clear();
-            let row =
-                rows::message(&mut line, at.position, header, &frame, shape, Style::default())?;
+            let row = rows::write_message_row(
+                &mut line,
+                at.position,
+                header,
+                &frame,
+                row_format,
+                Style::default(),
+            )?;
             output.write(session, header.base_offset, &line)?;
             session.warn_if_lossy(row)?;
         }

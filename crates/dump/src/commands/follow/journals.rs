@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use corelog_format::JOURNAL_DIR;
 
 use super::segment::unmapped_access;
-use super::tail::Tail;
+use super::tail::PartitionTail;
 use crate::commands::show::RowPrinter;
 use crate::failure::Failure;
 use crate::scan::journal::feed::{JournalFeed, Record};
@@ -25,11 +25,11 @@ use crate::session::Session;
 const BYTES_PER_POLL: u64 = 8 << 20;
 
 /// The followed partitions, by incarnation.
-pub(super) type Tails<'a> = HashMap<u64, &'a mut Tail>;
+pub(super) type TailsByIncarnation<'a> = HashMap<u64, &'a mut PartitionTail>;
 
 /// The journals that may hold batches of the followed partitions.
 #[derive(Default)]
-pub(super) struct Journals {
+pub(super) struct FollowedJournals {
     dirs: BTreeSet<PathBuf>,
     readers: BTreeMap<PathBuf, JournalReader>,
 }
@@ -47,7 +47,7 @@ struct DeferredRecords {
     offsets: Range<u64>,
 }
 
-impl Journals {
+impl FollowedJournals {
     /// Watches the journal directory that belongs to `partition`, even if it does not exist yet.
     pub(super) fn watch(&mut self, partition: &Path) {
         self.dirs.extend(data_dir(partition).map(|home| home.join(JOURNAL_DIR)));
@@ -64,7 +64,7 @@ impl Journals {
         &mut self,
         session: &mut Session,
         ends: &[u64],
-        mut tails: Tails<'_>,
+        mut tails: TailsByIncarnation<'_>,
     ) -> Result<(), Failure> {
         for (JournalReader { feed, deferred }, end) in self.readers.values_mut().zip(ends) {
             let mut skip = |_: &mut Session, record: Record<'_>| {
@@ -83,7 +83,7 @@ impl Journals {
     pub(super) fn poll(
         &mut self,
         session: &mut Session,
-        mut tails: Tails<'_>,
+        mut tails: TailsByIncarnation<'_>,
         rows: &mut RowPrinter,
     ) -> Result<bool, Failure> {
         self.refresh_readers(session)?;
@@ -126,7 +126,7 @@ impl Journals {
 impl JournalReader {
     /// Rewinds to the deferred records that can be printed now, and forgets deferred records that
     /// were drained to segments.
-    fn resume_deferred(&mut self, tails: &mut Tails<'_>) {
+    fn resume_deferred(&mut self, tails: &mut TailsByIncarnation<'_>) {
         self.deferred.retain(|incarnation, deferred| match tails.get_mut(incarnation) {
             _ if deferred.last_group < self.feed.start() => false,
             None => true,

@@ -19,8 +19,8 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::flag;
 
-use self::journals::{Journals, Tails};
-use self::tail::Tail;
+use self::journals::{FollowedJournals, TailsByIncarnation};
+use self::tail::PartitionTail;
 use crate::commands::job::report_discovery;
 use crate::commands::show::RowPrinter;
 use crate::commands::show::last::oldest_first;
@@ -73,8 +73,8 @@ pub(crate) fn run(
     mut rows: RowPrinter,
 ) -> Result<(), Failure> {
     let stop = stop_on_signal();
-    rows.format.messages |= rows.selection.last.is_some();
-    let search = || topics.discover(&[dir.to_owned()], AcceptedInputs::InPlace);
+    rows.format.messages |= rows.selection.tail_count.is_some();
+    let search = || topics.discover(&[dir.to_owned()], AcceptedInputs::PlainSegments);
     let partitions = report_discovery(session, search())?;
     if session.has_failed() {
         return Ok(());
@@ -97,13 +97,13 @@ pub(crate) fn run(
     // the error.
     let limit = getrlimit(Resource::Nofile);
     let _ = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit });
-    let (mut tails, mut journals) = (BTreeMap::new(), Journals::default());
+    let (mut tails, mut journals) = (BTreeMap::new(), FollowedJournals::default());
     partitions.iter().for_each(|partition| journals.watch(&partition.dir));
     // The ends are found first, so that nothing written during the slower steps is skipped.
     let ends = if from == StartFrom::End { journals.end_positions(session)? } else { Vec::new() };
     add_partitions(session, &mut tails, &mut journals, partitions.clone(), Some(from), &rows)?;
     journals.skip_to(session, &ends, by_incarnation(tails.values_mut()))?;
-    if rows.selection.last.is_some() {
+    if rows.selection.tail_count.is_some() {
         print_last_messages(session, partitions, &tails, &mut rows)?;
     }
     if tails.is_empty() {
@@ -114,7 +114,7 @@ pub(crate) fn run(
     }
     let is_done = |rows: &RowPrinter| rows.limit == 0 || stop.load(Ordering::Relaxed);
     // The directory of a replaced partition may now belong to a topic that is not selected.
-    let is_selected = |tail: &&mut Tail| !(tail.is_replaced && topics.selects_topics());
+    let is_selected = |tail: &&mut PartitionTail| !(tail.is_replaced && topics.selects_topics());
     let mut next_search = Instant::now() + SEARCH_INTERVAL;
     let mut search_times = [Duration::ZERO; 3];
     while !is_done(&rows) {
@@ -153,8 +153,8 @@ pub(crate) fn run(
 /// `None` for partitions that have appeared since the command began.
 fn add_partitions(
     session: &mut Session,
-    tails: &mut BTreeMap<PathBuf, Tail>,
-    journals: &mut Journals,
+    tails: &mut BTreeMap<PathBuf, PartitionTail>,
+    journals: &mut FollowedJournals,
     partitions: Vec<Partition>,
     from: Option<StartFrom>,
     rows: &RowPrinter,
@@ -166,7 +166,9 @@ fn add_partitions(
             None => {
                 journals.watch(&dir);
                 let start = from.unwrap_or(StartFrom::Start);
-                if let Some(mut tail) = Tail::open(session, partition, start, &rows.selection)? {
+                if let Some(mut tail) =
+                    PartitionTail::open(session, partition, start, &rows.selection)?
+                {
                     if from.is_none() {
                         tail.expect_all_offsets();
                     }
@@ -178,7 +180,9 @@ fn add_partitions(
     Ok(())
 }
 
-fn by_incarnation<'a>(tails: impl Iterator<Item = &'a mut Tail>) -> Tails<'a> {
+fn by_incarnation<'a>(
+    tails: impl Iterator<Item = &'a mut PartitionTail>,
+) -> TailsByIncarnation<'a> {
     tails.filter_map(|tail| Some((tail.incarnation()?, tail))).collect()
 }
 
@@ -186,16 +190,16 @@ fn by_incarnation<'a>(tails: impl Iterator<Item = &'a mut Tail>) -> Tails<'a> {
 fn print_last_messages(
     session: &mut Session,
     mut partitions: Vec<Partition>,
-    tails: &BTreeMap<PathBuf, Tail>,
+    tails: &BTreeMap<PathBuf, PartitionTail>,
     rows: &mut RowPrinter,
 ) -> Result<(), Failure> {
     for partition in partitions.iter_mut().filter(|it| it.is_whole_dir) {
-        if let Some(now) = tails.get(&partition.dir).and_then(Tail::relist) {
+        if let Some(now) = tails.get(&partition.dir).and_then(PartitionTail::relist) {
             *partition = now;
         }
     }
     let ends = tails.iter().map(|(dir, tail)| (dir.clone(), tail.next_offset())).collect();
-    let selection = Selection { ends: Arc::new(ends), ..rows.selection.clone() };
+    let selection = Selection { partition_end_offsets: Arc::new(ends), ..rows.selection.clone() };
     oldest_first(session, &partitions, &selection, &mut |session, at, batch, from| {
         rows.print(session, at, &batch, from)
     })?;

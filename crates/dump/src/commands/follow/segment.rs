@@ -40,8 +40,8 @@ impl SegmentReader {
         let mut source = Source::open(&segment.path, segment.links, access)?;
         // Bypass the page cache even if the file is not locked: its engine may be about to lock it.
         source.bypass_page_cache();
-        let known = durable::segment_facts(partition, segment, &DurableState::unknown());
-        let mut position = BatchBoundary::segment_start(known);
+        let facts = durable::segment_facts(partition, segment, &DurableState::unknown());
+        let mut position = BatchBoundary::segment_start(facts);
         let mut index = Index::open(
             &segment.path,
             segment.links,
@@ -52,17 +52,17 @@ impl SegmentReader {
             (StartFrom::Offset(_), None) => {}
             (StartFrom::Offset(_), Some(index)) => {
                 position = index
-                    .seek_to_selection(&mut source, known, selection, false)?
+                    .seek_to_selection(&mut source, facts, selection, false)?
                     .unwrap_or(position);
             }
             (StartFrom::End, index) => {
                 if let Some(index) = index {
                     let end = source.len();
                     position = index
-                        .seek_at_or_before(&mut source, known, end, u64::MAX)?
+                        .seek_at_or_before(&mut source, facts, end, u64::MAX)?
                         .unwrap_or(position);
                 }
-                position = source.retry_if_truncated(|source| find_end(source, known, position))?;
+                position = source.retry_if_truncated(|source| find_end(source, facts, position))?;
             }
         }
         source.refresh()?;
@@ -135,9 +135,9 @@ impl SegmentReader {
             (Some(partition_id), Some(next_offset)) => Some(Anchor { partition_id, next_offset }),
             _ => None,
         };
-        let mut effort = ResyncBudget::of_file(self.source.len());
+        let mut budget = ResyncBudget::of_file(self.source.len());
         let ResyncResult::FoundAt(next) =
-            resync::find_next_batch(&mut self.source, at, anchor, &mut effort)?
+            resync::find_next_batch(&mut self.source, at, anchor, &mut budget)?
         else {
             return Ok(false);
         };
@@ -178,11 +178,11 @@ pub(super) fn unmapped_access(session: &Session) -> AccessOptions {
 /// Finds the end of the last batch that is readable now.
 fn find_end(
     source: &mut Source,
-    known: SegmentFacts,
+    facts: SegmentFacts,
     from: BatchBoundary,
 ) -> Result<BatchBoundary, Failure> {
     let mut here = from;
-    walk_from(source, known, from, &mut |event| {
+    walk_from(source, facts, from, &mut |event| {
         if let WalkEvent::Batch { at, batch, .. } = event {
             here = BatchBoundary::after_batch(at, batch.header());
         }

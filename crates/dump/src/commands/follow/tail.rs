@@ -22,7 +22,7 @@ use crate::scan::tiered::local_manifest;
 use crate::scan::visit::{BatchLocation, Order};
 use crate::session::Session;
 use crate::source::discover::{self, Partition, Segment};
-use crate::source::map::Pattern;
+use crate::source::map::AccessPattern;
 
 /// Bytes that stay invalid for this long count as damage, because no write is expected to take that
 /// long.
@@ -35,8 +35,8 @@ const BATCHES_PER_POLL: usize = 4096;
 const READ_AHEAD_AFTER: usize = 8;
 
 /// A partition that is followed.
-pub(super) struct Tail {
-    output: PrintProgress,
+pub(super) struct PartitionTail {
+    progress: PrintProgress,
     /// `None` until the partition has a segment.
     reader: Option<SegmentReader>,
     idle_since: Option<Instant>,
@@ -108,21 +108,21 @@ impl PrintProgress {
     }
 }
 
-impl Tail {
+impl PartitionTail {
     /// Opens the partition at `from`. Returns `None` if it was deleted since it was listed.
     pub(super) fn open(
         session: &mut Session,
         partition: Partition,
         from: StartFrom,
         selection: &Selection,
-    ) -> Result<Option<Tail>, Failure> {
+    ) -> Result<Option<PartitionTail>, Failure> {
         let mut selection = selection.clone();
         if let StartFrom::Offset(offset) = from {
             selection.offsets.start = selection.offsets.start.max(offset);
             selection.is_range_explicit = true;
         }
-        let mut tail = Tail::new(partition, &selection);
-        let partition = &tail.output.partition;
+        let mut tail = PartitionTail::new(partition, &selection);
+        let partition = &tail.progress.partition;
         let segments = &partition.segments;
         let starts_at = |s: &Segment| s.named_offset.is_none_or(|at| at <= selection.offsets.start);
         let segment = match from {
@@ -137,12 +137,12 @@ impl Tail {
                 match SegmentReader::open(session, partition, segment, from, &selection) {
                     Err(failure) if segment.has_vanished(&failure) => {
                         let Some(now) = tail.relist() else { return Ok(None) };
-                        return Tail::open(session, now, from, &selection);
+                        return PartitionTail::open(session, now, from, &selection);
                     }
                     reader => tail.reader = Some(reader?),
                 }
             }
-            None => tail.output.coverage.finish(session)?,
+            None => tail.progress.coverage.finish(session)?,
         }
         match from {
             StartFrom::Start => {}
@@ -152,9 +152,9 @@ impl Tail {
         Ok(Some(tail))
     }
 
-    fn new(partition: Partition, selection: &Selection) -> Tail {
-        Tail {
-            output: PrintProgress::new(partition, selection),
+    fn new(partition: Partition, selection: &Selection) -> PartitionTail {
+        PartitionTail {
+            progress: PrintProgress::new(partition, selection),
             reader: None,
             idle_since: None,
             journal_offset: 0,
@@ -165,27 +165,27 @@ impl Tail {
 
     /// Updates the stream and topic names from a new listing of the partition.
     pub(super) fn update_names(&mut self, listed: Partition) {
-        (self.output.partition.names, self.is_replaced) = (listed.names, false);
+        (self.progress.partition.names, self.is_replaced) = (listed.names, false);
     }
 
     /// The number that identifies the partition's records in a journal.
     pub(super) fn incarnation(&self) -> Option<u64> {
-        self.output.coverage.incarnation()
+        self.progress.coverage.incarnation()
     }
 
     /// False if a file was named instead of the partition.
     pub(super) fn is_whole_partition(&self) -> bool {
-        self.output.partition.is_whole_dir
+        self.progress.partition.is_whole_dir
     }
 
     pub(super) fn next_offset(&self) -> u64 {
-        self.output.next_offset
+        self.progress.next_offset
     }
 
     /// Leaves out the offsets before `offset`, which the user did not request.
     pub(super) fn start_at(&mut self, offset: u64) {
-        self.output.next_offset = self.output.next_offset.max(offset);
-        self.output.coverage.skip_before(offset);
+        self.progress.next_offset = self.progress.next_offset.max(offset);
+        self.progress.coverage.skip_before(offset);
     }
 
     /// Notes that the partition was created or purged after `follow` began. All of its messages are
@@ -193,7 +193,7 @@ impl Tail {
     pub(super) fn expect_all_offsets(&mut self) {
         // Files without a manifest may be an extract, which can begin at any offset.
         if self.incarnation().is_some() {
-            self.output.coverage.expect_offsets(0..0);
+            self.progress.coverage.expect_offsets(0..0);
         }
     }
 
@@ -211,7 +211,7 @@ impl Tail {
         at: BatchLocation<'_>,
         batch: &Batch<'_>,
     ) -> Result<(), Failure> {
-        self.output.print(session, rows, at, batch)
+        self.progress.print(session, rows, at, batch)
     }
 
     /// Prints what has arrived in the segments, and returns whether to poll again without waiting.
@@ -240,7 +240,7 @@ impl Tail {
 
     /// Lists the partition's segments again. Returns `None` if the partition was deleted.
     pub(super) fn relist(&self) -> Option<Partition> {
-        let Partition { dir, names, .. } = &self.output.partition;
+        let Partition { dir, names, .. } = &self.progress.partition;
         Some(Partition { names: names.clone(), ..discover::relist(dir)? })
     }
 
@@ -258,23 +258,23 @@ impl Tail {
     ) -> Result<bool, Failure> {
         let Some(reader) = &mut self.reader else { return Ok(false) };
         reader.source.refresh()?;
-        reader.source.set_pattern(Pattern::Sparse);
+        reader.source.set_pattern(AccessPattern::Sparse);
         let (mut count, was_invalid) = (0, reader.is_at_invalid_bytes());
         while count < BATCHES_PER_POLL
             && !is_done(rows)
-            && reader.next_batch(|at, batch| self.output.print(session, rows, at, batch))?
+            && reader.next_batch(|at, batch| self.progress.print(session, rows, at, batch))?
         {
             count += 1;
             self.idle_since = None;
             if count == READ_AHEAD_AFTER {
-                reader.source.set_pattern(Pattern::Sequential);
+                reader.source.set_pattern(AccessPattern::Sequential);
             }
         }
         // A write that has just begun gets the whole timeout.
         if reader.is_at_invalid_bytes() && !was_invalid {
             self.idle_since = None;
         }
-        reader.source.set_pattern(Pattern::Sequential);
+        reader.source.set_pattern(AccessPattern::Sequential);
         Ok(count == BATCHES_PER_POLL || is_done(rows))
     }
 
@@ -316,11 +316,11 @@ impl Tail {
         if has_moved || !is_overdue {
             return Ok(has_moved);
         }
-        if self.output.next_offset < self.journal_offset {
-            self.output.resume_at(session, selection, self.journal_offset)?;
+        if self.progress.next_offset < self.journal_offset {
+            self.progress.resume_at(session, selection, self.journal_offset)?;
             return Ok(true);
         }
-        self.output.coverage.finish(session).map(|()| false)
+        self.progress.coverage.finish(session).map(|()| false)
     }
 
     /// Finds a segment to open if the partition had none, or if retention or a purge has removed
@@ -331,7 +331,7 @@ impl Tail {
         selection: &Selection,
         is_overdue: bool,
     ) -> Result<bool, Failure> {
-        let (listed, dir) = (self.relist(), &self.output.partition.dir);
+        let (listed, dir) = (self.relist(), &self.progress.partition.dir);
         let (was, now) = (self.incarnation(), local_manifest(dir).map(|it| it.local.incarnation));
         let Some(listed) = listed.filter(|_| now.is_some() || was.is_none()) else {
             if is_overdue && !std::mem::replace(&mut self.was_deletion_reported, true) {
@@ -376,7 +376,7 @@ impl Tail {
             self.restart(session, rest, selection)?;
             self.start_at(starts_at);
         }
-        self.output.resume_at(session, selection, starts_at)?;
+        self.progress.resume_at(session, selection, starts_at)?;
         (self.reader, self.idle_since) = (Some(reader), None);
         Ok(true)
     }
@@ -389,9 +389,10 @@ impl Tail {
         selection: &Selection,
     ) -> Result<(), Failure> {
         let was_created = self.reader.is_some() || self.incarnation().is_some();
-        *self = Tail::new(listed, selection);
+        *self = PartitionTail::new(listed, selection);
         if was_created {
-            let (dir, next) = (EscapedPath(&self.output.partition.dir), self.output.next_offset);
+            let (dir, next) =
+                (EscapedPath(&self.progress.partition.dir), self.progress.next_offset);
             session
                 .report(format_args!("{dir}: purged or replaced; restarting at offset {next}"))?;
         }

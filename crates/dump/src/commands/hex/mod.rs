@@ -70,9 +70,10 @@ pub(crate) fn run(
                 }
                 Err(failure) => return Err(failure),
             };
-            let known = durable::segment_facts(partition, segment, &durable);
-            let hex = BatchFinder { access: session.access, segment, target };
-            let found = source.retry_if_truncated(|source| hex.find(source, known, &selection))?;
+            let facts = durable::segment_facts(partition, segment, &durable);
+            let finder = BatchFinder { access: session.access, segment, target };
+            let found =
+                source.retry_if_truncated(|source| finder.find(source, facts, &selection))?;
             if let Some(found) = found {
                 return found.show(session, &segment.path, target, options);
             }
@@ -122,7 +123,7 @@ pub(crate) fn show_record(
     let window = source.window(record_start, len as u64)?;
     let bytes = &window[..window.len().min(len)];
     let mut printer = Printer::new(session, path, record_start, None, options, None)?;
-    annotate::records(bytes, fields, len, &mut |piece| printer.add_piece(bytes, piece));
+    annotate::annotate_records(bytes, fields, len, &mut |piece| printer.add_piece(bytes, piece));
     printer.end()
 }
 
@@ -167,13 +168,13 @@ impl BatchFinder<'_> {
     fn find(
         &self,
         source: &mut Source,
-        known: SegmentFacts,
+        facts: SegmentFacts,
         selection: &Selection,
     ) -> Result<Option<FoundBatch>, Failure> {
-        let start = self.scan_start(source, known, selection)?;
+        let start = self.scan_start(source, facts, selection)?;
         let len = source.len();
         let (mut found, mut damaged) = (None, None);
-        walk_from(source, known, start, &mut |event| match event {
+        walk_from(source, facts, start, &mut |event| match event {
             WalkEvent::Damage { at, offset, why } => {
                 damaged = Some(DamagedRange { at, offset, why, end: len });
                 Ok(Flow::Continue)
@@ -181,7 +182,7 @@ impl BatchFinder<'_> {
             WalkEvent::Batch { at, batch, .. } => {
                 let header = batch.header();
                 let is_past_target = match self.target {
-                    Target::Offset(offset) => !known.is_export && header.base_offset > offset,
+                    Target::Offset(offset) => !facts.is_export && header.base_offset > offset,
                     Target::Position(position) => at > position,
                 };
                 if is_past_target {
@@ -215,20 +216,20 @@ impl BatchFinder<'_> {
     fn scan_start(
         &self,
         source: &mut Source,
-        known: SegmentFacts,
+        facts: SegmentFacts,
         selection: &Selection,
     ) -> Result<BatchBoundary, Failure> {
         let index = Index::open(&self.segment.path, self.segment.links, self.access);
         let start = match (index, self.target) {
             (None, _) => None,
             (Some(mut index), Target::Offset(_)) => {
-                index.seek_to_selection(source, known, selection, false)?
+                index.seek_to_selection(source, facts, selection, false)?
             }
             (Some(mut index), Target::Position(at)) => {
-                index.seek_at_or_before(source, known, at, u64::MAX)?
+                index.seek_at_or_before(source, facts, at, u64::MAX)?
             }
         };
-        Ok(start.unwrap_or(BatchBoundary::segment_start(known)))
+        Ok(start.unwrap_or(BatchBoundary::segment_start(facts)))
     }
 
     fn is_target_in(&self, at: u64, base: u64, end: Option<u64>, len: u64) -> bool {
@@ -254,8 +255,8 @@ impl DamagedRange {
         while let Some(next) = self.next_batch_start(source, at, target)? {
             at = next;
         }
-        let have = (self.end - at).min(BATCH_BYTES_MAX);
-        let length = self.stated_length(source, at)?.unwrap_or(have);
+        let available = (self.end - at).min(BATCH_BYTES_MAX);
+        let length = self.stated_length(source, at)?.unwrap_or(available);
         let window = source.window(at, length)?;
         let bytes = window[..window.len().min(length as usize)].to_vec();
         Ok(FoundBatch { at, bytes, state: BatchState::Damage { from: self.at, why: self.why } })
@@ -320,7 +321,7 @@ impl FoundBatch {
             session.report(format_args!("{}: damage at {from}: {why}", EscapedPath(path)))?;
         }
         let mut printer = Printer::new(session, path, *at, Some(wanted), options, why)?;
-        annotate::batch(bytes, &mut |piece| printer.add_piece(bytes, piece));
+        annotate::annotate_batch(bytes, &mut |piece| printer.add_piece(bytes, piece));
         printer.end()
     }
 }

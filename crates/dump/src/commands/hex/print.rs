@@ -41,21 +41,21 @@ pub(crate) enum FrameSelection {
 pub(crate) struct Printer<'s> {
     session: &'s mut Session,
     options: HexOptions,
-    wanted: Option<FrameSelection>,
+    selected_frame: Option<FrameSelection>,
     /// File position of the first byte.
     base: u64,
     /// An error that the scan found and that the bytes alone may not show, such as a base offset
     /// that does not continue the log.
     scan_error: Option<FormatError>,
-    frame: Option<Frame>,
-    hidden: Option<HiddenFrames>,
+    frame: Option<CurrentFrame>,
+    hidden_frames: Option<HiddenFrames>,
     current_part: Option<Part>,
     separator: &'static str,
     result: io::Result<()>,
 }
 
 /// The frame whose pieces are currently being received.
-struct Frame {
+struct CurrentFrame {
     index: u32,
     /// The pieces that were received before it was known whether the frame is shown.
     pending: Vec<Piece>,
@@ -76,7 +76,7 @@ impl<'s> Printer<'s> {
         session: &'s mut Session,
         path: &Path,
         base: u64,
-        wanted: Option<FrameSelection>,
+        selected_frame: Option<FrameSelection>,
         options: HexOptions,
         scan_error: Option<FormatError>,
     ) -> Result<Printer<'s>, Failure> {
@@ -86,20 +86,20 @@ impl<'s> Printer<'s> {
             json::write(out, &path.to_string_lossy())?;
             write!(out, ",\"position\":{base},\"fields\":[")?;
         } else {
-            let what = if wanted.is_some() { "batch" } else { "record" };
+            let what = if selected_frame.is_some() { "batch" } else { "record" };
             let title = format!("{what} at {base} of {}", EscapedPath(path));
             writeln!(out, "{}", session.style.paint(Colour::Title, title))?;
         }
-        let (frame, hidden, current_part) = (None, None, None);
+        let (frame, hidden_frames, current_part) = (None, None, None);
         let (separator, result) = ("\n", Ok(()));
         Ok(Printer {
             session,
             options,
-            wanted,
+            selected_frame,
             base,
             scan_error,
             frame,
-            hidden,
+            hidden_frames,
             current_part,
             separator,
             result,
@@ -140,7 +140,9 @@ impl<'s> Printer<'s> {
     fn add_frame_piece(&mut self, bytes: &[u8], index: u32, piece: Piece) -> io::Result<()> {
         let mut frame = match self.frame.take() {
             Some(frame) if frame.index == index => frame,
-            _ => Frame { index, pending: Vec::new(), shown: self.options.all.then_some(true) },
+            _ => {
+                CurrentFrame { index, pending: Vec::new(), shown: self.options.all.then_some(true) }
+            }
         };
         if frame.shown != Some(true) {
             let decided = self.is_shown(bytes, &frame, &piece);
@@ -158,7 +160,7 @@ impl<'s> Printer<'s> {
             Some(false) => {
                 let len = piece.len + frame.pending.drain(..).map(|piece| piece.len).sum::<usize>();
                 let first = HiddenFrames { first: index, last: index, bytes: 0 };
-                let hidden = self.hidden.get_or_insert(first);
+                let hidden = self.hidden_frames.get_or_insert(first);
                 hidden.last = index;
                 hidden.bytes += len;
             }
@@ -169,7 +171,7 @@ impl<'s> Printer<'s> {
 
     /// Decides whether the frame is shown, which is known once its `offset_delta` field arrives. An
     /// invalid piece in a hidden frame causes that piece and the rest of the frame to be shown.
-    fn is_shown(&self, bytes: &[u8], frame: &Frame, piece: &Piece) -> Option<bool> {
+    fn is_shown(&self, bytes: &[u8], frame: &CurrentFrame, piece: &Piece) -> Option<bool> {
         if piece.error.is_some() {
             return Some(true);
         }
@@ -177,7 +179,7 @@ impl<'s> Printer<'s> {
             return None;
         }
         let frame_start = frame.pending.first().map_or(piece.at, |first| first.at);
-        Some(match self.wanted {
+        Some(match self.selected_frame {
             Some(FrameSelection::Delta(delta)) => piece.value == delta.to_string(),
             Some(FrameSelection::Byte(byte)) => {
                 let end = crate::output::annotate::frame_len(&bytes[frame_start..])
@@ -190,7 +192,9 @@ impl<'s> Printer<'s> {
 
     /// Prints a summary line for the preceding hidden frames, if there are any.
     fn summarise_hidden(&mut self) -> io::Result<()> {
-        let Some(HiddenFrames { first, last, bytes }) = self.hidden.take() else { return Ok(()) };
+        let Some(HiddenFrames { first, last, bytes }) = self.hidden_frames.take() else {
+            return Ok(());
+        };
         if self.options.json {
             return Ok(());
         }
@@ -205,18 +209,19 @@ impl<'s> Printer<'s> {
     fn print(&mut self, bytes: &[u8], piece: &Piece) -> io::Result<()> {
         let all = &bytes[piece.at..piece.at + piece.len];
         let max = if self.options.all { usize::MAX } else { PIECE_BYTES_MAX };
-        let some = &all[..all.len().min(max)];
+        let shown_bytes = &all[..all.len().min(max)];
         if self.options.json {
-            return self.print_json(piece, some);
+            return self.print_json(piece, shown_bytes);
         }
         self.print_heading(bytes, piece)?;
         let style = self.session.style;
         let colour = if piece.error.is_some() { Colour::Error } else { piece.colour };
         let is_text = piece.name == "payload" || piece.part == Part::Unparsed;
         let zeros = piece.value == "zero" && all.len() > ROW_BYTES;
-        let rows: Vec<&[u8]> = if zeros { vec![&[]] } else { some.chunks(ROW_BYTES).collect() };
+        let rows: Vec<&[u8]> =
+            if zeros { vec![&[]] } else { shown_bytes.chunks(ROW_BYTES).collect() };
         let out = &mut self.session.out;
-        let mut value = fold::lines(&piece.value, fold::COLUMNS - VALUE_COLUMN);
+        let mut value = fold::wrap_lines(&piece.value, fold::COLUMNS - VALUE_COLUMN);
         for (row, number) in rows.into_iter().zip(0..) {
             let at = self.base + (piece.at + number * ROW_BYTES) as u64;
             let digits = if zeros { format!("00 x {}", all.len()) } else { hex_row(row) };
@@ -235,8 +240,13 @@ impl<'s> Printer<'s> {
             out.write_all(b"\n")?;
         }
         value.try_for_each(|line| writeln!(out, "{:VALUE_COLUMN$}{line}", ""))?;
-        if some.len() < all.len() && !zeros {
-            writeln!(out, "{:>10}  {} more bytes (use --all to show)", "", all.len() - some.len())?;
+        if shown_bytes.len() < all.len() && !zeros {
+            writeln!(
+                out,
+                "{:>10}  {} more bytes (use --all to show)",
+                "",
+                all.len() - shown_bytes.len()
+            )?;
         }
         if let Some(why) = &piece.error {
             let mark = "^^ ".repeat(all.len().min(ROW_BYTES));
@@ -265,7 +275,7 @@ impl<'s> Printer<'s> {
         writeln!(self.session.out, "{}", self.session.style.paint(Colour::Title, title))
     }
 
-    fn print_json(&mut self, piece: &Piece, some: &[u8]) -> io::Result<()> {
+    fn print_json(&mut self, piece: &Piece, shown_bytes: &[u8]) -> io::Result<()> {
         let out = &mut self.session.out;
         write!(out, "{}", self.separator)?;
         self.separator = ",\n";
@@ -282,7 +292,7 @@ impl<'s> Printer<'s> {
             frame,
             field: piece.name,
             value: &piece.value,
-            hex: Hex(some),
+            hex: Hex(shown_bytes),
             wrong: piece.error.as_deref(),
         };
         json::write(out, &field)

@@ -26,15 +26,15 @@ fn find_after_truncation(
     let mut source = Source::open(&segment.path, segment.links, access).expect("opened");
     File::options().write(true).open(&file.0).and_then(|f| f.set_len(len as u64)).expect("cut");
     let selection = Selection { offsets: offset..offset + 1, ..Selection::everything() };
-    let known = SegmentFacts {
+    let facts = SegmentFacts {
         partition_id: Some(0),
         first_offset: Some(0),
         durable_to: 0,
         time_rises_from: u64::MAX,
         is_export: false,
     };
-    let hex = BatchFinder { access, segment: &segment, target: Target::Offset(offset) };
-    source.retry_if_truncated(|source| hex.find(source, known, &selection))
+    let finder = BatchFinder { access, segment: &segment, target: Target::Offset(offset) };
+    source.retry_if_truncated(|source| finder.find(source, facts, &selection))
 }
 
 #[test]

@@ -13,10 +13,10 @@ use super::report;
 use crate::commands::topic_args::add_names;
 use crate::failure::{EscapedPath, Failure};
 use crate::output::fold::WrappedLine;
-use crate::output::json::Seq;
+use crate::output::json::LazySeq;
 use crate::output::time::Utc;
 use crate::scan::durable::{self, DurableState};
-use crate::scan::journal::backlog::{Extent, RecordState, Replay, end_offset};
+use crate::scan::journal::backlog::{RecordState, RecordSummary, Replay, end_offset};
 use crate::scan::journal::file::Journal;
 use crate::session::Session;
 use crate::source::discover::{self, Partition};
@@ -79,7 +79,7 @@ impl<'a> Listing<'a> {
                 Some(None) => vec![RecordState::NoPartition; records.len()],
                 Some(Some((Partition { dir, .. }, durable))) => {
                     let mut replay = Replay::begin(session, dir, durable, records)?;
-                    records.iter().map(|record| replay.step(journal, record)).collect()
+                    records.iter().map(|record| replay.classify_next(journal, record)).collect()
                 }
             };
             partitions.push(PartitionRecords {
@@ -112,7 +112,7 @@ impl<'a> Listing<'a> {
         let record = move |(record, state): (&JournalRecord, RecordState)| {
             json!({
                 "position": record.position,
-                "byte": self.journal.byte_of(record.position),
+                "byte": self.journal.file_position_of(record.position),
                 "incarnation": record.incarnation,
                 "base_offset": record.base_offset,
                 "base_timestamp": record.base_timestamp,
@@ -125,10 +125,10 @@ impl<'a> Listing<'a> {
         };
         Element {
             report: report::json(self.journal),
-            partitions: Seq(move || self.partitions.iter().map(PartitionRecords::json)),
+            partitions: LazySeq(move || self.partitions.iter().map(PartitionRecords::json)),
             records: self
                 .with_records
-                .then_some(Seq(move || self.records().into_iter().map(record))),
+                .then_some(LazySeq(move || self.records().into_iter().map(record))),
         }
     }
 }
@@ -164,7 +164,7 @@ impl Display for Listing<'_> {
             writeln!(
                 f,
                 "@{:<9} {:>12} {:>16} {offsets:>22} {} {:>6} {condition} {}",
-                journal.byte_of(record.position),
+                journal.file_position_of(record.position),
                 record.position,
                 record.incarnation,
                 Utc(record.base_timestamp),
@@ -185,8 +185,8 @@ impl PartitionRecords<'_> {
         self.records.iter().zip(self.states.iter().copied())
     }
 
-    fn extent(&self, wanted: RecordState) -> Option<Extent> {
-        Extent::of(
+    fn extent_in_state(&self, wanted: RecordState) -> Option<RecordSummary> {
+        RecordSummary::of(
             self.records_with_states()
                 .filter(|(_, state)| *state == wanted)
                 .map(|(record, _)| record),
@@ -197,7 +197,7 @@ impl PartitionRecords<'_> {
         let mut object = json!({
             "incarnation": self.incarnation(),
             "path": self.partition.map(|partition| partition.dir.to_string_lossy()),
-            "all": Extent::of(self.records.iter()),
+            "all": RecordSummary::of(self.records.iter()),
         });
         for state in [
             RecordState::InSegment,
@@ -205,7 +205,7 @@ impl PartitionRecords<'_> {
             RecordState::Lost,
             RecordState::NotReplayed,
         ] {
-            object[state.as_str()] = json!(self.extent(state));
+            object[state.as_str()] = json!(self.extent_in_state(state));
         }
         object
     }
@@ -225,7 +225,7 @@ impl PartitionRecords<'_> {
             ),
             (RecordState::Unknown, ""),
         ] {
-            details.extend(self.extent(state).map(|extent| format!("{extent}{label}")));
+            details.extend(self.extent_in_state(state).map(|extent| format!("{extent}{label}")));
         }
         WrappedLine(format!("{indent}incarnation {}{dir}", self.incarnation()), details.join("; "))
     }

@@ -13,7 +13,7 @@ use corelog_format::JOURNAL_DIR;
 use self::args::JournalArgs;
 use self::listing::{Listing, PartitionsByIncarnation};
 use crate::failure::{EscapedPath, Failure};
-use crate::output::json::{self, List};
+use crate::output::json::{self, ListWriter};
 use crate::output::rows::{self, Payload, RowFormat};
 use crate::scan::journal::file::Journal;
 use crate::scan::journal::set::{Journals, data_dir_of_journals};
@@ -23,7 +23,7 @@ use crate::session::Session;
 use crate::source::SymlinkPolicy;
 use crate::source::discover::{self, Segment};
 use crate::source::input::{self, Input};
-use crate::source::kind::{self, Kind};
+use crate::source::kind::{self, ContentKind};
 
 /// The journals under one path, and the data directory that they belong to.
 type FoundJournals = (Vec<Rc<Journal>>, Option<PathBuf>);
@@ -31,7 +31,7 @@ type FoundJournals = (Vec<Rc<Journal>>, Option<PathBuf>);
 /// Reports on the journals under each path.
 pub(crate) fn run(session: &mut Session, args: &JournalArgs) -> Result<(), Failure> {
     let name = if args.prints_messages() { "messages" } else { "journals" };
-    let mut list = args.json.then(|| List::begin(&mut session.out, name)).transpose()?;
+    let mut list = args.json.then(|| ListWriter::begin(&mut session.out, name)).transpose()?;
     for path in &args.paths {
         let named = match !input::is_stdin(path) && path.is_dir() {
             true => read_directory(session, path),
@@ -100,12 +100,12 @@ fn read_directory(session: &mut Session, path: &Path) -> Result<FoundJournals, F
 fn read_file(session: &mut Session, path: &Path) -> Result<FoundJournals, Failure> {
     let Input { kind, spool, read_error } = input::open(path, false)?;
     let refusal = match kind {
-        Kind::Journal => None,
-        Kind::Segment => Some("it is a segment or holds no data; use show or verify"),
-        Kind::Index => Some("it is an index; use index show"),
-        Kind::Gzip => Some(kind::COMPRESSED_TWICE),
-        Kind::Other(kind::NO_HEADER) => Some("no journal head found"),
-        Kind::Other(what) => Some(what),
+        ContentKind::Journal => None,
+        ContentKind::Segment => Some("it is a segment or holds no data; use show or verify"),
+        ContentKind::Index => Some("it is an index; use index show"),
+        ContentKind::Gzip => Some(kind::COMPRESSED_TWICE),
+        ContentKind::Other(kind::NO_HEADER) => Some("no journal head found"),
+        ContentKind::Other(what) => Some(what),
     };
     if let Some(why) = refusal {
         return Err(Failure::unusable_path(path, format!("not a journal: {why}")));
@@ -124,7 +124,7 @@ fn print_messages(
     session: &mut Session,
     listing: &Listing<'_>,
     args: &JournalArgs,
-    list: &mut Option<List>,
+    list: &mut Option<ListWriter>,
 ) -> Result<(), Failure> {
     let (journal, style) = (listing.journal, session.style);
     let path = EscapedPath(&journal.file.path);
@@ -133,7 +133,7 @@ fn print_messages(
     }
     let mut reused = 0;
     for part in &listing.partitions {
-        let shape = RowFormat {
+        let row_format = RowFormat {
             messages: true,
             show_partition: listing.partitions.len() > 1,
             ndjson: args.json || args.ndjson,
@@ -142,7 +142,7 @@ fn print_messages(
             journal: Some(part.incarnation()),
             names: part.partition.and_then(|partition| partition.names.as_deref()),
         };
-        if !shape.ndjson {
+        if !row_format.ndjson {
             writeln!(session.out, "{}", part.summary(""))?;
         }
         for record in part.records.iter().filter(|record| record.is_intact) {
@@ -151,8 +151,14 @@ fn print_messages(
                     if let Some(list) = list {
                         list.before_item(&mut session.out)?;
                     }
-                    let row =
-                        rows::message(&mut session.out, at, batch.header(), &frame, shape, style)?;
+                    let row = rows::write_message_row(
+                        &mut session.out,
+                        at,
+                        batch.header(),
+                        &frame,
+                        row_format,
+                        style,
+                    )?;
                     session.warn_if_lossy(row)?;
                 }
                 Ok(())

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use crate::failure::{EscapedPath, Failure};
 use crate::output::fold::WrappedLine;
 use crate::scan::journal::backlog::end_offset;
-use crate::scan::journal::file::{Head, Journal};
+use crate::scan::journal::file::{HeadState, Journal};
 use crate::scan::journal::set::Journals;
 use crate::session::Session;
 
@@ -43,20 +43,20 @@ impl Display for Fault {
 /// partition.
 pub(crate) fn faults(journal: &Journal) -> impl Iterator<Item = Fault> {
     let head = match &journal.head {
-        Head::Lost(why) => Some(Fault {
+        HeadState::Lost(why) => Some(Fault {
             what: "head",
             torn: false,
             byte: 0,
             incarnation: None,
             detail: why.clone(),
         }),
-        Head::Valid(_) | Head::Blank => None,
+        HeadState::Valid(_) | HeadState::Blank => None,
     };
     let ring = &journal.ring;
     let unidentified = |position, torn, detail| Fault {
         what: "unidentified",
         torn,
-        byte: journal.byte_of(position),
+        byte: journal.file_position_of(position),
         incarnation: None,
         detail,
     };
@@ -73,7 +73,7 @@ pub(crate) fn faults(journal: &Journal) -> impl Iterator<Item = Fault> {
     let records = ring.records.iter().filter(|record| !record.is_intact).map(|record| Fault {
         what: "record",
         torn: journal.may_be_torn(record),
-        byte: journal.byte_of(record.position) + journal_record::LEN as u64,
+        byte: journal.file_position_of(record.position) + journal_record::LEN as u64,
         incarnation: Some(record.incarnation),
         detail: format!(
             "the batch of incarnation {} with offsets {} to {} does not verify",
@@ -85,7 +85,7 @@ pub(crate) fn faults(journal: &Journal) -> impl Iterator<Item = Fault> {
     head.into_iter().chain(lost).chain(torn).chain(records)
 }
 
-fn unlisted_faults(journal: &Journal) -> usize {
+fn unlisted_fault_count(journal: &Journal) -> usize {
     faults(journal).skip(LISTED_MAX).count()
 }
 
@@ -101,13 +101,13 @@ fn findings(journal: &Journal) -> impl Iterator<Item = (&'static str, String)> {
     truncated.into_iter().chain(journal.has_damaged_slot.then_some(slot))
 }
 
-fn state(journal: &Journal) -> &'static str {
+fn state_name(journal: &Journal) -> &'static str {
     match &journal.head {
-        Head::Lost(_) => "lost",
-        Head::Blank => "blank",
-        Head::Valid(_) if journal.is_live => "live",
-        Head::Valid(head) if head.is_closed => "closed",
-        Head::Valid(_) => "not_closed",
+        HeadState::Lost(_) => "lost",
+        HeadState::Blank => "blank",
+        HeadState::Valid(_) if journal.is_live => "live",
+        HeadState::Valid(head) if head.is_closed => "closed",
+        HeadState::Valid(_) => "not_closed",
     }
 }
 
@@ -145,7 +145,7 @@ pub(crate) fn json(journal: &Journal) -> Value {
     json!({
         "path": journal.file.path.to_string_lossy(),
         "verdict": journal.verdict().as_str(),
-        "state": state(journal),
+        "state": state_name(journal),
         "bytes": journal.bytes,
         "head": head,
         "synced": journal.ring.synced,
@@ -153,7 +153,7 @@ pub(crate) fn json(journal: &Journal) -> Value {
         "used_bytes": used_bytes(journal),
         "record_count": journal.ring.records.len(),
         "faults": Vec::from_iter(faults(journal).take(LISTED_MAX)),
-        "more_faults": unlisted_faults(journal),
+        "more_faults": unlisted_fault_count(journal),
         "findings": Vec::from_iter(findings),
     })
 }
@@ -162,7 +162,7 @@ pub(crate) fn json(journal: &Journal) -> Value {
 impl Display for Journal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (verdict, path) = (self.verdict().as_str(), EscapedPath(&self.file.path));
-        let mut details = format!("journal, {}", state(self).replace('_', " "));
+        let mut details = format!("journal, {}", state_name(self).replace('_', " "));
         if let Some(head) = self.valid_head() {
             let (records, used, size) = (self.ring.records.len(), used_bytes(self), head.size);
             let percent = 100 * used / size;
@@ -172,7 +172,7 @@ impl Display for Journal {
         for fault in faults(self).take(LISTED_MAX) {
             writeln!(f, "          {fault}")?;
         }
-        if let more @ 1.. = unlisted_faults(self) {
+        if let more @ 1.. = unlisted_fault_count(self) {
             writeln!(f, "          and {more} more faults")?;
         }
         for (_, detail) in findings(self) {

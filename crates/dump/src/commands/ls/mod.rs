@@ -25,7 +25,7 @@ use crate::scan::journal::backlog::Backlog;
 use crate::scan::journal::set::Journals;
 use crate::scan::select::Selection;
 use crate::scan::visit::Order;
-use crate::scan::watch::{Outcome, PartitionWatcher, Snapshot};
+use crate::scan::watch::{PartitionSnapshot, PartitionWatcher, WatchedRead};
 use crate::session::Session;
 use crate::source::Source;
 use crate::source::discover::{AcceptedInputs, Partition, Segment};
@@ -59,10 +59,10 @@ struct Listing {
 
 /// Lists the selected partitions.
 pub(crate) fn run(session: &mut Session, args: &LsArgs, wide: bool) -> Result<(), Failure> {
-    let found = args.topics.discover(&args.paths, AcceptedInputs::Streams);
+    let found = args.topics.discover(&args.paths, AcceptedInputs::AnySegments);
     let data_dirs = found.data_dirs.clone();
     let partitions = report_discovery(session, found)?;
-    let mut watch = PartitionWatcher::new(&partitions);
+    let mut watcher = PartitionWatcher::new(&partitions);
     let mut summary = args.summary.then(Summary::default);
     let mut output = match args.json {
         true => Output::Json { is_empty: true, backlogs: Vec::new() },
@@ -72,10 +72,10 @@ pub(crate) fn run(session: &mut Session, args: &LsArgs, wide: bool) -> Result<()
     output.begin(&mut session.out, &partitions)?;
     for partition in &partitions {
         Journals::for_partition(session, partition)?.report_losses(session)?;
-        let outcome = watch.read(session, [Some(partition)], |session, [snapshot]| {
+        let outcome = watcher.read(session, [Some(partition)], |session, [snapshot]| {
             snapshot.map_or(Ok(Listing::default()), |it| read_partition(session, it))
         })?;
-        let Outcome::Read(listing) = outcome else {
+        let WatchedRead::Read(listing) = outcome else {
             let dir = EscapedPath(&partition.dir);
             session.report(format_args!(
                 "{dir}: not listed; it was just created, purged or deleted"
@@ -126,7 +126,7 @@ impl Output {
                     .segments
                     .iter()
                     .try_for_each(|it| table.print_segment(out, partition, it))?;
-                if let Some((journal, extent)) = listing.backlog.extent() {
+                if let Some((journal, extent)) = listing.backlog.summary() {
                     table.print_backlog(out, partition, journal, extent)?;
                 }
             }
@@ -135,7 +135,7 @@ impl Output {
                     write!(out, "{}", if std::mem::take(is_empty) { "\n" } else { ",\n" })?;
                     json::write(out, &with_names(listed.json(partition), partition))?;
                 }
-                backlogs.extend(listing.backlog.extent().map(|(journal, extent)| {
+                backlogs.extend(listing.backlog.summary().map(|(journal, extent)| {
                     let element = json!({
                         "path": partition.dir.to_string_lossy(),
                         "partition_id": partition.id,
@@ -177,7 +177,7 @@ fn with_names(mut object: Value, partition: &Partition) -> Value {
 }
 
 /// Reads the headers of all segments, and reports the offsets that are missing.
-fn read_partition(session: &mut Session, snapshot: &Snapshot) -> Result<Listing, Failure> {
+fn read_partition(session: &mut Session, snapshot: &PartitionSnapshot) -> Result<Listing, Failure> {
     let partition = &snapshot.partition;
     let mut backlog = Backlog::read_and_report_damage(session, partition, &(0..u64::MAX))?;
     let mut coverage =
@@ -221,8 +221,8 @@ fn read_segment(
     let mut index = Some(IndexCheck::open(segment, durable, access));
     let mut source = segment.open(access)?;
     let (listed, unreadable) = source.retry_if_truncated(|source| {
-        let again = || IndexCheck::open(segment, durable, access);
-        summarise_headers(source, partition, segment, index.take().unwrap_or_else(again))
+        let reopen_index = || IndexCheck::open(segment, durable, access);
+        summarise_headers(source, partition, segment, index.take().unwrap_or_else(reopen_index))
     })?;
     if let Some(failure) = unreadable {
         session.report(failure)?;

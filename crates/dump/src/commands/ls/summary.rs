@@ -14,7 +14,7 @@ use crate::commands::topic_args::CATALOG_FILE;
 use crate::failure::{EscapedPath, Failure};
 use crate::output::fold::WrappedLine;
 use crate::output::json::Out;
-use crate::output::names::Names;
+use crate::output::names::TopicNames;
 use crate::output::style::{Colour, Style};
 use crate::output::units::Bytes;
 use crate::scan::tiered::local_manifest;
@@ -52,25 +52,25 @@ struct Totals {
 }
 
 #[derive(Serialize)]
-struct Topic {
-    #[serde(serialize_with = "lossy")]
+struct TopicTotals {
+    #[serde(serialize_with = "serialize_path_lossily")]
     path: PathBuf,
-    #[serde(flatten, serialize_with = "names")]
-    names: Option<Arc<Names>>,
+    #[serde(flatten, serialize_with = "serialize_names")]
+    names: Option<Arc<TopicNames>>,
     #[serde(flatten)]
     sums: Totals,
 }
 
 #[derive(Serialize)]
 struct SharedEntry {
-    #[serde(serialize_with = "lossy")]
+    #[serde(serialize_with = "serialize_path_lossily")]
     path: PathBuf,
     disk_bytes: u64,
 }
 
 #[derive(Default, Serialize)]
 pub(super) struct Summary {
-    topics: Vec<Topic>,
+    topics: Vec<TopicTotals>,
     total: Totals,
     shared: Vec<SharedEntry>,
     /// The index in `topics` by directory, and by whether the catalog lists the partition.
@@ -94,7 +94,7 @@ impl Summary {
         }
         let (path, sums) = (topic_dir(dir), Totals::of_partition(session, partition, listing)?);
         let row = *self.rows.entry((canonical_path(&path), names.is_some())).or_insert_with(|| {
-            self.topics.push(Topic { path, names: names.clone(), sums: Totals::default() });
+            self.topics.push(TopicTotals { path, names: names.clone(), sums: Totals::default() });
             self.topics.len() - 1
         });
         self.topics[row].sums.add(sums);
@@ -128,7 +128,7 @@ impl Summary {
             *uses.entry(names.to_string()).or_insert(0) += 1;
         }
         let mut rows = vec![(TITLES.map(String::from), "STREAM/TOPIC".to_owned())];
-        rows.extend(self.topics.iter().map(|Topic { path, names, sums }| {
+        rows.extend(self.topics.iter().map(|TopicTotals { path, names, sums }| {
             let label = match names.as_ref().map(ToString::to_string) {
                 Some(names) if !is_wide && uses[&names] == 1 => names,
                 Some(names) => format!("{names} {}", EscapedPath(path)),
@@ -190,7 +190,7 @@ impl Totals {
         listing: &Listing,
     ) -> Result<Totals, Failure> {
         let mut sums = Totals { partitions: 1, ..Totals::default() };
-        if let Some((_, extent)) = listing.backlog.extent() {
+        if let Some((_, extent)) = listing.backlog.summary() {
             (sums.journaled_messages, sums.journaled_bytes) = (extent.messages, extent.bytes);
             (sums.messages, sums.message_bytes) = (extent.messages, extent.bytes);
         }
@@ -212,7 +212,7 @@ impl Totals {
                 let first_local = &mut manifest.local.first_offset;
                 *first_local = first_listed.map_or(*first_local, |it| it.min(*first_local));
                 (sums.evicted_messages, sums.evicted_bytes) =
-                    usage::evicted(&partition.dir, &manifest);
+                    usage::evicted_totals(&partition.dir, &manifest);
             }
         }
         Ok(sums)
@@ -266,10 +266,13 @@ fn canonical_path(path: &Path) -> PathBuf {
     path.canonicalize().unwrap_or_else(|_| path.to_owned())
 }
 
-fn lossy<S: Serializer>(path: &Path, serializer: S) -> Result<S::Ok, S::Error> {
+fn serialize_path_lossily<S: Serializer>(path: &Path, serializer: S) -> Result<S::Ok, S::Error> {
     path.to_string_lossy().serialize(serializer)
 }
 
-fn names<S: Serializer>(names: &Option<Arc<Names>>, serializer: S) -> Result<S::Ok, S::Error> {
+fn serialize_names<S: Serializer>(
+    names: &Option<Arc<TopicNames>>,
+    serializer: S,
+) -> Result<S::Ok, S::Error> {
     names.as_deref().serialize(serializer)
 }

@@ -15,7 +15,7 @@ use crate::output::json::Out;
 use crate::output::style::{Colour, Style};
 use crate::output::time::Utc;
 use crate::output::units::Bytes;
-use crate::scan::journal::backlog::Extent;
+use crate::scan::journal::backlog::RecordSummary;
 use crate::source::discover::Partition;
 
 const TITLES: [&str; 10] = [
@@ -103,7 +103,7 @@ impl Table {
         out: Out<'_>,
         partition: &Partition,
         journal: &Path,
-        extent: Extent,
+        extent: RecordSummary,
     ) -> io::Result<()> {
         self.heading(out, partition, &partition.dir)?;
         let cells = [

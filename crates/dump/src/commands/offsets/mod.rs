@@ -13,8 +13,8 @@ use corelog_format::{ConsumerKind, OffsetEntry};
 use self::args::OffsetsArgs;
 use crate::commands::job::report_discovery;
 use crate::failure::{EscapedPath, Failure};
-use crate::output::names::Names;
-use crate::scan::coverage::last_base;
+use crate::output::names::TopicNames;
+use crate::scan::coverage::last_base_offset;
 use crate::scan::cursor::Cursor;
 use crate::scan::records::{self, StoredRecord};
 use crate::scan::select::Selection;
@@ -46,8 +46,10 @@ impl PartitionOffsets<'_> {
 }
 
 pub(crate) fn run(session: &mut Session, args: &OffsetsArgs) -> Result<(), Failure> {
-    let partitions =
-        report_discovery(session, args.topics.discover(&args.paths, AcceptedInputs::InPlace))?;
+    let partitions = report_discovery(
+        session,
+        args.topics.discover(&args.paths, AcceptedInputs::PlainSegments),
+    )?;
     let unused = args.topics.unused_partitions(&args.paths, &partitions);
     let (mut logs, mut kinds) = (Vec::new(), BTreeSet::new());
     for (number, partition) in partitions.iter().chain(&unused).enumerate() {
@@ -58,8 +60,8 @@ pub(crate) fn run(session: &mut Session, args: &OffsetsArgs) -> Result<(), Failu
             let stored = entries.into_iter().map(|it| ((it.kind, it.id), it.offset));
             let stored = stored.filter(|(key, _)| args.selects(partition, *key)).collect();
             let mut log = PartitionOffsets { partition, retained: 0..0, stored };
-            if args.keys(&log).next().is_some() {
-                kinds.extend(args.keys(&log).map(|(kind, _)| kind));
+            if args.consumer_keys(&log).next().is_some() {
+                kinds.extend(args.consumer_keys(&log).map(|(kind, _)| kind));
                 if number < partitions.len() {
                     log.retained = retained(session, partition)?;
                 }
@@ -102,29 +104,32 @@ pub(crate) fn run(session: &mut Session, args: &OffsetsArgs) -> Result<(), Failu
 
 impl OffsetsArgs {
     /// Only the hash of a consumer's name is stored, so its name is known only from `--consumer`.
-    fn name<'a>(&'a self, partition: &'a Partition, key: ConsumerKey) -> Option<&'a str> {
-        let is_its = |name: &&str| key == (ConsumerKind::Consumer, xxh32(name.as_bytes()));
-        self.consumer.as_deref().filter(is_its).or(group_name(partition.names.as_deref(), key))
+    fn consumer_name<'a>(&'a self, partition: &'a Partition, key: ConsumerKey) -> Option<&'a str> {
+        let matches_hash = |name: &&str| key == (ConsumerKind::Consumer, xxh32(name.as_bytes()));
+        self.consumer
+            .as_deref()
+            .filter(matches_hash)
+            .or(group_name(partition.names.as_deref(), key))
     }
 
     fn selects(&self, partition: &Partition, key: ConsumerKey) -> bool {
         match if key.0 == ConsumerKind::Consumer { &self.consumer } else { &self.group } {
             Some(wanted) => {
-                self.name(partition, key) == Some(wanted) || wanted.parse() == Ok(key.1)
+                self.consumer_name(partition, key) == Some(wanted) || wanted.parse() == Ok(key.1)
             }
             None => self.consumer.is_none() && self.group.is_none(),
         }
     }
 
     /// The selected consumers and groups that have a lag in `log`. A key may occur twice.
-    fn keys(&self, log: &PartitionOffsets<'_>) -> impl Iterator<Item = ConsumerKey> {
+    fn consumer_keys(&self, log: &PartitionOffsets<'_>) -> impl Iterator<Item = ConsumerKey> {
         let groups = log.partition.names.iter().flat_map(|names| names.groups.keys());
         let groups = groups.map(|id| (ConsumerKind::ConsumerGroup, *id));
         groups.filter(|key| self.selects(log.partition, *key)).chain(log.stored.keys().copied())
     }
 }
 
-fn group_name(names: Option<&Names>, (kind, id): ConsumerKey) -> Option<&str> {
+fn group_name(names: Option<&TopicNames>, (kind, id): ConsumerKey) -> Option<&str> {
     names?.groups.get(&id).filter(|_| kind == ConsumerKind::ConsumerGroup).map(String::as_str)
 }
 
@@ -167,7 +172,8 @@ fn retained(session: &mut Session, partition: &Partition) -> Result<Range<u64>, 
     let manifest = local_manifest(&partition.dir);
     let start =
         manifest.map(|it| it.log_start).or_else(|| partition.segments.first()?.named_offset);
-    let known = manifest.map(|it| it.local.mark.next_offset).max(last_base(partition)).unwrap_or(0);
+    let known =
+        manifest.map(|it| it.local.mark.next_offset).max(last_base_offset(partition)).unwrap_or(0);
     let tail = Selection { offsets: known..u64::MAX, ..Selection::everything() };
     let last = Cursor::new(partition, &tail, Order::Backwards, 1).next(session)?;
     Ok(start.unwrap_or(0)..last.map_or(known, |it| it.offsets().end))

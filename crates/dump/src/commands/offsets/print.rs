@@ -11,37 +11,37 @@ use super::args::OffsetsArgs;
 use super::{ConsumerKey, PartitionOffsets};
 use crate::failure::EscapedPath;
 use crate::output::fold::WrappedLine;
-use crate::output::json::{self, List, Out};
-use crate::output::names::Names;
+use crate::output::json::{self, ListWriter, Out};
+use crate::output::names::TopicNames;
 use crate::output::style::{Colour, Style};
 use crate::source::discover::Partition;
 
 /// A consumer or group, and the directory of the partition or topic that it reads.
 #[derive(Serialize)]
-struct Reader<'a> {
+struct ConsumerInfo<'a> {
     path: String,
     #[serde(flatten)]
-    names: Option<&'a Names>,
+    names: Option<&'a TopicNames>,
     kind: &'static str,
     id: u32,
     name: Option<&'a str>,
 }
 
-impl<'a> Reader<'a> {
+impl<'a> ConsumerInfo<'a> {
     fn new(args: &'a OffsetsArgs, dir: &Path, partition: &'a Partition, key: ConsumerKey) -> Self {
-        Reader {
+        ConsumerInfo {
             path: dir.to_string_lossy().into_owned(),
             names: partition.names.as_deref(),
             kind: if key.0 == ConsumerKind::Consumer { "consumer" } else { "group" },
             id: key.1,
-            name: args.name(partition, key),
+            name: args.consumer_name(partition, key),
         }
     }
 }
 
 /// The position of a consumer or group in one partition.
 #[derive(Serialize)]
-struct Position {
+struct ConsumerPosition {
     partition_id: Option<u64>,
     stored_offset: Option<u64>,
     first_offset: u64,
@@ -49,9 +49,9 @@ struct Position {
     lag: u64,
 }
 
-impl Position {
-    fn new(log: &PartitionOffsets<'_>, key: ConsumerKey) -> Option<Position> {
-        Some(Position {
+impl ConsumerPosition {
+    fn new(log: &PartitionOffsets<'_>, key: ConsumerKey) -> Option<ConsumerPosition> {
+        Some(ConsumerPosition {
             partition_id: log.partition.id,
             stored_offset: log.stored.get(&key).copied(),
             first_offset: log.retained.start,
@@ -64,29 +64,29 @@ impl Position {
 #[derive(Serialize)]
 struct StoredOffset<'a> {
     #[serde(flatten)]
-    reader: Reader<'a>,
+    reader: ConsumerInfo<'a>,
     #[serde(flatten)]
-    position: Option<Position>,
+    position: Option<ConsumerPosition>,
 }
 
 #[derive(Serialize)]
-struct Total<'a> {
+struct TopicLag<'a> {
     #[serde(flatten)]
-    reader: Reader<'a>,
+    reader: ConsumerInfo<'a>,
     lag: u64,
-    partitions: Vec<Position>,
+    partitions: Vec<ConsumerPosition>,
 }
 
 /// Returns the directory of a partition's topic. A short relative path or a link must be resolved
 /// first.
 fn topic_dir(partition: &Path) -> Option<PathBuf> {
-    let above = |dir: &Path| {
+    let topic_above = |dir: &Path| {
         let topic = dir.parent().filter(|it| it.ends_with("partitions"))?.parent()?;
         Some(if topic == Path::new("") { Path::new(".") } else { topic }.to_owned())
     };
-    above(partition)
-        .or_else(|| above(&std::path::absolute(partition).ok()?))
-        .or_else(|| above(&partition.canonicalize().ok()?))
+    topic_above(partition)
+        .or_else(|| topic_above(&std::path::absolute(partition).ok()?))
+        .or_else(|| topic_above(&partition.canonicalize().ok()?))
 }
 
 /// Returns the total lag of each consumer or group in each topic. A directory outside any topic is
@@ -94,7 +94,7 @@ fn topic_dir(partition: &Path) -> Option<PathBuf> {
 fn totals<'a>(
     args: &'a OffsetsArgs,
     logs: &'a [PartitionOffsets<'a>],
-) -> impl Iterator<Item = Total<'a>> {
+) -> impl Iterator<Item = TopicLag<'a>> {
     let mut topics = BTreeMap::<PathBuf, BTreeMap<Option<u64>, &PartitionOffsets<'_>>>::new();
     for log in logs {
         let Partition { dir, id, .. } = log.partition;
@@ -103,12 +103,13 @@ fn totals<'a>(
     }
     topics.into_iter().flat_map(move |(dir, logs)| {
         let mut keys = BTreeSet::new();
-        keys.extend(logs.values().flat_map(|log| args.keys(log)));
+        keys.extend(logs.values().flat_map(|log| args.consumer_keys(log)));
         keys.into_iter().filter_map(move |key| {
             let first = logs.values().find(|log| log.lag(key).is_some())?.partition;
-            let partitions = Vec::from_iter(logs.values().filter_map(|it| Position::new(it, key)));
+            let partitions =
+                Vec::from_iter(logs.values().filter_map(|it| ConsumerPosition::new(it, key)));
             let lag = partitions.iter().map(|it| it.lag).fold(0, u64::saturating_add);
-            Some(Total { reader: Reader::new(args, &dir, first, key), lag, partitions })
+            Some(TopicLag { reader: ConsumerInfo::new(args, &dir, first, key), lag, partitions })
         })
     })
 }
@@ -118,12 +119,12 @@ pub(super) fn json(
     args: &OffsetsArgs,
     logs: &[PartitionOffsets<'_>],
 ) -> io::Result<()> {
-    let mut list = List::begin(out, "offsets")?;
+    let mut list = ListWriter::begin(out, "offsets")?;
     for log in logs {
         for &key in log.stored.keys() {
-            let reader = Reader::new(args, &log.partition.dir, log.partition, key);
+            let reader = ConsumerInfo::new(args, &log.partition.dir, log.partition, key);
             list.before_item(out)?;
-            json::write(out, &StoredOffset { reader, position: Position::new(log, key) })?;
+            json::write(out, &StoredOffset { reader, position: ConsumerPosition::new(log, key) })?;
         }
     }
     list.begin_next(out, "totals")?;
@@ -145,11 +146,11 @@ pub(super) fn table(
         let title = row(["PARTITION", "STORED", "NEXT", "LAG"]);
         writeln!(out, "{}", style.paint(Colour::Title, title))?;
     }
-    for Total { reader, lag, partitions } in totals(args, logs) {
+    for TopicLag { reader, lag, partitions } in totals(args, logs) {
         let topic = reader.names.map(|names| format!("{names}, ")).unwrap_or_default();
         let name = reader.name.map(|name| format!(" {name:?}")).unwrap_or_default();
-        let who = format!("{topic}{} {}{name}", reader.kind, reader.id);
-        let heading = WrappedLine(EscapedPath(Path::new(&reader.path)).to_string(), who);
+        let description = format!("{topic}{} {}{name}", reader.kind, reader.id);
+        let heading = WrappedLine(EscapedPath(Path::new(&reader.path)).to_string(), description);
         writeln!(out, "{}", style.paint(Colour::Name, heading))?;
         for it in partitions {
             let cells = [it.partition_id, it.stored_offset, Some(it.next_offset), Some(it.lag)];

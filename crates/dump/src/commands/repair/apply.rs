@@ -35,7 +35,7 @@ pub(crate) fn apply(
     for replaced in &plan.replacements {
         replace_segment(&dir, partition, replaced, &mut quarantined, step)?;
     }
-    let runs = plan.replacements.iter().flat_map(|replace| &replace.runs);
+    let runs = plan.replacements.iter().flat_map(|replacement| &replacement.runs);
     for log in runs.map(|run| run.offsets.start).chain(plan.reindex.iter().copied()) {
         quarantined.extend(rebuild_index(&dir, partition, log)?);
         step("an index is there")?;
@@ -66,27 +66,27 @@ fn replace_segment(
     step: StepHook<'_>,
 ) -> Result<(), Failure> {
     let original = segment_file_name(replaced.named_offset);
-    let mut finished: Vec<(String, PathBuf)> = Vec::new();
+    let mut copies: Vec<(String, PathBuf)> = Vec::new();
     for run in &replaced.runs {
         let name = segment_file_name(run.offsets.start);
         let copy = dir.copy_to_temp(&name, &replaced.path, &run.range)?;
         verify_copy(&copy, partition, run)?;
-        finished.push((name, copy));
+        copies.push((name, copy));
         step("a copy of what is kept is there")?;
     }
     quarantined.extend(dir.save_in_quarantine(&original)?);
     step("the original is in quarantine")?;
     // Replace the original last. Until then it still holds all salvaged data, and a second attempt
     // finds the segments that the first has installed.
-    finished.sort_by_key(|(name, _)| *name == original);
-    for (name, copy) in &finished {
+    copies.sort_by_key(|(name, _)| *name == original);
+    for (name, copy) in &copies {
         if *name != original {
             quarantined.extend(dir.save_in_quarantine(name)?);
         }
         dir.install(copy, name)?;
         step("a segment is in its place")?;
     }
-    if finished.last().is_none_or(|(name, _)| *name != original) {
+    if copies.last().is_none_or(|(name, _)| *name != original) {
         // Remove the index first. Once the log is gone, a repair would overlook the index, which
         // would be wrong for a later segment of the same name.
         let index = index_file_name(replaced.named_offset);
@@ -102,9 +102,9 @@ fn replace_segment(
 /// Verifies that the copy is clean and has the number of batches that the plan expects.
 fn verify_copy(copy: &Path, partition: &Partition, run: &BatchRun) -> Result<(), Failure> {
     let mut source = Source::open_whole(copy, SymlinkPolicy::Refuse, AccessOptions::default())?;
-    let known = known(partition, run.offsets.start);
+    let facts = copy_facts(partition, run.offsets.start);
     let mut batches = 0;
-    let walked = walk(&mut source, known, &mut |_| {
+    let walked = walk(&mut source, facts, &mut |_| {
         batches += 1;
         Ok(Flow::Continue)
     })?;
@@ -115,7 +115,7 @@ fn verify_copy(copy: &Path, partition: &Partition, run: &BatchRun) -> Result<(),
     Err(Failure::unusable_path(copy, why))
 }
 
-fn known(partition: &Partition, first_offset: u64) -> SegmentFacts {
+fn copy_facts(partition: &Partition, first_offset: u64) -> SegmentFacts {
     SegmentFacts {
         partition_id: partition.id,
         first_offset: Some(first_offset),
@@ -133,7 +133,7 @@ pub(crate) fn rebuild_index(
     log: u64,
 ) -> Result<Option<PathBuf>, Failure> {
     let path = dir.path(&segment_file_name(log));
-    let index = index_build::build_for_log(&path, known(partition, log))?;
+    let index = index_build::build_for_log(&path, copy_facts(partition, log))?;
     let name = index_file_name(log);
     debug_assert!(matches!(corelog_format::parse_file_name(&name), Some((_, FileKind::Index))));
     let written = dir.write_temp(&name, &index.bytes())?;

@@ -8,7 +8,7 @@ use corelog_format::{INDEX_ENTRY_LEN, IndexEntry};
 use serde::Serialize;
 
 use crate::failure::{EscapedPath, Failure};
-use crate::output::json::{self, List};
+use crate::output::json::{self, ListWriter};
 use crate::output::style::{Colour, Style};
 use crate::output::time::Utc;
 use crate::scan::durable::DurableState;
@@ -30,7 +30,7 @@ pub(crate) fn run(
     ndjson: bool,
     json: bool,
 ) -> Result<(), Failure> {
-    let mut list = json.then(|| List::begin(&mut session.out, "entries")).transpose()?;
+    let mut list = json.then(|| ListWriter::begin(&mut session.out, "entries")).transpose()?;
     for segment in partitions.iter().flat_map(|partition| &partition.segments) {
         let path =
             if segment.is_index { segment.path.clone() } else { index_path_of(&segment.path) };
@@ -62,7 +62,7 @@ fn print_entries(
     path: &Path,
     source: &mut Source,
     ndjson: bool,
-    list: &mut Option<List>,
+    list: &mut Option<ListWriter>,
 ) -> Result<(), Failure> {
     let style = session.style;
     let mut at = 0;

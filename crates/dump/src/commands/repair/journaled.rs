@@ -8,7 +8,7 @@ use crate::session::Session;
 use crate::source::discover::Partition;
 
 /// Returns the reason why `partition` must not be repaired yet, if there is one.
-pub(super) fn refusal(
+pub(super) fn refusal_reason(
     session: &mut Session,
     partition: &Partition,
 ) -> Result<Option<String>, Failure> {

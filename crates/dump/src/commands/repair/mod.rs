@@ -71,10 +71,10 @@ pub(crate) fn run(
     partitions: &[Partition],
     options: RepairOptions,
 ) -> Result<(), Failure> {
-    let mut documents = ResultPrinter::begin(session, options, "partitions")?;
+    let mut printer = ResultPrinter::begin(session, options, "partitions")?;
     let mut reported_lock = None;
     for partition in partitions {
-        let partition = match named_files::complete_partition(partition) {
+        let partition = match named_files::partition_to_repair(partition) {
             Ok(Ok(partition)) => partition,
             Ok(Err(why)) => {
                 session.refuse(why)?;
@@ -86,22 +86,22 @@ pub(crate) fn run(
             }
         };
         match repair_unless_journaled(session, &partition, options) {
-            Ok(Outcome::Finished(done)) => {
+            Ok(RepairOutcome::Finished(done)) => {
                 if done.plan.is_deferred || !done.plan.is_empty() && done.quarantined.is_none() {
                     session.damage_found();
                 }
-                documents.push(session, || done.json(), &*done)?;
+                printer.push(session, || done.json(), &*done)?;
             }
             // The partitions of a data directory share its lock, so report it only once.
-            Ok(Outcome::Locked(path)) if reported_lock.as_ref() == Some(&path) => {}
-            Ok(Outcome::Locked(path)) => {
+            Ok(RepairOutcome::Locked(path)) if reported_lock.as_ref() == Some(&path) => {}
+            Ok(RepairOutcome::Locked(path)) => {
                 refuse_locked(session, reported_lock.insert(path).as_path())?
             }
-            Ok(Outcome::Journaled(why)) => session.refuse(why)?,
+            Ok(RepairOutcome::Journaled(why)) => session.refuse(why)?,
             Err(failure) => session.fail(failure)?,
         }
     }
-    documents.end(session)
+    printer.end(session)
 }
 
 fn refuse_locked(session: &mut Session, path: &Path) -> Result<(), Failure> {
@@ -112,7 +112,7 @@ fn refuse_locked(session: &mut Session, path: &Path) -> Result<(), Failure> {
 }
 
 /// The outcome of an attempt to repair a partition.
-enum Outcome {
+enum RepairOutcome {
     Finished(Box<RepairResult>),
     /// Another process has locked this file.
     Locked(PathBuf),
@@ -125,11 +125,10 @@ fn repair_unless_journaled(
     session: &mut Session,
     partition: &Partition,
     options: RepairOptions,
-) -> Result<Outcome, Failure> {
-    match journaled::refusal(session, partition)? {
-        Some(why) => {
-            Ok(lock::find_locked_file(partition).map_or(Outcome::Journaled(why), Outcome::Locked))
-        }
+) -> Result<RepairOutcome, Failure> {
+    match journaled::refusal_reason(session, partition)? {
+        Some(why) => Ok(lock::find_locked_file(partition)
+            .map_or(RepairOutcome::Journaled(why), RepairOutcome::Locked)),
         None => repair_partition(partition, options),
     }
 }
@@ -139,10 +138,10 @@ fn repair_unless_journaled(
 fn repair_partition(
     partition: &Partition,
     RepairOptions { apply, ignore_bucket, .. }: RepairOptions,
-) -> Result<Outcome, Failure> {
+) -> Result<RepairOutcome, Failure> {
     let _locks = match take_or_check_locks(partition, apply)? {
         Ok(locks) => locks,
-        Err(path) => return Ok(Outcome::Locked(path)),
+        Err(path) => return Ok(RepairOutcome::Locked(path)),
     };
     let durable = match DurableState::read(&partition.dir)? {
         (_, Some(ManifestProblem::UnknownVersion(why))) => {
@@ -159,7 +158,11 @@ fn repair_partition(
         true => Some(apply::apply(partition, &plan, &mut |_| Ok(()))?),
         false => None,
     };
-    Ok(Outcome::Finished(Box::new(RepairResult { dir: partition.dir.clone(), plan, quarantined })))
+    Ok(RepairOutcome::Finished(Box::new(RepairResult {
+        dir: partition.dir.clone(),
+        plan,
+        quarantined,
+    })))
 }
 
 /// Takes the locks if `apply` is set, and otherwise only checks them. The inner error is the path
@@ -184,7 +187,7 @@ impl RepairResult {
             let path = self.dir.join(name);
             json!({"action": action, "path": path.to_string_lossy()})
         };
-        let mut actions: Vec<_> = plan.replacements.iter().map(replace_json).collect();
+        let mut actions: Vec<_> = plan.replacements.iter().map(replacement_json).collect();
         let indexes = plan.reindex.iter().map(|log| index_file_name(*log));
         actions.extend(indexes.map(|name| action("rebuild_index", &name)));
         actions.extend(
@@ -210,13 +213,13 @@ impl RepairResult {
     }
 }
 
-fn replace_json(replace: &FileReplacement) -> Value {
-    let action = match (replace.is_truncation(), replace.runs.is_empty()) {
+fn replacement_json(replacement: &FileReplacement) -> Value {
+    let action = match (replacement.is_truncation(), replacement.runs.is_empty()) {
         (true, _) => "cut",
         (_, true) => "quarantine",
         _ => "salvage",
     };
-    let segments = replace.runs.iter().map(|run| {
+    let segments = replacement.runs.iter().map(|run| {
         json!({
             "file": segment_file_name(run.offsets.start),
             "from_position": run.range.start,
@@ -228,9 +231,9 @@ fn replace_json(replace: &FileReplacement) -> Value {
     });
     json!({
         "action": action,
-        "path": replace.path.to_string_lossy(),
-        "why": replace.reason,
-        "bytes": replace.len,
+        "path": replacement.path.to_string_lossy(),
+        "why": replacement.reason,
+        "bytes": replacement.len,
         "segments": Value::from_iter(segments),
     })
 }
@@ -288,7 +291,7 @@ pub struct Repair {
 /// Returns a message if another process has locked one of the partition's files, a file cannot be
 /// read or written, or the partition has records in a journal or belongs to an incomplete backup.
 pub fn repair(dir: &Path, apply: bool) -> Result<Repair, String> {
-    let found = discover::discover_accepting(&[dir.to_path_buf()], AcceptedInputs::InPlace);
+    let found = discover::discover_accepting(&[dir.to_path_buf()], AcceptedInputs::PlainSegments);
     let partition = match (&found.failures[..], &found.partitions[..]) {
         ([], [partition]) => partition,
         ([failure, ..], _) => return Err(failure.to_string()),
@@ -303,7 +306,7 @@ pub fn repair(dir: &Path, apply: bool) -> Result<Repair, String> {
         partition,
         options,
     ) {
-        Ok(Outcome::Finished(done)) => {
+        Ok(RepairOutcome::Finished(done)) => {
             let RepairResult { plan, quarantined, .. } = *done;
             Ok(Repair {
                 needed: plan.is_deferred || !plan.is_empty(),
@@ -312,10 +315,10 @@ pub fn repair(dir: &Path, apply: bool) -> Result<Repair, String> {
                 quarantined: quarantined.unwrap_or_default(),
             })
         }
-        Ok(Outcome::Locked(path)) => {
+        Ok(RepairOutcome::Locked(path)) => {
             Err(format!("{}: held by another process", EscapedPath(&path)))
         }
-        Ok(Outcome::Journaled(why)) => Err(why),
+        Ok(RepairOutcome::Journaled(why)) => Err(why),
         Err(failure) => Err(failure.to_string()),
     }
 }
@@ -370,10 +373,10 @@ pub(crate) fn check_indexes(
     options: RepairOptions,
     rebuild: bool,
 ) -> Result<(), Failure> {
-    let mut documents = ResultPrinter::begin(session, options, "indexes")?;
+    let mut printer = ResultPrinter::begin(session, options, "indexes")?;
     // The partitions of a data directory share its lock, so they would all report the same refusal.
     session.suppress_repeats();
-    let watch = &mut PartitionWatcher::new(partitions);
+    let watcher = &mut PartitionWatcher::new(partitions);
     for partition in partitions {
         let locks = match rebuild {
             true => take_or_check_locks(partition, options.apply)?,
@@ -386,7 +389,8 @@ pub(crate) fn check_indexes(
                 continue;
             }
         };
-        let Some((reports, _)) = verify::reports_unless_replaced(session, watch, partition)? else {
+        let Some((reports, _)) = verify::reports_unless_replaced(session, watcher, partition)?
+        else {
             continue;
         };
         for report in reports {
@@ -425,8 +429,8 @@ pub(crate) fn check_indexes(
             };
             let is_due = rebuild && is_faulty && !rebuilt && report.named_offset.is_some();
             let hint = if is_due { "; run with --apply to rebuild it" } else { "" };
-            documents.push(session, json, &format!("{state:<9} {}{hint}\n", EscapedPath(&path)))?;
+            printer.push(session, json, &format!("{state:<9} {}{hint}\n", EscapedPath(&path)))?;
         }
     }
-    documents.end(session)
+    printer.end(session)
 }

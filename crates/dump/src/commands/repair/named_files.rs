@@ -70,7 +70,7 @@ pub(super) fn no_base_offset(path: &Path, first_offset: Option<u64>) -> FileRefu
 
 /// Returns the partition to repair: a whole directory, or the named files if they are all the
 /// segments in their directory. Fails if a named file cannot be read.
-pub(super) fn complete_partition(
+pub(super) fn partition_to_repair(
     partition: &Partition,
 ) -> Result<Result<Cow<'_, Partition>, FileRefusal>, Failure> {
     if partition.is_whole_dir {

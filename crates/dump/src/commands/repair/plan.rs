@@ -99,7 +99,7 @@ impl Plan {
     /// Returns this plan or, if it would lose offsets that the bucket may have, a deferred plan
     /// without changes.
     pub(crate) fn defer_if_in_bucket(self, tiered: &TieringState) -> Plan {
-        let remedy = |lost: &OffsetRange| tiered.remedy(&(lost.from..lost.to?));
+        let remedy = |lost: &OffsetRange| tiered.recovery_advice(&(lost.from..lost.to?));
         let mut unresolved: Vec<_> = self.lost.iter().filter_map(remedy).collect();
         if unresolved.is_empty() {
             return self;
@@ -146,36 +146,40 @@ pub(crate) fn plan(
         else {
             continue;
         };
-        files.push((segment, named_offset, scan(partition, segment, (durable, access), &[])?));
+        files.push((
+            segment,
+            named_offset,
+            scan_segment(partition, segment, (durable, access), &[])?,
+        ));
     }
     let mut taken: Vec<Range<u64>> = files
         .iter()
-        .filter(|(.., survey)| survey.is_clean())
-        .flat_map(|(.., survey)| survey.runs.iter().map(|run| run.offsets.clone()))
+        .filter(|(.., scan)| scan.is_clean())
+        .flat_map(|(.., scan)| scan.runs.iter().map(|run| run.offsets.clone()))
         .collect();
     let (mut plan, mut after, mut pending) = (Plan::default(), Vec::new(), Vec::new());
-    let mut mark_fits = durable.mark().is_none_or(|mark| mark.position == 0);
+    let mut mark_matches_data = durable.mark().is_none_or(|mark| mark.position == 0);
     let mut time_regression_end = None;
-    for (segment, named_offset, mut survey) in files {
-        if !survey.is_clean() && survey.runs.iter().any(|run| overlaps(&taken, &run.offsets)) {
-            survey = self::scan(partition, segment, (durable, access), &taken)?;
+    for (segment, named_offset, mut scan) in files {
+        if !scan.is_clean() && scan.runs.iter().any(|run| overlaps(&taken, &run.offsets)) {
+            scan = self::scan_segment(partition, segment, (durable, access), &taken)?;
         }
-        mark_fits |= survey.matches_mark;
-        time_regression_end = time_regression_end.max(survey.time_regression_end);
-        if survey.leave_if_unrepairable(&mut plan, segment) || survey.is_clean() {
-            if survey.index != IndexState::Ok && !survey.runs.is_empty() {
-                if survey.index.is_faulty() { &mut plan.reindex } else { &mut pending }
+        mark_matches_data |= scan.matches_mark;
+        time_regression_end = time_regression_end.max(scan.time_regression_end);
+        if scan.leave_if_unrepairable(&mut plan, segment) || scan.is_clean() {
+            if scan.index != IndexState::Ok && !scan.runs.is_empty() {
+                if scan.index.is_faulty() { &mut plan.reindex } else { &mut pending }
                     .push(named_offset);
             }
-            let run = survey.runs.first().map(|run| (run.offsets.start, run.last_timestamp));
-            let end = survey.runs.last().map_or(named_offset, |run| run.offsets.end);
-            let len = survey.runs.last().map_or(0, |run| run.range.end);
+            let run = scan.runs.first().map(|run| (run.offsets.start, run.last_timestamp));
+            let end = scan.runs.last().map_or(named_offset, |run| run.offsets.end);
+            let len = scan.runs.last().map_or(0, |run| run.range.end);
             let (start, last_timestamp) = run.unwrap_or((named_offset, 0));
             after.push(PlannedSegment { offsets: start..end, len, last_timestamp });
             continue;
         }
-        taken.extend(survey.runs.iter().map(|run| run.offsets.clone()));
-        after.extend(survey.runs.iter().map(|run| PlannedSegment {
+        taken.extend(scan.runs.iter().map(|run| run.offsets.clone()));
+        after.extend(scan.runs.iter().map(|run| PlannedSegment {
             offsets: run.offsets.clone(),
             len: run.range.end - run.range.start,
             last_timestamp: run.last_timestamp,
@@ -183,23 +187,23 @@ pub(crate) fn plan(
         plan.replacements.push(FileReplacement {
             path: segment.path.clone(),
             named_offset,
-            len: survey.len,
-            runs: survey.runs,
-            reason: survey
+            len: scan.len,
+            runs: scan.runs,
+            reason: scan
                 .first_damage
                 .unwrap_or_else(|| "its batches belong to another segment".to_string()),
         });
     }
     plan.skip_name_conflicts();
     after.sort_by_key(|after| after.offsets.start);
-    if let (Some(begins), Some(first)) = (durable.first_retained(), after.first())
-        && begins < first.offsets.start
+    if let (Some(log_start), Some(first)) = (durable.first_retained(), after.first())
+        && log_start < first.offsets.start
     {
-        plan.lost.push(OffsetRange { from: begins, to: Some(first.offsets.start) });
+        plan.lost.push(OffsetRange { from: log_start, to: Some(first.offsets.start) });
     }
     plan.record_gaps_and_overlaps(&after);
     if let Some(manifest) = durable.manifest() {
-        plan.update_mark(manifest, &after, mark_fits, time_regression_end);
+        plan.update_mark(manifest, &after, mark_matches_data, time_regression_end);
     }
     // Files that an interrupted trim or eviction has left do not make the offsets after them lost.
     plan.lost.retain_mut(|lost| {
@@ -280,7 +284,7 @@ impl SegmentScan {
 }
 
 /// Scans one file. The durable mark does not affect which batches are found.
-fn scan(
+fn scan_segment(
     partition: &Partition,
     segment: &Segment,
     (durable, access): (&DurableState, AccessOptions),
@@ -301,12 +305,12 @@ fn scan(
         foreign_partition: None,
     };
     let mark = durable.mark().filter(|mark| Some(mark.segment) == segment.named_offset);
-    let known = SegmentFacts {
+    let facts = SegmentFacts {
         durable_to: 0,
         time_rises_from: u64::MAX,
         ..durable::segment_facts(partition, segment, durable)
     };
-    let walked = walk(&mut source, known, &mut |event| {
+    let walked = walk(&mut source, facts, &mut |event| {
         match event {
             WalkEvent::Batch { at, batch, findings } => {
                 let header = batch.header();
@@ -338,16 +342,16 @@ impl Plan {
     /// lose one of them.
     fn skip_name_conflicts(&mut self) {
         let names: Vec<u64> =
-            self.replacements.iter().map(|replace| replace.named_offset).collect();
-        let has_name_conflict = |replace: &FileReplacement| {
-            let mut starts = replace.runs.iter().map(|run| run.offsets.start);
-            starts.any(|start| start != replace.named_offset && names.contains(&start))
+            self.replacements.iter().map(|replacement| replacement.named_offset).collect();
+        let has_name_conflict = |replacement: &FileReplacement| {
+            let mut starts = replacement.runs.iter().map(|run| run.offsets.start);
+            starts.any(|start| start != replacement.named_offset && names.contains(&start))
         };
-        let stays: Vec<FileReplacement>;
-        (stays, self.replacements) =
+        let conflicting: Vec<FileReplacement>;
+        (conflicting, self.replacements) =
             std::mem::take(&mut self.replacements).into_iter().partition(has_name_conflict);
-        self.unresolved.extend(stays.iter().map(|replace| {
-            let path = EscapedPath(&replace.path);
+        self.unresolved.extend(conflicting.iter().map(|replacement| {
+            let path = EscapedPath(&replacement.path);
             format!(
                 "{path}: left unchanged: its batches need the name of another damaged file; move \
                  one of the two out of the directory and run again"
@@ -376,7 +380,7 @@ impl Plan {
         &mut self,
         manifest: &Manifest,
         after: &[PlannedSegment],
-        mark_fits: bool,
+        mark_matches_data: bool,
         time_regression_end: Option<u64>,
     ) {
         let mark = manifest.mark;
@@ -390,15 +394,16 @@ impl Plan {
             fits
         });
         let mark_segment_exists = marked.is_some() || mark.position == 0;
-        let in_time = time_regression_end.is_none_or(|end| end <= mark.next_offset);
+        let regressions_are_below_mark =
+            time_regression_end.is_none_or(|end| end <= mark.next_offset);
         // If no batch remains, the log still starts at the same offset.
-        let ends = after.iter().map(|after| after.offsets.end).max();
-        let ends = ends.unwrap_or(manifest.first_offset);
-        if mark_fits && mark_segment_exists && continues && in_time {
+        let log_end = after.iter().map(|after| after.offsets.end).max();
+        let log_end = log_end.unwrap_or(manifest.first_offset);
+        if mark_matches_data && mark_segment_exists && continues && regressions_are_below_mark {
             // A mark at the start of a segment that does not exist stays unchanged. The engine
             // creates that segment, after the missing offsets.
-            if ends < mark.next_offset {
-                self.lost.push(OffsetRange { from: ends, to: Some(mark.next_offset) });
+            if log_end < mark.next_offset {
+                self.lost.push(OffsetRange { from: log_end, to: Some(mark.next_offset) });
             }
             return;
         }
@@ -420,7 +425,7 @@ impl Plan {
         let mark = Mark { segment, position, next_offset, last_timestamp };
         let sequence = manifest.sequence + 1;
         self.manifest = Some(Manifest { sequence, adopted_end, mark, ..*manifest });
-        let from = last.map_or(ends, |_| end);
+        let from = last.map_or(log_end, |_| end);
         if from < next_offset {
             self.lost.push(OffsetRange { from, to: Some(next_offset) });
         }
@@ -429,11 +434,11 @@ impl Plan {
     /// Describes the steps of the plan, one per line.
     pub(crate) fn describe_steps(&self) -> Vec<String> {
         let mut lines = Vec::new();
-        for replace in &self.replacements {
-            let path = EscapedPath(&replace.path);
-            lines.push(format!("{path}: {}", replace.reason));
-            lines.push(format!("{path}: quarantine the original ({} bytes)", replace.len));
-            for run in &replace.runs {
+        for replacement in &self.replacements {
+            let path = EscapedPath(&replacement.path);
+            lines.push(format!("{path}: {}", replacement.reason));
+            lines.push(format!("{path}: quarantine the original ({} bytes)", replacement.len));
+            for run in &replacement.runs {
                 let (name, kept) = (segment_file_name(run.offsets.start), &run.range);
                 let (from, to) = (run.offsets.start, run.offsets.end - 1);
                 lines.push(format!(
@@ -441,7 +446,7 @@ impl Plan {
                     kept.start, kept.end, run.batches
                 ));
             }
-            if replace.runs.is_empty() {
+            if replacement.runs.is_empty() {
                 lines.push(format!("{path}: no readable batches, so it is not replaced"));
             }
         }

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use corelog_format::{Manifest, Mark, SLOT_LEN, index_file_name, segment_file_name};
 
 use super::plan::{Plan, plan};
-use super::{Outcome, apply, repair_partition};
+use super::{RepairOutcome, apply, repair_partition};
 use crate::failure::Failure;
 use crate::scan::durable::DurableState;
 use crate::source::AccessOptions;
@@ -78,7 +78,7 @@ fn batch(base_offset: u64) -> Vec<u8> {
 }
 
 /// Builds a log of `batches` batches that starts at offset `first`.
-fn log(first: u64, batches: u64) -> Vec<u8> {
+fn build_log(first: u64, batches: u64) -> Vec<u8> {
     (0..batches).flat_map(|number| batch(first + 2 * number)).collect()
 }
 
@@ -104,36 +104,36 @@ fn corrupt_batches(mut log: Vec<u8>, batches: &[usize]) -> Vec<u8> {
 
 fn scenarios() -> Vec<Scenario> {
     let len = |batches: u64| batches * BATCH_BYTES as u64;
-    let two = |second: Vec<u8>| vec![(0, log(0, 3)), (6, second)];
-    let cut = log(6, 4)[..3 * BATCH_BYTES + 100].to_vec();
+    let two = |second: Vec<u8>| vec![(0, build_log(0, 3)), (6, second)];
+    let truncated = build_log(6, 4)[..3 * BATCH_BYTES + 100].to_vec();
     vec![
         Scenario {
             name: "torn, no mark",
-            logs: two(cut.clone()),
+            logs: two(truncated.clone()),
             mark: None,
             expected_segments: vec![(0, 3), (6, 3)],
         },
         Scenario {
             name: "torn above the mark",
-            logs: two(cut.clone()),
+            logs: two(truncated.clone()),
             mark: Some((6, len(2), 10)),
             expected_segments: vec![(0, 3), (6, 3)],
         },
         Scenario {
             name: "cut below the mark",
-            logs: two(cut),
+            logs: two(truncated),
             mark: Some((6, len(4), 14)),
             expected_segments: vec![(0, 3), (6, 3), (14, 0)],
         },
         Scenario {
             name: "one batch in the middle",
-            logs: vec![(0, corrupt_batches(log(0, 3), &[1])), (6, log(6, 4))],
+            logs: vec![(0, corrupt_batches(build_log(0, 3), &[1])), (6, build_log(6, 4))],
             mark: Some((6, len(4), 14)),
             expected_segments: vec![(0, 1), (4, 1), (6, 4)],
         },
         Scenario {
             name: "the first batch, and two more",
-            logs: two(corrupt_batches(log(6, 6), &[0, 3])),
+            logs: two(corrupt_batches(build_log(6, 6), &[0, 3])),
             mark: Some((6, len(6), 18)),
             expected_segments: vec![(0, 3), (8, 2), (14, 2)],
         },
@@ -145,13 +145,13 @@ fn scenarios() -> Vec<Scenario> {
         },
         Scenario {
             name: "shorter than its mark",
-            logs: two(log(6, 2)),
+            logs: two(build_log(6, 2)),
             mark: Some((6, len(4), 14)),
             expected_segments: vec![(0, 3), (6, 2), (14, 0)],
         },
         Scenario {
             name: "of other offsets",
-            logs: vec![(0, log(0, 3)), (6, log(2, 4))],
+            logs: vec![(0, build_log(0, 3)), (6, build_log(2, 4))],
             mark: None,
             expected_segments: vec![(0, 3), (6, 2)],
         },
@@ -191,10 +191,10 @@ fn run_repair(scratch: &TempPartition, steps: usize) -> bool {
 fn a_repair_interrupted_at_any_step_loses_nothing_and_can_be_rerun() {
     for scenario in scenarios() {
         let name = scenario.name;
-        let whole = create_partition(&scenario);
-        assert!(run_repair(&whole, usize::MAX), "{name}");
+        let uninterrupted = create_partition(&scenario);
+        assert!(run_repair(&uninterrupted, usize::MAX), "{name}");
         let after: Vec<_> = scenario.expected_segments.iter().collect();
-        let logs: Vec<(u64, u64)> = whole
+        let logs: Vec<(u64, u64)> = uninterrupted
             .files()
             .iter()
             .filter_map(|(name, bytes)| {
@@ -203,20 +203,20 @@ fn a_repair_interrupted_at_any_step_loses_nothing_and_can_be_rerun() {
             })
             .collect();
         assert_eq!(logs.iter().collect::<Vec<_>>(), after, "{name}");
-        assert!(whole.plan().is_empty(), "{name}: {:?}", whole.plan());
+        assert!(uninterrupted.plan().is_empty(), "{name}: {:?}", uninterrupted.plan());
         let mut steps = 0;
         loop {
             let scratch = create_partition(&scenario);
-            let is_over = run_repair(&scratch, steps);
+            let has_completed = run_repair(&scratch, steps);
             let contents = scratch.contents();
             for (first, bytes) in &scenario.logs {
                 assert!(contents.contains(bytes), "{name}, {steps} steps: {first} is nowhere");
             }
             assert!(run_repair(&scratch, usize::MAX), "{name}, {steps} steps");
-            assert!(scratch.files() == whole.files(), "{name}, {steps} steps");
-            assert_eq!(scratch.mark(), whole.mark(), "{name}, {steps} steps");
+            assert!(scratch.files() == uninterrupted.files(), "{name}, {steps} steps");
+            assert_eq!(scratch.mark(), uninterrupted.mark(), "{name}, {steps} steps");
             assert!(scratch.plan().is_empty(), "{name}, {steps} steps: {:?}", scratch.plan());
-            if is_over {
+            if has_completed {
                 break;
             }
             steps += 1;
@@ -246,7 +246,7 @@ fn planning_a_repair_changes_no_files() {
         let scratch = create_partition(&scenario);
         let (files, contents) = (scratch.files(), scratch.contents().len());
         assert!(!scratch.plan().is_empty(), "{}", scenario.name);
-        let Ok(Outcome::Finished(done)) =
+        let Ok(RepairOutcome::Finished(done)) =
             repair_partition(&scratch.partition(), super::RepairOptions::default())
         else {
             panic!("{}: nobody holds it", scenario.name);
@@ -288,7 +288,7 @@ fn a_partition_locked_by_another_process_is_not_repaired() {
             super::RepairOptions { apply, ..Default::default() },
         )
         .expect("looked at");
-        assert!(matches!(outcome, Outcome::Locked(held) if held == path));
+        assert!(matches!(outcome, RepairOutcome::Locked(held) if held == path));
     }
     assert!(scratch.files() == files && !scratch.0.join("quarantine").exists());
 }

@@ -11,7 +11,7 @@ use corelog_format::{Batch, UnverifiedBatch};
 use tempfile::SpooledTempFile;
 
 use crate::failure::Failure;
-use crate::output::names::Names;
+use crate::output::names::TopicNames;
 use crate::output::render;
 use crate::scan::newest::newest_first;
 use crate::scan::select::Selection;
@@ -26,7 +26,7 @@ const MEMORY_BYTES: usize = 8 << 20;
 
 /// The fields that follow each batch on the stack: its length, origin index, file position and
 /// first wanted offset.
-type Trailer = [[u8; 8]; 4];
+type StackTrailer = [[u8; 8]; 4];
 
 /// A callback that receives each batch and the first offset in it that is wanted.
 pub(crate) type OnMessages<'f> =
@@ -39,7 +39,7 @@ pub(crate) fn oldest_first(
     selection: &Selection,
     on: &mut OnMessages<'_>,
 ) -> Result<(), Failure> {
-    if let Some(count) = selection.last {
+    if let Some(count) = selection.tail_count {
         return NewestBatches::collect(session, partitions, selection, count)?.replay(session, on);
     }
     each_batch(session, partitions, selection, Order::Forwards, &mut |session, at, batch| {
@@ -51,14 +51,14 @@ pub(crate) fn oldest_first(
 struct NewestBatches<'a> {
     stack: SpooledTempFile,
     len: u64,
-    origins: Vec<Origin<'a>>,
+    origins: Vec<BatchOrigin<'a>>,
 }
 
 /// The file and the partition that a batch came from.
-struct Origin<'a> {
+struct BatchOrigin<'a> {
     path: PathBuf,
     journal: Option<u64>,
-    names: Option<&'a Names>,
+    names: Option<&'a TopicNames>,
 }
 
 impl<'a> NewestBatches<'a> {
@@ -75,7 +75,7 @@ impl<'a> NewestBatches<'a> {
         if count == 0 {
             return Ok(last);
         }
-        let mut numbers = HashMap::new();
+        let mut origin_indexes = HashMap::new();
         newest_first(session, partitions, selection, &mut |_, at, batch| {
             let header = batch.header();
             let excess = (selection.messages(&batch, 0).count() as u64).saturating_sub(count);
@@ -84,15 +84,20 @@ impl<'a> NewestBatches<'a> {
                 return Ok(Flow::Continue);
             };
             count -= 1 + wanted.count() as u64;
-            let origin = *numbers.entry((at.path.to_owned(), at.journal)).or_insert_with(|| {
-                let names = partitions
-                    .iter()
-                    .map(|it| it.names.as_deref())
-                    .find(|it| *it == at.names)
-                    .flatten();
-                last.origins.push(Origin { path: at.path.to_owned(), journal: at.journal, names });
-                last.origins.len() as u64 - 1
-            });
+            let origin =
+                *origin_indexes.entry((at.path.to_owned(), at.journal)).or_insert_with(|| {
+                    let names = partitions
+                        .iter()
+                        .map(|it| it.names.as_deref())
+                        .find(|it| *it == at.names)
+                        .flatten();
+                    last.origins.push(BatchOrigin {
+                        path: at.path.to_owned(),
+                        journal: at.journal,
+                        names,
+                    });
+                    last.origins.len() as u64 - 1
+                });
             let trailer =
                 [header.batch_length, origin, at.position, render::offset(header, &first)];
             let pushed = last.push(batch.bytes(), trailer.map(u64::to_le_bytes));
@@ -107,21 +112,21 @@ impl<'a> NewestBatches<'a> {
         let (mut bytes, mut flow) = (Vec::new(), Flow::Continue);
         let failed = |error| Failure::io(&temporary_dir().0, "read a temporary copy")(error);
         while self.len > 0 && flow == Flow::Continue {
-            let mut trailer = Trailer::default();
+            let mut trailer = StackTrailer::default();
             self.pop(trailer.as_flattened_mut()).map_err(failed)?;
             let [len, origin, position, from] = trailer.map(u64::from_le_bytes);
             bytes.resize(len as usize, 0);
             self.pop(&mut bytes).map_err(failed)?;
             let batch = UnverifiedBatch::split_first(&bytes).and_then(|(it, _)| it.verify_stored());
             let batch = batch.map_err(|why| failed(io::Error::other(why)))?;
-            let Origin { ref path, journal, names } = self.origins[origin as usize];
+            let BatchOrigin { ref path, journal, names } = self.origins[origin as usize];
             flow = on(session, BatchLocation { path, position, journal, names }, batch, from)?;
         }
         Ok(())
     }
 
-    fn push(&mut self, batch: &[u8], trailer: Trailer) -> io::Result<()> {
-        self.len += (batch.len() + size_of::<Trailer>()) as u64;
+    fn push(&mut self, batch: &[u8], trailer: StackTrailer) -> io::Result<()> {
+        self.len += (batch.len() + size_of::<StackTrailer>()) as u64;
         self.stack.write_all(batch)?;
         self.stack.write_all(trailer.as_flattened())
     }

@@ -7,7 +7,7 @@ use corelog_format::{Batch, Frame};
 
 use self::last::{OnMessages, oldest_first};
 use crate::failure::Failure;
-use crate::output::json::List;
+use crate::output::json::ListWriter;
 use crate::output::render;
 use crate::output::rows::{self, RowFormat};
 use crate::scan::newest::newest_first;
@@ -28,7 +28,7 @@ pub(crate) struct RowPrinter {
     /// The number of lines that may still be printed.
     pub(crate) limit: u64,
     /// The open JSON list, if the lines are printed as its items.
-    pub(crate) list: Option<List>,
+    pub(crate) list: Option<ListWriter>,
 }
 
 /// Prints the selection from all partitions. Memory use does not grow with the output.
@@ -39,10 +39,10 @@ pub(crate) fn run(
 ) -> Result<(), Failure> {
     rows.format.show_partition =
         partitions.len() > 1 || partitions.iter().any(Partition::has_export);
-    rows.format.messages |= rows.selection.last.is_some();
+    rows.format.messages |= rows.selection.tail_count.is_some();
     if rows.format.in_list {
         let name = if rows.format.messages { "messages" } else { "batches" };
-        rows.list = Some(List::begin(&mut session.out, name)?);
+        rows.list = Some(ListWriter::begin(&mut session.out, name)?);
     }
     if rows.limit > 0 {
         let selection = rows.selection.clone();
@@ -78,13 +78,14 @@ impl RowPrinter {
                 if frames.any(|it| self.selection.matches(header, &it))
                     && self.begin_line(session)?
                 {
-                    let shape = RowFormat { journal: at.journal, names: at.names, ..self.format };
-                    rows::batch(
+                    let row_format =
+                        RowFormat { journal: at.journal, names: at.names, ..self.format };
+                    rows::write_batch_row(
                         &mut session.out,
                         at.path,
                         at.position,
                         header,
-                        shape,
+                        row_format,
                         session.style,
                     )?;
                 }
@@ -111,12 +112,18 @@ impl RowPrinter {
                 break;
             }
             if self.selection.matches(header, &frame) && self.begin_line(session)? {
-                let (shape, style) = (
+                let (row_format, style) = (
                     RowFormat { journal: at.journal, names: at.names, ..self.format },
                     session.style,
                 );
-                let row =
-                    rows::message(&mut session.out, at.position, header, &frame, shape, style)?;
+                let row = rows::write_message_row(
+                    &mut session.out,
+                    at.position,
+                    header,
+                    &frame,
+                    row_format,
+                    style,
+                )?;
                 session.warn_if_lossy(row)?;
             }
         }

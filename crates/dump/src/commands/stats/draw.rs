@@ -32,9 +32,9 @@ pub(super) fn write(stats: &Stats, out: Out<'_>, style: Style) -> io::Result<()>
             text(histogram.max),
         )?;
         let rows = histogram.power_of_two_rows();
-        let most = rows.iter().map(|row| row.2).max().unwrap_or(1);
+        let max = rows.iter().map(|row| row.2).max().unwrap_or(1);
         for (from, _, count) in rows {
-            let bar = style.paint(Colour::Size, bar(count, most));
+            let bar = style.paint(Colour::Size, bar(count, max));
             writeln!(out, "  {:>12} {bar} {count}", text(from))?;
         }
     }
@@ -50,11 +50,11 @@ fn write_summary(stats: &Stats, out: Out<'_>, style: Style) -> io::Result<()> {
         Bytes(stats.bytes),
         stats.bytes
     )?;
-    if let Some((first, last)) = stats.offsets {
+    if let Some((first, last)) = stats.offset_range {
         write!(out, ", offsets {first} to {last}")?;
     }
     writeln!(out)?;
-    if let Some((first, last)) = stats.times {
+    if let Some((first, last)) = stats.time_range {
         writeln!(out, "  {} to {} ({})", Utc(first), Utc(last), Micros(last - first))?;
     }
     if stats.payload_bytes > 0 {
@@ -85,12 +85,12 @@ fn write_summary(stats: &Stats, out: Out<'_>, style: Style) -> io::Result<()> {
 }
 
 fn write_throughput(stats: &Stats, out: Out<'_>, style: Style) -> io::Result<()> {
-    let rates = stats.rate.rates();
-    let Some(most) = rates.iter().max().filter(|most| **most > 0) else { return Ok(()) };
+    let rates = stats.throughput.rates();
+    let Some(max) = rates.iter().max().filter(|max| **max > 0) else { return Ok(()) };
     let title = style.paint(Colour::Title, "bytes per second");
-    let width = Micros(stats.rate.width_us());
-    writeln!(out, "\n{title}  up to {}, each column {width}", Bytes(*most))?;
-    let column = |rate: &u64| match u128::from(*rate) * 8 / u128::from(*most) {
+    let width = Micros(stats.throughput.width_us());
+    writeln!(out, "\n{title}  up to {}, each column {width}", Bytes(*max))?;
+    let column = |rate: &u64| match u128::from(*rate) * 8 / u128::from(*max) {
         0 if *rate == 0 => ' ',
         height => VERTICAL_BLOCKS[(height as usize).clamp(1, 8) - 1],
     };
@@ -99,8 +99,8 @@ fn write_throughput(stats: &Stats, out: Out<'_>, style: Style) -> io::Result<()>
 }
 
 /// Draws a bar of up to 50 cells, in steps of an eighth of a cell. Any non-zero count is visible.
-fn bar(count: u64, most: u64) -> String {
-    let eighths = u128::from(count) * u128::from(BAR_CELLS * 8) / u128::from(most.max(1));
+fn bar(count: u64, max: u64) -> String {
+    let eighths = u128::from(count) * u128::from(BAR_CELLS * 8) / u128::from(max.max(1));
     let eighths = (eighths as usize).max(usize::from(count > 0));
     let mut bar = HORIZONTAL_BLOCKS[7].to_string().repeat(eighths / 8);
     if !eighths.is_multiple_of(8) {

@@ -22,21 +22,21 @@ pub(super) fn write(stats: &Stats, out: Out<'_>) -> io::Result<()> {
         "bytes": stats.bytes,
         "payload_bytes": stats.payload_bytes,
         "user_header_bytes": stats.user_header_bytes,
-        "first_offset": stats.offsets.map(|range| range.0),
-        "last_offset": stats.offsets.map(|range| range.1),
-        "first_timestamp": stats.times.map(|range| range.0),
-        "last_timestamp": stats.times.map(|range| range.1),
+        "first_offset": stats.offset_range.map(|range| range.0),
+        "last_offset": stats.offset_range.map(|range| range.1),
+        "first_timestamp": stats.time_range.map(|range| range.0),
+        "last_timestamp": stats.time_range.map(|range| range.1),
         "time_went_back": stats.timestamp_regressions,
         "from_the_future": stats.negative_delays,
         "payload_entropy_bits": Float((stats.entropy_bits() * 1e4).round() / 1e4),
         "histograms": Value::from_iter(histograms),
         "bytes_per_second": {
-            "start_timestamp": stats.rate.start(),
-            "step_us": stats.rate.width_us(),
-            "values": stats.rate.rates(),
+            "start_timestamp": stats.throughput.start(),
+            "step_us": stats.throughput.width_us(),
+            "values": stats.throughput.rates(),
         },
     });
-    json::line(out, &document)
+    json::write_line(out, &document)
 }
 
 fn histogram_json(name: &str, unit: &str, histogram: &Histogram) -> Value {

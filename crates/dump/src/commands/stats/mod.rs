@@ -24,7 +24,7 @@ use series::Series;
 
 /// The output options of `stats`.
 #[derive(Debug)]
-pub(crate) struct Output {
+pub(crate) struct StatsOutput {
     /// Whether to print one JSON document instead of text charts.
     pub(crate) json: bool,
     /// The file to write SVG charts to.
@@ -40,18 +40,18 @@ pub(crate) struct Stats {
     bytes: u64,
     payload_bytes: u64,
     user_header_bytes: u64,
-    offsets: Option<(u64, u64)>,
-    times: Option<(u64, u64)>,
+    offset_range: Option<(u64, u64)>,
+    time_range: Option<(u64, u64)>,
     batch_bytes: Histogram,
     batch_messages: Histogram,
     payload_sizes: Histogram,
-    gaps_us: Histogram,
+    batch_intervals_us: Histogram,
     delays_us: Histogram,
     /// The number of messages whose producer timestamp is later than their server timestamp.
     negative_delays: u64,
     /// The number of batches whose timestamp is earlier than the previous batch's.
     timestamp_regressions: u64,
-    rate: Series,
+    throughput: Series,
     byte_counts: ByteCounts,
 }
 
@@ -78,7 +78,7 @@ pub(crate) fn run(
     session: &mut Session,
     partitions: &[Partition],
     selection: &Selection,
-    output: &Output,
+    output: &StatsOutput,
 ) -> Result<(), Failure> {
     let prints_svg = output.svg.as_deref().filter(|path| target::is_stdout(path));
     if let (Some(path), true) = (prints_svg, output.json) {
@@ -140,11 +140,11 @@ impl Stats {
         self.batch_messages.add(u64::from(header.message_count));
         match last {
             Some(last) if header.base_timestamp < last => self.timestamp_regressions += 1,
-            Some(last) => self.gaps_us.add(header.base_timestamp - last),
+            Some(last) => self.batch_intervals_us.add(header.base_timestamp - last),
             None => {}
         }
-        self.rate.add(header.base_timestamp, header.batch_length);
-        extend_range(&mut self.times, header.base_timestamp);
+        self.throughput.add(header.base_timestamp, header.batch_length);
+        extend_range(&mut self.time_range, header.base_timestamp);
         true
     }
 
@@ -158,7 +158,7 @@ impl Stats {
             Some(delay) => self.delays_us.add(delay),
             None => self.negative_delays += 1,
         }
-        extend_range(&mut self.offsets, render::offset(header, frame));
+        extend_range(&mut self.offset_range, render::offset(header, frame));
         for byte in payload {
             self.byte_counts.0[usize::from(*byte)] += 1;
         }
@@ -183,7 +183,7 @@ impl Stats {
             ("batch_bytes", "batch size", Unit::Bytes, &self.batch_bytes),
             ("batch_messages", "messages per batch", Unit::Messages, &self.batch_messages),
             ("payload_bytes", "payload size", Unit::Bytes, &self.payload_sizes),
-            ("gap_us", "time between batches", Unit::Micros, &self.gaps_us),
+            ("gap_us", "time between batches", Unit::Micros, &self.batch_intervals_us),
             ("delay_us", "producer-to-server delay", Unit::Micros, &self.delays_us),
         ]
     }

@@ -40,7 +40,7 @@ pub(super) fn write(stats: &Stats, file: impl Write) -> io::Result<()> {
     let title =
         format!("{} batches, {} messages, {}", stats.batches, stats.messages, Bytes(stats.bytes));
     text(&mut out, MARGIN, 24, 15, &title)?;
-    if let Some((first, last)) = stats.times {
+    if let Some((first, last)) = stats.time_range {
         text(&mut out, MARGIN, 42, 11, &format!("{} to {}", Utc(first), Utc(last)))?;
     }
     let mut top = 60;
@@ -79,9 +79,9 @@ pub(super) fn write(stats: &Stats, file: impl Write) -> io::Result<()> {
 
 fn throughput_panel(stats: &Stats) -> Panel {
     const SECOND: u64 = 1_000_000;
-    let (start, width) = (stats.rate.start().unwrap_or(0), stats.rate.width_us());
-    let rates = stats.rate.rates();
-    let (most, count) = (rates.iter().max().copied().unwrap_or(0), rates.len() as u64);
+    let (start, width) = (stats.throughput.start().unwrap_or(0), stats.throughput.width_us());
+    let rates = stats.throughput.rates();
+    let (max, count) = (rates.iter().max().copied().unwrap_or(0), rates.len() as u64);
     let time = |number: u64| Utc(start.saturating_add(number.saturating_mul(width)));
     let edge = |number| {
         let text = time(number).to_string();
@@ -94,7 +94,7 @@ fn throughput_panel(stats: &Stats) -> Panel {
     };
     let bar = |(rate, number)| (rate, format!("{}: {}/s", time(number), Bytes(rate)));
     Panel {
-        title: format!("bytes per second, up to {}, each bar {}", Bytes(most), Micros(width)),
+        title: format!("bytes per second, up to {}, each bar {}", Bytes(max), Micros(width)),
         bars: rates.into_iter().zip(0..).map(bar).collect(),
         edges: (0..=count).filter(|_| count > 0).map(edge).collect(),
         x_title: "server time (UTC)".to_owned(),
@@ -107,9 +107,9 @@ impl Panel {
     fn draw(&self, out: &mut impl Write, top: u64) -> io::Result<()> {
         text(out, MARGIN, top + 14, 12, &self.title)?;
         let (base, right) = (top + 32 + PLOT_HEIGHT, PLOT_LEFT + PLOT_WIDTH);
-        let most = self.bars.iter().map(|bar| bar.0).max().unwrap_or(0).max(1);
-        let step = tick_step(most);
-        let ticks = most.div_ceil(step);
+        let max = self.bars.iter().map(|bar| bar.0).max().unwrap_or(0).max(1);
+        let step = tick_step(max);
+        let ticks = max.div_ceil(step);
         let full = u128::from(ticks) * u128::from(step);
         for tick in 0..=ticks {
             let y = base - tick * PLOT_HEIGHT / ticks;
@@ -147,9 +147,9 @@ impl Panel {
 }
 
 /// Returns the smallest of 1, 2, 5, 10, 20 and so on that reaches `most` in at most five steps.
-fn tick_step(most: u64) -> u64 {
+fn tick_step(max: u64) -> u64 {
     let mut steps = (0..19).flat_map(|power| [1, 2, 5].map(|digit| digit * 10_u64.pow(power)));
-    steps.find(|step| most.div_ceil(*step) <= 5).unwrap_or(most)
+    steps.find(|step| max.div_ceil(*step) <= 5).unwrap_or(max)
 }
 
 fn line(out: &mut impl Write, from: (u64, u64), to: (u64, u64), colour: &str) -> io::Result<()> {

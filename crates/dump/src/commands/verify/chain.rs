@@ -86,12 +86,12 @@ fn discontinuity_fault(report: &Report, start_offset: Option<u64>) -> Fault {
 /// it, although they are not corrupt. `number` is the index of the report with the last batches.
 fn check_log_reaches_mark(
     reports: &mut [Report],
-    number: usize,
+    last_with_data: usize,
     dir: &Path,
     durable: &DurableState,
 ) {
     let Some(Manifest { first_offset, mark, .. }) = durable.manifest() else { return };
-    let Some(report) = reports.get(number) else { return };
+    let Some(report) = reports.get(last_with_data) else { return };
     let end_offset = if report.batches > 0 { report.next_offset() } else { Some(*first_offset) };
     let Some(end_offset) =
         end_offset.filter(|end_offset| mark.position == 0 && *end_offset < mark.segment)
@@ -99,13 +99,13 @@ fn check_log_reaches_mark(
         return;
     };
     if report.verdict == Verdict::Corrupt
-        || has_rolled_at(reports, dir, end_offset)
+        || has_new_segment_at(reports, dir, end_offset)
         || is_before_log_start(dir, end_offset)
     {
         return;
     }
     let start_offset = mark.segment;
-    let report = &mut reports[number];
+    let report = &mut reports[last_with_data];
     report.verdict = Verdict::Corrupt;
     report.faults.push(Fault {
         position: report.bytes - report.zero_tail,
@@ -121,7 +121,7 @@ fn check_log_reaches_mark(
 }
 
 /// Whether the log continues at `offset` in a segment that was created after the listing.
-pub(super) fn has_rolled_at(reports: &[Report], dir: &Path, offset: u64) -> bool {
+pub(super) fn has_new_segment_at(reports: &[Report], dir: &Path, offset: u64) -> bool {
     !reports.iter().any(|report| report.named_offset == Some(offset))
         && is_file(&dir.join(segment_file_name(offset)))
 }
@@ -133,11 +133,11 @@ fn is_file(path: &Path) -> bool {
 
 /// True if the log now starts after `offset`. Retention stores the new start before it deletes a file.
 fn is_before_log_start(dir: &Path, offset: u64) -> bool {
-    offset < current_start(dir)
+    offset < current_first_offset(dir)
 }
 
 /// The first local offset according to the manifest as it is now, or 0 if that is unknown.
-pub(super) fn current_start(dir: &Path) -> u64 {
+pub(super) fn current_first_offset(dir: &Path) -> u64 {
     DurableState::read(dir).ok().and_then(|(now, _)| now.first_retained()).unwrap_or(0)
 }
 

@@ -91,10 +91,10 @@ pub(crate) fn run(
     if options.json {
         write!(session.out, "{{\"schema\":1,\"files\":[")?;
     }
-    let watch = &mut PartitionWatcher::new(partitions);
+    let watcher = &mut PartitionWatcher::new(partitions);
     each_partition(
         session,
-        watch,
+        watcher,
         partitions,
         options,
         &mut |session, reports, partition_info| {
@@ -151,8 +151,11 @@ pub(crate) fn run(
                 session.damage_found();
             }
         }
-        let faults =
-            if is_named { startup::faults(session, data_dir, &dir_journals)? } else { Vec::new() };
+        let faults = if is_named {
+            startup::check_startup_files(session, data_dir, &dir_journals)?
+        } else {
+            Vec::new()
+        };
         if !faults.is_empty() {
             session.damage_found();
         }
@@ -209,13 +212,13 @@ pub(crate) fn partition_reports(
 /// replaced the partition meanwhile.
 pub(crate) fn reports_unless_replaced(
     session: &mut Session,
-    watch: &mut PartitionWatcher<'_>,
+    watcher: &mut PartitionWatcher<'_>,
     partition: &Partition,
 ) -> Result<Option<(Vec<Report>, PartitionReport)>, Failure> {
     let options = VerifyOptions { json: false, level: Level::Full, jobs: 1, backlogs: false };
     let mut found = None;
     let one = std::slice::from_ref(partition);
-    each_partition(session, watch, one, options, &mut |_, reports, partition_info| {
+    each_partition(session, watcher, one, options, &mut |_, reports, partition_info| {
         found = Some((reports, partition_info));
         Ok(())
     })?;
@@ -229,7 +232,7 @@ type OnReports<'a> =
 /// Calls `each` with the reports on each partition, in order.
 fn each_partition(
     session: &mut Session,
-    watch: &mut PartitionWatcher<'_>,
+    watcher: &mut PartitionWatcher<'_>,
     partitions: &[Partition],
     options: VerifyOptions,
     each: OnReports<'_>,
@@ -255,7 +258,7 @@ fn each_partition(
         |done| {
             match done {
                 WorkResult::Metadata(work, mut partition_info) => {
-                    finish_partition(session, watch, open.take(), each)?;
+                    finish_partition(session, watcher, open.take(), each)?;
                     if options.backlogs {
                         partition_info.add_backlog(&Backlog::of(session, work.partition)?);
                     }
@@ -275,7 +278,7 @@ fn each_partition(
             Ok(())
         },
     )?;
-    finish_partition(session, watch, open.take(), each)
+    finish_partition(session, watcher, open.take(), each)
 }
 
 /// The results for one partition. Nothing is reported until all of them have arrived.
@@ -297,7 +300,7 @@ impl<'w> PartitionResults<'w> {
             let why = format!("{} bytes could not be read", report.unreadable_bytes);
             self.failures.push((segment, Failure::unusable_path(&segment.path, why)));
         }
-        let first = report.faults.kept().first();
+        let first = report.faults.items().first();
         self.hints.extend(first.and_then(|it| export::rename_hint(segment, it.position, it.field)));
         self.reports.push(*report);
     }
@@ -306,8 +309,8 @@ impl<'w> PartitionResults<'w> {
 /// Checks a partition's segments against each other, and reports the results.
 fn finish_partition(
     session: &mut Session,
-    watch: &mut PartitionWatcher<'_>,
-    gathered: Option<PartitionResults<'_>>,
+    watcher: &mut PartitionWatcher<'_>,
+    results: Option<PartitionResults<'_>>,
     each: OnReports<'_>,
 ) -> Result<(), Failure> {
     let Some(PartitionResults {
@@ -316,7 +319,7 @@ fn finish_partition(
         mut reports,
         failures,
         hints,
-    }) = gathered
+    }) = results
     else {
         return Ok(());
     };
@@ -325,13 +328,13 @@ fn finish_partition(
         chain::check_continuity(&mut reports, dir, work.durable());
         partition_info.finish(&reports, work.durable());
     }
-    let is_sound = matches!(work.manifest_result(), Ok((_, None)))
+    let is_clean = matches!(work.manifest_result(), Ok((_, None)))
         && failures.is_empty()
         && !partition_info.is_damaged()
         && reports
             .iter()
             .all(|report| report.verdict == Verdict::Clean && !report.index.is_faulty());
-    if !is_sound && watch.is_replaced(work.partition) {
+    if !is_clean && watcher.is_replaced(work.partition) {
         return session.report(format_args!(
             "{}: not verified; it was just created, purged or deleted",
             EscapedPath(dir)
@@ -355,8 +358,8 @@ impl PartitionWork<'_> {
     }
 
     fn durable(&self) -> &DurableState {
-        static NOTHING: DurableState = DurableState::unknown();
-        self.manifest_result().as_ref().map_or(&NOTHING, |(durable, _)| durable)
+        static UNKNOWN: DurableState = DurableState::unknown();
+        self.manifest_result().as_ref().map_or(&UNKNOWN, |(durable, _)| durable)
     }
 }
 

@@ -11,7 +11,7 @@ const BUFFERED_RESULTS_PER_JOB: usize = 8;
 /// The stack size of a worker. Scanning a file needs no deep recursion.
 const STACK_BYTES: usize = 1 << 20;
 
-struct State<R> {
+struct QueueState<R> {
     /// The index of the first item that no thread has started.
     next: usize,
     /// The index of the first item whose result has not been delivered.
@@ -22,16 +22,16 @@ struct State<R> {
 }
 
 struct Queue<R> {
-    state: Mutex<State<R>>,
+    state: Mutex<QueueState<R>>,
     changed: Condvar,
 }
 
 impl<R> Queue<R> {
-    fn lock(&self) -> MutexGuard<'_, State<R>> {
+    fn lock(&self) -> MutexGuard<'_, QueueState<R>> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn wait<'a>(&self, state: MutexGuard<'a, State<R>>) -> MutexGuard<'a, State<R>> {
+    fn wait<'a>(&self, state: MutexGuard<'a, QueueState<R>>) -> MutexGuard<'a, QueueState<R>> {
         self.changed.wait(state).unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -63,15 +63,16 @@ pub(crate) fn run_in_order<T: Sync, R: Send>(
     if jobs == 1 {
         return items.iter().try_for_each(|item| each(work(item)));
     }
-    let state = State { next: 0, delivered: 0, results: BTreeMap::new(), is_stopped: false };
+    let state = QueueState { next: 0, delivered: 0, results: BTreeMap::new(), is_stopped: false };
     let queue = Queue { state: Mutex::new(state), changed: Condvar::new() };
     thread::scope(|scope| {
         for number in 0..jobs {
-            let part = || {
+            let run_worker = || {
                 let _guard = PanicGuard(&queue);
                 worker(&queue, items, jobs * BUFFERED_RESULTS_PER_JOB, &work);
             };
-            let thread = thread::Builder::new().stack_size(STACK_BYTES).spawn_scoped(scope, part);
+            let thread =
+                thread::Builder::new().stack_size(STACK_BYTES).spawn_scoped(scope, run_worker);
             // Without any worker, run on this thread. If only later workers fail to start, the work
             // merely takes longer.
             if thread.is_err() && number == 0 {
@@ -85,10 +86,10 @@ pub(crate) fn run_in_order<T: Sync, R: Send>(
     })
 }
 
-fn worker<T, R>(queue: &Queue<R>, items: &[T], waiting: usize, work: impl Fn(&T) -> R) {
+fn worker<T, R>(queue: &Queue<R>, items: &[T], max_buffered: usize, work: impl Fn(&T) -> R) {
     let mut state = queue.lock();
     while !state.is_stopped && state.next < items.len() {
-        if state.next >= state.delivered + waiting {
+        if state.next >= state.delivered + max_buffered {
             state = queue.wait(state);
             continue;
         }
@@ -158,9 +159,9 @@ mod tests {
     #[test]
     fn an_error_stops_further_items_from_starting() {
         let items: Vec<usize> = (0..10_000).collect();
-        let begun = AtomicUsize::new(0);
+        let started = AtomicUsize::new(0);
         let work = |item: &usize| {
-            begun.fetch_add(1, Ordering::Relaxed);
+            started.fetch_add(1, Ordering::Relaxed);
             *item
         };
         let result = run_in_order(4, &items, work, |item| match item {
@@ -168,7 +169,7 @@ mod tests {
             _ => Ok(()),
         });
         assert!(result.is_err());
-        assert!(begun.load(Ordering::Relaxed) <= 11 + 4 * BUFFERED_RESULTS_PER_JOB + 4);
+        assert!(started.load(Ordering::Relaxed) <= 11 + 4 * BUFFERED_RESULTS_PER_JOB + 4);
     }
 
     #[test]

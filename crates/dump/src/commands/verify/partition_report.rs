@@ -8,13 +8,13 @@ use corelog_format::{Manifest, OffsetTable};
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use crate::commands::verify::chain::{current_start, has_rolled_at};
+use crate::commands::verify::chain::{current_first_offset, has_new_segment_at};
 use crate::commands::verify::report::Report;
 use crate::failure::EscapedPath;
 use crate::output::fold::WrappedLine;
 use crate::scan::coverage::AcceptedLosses;
 use crate::scan::durable::DurableState;
-use crate::scan::journal::backlog::{Backlog, Extent};
+use crate::scan::journal::backlog::{Backlog, RecordSummary};
 use crate::scan::records::{self, DataDirFiles, ReferenceOffsets, SlotState, StoredRecord};
 use crate::scan::tiered::TieringState;
 
@@ -45,7 +45,7 @@ pub(crate) struct PartitionReport {
     overlaps: Vec<OffsetRange>,
     findings: Vec<(&'static str, String)>,
     /// The batches that only a journal has, and that journal.
-    pub(super) backlog: Option<(PathBuf, Extent)>,
+    pub(super) backlog: Option<(PathBuf, RecordSummary)>,
     /// Offsets that were synced to a journal and are lost.
     lost_in_journal: Vec<OffsetRange>,
     /// Retained offsets that were evicted.
@@ -76,7 +76,7 @@ impl PartitionReport {
     /// Adds the partition's batches that are in journals. Call it before
     /// [`PartitionReport::finish`].
     pub(crate) fn add_backlog(&mut self, backlog: &Backlog) {
-        self.backlog = backlog.extent().map(|(journal, extent)| (journal.to_path_buf(), extent));
+        self.backlog = backlog.summary().map(|(journal, extent)| (journal.to_path_buf(), extent));
         for lost in &backlog.lost {
             push_capped(
                 &mut self.lost_in_journal,
@@ -116,10 +116,13 @@ impl PartitionReport {
         note("manifest_damaged", self.manifest.problems());
         let tiered = TieringState::read(&self.path);
         let holes = self.holes.iter().filter_map(|hole| Some(hole.from..hole.to?));
-        note("repairable_from_bucket", holes.filter_map(|hole| tiered.remedy(&hole)).collect());
+        note(
+            "repairable_from_bucket",
+            holes.filter_map(|hole| tiered.recovery_advice(&hole)).collect(),
+        );
         let replace =
             |why| format!("tier-manifest {why}; start the broker with --tier to replace it");
-        note("tier_manifest_damaged", tiered.copy_damage.iter().map(replace).collect());
+        note("tier_manifest_damaged", tiered.manifest_copy_damage.iter().map(replace).collect());
         self.bucket_only = tiered.evicted;
         let mut problems = self.offset_table.problems();
         if let StoredRecord::Slots([SlotState::Empty, SlotState::Empty], _) = self.offset_table {
@@ -162,12 +165,12 @@ impl PartitionReport {
     fn find_holes_and_overlaps(&mut self, reports: &[Report], durable: &DurableState) {
         // The log starts at the manifest's first offset.
         let mut next = self.manifest.value().map(|manifest| manifest.first_offset);
-        let begins = reports.iter().filter_map(|report| report.first_offset).min();
-        if begins.is_some_and(|first| next.is_some_and(|next| first < next)) {
+        let lowest_offset = reports.iter().filter_map(|report| report.first_offset).min();
+        if lowest_offset.is_some_and(|first| next.is_some_and(|next| first < next)) {
             // Leftover segments before that offset are reported as separate findings.
             next = None;
         }
-        let start = current_start(&self.path);
+        let start = current_first_offset(&self.path);
         for report in reports {
             for lost in &report.lost {
                 push_capped(&mut self.holes, *lost);
@@ -196,7 +199,7 @@ impl PartitionReport {
         if let (Some(from), Some(to), false) =
             (next.map(|it| it.max(start)), mark, has_open_ended_hole)
             && from < to
-            && !has_rolled_at(reports, &self.path, from)
+            && !has_new_segment_at(reports, &self.path, from)
         {
             push_capped(&mut self.holes, OffsetRange { from, to: Some(to) });
         }

@@ -17,7 +17,7 @@ use crate::scan::walk::{Level, Verdict};
 
 /// The maximum number of faults, and of findings, that are stored per file. Further ones are only
 /// counted, because a hostile file may have one every few hundred bytes.
-const KEPT_MAX: usize = 1_000;
+const STORED_ITEMS_MAX: usize = 1_000;
 
 /// The finding for a file that another process has locked, as a running engine does.
 pub(super) const LOCKED_FINDING: &str = "held";
@@ -83,7 +83,7 @@ impl Report {
 
     /// Whether another process has the file locked.
     pub(super) fn is_in_use(&self) -> bool {
-        self.findings.kept.iter().any(|it| it.kind == LOCKED_FINDING)
+        self.findings.items.iter().any(|it| it.kind == LOCKED_FINDING)
     }
 
     /// Returns the offset at which the next segment should start, if it is known.
@@ -95,31 +95,31 @@ impl Report {
 /// A list that stores its first `KEPT_MAX` items and only counts the rest.
 #[derive(Debug)]
 pub(crate) struct CappedList<T> {
-    kept: Vec<T>,
+    items: Vec<T>,
     omitted: u64,
 }
 
 impl<T> Default for CappedList<T> {
     fn default() -> Self {
-        CappedList { kept: Vec::new(), omitted: 0 }
+        CappedList { items: Vec::new(), omitted: 0 }
     }
 }
 
 impl<T> CappedList<T> {
     /// Returns the stored items.
-    pub(crate) fn kept(&self) -> &[T] {
-        &self.kept
+    pub(crate) fn items(&self) -> &[T] {
+        &self.items
     }
 
     /// Returns the stored items for modification.
-    pub(crate) fn kept_mut(&mut self) -> &mut [T] {
-        &mut self.kept
+    pub(crate) fn items_mut(&mut self) -> &mut [T] {
+        &mut self.items
     }
 
     /// Stores the item, or only counts it if the list is full.
     pub(crate) fn push(&mut self, item: T) {
-        if self.kept.len() < KEPT_MAX {
-            self.kept.push(item);
+        if self.items.len() < STORED_ITEMS_MAX {
+            self.items.push(item);
         } else {
             self.omitted += 1;
         }
@@ -194,25 +194,25 @@ impl Fault {
 /// Returns the expected and the actual value for a format error.
 fn expected_and_found(kind: FormatErrorKind) -> (FaultValue, FaultValue) {
     use FormatErrorKind as Kind;
-    let words = |text: &str| FaultValue::Words(text.to_string());
+    let text_value = |text: &str| FaultValue::Words(text.to_string());
     match kind {
         Kind::Truncated { needed, have } => (FaultValue::Number(needed), FaultValue::Number(have)),
         Kind::Trailing { extra } => (FaultValue::Number(0), FaultValue::Number(extra)),
         Kind::OutOfRange { found, min, max } => {
             (FaultValue::Words(format!("{min}..={max}")), FaultValue::Number(found))
         }
-        Kind::UnknownCode { found } => (words("a known code"), FaultValue::Number(found)),
+        Kind::UnknownCode { found } => (text_value("a known code"), FaultValue::Number(found)),
         Kind::Mismatch { expected, found } => {
             (FaultValue::Number(expected), FaultValue::Number(found))
         }
-        Kind::NotUtf8 => (words("UTF-8"), FaultValue::Nothing),
+        Kind::NotUtf8 => (text_value("UTF-8"), FaultValue::Nothing),
         Kind::NotZero { found } => (FaultValue::Number(0), FaultValue::Number(u64::from(found))),
         Kind::Checksum { expected, found } => (
             FaultValue::Checksum(DisplayString(expected)),
             FaultValue::Checksum(DisplayString(found)),
         ),
-        Kind::KeyWithoutValue => (words("a value"), FaultValue::Nothing),
-        Kind::DuplicateKey => (words("each key once"), FaultValue::Nothing),
+        Kind::KeyWithoutValue => (text_value("a value"), FaultValue::Nothing),
+        Kind::DuplicateKey => (text_value("each key once"), FaultValue::Nothing),
         Kind::KeyNotString { found } => {
             (FaultValue::Number(2), FaultValue::Number(u64::from(found)))
         }
@@ -234,7 +234,7 @@ impl Verdict {
 
 /// The report as one element of the document's `files`.
 pub(crate) fn json(report: &Report) -> Value {
-    let mut findings: Vec<_> = report.findings.kept.iter().map(finding_json).collect();
+    let mut findings: Vec<_> = report.findings.items.iter().map(finding_json).collect();
     for (kind, more) in
         [("more_findings", report.findings.omitted), ("more_faults", report.faults.omitted)]
     {
@@ -254,9 +254,9 @@ pub(crate) fn json(report: &Report) -> Value {
         "zero_tail": report.zero_tail,
         "index": report.index.file_state().as_str(),
         "findings": findings,
-        "faults": Value::from_iter(report.faults.kept.iter().map(fault_json)),
+        "faults": Value::from_iter(report.faults.items.iter().map(fault_json)),
         "level": report.level.as_str(),
-        "not_checked": Value::from_iter(report.not_checked.iter().map(unchecked_json)),
+        "not_checked": Value::from_iter(report.not_checked.iter().map(skipped_check_json)),
     }))
 }
 
@@ -282,7 +282,7 @@ fn fault_json(fault: &Fault) -> Value {
     })
 }
 
-fn unchecked_json(SkippedCheck { kind, range, detail }: &SkippedCheck) -> Value {
+fn skipped_check_json(SkippedCheck { kind, range, detail }: &SkippedCheck) -> Value {
     match range {
         Some((at, end)) => json!({"what": kind, "position": at, "end": end, "detail": detail}),
         None => json!({"what": kind, "detail": detail}),
@@ -307,7 +307,7 @@ impl Display for Report {
         }
         let subject = format!("{:<9} {}", self.verdict.as_str(), EscapedPath(&self.path));
         writeln!(f, "{}", WrappedLine(subject, details))?;
-        for fault in &self.faults.kept {
+        for fault in &self.faults.items {
             write!(f, "          damage at {}", fault.position)?;
             if let Some(offset) = fault.offset {
                 write!(f, ", expected offset {offset}")?;
@@ -321,7 +321,7 @@ impl Display for Report {
         if self.faults.omitted > 0 {
             writeln!(f, "          and damage at {} more positions", self.faults.omitted)?;
         }
-        for finding in self.findings.kept.iter().filter(|it| it.kind != LOCKED_FINDING) {
+        for finding in self.findings.items.iter().filter(|it| it.kind != LOCKED_FINDING) {
             write!(f, "          finding: {}", finding.detail)?;
             match finding.location {
                 Some((position, offset)) => writeln!(f, " (at {position}, offset {offset})")?,
@@ -333,8 +333,8 @@ impl Display for Report {
         }
         // Omit the obvious: the summary line shows a missing index, and the user chose to verify a
         // file outside its partition.
-        let known = ["index", "partition_id", "first_offset"];
-        let unchecked = self.not_checked.iter().filter(|one| !known.contains(&one.kind));
+        let obvious = ["index", "partition_id", "first_offset"];
+        let unchecked = self.not_checked.iter().filter(|one| !obvious.contains(&one.kind));
         for SkippedCheck { range, detail, .. } in unchecked {
             match range {
                 Some((at, end)) => writeln!(f, "          not checked: {at} to {end}: {detail}")?,

@@ -26,10 +26,10 @@ pub(crate) fn segment_report(
     // Open the index before the log, so that it does not appear to be ahead of a growing log.
     let mut index = Some(IndexCheck::open(segment, durable, access));
     let mut source = segment.open_whole(access)?;
-    let known = segment_facts(partition, segment, durable);
+    let facts = segment_facts(partition, segment, durable);
     source.retry_if_truncated(|source| {
-        let again = || IndexCheck::open(segment, durable, access);
-        build_report(source, segment, index.take().unwrap_or_else(again), known, level)
+        let reopen_index = || IndexCheck::open(segment, durable, access);
+        build_report(source, segment, index.take().unwrap_or_else(reopen_index), facts, level)
     })
 }
 
@@ -37,12 +37,12 @@ fn build_report(
     source: &mut Source,
     segment: &Segment,
     mut index: IndexCheck<'_>,
-    known: SegmentFacts,
+    facts: SegmentFacts,
     level: Level,
 ) -> Result<Report, Failure> {
     let mut report = Report::new(&segment.path, segment.named_offset);
     report.level = level;
-    let walked = walk_at_level(source, known, level, &mut |event| {
+    let walked = walk_at_level(source, facts, level, &mut |event| {
         match event {
             WalkEvent::Batch { at, batch, findings } => {
                 index.check_batch(at, batch.header());
@@ -61,7 +61,7 @@ fn build_report(
     report.verdict = walked.verdict;
     report.zero_tail = walked.zero_tail;
     report.record_lost_tail();
-    if known.is_export {
+    if facts.is_export {
         report.add_finding("export", export::NOTICE.to_owned());
     }
     if let Some(failure) = unreadable {
@@ -76,7 +76,7 @@ fn build_report(
         let detail = "another process has this file locked and may be writing its tail";
         report.add_finding(LOCKED_FINDING, detail.to_string());
     }
-    report.not_checked = skipped_checks(source, known, &report, walked.unchecked_from);
+    report.not_checked = skipped_checks(source, facts, &report, walked.unchecked_from);
     report.record_unreadable_bytes(source);
     Ok(report)
 }
@@ -84,7 +84,7 @@ fn build_report(
 /// Lists the checks and byte ranges that the verdict does not cover.
 fn skipped_checks(
     source: &Source,
-    known: SegmentFacts,
+    facts: SegmentFacts,
     report: &Report,
     gave_up_at: Option<u64>,
 ) -> Vec<SkippedCheck> {
@@ -100,10 +100,10 @@ fn skipped_checks(
     if report.index.file_state() == IndexState::Missing {
         add("index", None, "index: the file is missing");
     }
-    if known.partition_id.is_none() {
+    if facts.partition_id.is_none() {
         add("partition_id", None, "partition id: not given by the path");
     }
-    if known.first_offset.is_none() {
+    if facts.first_offset.is_none() {
         add("first_offset", None, "base offset: not given by the file name");
     }
     for lost in source.unreadable() {
@@ -129,7 +129,7 @@ impl Report {
         self.last_offset = header.end_offset().map(|end| end - 1);
         self.record_resumption((at, header.base_offset));
         let Findings { deltas_not_index, time_went_back, user_headers_malformed } = findings;
-        let odd = [
+        let anomalies = [
             (deltas_not_index, "deltas_not_index", "offset deltas are not 0, 1, 2, .."),
             (
                 time_went_back,
@@ -138,7 +138,7 @@ impl Report {
             ),
             (user_headers_malformed, "user_headers_malformed", "malformed user headers"),
         ];
-        for (_, kind, detail) in odd.into_iter().filter(|(is, ..)| *is) {
+        for (_, kind, detail) in anomalies.into_iter().filter(|(is, ..)| *is) {
             let location = Some((at, header.base_offset));
             self.findings.push(Finding { kind, location, detail: detail.to_string() });
         }
@@ -148,7 +148,7 @@ impl Report {
     /// still open-ended.
     fn record_resumption(&mut self, location: (u64, u64)) {
         let mut lost = None;
-        if let Some(fault) = self.faults.kept_mut().last_mut().filter(|f| f.resumes_at.is_none()) {
+        if let Some(fault) = self.faults.items_mut().last_mut().filter(|f| f.resumes_at.is_none()) {
             fault.resumes_at = Some(location);
             lost = fault.offset.filter(|from| *from < location.1);
         }
@@ -160,7 +160,7 @@ impl Report {
     /// Records an open-ended range of lost offsets if the file is corrupt and no batch follows its
     /// last fault.
     fn record_lost_tail(&mut self) {
-        let last = self.faults.kept().last().filter(|fault| fault.resumes_at.is_none());
+        let last = self.faults.items().last().filter(|fault| fault.resumes_at.is_none());
         if let (Some(from), Verdict::Corrupt) = (last.and_then(|f| f.offset), self.verdict) {
             self.lost.push(OffsetRange { from, to: None });
         }

@@ -88,7 +88,7 @@ fn check_password_hash(bytes: &[u8]) -> Result<(), EnvelopeError> {
     parsed.and_then(|it| it.hash).map(drop).ok_or(EnvelopeError::Corrupt("not a password hash"))
 }
 
-pub(super) fn faults(
+pub(super) fn check_startup_files(
     session: &mut Session,
     data_dir: &DataDirFiles,
     journals: &[Rc<Journal>],
@@ -139,13 +139,13 @@ pub(super) fn faults(
             Err(error) => fault(file, &format!("cannot be read: {error}; {remedy}")),
         }
     }
-    if is_damaged(&data_dir.path.join(ENTRY_LOG)) {
+    if is_data_dir_damaged(&data_dir.path.join(ENTRY_LOG)) {
         fault(ENTRY_LOG, &format!("is damaged; {START_NODE_REMEDY}"));
     }
     Ok(faults)
 }
 
-fn is_damaged(data: &Path) -> bool {
+fn is_data_dir_damaged(data: &Path) -> bool {
     records::read_data_dir_files(data).is_some_and(|data_dir| {
         data_dir.catalog_damage.is_some()
             || verdicts(data).files.iter().any(|file| file.verdict == Verdict::Corrupt)

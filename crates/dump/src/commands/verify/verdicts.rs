@@ -68,10 +68,10 @@ pub fn verdicts(dir: &Path) -> Verdicts {
 
 impl FileVerdict {
     fn of(report: Report) -> FileVerdict {
-        let faults = report.faults.kept().iter();
+        let faults = report.faults.items().iter();
         FileVerdict {
             faults: faults.map(|fault| (fault.position, fault.detail.clone())).collect(),
-            findings: report.findings.kept().iter().map(|f| f.detail.clone()).collect(),
+            findings: report.findings.items().iter().map(|f| f.detail.clone()).collect(),
             path: report.path,
             verdict: report.verdict,
             first_offset: report.named_offset,

@@ -56,7 +56,7 @@ impl RecordState {
 #[derive(Debug)]
 pub(crate) struct Replay {
     segments_end: u64,
-    next: u64,
+    next_offset: u64,
     /// Offsets that remain assigned but are readable in neither the journal nor a segment.
     lost: Vec<Range<u64>>,
     /// The tears at which earlier replays ended the log.
@@ -95,11 +95,15 @@ impl Replay {
                 Err(failure) if failure.is_not_found() => None,
                 Err(failure) => session.fail(failure).map(|()| None)?,
             };
-        Ok(Replay { segments_end: end, next: end, lost: Vec::new(), tears, superseded_from })
+        Ok(Replay { segments_end: end, next_offset: end, lost: Vec::new(), tears, superseded_from })
     }
 
     /// Classifies the partition's next record and advances the replay.
-    pub(crate) fn step(&mut self, journal: &Journal, record: &JournalRecord) -> RecordState {
+    pub(crate) fn classify_next(
+        &mut self,
+        journal: &Journal,
+        record: &JournalRecord,
+    ) -> RecordState {
         let (base, end) = (record.base_offset, end_offset(record));
         if self.superseded_from.is_some_and(|offset| end > offset) {
             return RecordState::NotReplayed;
@@ -112,22 +116,22 @@ impl Replay {
         let hidden_tear = torn_at.filter(|offset| *offset < end && !journal.may_be_torn(record));
         self.mark_lost_below(hidden_tear.unwrap_or(0));
         let may_be_torn = hidden_tear.is_some() || journal.may_be_torn(record);
-        let continues = record.is_intact && base == self.next;
-        if base < self.next || may_be_torn && !continues {
+        let continues = record.is_intact && base == self.next_offset;
+        if base < self.next_offset || may_be_torn && !continues {
             return RecordState::NotReplayed;
         }
         self.mark_lost_below(if record.is_intact { base } else { end });
-        self.next = end;
+        self.next_offset = end;
         if record.is_intact { RecordState::JournalOnly } else { RecordState::Lost }
     }
 
     fn mark_lost_below(&mut self, offset: u64) {
         match self.lost.last_mut() {
-            _ if offset <= self.next => return,
-            Some(last) if last.end == self.next => last.end = offset,
-            _ => self.lost.push(self.next..offset),
+            _ if offset <= self.next_offset => return,
+            Some(last) if last.end == self.next_offset => last.end = offset,
+            _ => self.lost.push(self.next_offset..offset),
         }
-        self.next = offset;
+        self.next_offset = offset;
     }
 }
 
@@ -176,7 +180,7 @@ fn walk_from_mark(
 
 /// The totals and the offset and timestamp ranges of some records of one partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
-pub(crate) struct Extent {
+pub(crate) struct RecordSummary {
     pub(crate) batches: u64,
     pub(crate) messages: u64,
     pub(crate) bytes: u64,
@@ -186,10 +190,12 @@ pub(crate) struct Extent {
     pub(crate) last_timestamp: u64,
 }
 
-impl Extent {
+impl RecordSummary {
     /// Sums up `records`. Returns `None` if there are none.
-    pub(crate) fn of<'a>(records: impl Iterator<Item = &'a JournalRecord>) -> Option<Extent> {
-        let each = records.map(|record| Extent {
+    pub(crate) fn of<'a>(
+        records: impl Iterator<Item = &'a JournalRecord>,
+    ) -> Option<RecordSummary> {
+        let each = records.map(|record| RecordSummary {
             batches: 1,
             messages: record.message_count.into(),
             bytes: record.batch.len() as u64,
@@ -198,7 +204,7 @@ impl Extent {
             first_timestamp: record.base_timestamp,
             last_timestamp: record.base_timestamp,
         });
-        each.reduce(|sum, next| Extent {
+        each.reduce(|sum, next| RecordSummary {
             batches: sum.batches + 1,
             messages: sum.messages + next.messages,
             bytes: sum.bytes + next.bytes,
@@ -209,9 +215,9 @@ impl Extent {
     }
 }
 
-impl Display for Extent {
+impl Display for RecordSummary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Extent { batches, messages, first_offset: first, last_offset: last, .. } = self;
+        let RecordSummary { batches, messages, first_offset: first, last_offset: last, .. } = self;
         write!(f, "{batches} batches, {messages} messages, offsets {first} to {last}")
     }
 }
@@ -252,7 +258,7 @@ impl Backlog {
         let records = journal.records_of(incarnation);
         let mut replay = Replay::begin(session, &partition.dir, &durable, records)?;
         for record in records {
-            if replay.step(journal, record) == RecordState::JournalOnly {
+            if replay.classify_next(journal, record) == RecordState::JournalOnly {
                 backlog.records.push((Rc::clone(journal), record.clone()));
             }
         }
@@ -286,8 +292,8 @@ impl Backlog {
     }
 
     /// Returns the path of the backlog's journal and its totals, or `None` if the backlog is empty.
-    pub(crate) fn extent(&self) -> Option<(&Path, Extent)> {
-        let extent = Extent::of(self.records.iter().map(|(_, record)| record))?;
+    pub(crate) fn summary(&self) -> Option<(&Path, RecordSummary)> {
+        let extent = RecordSummary::of(self.records.iter().map(|(_, record)| record))?;
         Some((&self.records[0].0.file.path, extent))
     }
 
@@ -298,7 +304,7 @@ impl Backlog {
         partition: &Partition,
         command: &str,
     ) -> Result<(), Failure> {
-        let Some((_, extent)) = self.extent() else { return Ok(()) };
+        let Some((_, extent)) = self.summary() else { return Ok(()) };
         session.report(format_args!(
             "{}: {command} reads only segments and leaves out what is only in the journal \
              ({extent}); corelog-dump show and extract include it",

@@ -7,13 +7,13 @@ use corelog_format::layout::journal_group as group;
 use corelog_format::{Batch, JOURNAL_RING_AT, JournalHead};
 use corelog_io::BLOCK;
 
-use super::file::{Head, Journal, read_head};
+use super::file::{HeadState, Journal, read_head};
 use super::set::report_loss;
 use crate::failure::Failure;
 use crate::scan::visit::BatchLocation;
 use crate::session::Session;
 use crate::source::discover::Segment;
-use crate::source::map::Pattern;
+use crate::source::map::AccessPattern;
 use crate::source::{AccessOptions, Source};
 
 /// A longer group counts as damage. An engine's groups have at most 512 KiB.
@@ -110,7 +110,7 @@ impl JournalFeed {
         while self.position < limit && !(head.is_closed && self.position >= head.synced) {
             let (position, is_synced) = (self.position, self.position < self.synced);
             if position - began >= READ_AHEAD_AFTER {
-                self.source.set_pattern(Pattern::Sequential);
+                self.source.set_pattern(AccessPattern::Sequential);
             }
             let found = read_group(&mut self.source, &self.file, &head, position)?;
             let is_intact = found.as_ref().is_some_and(|it| it.is_intact);
@@ -138,17 +138,17 @@ impl JournalFeed {
         if self.has_lost_head {
             return Ok(None);
         }
-        self.source.set_pattern(Pattern::Sparse);
+        self.source.set_pattern(AccessPattern::Sparse);
         // The first attempt may coincide with the first write of the head.
         for _ in 0..2 {
             self.source.refresh()?;
             match read_head(&self.file, &mut self.source)? {
-                Head::Valid(head) => {
+                HeadState::Valid(head) => {
                     (self.start, self.synced) = (head.start, self.synced.max(head.synced));
                     return Ok(Some(head));
                 }
-                Head::Blank => return Ok(None),
-                Head::Lost(_) => {}
+                HeadState::Blank => return Ok(None),
+                HeadState::Lost(_) => {}
             }
         }
         self.has_lost_head = true;

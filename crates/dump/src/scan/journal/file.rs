@@ -19,7 +19,7 @@ use memmap2::{MmapMut, MmapOptions};
 use crate::failure::Failure;
 use crate::scan::walk::Verdict;
 use crate::source::discover::Segment;
-use crate::source::map::Pattern;
+use crate::source::map::AccessPattern;
 use crate::source::{AccessOptions, Source, SymlinkPolicy};
 
 /// A journal file and what it holds.
@@ -30,7 +30,7 @@ pub(crate) struct Journal {
     pub(crate) bytes: u64,
     /// Whether an engine holds the file's lock, or the file changed during the read.
     pub(crate) is_live: bool,
-    pub(crate) head: Head,
+    pub(crate) head: HeadState,
     /// One slot of a valid head is damaged, which loses nothing.
     pub(crate) has_damaged_slot: bool,
     pub(crate) ring: Ring,
@@ -41,7 +41,7 @@ pub(crate) struct Journal {
 
 /// The state of the head at the start of a journal file.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Head {
+pub(crate) enum HeadState {
     Valid(JournalHead),
     /// The file holds only zeros: its creation was not completed.
     Blank,
@@ -85,10 +85,10 @@ impl Journal {
     /// Returns a placeholder for a journal that the catalog lists but that is missing at `path`.
     pub(crate) fn missing(path: PathBuf) -> Journal {
         let why = "the catalog lists this journal, but the file is missing or empty";
-        Journal::new(Segment::unnamed(path, SymlinkPolicy::Refuse), Head::Lost(why.to_owned()))
+        Journal::new(Segment::unnamed(path, SymlinkPolicy::Refuse), HeadState::Lost(why.to_owned()))
     }
 
-    fn new(file: Segment, head: Head) -> Journal {
+    fn new(file: Segment, head: HeadState) -> Journal {
         let (ring, reader) = (Ring::default(), RefCell::default());
         Journal {
             file,
@@ -105,11 +105,11 @@ impl Journal {
     fn read_once(file: &Segment, source: &mut Source, is_live: bool) -> Result<Journal, Failure> {
         let mut journal = Journal::new(file.clone(), read_head(file, source)?);
         (journal.bytes, journal.is_live) = (source.len(), is_live);
-        if let Head::Valid(mut head) = journal.head {
+        if let HeadState::Valid(mut head) = journal.head {
             let ring = read_ring(file, source, &head)?;
             source.check_not_truncated()?;
             source.refresh()?;
-            if let Head::Valid(after) = read_head(file, source)? {
+            if let HeadState::Valid(after) = read_head(file, source)? {
                 journal.is_live |= after != head;
                 head.start = head.start.max(after.start);
                 head.synced = head.synced.max(head.start);
@@ -118,7 +118,7 @@ impl Journal {
             let blocks: Vec<u64> =
                 blocks.filter_map(|at| at.checked_sub(JOURNAL_RING_AT)).collect();
             journal.ring = Ring::scan(&head, &ring, &blocks, journal.is_live);
-            journal.head = Head::Valid(head);
+            journal.head = HeadState::Valid(head);
             journal.has_damaged_slot = !journal.is_live && has_damaged_slot(source)?;
         }
         journal.unreadable_bytes = source.unreadable().iter().map(|r| r.end - r.start).sum();
@@ -127,14 +127,14 @@ impl Journal {
 
     pub(crate) fn valid_head(&self) -> Option<&JournalHead> {
         match &self.head {
-            Head::Valid(head) => Some(head),
-            Head::Blank | Head::Lost(_) => None,
+            HeadState::Valid(head) => Some(head),
+            HeadState::Blank | HeadState::Lost(_) => None,
         }
     }
 
     /// True if synced records cannot be identified, so any of its partitions may have lost batches.
     pub(crate) fn has_loss(&self) -> bool {
-        matches!(self.head, Head::Lost(_)) || !self.ring.lost.is_empty()
+        matches!(self.head, HeadState::Lost(_)) || !self.ring.lost.is_empty()
     }
 
     /// True if `record` may be part of an interrupted write. After a loss the engine assumes it is not.
@@ -154,7 +154,7 @@ impl Journal {
     }
 
     /// Converts a journal position to a file position.
-    pub(crate) fn byte_of(&self, position: u64) -> u64 {
+    pub(crate) fn file_position_of(&self, position: u64) -> u64 {
         self.valid_head().map_or(0, |head| JOURNAL_RING_AT + position % head.size)
     }
 
@@ -177,13 +177,13 @@ impl Journal {
         if reader.is_none() {
             match self.file.open(AccessOptions { map: false, progress: false, ..access }) {
                 Err(failure) if failure.is_not_found() => {}
-                opened => reader.insert(opened?).set_pattern(Pattern::Sparse),
+                opened => reader.insert(opened?).set_pattern(AccessPattern::Sparse),
             }
         }
         let (Some(source), Some(head)) = (reader.as_mut(), self.valid_head()) else {
             return Ok(None);
         };
-        let (at, len) = (self.byte_of(record.position), record.batch.len());
+        let (at, len) = (self.file_position_of(record.position), record.batch.len());
         let window = source.window(at, (journal_record::LEN + len) as u64)?;
         let batch = window.split_first_chunk().and_then(|(header, rest)| {
             let batch = UnverifiedBatch::new(rest.get(..len)?).ok()?;
@@ -202,14 +202,14 @@ impl Ring {
         if is_live {
             // A group that was read late may record the sync of blocks that were read earlier,
             // before they were written.
-            ring.end_at_first_break(head.synced);
+            ring.truncate_at_first_damage(head.synced);
         }
         ring.records.sort_unstable_by_key(|record| (record.incarnation, record.position));
         ring
     }
 
     /// Drops everything from the first damaged record or gap at or above `synced`.
-    fn end_at_first_break(&mut self, synced: u64) {
+    fn truncate_at_first_damage(&mut self, synced: u64) {
         let broken = self.records.iter().find(|r| !r.is_intact && r.position >= synced);
         let gap = self.lost.iter().find(|lost| lost.end > synced).map(|lost| lost.start);
         let breaks = broken.map(|record| record.position).into_iter().chain(gap);
@@ -228,15 +228,15 @@ fn has_damaged_slot(source: &mut Source) -> Result<bool, Failure> {
     Ok(slots.any(|slot| JournalHead::pick(slot, &[0; SLOT_LEN]).is_err()))
 }
 
-pub(super) fn read_head(file: &Segment, source: &mut Source) -> Result<Head, Failure> {
+pub(super) fn read_head(file: &Segment, source: &mut Source) -> Result<HeadState, Failure> {
     loop {
         let slots = source.window(0, JOURNAL_RING_AT)?;
         let (a, b) = slots.split_at(slots.len().min(SLOT_LEN));
         let picked = JournalHead::pick(a, &b[..b.len().min(SLOT_LEN)]);
         let why = match picked {
-            Ok(Some((head, _))) if head.is_plausible() => return Ok(Head::Valid(head)),
+            Ok(Some((head, _))) if head.is_plausible() => return Ok(HeadState::Valid(head)),
             Ok(Some(_)) => "the head holds values that no engine writes".to_owned(),
-            Ok(None) if source.is_zero_to_end(0)? => return Ok(Head::Blank),
+            Ok(None) if source.is_zero_to_end(0)? => return Ok(HeadState::Blank),
             Ok(None) => "the head is zeroed, but the ring holds data".to_owned(),
             Err(why @ SlotError::UnknownVersion { .. }) => {
                 return Err(Failure::unusable_path(&file.path, why.to_string()));
@@ -244,7 +244,7 @@ pub(super) fn read_head(file: &Segment, source: &mut Source) -> Result<Head, Fai
             Err(why) => why.to_string(),
         };
         if !source.wait_if_being_written()? {
-            return Ok(Head::Lost(why));
+            return Ok(HeadState::Lost(why));
         }
     }
 }

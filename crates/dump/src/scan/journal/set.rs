@@ -9,7 +9,7 @@ use corelog_format::{
     ACCEPT_LOSS, JOURNAL_DIR, JournalRecord, journal_file_name, parse_journal_file_name,
 };
 
-use super::file::{Head, Journal};
+use super::file::{HeadState, Journal};
 use crate::failure::{EscapedPath, Failure};
 use crate::scan::records;
 use crate::session::Session;
@@ -104,7 +104,7 @@ impl Journals {
             kind::journal_shard(&journal.file.path).is_some_and(|shard| shard < count.into())
         };
         let present = self.all.iter().map(|journal| match journal.head {
-            Head::Blank if is_listed(journal) => {
+            HeadState::Blank if is_listed(journal) => {
                 Rc::new(Journal::missing(journal.file.path.clone()))
             }
             _ => Rc::clone(journal),

@@ -130,13 +130,21 @@ impl HandOverRun {
         self.check_conditions().await?;
         self.await_catalog().await?;
         while !pending.is_empty() {
-            let due: Vec<_> =
+            let to_check: Vec<_> =
                 pending.drain(..CONCURRENT_PARTITIONS_MAX.min(pending.len())).collect();
             let check = |&(id, incarnation): &_| {
-                verify::partition(&self.client, &self.tier, &self.object_verifier, id, incarnation)
+                verify::check_partition(
+                    &self.client,
+                    &self.tier,
+                    &self.object_verifier,
+                    id,
+                    incarnation,
+                )
             };
             let mut progress = self.progress.get();
-            for (partition, checked) in due.iter().zip(join_all(due.iter().map(check)).await) {
+            for (partition, checked) in
+                to_check.iter().zip(join_all(to_check.iter().map(check)).await)
+            {
                 match self.handle_check_result(checked)? {
                     Some(damaged) => {
                         progress.verified += 1;
@@ -177,7 +185,10 @@ impl HandOverRun {
     }
 
     async fn await_catalog(&self) -> Result<(), HandOverError> {
-        while self.handle_check_result(verify::catalog(&self.client, &self.tier).await)?.is_none() {
+        while self
+            .handle_check_result(verify::check_catalog(&self.client, &self.tier).await)?
+            .is_none()
+        {
             Delay::new(CHECK_INTERVAL).await;
         }
         Ok(())

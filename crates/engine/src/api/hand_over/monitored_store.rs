@@ -69,9 +69,9 @@ impl MonitoredStore {
         Box::pin(async move {
             request.await?;
             let StoreActivity { uploaded_bytes, uploads, .. } = &mut *monitored.activity();
-            let most = uploads.entry(segment).or_default();
-            *uploaded_bytes += end.saturating_sub(*most);
-            *most = end.max(*most);
+            let max_end = uploads.entry(segment).or_default();
+            *uploaded_bytes += end.saturating_sub(*max_end);
+            *max_end = end.max(*max_end);
             Ok(())
         })
     }

@@ -49,7 +49,7 @@ impl ObjectVerifier {
         let all = manifest.start..manifest.end();
         let hole = first_uncovered(&[all], listed.chain(accepted_losses()));
         let mut loss = hole.map(|offsets| (manifest_key(manifest.incarnation), offsets));
-        let mut repaired = None;
+        let mut key_under_repair = None;
         for segment in &manifest.segments {
             let key = segment.key(manifest.incarnation, FileKind::Log);
             let (lost, is_suspect) =
@@ -59,14 +59,14 @@ impl ObjectVerifier {
                 // The result is ignored, because the next check of the bucket shows whether the
                 // repair worked.
                 let _ = client.shard_client.scrub(id, segment.base, u64::MAX).await;
-                repaired = Some(key);
+                key_under_repair = Some(key);
             } else if !lost.is_empty()
                 && let Some(offsets) = first_uncovered(&lost, accepted_losses())
             {
                 loss.get_or_insert((key, offsets));
             }
         }
-        if let Some(key) = repaired {
+        if let Some(key) = key_under_repair {
             return Err(VerifyError::Pending(format!(
                 "the damaged object `{key}` of {id} is not replaced"
             )));
@@ -80,20 +80,26 @@ impl ObjectVerifier {
     /// whether this call found damage in the object or its index.
     async fn check_object(
         &self,
-        of: (u64, u32),
+        incarnation_and_partition: (u64, u32),
         segment: &RemoteSegment,
     ) -> Result<(Vec<Range<u64>>, bool), TierError> {
-        let key = segment.key(of.0, FileKind::Log);
+        let key = segment.key(incarnation_and_partition.0, FileKind::Log);
         if let Some(lost) = self.lost_offsets.borrow().get(&key) {
             return Ok((lost.clone(), false));
         }
-        let read =
-            || self.downloader.read::<TierError>(&*self.tier.store, of, segment, |_, _| Ok(()));
+        let read = || {
+            self.downloader.read::<TierError>(
+                &*self.tier.store,
+                incarnation_and_partition,
+                segment,
+                |_, _| Ok(()),
+            )
+        };
         let mut object = read().await?;
         // A store whose requests are briefly misrouted reports intact objects as missing. A loss is
         // therefore cached only if it is found again after the store has returned the manifest.
         if !object.lost_offsets.is_empty() {
-            self.tier.store.get_range(&manifest_key(of.0), 0..1).await?;
+            self.tier.store.get_range(&manifest_key(incarnation_and_partition.0), 0..1).await?;
             object = read().await?;
         }
         self.lost_offsets.borrow_mut().insert(key, object.lost_offsets.clone());

@@ -10,7 +10,7 @@ use super::objects::ObjectVerifier;
 use super::report::HandOverError;
 use crate::api::client::Client;
 use crate::catalog::CatalogCopy;
-use crate::data_dir::{DirContents, read_small};
+use crate::data_dir::{DirContents, read_file_prefix};
 use crate::lifecycle::tier::compare::{LogComparison, compare_logs};
 use crate::lifecycle::tier::local_log::LocalLog;
 use crate::lifecycle::tier::read_only::{is_unconfirmed, read_catalog, read_manifest};
@@ -35,11 +35,11 @@ fn require(holds: bool, describe_missing: impl FnOnce() -> String) -> Result<(),
 }
 
 /// Checks the owner, the catalog's rows and the embedder's files.
-pub(super) async fn catalog(client: &Client, tier: &Tier) -> Result<(), VerifyError> {
+pub(super) async fn check_catalog(client: &Client, tier: &Tier) -> Result<(), VerifyError> {
     let (dir, outdated) =
         (client.control.reconciler.dir(), || "the bucket's catalog is not current".to_owned());
     let not_owner = || VerifyError::Failed(HandOverError::NotOwner);
-    let status = client.control.tiering.as_ref().map(|keeper| keeper.status()).unwrap_or_default();
+    let status = client.control.tiering.as_ref().map(|worker| worker.status()).unwrap_or_default();
     if status.needs_restore || (status.is_new && status.is_fenced) {
         return Err(VerifyError::Failed(TierError::NotRestored.into()));
     }
@@ -62,7 +62,8 @@ pub(super) async fn catalog(client: &Client, tier: &Tier) -> Result<(), VerifyEr
     )?;
     for name in &tier.files {
         let theirs = file(name).unwrap_or_default();
-        let ours = read_small(&dir.root().join(name), theirs.len() + 1).map_err(TierError::from)?;
+        let ours =
+            read_file_prefix(&dir.root().join(name), theirs.len() + 1).map_err(TierError::from)?;
         require(ours.is_empty() || ours == theirs, || {
             format!("the bucket lacks the current file {name:?}")
         })?;
@@ -87,7 +88,7 @@ async fn published_end(client: &Client, id: PartitionId) -> Result<u64, VerifyEr
 
 /// Checks a partition's bounds, consumer offsets, objects and last batch. Returns the number of its
 /// segments that are flagged as damaged.
-pub(super) async fn partition(
+pub(super) async fn check_partition(
     client: &Client,
     tier: &Tier,
     objects: &ObjectVerifier,
@@ -111,12 +112,12 @@ pub(super) async fn partition(
     if bounds.end == 0 {
         return Ok(0);
     }
-    let settled = published_end(client, id).await?;
+    let published_until = published_end(client, id).await?;
     let manifest = read_manifest(tier, incarnation).await?.value.unwrap_or_default();
     let (ours, theirs) = (bounds.start..bounds.end, manifest.start..manifest.end());
     require(ours == theirs, || format!("{id} has the offsets {ours:?}, the bucket {theirs:?}"))?;
-    require(ours.is_empty() || settled >= bounds.end, || {
-        format!("{id} has not sealed and published the offsets from {settled} on")
+    require(ours.is_empty() || published_until >= bounds.end, || {
+        format!("{id} has not sealed and published the offsets from {published_until} on")
     })?;
     let published =
         manifest.offsets.iter().map(|it| (ConsumerKey { kind: it.kind, id: it.id }, it.offset));

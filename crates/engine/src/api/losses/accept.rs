@@ -44,7 +44,7 @@ impl LossSurvey<'_> {
     pub(super) fn accept(
         &self,
         decisions: &[Decision],
-        prepare: BeforeRecreateHook<'_>,
+        before_recreating: BeforeRecreateHook<'_>,
     ) -> Vec<AcceptResult> {
         if self.bucket_status.is_err() {
             return decisions.iter().map(|_| Err(AcceptError::Uncertain)).collect();
@@ -58,7 +58,7 @@ impl LossSurvey<'_> {
             LossId::Messages(id, _) => self.accept_messages(id, group),
             LossId::Journal => vec![self.accept_journals(&group[0])],
             LossId::Directory(id) | LossId::Tail(id, _) => {
-                vec![self.accept_tail_or_directory(id, &group[0], prepare)]
+                vec![self.accept_tail_or_directory(id, &group[0], before_recreating)]
             }
         };
         decisions.chunk_by(share_a_search).flat_map(accept).collect()
@@ -76,7 +76,7 @@ impl LossSurvey<'_> {
         &self,
         id: PartitionId,
         decision: &Decision,
-        prepare: BeforeRecreateHook<'_>,
+        before_recreating: BeforeRecreateHook<'_>,
     ) -> AcceptResult {
         // With an empty list, the query returns the partition's state without verifying any
         // segment.
@@ -88,7 +88,7 @@ impl LossSurvey<'_> {
             self.accept_tail(id, offset)?;
             return Ok(Effective::Now);
         }
-        prepare(id).map_err(|error| IoError::new(IoOp::Write, self.dir.root(), error))?;
+        before_recreating(id).map_err(|error| IoError::new(IoOp::Write, self.dir.root(), error))?;
         DecisionMarker::for_loss(&dir).record(&loss.evidence)?;
         if is_served {
             return Ok(Effective::AfterRestart);

@@ -110,14 +110,14 @@ impl<'a> LossSurvey<'a> {
     fn wait<T>(
         &self,
         call: Option<Call<T, ControlError>>,
-        again: impl Fn() -> Call<T, ControlError>,
+        resend: impl Fn() -> Call<T, ControlError>,
     ) -> Response<T> {
         let call = call?;
         block_on_until(self.deadline, async {
             let mut result = call.await;
             while let Err(ControlError::Unavailable(Unavailable::Busy)) = result {
                 Delay::new(BUSY_RETRY_DELAY).await;
-                result = again().await;
+                result = resend().await;
             }
             result
         })
@@ -137,7 +137,7 @@ impl<'a> LossSurvey<'a> {
 
     /// Marks `loss` as uncertain if the bucket or the volume that holds `dir` is unavailable. This
     /// applies to every kind of loss.
-    fn check_copies(&self, mut loss: Loss, dir: &Path) -> Loss {
+    fn flag_unavailable_copies(&self, mut loss: Loss, dir: &Path) -> Loss {
         if let Err(why) = &self.bucket_status {
             loss = loss.with_unreadable_copy("bucket", why);
         }
@@ -181,7 +181,7 @@ impl<'a> LossSurvey<'a> {
                     &journal.cause,
                 );
                 let loss = Loss { partition, state, evidence: evidence.clone(), ..loss };
-                losses.push(self.check_copies(loss, &dir));
+                losses.push(self.flag_unavailable_copies(loss, &dir));
             }
         }
         losses
@@ -214,7 +214,7 @@ impl<'a> LossSurvey<'a> {
             Some(Err(error)) => return Err(error),
         };
         let dir = self.dir.partition_dir(id);
-        Ok(losses.into_iter().map(|loss| self.check_copies(loss, &dir)).collect())
+        Ok(losses.into_iter().map(|loss| self.flag_unavailable_copies(loss, &dir)).collect())
     }
 
     /// Describes the loss of a partition's directory. `served_end` is the end of the log, if the
@@ -310,7 +310,7 @@ impl SegmentFiles {
 
     /// Whether a file that has changed since the engine started begins within `offsets`.
     fn changed_file_begins_in(&self, offsets: Range<u64>) -> bool {
-        self.files.iter().any(|(base, is_new)| *is_new && offsets.contains(base))
+        self.files.iter().any(|(base, has_changed)| *has_changed && offsets.contains(base))
     }
 }
 

@@ -124,20 +124,20 @@ fn a_topic_size_limit_is_divided_among_its_partitions() {
     let config =
         TopicConfig { partitions: 2, max_topic_size: Some(8 << 30), ..TopicConfig::default() };
     apply_change(&mut model, |m| m.create_topic(id(0), "t", &config.clone().into(), 6));
-    let parts = |plan: &ChangePlan| -> Vec<_> {
+    let size_shares = |plan: &ChangePlan| -> Vec<_> {
         plan.topic_updates
             .iter()
-            .map(|(_, follow)| follow.retention.sealed_bytes.unwrap())
+            .map(|(_, topic_state)| topic_state.retention.sealed_bytes.unwrap())
             .collect()
     };
     let entries = model.entries();
     assert!(entries.iter().all(|entry| entry.topic_state.retention.sealed_bytes == Some(4 << 30)));
     let (_, more) = apply_change(&mut model, |m| m.add_partitions(id(0), id(0), 2, 1));
-    assert_eq!(parts(&more), [2 << 30; 4]);
+    assert_eq!(size_shares(&more), [2 << 30; 4]);
     let (_, many) = apply_change(&mut model, |m| m.add_partitions(id(0), id(0), 996, 1));
-    assert!(parts(&many).iter().all(|part| *part > 1 << 30), "at least a segment");
+    assert!(size_shares(&many).iter().all(|part| *part > 1 << 30), "at least a segment");
     let (_, fewer) = apply_change(&mut model, |m| m.remove_partitions(id(0), id(0), 999));
-    assert_eq!(parts(&fewer), [8 << 30]);
+    assert_eq!(size_shares(&fewer), [8 << 30]);
 }
 
 /// Otherwise, creating a topic's partitions in steps would take quadratic time.
@@ -148,7 +148,7 @@ fn without_a_size_limit_only_new_partitions_are_notified_of_a_resize() {
     let (_, more) = apply_change(&mut model, |m| m.add_partitions(id(0), id(0), 2, 1));
     let notified: Vec<_> = more.topic_updates.iter().map(|(id, _)| id.partition).collect();
     assert_eq!(notified, [3, 4]);
-    assert!(more.topic_updates.iter().all(|(_, follow)| *follow.groups == [0]));
+    assert!(more.topic_updates.iter().all(|(_, topic_state)| *topic_state.groups == [0]));
     let (_, fewer) = apply_change(&mut model, |m| m.remove_partitions(id(0), id(0), 1));
     assert!(fewer.topic_updates.is_empty());
 }
@@ -223,14 +223,16 @@ fn a_group_id_is_never_reused() {
     for number in 0..3 {
         let (made, _) = apply_change(&mut model, |m| m.create_group(id(0), id(0), "g", 1));
         assert_eq!(made, (0, 0, number));
-        let (_, gone) = apply_change(&mut model, |m| m.delete_group(id(0), id(0), name("g")));
-        assert_eq!(gone.topic_updates.len(), 3, "all partitions forget what was stored for it");
-        assert!(gone.topic_updates.iter().all(|(_, follow)| follow.groups.is_empty()));
+        let (_, deletion) = apply_change(&mut model, |m| m.delete_group(id(0), id(0), name("g")));
+        assert_eq!(deletion.topic_updates.len(), 3, "all partitions forget what was stored for it");
+        assert!(
+            deletion.topic_updates.iter().all(|(_, topic_state)| topic_state.groups.is_empty())
+        );
     }
     apply_change(&mut model, |m| m.create_group(id(0), id(0), "g", 1));
     assert_rejected(model.create_group(id(0), id(0), "g", 1), &["consumer group 3"]);
-    let (_, gone) = apply_change(&mut model, |m| m.delete_topic(id(0), id(0)));
-    assert!(gone.rows.iter().any(|row| matches!(row, Row::Group { id: 3, record: None, .. })));
+    let (_, deletion) = apply_change(&mut model, |m| m.delete_topic(id(0), id(0)));
+    assert!(deletion.rows.iter().any(|row| matches!(row, Row::Group { id: 3, record: None, .. })));
 }
 
 #[test]
@@ -243,8 +245,8 @@ fn a_topic_update_changes_only_the_options_in_the_patch() {
     let info = model.topic_info(id(0), name("renamed")).unwrap();
     let (_, again) = model.update_topic(id(0), id(0), "renamed", &patch.block()).unwrap();
     assert_eq!(again.topic_updates.len(), 3);
-    for (_, follow) in again.topic_updates {
-        assert_eq!(follow.retention.expiry.unwrap().as_micros(), 5);
+    for (_, topic_state) in again.topic_updates {
+        assert_eq!(topic_state.retention.expiry.unwrap().as_micros(), 5);
     }
     assert_eq!(info.options.config().message_expiry.unwrap().as_micros(), 5);
     let nothing = OptionsBuilder::new();

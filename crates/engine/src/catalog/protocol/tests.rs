@@ -73,8 +73,11 @@ impl SimulatedMachine {
             model.entries().into_iter().map(|entry| (entry.id, entry.incarnation)).collect();
         assert_eq!(self.served, wanted, "{why}");
         assert_eq!(self.dirs, wanted, "{why}");
-        for life in self.served.values() {
-            assert!(!self.trash.contains(life), "{why}: life {life} is served and in the trash");
+        for incarnation in self.served.values() {
+            assert!(
+                !self.trash.contains(incarnation),
+                "{why}: life {incarnation} is served and in the trash"
+            );
         }
     }
 }

@@ -188,9 +188,9 @@ impl Group {
             return;
         }
         let is_due = |entry: &PartitionState| {
-            entry
-                .handover
-                .is_some_and(|l| l.since_us.saturating_add(self.handover_timeout_us) <= now_us)
+            entry.handover.is_some_and(|pending| {
+                pending.since_us.saturating_add(self.handover_timeout_us) <= now_us
+            })
         };
         let due: Vec<u32> = (0..self.partition_count)
             .filter(|p| is_due(&self.partition_states[*p as usize]))
@@ -203,7 +203,7 @@ impl Group {
             .partition_states
             .iter()
             .filter_map(|entry| entry.handover)
-            .map(|l| l.since_us)
+            .map(|pending| pending.since_us)
             .min();
         self.next_deadline_us =
             since.map_or(u64::MAX, |since| since.saturating_add(self.handover_timeout_us));
@@ -389,11 +389,13 @@ impl Group {
     /// Removes from each member's lists the partitions that it no longer owns or will no longer
     /// receive.
     fn prune_member_lists(&mut self) {
-        let parts = &self.partition_states;
+        let states = &self.partition_states;
         for (slot, member) in (0..).zip(&mut self.members) {
             let Some(member) = member else { continue };
-            member.owned.retain(|p| parts[*p as usize].owner == slot);
-            member.incoming.retain(|p| parts[*p as usize].handover.is_some_and(|l| l.to == slot));
+            member.owned.retain(|p| states[*p as usize].owner == slot);
+            member
+                .incoming
+                .retain(|p| states[*p as usize].handover.is_some_and(|pending| pending.to == slot));
         }
     }
 }

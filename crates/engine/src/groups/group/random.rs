@@ -102,15 +102,16 @@ impl GroupHarness {
             all
         };
         let numbered = || (0u32..).zip(partition_states);
-        let owners: Vec<_> = numbered().map(|(number, part)| (number, part.owner)).collect();
+        let owners: Vec<_> = numbered().map(|(number, state)| (number, state.owner)).collect();
         assert_eq!(lists(|member| &member.owned), owners);
-        let leaving: Vec<_> =
-            numbered().filter_map(|(number, part)| part.handover.map(|l| (number, l.to))).collect();
+        let leaving: Vec<_> = numbered()
+            .filter_map(|(number, state)| state.handover.map(|pending| (number, pending.to)))
+            .collect();
         assert_eq!(lists(|member| &member.incoming), leaving);
-        for part in partition_states {
-            let Some(PendingHandover { to, since_us }) = part.handover else { continue };
-            assert_ne!(to, part.owner);
-            assert!(part.progress.has_uncommitted_work(), "nothing holds it");
+        for state in partition_states {
+            let Some(PendingHandover { to, since_us }) = state.handover else { continue };
+            assert_ne!(to, state.owner);
+            assert!(state.progress.has_uncommitted_work(), "nothing holds it");
             assert!(self.now_us < since_us + TIMEOUT_US, "its time is up");
             assert!(self.group.next_deadline_us <= since_us + TIMEOUT_US, "nobody would look");
         }

@@ -66,7 +66,7 @@ fn check_steps(name: &str, partitions: u32, rows: &[Row<'_>]) {
 
 /// The worked example of iggy-behaviour.md, section 11.
 #[test]
-fn joins_and_leaves_rebalance_as_in_the_documented_example() {
+fn a_join_moves_only_excess_partitions_and_a_leave_reassigns_all() {
     let rows: &[Row<'_>] = &[
         (Join(A), 1, &[(A, &[0, 1, 2, 3])]),
         (Join(B), 2, &[(A, &[0, 1]), (B, &[3, 2])]),
@@ -299,7 +299,7 @@ fn a_store_with_an_unknown_outcome_causes_another_offset_lookup() {
     group.join(A, 0);
     let epoch = group.begin_store(A, 0).expect("it is A's");
     group.end_store(0, epoch, Some(Some(1)));
-    assert_eq!(group.begin_poll(A, 0).map(|(_, ask)| ask), Ok(false));
+    assert_eq!(group.begin_poll(A, 0).map(|(_, needs_lookup)| needs_lookup), Ok(false));
     group.end_store(0, epoch, None);
-    assert_eq!(group.begin_poll(A, 0).map(|(_, ask)| ask), Ok(true));
+    assert_eq!(group.begin_poll(A, 0).map(|(_, needs_lookup)| needs_lookup), Ok(true));
 }

@@ -21,7 +21,7 @@ use futures_timer::Delay;
 
 use super::BackupError;
 use crate::catalog::PartitionEntry;
-use crate::data_dir::{create_dirs, read_small};
+use crate::data_dir::{create_dirs, read_file_prefix};
 use crate::lifecycle::copy::{Copier, INDEX_BYTES_MAX, to_io_error, write_new_file};
 use crate::lifecycle::tier::download::{
     DownloadedSegment, Downloader, first_uncovered, segment_verifier,
@@ -129,7 +129,8 @@ impl PartitionDownload<'_> {
         // manifest in memory, so read the file.
         let known = snapshot.remote().cloned().or_else(|| {
             let bytes =
-                read_small(&from.join(MANIFEST_COPY_FILE), WHOLE_OBJECT_BYTES_MAX as usize).ok()?;
+                read_file_prefix(&from.join(MANIFEST_COPY_FILE), WHOLE_OBJECT_BYTES_MAX as usize)
+                    .ok()?;
             RemoteManifest::decode(&bytes, self.entry.incarnation).ok()
         });
         let segments = || published_segments(snapshot, known.as_ref()).chain(&unlisted);
@@ -209,7 +210,8 @@ impl PartitionDownload<'_> {
         segment: &RemoteSegment,
         path: &Path,
     ) -> Result<DownloadedSegment, BackupError> {
-        let (store, of) = (self.store()?, (self.entry.incarnation, self.entry.id.partition));
+        let (store, partition_identity) =
+            (self.store()?, (self.entry.incarnation, self.entry.id.partition));
         let file = File::create(path).map_err(to_io_error(IoOp::Open, path))?;
         let write = |bytes: &[u8], at: u64| {
             if at > 0 && at.is_multiple_of(SYNC_BYTES) {
@@ -217,8 +219,12 @@ impl PartitionDownload<'_> {
             }
             Ok(file.write_all_at(bytes, at).map_err(to_io_error(IoOp::Write, path))?)
         };
-        let object =
-            self.wait_unless_closed(Downloader::default().read(store, of, segment, write))?;
+        let object = self.wait_unless_closed(Downloader::default().read(
+            store,
+            partition_identity,
+            segment,
+            write,
+        ))?;
         file.set_len(object.bytes).map_err(to_io_error(IoOp::Write, path))?;
         file.sync_all().map_err(to_io_error(IoOp::Sync, path))?;
         Ok(object)
@@ -232,7 +238,8 @@ impl PartitionDownload<'_> {
         from: &Path,
         copier: &mut Copier<'_>,
     ) -> Option<Vec<Range<u64>>> {
-        let index = read_small(&from.join(index_file_name(segment.base)), INDEX_BYTES_MAX as usize);
+        let index =
+            read_file_prefix(&from.join(index_file_name(segment.base)), INDEX_BYTES_MAX as usize);
         let mut summary =
             segment_verifier(self.entry.id.partition, segment, &index.unwrap_or_default());
         let feed = |bytes: &[u8]| {

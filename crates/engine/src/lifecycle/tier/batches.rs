@@ -12,7 +12,7 @@ use corelog_io::store::{ObjectStore, found};
 use corelog_io::{IoError, IoOp};
 use corelog_storage::TierError;
 
-use crate::data_dir::read_small;
+use crate::data_dir::read_file_prefix;
 use crate::lifecycle::copy::to_io_error;
 
 /// The size of a search's first read. Each later read is twice as large.
@@ -35,7 +35,8 @@ pub(super) async fn last_batch_in_file(
     let path = dir.join(segment_file_name(base));
     let file = File::open(&path).map_err(to_io_error(IoOp::Open, &path))?;
     let bytes = file.metadata().map_err(to_io_error(IoOp::Read, &path))?.len();
-    let index = read_small(&dir.join(index_file_name(base)), INDEX_BYTES_MAX).unwrap_or_default();
+    let index =
+        read_file_prefix(&dir.join(index_file_name(base)), INDEX_BYTES_MAX).unwrap_or_default();
     let read = async |range: Range<u64>| {
         let mut buffer = vec![0; (range.end - range.start) as usize];
         match file.read_exact_at(&mut buffer, range.start).map_err(to_io_error(IoOp::Read, &path)) {

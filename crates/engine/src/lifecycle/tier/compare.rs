@@ -88,8 +88,9 @@ impl LogPair<'_> {
             let (offset, timestamp) = (ours.base_offset, ours.base_timestamp);
             let diverged = LogComparison::Diverged(Fork { offset, epoch: timestamp });
             let segment = self.remote.from(offset).first();
-            let sound = segment.filter(|segment| !segment.is_damaged);
-            let latest = sound.map_or(self.remote.last_timestamp, |sound| sound.last_timestamp);
+            let intact_segment = segment.filter(|segment| !segment.is_damaged);
+            let latest = intact_segment
+                .map_or(self.remote.last_timestamp, |intact_segment| intact_segment.last_timestamp);
             let Some(segment) = segment.filter(|segment| segment.base <= offset) else {
                 return Ok(if (1..timestamp).contains(&latest) {
                     diverged

@@ -15,7 +15,7 @@ use corelog_shard::PartitionId;
 use corelog_storage::MANIFEST_FILE;
 
 use super::batches::{batch_end, last_batch_in_file};
-use crate::data_dir::{DataDir, list, read_small};
+use crate::data_dir::{DataDir, list, read_file_prefix};
 use crate::lifecycle::journals;
 
 pub(crate) struct LocalLog {
@@ -54,7 +54,7 @@ impl LocalLog {
             }
         }
         segments.sort_unstable();
-        let slots = read_small(&path.join(MANIFEST_FILE), 2 * SLOT_LEN)?;
+        let slots = read_file_prefix(&path.join(MANIFEST_FILE), 2 * SLOT_LEN)?;
         let (a, b) = slots.split_at(SLOT_LEN.min(slots.len()));
         let (start, local_start, marked) = match TieredManifest::pick(a, b) {
             Ok(Some((TieredManifest { local, log_start }, _))) => {
@@ -63,7 +63,7 @@ impl LocalLog {
             _ => (0, segments.first().copied().unwrap_or(0), 0),
         };
         let manifest_copy =
-            read_small(&path.join(MANIFEST_COPY_FILE), WHOLE_OBJECT_BYTES_MAX as usize)?;
+            read_file_prefix(&path.join(MANIFEST_COPY_FILE), WHOLE_OBJECT_BYTES_MAX as usize)?;
         let manifest_copy = RemoteManifest::decode(&manifest_copy, incarnation).unwrap_or_default();
         let (partition, end) = (id.partition, marked.max(segments.last().copied().unwrap_or(0)));
         let log = LocalLog {
@@ -135,13 +135,13 @@ pub(super) fn journaled_batches(dir: &DataDir) -> Result<HashMap<u64, Vec<BatchH
     let mut batches = HashMap::<_, Vec<_>>::new();
     for number in journals::journal_numbers(dir)? {
         let path = dir.journal_dir().join(journal_file_name(number));
-        let slots = read_small(&path, JOURNAL_RING_AT as usize)?;
+        let slots = read_file_prefix(&path, JOURNAL_RING_AT as usize)?;
         let (a, b) = slots.split_at(SLOT_LEN.min(slots.len()));
         let Ok(Some((head, _))) = JournalHead::pick(a, b) else { continue };
         if !head.is_plausible() || head.is_empty() {
             continue;
         }
-        let file = read_small(&path, (JOURNAL_RING_AT + head.size) as usize)?;
+        let file = read_file_prefix(&path, (JOURNAL_RING_AT + head.size) as usize)?;
         let ring = file.get(JOURNAL_RING_AT as usize..).unwrap_or_default();
         for record in scan_journal(&head, ring, &[]).records.into_iter().filter(|r| r.is_intact) {
             let header = BatchHeader::parse(&ring[record.batch]);

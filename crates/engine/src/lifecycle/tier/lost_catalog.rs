@@ -92,8 +92,11 @@ async fn read_partition_number(
         let header = found(tier.store.get_range(&key, 0..BATCH_HEADER_LEN as u64).await)?;
         let Ok(header) = BatchHeader::parse(&header.unwrap_or_default()) else { continue };
         let Ok(number @ ..PARTITIONS_MAX) = u32::try_from(header.partition_id) else { continue };
-        let of = (manifest.incarnation, number);
-        if last_batch_in_object(&*tier.store, of, segment, segment.end).await?.is_some() {
+        let partition_identity = (manifest.incarnation, number);
+        if last_batch_in_object(&*tier.store, partition_identity, segment, segment.end)
+            .await?
+            .is_some()
+        {
             return Ok(Some(number));
         }
     }

@@ -37,7 +37,7 @@ pub(super) fn is_new(dir: &DataDir) -> Result<bool, IoError> {
     Ok(has(NEW_DIR_MARKER)
         && !has(OWNER_FILE)
         && !has("cluster-node")
-        && !has_messages(&dir.root().join("streams"))?
+        && !may_hold_messages(&dir.root().join("streams"))?
         && journaled_batches(dir)?.is_empty())
 }
 
@@ -56,7 +56,7 @@ pub(super) fn prepare_for_restore(dir: &DataDir, tier: &Tier) -> Result<(), IoEr
 
 /// Whether `path` is or contains a symbolic link, a quarantine directory or a non-empty segment. A
 /// restore creates none of these.
-pub(super) fn has_messages(path: &Path) -> Result<bool, IoError> {
+pub(super) fn may_hold_messages(path: &Path) -> Result<bool, IoError> {
     let is_segment = path.extension().is_some_and(|extension| extension == "log");
     if path.is_symlink()
         || path.ends_with(corelog_format::QUARANTINE_DIR)
@@ -64,5 +64,7 @@ pub(super) fn has_messages(path: &Path) -> Result<bool, IoError> {
     {
         return Ok(true);
     }
-    list(path)?.iter().try_fold(false, |found, entry| Ok(found || has_messages(&entry.path())?))
+    list(path)?
+        .iter()
+        .try_fold(false, |found, entry| Ok(found || may_hold_messages(&entry.path())?))
 }

@@ -12,7 +12,7 @@ use corelog_format::tier::{
 use corelog_io::{IoError, IoOp};
 use rustix::rand::{GetRandomFlags, getrandom};
 
-use crate::data_dir::{DataDir, durable, read_small, sync_dir};
+use crate::data_dir::{DataDir, durable, read_file_prefix, sync_dir};
 use crate::lifecycle::copy::to_io_error;
 
 /// A pseudo-file that an unconfirmed copy of a directory lists in the bucket's catalog. A restore
@@ -26,7 +26,7 @@ const OWNER_COPY_FILE: &str = "tier-owner.last";
 /// Reads the owner record. Returns `None` if it is missing or damaged.
 pub(super) fn read(dir: &DataDir) -> Result<Option<Owner>, IoError> {
     let path = dir.root().join(OWNER_FILE);
-    match Owner::decode(&read_small(&path, 4096)?) {
+    match Owner::decode(&read_file_prefix(&path, 4096)?) {
         Ok(owner) => Ok(Some(owner)),
         Err(ObjectError::Damaged(_)) => Ok(None),
         Err(why) => Err(IoError::new(IoOp::Read, path, io::Error::other(format!("it {why}")))),
@@ -56,7 +56,7 @@ pub(super) fn store(dir: &DataDir, owner: &Owner) -> Result<(), IoError> {
 
 /// Whether the record advanced from `sequence` to `owner` only through writes by an older release.
 pub(super) fn is_advanced_by_older_release(dir: &DataDir, owner: &Owner, sequence: u64) -> bool {
-    let last = read_small(&dir.root().join(OWNER_COPY_FILE), 4096).unwrap_or_default();
+    let last = read_file_prefix(&dir.root().join(OWNER_COPY_FILE), 4096).unwrap_or_default();
     sequence < owner.sequence
         && Owner::decode(&last).is_ok_and(|last| (last.id, last.sequence) == (owner.id, sequence))
 }
@@ -90,7 +90,7 @@ pub(super) fn may_be_copy(dir: &DataDir) -> bool {
         // the origin file was lost.
         return dir.root().join(SAVED_CATALOG_FILE).exists();
     }
-    let recorded = read_small(&path, 4096).ok().and_then(|bytes| Origin::decode(&bytes).ok());
+    let recorded = read_file_prefix(&path, 4096).ok().and_then(|bytes| Origin::decode(&bytes).ok());
     recorded.is_none() || recorded != current_origin(dir).ok()
 }
 

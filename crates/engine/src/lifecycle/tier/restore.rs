@@ -18,7 +18,7 @@ use corelog_shard::{PartitionId, ShardThread, Unavailable};
 use corelog_storage::{Snapshot, TierError, claim_partition, recorded_gaps, take_over};
 use futures_lite::future::block_on;
 
-use super::new_dir::{self, has_messages};
+use super::new_dir::{self, may_hold_messages};
 use super::read_only::{
     is_manifest_unusable, preview_claim, read_catalog, read_manifest, try_map_concurrently,
 };
@@ -300,7 +300,7 @@ fn rebuild_catalog(tier: &Tier, found: &BTreeMap<u64, u64>) -> Result<RemoteCata
 /// added.
 fn refuse_if_not_empty(dir: &DataDir) -> Result<(), RestoreError> {
     let is_used = match dir.root().join(INCOMPLETE_MARKER).exists() {
-        true => dir.journal_dir().exists() || has_messages(&dir.root().join("streams"))?,
+        true => dir.journal_dir().exists() || may_hold_messages(&dir.root().join("streams"))?,
         false => list(dir.root())?.iter().any(|it| it.path() != dir.lock_path()),
     };
     if is_used && !new_dir::is_new(dir)? {

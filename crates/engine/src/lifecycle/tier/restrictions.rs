@@ -14,7 +14,7 @@ use crate::data_dir::DataDir;
 pub(crate) fn load(
     dir: &DataDir,
     catalog: &CatalogHandle,
-    knows_tier: bool,
+    has_tier: bool,
     restrictions: &Restrictions,
 ) {
     let claim = catalog.model().claim();
@@ -30,8 +30,7 @@ pub(crate) fn load(
     }
     // The saved copy of the bucket's catalog shows which topics are affected, so retention can
     // continue for the other topics.
-    if knows_tier && saved::load(dir).is_some_and(|saved| catalog.protect_if_behind(&saved.catalog))
-    {
+    if has_tier && saved::load(dir).is_some_and(|saved| catalog.protect_if_behind(&saved.catalog)) {
         return;
     }
     let is_catalog_older = claim.zip(owner).is_some_and(|(claim, owner)| {

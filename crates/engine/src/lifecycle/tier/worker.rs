@@ -135,7 +135,7 @@ impl TierWorker {
             is_new,
             status,
         });
-        if is_paused || state.has_entry(READ_ONLY_FILE) {
+        if is_paused || state.has_root_entry(READ_ONLY_FILE) {
             state.status().is_read_only = true;
             state.ownership.set_read_only();
             return Ok(Some(TierWorker { state, thread: Mutex::default() }));
@@ -199,12 +199,12 @@ impl WorkerState {
     }
 
     /// Makes the next round publish the catalog.
-    fn invalidate(&self) {
+    fn request_publication(&self) {
         self.published_change_count.store(0, Ordering::Release);
     }
 
     /// True if the data directory has an entry `name`.
-    fn has_entry(&self, name: &str) -> bool {
+    fn has_root_entry(&self, name: &str) -> bool {
         self.dir.root().join(name).exists()
     }
 
@@ -269,12 +269,12 @@ impl WorkerState {
     }
 
     fn confirm_if_marked(&self) {
-        if self.has_entry(CONFIRM_MARKER) {
+        if self.has_root_entry(CONFIRM_MARKER) {
             match owner_file::confirm(&self.dir)
                 .and_then(|()| owner_file::remove(&self.dir, CONFIRM_MARKER))
             {
                 Ok(()) => {
-                    self.invalidate();
+                    self.request_publication();
                     self.ownership.set_provisional(false);
                     self.events.tier_confirmed(self.tier.store.location());
                 }

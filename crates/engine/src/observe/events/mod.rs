@@ -71,7 +71,7 @@ struct Inner {
     engine: String,
     slow_io: Duration,
     /// The rate limit state for each event name. There are few names, so a linear search is enough.
-    emitted_events: Mutex<Vec<(&'static str, RateLimitState)>>,
+    rate_limits: Mutex<Vec<(&'static str, RateLimitState)>>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -86,7 +86,7 @@ impl Events {
     /// least `slow_io` count as slow.
     pub(crate) fn new(data: &Path, slow_io: Duration) -> Events {
         let engine = data.display().to_string();
-        Events { inner: Arc::new(Inner { engine, slow_io, emitted_events: Mutex::default() }) }
+        Events { inner: Arc::new(Inner { engine, slow_io, rate_limits: Mutex::default() }) }
     }
 
     /// Creates an emitter for tests.
@@ -110,7 +110,7 @@ impl Events {
     }
 
     fn check_rate_limit_at(&self, name: &'static str, now: Instant) -> Option<u64> {
-        let mut all = self.inner.emitted_events.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.inner.rate_limits.lock().unwrap_or_else(PoisonError::into_inner);
         let Some((_, state)) = all.iter_mut().find(|(known, _)| *known == name) else {
             all.push((name, RateLimitState { window_start: now, count: 1, suppressed: 0 }));
             return Some(0);

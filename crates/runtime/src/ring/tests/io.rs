@@ -315,7 +315,7 @@ fn a_single_write_needs_one_syscall_or_two_with_polling() {
 }
 
 #[test]
-fn io_makes_progress_beside_a_task_that_is_always_ready() {
+fn io_makes_progress_while_another_task_is_always_ready() {
     let dir = temp_dir();
     run(async {
         let ended = Rc::new(Cell::new(0));

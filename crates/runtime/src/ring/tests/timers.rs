@@ -65,7 +65,7 @@ fn sleeping_tasks_are_dropped_but_a_sleep_may_outlive_the_executor() {
 }
 
 #[test]
-fn sleeps_complete_beside_busy_tasks_and_while_the_loop_spins() {
+fn sleeps_complete_while_tasks_are_busy_or_the_loop_spins() {
     for spin in [Duration::ZERO, Duration::from_millis(50)] {
         let polling = Polling { spin, hybrid: true };
         let executor = Executor::new(Options { polling, ..Options::default() }).expect("a ring");

@@ -84,17 +84,17 @@ fn ping_pong_between_two_threads_loses_no_wake_up() {
 #[test]
 fn concurrent_bursts_preserve_the_order_of_each_sender() {
     const SENDERS: u64 = 3;
-    let each = message_count() / SENDERS;
+    let per_sender = message_count() / SENDERS;
     let (sender, receiver) = mailbox(64);
     let sender = Arc::new(sender);
     let threads: Vec<_> = (0..SENDERS)
-        .map(|who| {
+        .map(|sender_id| {
             let sender = Arc::clone(&sender);
             thread::spawn(move || {
-                for n in 0..each {
-                    let mut message = (who, n);
-                    while let Err(SendError::Full(back)) = sender.try_send(message) {
-                        message = back;
+                for n in 0..per_sender {
+                    let mut message = (sender_id, n);
+                    while let Err(SendError::Full(returned)) = sender.try_send(message) {
+                        message = returned;
                         thread::yield_now();
                     }
                 }
@@ -103,14 +103,14 @@ fn concurrent_bursts_preserve_the_order_of_each_sender() {
         .collect();
     let mut next = [0; SENDERS as usize];
     block_on(async {
-        for _ in 0..each * SENDERS {
+        for _ in 0..per_sender * SENDERS {
             receiver.ready_or(|| false).await;
-            let (who, n) = receiver.pop().expect("ready promised a message");
-            assert_eq!(n, next[who as usize], "sender {who} was reordered");
-            next[who as usize] += 1;
+            let (sender_id, n) = receiver.pop().expect("ready promised a message");
+            assert_eq!(n, next[sender_id as usize], "sender {sender_id} was reordered");
+            next[sender_id as usize] += 1;
         }
     });
     assert_eq!(receiver.pop(), None);
     threads.into_iter().for_each(|thread| thread.join().unwrap());
-    assert_eq!(next, [each; SENDERS as usize]);
+    assert_eq!(next, [per_sender; SENDERS as usize]);
 }

@@ -84,7 +84,7 @@ fn batches_are_returned_whole_wherever_the_slices_are_split() {
 }
 
 #[test]
-fn pieces_become_slices_and_only_views_are_lent() {
+fn poll_pieces_become_slices_and_only_buffer_views_are_lent() {
     let bytes = batch(1, 10);
     let mut header = Box::new([0; BATCH_HEADER_LEN]);
     header.copy_from_slice(&bytes[..BATCH_HEADER_LEN]);
@@ -187,16 +187,16 @@ fn only_a_message_that_straddles_slices_is_copied() {
 
 #[test]
 fn a_damaged_layout_ends_message_iteration_with_one_error() {
-    let sound = batch(2, 10);
+    let valid = batch(2, 10);
     let ends_in_one_error = |bytes: Vec<u8>| {
         let read: Vec<_> = records(vec![bytes.into()]).iter().collect();
         let (last, before) = read.split_last().unwrap();
         last.is_err() && before.iter().all(Result::is_ok)
     };
-    assert!((1..sound.len()).all(|len| ends_in_one_error(sound[..len].to_vec())));
+    assert!((1..valid.len()).all(|len| ends_in_one_error(valid[..len].to_vec())));
     // Damage each byte of the two length fields and the reserved field, in both frames.
     for at in [256, 314].into_iter().flat_map(|frame| frame + 32..frame + 48) {
-        let mut damaged = sound.clone();
+        let mut damaged = valid.clone();
         damaged[at] ^= 0x82;
         assert!(ends_in_one_error(damaged), "byte {at}");
     }

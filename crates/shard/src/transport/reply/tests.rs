@@ -202,8 +202,8 @@ fn concurrent_calls_get_their_own_responses_and_free_their_slots() {
 #[test]
 fn capacity_is_released_before_the_caller_sees_the_response() {
     let table = Table::new(1, 100);
-    let (replies, to_answer) = crossbeam_channel::bounded::<Reply<u32, PollError>>(1);
-    let shard = thread::spawn(move || to_answer.iter().for_each(|reply| reply.send(Ok(7))));
+    let (replies, pending_replies) = crossbeam_channel::bounded::<Reply<u32, PollError>>(1);
+    let shard = thread::spawn(move || pending_replies.iter().for_each(|reply| reply.send(Ok(7))));
     for _ in 0..20_000 {
         let (mut call, reply) = start_call(&table);
         replies.send(reply).unwrap();

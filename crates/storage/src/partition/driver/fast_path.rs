@@ -30,8 +30,8 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         // Pending acknowledgements must be sent first, and a replica must refuse an unstamped
         // batch, so both take the slow path.
         let may_skip = appender.ready_responses.is_empty() && !self.shared.has_replicas();
-        let offer = |now_us, gains, period: &mut u64| match may_skip {
-            true => link.offer(now_us, gains, period),
+        let offer = |now_us, is_journal_cheaper, period: &mut u64| match may_skip {
+            true => link.offer(now_us, is_journal_cheaper, period),
             false => OfferResult::Decline,
         };
         appender.try_fast_path((batch, ack), (now_us, clock.ceiling_us()), offer).then_some(now_us)

@@ -83,7 +83,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         // inside `spawn`. The action runs first, so that it is not lost if an acknowledgement
         // callback panics.
         while let Some(action) = self.next_action() {
-            self.run(action);
+            self.run_action(action);
             if !self.should_defer_acks() {
                 self.send_ready_acks();
             }
@@ -128,11 +128,11 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         let _guard = AckPanicGuard(self);
         loop {
             let next = self.appender.borrow_mut().ready_responses.pop_front();
-            let Some(answer) = next else { return };
-            if answer.is_refused_append() {
+            let Some(response) = next else { return };
+            if response.is_refused_append() {
                 self.view.counters.add(|c| &c.append_errors, 1);
             }
-            answer.send();
+            response.send();
         }
     }
 
@@ -155,9 +155,9 @@ impl<P: Platform, A: Answer> Inner<P, A> {
             return;
         }
         let inner = Rc::clone(self);
-        let turn = self.shared.platform().spawn().turn_to_io();
+        let io_submitted = self.shared.platform().spawn().turn_to_io();
         self.spawn(async move {
-            turn.await;
+            io_submitted.await;
             inner.is_response_task_scheduled.set(false);
             inner.send_ready_acks();
         });
@@ -166,9 +166,9 @@ impl<P: Platform, A: Answer> Inner<P, A> {
     fn next_action(self: &Rc<Self>) -> Option<Action<BytesOf<P>>> {
         let clock = self.shared.platform().clock();
         let wall_us = Cell::new(None);
-        let lent = StepContext {
+        let context = StepContext {
             alloc: &|len| self.shared.alloc(len),
-            memory: &self.view.tail_cache,
+            tail_cache: &self.view.tail_cache,
             index: &self.view.index,
             now_us: &|| {
                 let now_us = clock.now_us();
@@ -179,11 +179,11 @@ impl<P: Platform, A: Answer> Inner<P, A> {
             visible_end: self.view.visible.get(),
             scheduler: self,
             has_file: self.file.borrow().is_some(),
-            offer_to_journal: &|now_us, gains, period| {
-                self.journal_link().offer(now_us, gains, period)
+            offer_to_journal: &|now_us, is_journal_cheaper, period| {
+                self.journal_link().offer(now_us, is_journal_cheaper, period)
             },
         };
-        let action = self.update_appender(|appender| appender.next_action(&lent));
+        let action = self.update_appender(|appender| appender.next_action(&context));
         if let Some(wall_us) = wall_us.get() {
             let stamped_us = self.appender.borrow().last_timestamp();
             self.check_timestamp_lead(stamped_us, wall_us);
@@ -218,7 +218,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         self.shared.platform().spawn().spawn(then(task, move |()| guard.disarm()));
     }
 
-    fn run(self: &Rc<Self>, action: Action<BytesOf<P>>) {
+    fn run_action(self: &Rc<Self>, action: Action<BytesOf<P>>) {
         let inner = Rc::clone(self);
         match action {
             Action::Write { id, bytes, at, request } => self.write(id, bytes, at, request),
@@ -273,7 +273,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
                 self.shared.write_delay(self.config.flush_after),
                 Appender::on_flush_timer,
             ),
-            Action::Retry => {
+            Action::RetryTimer => {
                 self.view.counters.add(|c| &c.stalls, 1);
                 self.drive_after(RETRY_AFTER, Appender::on_retry_timer);
             }
@@ -429,7 +429,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
             if let Some(link) = &self.journal_link {
                 link.journal.notify_when_written(self.view.location.incarnation);
             }
-            self.view.instance.poisoned();
+            self.view.instance.count_as_poisoned();
             self.shared.notify(&Notice::Poisoned(&fault));
         }
     }

@@ -10,16 +10,16 @@ use corelog_io::{IoError, IoOp, Platform};
 use super::LogFiles;
 use crate::condition::Operation;
 use crate::dir::DirReader;
-use crate::error::{PollError, newer_format};
+use crate::error::{PollError, newer_format_error};
 use crate::resources::scheduler::IoClass;
-use crate::segment::audit::Audit;
+use crate::segment::audit::SegmentAudit;
 use crate::segment::index::SparseIndex;
 use crate::tier::TierError;
 
 impl<P: Platform> LogFiles<P> {
     /// Returns a rate-limit callback that never delays, and only aborts a long read when the
     /// partition closes.
-    pub(crate) fn unthrottled(&self) -> impl AsyncFn(u64) -> Result<(), IoError> {
+    pub(crate) fn no_rate_limit(&self) -> impl AsyncFn(u64) -> Result<(), IoError> {
         async |_| match self.status.allows(Operation::LongRead) {
             false => {
                 Err(IoError::new(IoOp::Read, &self.location.dir, ErrorKind::Interrupted.into()))
@@ -42,16 +42,18 @@ impl<P: Platform> LogFiles<P> {
         &self,
         class: IoClass,
         (offsets, bytes): (Range<u64>, u64),
-        pace: impl AsyncFn(u64) -> Result<(), IoError>,
-    ) -> Result<Audit, IoError> {
+        throttle: impl AsyncFn(u64) -> Result<(), IoError>,
+    ) -> Result<SegmentAudit, IoError> {
         let hints = self.stored_index(offsets.start).await.entries().to_vec();
         let Some((file, len)) = self.open_log(offsets.start).await? else {
-            return Ok(Audit::default());
+            return Ok(SegmentAudit::default());
         };
         let path = self.log_path(offsets.start);
-        let (file, extent) = (self.shared.scheduled(class, file), (offsets, bytes.min(len)));
-        let audit = Audit::of_file(&file, self.location.partition_id, extent, hints, pace).await?;
-        audit.newer_format.map_or(Ok(audit), |why| Err(newer_format(path, why)))
+        let (file, extent) = (self.shared.scheduled_file(class, file), (offsets, bytes.min(len)));
+        let audit =
+            SegmentAudit::of_file(&file, self.location.partition_id, extent, hints, throttle)
+                .await?;
+        audit.newer_format.map_or(Ok(audit), |why| Err(newer_format_error(path, why)))
     }
 
     /// As [`LogFiles::audit`], but a loss counts only if a second read has it too.
@@ -59,14 +61,14 @@ impl<P: Platform> LogFiles<P> {
         &self,
         class: IoClass,
         extent: (Range<u64>, u64),
-    ) -> Result<Audit, IoError> {
-        let audit = async || self.audit(class, extent.clone(), self.unthrottled()).await;
-        let confirmed = Audit::run_confirmed(extent.0.clone(), audit).await?;
+    ) -> Result<SegmentAudit, IoError> {
+        let audit = async || self.audit(class, extent.clone(), self.no_rate_limit()).await;
+        let confirmed = SegmentAudit::run_confirmed(extent.0.clone(), audit).await?;
         confirmed.ok_or_else(|| self.unstable_read_error(extent.0.start))
     }
 
     /// Like [`LogFiles::audit_twice`], for the whole sealed file that should hold `offsets`.
-    pub(crate) async fn audit_sealed(&self, offsets: Range<u64>) -> Result<Audit, IoError> {
+    pub(crate) async fn audit_sealed(&self, offsets: Range<u64>) -> Result<SegmentAudit, IoError> {
         self.audit_twice(IoClass::Repair, (offsets, u64::MAX)).await
     }
 
@@ -76,9 +78,9 @@ impl<P: Platform> LogFiles<P> {
     }
 
     /// Returns the intact batches of all sealed files that may hold some of `offsets`.
-    pub(crate) async fn audit_offsets(&self, offsets: Range<u64>) -> Result<Audit, IoError> {
+    pub(crate) async fn audit_offsets(&self, offsets: Range<u64>) -> Result<SegmentAudit, IoError> {
         let bases: Vec<u64> = self.segments.borrow().first_offsets().collect();
-        let mut all = Audit::default();
+        let mut all = SegmentAudit::default();
         for file in bases.windows(2).filter(|file| file[0] < offsets.end && file[1] > offsets.start)
         {
             all.runs.extend(self.audit_sealed(file[0]..file[1]).await?.runs);
@@ -87,11 +89,14 @@ impl<P: Platform> LogFiles<P> {
     }
 
     /// Downloads the object of `segment`, and returns its intact batches.
-    pub(crate) async fn audit_object(&self, segment: RemoteSegment) -> Result<Audit, TierError> {
+    pub(crate) async fn audit_object(
+        &self,
+        segment: RemoteSegment,
+    ) -> Result<SegmentAudit, TierError> {
         let (tier, _) = self.bucket().ok_or(TierError::Closed)?;
-        let audit = async || tier.audit(self.object(segment), &self.unthrottled()).await;
+        let audit = async || tier.audit(self.object(segment), &self.no_rate_limit()).await;
         let unstable = || TierError::unavailable("two reads of an object returned different bytes");
-        Audit::run_confirmed(segment.base..segment.end, audit).await?.ok_or_else(unstable)
+        SegmentAudit::run_confirmed(segment.base..segment.end, audit).await?.ok_or_else(unstable)
     }
 
     pub(crate) fn unstable_read_error(&self, segment: u64) -> IoError {

@@ -8,7 +8,7 @@ use corelog_io::{IoError, IoOp, Platform};
 use super::LogFiles;
 use crate::condition::Operation;
 use crate::resources::scheduler::IoClass;
-use crate::segment::audit::Audit;
+use crate::segment::audit::SegmentAudit;
 
 impl<P: Platform> LogFiles<P> {
     /// Returns the part of `offsets` that has not been deleted by a trim or a committed start.
@@ -21,10 +21,10 @@ impl<P: Platform> LogFiles<P> {
     /// The evicted offsets that are known to have no object.
     pub(crate) fn evicted_holes(&self) -> Vec<Range<u64>> {
         let Some(remote) = &self.remote else { return Vec::new() };
-        let (known, local_start) = (remote.manifest.borrow(), self.local_start());
-        let starts = [known.start].into_iter().chain(known.segments.iter().map(|it| it.end));
+        let (manifest, local_start) = (remote.manifest.borrow(), self.local_start());
+        let starts = [manifest.start].into_iter().chain(manifest.segments.iter().map(|it| it.end));
         let last = remote.is_manifest_current().then_some(local_start);
-        let ends = known.segments.iter().map(|it| it.base.min(local_start)).chain(last);
+        let ends = manifest.segments.iter().map(|it| it.base.min(local_start)).chain(last);
         starts.zip(ends).map(|(start, end)| start..end).filter(|it| !it.is_empty()).collect()
     }
 
@@ -32,10 +32,10 @@ impl<P: Platform> LogFiles<P> {
     /// accepted. `damaged` has the first offsets of the reported segments.
     pub(crate) fn evicted_damage(&self, damaged: &BTreeSet<u64>) -> Vec<Range<u64>> {
         let Some(remote) = &self.remote else { return Vec::new() };
-        let (known, local_start) = (remote.manifest.borrow(), self.local_start());
-        let evicted = known.segments.iter().take_while(|it| it.base < local_start);
-        let unsound = evicted.filter(|it| it.is_damaged || damaged.contains(&it.base));
-        unsound
+        let (manifest, local_start) = (remote.manifest.borrow(), self.local_start());
+        let evicted = manifest.segments.iter().take_while(|it| it.base < local_start);
+        let damaged_objects = evicted.filter(|it| it.is_damaged || damaged.contains(&it.base));
+        damaged_objects
             .map(|it| it.base..it.end.min(local_start))
             .filter(|it| !self.gaps.overlaps(it))
             .collect()
@@ -43,8 +43,8 @@ impl<P: Platform> LogFiles<P> {
 
     /// True if a sealed file was measured, reaches the next segment, and has not shrunk since.
     pub(crate) async fn is_full_length(&self, segment: u64) -> bool {
-        let Some(facts) = self.segments.borrow().sealed_info(segment) else { return false };
-        matches!(self.open_log(segment).await, Ok(Some((_, len))) if len >= facts.bytes)
+        let Some(info) = self.segments.borrow().sealed_info(segment) else { return false };
+        matches!(self.open_log(segment).await, Ok(Some((_, len))) if len >= info.bytes)
     }
 
     /// Returns the parts of `offsets` that have no intact batch in the first `bytes` of their file.
@@ -55,9 +55,9 @@ impl<P: Platform> LogFiles<P> {
     ) -> Result<Vec<Range<u64>>, IoError> {
         // Unlike a scrub, a backup continues while the partition is stopping.
         let refused = |why| IoError::other(IoOp::Read, &self.location.dir, why);
-        let pace = async |_| self.status.check(Operation::Backup).map_err(refused);
-        let audit = async || self.audit(IoClass::Repair, (offsets.clone(), bytes), &pace).await;
-        let audit = Audit::run_confirmed(offsets.clone(), audit).await?;
+        let throttle = async |_| self.status.check(Operation::Backup).map_err(refused);
+        let audit = async || self.audit(IoClass::Repair, (offsets.clone(), bytes), &throttle).await;
+        let audit = SegmentAudit::run_confirmed(offsets.clone(), audit).await?;
         let audit = audit.ok_or_else(|| self.unstable_read_error(offsets.start))?;
         Ok(audit.lost_offsets(offsets).collect())
     }

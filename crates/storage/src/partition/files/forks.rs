@@ -27,7 +27,7 @@ impl<P: Platform> LogFiles<P> {
         for fork in self.forks() {
             let first = remote.manifest.borrow().from(fork.offset).first().copied();
             if first.is_some_and(|first| fork.excludes(first.end, first.last_timestamp))
-                && let Some(_marker) = self.marks.lock_manifest().await
+                && let Some(_manifest_lock) = self.checkpoints.lock_manifest().await
                 && self.dir.remove(&fork.file_name()).await.is_ok()
             {
                 self.forks.borrow_mut().retain(|known| *known != fork);

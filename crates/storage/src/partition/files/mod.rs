@@ -18,7 +18,7 @@ use crate::condition::Operation;
 use crate::dir::PartitionDir;
 use crate::read::{Gaps, LogView};
 use crate::tier::fetch::SegmentObject;
-use crate::tier::permit::{DeletionDenial, DeletionReason, PartitionEvidence, Permit};
+use crate::tier::permit::{DeletionContext, DeletionDenial, DeletionPermit, DeletionReason};
 use crate::tier::remote::DamageState;
 
 /// A [`LogView`] with access to the partition's directory and metadata files. It cannot append.
@@ -26,13 +26,13 @@ pub(super) struct LogFiles<P: Platform> {
     pub(super) view: Rc<LogView<P>>,
     pub(super) host: Weak<dyn PartitionHost>,
     pub(super) dir: PartitionDir<P>,
-    pub(super) marks: CheckpointState,
+    pub(super) checkpoints: CheckpointState,
     pub(super) gaps: Gaps,
     pub(super) forks: RefCell<Vec<Fork>>,
     /// The consumer offsets are lost, and have yet to be restored from the bucket.
     pub(super) awaits_offsets: Cell<bool>,
     /// Has strong references while a snapshot needs the files, which prevents their deletion.
-    pub(super) pin: RefCell<std::sync::Weak<()>>,
+    pub(super) snapshot_pin: RefCell<std::sync::Weak<()>>,
     /// The number of files and objects that were replaced. A read starts again if it changes.
     pub(super) replacement_count: Cell<u64>,
     /// The segments whose index was rebuilt, or could not be.
@@ -53,7 +53,7 @@ impl<P: Platform> LogFiles<P> {
     }
 
     pub(super) fn spawn(&self, task: impl Future<Output = ()> + 'static) {
-        self.shared.platform().spawn().spawn(self.host().guard(Box::pin(task)));
+        self.shared.platform().spawn().spawn(self.host().with_panic_guard(Box::pin(task)));
     }
 
     pub(super) fn may_maintain(&self) -> bool {
@@ -61,7 +61,7 @@ impl<P: Platform> LogFiles<P> {
     }
 
     pub(super) fn is_pinned(&self) -> bool {
-        self.pin.borrow().strong_count() > 0
+        self.snapshot_pin.borrow().strong_count() > 0
     }
 
     /// The first offset that should have a local file.
@@ -85,14 +85,14 @@ impl<P: Platform> LogFiles<P> {
     /// `with_damaged` is set, the ranges of damaged objects are included.
     pub(super) fn bucket_holes(&self, with_damaged: bool) -> Vec<Range<u64>> {
         let Some((_, remote)) = self.bucket() else { return Vec::new() };
-        let (known, suspects) = (remote.manifest.borrow(), remote.suspects.borrow());
-        let (mut holes, mut next) = (Vec::new(), known.start);
-        for segment in &known.segments {
+        let (manifest, suspects) = (remote.manifest.borrow(), remote.suspect_segments.borrow());
+        let (mut holes, mut next) = (Vec::new(), manifest.start);
+        for segment in &manifest.segments {
             holes.extend((next < segment.base).then_some(next..segment.base));
             if with_damaged
                 && (segment.is_damaged || suspects.get(&segment.base) == Some(&DamageState::Lost))
             {
-                holes.push(segment.base.max(known.start)..segment.end);
+                holes.push(segment.base.max(manifest.start)..segment.end);
             }
             next = segment.end;
         }
@@ -116,10 +116,10 @@ impl<P: Platform> LogFiles<P> {
     /// `end` with a checkpoint. Until the stored mark is beyond a segment, recovery may make that
     /// segment active again.
     pub(super) async fn finalize_segments(&self, end: u64) -> u64 {
-        if self.marks.stored_mark().segment < end {
+        if self.checkpoints.stored_mark().segment < end {
             self.host().checkpoint().await;
         }
-        self.marks.stored_mark().segment
+        self.checkpoints.stored_mark().segment
     }
 
     /// Stops serving the local segments below `first`, and returns them.
@@ -127,15 +127,18 @@ impl<P: Platform> LogFiles<P> {
         let first = first.max(self.segments.borrow().first());
         let dropped = self.segments.borrow_mut().trim(first);
         self.hints.borrow_mut().trim(first);
-        self.adopted.trim(first);
+        self.foreign.trim(first);
         self.instance.trim(first);
         dropped
     }
 
     /// Requests the permission to delete for `reason`.
-    pub(super) fn deletion_permit(&self, reason: DeletionReason) -> Result<Permit, DeletionDenial> {
+    pub(super) fn deletion_permit(
+        &self,
+        reason: DeletionReason,
+    ) -> Result<DeletionPermit, DeletionDenial> {
         let ownership = self.shared.ownership();
-        let evidence = PartitionEvidence {
+        let evidence = DeletionContext {
             conditions: self.status.conditions(),
             awaits_offsets: self.awaits_offsets.get(),
             is_disk_full: self
@@ -143,11 +146,15 @@ impl<P: Platform> LogFiles<P> {
                 .tier()
                 .is_some_and(|it| ownership.pressure.should_evict(it.now_us())),
         };
-        Permit::issue(reason, &ownership, &evidence)
+        DeletionPermit::issue(reason, &ownership, &evidence)
     }
 
     /// Removes the files of `segments`, durably.
-    pub(super) async fn unlink(&self, segments: &[u64], _: &Permit) -> Result<(), IoError> {
+    pub(super) async fn remove_segment_files(
+        &self,
+        segments: &[u64],
+        _: &DeletionPermit,
+    ) -> Result<(), IoError> {
         let removed = self.dir.remove_segments(segments).await;
         self.dir.sync().await.and(removed)
     }

@@ -18,7 +18,7 @@ use corelog_io::store::found;
 use corelog_io::task::join_all;
 
 use super::round::UploadRound;
-use crate::tier::permit::{DeletionReason, Permit};
+use crate::tier::permit::{DeletionPermit, DeletionReason};
 use crate::tier::salvage::{ObjectListing, upload_id};
 use crate::tier::{CONCURRENT_DELETES, TierError, has_elapsed};
 
@@ -26,41 +26,46 @@ use crate::tier::{CONCURRENT_DELETES, TierError, has_elapsed};
 const MAX_DELETES_PER_ROUND: usize = 256;
 
 impl<P: Platform> UploadRound<'_, P> {
-    async fn sweep(&mut self) -> Result<(), TierError> {
+    async fn sweep_for_garbage(&mut self) -> Result<(), TierError> {
         let (log, tier, remote) = (self.log, self.tier, self.remote);
         let (generation, incarnation) = (self.writable_generation()?, log.location.incarnation);
         self.state.gaps = None;
         let listing = ObjectListing::load(&*tier.store, incarnation).await?;
-        let known = remote.manifest.borrow().clone();
+        let manifest = remote.manifest.borrow().clone();
         let missing =
-            known.segments.iter().filter(|s| !listing.has_log(s) || !listing.has_index(s));
+            manifest.segments.iter().filter(|s| !listing.has_log(s) || !listing.has_index(s));
         missing.for_each(|segment| remote.request_verification(segment.base));
         let gaps = log.gaps.accepted();
-        for gap in gaps.iter().filter(|gap| gap.end > known.start) {
+        for gap in gaps.iter().filter(|gap| gap.end > manifest.start) {
             if listing.gaps().all(|(_, stored)| stored != *gap) {
                 let key = format!("{incarnation}/{}", gap_file_name(gap));
                 tier.store.put(&key, Bytes::new()).await?;
             }
         }
-        let stored = self.state.stored.as_ref();
+        let stored = self.state.stored_manifest.as_ref();
         let is_inherited = stored.is_none_or(|stored| stored.inherited.is_some());
-        for (key, gap) in listing.gaps().filter(|(_, gap)| gap.end > known.start && !is_inherited) {
+        for (key, gap) in
+            listing.gaps().filter(|(_, gap)| gap.end > manifest.start && !is_inherited)
+        {
             // The first reconciliation adopted all of the bucket's gap records, so a gap that is
             // unknown locally was withdrawn.
             if !log.gaps.covers(&gap) {
                 tier.store.delete(key).await?;
             }
         }
-        let passed = listing.gaps().filter(|(_, gap)| gap.end <= known.start);
+        let passed = listing.gaps().filter(|(_, gap)| gap.end <= manifest.start);
         let mut garbage: Vec<String> = passed.map(|(key, _)| key.to_owned()).collect();
         self.state.has_unlisted_objects = false;
-        for (key, object, _) in listing.segments().filter(|(_, s, _)| s.generation <= generation) {
-            let is_garbage = match known.holding(object.base) {
+        for (key, object, _) in
+            listing.segment_objects().filter(|(_, s, _)| s.generation <= generation)
+        {
+            let is_garbage = match manifest.holding(object.base) {
                 Some(listed) if upload_id(listed) == upload_id(&object) => continue,
                 Some(listed) => {
-                    !listed.is_damaged && !remote.suspects.borrow().contains_key(&listed.base)
+                    !listed.is_damaged
+                        && !remote.suspect_segments.borrow().contains_key(&listed.base)
                 }
-                None => object.base < known.start || listing.is_abandoned(&object),
+                None => object.base < manifest.start || listing.is_abandoned(&object),
             };
             self.state.has_unlisted_objects |= !is_garbage;
             garbage.extend(is_garbage.then(|| key.to_owned()));
@@ -69,14 +74,14 @@ impl<P: Platform> UploadRound<'_, P> {
             garbage.clear();
         }
         if !garbage.is_empty()
-            && !stored.is_some_and(|s| s.is_written_by_this_run && s.start >= known.start)
+            && !stored.is_some_and(|s| s.is_written_by_this_run && s.start >= manifest.start)
         {
             self.publish().await?;
         }
         let is_complete =
             self.schedule_deletion(garbage, listing.has_key(&garbage_key(incarnation))).await?;
         // A trim during the listing is published, and swept, by the next round.
-        self.state.is_swept = is_complete && remote.manifest.borrow().start == known.start;
+        self.state.is_swept = is_complete && remote.manifest.borrow().start == manifest.start;
         self.state.gaps = Some(gaps);
         Ok(())
     }
@@ -116,17 +121,17 @@ impl<P: Platform> UploadRound<'_, P> {
     pub(super) async fn collect_garbage(&mut self) -> Result<(), TierError> {
         let is_due = (self.state.garbage.keys.is_empty() && !self.state.is_swept)
             || self.state.gaps != Some(self.log.gaps.accepted());
-        let swept = if is_due { self.sweep().await } else { Ok(()) };
+        let swept = if is_due { self.sweep_for_garbage().await } else { Ok(()) };
         let Ok(permit) = self.log.deletion_permit(DeletionReason::Garbage) else { return swept };
         self.delete_expired(&permit).await.and(swept)
     }
 
-    async fn delete_expired(&mut self, _: &Permit) -> Result<(), TierError> {
+    async fn delete_expired(&mut self, _: &DeletionPermit) -> Result<(), TierError> {
         let (tier, garbage) = (self.tier, &self.state.garbage);
         let grace = tier.config.delete_after;
         // Without `stored`, a write has failed, and the manifest must be read again first.
         if garbage.keys.is_empty()
-            || self.state.stored.is_none()
+            || self.state.stored_manifest.is_none()
             || !has_elapsed(grace, garbage.since_us, tier.now_us())
         {
             return Ok(());

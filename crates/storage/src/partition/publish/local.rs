@@ -18,24 +18,24 @@ use crate::tier::schedule::TierJob;
 impl<P: Platform> Tiering<P> {
     pub(super) fn is_local_job_due(&self) -> bool {
         let (state, local_start) = (self.state(), self.remote.local_start.get());
-        (!state.are_files_measured && self.log.segments.borrow().active() > local_start)
+        (!state.has_checked_for_missing_files && self.log.segments.borrow().active() > local_start)
             || state.manifest_copy_requests.is_pending()
             || self.reached_seal_age().is_some()
             || state.verified_end > local_start
     }
 
-    pub(super) async fn local_job(&self) -> Result<(), TierError> {
+    pub(super) async fn run_local_job(&self) -> Result<(), TierError> {
         let log = &self.log;
-        if !self.state().are_files_measured {
-            self.update(|state| state.are_files_measured = true);
+        if !self.state().has_checked_for_missing_files {
+            self.update(|state| state.has_checked_for_missing_files = true);
             self.repairer.find_missing_files().await;
         }
         if let Some(age) = self.reached_seal_age() {
-            log.host().seal(age).await;
+            log.host().seal_if_older(age).await;
         }
         // A close waits for the manifest lock, so no file changes after the close.
-        let mut taken = log
-            .marks
+        let mut manifest_lock = log
+            .checkpoints
             .lock_manifest()
             .await
             .filter(|_| log.may_maintain())
@@ -44,15 +44,18 @@ impl<P: Platform> Tiering<P> {
         if let Some(local_start) = self.evictable_end(self.state().verified_end)
             && let Ok(permit) = log.deletion_permit(DeletionReason::Eviction)
         {
-            let bounds =
-                ManifestBounds { local_start, mark: log.end.durable(), ..taken.manifest.bounds() };
-            log.dir.commit_manifest(&mut taken.manifest, bounds).await?;
+            let bounds = ManifestBounds {
+                local_start,
+                mark: log.end.durable(),
+                ..manifest_lock.manifest.bounds()
+            };
+            log.dir.commit_manifest(&mut manifest_lock.manifest, bounds).await?;
             self.remote.local_start.set(local_start);
             let evicted = log.forget_below(local_start);
             self.repairer.forget_removed();
             self.tier.update_stats(|stats| stats.evicted_segments += evicted.len() as u64);
             log.shared.notify(&Notice::Evicted { local_start, segments: evicted.len() });
-            log.unlink(&evicted, &permit).await?;
+            log.remove_segment_files(&evicted, &permit).await?;
         } else if !self.state().job(TierJob::Remote).is_queued
             && self.evictable_end(u64::MAX).is_none()
         {
@@ -67,7 +70,7 @@ impl<P: Platform> Tiering<P> {
             let mut copy = self.remote.manifest.borrow().clone();
             // One entry is enough to show a later startup that the partition should have consumer
             // offsets.
-            copy.offsets = self.log.host().offsets().unwrap_or(copy.offsets);
+            copy.offsets = self.log.host().consumer_offset_entries().unwrap_or(copy.offsets);
             copy.offsets.truncate(1);
             let bytes = copy.encode();
             self.log.dir.write_atomically(MANIFEST_COPY_FILE, FileContent::Bytes(&bytes)).await?;
@@ -101,36 +104,36 @@ impl<P: Platform> Tiering<P> {
     pub(super) fn evictable_end(&self, limit: u64) -> Option<u64> {
         self.generation().filter(|_| !self.log.is_pinned())?;
         self.log.deletion_permit(DeletionReason::Eviction).ok()?;
-        self.log.beyond_local_retention(limit.min(self.state().confirmed_end))
+        self.log.local_retention_cutoff(limit.min(self.state().confirmed_end))
     }
 }
 
 impl<P: Platform> LogFiles<P> {
     /// Returns the offset, at most `limit`, below which all segments are published and exceed the
     /// local retention limits.
-    pub(crate) fn beyond_local_retention(&self, limit: u64) -> Option<u64> {
+    pub(crate) fn local_retention_cutoff(&self, limit: u64) -> Option<u64> {
         let (tier, remote) = self.bucket()?;
-        let (known, segments) = (remote.manifest.borrow(), self.segments.borrow());
+        let (manifest, segments) = (remote.manifest.borrow(), self.segments.borrow());
         // Missing files count too, because a repair would bring them back.
         let missing = Some(remote.local_start.get()).filter(|at| *at < segments.first());
         let bases = || missing.into_iter().chain(segments.first_offsets());
         let spans = || bases().zip(bases().skip(1));
         let bytes = |(base, end)| match segments.sealed_info(base) {
-            Some(facts) => facts.bytes,
-            None => known.from(base).iter().take_while(|s| s.base < end).map(|s| s.bytes).sum(),
+            Some(info) => info.bytes,
+            None => manifest.from(base).iter().take_while(|s| s.base < end).map(|s| s.bytes).sum(),
         };
         let mut local: u64 = spans().map(bytes).sum();
         let is_full = tier.ownership.pressure.should_evict(tier.now_us());
         let (now_us, mut first) = (self.shared.platform().clock().settled_us(), None);
         for (base, end) in spans() {
             let is_missing = missing == Some(base);
-            let remote = known.from(base).first().filter(|remote| {
+            let remote = manifest.from(base).first().filter(|remote| {
                 // An object for the same file may end early, before a gap. A file that has grown is
                 // uploaded again before eviction.
                 let is_same_file = remote.base == base;
                 let is_covered = if self.shared.has_replicas() {
                     // A replica's file boundaries need not match the object boundaries.
-                    let mut parts = known.from(base).iter().take_while(|part| part.base < end);
+                    let mut parts = manifest.from(base).iter().take_while(|part| part.base < end);
                     parts.try_fold(base, |next, part| (part.base <= next).then_some(part.end))
                         >= Some(end)
                 } else {
@@ -151,7 +154,7 @@ impl<P: Platform> LogFiles<P> {
             }
             local -= bytes((base, end));
             // A repair may have split the segment into several files, which are evicted together.
-            if known.holding(end).is_none_or(|next| next.base == end) {
+            if manifest.holding(end).is_none_or(|next| next.base == end) {
                 first = Some(end);
             }
         }

@@ -18,12 +18,12 @@ use std::time::Duration;
 use corelog_io::{Clock, Platform, Spawn};
 
 use self::round::PublisherState;
-use self::state::{BucketEnd, START_TIMEOUT, State};
+use self::state::{BucketEnd, PartitionTieringState, START_TIMEOUT};
 use super::files::LogFiles;
 use super::host::BoxedTask;
 use super::repair::Repairer;
 use crate::condition::{Condition, Operation};
-use crate::dir::copy;
+use crate::dir::manifest_copy;
 use crate::notice::Notice;
 use crate::signal::run_with_deadline;
 use crate::tier::remote::RemoteLog;
@@ -40,7 +40,7 @@ pub(super) struct Tiering<P: Platform> {
     repairer: Rc<Repairer<P>>,
     pub(super) tier: Rc<Tier<P>>,
     pub(super) remote: Rc<RemoteLog>,
-    state: Cell<State>,
+    state: Cell<PartitionTieringState>,
     publisher: RefCell<PublisherState>,
     /// The length of the active segment, as last reported to the disk pressure accounting.
     active_bytes: Cell<u64>,
@@ -54,11 +54,14 @@ impl<P: Platform> Tiering<P> {
         is_start_unknown: bool,
     ) -> Option<Rc<Self>> {
         let (tier, remote) = log.shared.tier().cloned().zip(log.remote.clone())?;
-        let state = Cell::new(State::new(tier.platform.clock().monotonic_us(), is_start_unknown));
+        let state = Cell::new(PartitionTieringState::new(
+            tier.platform.clock().monotonic_us(),
+            is_start_unknown,
+        ));
         let ((publisher, active_bytes), log, repairer) =
             (Default::default(), Rc::clone(log), repairer());
         let tiering = Rc::new(Self { log, repairer, tier, remote, state, publisher, active_bytes });
-        tiering.tier.schedule.register(Rc::<Self>::downgrade(&tiering));
+        tiering.tier.job_scheduler.register(Rc::<Self>::downgrade(&tiering));
         Some(tiering)
     }
 
@@ -69,7 +72,7 @@ impl<P: Platform> Tiering<P> {
         let is_replica = self.log.shared.has_replicas();
         self.update(|state| state.lacks_offsets = lacks_offsets && !is_replica);
         if !is_new && !is_replica && self.log.may_maintain() {
-            self.update(|state| state.bucket_end = BucketEnd::Unread);
+            self.update(|state| state.bucket_end = BucketEnd::NotProbed);
             self.schedule(TierJob::Probe);
         }
     }
@@ -106,19 +109,19 @@ impl<P: Platform> Tiering<P> {
     /// Copies what the `former` instance of this partition had learned about the bucket before the
     /// reopen.
     pub(super) fn inherit(&self, former: &Self) {
-        let State { bucket_end, is_diverged, .. } = former.state();
+        let PartitionTieringState { bucket_end, is_diverged, .. } = former.state();
         self.update(|state| state.is_diverged = is_diverged);
         if bucket_end == BucketEnd::Ahead {
             self.update(|state| state.bucket_end = bucket_end);
         }
     }
 
-    pub(super) fn state(&self) -> State {
+    pub(super) fn state(&self) -> PartitionTieringState {
         self.state.get()
     }
 
     /// Changes the state, and the partition's condition with it.
-    fn update(&self, change: impl FnOnce(&mut State)) {
+    fn update(&self, change: impl FnOnce(&mut PartitionTieringState)) {
         let mut state = self.state();
         change(&mut state);
         self.state.set(state);
@@ -139,7 +142,7 @@ impl<P: Platform> Tiering<P> {
     }
 
     fn report_active_bytes(&self, bytes: u64) {
-        self.tier.ownership.pressure.count_active(self.active_bytes.replace(bytes), bytes);
+        self.tier.ownership.pressure.record_active_len(self.active_bytes.replace(bytes), bytes);
     }
 
     /// Queues the jobs that are due.
@@ -156,7 +159,7 @@ impl<P: Platform> Tiering<P> {
         };
         if self.log.may_maintain() && self.state().may_queue(job, self.tier.now_us()) && is_due() {
             self.update(|state| state.mark_queued(job));
-            self.tier.queue(job, Rc::<Self>::downgrade(self));
+            self.tier.queue_job(job, Rc::<Self>::downgrade(self));
         }
     }
 
@@ -165,7 +168,7 @@ impl<P: Platform> Tiering<P> {
             TierJob::Probe | TierJob::UrgentProbe if self.state().is_probing => Ok(()),
             TierJob::Probe | TierJob::UrgentProbe => self.probe().await,
             TierJob::Remote => self.run_round().await,
-            TierJob::Local => self.local_job().await,
+            TierJob::Local => self.run_local_job().await,
         };
         let result =
             result.map_err(|error| if self.log.may_maintain() { error } else { TierError::Closed });
@@ -211,9 +214,11 @@ impl<P: Platform> Tiering<P> {
         let has_published = !self.remote.manifest.borrow().segments.is_empty();
         match end {
             _ if !is_needed() => {}
-            Some(0) if has_published => self.update(|state| state.bucket_end = BucketEnd::Unlisted),
+            Some(0) if has_published => {
+                self.update(|state| state.bucket_end = BucketEnd::ManifestLost)
+            }
             Some(end) => self.record_bucket_end(end),
-            None => self.update(|state| state.bucket_end = BucketEnd::Unknown),
+            None => self.update(|state| state.bucket_end = BucketEnd::ProbeFailed),
         }
         Ok(())
     }
@@ -247,8 +252,10 @@ impl<P: Platform> Tiering<P> {
         if self.state().confirmed_end == 0 {
             return;
         }
-        let place = &self.log.location;
-        let copy = copy::load(self.tier.platform.disk(), &place.dir, place.incarnation).await;
+        let location = &self.log.location;
+        let copy =
+            manifest_copy::load(self.tier.platform.disk(), &location.dir, location.incarnation)
+                .await;
         self.update(|state| {
             state.manifest_copy_requests.requested += u64::from(!matches!(copy, Ok(Some(_))))
         });
@@ -272,16 +279,17 @@ impl<P: Platform> TieredPartition for Tiering<P> {
             return false;
         }
         {
-            let (known, segments) = (self.remote.manifest.borrow(), log.segments.borrow());
-            stats.remote_bytes += known.segments.iter().map(|segment| segment.bytes).sum::<u64>();
+            let (manifest, segments) = (self.remote.manifest.borrow(), log.segments.borrow());
+            stats.remote_bytes +=
+                manifest.segments.iter().map(|segment| segment.bytes).sum::<u64>();
             stats.damaged_objects += self.repairer.damaged_objects(&self.remote);
             for base in
-                segments.first_offsets().rev().skip(1).take_while(|base| *base >= known.end())
+                segments.first_offsets().rev().skip(1).take_while(|base| *base >= manifest.end())
             {
                 stats.lag_segments += 1;
-                let Some(facts) = segments.sealed_info(base) else { continue };
-                let age_us = self.tier.now_us().saturating_sub(facts.last_timestamp);
-                stats.lag_bytes += facts.bytes;
+                let Some(info) = segments.sealed_info(base) else { continue };
+                let age_us = self.tier.now_us().saturating_sub(info.last_timestamp);
+                stats.lag_bytes += info.bytes;
                 stats.lag_us = stats.lag_us.max(age_us);
             }
         }
@@ -296,6 +304,6 @@ impl<P: Platform> TieredPartition for Tiering<P> {
     }
 
     fn run_job(self: Rc<Self>, job: TierJob) -> BoxedTask {
-        self.log.host().guard(Box::pin(self.run(job)))
+        self.log.host().with_panic_guard(Box::pin(self.run(job)))
     }
 }

@@ -7,7 +7,7 @@ use corelog_format::tier::{CATALOG_KEY, Fork, RemoteManifest, RemoteSegment, man
 use corelog_io::Platform;
 use corelog_io::store::found;
 
-use super::round::{StoredManifest, UploadRound, checksum_of, unknown_length_error};
+use super::round::{StoredManifest, UploadRound, offsets_checksum_of, unknown_length_error};
 use crate::canary::{self, Canary};
 use crate::dir::manifest::{ManifestBounds, ManifestState};
 use crate::notice::Notice;
@@ -29,7 +29,7 @@ impl<P: Platform> UploadRound<'_, P> {
         }
         if is_lost {
             // The objects that were uploaded meanwhile may have been lost with the manifest.
-            self.state.pending.clear();
+            self.state.pending_segments.clear();
         }
         // An absent or unmounted bucket must not be mistaken for a bucket that merely lacks this
         // partition.
@@ -46,7 +46,7 @@ impl<P: Platform> UploadRound<'_, P> {
         let listed = stored.segments.clone();
         self.adopt_unlisted_objects(&mut stored, is_lost).await?;
         // Nothing is evicted, trimmed or repaired while the manifest lock is held.
-        let mut marker = log.marks.lock_manifest().await.ok_or(TierError::Closed)?;
+        let mut manifest_lock = log.checkpoints.lock_manifest().await.ok_or(TierError::Closed)?;
         let merged = self.merge_manifest(&stored).await;
         if self.generation.is_some() {
             self.tiering.record_bucket_end(if merged.is_ok() { 0 } else { stored.end() });
@@ -58,7 +58,7 @@ impl<P: Platform> UploadRound<'_, P> {
         }
         if self.tiering.state().is_start_unknown {
             let first = merged.first().map(|first| if is_lost { first.base } else { stored.start });
-            self.restore_log_start(&mut marker.manifest, first).await?;
+            self.restore_log_start(&mut manifest_lock.manifest, first).await?;
         }
         let start = remote.manifest.borrow().start;
         let end = merged.last().map_or(start.max(stored.start), |last| last.end);
@@ -67,9 +67,9 @@ impl<P: Platform> UploadRound<'_, P> {
             trimmed.chain(&merged).copied().collect()
         });
         let is_outdated = is_lost || is_lowered || *inherited.as_ref().unwrap_or(&merged) != listed;
-        self.state.pending.retain(|pending| pending.base >= end);
-        if self.state.pending.first().is_some_and(|first| first.base != end) {
-            self.state.pending.clear();
+        self.state.pending_segments.retain(|pending| pending.base >= end);
+        if self.state.pending_segments.first().is_some_and(|first| first.base != end) {
+            self.state.pending_segments.clear();
         }
         remote.mark_reconciled(self.generation.is_some());
         self.set_published(merged, stored.last_timestamp);
@@ -77,7 +77,7 @@ impl<P: Platform> UploadRound<'_, P> {
             log.host().restore_offsets(&stored.offsets);
             self.tiering.update(|state| state.lacks_offsets = false);
         }
-        drop(marker);
+        drop(manifest_lock);
         // A trim in the bucket applies to this log only if this node owns the bucket.
         if stored.start > start && self.generation.is_some() {
             // Repeat a trim that the local manifest has lost because of a damaged slot.
@@ -86,17 +86,20 @@ impl<P: Platform> UploadRound<'_, P> {
         self.state.is_swept = false;
         // The bucket may have reverted to an older manifest, which could list the garbage again.
         self.state.garbage.keys.retain(|_| !is_outdated);
-        self.state.stored = self.generation.map(|_| StoredManifest {
+        self.state.stored_manifest = self.generation.map(|_| StoredManifest {
             version,
             sequence: stored.sequence,
             start: stored.start,
-            offsets_checksum: checksum_of(&stored.offsets),
+            offsets_checksum: offsets_checksum_of(&stored.offsets),
             is_outdated,
             inherited,
             ..StoredManifest::default()
         });
-        remote.manifest.borrow_mut().offsets =
-            if log.host().offsets().is_none() { stored.offsets } else { Vec::new() };
+        remote.manifest.borrow_mut().offsets = if log.host().consumer_offset_entries().is_none() {
+            stored.offsets
+        } else {
+            Vec::new()
+        };
         self.repairer.find_missing_files().await;
         Ok(())
     }
@@ -166,7 +169,7 @@ impl<P: Platform> UploadRound<'_, P> {
             return Err(behind);
         }
         let Some(last) = stored.segments.iter().rfind(|s| s.bytes > 0) else { return Ok(true) };
-        let audit = self.tier.audit(log.object(*last), &log.unthrottled()).await?;
+        let audit = self.tier.audit(log.object(*last), &log.no_rate_limit()).await?;
         let Some(theirs) = audit.runs.last().map(|run| run.last_header) else { return Ok(true) };
         if theirs.base_offset < log.segments.borrow().first() {
             // No local file will ever hold that batch, and reads from the bucket are waiting for
@@ -186,16 +189,16 @@ impl<P: Platform> UploadRound<'_, P> {
     /// else the first local offset.
     async fn restore_log_start(
         &self,
-        marker: &mut ManifestState,
+        manifest: &mut ManifestState,
         remote: Option<u64>,
     ) -> Result<(), TierError> {
         let (log, tiering) = (self.log, self.tiering);
         let (trimmed, durable) = (log.end.extent().start, log.end.durable());
-        let start = remote.unwrap_or(u64::MAX).min(marker.bounds().local_start).max(trimmed);
+        let start = remote.unwrap_or(u64::MAX).min(manifest.bounds().local_start).max(trimmed);
         log.dir
             .commit_manifest(
-                marker,
-                ManifestBounds { mark: durable, ..marker.bounds() }.starting_at(start),
+                manifest,
+                ManifestBounds { mark: durable, ..manifest.bounds() }.starting_at(start),
             )
             .await?;
         log.host().raise_start(start);
@@ -213,18 +216,18 @@ impl<P: Platform> UploadRound<'_, P> {
         }
         let segments = view.segments.borrow();
         let describe = |sealed: &SealedSegment| {
-            let facts = segments.sealed_info(sealed.first_offset);
-            let ours = facts.filter(|_| sealed.first_offset >= view.adopted.end());
+            let info = segments.sealed_info(sealed.first_offset);
+            let ours = info.filter(|_| sealed.first_offset >= view.foreign.end());
             LocalSegment {
                 base: sealed.first_offset,
                 end: sealed.end_offset,
                 bytes: sealed.bytes,
-                last_timestamp: ours.map(|facts| facts.last_timestamp),
-                has_damaged_end: facts.is_none() && sealed.bytes.is_some(),
+                last_timestamp: ours.map(|info| info.last_timestamp),
+                has_damaged_end: info.is_none() && sealed.bytes.is_some(),
             }
         };
         sealed.retain(|sealed| sealed.first_offset >= segments.first());
         let sealed = sealed.iter().map(describe).collect();
-        LocalLog { sealed, active: segments.active(), forks: self.log.forks() }
+        LocalLog { sealed, active_base: segments.active(), forks: self.log.forks() }
     }
 }

@@ -29,8 +29,8 @@ const PAUSE_MIN: Duration = Duration::from_millis(500);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 /// After a fruitless attempt, the pause is at least this multiple of the attempt's duration, up to
 /// `DUTY_PAUSE_MAX`.
-const DUTY_PAUSE_FACTOR: u32 = 20;
-const DUTY_PAUSE_MAX: Duration = Duration::from_secs(600);
+const DUTY_CYCLE_PAUSE_FACTOR: u32 = 20;
+const DUTY_CYCLE_PAUSE_MAX: Duration = Duration::from_secs(600);
 
 /// The delay before the next refill attempt.
 #[derive(Default)]
@@ -49,7 +49,7 @@ impl Backoff {
         }
         let has_peers = repairer.has_peers();
         let (mut due, files) = (log.bucket_holes(has_peers), log.segments.borrow());
-        let limit = log.visible.get().min(log.marks.stored_mark().segment);
+        let limit = log.visible.get().min(log.checkpoints.stored_mark().segment);
         due.retain(|it| it.end <= limit && (has_peers || it.end > files.first()));
         due
     }
@@ -64,14 +64,15 @@ impl<P: Platform> UploadRound<'_, P> {
         }
         let (began_us, mut rewritten) = (self.tier.now_us(), 0);
         for offsets in due {
-            if rewritten < MAX_SEGMENTS_PER_ROUND && self.can_improve(&offsets).await? {
+            if rewritten < MAX_SEGMENTS_PER_ROUND && self.is_worth_rewriting(&offsets).await? {
                 self.rewrite(offsets).await?;
                 rewritten += 1;
             }
         }
         let since_us = self.tier.now_us();
-        let rest = DUTY_PAUSE_MAX
-            .min(Duration::from_micros(since_us.saturating_sub(began_us)) * DUTY_PAUSE_FACTOR);
+        let rest = DUTY_CYCLE_PAUSE_MAX.min(
+            Duration::from_micros(since_us.saturating_sub(began_us)) * DUTY_CYCLE_PAUSE_FACTOR,
+        );
         let pause = (2 * self.state.refill_backoff.pause).clamp(PAUSE_MIN, PAUSE_MAX).max(rest);
         self.state.refill_backoff =
             Backoff { since_us, pause: if rewritten > 0 { PAUSE_MIN } else { pause } };
@@ -79,9 +80,9 @@ impl<P: Platform> UploadRound<'_, P> {
     }
 
     /// Whether rewriting the object for `offsets` would recover any batches.
-    pub(super) async fn can_improve(&self, offsets: &Range<u64>) -> Result<bool, TierError> {
+    pub(super) async fn is_worth_rewriting(&self, offsets: &Range<u64>) -> Result<bool, TierError> {
         let Some(listed) = self.log.published_segment(offsets.start) else { return Ok(true) };
-        let audit = self.tier.audit(self.log.object(listed), &self.log.unthrottled()).await?;
+        let audit = self.tier.audit(self.log.object(listed), &self.log.no_rate_limit()).await?;
         let mut is_refused = true;
         for lost in audit.lost_offsets(offsets.clone()) {
             let mut gap = GapFetcher::new(self.repairer, lost.clone());
@@ -116,7 +117,7 @@ impl<P: Platform> UploadRound<'_, P> {
         let start = self.log.visible_start.get();
         let lost = objects.iter().find(|it| it.is_damaged && it.end > start).map(|it| it.base);
         self.publish_replacing(offsets.clone(), objects).await?;
-        self.remote.suspects.borrow_mut().remove(&offsets.start);
+        self.remote.suspect_segments.borrow_mut().remove(&offsets.start);
         match lost {
             Some(segment) => self.log.shared.notify(&Notice::UploadedDamaged { segment }),
             None => self.report_object_repaired(offsets.start),
@@ -132,20 +133,20 @@ impl<P: Platform> UploadRound<'_, P> {
         let (log, tier, mut next) = (self.log, self.tier, offsets.start);
         let mut gap = GapFetcher::new(self.repairer, offsets.clone());
         while next < offsets.end {
-            let _turn = tier.acquire_buffer_permit(OBJECT_BYTES).await;
+            let _permit = tier.acquire_buffer_permit(OBJECT_BYTES).await;
             // End the object at a file boundary, because a file can be evicted only if an object
             // ends where it does.
             let end = log.segments.borrow().after(next).unwrap_or(u64::MAX).min(offsets.end);
             let (base, mut bytes, mut last_timestamp) = (next, Vec::new(), 0);
             while next < end && bytes.len() < OBJECT_BYTES {
                 self.writable_generation()?;
-                let batches = match self.own_batches(next).await? {
+                let batches = match self.local_or_bucket_batches(next).await? {
                     Ok(batches) => batches,
                     Err(_) if let Ok(batches) = gap.fetch(next).await => batches,
                     Err(_) if next > base => break,
                     Err(resume) => {
                         next = gap.next_available_after(next).await.min(resume).min(end);
-                        last_timestamp = match self.own_batches(next).await? {
+                        last_timestamp = match self.local_or_bucket_batches(next).await? {
                             Ok(later) => later[0].0.base_timestamp,
                             Err(_) => log.end.extent().last_timestamp,
                         };
@@ -163,13 +164,16 @@ impl<P: Platform> UploadRound<'_, P> {
             let (end, generation) = (next, self.writable_generation()?);
             let segment =
                 RemoteSegment { base, end, generation, last_timestamp, ..Default::default() };
-            objects.push(tier.upload_bytes(log.object(segment), bytes.into()).await?);
+            objects.push(tier.upload_from_memory(log.object(segment), bytes.into()).await?);
         }
         Ok(())
     }
 
     /// The batches at `offset` from the disk or the bucket, or the next offset that either may have.
-    async fn own_batches(&self, offset: u64) -> Result<Result<Batches, u64>, TierError> {
+    async fn local_or_bucket_batches(
+        &self,
+        offset: u64,
+    ) -> Result<Result<Batches, u64>, TierError> {
         let resume = match self.local_batches(offset).await? {
             Ok(batches) => return Ok(Ok(batches)),
             Err(resume) => resume,

@@ -16,9 +16,9 @@ use corelog_io::Platform;
 use super::round::UploadRound;
 use crate::notice::Notice;
 use crate::partition::SealedSegment;
-use crate::partition::repair::Source;
+use crate::partition::repair::CopySource;
 use crate::repair_source::SourceError;
-use crate::segment::audit::{Audit, ValidRun};
+use crate::segment::audit::{SegmentAudit, ValidRun};
 use crate::tier::TierError;
 use crate::tier::permit::DeletionReason;
 
@@ -30,12 +30,12 @@ impl<P: Platform> UploadRound<'_, P> {
         for base in returned.into_iter().rev() {
             result = result.and(self.process_returned_file(base).await);
         }
-        result.and(self.upload_skipped().await)
+        result.and(self.upload_skipped_files().await)
     }
 
     /// Uploads the local files that reappeared after later segments were published. They would
     /// otherwise block eviction.
-    async fn upload_skipped(&mut self) -> Result<(), TierError> {
+    async fn upload_skipped_files(&mut self) -> Result<(), TierError> {
         let log = self.log;
         // A replica fills these ranges in `refill` instead.
         for hole in log.bucket_holes(false).into_iter().filter(|_| !log.shared.has_replicas()) {
@@ -43,7 +43,7 @@ impl<P: Platform> UploadRound<'_, P> {
             for file in files.into_iter().filter(|file| hole.contains(&file.first_offset)) {
                 let file = SealedSegment { end_offset: file.end_offset.min(hole.end), ..file };
                 self.state.is_swept = false;
-                let object = self.upload_one(&file, self.writable_generation()?).await?;
+                let object = self.upload_segment(&file, self.writable_generation()?).await?;
                 self.publish_replacing(object.base..object.end, vec![object]).await?;
             }
         }
@@ -78,18 +78,18 @@ impl<P: Platform> UploadRound<'_, P> {
             log.shared.notify(&Notice::EvictedFileKept(&log.log_path(base)));
             return Ok(());
         }
-        let _marker = log.marks.lock_manifest().await.ok_or(TierError::Closed)?;
+        let _manifest_lock = log.checkpoints.lock_manifest().await.ok_or(TierError::Closed)?;
         // Without a deletion permit the file stays, and the next startup finds it again.
         let Ok(permit) = log.deletion_permit(DeletionReason::Eviction) else { return Ok(()) };
-        Ok(log.unlink(&[base], &permit).await?)
+        Ok(log.remove_segment_files(&[base], &permit).await?)
     }
 
     /// True if intact objects serve every retained offset of the `file` at `base`.
-    async fn is_in_bucket(&self, base: u64, file: &Audit) -> Result<bool, TierError> {
+    async fn is_in_bucket(&self, base: u64, file: &SegmentAudit) -> Result<bool, TierError> {
         let mut next = base.max(self.remote.manifest.borrow().start);
         while next < file.runs.last().map_or(base + 1, |run| run.offsets.end) {
             let Some(segment) = self.log.published_segment(next) else { return Ok(false) };
-            if !self.tier.is_intact(self.log.object(segment), &self.log.unthrottled()).await?
+            if !self.tier.is_log_intact(self.log.object(segment), &self.log.no_rate_limit()).await?
                 || (segment.is_damaged
                     && !self.log.audit_object(segment).await?.covers(file, next..segment.end))
             {
@@ -102,7 +102,7 @@ impl<P: Platform> UploadRound<'_, P> {
 
     /// Whether the bucket holds the same batches as the `file` at `base`. The caller has checked
     /// that the bucket covers the file's offsets.
-    async fn has_same_batches(&self, base: u64, file: &Audit) -> Result<bool, TierError> {
+    async fn has_same_batches(&self, base: u64, file: &SegmentAudit) -> Result<bool, TierError> {
         let Some(run) = file.runs.last() else { return Ok(true) };
         if self
             .log
@@ -114,7 +114,7 @@ impl<P: Platform> UploadRound<'_, P> {
         // Unregister the file during the comparison, because a bucket read that finds damage would
         // wait for it.
         self.remote.evicted_with_file.borrow_mut().remove(&base);
-        let compared = Source::Bucket.confirm_batch(self.log, &run.last_header).await;
+        let compared = CopySource::Bucket.confirm_batch(self.log, &run.last_header).await;
         self.remote.evicted_with_file.borrow_mut().insert(base);
         match compared {
             Err(SourceError::Unavailable(why)) => Err(TierError::unavailable(why)),
@@ -124,7 +124,11 @@ impl<P: Platform> UploadRound<'_, P> {
 
     /// Uploads the `file` at `base` if it belongs to this log's history and has batches that the
     /// bucket lacks. Returns whether it was uploaded.
-    async fn restore_from_file(&mut self, base: u64, file: &Audit) -> Result<bool, TierError> {
+    async fn restore_from_file(
+        &mut self,
+        base: u64,
+        file: &SegmentAudit,
+    ) -> Result<bool, TierError> {
         let end = self.remote.range_at(base).end;
         let Some(run) = file.runs.last().filter(|run| run.offsets.end <= end) else {
             return Ok(false);
@@ -169,8 +173,8 @@ impl<P: Platform> UploadRound<'_, P> {
     async fn publish_as_new_object(
         &mut self,
         offsets: Range<u64>,
-        file: &Audit,
-        listed: Option<(RemoteSegment, &Audit)>,
+        file: &SegmentAudit,
+        listed: Option<(RemoteSegment, &SegmentAudit)>,
     ) -> Result<bool, TierError> {
         let (log, Range { start: base, end }) = (self.log, offsets);
         let before = listed.and_then(|(_, object)| object.runs.last());
@@ -184,7 +188,7 @@ impl<P: Platform> UploadRound<'_, P> {
         }
         // An object that cannot be read now may hold what the file lacks.
         if let Some((segment, _)) = listed.filter(|_| file.lost_offsets(base..end).next().is_some())
-            && !self.tier.is_intact(log.object(segment), &log.unthrottled()).await?
+            && !self.tier.is_log_intact(log.object(segment), &log.no_rate_limit()).await?
         {
             return Ok(false);
         }
@@ -195,14 +199,14 @@ impl<P: Platform> UploadRound<'_, P> {
             last_timestamp,
         };
         self.state.is_swept = false;
-        let uploaded = self.upload_one(&sealed, self.writable_generation()?).await?;
+        let uploaded = self.upload_segment(&sealed, self.writable_generation()?).await?;
         let head = listed.map(|(segment, object)| (shortened_entry(segment, object, base), object));
         let parts = Vec::from_iter(head.into_iter().chain([(uploaded, file)]));
         self.publish_replacing(base..end, parts.iter().map(|(part, _)| *part).collect()).await?;
         for (part, audit) in parts {
             self.repairer.update_object_acceptance(&part, audit);
             if !part.is_damaged {
-                self.remote.suspects.borrow_mut().remove(&part.base);
+                self.remote.suspect_segments.borrow_mut().remove(&part.base);
             }
         }
         self.report_object_repaired(base);
@@ -227,11 +231,11 @@ impl<P: Platform> UploadRound<'_, P> {
     fn continues_log(
         &self,
         base: u64,
-        file: &Audit,
+        file: &SegmentAudit,
         before: Option<&ValidRun>,
         latest_us: u64,
     ) -> bool {
-        let earlier = self.remote.evicted(base).iter().rfind(|it| !it.is_damaged).copied();
+        let earlier = self.remote.evicted_segments(base).iter().rfind(|it| !it.is_damaged).copied();
         let (from, after_us) = match before {
             Some(run) => (run.offsets.end, run.last_header.base_timestamp),
             None => earlier.map_or((0, 0), |it| (it.end, it.last_timestamp)),
@@ -254,7 +258,7 @@ fn ends_with_last_batch(run: &ValidRun, segment: &RemoteSegment) -> bool {
 
 /// Returns the manifest entry of the damaged `segment` without the offsets from `end` on. The entry
 /// is no longer marked as damaged if `object` lacked only these offsets.
-fn shortened_entry(segment: RemoteSegment, object: &Audit, end: u64) -> RemoteSegment {
+fn shortened_entry(segment: RemoteSegment, object: &SegmentAudit, end: u64) -> RemoteSegment {
     match &object.runs[..] {
         [run] if run.offsets == (segment.base..end) && run.positions == (0..segment.bytes) => {
             let last_timestamp = if segment.time_goes_back {

@@ -41,9 +41,9 @@ pub(super) const MAX_BYTES_PER_ROUND: u64 = 256 << 20;
 #[derive(Default)]
 pub(super) struct PublisherState {
     /// `None` until the manifest was read, and after a write with an unknown result.
-    pub(super) stored: Option<StoredManifest>,
+    pub(super) stored_manifest: Option<StoredManifest>,
     /// The segments that were uploaded, and are not yet known to be in the bucket's manifest.
-    pub(super) pending: Vec<RemoteSegment>,
+    pub(super) pending_segments: Vec<RemoteSegment>,
     /// Whether no object has become garbage since the last listing of the bucket.
     pub(super) is_swept: bool,
     /// Whether the last listing had unlisted objects that the next upload may turn into garbage.
@@ -53,7 +53,7 @@ pub(super) struct PublisherState {
     pub(super) gaps: Option<Vec<Range<u64>>>,
     pub(super) garbage: Garbage,
     pub(super) refill_backoff: refill::Backoff,
-    pub(super) rechecks: LostObjectChecks,
+    pub(super) lost_object_checks: LostObjectChecks,
 }
 
 /// The known state of the manifest in the bucket.
@@ -82,11 +82,11 @@ impl<P: Platform> Tiering<P> {
             return remote.is_manifest_awaited();
         }
         let (known, segments) = (remote.manifest.borrow(), log.segments.borrow());
-        let Some(stored) = &publisher.stored else {
+        let Some(stored) = &publisher.stored_manifest else {
             return segments.active() > 0
                 || log.awaits_offsets.get()
                 || state.manifest_check_requests.is_pending()
-                || matches!(state.bucket_end, BucketEnd::Ahead | BucketEnd::Unknown);
+                || matches!(state.bucket_end, BucketEnd::Ahead | BucketEnd::ProbeFailed);
         };
         // The segment before the last one that begins within the visible log is sealed and visible.
         let mut visible =
@@ -96,9 +96,9 @@ impl<P: Platform> Tiering<P> {
             || state.manifest_check_requests.is_pending()
             || state.is_diverged
             || !remote.evicted_with_file.borrow().is_empty()
-            || remote.suspects.borrow().values().any(|known| *known != DamageState::Lost)
+            || remote.suspect_segments.borrow().values().any(|known| *known != DamageState::Lost)
             || self.evictable_end(u64::MAX).is_some_and(|due| due > state.verified_end)
-            || !publisher.rechecks.due_segments(self).is_empty()
+            || !publisher.lost_object_checks.due_segments(self).is_empty()
             || !publisher.refill_backoff.due_ranges(self).is_empty()
             || publisher.gaps != Some(log.gaps.accepted())
             || match publisher.garbage.keys.is_empty() {
@@ -111,7 +111,8 @@ impl<P: Platform> Tiering<P> {
     }
 
     fn must_publish(&self, stored: &StoredManifest) -> bool {
-        let has_changed = |offsets: Vec<_>| stored.offsets_checksum != checksum_of(&offsets);
+        let has_changed =
+            |offsets: Vec<_>| stored.offsets_checksum != offsets_checksum_of(&offsets);
         stored.is_outdated
             || match stored.inherited {
                 Some(_) => !self.tier.ownership.is_provisional(),
@@ -121,7 +122,7 @@ impl<P: Platform> Tiering<P> {
                 self.tier.config.offsets_every,
                 stored.written_at_us,
                 self.tier.now_us(),
-            ) && self.log.host().offsets().is_some_and(has_changed))
+            ) && self.log.host().consumer_offset_entries().is_some_and(has_changed))
     }
 
     pub(super) async fn run_round(self: &Rc<Self>) -> Result<(), TierError> {
@@ -131,7 +132,7 @@ impl<P: Platform> Tiering<P> {
             return Ok(());
         }
         let mut state = self.publisher.take();
-        state.stored.take_if(|_| checks.is_pending());
+        state.stored_manifest.take_if(|_| checks.is_pending());
         let mut round =
             UploadRound { log, repairer, tiering: self, tier, remote, generation, state };
         let result = round.run().await;
@@ -141,7 +142,7 @@ impl<P: Platform> Tiering<P> {
     }
 }
 
-pub(super) fn checksum_of(offsets: &[OffsetEntry]) -> u64 {
+pub(super) fn offsets_checksum_of(offsets: &[OffsetEntry]) -> u64 {
     xxh3(&RemoteManifest { offsets: offsets.to_vec(), ..RemoteManifest::default() }.encode())
 }
 
@@ -162,37 +163,43 @@ pub(super) struct UploadRound<'a, P: Platform> {
 
 impl<P: Platform> UploadRound<'_, P> {
     async fn run(&mut self) -> Result<(), TierError> {
-        if self.state.stored.is_none() {
+        if self.state.stored_manifest.is_none() {
             self.reconcile().await?;
         }
-        let Some(stored) = &self.state.stored else { return Ok(()) };
+        let Some(stored) = &self.state.stored_manifest else { return Ok(()) };
         // Nothing is evicted before the bucket's manifest lists it.
         if stored.is_outdated {
             self.publish().await?;
         }
         let returned = Box::pin(self.process_returned_files()).await;
         // A full disk must not wait for an upload.
-        let cleared = self.verify_for_eviction(u64::MAX).await;
+        let eviction_check = self.verify_for_eviction(u64::MAX).await;
         let fresh = self.next_upload_offset();
         let uploaded = self.upload().await;
         let is_due = |stored| self.tiering.must_publish(stored);
-        if !self.state.pending.is_empty() || self.state.stored.as_ref().is_some_and(is_due) {
+        if !self.state.pending_segments.is_empty()
+            || self.state.stored_manifest.as_ref().is_some_and(is_due)
+        {
             self.publish().await?;
         }
-        let cleared = if cleared.is_ok() { self.verify_for_eviction(fresh).await } else { cleared };
+        let eviction_check = if eviction_check.is_ok() {
+            self.verify_for_eviction(fresh).await
+        } else {
+            eviction_check
+        };
         self.log.forget_disproved_forks().await;
         let collected = self.collect_garbage().await;
         // The remaining steps read evicted objects, and such reads wait until the returned files
         // are processed.
         returned?;
         let verified = self.verify_suspects().await;
-        uploaded.and(cleared).and(collected).and(verified).and(self.refill().await)
+        uploaded.and(eviction_check).and(collected).and(verified).and(self.refill().await)
     }
 
     /// Returns the first offset that has not been uploaded.
     fn next_upload_offset(&self) -> u64 {
         let published = self.remote.manifest.borrow().end();
-        self.state.pending.last().map_or(published, |last| last.end)
+        self.state.pending_segments.last().map_or(published, |last| last.end)
     }
 
     /// Returns the generation to write with, or an error if the partition may no longer write to
@@ -236,11 +243,11 @@ impl<P: Platform> UploadRound<'_, P> {
             Some(0) => return Err(TierError::Closed),
             sound => sealed.truncate(sound.unwrap_or(usize::MAX)),
         }
-        sealed.truncate(MAX_SEGMENTS_PER_ROUND.saturating_sub(self.state.pending.len()));
+        sealed.truncate(MAX_SEGMENTS_PER_ROUND.saturating_sub(self.state.pending_segments.len()));
         sealed.retain(|segment| {
-            let has_room = bytes < MAX_BYTES_PER_ROUND;
+            let fits = bytes < MAX_BYTES_PER_ROUND;
             bytes += segment.bytes.unwrap_or(0);
-            has_room
+            fits
         });
         let Some(last) = sealed.last() else { return Ok(()) };
         let final_end = log.finalize_segments(last.end_offset).await;
@@ -249,11 +256,11 @@ impl<P: Platform> UploadRound<'_, P> {
             return Err(TierError::Closed);
         }
         let results =
-            join_all(sealed.iter().map(|segment| self.upload_one(segment, generation))).await;
+            join_all(sealed.iter().map(|segment| self.upload_segment(segment, generation))).await;
         for (segment, result) in sealed.iter().zip(results) {
             self.state.is_swept &= result.is_ok();
             match result {
-                Ok(uploaded) => self.state.pending.push(uploaded),
+                Ok(uploaded) => self.state.pending_segments.push(uploaded),
                 // Retention has deleted the segment meanwhile.
                 Err(_) if segment.first_offset < log.segments.borrow().first() => {}
                 Err(error) => return Err(error),
@@ -262,13 +269,13 @@ impl<P: Platform> UploadRound<'_, P> {
         Ok(())
     }
 
-    pub(super) async fn upload_one(
+    pub(super) async fn upload_segment(
         &self,
         sealed: &SealedSegment,
         generation: u64,
     ) -> Result<RemoteSegment, TierError> {
         let (log, tier, base) = (self.log, self.tier, sealed.first_offset);
-        let _turn = tier.acquire_upload_permit().await;
+        let _permit = tier.acquire_upload_permit().await;
         let is_returned = self.remote.evicted_with_file.borrow().contains(&base);
         let is_wanted = || {
             self.writable_generation().is_ok()
@@ -281,7 +288,8 @@ impl<P: Platform> UploadRound<'_, P> {
         let (end, last_timestamp) = (sealed.end_offset, sealed.last_timestamp);
         let segment =
             RemoteSegment { base, end, generation, bytes, last_timestamp, ..Default::default() };
-        let (file, object) = (log.shared.scheduled(IoClass::Upload, file), log.object(segment));
+        let (file, object) =
+            (log.shared.scheduled_file(IoClass::Upload, file), log.object(segment));
         let local = UploadSource { file, path: &path, object, hints, is_wanted: &is_wanted };
         is_wanted().then_some(()).ok_or(TierError::Closed)?;
         let uploaded = tier.upload(&local).await?;
@@ -310,12 +318,12 @@ impl<P: Platform> UploadRound<'_, P> {
     ) -> Result<(), TierError> {
         let (log, tier, generation) = (self.log, self.tier, self.writable_generation()?);
         let unread = || TierError::unavailable("the last write of the manifest has failed");
-        let stored = self.state.stored.take().ok_or_else(unread)?;
+        let stored = self.state.stored_manifest.take().ok_or_else(unread)?;
         let mut manifest = self.remote.manifest.borrow().clone();
         let first = manifest.segments.partition_point(|listed| listed.end <= offsets.start);
         let end = manifest.segments.partition_point(|listed| listed.base < offsets.end);
         manifest.segments.splice(first..end, objects);
-        manifest.segments.extend(&self.state.pending);
+        manifest.segments.extend(&self.state.pending_segments);
         let listed = manifest.segments.len();
         manifest.trim(manifest.start.max(stored.start));
         let is_provisional = stored.inherited.is_some() && tier.ownership.is_provisional();
@@ -328,7 +336,7 @@ impl<P: Platform> UploadRound<'_, P> {
         // The log's last timestamp is an upper bound for every batch, including batches that
         // retention has deleted.
         manifest.last_timestamp = manifest.last_timestamp.max(log.end.extent().last_timestamp);
-        manifest.offsets = log.host().offsets().unwrap_or(manifest.offsets);
+        manifest.offsets = log.host().consumer_offset_entries().unwrap_or(manifest.offsets);
         let has_dropped = manifest.start > stored.start || manifest.segments.len() < listed;
         let is_confirmed = stored.inherited.is_some() && !is_provisional;
         self.state.is_swept &= !has_dropped && !is_confirmed && !self.state.has_unlisted_objects;
@@ -342,19 +350,19 @@ impl<P: Platform> UploadRound<'_, P> {
             }
             written => written?,
         };
-        self.state.pending.clear();
-        self.state.stored = Some(StoredManifest {
+        self.state.pending_segments.clear();
+        self.state.stored_manifest = Some(StoredManifest {
             version: Some(version),
             sequence: manifest.sequence,
             start: manifest.start,
-            offsets_checksum: checksum_of(&manifest.offsets),
+            offsets_checksum: offsets_checksum_of(&manifest.offsets),
             written_at_us: tier.now_us(),
             is_outdated: false,
             is_written_by_this_run: true,
             inherited: is_provisional.then(|| manifest.segments.clone()),
         });
         let has_first_offsets =
-            !manifest.offsets.is_empty() && stored.offsets_checksum == checksum_of(&[]);
+            !manifest.offsets.is_empty() && stored.offsets_checksum == offsets_checksum_of(&[]);
         self.tiering.update(|state| {
             state.manifest_copy_requests.requested += u64::from(has_dropped || has_first_offsets)
         });

@@ -13,7 +13,7 @@ const RETRY_MIN: Duration = Duration::from_millis(200);
 const RETRY_MAX: Duration = Duration::from_secs(10);
 
 #[derive(Default, Clone, Copy)]
-pub(in crate::partition) struct State {
+pub(in crate::partition) struct PartitionTieringState {
     /// When the partition was opened, on the monotonic clock.
     opened_us: u64,
     /// A request has had to wait for the probe.
@@ -36,19 +36,19 @@ pub(in crate::partition) struct State {
     /// Whether no consumer offsets were found on the disk, so that they must be restored from the
     /// bucket.
     pub(in crate::partition) lacks_offsets: bool,
-    pub(super) are_files_measured: bool,
+    pub(super) has_checked_for_missing_files: bool,
     jobs: [JobState; TierJob::ALL.len()],
 }
 
 /// Where the bucket's log ends, compared with the local log.
 #[derive(Default, Clone, Copy, PartialEq, Eq)]
 pub(super) enum BucketEnd {
-    Unread,
+    NotProbed,
     /// The bucket's manifest is lost, so the first round must list the objects.
-    Unlisted,
+    ManifestLost,
     Ahead,
     /// The store has failed. Unless the directory is stale, appends continue until the ends can be compared.
-    Unknown,
+    ProbeFailed,
     #[default]
     NotAhead,
 }
@@ -76,9 +76,9 @@ pub(super) struct JobState {
     has_disk_error: bool,
 }
 
-impl State {
-    pub(super) fn new(opened_us: u64, is_start_unknown: bool) -> State {
-        State { opened_us, is_start_unknown, ..State::default() }
+impl PartitionTieringState {
+    pub(super) fn new(opened_us: u64, is_start_unknown: bool) -> PartitionTieringState {
+        PartitionTieringState { opened_us, is_start_unknown, ..PartitionTieringState::default() }
     }
 
     pub(super) fn job(&self, job: TierJob) -> JobState {
@@ -93,8 +93,8 @@ impl State {
     /// Whether the bucket should be probed. A fenced node runs no upload round that would make up
     /// for a failed probe, so it probes again.
     pub(super) fn needs_probe(&self, role: BucketRole) -> bool {
-        let is_repeated = self.bucket_end == BucketEnd::Unknown && role == BucketRole::Fenced;
-        role != BucketRole::ReadOnly && (self.bucket_end == BucketEnd::Unread || is_repeated)
+        let is_repeated = self.bucket_end == BucketEnd::ProbeFailed && role == BucketRole::Fenced;
+        role != BucketRole::ReadOnly && (self.bucket_end == BucketEnd::NotProbed || is_repeated)
     }
 
     /// False while `job` is queued, or backs off after a failure.
@@ -136,7 +136,7 @@ impl State {
     pub(super) fn conditions(
         &self,
         role: BucketRole,
-        is_known: bool,
+        is_manifest_current: bool,
         is_stale: bool,
         monotonic_us: u64,
     ) -> [(Condition, bool); 4] {
@@ -144,7 +144,7 @@ impl State {
             (self.job(TierJob::Remote), !self.until_deadline(monotonic_us).is_zero());
         // A slow or failing local disk only delays the comparison.
         let is_expected = if job.failures == 0 {
-            job.is_queued || is_early || self.bucket_end == BucketEnd::Unread
+            job.is_queued || is_early || self.bucket_end == BucketEnd::NotProbed
         } else {
             job.has_disk_error
         };
@@ -155,8 +155,8 @@ impl State {
             (BucketEnd::Ahead, BucketRole::Undecided) => (is_early, !is_early),
             (BucketEnd::Ahead, BucketRole::Owner | BucketRole::Fenced) => (false, true),
             _ if is_stale => (is_early, !is_early),
-            (BucketEnd::Unread | BucketEnd::Unlisted, _) => (is_early, false),
-            (BucketEnd::Unknown, _) => (false, false),
+            (BucketEnd::NotProbed | BucketEnd::ManifestLost, _) => (is_early, false),
+            (BucketEnd::ProbeFailed, _) => (false, false),
         };
         let may_compare =
             matches!(role, BucketRole::Owner | BucketRole::Undecided) || job.is_queued;
@@ -164,7 +164,7 @@ impl State {
             (Condition::BehindBucket, is_behind),
             (Condition::Diverged, self.is_diverged),
             (Condition::Starting, is_starting),
-            (Condition::Reconciling, is_expected && may_compare && !is_known),
+            (Condition::Reconciling, is_expected && may_compare && !is_manifest_current),
         ]
     }
 }

@@ -46,8 +46,8 @@ impl<P: Platform> UploadRound<'_, P> {
             return Ok(());
         }
         self.extend_with_needed_objects(&listing, &mut all).await?;
-        if is_lost && !listing.logs_from(all.end(), all.generation).is_empty() {
-            self.adopt_copies(&listing, &mut all).await?;
+        if is_lost && !listing.log_objects_from(all.end(), all.generation).is_empty() {
+            self.adopt_objects_matching_local_files(&listing, &mut all).await?;
         }
         all.segments.retain(|segment| listed.holding(segment.base) != Some(segment));
         (all.start, stored.last_timestamp) = (stored.start, all.last_timestamp);
@@ -87,11 +87,11 @@ impl<P: Platform> UploadRound<'_, P> {
             let is_ours = self.remote.manifest.borrow().holding(last.base) == Some(last);
             is_ours && !log.shared.has_replicas() && local.extends_beyond(last)
         });
-        let logs = listing.logs_from(all.end(), all.generation);
+        let logs = listing.log_objects_from(all.end(), all.generation);
         let Some(needed) = self.last_needed_object(&logs, &local).await? else { return Ok(()) };
-        let first = local.sealed.first().map_or(local.active, |first| first.base);
+        let first = local.sealed.first().map_or(local.active_base, |first| first.base);
         let bases: BTreeSet<u64> = logs.iter().map(|object| object.base).collect();
-        let last = bases.range(..local.active.min(needed + 1)).next_back();
+        let last = bases.range(..local.active_base.min(needed + 1)).next_back();
         let mut end = last.map_or(first, |last| first.max(last + 1));
         for file in &local.sealed {
             if (all.end()..end).contains(&file.base) {
@@ -115,16 +115,16 @@ impl<P: Platform> UploadRound<'_, P> {
     /// Extends the manifest `all` with the objects that match local files. A new manifest without
     /// these objects would orphan them, and leave the files without a second copy until they are
     /// uploaded again.
-    async fn adopt_copies(
+    async fn adopt_objects_matching_local_files(
         &self,
         listing: &ObjectListing,
         all: &mut RemoteManifest,
     ) -> Result<(), TierError> {
         let UploadRound { log, tier, remote, .. } = *self;
         let local = self.local_log().await;
-        let logs = listing.logs_from(all.end(), all.generation);
+        let logs = listing.log_objects_from(all.end(), all.generation);
         let bases: BTreeSet<u64> = logs.iter().map(|object| object.base).collect();
-        let marked = log.marks.stored_mark().segment;
+        let marked = log.checkpoints.stored_mark().segment;
         let last = bases.range(..marked.min(log.visible.get())).next_back();
         loop {
             let mut longer = all.clone();
@@ -187,6 +187,6 @@ impl<P: Platform> UploadRound<'_, P> {
         let last_timestamp = file.last_timestamp.unwrap_or(self.log.end.extent().last_timestamp);
         let (first_offset, bytes) = (file.base, file.bytes);
         let sealed = SealedSegment { first_offset, end_offset, bytes, last_timestamp };
-        self.upload_one(&sealed, self.writable_generation()?).await.map(Some)
+        self.upload_segment(&sealed, self.writable_generation()?).await.map(Some)
     }
 }

@@ -12,9 +12,9 @@ use super::round::{MAX_BYTES_PER_ROUND, MAX_SEGMENTS_PER_ROUND, UploadRound};
 use crate::canary::{self, Canary};
 use crate::notice::Notice;
 use crate::partition::SealedSegment;
-use crate::partition::repair::Source;
+use crate::partition::repair::CopySource;
 use crate::repair_source::SourceError;
-use crate::segment::audit::Audit;
+use crate::segment::audit::SegmentAudit;
 use crate::segment::set::SealedInfo;
 use crate::tier::remote::DamageState;
 use crate::tier::salvage::ObjectListing;
@@ -39,7 +39,7 @@ impl LostObjectChecks {
         if !has_elapsed(RECHECK_EVERY, self.checked_us, tiering.tier.now_us()) {
             return Vec::new();
         }
-        let suspects = tiering.remote.suspects.borrow();
+        let suspects = tiering.remote.suspect_segments.borrow();
         let lost = suspects.iter().filter(|it| *it.1 == DamageState::Lost).map(|it| *it.0);
         lost.filter(|base| {
             !self.corrupt.contains(base) && !tiering.repairer.is_object_accepted(*base)
@@ -65,7 +65,7 @@ impl<P: Platform> UploadRound<'_, P> {
             // filled a hole during the upload.
             let is_unchecked =
                 |s: &RemoteSegment| s.base < fresh || (s.is_damaged && self.repairer.has_peers());
-            if let Some(segment) = segment.filter(|s| is_unchecked(s) && self.has_files(s)) {
+            if let Some(segment) = segment.filter(|s| is_unchecked(s) && self.has_local_files(s)) {
                 self.verify(segment).await?;
                 bytes += segment.bytes;
             }
@@ -80,9 +80,9 @@ impl<P: Platform> UploadRound<'_, P> {
     pub(super) async fn verify_suspects(&mut self) -> Result<(), TierError> {
         let remote = self.remote;
         let listed = |base| self.log.published_segment(base).filter(|s| s.base == base);
-        remote.suspects.borrow_mut().retain(|base, _| listed(*base).is_some());
-        let suspects = remote.suspects.borrow().clone().into_iter();
-        let suspects = suspects.filter(|(_, suspicion)| *suspicion != DamageState::Lost);
+        remote.suspect_segments.borrow_mut().retain(|base, _| listed(*base).is_some());
+        let suspects = remote.suspect_segments.borrow().clone().into_iter();
+        let suspects = suspects.filter(|(_, damage_state)| *damage_state != DamageState::Lost);
         let mut result = Ok(());
         for segment in suspects.filter_map(|(base, _)| listed(base)).take(MAX_SEGMENTS_PER_ROUND) {
             self.writable_generation()?;
@@ -93,8 +93,8 @@ impl<P: Platform> UploadRound<'_, P> {
 
     /// Ends the alert for lost objects that are intact again.
     async fn recheck_lost(&mut self) -> Result<(), TierError> {
-        let (log, tier, suspects) = (self.log, self.tier, &self.remote.suspects);
-        let rechecks = &mut self.state.rechecks;
+        let (log, tier, suspects) = (self.log, self.tier, &self.remote.suspect_segments);
+        let rechecks = &mut self.state.lost_object_checks;
         rechecks.corrupt.retain(|base| suspects.borrow().contains_key(base));
         let due = rechecks.due_segments(self.tiering);
         if due.is_empty() {
@@ -108,7 +108,7 @@ impl<P: Platform> UploadRound<'_, P> {
             if segment.bytes > 0 && !tier.has_full_length(object).await? {
                 continue;
             }
-            if tier.is_intact(object, &log.unthrottled()).await? {
+            if tier.is_log_intact(object, &log.no_rate_limit()).await? {
                 suspects.borrow_mut().remove(&segment.base);
             } else {
                 rechecks.corrupt.insert(segment.base);
@@ -119,7 +119,7 @@ impl<P: Platform> UploadRound<'_, P> {
     }
 
     /// True if a local file may hold batches of `segment`.
-    fn has_files(&self, segment: &RemoteSegment) -> bool {
+    fn has_local_files(&self, segment: &RemoteSegment) -> bool {
         let local = self.log.segments.borrow();
         // A file without `Facts` ends early, so it may not reach this segment.
         local.containing(segment.end - 1).is_some_and(|file| {
@@ -131,16 +131,16 @@ impl<P: Platform> UploadRound<'_, P> {
 
     /// Ensures that the bucket holds every batch of `segment` that is intact on the disk.
     async fn verify(&mut self, segment: RemoteSegment) -> Result<(), TierError> {
-        let (log, tier, suspects) = (self.log, self.tier, &self.remote.suspects);
+        let (log, tier, suspects) = (self.log, self.tier, &self.remote.suspect_segments);
         let (object, offsets) = (log.object(segment), segment.base..segment.end);
-        let is_intact = tier.is_intact(object, &log.unthrottled()).await?;
-        if is_intact && tier.repair_index(object, &log.unthrottled()).await? {
+        let is_intact = tier.is_log_intact(object, &log.no_rate_limit()).await?;
+        if is_intact && tier.repair_index(object, &log.no_rate_limit()).await? {
             self.report_object_repaired(segment.base);
         }
         let is_restorable = !is_intact
             && self.repairer.has_peers()
-            && !self.has_files(&segment)
-            && self.can_improve(&offsets).await?;
+            && !self.has_local_files(&segment)
+            && self.is_worth_rewriting(&offsets).await?;
         let is_accepted = !is_intact
             && log.gaps.overlaps(&offsets)
             && self
@@ -151,16 +151,16 @@ impl<P: Platform> UploadRound<'_, P> {
             && suspects.borrow_mut().insert(segment.base, DamageState::Damaged)
                 != Some(DamageState::Damaged)
         {
-            let is_evicted = !self.has_files(&segment) && !is_restorable;
+            let is_evicted = !self.has_local_files(&segment) && !is_restorable;
             log.shared.notify(&Notice::ObjectDamaged { segment: segment.base, is_evicted });
         }
         if is_restorable {
             return self.rewrite(offsets).await;
         }
-        let facts = SealedInfo { bytes: segment.bytes, last_timestamp: segment.last_timestamp };
-        let is_same = log.segments.borrow().sealed_info(segment.base) == Some(facts);
+        let info = SealedInfo { bytes: segment.bytes, last_timestamp: segment.last_timestamp };
+        let is_same = log.segments.borrow().sealed_info(segment.base) == Some(info);
         let is_sound = is_intact && !segment.is_damaged;
-        if !(is_sound && is_same) && self.has_files(&segment) {
+        if !(is_sound && is_same) && self.has_local_files(&segment) {
             let local = log.audit_offsets(offsets).await?;
             self.check_history(&local, &segment).await?;
             let end = self.end_to_cover(&segment, &local);
@@ -189,7 +189,7 @@ impl<P: Platform> UploadRound<'_, P> {
 
     /// Returns the end of `segment`, extended over any following `local` batches that no object
     /// holds. A replica refills such batches instead.
-    fn end_to_cover(&self, segment: &RemoteSegment, local: &Audit) -> u64 {
+    fn end_to_cover(&self, segment: &RemoteSegment, local: &SegmentAudit) -> u64 {
         let known = self.remote.manifest.borrow();
         let next = known.from(segment.end).first().map_or(u64::MAX, |next| next.base);
         let last = local.runs.last().filter(|_| !self.log.shared.has_replicas());
@@ -197,7 +197,11 @@ impl<P: Platform> UploadRound<'_, P> {
     }
 
     /// Fails if the last intact local batch of `segment` differs from the bucket's.
-    async fn check_history(&self, local: &Audit, segment: &RemoteSegment) -> Result<(), TierError> {
+    async fn check_history(
+        &self,
+        local: &SegmentAudit,
+        segment: &RemoteSegment,
+    ) -> Result<(), TierError> {
         let mut last = local
             .runs
             .iter()
@@ -209,7 +213,7 @@ impl<P: Platform> UploadRound<'_, P> {
             last = Some(batches[0].0);
         }
         let Some(last) = last else { return Ok(()) };
-        match Source::Bucket.confirm_batch(self.log, &last).await {
+        match CopySource::Bucket.confirm_batch(self.log, &last).await {
             Err(SourceError::Diverged) => Err(TierError::Diverged { offset: segment.base }),
             Err(SourceError::Unavailable(why)) => Err(TierError::unavailable(why)),
             _ => Ok(()),
@@ -222,7 +226,7 @@ impl<P: Platform> UploadRound<'_, P> {
         &mut self,
         segment: RemoteSegment,
         end: u64,
-        local: &Audit,
+        local: &SegmentAudit,
     ) -> Result<(), TierError> {
         let mut files = self.log.local_segments().await;
         files.retain(|file| (segment.base..segment.end).contains(&file.first_offset));
@@ -238,19 +242,19 @@ impl<P: Platform> UploadRound<'_, P> {
         &mut self,
         segment: RemoteSegment,
         files: &[SealedSegment],
-        local: &Audit,
+        local: &SegmentAudit,
     ) -> Result<(), TierError> {
         let mut uploads = Vec::new();
         self.state.is_swept = false;
         for file in files {
-            let upload = self.upload_one(file, self.writable_generation()?).await?;
+            let upload = self.upload_segment(file, self.writable_generation()?).await?;
             if upload.is_damaged && local.lost_offsets(upload.base..upload.end).next().is_none() {
                 return Err(self.report_both_damaged(&segment));
             }
             uploads.push(upload);
         }
         self.publish_replacing(segment.base..segment.end, uploads).await?;
-        self.remote.suspects.borrow_mut().remove(&segment.base);
+        self.remote.suspect_segments.borrow_mut().remove(&segment.base);
         self.report_object_repaired(segment.base);
         Ok(())
     }

@@ -12,7 +12,7 @@ use super::Repairer;
 use crate::error::{AppendError, LogError};
 use crate::notice::Notice;
 use crate::repair_source::SourceError;
-use crate::segment::audit::Audit;
+use crate::segment::audit::SegmentAudit;
 use crate::signal::run_with_deadline;
 
 /// A poll that has met damage waits this long for the other replicas' decisions.
@@ -21,7 +21,8 @@ const PEER_QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 impl<P: Platform> Repairer<P> {
     /// Accepts the loss of `offsets`, durably. The bucket gets the record in the next round.
     pub(super) async fn record_gap(&self, offsets: Range<u64>) -> Result<(), LogError> {
-        let _marker = self.log.marks.lock_manifest().await.ok_or(AppendError::Closed)?;
+        let _manifest_lock =
+            self.log.checkpoints.lock_manifest().await.ok_or(AppendError::Closed)?;
         if !self.log.gaps.covers(&offsets) {
             self.log
                 .dir
@@ -37,14 +38,14 @@ impl<P: Platform> Repairer<P> {
 
     /// Withdraws the accepted losses for the offsets that `audit` found intact, so that they cannot
     /// hide new damage there.
-    pub(crate) async fn withdraw_gaps(&self, audit: &Audit) -> Result<(), IoError> {
-        for sound in
+    pub(crate) async fn withdraw_gaps(&self, audit: &SegmentAudit) -> Result<(), IoError> {
+        for intact in
             audit.runs.iter().map(|run| &run.offsets).filter(|it| self.log.gaps.overlaps(it))
         {
-            let Some(_marker) = self.log.marks.lock_manifest().await else { break };
-            let overlaps = |gap: &&Range<u64>| gap.start < sound.end && sound.start < gap.end;
+            let Some(_manifest_lock) = self.log.checkpoints.lock_manifest().await else { break };
+            let overlaps = |gap: &&Range<u64>| gap.start < intact.end && intact.start < gap.end;
             for gap in self.log.gaps.accepted().iter().filter(overlaps) {
-                let rest = [gap.start..sound.start, sound.end..gap.end];
+                let rest = [gap.start..intact.start, intact.end..gap.end];
                 let rest = rest.into_iter().filter(|it| !it.is_empty());
                 for part in rest.clone() {
                     self.log.dir.create_marker_file(&gap_file_name(&part)).await?;
@@ -65,7 +66,7 @@ impl<P: Platform> Repairer<P> {
     ) -> Result<bool, SourceError> {
         let Some(gap) = self.loss_accepted_by_peers(offset).await? else { return Ok(false) };
         self.adopt_gap(gap).await.map_err(|error| SourceError::Unavailable(error.to_string()))?;
-        self.log.remote.iter().for_each(|remote| remote.check_again(offset));
+        self.log.remote.iter().for_each(|remote| remote.retry_object_repair(offset));
         Ok(true)
     }
 
@@ -85,18 +86,22 @@ impl<P: Platform> Repairer<P> {
 
     pub(super) async fn adopt_gap(self: &Rc<Self>, gap: Range<u64>) -> Result<(), LogError> {
         self.record_gap(gap.clone()).await?;
-        self.log.remote.iter().for_each(|remote| remote.check_again(gap.start));
+        self.log.remote.iter().for_each(|remote| remote.retry_object_repair(gap.start));
         self.start();
         Ok(())
     }
 
     /// True if all that the audited copy lacks of `offsets` was accepted as lost.
-    pub(super) fn is_accepted(&self, audit: &Audit, offsets: Range<u64>) -> bool {
+    pub(super) fn is_accepted(&self, audit: &SegmentAudit, offsets: Range<u64>) -> bool {
         audit.lost_offsets(offsets).all(|lost| self.log.gaps.covers(&lost))
     }
 
     /// Remembers and returns whether the audited object is damaged, but only at accepted offsets.
-    pub(crate) fn update_object_acceptance(&self, segment: &RemoteSegment, audit: &Audit) -> bool {
+    pub(crate) fn update_object_acceptance(
+        &self,
+        segment: &RemoteSegment,
+        audit: &SegmentAudit,
+    ) -> bool {
         let offsets = segment.base..segment.end;
         let is_accepted = audit.lost_offsets(offsets.clone()).next().is_some()
             && self.is_accepted(audit, offsets);

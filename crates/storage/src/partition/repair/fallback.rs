@@ -42,21 +42,21 @@ impl<P: Platform> Repairer<P> {
         let (log, clock) = (&*self.log, self.log.shared.platform().clock());
         let attempt = async || {
             if wanted.is_none() {
-                if self.remote_reaching(offsets.end).is_none() {
+                if self.remote_published_up_to(offsets.end).is_none() {
                     self.await_attempt(log.segment_of(offset)?, Duration::ZERO).await;
                 }
                 return None;
             }
             // A replicator's read is not throttled here, because another fallback read may be
             // waiting for it.
-            let _turn = log
+            let _permit = log
                 .shared
                 .acquire_source_poll_permits(usize::from(poll.1 != ReaderKind::Replicator))
                 .await;
             let mut gap = GapFetcher::new(self, offsets.clone());
             if poll.1 == ReaderKind::Replicator {
                 // Two copies that are each other's source would pass the read back and forth.
-                gap.restrict(true);
+                gap.restrict_sources(true);
             }
             match (gap.fetch(offset).await, error) {
                 (Ok(batches), _) => Some(read::poll_fetched(log, &batches, poll, (offset, end))),
@@ -72,7 +72,7 @@ impl<P: Platform> Repairer<P> {
             loop {
                 let polled = attempt().await;
                 let may_be_listed = offset < log.segments.borrow().active()
-                    && self.remote_reaching(offset + 1).is_none();
+                    && self.remote_published_up_to(offset + 1).is_none();
                 let confirmed = match polled {
                     Some(polled) => return polled.map(Some),
                     None if may_be_listed => log.confirm_loss(),
@@ -101,7 +101,7 @@ impl<P: Platform> Repairer<P> {
     }
 
     /// Returns the bucket's state, if its published segments reach the offset `end`.
-    fn remote_reaching(&self, end: u64) -> Option<&RemoteLog> {
+    fn remote_published_up_to(&self, end: u64) -> Option<&RemoteLog> {
         Some(self.log.bucket()?.1).filter(|remote| remote.manifest.borrow().end() >= end)
     }
 
@@ -115,7 +115,7 @@ impl<P: Platform> Repairer<P> {
         let resume = self.log.damage_location(error).and_then(|(_, resume)| resume);
         let resume = resume.filter(|resume| *resume > self.log.local_start());
         let listed = resume.and_then(|at| {
-            Some((at, self.remote_reaching(at)?, self.log.published_segment(at - 1)?))
+            Some((at, self.remote_published_up_to(at)?, self.log.published_segment(at - 1)?))
         });
         let Some((resume, remote, damaged)) = listed else { return Ok(None) };
         // If the batch after the damage is late enough, the lookup does not depend on later objects.
@@ -124,7 +124,8 @@ impl<P: Platform> Repairer<P> {
                 .await
                 .is_some_and(|it| it.base_timestamp >= time);
         let limit = if is_next { damaged.end } else { u64::MAX };
-        let failure = match read::first_published_at(&self.log, remote, time, || limit).await {
+        let failure = match read::published_offset_at_time(&self.log, remote, time, || limit).await
+        {
             Ok(None) if !is_next => None,
             Ok(found) => return Ok(found.or(Some(resume))),
             Err(PollError::Fetching) => return Err(PollError::Fetching),
@@ -156,7 +157,7 @@ impl<P: Platform> Repairer<P> {
             resume_offset.as_mut().filter(|_| reader != ReaderKind::Replicator && self.has_peers())
         {
             let search = async {
-                let _turn = self.log.shared.acquire_source_poll_permits(1).await;
+                let _permit = self.log.shared.acquire_source_poll_permits(1).await;
                 GapFetcher::new(self, wanted..*end).next_available_after(wanted).await
             };
             let found =

@@ -23,7 +23,7 @@ use crate::notice::Notice;
 use crate::read::ReaderKind;
 use crate::repair_source::SourceError;
 use crate::resources::scheduler::IoClass;
-use crate::segment::audit::{Audit, offsets_of};
+use crate::segment::audit::{SegmentAudit, offsets_of};
 use crate::tier::remote::{DamageState, RemoteLog};
 use crate::tier::salvage::fetch_manifest;
 use crate::tier::{Tier, TierError};
@@ -32,7 +32,7 @@ use crate::tier::{Tier, TierError};
 const LOSSES_MAX: usize = 1000;
 /// How long to wait for the bucket's manifest.
 const MANIFEST_TIMEOUT: Duration = Duration::from_secs(5);
-const PAUSE: Duration = Duration::from_millis(10);
+const MANIFEST_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 type SearchResult = Result<(), TierError>;
 
@@ -81,7 +81,7 @@ struct LossSearch {
     reads_all: bool,
     losses: Vec<LostRange>,
     /// The audit of each damaged segment, with its offsets and, if it is evicted, its object.
-    damaged: Vec<(Audit, Range<u64>, Option<RemoteSegment>)>,
+    damaged: Vec<(SegmentAudit, Range<u64>, Option<RemoteSegment>)>,
 }
 
 impl<P: Platform> Repairer<P> {
@@ -109,7 +109,7 @@ impl<P: Platform> Repairer<P> {
         self.log.local_segments().await;
         self.find_losses(&mut search, end).await;
         let LossSearch { mut wanted, mut losses, damaged, .. } = search;
-        self.check_manifest(&mut losses).await;
+        self.mark_uncertain_if_manifest_unread(&mut losses).await;
         losses.retain_mut(|loss| {
             loss.offsets = self.log.undeleted(loss.offsets.clone());
             !loss.offsets.is_empty()
@@ -121,7 +121,7 @@ impl<P: Platform> Repairer<P> {
         if accepts && !gaps.is_empty() {
             // Recovery must not truncate the log at the damage, and issue the accepted offsets again.
             if gaps.iter().any(|gap| gap.end > self.log.segments.borrow().active()) {
-                self.log.host().seal(Duration::ZERO).await;
+                self.log.host().seal_if_older(Duration::ZERO).await;
             }
             self.log.host().checkpoint().await;
             for gap in gaps {
@@ -152,9 +152,9 @@ impl<P: Platform> Repairer<P> {
                 next = bucket_end;
             } else if let Some(segment) = self.log.segment_of(at) {
                 next = self.log.extent_of(segment).0.end;
-                result = Box::pin(self.local_losses(segment, search)).await;
+                result = Box::pin(self.find_local_losses(segment, search)).await;
             } else {
-                result = Box::pin(self.evicted_losses(at, search)).await;
+                result = Box::pin(self.find_evicted_losses(at, search)).await;
                 // After a failure of the store, its other objects are not waited for.
                 next = if result.is_ok() {
                     self.evicted_range_at(at).0.end
@@ -179,7 +179,7 @@ impl<P: Platform> Repairer<P> {
 
     /// Marks losses as uncertain if the bucket's manifest has not been adopted yet, and may list
     /// copies that the search could not try.
-    async fn check_manifest(&self, losses: &mut [LostRange]) {
+    async fn mark_uncertain_if_manifest_unread(&self, losses: &mut [LostRange]) {
         let unknown = self
             .log
             .bucket()
@@ -219,7 +219,11 @@ impl<P: Platform> Repairer<P> {
         self.log.bucket().ok_or_else(|| TierError::unavailable(Condition::NoStore.to_string()))
     }
 
-    async fn local_losses(self: &Rc<Self>, segment: u64, search: &mut LossSearch) -> SearchResult {
+    async fn find_local_losses(
+        self: &Rc<Self>,
+        segment: u64,
+        search: &mut LossSearch,
+    ) -> SearchResult {
         let ((offsets, bytes), earlier) = (self.log.extent_of(segment), search.losses.len());
         let ends_early =
             bytes == u64::MAX && self.log.segments.borrow().sealed_info(segment).is_none();
@@ -261,12 +265,16 @@ impl<P: Platform> Repairer<P> {
         (at..end.min(self.log.local_start()), next.filter(|next| next.base <= at))
     }
 
-    async fn evicted_losses(self: &Rc<Self>, at: u64, search: &mut LossSearch) -> SearchResult {
+    async fn find_evicted_losses(
+        self: &Rc<Self>,
+        at: u64,
+        search: &mut LossSearch,
+    ) -> SearchResult {
         let (remote, listed) = (self.bucket()?.1, self.evicted_range_at(at).1);
         let is_suspect = |it: RemoteSegment| {
             it.is_damaged
                 || self.log.gaps.overlaps(&(it.base..it.end))
-                || remote.suspects.borrow().contains_key(&it.base)
+                || remote.suspect_segments.borrow().contains_key(&it.base)
         };
         if !(search.reads_all || listed.is_none_or(is_suspect)) {
             return Ok(());
@@ -276,8 +284,8 @@ impl<P: Platform> Repairer<P> {
             if waited >= MANIFEST_TIMEOUT || !self.log.may_maintain() {
                 return Err(TierError::unavailable("the bucket's manifest has not been read"));
             }
-            self.log.shared.platform().clock().sleep(PAUSE).await;
-            waited += PAUSE;
+            self.log.shared.platform().clock().sleep(MANIFEST_POLL_INTERVAL).await;
+            waited += MANIFEST_POLL_INTERVAL;
         }
         let ((offsets, listed), earlier) = (self.evicted_range_at(at), search.losses.len());
         if self.log.undeleted(offsets.clone()).is_empty() {
@@ -301,13 +309,14 @@ impl<P: Platform> Repairer<P> {
         // An `Unchecked` suspicion is kept, because it may concern the index, which an upload round
         // repairs.
         let is_reported =
-            remote.suspects.borrow().get(&segment.base) > Some(&DamageState::Unchecked);
+            remote.suspect_segments.borrow().get(&segment.base) > Some(&DamageState::Unchecked);
         if is_reported && audit.lost_offsets(segment.base..segment.end).next().is_none() {
-            remote.suspects.borrow_mut().remove(&segment.base);
+            remote.suspect_segments.borrow_mut().remove(&segment.base);
         }
         if !self.update_object_acceptance(&segment, &audit) && search.losses.len() > earlier {
             search.damaged.push((audit, offsets, listed));
-            let known = remote.suspects.borrow_mut().insert(segment.base, DamageState::Lost);
+            let known =
+                remote.suspect_segments.borrow_mut().insert(segment.base, DamageState::Lost);
             let notice = Notice::ObjectDamaged { segment: segment.base, is_evicted: true };
             if known != Some(DamageState::Lost) {
                 self.log.shared.notify(&notice);
@@ -323,7 +332,7 @@ impl<P: Platform> Repairer<P> {
         for base in remote.evicted_files_at(at) {
             let file = self.log.audit_sealed(base..remote.range_at(base).end.max(base)).await?;
             for loss in &mut *losses {
-                loss.is_returned |= !Audit::default().covers(&file, loss.offsets.clone());
+                loss.is_returned |= !SegmentAudit::default().covers(&file, loss.offsets.clone());
                 loss.is_uncertain |= loss.is_returned;
             }
         }
@@ -340,7 +349,7 @@ impl<P: Platform> Repairer<P> {
     ) {
         let (mut gap, mut next) = (GapFetcher::new(self, lost.clone()), lost.start);
         if absent_from.is_some() && self.log.segment_of(lost.start).is_none() {
-            gap.restrict(false);
+            gap.restrict_sources(false);
         }
         while let Some(open) = clip(wanted, next..lost.end)
             .filter_map(|part| self.log.gaps.first_uncovered(part))
@@ -362,14 +371,14 @@ impl<P: Platform> Repairer<P> {
             next = gap.next_available_after(open.start).await.min(open.end);
             let is_uncertain = tried.iter().any(|it| matches!(it.1, SourceError::Unavailable(_)));
             let (offsets, cause) = (open.start..next, cause.to_owned());
-            let (tried, is_returned) = (tried.iter().map(describe).collect(), false);
+            let (tried, is_returned) = (tried.iter().map(describe_source_failure).collect(), false);
             let loss = LostRange { offsets, cause, tried, is_uncertain, absent_from, is_returned };
             losses.push(loss);
         }
     }
 }
 
-fn describe((copy, why): &(&str, SourceError)) -> String {
+fn describe_source_failure((copy, why): &(&str, SourceError)) -> String {
     match why {
         SourceError::Deleted => format!("{copy} (already deleted)"),
         SourceError::Damaged => format!("{copy} (damaged too)"),

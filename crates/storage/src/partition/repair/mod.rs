@@ -15,7 +15,7 @@ mod source;
 mod state;
 
 pub use losses::{LossQuery, LostRange};
-pub(super) use source::{Batches, GapFetcher, Source, local_batch_header, verified_batches};
+pub(super) use source::{Batches, CopySource, GapFetcher, local_batch_header, verified_batches};
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -24,7 +24,7 @@ use std::time::Duration;
 
 use corelog_io::{Clock, Platform};
 
-use self::state::State;
+use self::state::RepairState;
 use super::files::LogFiles;
 use crate::condition::Operation;
 use crate::notice::Notice;
@@ -37,14 +37,14 @@ const RETRY_MIN: Duration = Duration::from_millis(250);
 const RETRY_MAX: Duration = Duration::from_secs(30);
 /// After failed repairs, the pause is at least this multiple of the time spent reading the disk, up
 /// to `PAUSE_MAX`.
-const DUTY_PAUSE_FACTOR: u32 = 20;
+const DUTY_CYCLE_PAUSE_FACTOR: u32 = 20;
 const PAUSE_MAX: Duration = Duration::from_secs(600);
 /// The retry interval while there is no disk space. Such attempts do no I/O.
 const DISK_FULL_RETRY: Duration = Duration::from_secs(1);
 
 pub(super) struct Repairer<P: Platform> {
     log: Rc<LogFiles<P>>,
-    state: RefCell<State>,
+    state: RefCell<RepairState>,
     pub(super) source: RefCell<Option<Arc<dyn RepairSource>>>,
     /// The running verifications of segments that have a damage record. A close waits for them to
     /// release their files.
@@ -55,12 +55,12 @@ pub(super) struct Repairer<P: Platform> {
     retry_now: Rc<Signal>,
     attempt_finished: Rc<Signal>,
     /// A planned truncation holds a clone of this, which keeps repairs from replacing files.
-    suspensions: Arc<()>,
+    suspend_token: Arc<()>,
 }
 
 impl<P: Platform> Repairer<P> {
     pub(super) fn new(log: &Rc<LogFiles<P>>) -> Rc<Self> {
-        let (state, source, check_tasks, record_tasks, retry_now, attempt_finished, suspensions) =
+        let (state, source, check_tasks, record_tasks, retry_now, attempt_finished, suspend_token) =
             Default::default();
         let log = Rc::clone(log);
         Rc::new(Repairer {
@@ -71,7 +71,7 @@ impl<P: Platform> Repairer<P> {
             record_tasks,
             retry_now,
             attempt_finished,
-            suspensions,
+            suspend_token,
         })
     }
 
@@ -89,9 +89,9 @@ impl<P: Platform> Repairer<P> {
         self.source.borrow().clone().or_else(replicas)
     }
 
-    fn sources(&self) -> impl Iterator<Item = Source> + use<P> {
-        let bucket = self.log.bucket().map(|_| Source::Bucket);
-        bucket.into_iter().chain(self.peer_source().map(Source::Embedder))
+    fn sources(&self) -> impl Iterator<Item = CopySource> + use<P> {
+        let bucket = self.log.bucket().map(|_| CopySource::Bucket);
+        bucket.into_iter().chain(self.peer_source().map(CopySource::Peers))
     }
 
     /// True for a replica with a source other than its bucket.
@@ -131,7 +131,7 @@ impl<P: Platform> Repairer<P> {
             self.state.borrow_mut().is_hole_scan_started = true;
             let this = Rc::clone(self);
             self.log.spawn(async move {
-                let _turn = this.log.shared.acquire_repair_lock().await;
+                let _repair_lock = this.log.shared.acquire_repair_lock().await;
                 if this.log.may_maintain() {
                     Box::pin(this.find_missing_files()).await;
                     this.state.borrow_mut().is_hole_scan_done = true;
@@ -149,7 +149,7 @@ impl<P: Platform> Repairer<P> {
     fn update_last_timestamp(&self) {
         let (log, segments) = (&self.log, self.log.segments.borrow());
         if log.shared.has_replicas()
-            && segments.active() > log.adopted.end()
+            && segments.active() > log.foreign.end()
             && let Some(last) =
                 segments.first_offsets().rev().find_map(|segment| segments.sealed_info(segment))
         {
@@ -209,10 +209,10 @@ impl<P: Platform> Repairer<P> {
 
     /// Keeps repairs from changing files until the result is dropped.
     pub(super) async fn suspend(&self) -> Arc<()> {
-        let hold = Arc::clone(&self.suspensions);
+        let guard = Arc::clone(&self.suspend_token);
         // Wait for a repair that is installing its file, which holds the manifest lock.
-        drop(self.log.marks.lock_manifest().await);
-        hold
+        drop(self.log.checkpoints.lock_manifest().await);
+        guard
     }
 
     /// Records the known damage for the next run, and removes it from the shard's count.
@@ -249,17 +249,17 @@ impl<P: Platform> Repairer<P> {
         loop {
             let (mut from, mut wasted) = (0, Duration::ZERO);
             while let Some(segment) = next(from) {
-                wasted += self.attempt(segment).await;
+                wasted += self.attempt_repair(segment).await;
                 from = from.max(segment + 1);
             }
             if next(0).is_none() {
                 self.state.borrow_mut().is_running = false;
                 return self.attempt_finished.raise();
             }
-            if self.has_peers() && self.state.borrow().awaits_refusal() {
+            if self.has_peers() && self.state.borrow().has_unconfirmed_refusal() {
                 backoff = RETRY_MIN;
             }
-            let pause = (wasted * DUTY_PAUSE_FACTOR).clamp(backoff, PAUSE_MAX);
+            let pause = (wasted * DUTY_CYCLE_PAUSE_FACTOR).clamp(backoff, PAUSE_MAX);
             let pause = if self.reserve_space(0) { pause } else { DISK_FULL_RETRY };
             let was_awaiting = self.state.borrow().awaited_visible_end.is_some();
             let woken = first_of(
@@ -274,9 +274,9 @@ impl<P: Platform> Repairer<P> {
 
     /// Makes one attempt to repair `segment`. Returns the time spent reading the disk if the
     /// attempt failed, and otherwise zero.
-    async fn attempt(self: &Rc<Self>, segment: u64) -> Duration {
+    async fn attempt_repair(self: &Rc<Self>, segment: u64) -> Duration {
         let log = &self.log;
-        let (_turn, mut reading) = (log.shared.acquire_repair_lock().await, Duration::ZERO);
+        let (_repair_lock, mut reading) = (log.shared.acquire_repair_lock().await, Duration::ZERO);
         let mut result = Box::pin(self.repair(segment, &mut reading)).await;
         self.state.borrow_mut().copy_progress = None;
         if let Err(RepairError::Source { offsets, why: why @ (Damaged | Behind | Deleted) }) =

@@ -21,7 +21,7 @@ use crate::partition::files::LogFiles;
 use crate::repair_source::RepairError;
 use crate::repair_source::SourceError::{Damaged, Deleted, Diverged};
 use crate::resources::scheduler::{IoClass, ScheduledFile};
-use crate::segment::audit::{Audit, READ_BYTES, offsets_of};
+use crate::segment::audit::{READ_BYTES, SegmentAudit, offsets_of};
 use crate::segment::index::SparseIndex;
 use crate::segment::set::SealedInfo;
 
@@ -61,7 +61,7 @@ impl<P: Platform> Repairer<P> {
             Ok(_) => {}
         }
         if bytes != u64::MAX {
-            log.host().seal(Duration::ZERO).await;
+            log.host().seal_if_older(Duration::ZERO).await;
             let is_sealed = log.segments.borrow().active() > segment;
             return if is_sealed {
                 Box::pin(self.repair(segment, reading)).await
@@ -77,18 +77,18 @@ impl<P: Platform> Repairer<P> {
                 .published_segment(lost.start)
                 .is_none_or(|published| published.base == lost.start);
         let (mut next, mut audit) =
-            if is_whole { (lost.start, Audit::default()) } else { (segment, audit) };
+            if is_whole { (lost.start, SegmentAudit::default()) } else { (segment, audit) };
         let mut result = Ok(());
         while next < offsets.end {
-            let unwanted = log.beyond_local_retention(u64::MAX);
+            let unwanted = log.local_retention_cutoff(u64::MAX);
             if audit.runs.is_empty() && unwanted.is_some_and(|below| next < below) {
                 // The rebuilt file would be evicted at once.
                 self.report_damage(next);
                 return result.and(Err(RepairError::Postponed));
             }
-            let sound_end = audit.runs.last().map_or(next + 1, |last| last.offsets.end);
+            let intact_end = audit.runs.last().map_or(next + 1, |last| last.offsets.end);
             let end = log
-                .published_segment(sound_end - 1)
+                .published_segment(intact_end - 1)
                 .map_or(offsets.end, |same| same.end.min(offsets.end));
             let audit = std::mem::take(&mut audit);
             next = match self.rebuild_file(next..end, &audit).await {
@@ -112,7 +112,7 @@ impl<P: Platform> Repairer<P> {
     /// Called when the file that should hold `offsets` cannot be completed. Returns the offset at
     /// which a new file can begin with batches from other replicas, or the end of `offsets` if
     /// there is none.
-    async fn next_obtainable_offset(&self, audit: &Audit, offsets: Range<u64>) -> u64 {
+    async fn next_obtainable_offset(&self, audit: &SegmentAudit, offsets: Range<u64>) -> u64 {
         if !self.has_peers() {
             return offsets.end;
         }
@@ -127,16 +127,21 @@ impl<P: Platform> Repairer<P> {
 
     /// Replaces or creates the file for `offsets`. Returns its end offset, which is lower than
     /// requested if the file reached its size limit.
-    async fn rebuild_file(&self, offsets: Range<u64>, audit: &Audit) -> Result<u64, RepairError> {
+    async fn rebuild_file(
+        &self,
+        offsets: Range<u64>,
+        audit: &SegmentAudit,
+    ) -> Result<u64, RepairError> {
         let log = &self.log;
         // Files are created and renamed only under the manifest lock, which a close and a backup
         // wait for.
-        let marker = log.marks.lock_manifest().await.ok_or(RepairError::Postponed)?;
+        let manifest_lock = log.checkpoints.lock_manifest().await.ok_or(RepairError::Postponed)?;
         let file =
             log.dir.recreate(TEMPORARY_FILE, Open { write: true, ..Open::default() }).await?;
-        drop(marker);
+        drop(manifest_lock);
         let walk = Walk::new(log.location.partition_id, offsets.clone(), 0..u64::MAX, Vec::new());
-        let (file, summary) = (log.shared.scheduled(IoClass::Repair, file), Summary::new(walk));
+        let (file, summary) =
+            (log.shared.scheduled_file(IoClass::Repair, file), Summary::new(walk));
         let output = ReplacementWriter {
             repairer: self,
             log,
@@ -146,8 +151,8 @@ impl<P: Platform> Repairer<P> {
             reserved: 0,
         };
         let built = output.build(offsets.clone(), audit).await;
-        let marker = log.marks.lock_manifest().await.ok_or(RepairError::Postponed)?;
-        let is_held = log.is_pinned() || Arc::strong_count(&self.suspensions) > 1;
+        let manifest_lock = log.checkpoints.lock_manifest().await.ok_or(RepairError::Postponed)?;
+        let is_held = log.is_pinned() || Arc::strong_count(&self.suspend_token) > 1;
         let is_wanted = log.may_maintain() && !is_held && log.segment_of(offsets.start).is_some();
         let installed = match built {
             Ok(summary) if is_wanted => self.install(offsets.start, audit, summary).await,
@@ -156,7 +161,7 @@ impl<P: Platform> Repairer<P> {
         if installed.is_err() {
             log.dir.remove_incomplete(TEMPORARY_FILE).await;
         }
-        drop(marker);
+        drop(manifest_lock);
         let (end, index) = installed?;
         log.save_sealed_index(offsets.start, &index, false).await;
         Ok(end)
@@ -166,14 +171,14 @@ impl<P: Platform> Repairer<P> {
     async fn install(
         &self,
         segment: u64,
-        audit: &Audit,
+        audit: &SegmentAudit,
         summary: Summary,
     ) -> Result<(u64, SparseIndex), RepairError> {
         let log = &self.log;
         let offsets = segment..summary.sound_end();
         let original = log.dir.swap_in_repaired_segment(segment, audit.bytes > 0).await?;
-        let facts = SealedInfo { bytes: summary.bytes, last_timestamp: summary.last_timestamp };
-        log.segments.borrow_mut().replace(segment, offsets.end, facts);
+        let info = SealedInfo { bytes: summary.bytes, last_timestamp: summary.last_timestamp };
+        log.segments.borrow_mut().replace(segment, offsets.end, info);
         log.invalidate_sealed_caches();
         log.replacement_count.update(|count| count + 1);
         self.update_last_timestamp();
@@ -181,7 +186,7 @@ impl<P: Platform> Repairer<P> {
         let messages = audit.lost_offsets(offsets.clone()).map(|lost| lost.end - lost.start).sum();
         log.shared.notify(&Notice::Repaired { segment, messages, original: original.as_deref() });
         if let Some(remote) = &log.remote {
-            remote.check_again(segment);
+            remote.retry_object_repair(segment);
         }
         for gap in log.gaps.remove_within(&offsets) {
             let _ = log.dir.remove(&gap_file_name(&gap)).await;
@@ -204,7 +209,11 @@ struct ReplacementWriter<'a, P: Platform> {
 }
 
 impl<P: Platform> ReplacementWriter<'_, P> {
-    async fn build(mut self, offsets: Range<u64>, audit: &Audit) -> Result<Summary, RepairError> {
+    async fn build(
+        mut self,
+        offsets: Range<u64>,
+        audit: &SegmentAudit,
+    ) -> Result<Summary, RepairError> {
         let (log, mut next) = (self.log, offsets.start);
         if audit.bytes > 0 {
             self.reserve_space(audit.bytes)?;
@@ -213,7 +222,7 @@ impl<P: Platform> ReplacementWriter<'_, P> {
         for run in &audit.runs {
             self.fetch(next..run.offsets.start, u64::MAX).await?;
             let from = log.shared.open(&log.log_path(offsets.start), Open::default()).await?;
-            let from = log.shared.scheduled(IoClass::Repair, from);
+            let from = log.shared.scheduled_file(IoClass::Repair, from);
             for at in run.positions.clone().step_by(READ_BYTES as usize) {
                 let end = run.positions.end.min(at + READ_BYTES);
                 self.push(&read_range(&from, at..end).await?).await?;
@@ -290,7 +299,7 @@ impl<P: Platform> ReplacementWriter<'_, P> {
                 self.write(align_down(self.unwritten.len() as u64) as usize).await?;
             }
         }
-        self.log.unthrottled()(0).await
+        self.log.no_rate_limit()(0).await
     }
 
     /// Writes the first `len` unwritten bytes, and pads the last block.

@@ -20,10 +20,14 @@ use crate::tier::remote::{DamageState, RemoteLog};
 
 impl<P: Platform> Repairer<P> {
     /// Reports what recovery has `found`, and the damage that `earlier` runs have recorded.
-    pub(crate) fn report_recovery(self: &Rc<Self>, found: &[OpenDamage], earlier: BTreeSet<u64>) {
+    pub(crate) fn report_startup_damage(
+        self: &Rc<Self>,
+        found: &[OpenDamage],
+        earlier: BTreeSet<u64>,
+    ) {
         let found: BTreeSet<u64> = found.iter().filter_map(OpenDamage::offset).collect();
         for &offset in found.union(&earlier) {
-            self.state.borrow_mut().recorded.insert(offset);
+            self.state.borrow_mut().recorded_damage.insert(offset);
             self.report_damage(offset);
         }
         // Damage that recovery has found needs no second check, unless its loss may have been
@@ -37,17 +41,17 @@ impl<P: Platform> Repairer<P> {
                 }
                 // A repair verifies the segment itself.
                 Some(_) if self.sources().next().is_some() => {}
-                Some(segment) => self.log.spawn(Rc::clone(self).check_recorded(segment)),
+                Some(segment) => self.log.spawn(Rc::clone(self).verify_recorded_damage(segment)),
             }
         }
         self.record_damage_soon();
     }
 
-    async fn check_recorded(self: Rc<Self>, segment: u64) {
-        let (_turn, _running) =
+    async fn verify_recorded_damage(self: Rc<Self>, segment: u64) {
+        let (_repair_lock, _running) =
             (self.log.shared.acquire_repair_lock().await, self.check_tasks.begin());
         if self.log.status.allows(Operation::LongRead)
-            && let Err(error) = Box::pin(self.verify(segment, &self.log.unthrottled())).await
+            && let Err(error) = Box::pin(self.verify(segment, &self.log.no_rate_limit())).await
             && self.log.may_maintain()
         {
             self.log.shared.notify(&Notice::ScrubFailed(&error.into()));
@@ -59,11 +63,11 @@ impl<P: Platform> Repairer<P> {
     pub(crate) async fn verify(
         self: &Rc<Self>,
         segment: u64,
-        pace: &impl AsyncFn(u64) -> Result<(), IoError>,
+        throttle: &impl AsyncFn(u64) -> Result<(), IoError>,
     ) -> Result<bool, IoError> {
         let find_damage = async || {
             let (offsets, bytes) = self.log.extent_of(segment);
-            let audit = self.log.audit(IoClass::Scrub, (offsets.clone(), bytes), pace).await?;
+            let audit = self.log.audit(IoClass::Scrub, (offsets.clone(), bytes), throttle).await?;
             self.withdraw_gaps(&audit).await?;
             let lost = audit.lost_offsets(offsets).find(|lost| !self.log.gaps.covers(lost));
             let lost = lost.filter(|lost| self.log.segment_of(lost.start) == Some(segment));
@@ -87,7 +91,7 @@ impl<P: Platform> Repairer<P> {
     pub(crate) fn is_refilling(&self, segment: u64) -> bool {
         let state = self.state.borrow();
         // After a restart, the records are checked before the peers are known.
-        let is_expected = self.has_peers() || state.recorded.contains(&segment);
+        let is_expected = self.has_peers() || state.recorded_damage.contains(&segment);
         self.expects_repair(segment)
             || (self.log.shared.has_replicas() && !state.is_hole_scan_done && is_expected)
     }
@@ -95,8 +99,8 @@ impl<P: Platform> Repairer<P> {
     /// Returns the number of objects that are known to be damaged, or were evicted with a loss that
     /// has not been accepted.
     pub(crate) fn damaged_objects(&self, remote: &RemoteLog) -> u64 {
-        let (known, suspects) = (remote.manifest.borrow(), remote.suspects.borrow());
-        let is_recorded = |base| self.state.borrow().recorded.contains(&base);
+        let (known, suspects) = (remote.manifest.borrow(), remote.suspect_segments.borrow());
+        let is_recorded = |base| self.state.borrow().recorded_damage.contains(&base);
         let is_damaged = |segment: &&RemoteSegment| match suspects.get(&segment.base) {
             Some(known) if *known != DamageState::Unchecked || is_recorded(segment.base) => {
                 !self.is_object_accepted(segment.base)
@@ -114,7 +118,7 @@ impl<P: Platform> Repairer<P> {
     /// Returns the offsets that need a `.damaged` file, and the offsets that have one.
     pub(crate) fn damage_records(&self) -> (BTreeSet<u64>, BTreeSet<u64>) {
         let mut needed: BTreeSet<u64> = self.state.borrow().unresolved().collect();
-        let recorded = self.state.borrow().recorded.clone();
+        let recorded = self.state.borrow().recorded_damage.clone();
         if let Some(remote) = &self.log.remote {
             let evicted = remote.manifest.borrow().start..self.log.local_start();
             let is_lost = |(base, known): &(&u64, &DamageState)| {
@@ -123,7 +127,9 @@ impl<P: Platform> Repairer<P> {
                     && (matches!(known, DamageState::FoundByPoll | DamageState::Lost)
                         || recorded.contains(base))
             };
-            needed.extend(remote.suspects.borrow().iter().filter(is_lost).map(|(base, _)| base));
+            needed.extend(
+                remote.suspect_segments.borrow().iter().filter(is_lost).map(|(base, _)| base),
+            );
         }
         (needed, recorded)
     }
@@ -131,7 +137,7 @@ impl<P: Platform> Repairer<P> {
     pub(crate) fn record_damage_soon(self: &Rc<Self>) {
         let (needed, recorded) = self.damage_records();
         if needed != recorded
-            && !std::mem::replace(&mut self.state.borrow_mut().is_record_due, true)
+            && !std::mem::replace(&mut self.state.borrow_mut().is_record_update_scheduled, true)
         {
             let (this, running) = (Rc::clone(self), self.record_tasks.begin());
             self.log.spawn(async move {
@@ -143,23 +149,23 @@ impl<P: Platform> Repairer<P> {
 
     /// Brings the records up to date. After a failure, the next scrub or repair tries again.
     pub(crate) async fn record_damage(&self) {
-        let marker = self.log.marks.lock_manifest().await;
-        self.state.borrow_mut().is_record_due = false;
+        let manifest_lock = self.log.checkpoints.lock_manifest().await;
+        self.state.borrow_mut().is_record_update_scheduled = false;
         let (needed, recorded) = self.damage_records();
         let store = async {
             for offset in needed.difference(&recorded) {
                 self.log.dir.create_marker_file(&SegmentNote::Damaged.file_name(*offset)).await?;
-                self.state.borrow_mut().recorded.insert(*offset);
+                self.state.borrow_mut().recorded_damage.insert(*offset);
             }
             // A closing or poisoned partition no longer verifies segments, so it keeps their
             // records.
             for offset in recorded.difference(&needed).filter(|_| self.log.may_maintain()) {
                 self.log.dir.remove(&SegmentNote::Damaged.file_name(*offset)).await?;
-                self.state.borrow_mut().recorded.remove(offset);
+                self.state.borrow_mut().recorded_damage.remove(offset);
             }
             Ok::<_, IoError>(())
         };
-        if needed != recorded && marker.is_some() {
+        if needed != recorded && manifest_lock.is_some() {
             let _ = Box::pin(store).await;
         }
     }

@@ -28,12 +28,12 @@ pub(crate) type Batches = Vec<(BatchHeader, Bytes)>;
 type SourceFailure = (&'static str, SourceError);
 
 #[derive(Clone)]
-pub(in crate::partition) enum Source {
+pub(in crate::partition) enum CopySource {
     Bucket,
-    Embedder(Arc<dyn RepairSource>),
+    Peers(Arc<dyn RepairSource>),
 }
 
-impl Source {
+impl CopySource {
     /// Fetches batches, starting with the one that holds `offset`.
     async fn fetch<P: Platform>(
         &self,
@@ -42,8 +42,8 @@ impl Source {
     ) -> Result<Batches, SourceError> {
         let read = async {
             match self {
-                Source::Bucket => read_bucket(log, offset).await,
-                Source::Embedder(source) => source.read(offset).await,
+                CopySource::Bucket => read_bucket(log, offset).await,
+                CopySource::Peers(source) => source.read(offset).await,
             }
         };
         let bytes =
@@ -75,13 +75,15 @@ pub(crate) fn verified_batches(
     let mut found = Vec::new();
     Walk::new(partition_id, offsets, 0..bytes.len() as u64, Vec::new())
         .feed(bytes, &mut |next| found.push(next));
-    let sound = found.into_iter().map_while(|found| match found {
+    let intact = found.into_iter().map_while(|found| match found {
         Found::Batch(header, at) => {
             Some((header, bytes.slice(at as usize..(at + header.batch_length) as usize)))
         }
         Found::Lost(_) => None,
     });
-    Some(sound.collect::<Batches>()).filter(|sound| !sound.is_empty()).ok_or(SourceError::Damaged)
+    Some(intact.collect::<Batches>())
+        .filter(|intact| !intact.is_empty())
+        .ok_or(SourceError::Damaged)
 }
 
 async fn read_bucket<P: Platform>(log: &LogFiles<P>, offset: u64) -> Result<Bytes, SourceError> {
@@ -116,7 +118,7 @@ pub(in crate::partition) struct GapFetcher<'a, P: Platform> {
     /// batches.
     neighbours: Option<[Option<BatchHeader>; 2]>,
     /// The sources, and for each whether its history was checked.
-    sources: Vec<(Source, bool)>,
+    sources: Vec<(CopySource, bool)>,
 }
 
 impl<'a, P: Platform> GapFetcher<'a, P> {
@@ -126,8 +128,8 @@ impl<'a, P: Platform> GapFetcher<'a, P> {
     }
 
     /// Uses only the bucket, or only the other sources.
-    pub(super) fn restrict(&mut self, to_bucket: bool) {
-        self.sources.retain(|(source, _)| matches!(source, Source::Bucket) == to_bucket);
+    pub(super) fn restrict_sources(&mut self, to_bucket: bool) {
+        self.sources.retain(|(source, _)| matches!(source, CopySource::Bucket) == to_bucket);
     }
 
     /// Fetches batches within the gap, starting at `offset`, from the first source that has them.
@@ -142,8 +144,8 @@ impl<'a, P: Platform> GapFetcher<'a, P> {
                     self.sources.swap(0, at);
                     return Ok(batches);
                 }
-                (Err(why), Source::Bucket) => tried.push(("bucket", why)),
-                (Err(why), Source::Embedder(_)) => tried.push(("peers", why)),
+                (Err(why), CopySource::Bucket) => tried.push(("bucket", why)),
+                (Err(why), CopySource::Peers(_)) => tried.push(("peers", why)),
             }
         }
         Err(tried)
@@ -192,7 +194,7 @@ impl<'a, P: Platform> GapFetcher<'a, P> {
         let earliest = previous.map_or(0, |previous| previous.base_timestamp);
         let latest = next.map_or(u64::MAX, |next| next.base_timestamp);
         // Timestamps assigned by another server may decrease.
-        let is_foreign = self.offsets.start <= self.log.adopted.end() && self.log.adopted.end() > 0;
+        let is_foreign = self.offsets.start <= self.log.foreign.end() && self.log.foreign.end() > 0;
         let fits = |(batch, _): &(BatchHeader, Bytes)| {
             offsets_of(batch).end <= self.offsets.end
                 && (is_foreign || (earliest..=latest).contains(&batch.base_timestamp))
@@ -203,7 +205,7 @@ impl<'a, P: Platform> GapFetcher<'a, P> {
     /// Checks that `source` has the same history as this log. Logs that agree on a batch agree on
     /// all earlier ones, so the batch after the gap is proof. Failing that, the logs must agree on
     /// the batch before the gap, and no fork may follow it.
-    async fn check_history(&self, source: &Source) -> Result<(), SourceError> {
+    async fn check_history(&self, source: &CopySource) -> Result<(), SourceError> {
         let mut agreed = 0;
         for neighbour in self.neighbours.unwrap_or_default().into_iter().flatten() {
             match source.confirm_batch(self.log, &neighbour).await {
@@ -213,7 +215,7 @@ impl<'a, P: Platform> GapFetcher<'a, P> {
                 }
                 // The bucket reports a missing object as `Unavailable` while its manifest is lost
                 // too.
-                Err(SourceError::Unavailable(_)) if matches!(source, Source::Bucket) => {}
+                Err(SourceError::Unavailable(_)) if matches!(source, CopySource::Bucket) => {}
                 Err(error @ (SourceError::Diverged | SourceError::Unavailable(_))) => {
                     return Err(error);
                 }
@@ -224,7 +226,7 @@ impl<'a, P: Platform> GapFetcher<'a, P> {
         // replicas share one committed history.
         let follows = |fork: &Fork| (agreed..self.offsets.end).contains(&fork.offset);
         let is_forked = !self.log.shared.has_replicas()
-            && matches!(source, Source::Embedder(_))
+            && matches!(source, CopySource::Peers(_))
             && self.log.forks().iter().any(follows);
         if is_forked { Err(SourceError::Diverged) } else { Ok(()) }
     }

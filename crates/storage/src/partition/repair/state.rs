@@ -15,13 +15,13 @@ const FAILURES_BEFORE_WARNING: u32 = 4;
 const REFUSALS_MAX: u32 = 2;
 
 #[derive(Default)]
-pub(super) struct State {
+pub(super) struct RepairState {
     /// The segments reported as damaged, by first offset. A segment extends to the next existing
     /// file, so it includes missing files.
     pub(super) reported: BTreeMap<u64, DamageReport>,
     /// The offsets that have a `.damaged` file, and whether a task is about to update these files.
-    pub(super) recorded: BTreeSet<u64>,
-    pub(super) is_record_due: bool,
+    pub(super) recorded_damage: BTreeSet<u64>,
+    pub(super) is_record_update_scheduled: bool,
     /// The damaged objects whose whole loss was accepted, by first offset.
     pub(super) accepted_objects: BTreeSet<u64>,
     /// Whether the repair task is running.
@@ -62,7 +62,7 @@ impl DamageReport {
     }
 }
 
-impl State {
+impl RepairState {
     /// Records that the repair of `segment` has found `missing` messages to be missing.
     pub(super) fn record_audit(&mut self, segment: u64, missing: u64) {
         if let Some(report) = self.reported.get_mut(&segment).filter(|it| it.is_obtainable()) {
@@ -86,7 +86,7 @@ impl State {
     }
 
     /// True if the next attempt may show that no replica has a segment's batches.
-    pub(super) fn awaits_refusal(&self) -> bool {
+    pub(super) fn has_unconfirmed_refusal(&self) -> bool {
         self.reported.values().any(|it| it.is_obtainable() && it.refusals > 0)
     }
 

@@ -21,8 +21,20 @@ fn index(positions: &[u64]) -> SparseIndex {
     index
 }
 
-fn reach(size: u64, extended_size: u64, ahead: u64, until: u64) -> WindowLimits {
-    WindowLimits { size, extended_size, ahead, until, stride: None, batches_fit: false }
+fn make_limits(
+    size: u64,
+    extended_size: u64,
+    read_ahead_bytes: u64,
+    until_offset: u64,
+) -> WindowLimits {
+    WindowLimits {
+        size,
+        extended_size,
+        read_ahead_bytes,
+        until_offset,
+        stride: None,
+        batches_fit: false,
+    }
 }
 
 #[test]
@@ -47,7 +59,7 @@ fn a_poll_begins_at_the_requested_position_but_not_before_the_log_start() {
 
 #[test]
 fn an_offset_is_served_from_memory_if_cached_and_otherwise_from_its_segment() {
-    use Source::{EndOfLog, Hole, Memory, Segment};
+    use PollSource::{EndOfLog, Hole, Memory, Segment};
     // (offset, first offset in memory, segment, first segment, expected source). The log ends at
     // offset 100.
     let cases = [
@@ -101,19 +113,24 @@ fn read_windows_end_at_batch_boundaries_where_possible() {
         (UNBOUNDED, 70_000, 0, 15, 140_000, true),
     ];
     for (end, position, at_least, until, to, ends_at_batch) in cases {
-        let cut = window(&index(&all), end, position, at_least, reach(size, 2 << 20, 0, until));
+        let bounds =
+            window(&index(&all), end, position, at_least, make_limits(size, 2 << 20, 0, until));
         let expected = WindowBounds { from: position, to, ends_at_batch };
-        assert_eq!(cut, expected, "{at_least} at {position} to {end}, until {until}");
+        assert_eq!(bounds, expected, "{at_least} at {position} to {end}, until {until}");
     }
 }
 
 #[test]
 fn a_large_window_ends_at_the_index_entry_after_the_last_wanted_offset() {
     let steps: Vec<u64> = (0..100).map(|n| n * 65_000).collect();
-    let cut = |until| window(&index(&steps), UNBOUNDED, 0, 0, reach(1 << 20, 8 << 20, 0, until)).to;
-    assert_eq!([cut(1), cut(11), cut(101), cut(UNBOUNDED)], [65_000, 130_000, 715_000, 1_040_000]);
+    let end_of =
+        |until| window(&index(&steps), UNBOUNDED, 0, 0, make_limits(1 << 20, 8 << 20, 0, until)).to;
     assert_eq!(
-        window(&SparseIndex::default(), UNBOUNDED, 0, 0, reach(KIB << 6, 8 << 20, 0, 1)).to,
+        [end_of(1), end_of(11), end_of(101), end_of(UNBOUNDED)],
+        [65_000, 130_000, 715_000, 1_040_000]
+    );
+    assert_eq!(
+        window(&SparseIndex::default(), UNBOUNDED, 0, 0, make_limits(KIB << 6, 8 << 20, 0, 1)).to,
         72 * KIB
     );
 }
@@ -122,14 +139,19 @@ fn a_large_window_ends_at_the_index_entry_after_the_last_wanted_offset() {
 fn read_ahead_skips_windows_that_are_already_cached() {
     let steps: Vec<u64> = (0..40).map(|n| n * 65_000).collect();
     let index = index(&steps);
-    let next = |position, ahead, until, end, there: &[(u64, u64, bool)]| {
-        let there = |at| {
-            let found = there.iter().find(|(from, to, _)| (*from..*to).contains(&at));
+    let next = |position, ahead, until, end, cached: &[(u64, u64, bool)]| {
+        let cached = |at| {
+            let found = cached.iter().find(|(from, to, _)| (*from..*to).contains(&at));
             found.map(|(_, to, whole)| (*to, *whole))
         };
-        let cut =
-            next_read_ahead(&index, end, position, reach(128 * KIB, 8 << 20, ahead, until), there);
-        cut.map(|cut| cut.from..cut.to)
+        let bounds = next_read_ahead(
+            &index,
+            end,
+            position,
+            make_limits(128 * KIB, 8 << 20, ahead, until),
+            cached,
+        );
+        bounds.map(|bounds| bounds.from..bounds.to)
     };
     assert_eq!(next(0, 300 * KIB, UNBOUNDED, UNBOUNDED, &[]), Some(0..130_000));
     let one = [(0, 130_000, true)];
@@ -163,29 +185,53 @@ fn window_size_and_read_ahead_grow_with_poll_size_and_sequential_reads() {
         (4_000, 0, 300 * KIB, 512 * KIB, 300 * KIB, false),
         (4_000, 0, 50 << 20, 1 << 20, 4 << 20, false),
     ];
-    for (bytes, skip_bytes, run, size, ahead, bounded) in cases {
-        let reach = ReadDemand { bytes, until: 77, skip_bytes, run, batch_max: u64::MAX }
-            .window_limits(&limits, 64 * KIB);
-        let until = if bounded { 77 } else { u64::MAX };
+    for (bytes, skip_bytes, sequential_bytes, size, read_ahead_bytes, bounded) in cases {
+        let actual = ReadDemand {
+            bytes,
+            until_offset: 77,
+            skip_bytes,
+            sequential_bytes,
+            batch_max: u64::MAX,
+        }
+        .window_limits(&limits, 64 * KIB);
+        let until_offset = if bounded { 77 } else { u64::MAX };
         let expected = WindowLimits {
             size,
             extended_size: 8 << 20,
-            ahead,
-            until,
+            read_ahead_bytes,
+            until_offset,
             stride: None,
             batches_fit: false,
         };
-        assert_eq!(reach, expected, "{bytes} bytes, {skip_bytes} on the way, after {run}");
+        assert_eq!(
+            actual, expected,
+            "{bytes} bytes, {skip_bytes} on the way, after {sequential_bytes}"
+        );
     }
     let none = SharedLimits { read_bytes: 4 << 10, read_ahead_bytes: 0, ..limits };
-    let reach =
-        ReadDemand { bytes: 1 << 20, until: 1, skip_bytes: 0, run: 1 << 30, batch_max: u64::MAX }
-            .window_limits(&none, 64 * KIB);
-    assert_eq!((reach.size, reach.ahead), (4 * KIB, 0), "small windows, nothing ahead");
-    let long = |run| {
-        ReadDemand { bytes: 4_000, until: 1, skip_bytes: 0, run, batch_max: u64::MAX }
-            .window_limits(&limits, 2 << 20)
-            .extended_size
+    let actual = ReadDemand {
+        bytes: 1 << 20,
+        until_offset: 1,
+        skip_bytes: 0,
+        sequential_bytes: 1 << 30,
+        batch_max: u64::MAX,
+    }
+    .window_limits(&none, 64 * KIB);
+    assert_eq!(
+        (actual.size, actual.read_ahead_bytes),
+        (4 * KIB, 0),
+        "small windows, nothing ahead"
+    );
+    let long = |sequential_bytes| {
+        ReadDemand {
+            bytes: 4_000,
+            until_offset: 1,
+            skip_bytes: 0,
+            sequential_bytes,
+            batch_max: u64::MAX,
+        }
+        .window_limits(&limits, 2 << 20)
+        .extended_size
     };
     assert_eq!(
         [long(0), long(300 * KIB), long(2 << 20)],

@@ -23,9 +23,9 @@ pub(super) struct Executor<'a, P: Platform> {
     pub(super) dir: &'a PartitionDir<P>,
     config: &'a LogConfig,
     /// `None` until the log has a manifest.
-    pub(super) marker: Option<ManifestState>,
+    pub(super) manifest: Option<ManifestState>,
     /// The active segment and its locked file.
-    pub(super) active: Option<(u64, Rc<FileOf<P>>)>,
+    pub(super) active_segment: Option<(u64, Rc<FileOf<P>>)>,
     /// The error of a failed [`Step::CommitAfterDamage`].
     pub(super) commit_error: Option<IoError>,
     pub(super) report: &'a mut OpenReport,
@@ -35,10 +35,10 @@ impl<'a, P: Platform> Executor<'a, P> {
     pub(super) fn new(
         dir: &'a PartitionDir<P>,
         config: &'a LogConfig,
-        marker: Option<ManifestState>,
+        manifest: Option<ManifestState>,
         report: &'a mut OpenReport,
     ) -> Self {
-        Executor { dir, config, marker, active: None, commit_error: None, report }
+        Executor { dir, config, manifest, active_segment: None, commit_error: None, report }
     }
 
     pub(super) async fn run(&mut self, mut steps: Vec<Step>) -> Result<(), OpenError> {
@@ -65,7 +65,7 @@ impl<'a, P: Platform> Executor<'a, P> {
             }
             Step::RecordFork(fork) => dir.create_marker_file(&fork.file_name()).await?,
             Step::QuarantineAltered { offset, range } => {
-                let tail = self.active.as_ref().map(|(_, file)| (&**file, range));
+                let tail = self.active_segment.as_ref().map(|(_, file)| (&**file, range));
                 self.report.altered = Some(dir.quarantine_altered_tail(offset, tail).await?);
             }
             Step::QuarantineRange { segment, stem, range } => {
@@ -89,11 +89,11 @@ impl<'a, P: Platform> Executor<'a, P> {
             Step::Rename(from, to) => dir.rename(&from, &to).await?,
             Step::Remove(name) => dir.remove(&name).await?,
             Step::RemoveLeftovers(names) => {
-                let needed = self.report.left.len();
+                let left_before = self.report.left.len();
                 for name in &names {
                     self.report.left.extend(dir.remove(name).await.err().map(|_| dir.path(name)));
                 }
-                if self.report.left.len() - needed < names.len() {
+                if self.report.left.len() - left_before < names.len() {
                     dir.sync().await?;
                 }
             }
@@ -101,14 +101,14 @@ impl<'a, P: Platform> Executor<'a, P> {
             Step::SyncQuarantine => dir.sync_quarantine().await?,
             Step::CreateSegment(segment) => self.create_segment(segment).await?,
             Step::RecreateSegment(segment) => {
-                self.close().await?;
+                self.close_active().await?;
                 dir.write(COPY_FILE, FileContent::Bytes(&[])).await?;
                 dir.remove(&index_file_name(segment)).await?;
                 dir.rename(COPY_FILE, &segment_file_name(segment)).await?;
                 dir.sync().await?;
-                self.activate(segment).await?;
+                self.open_as_active(segment).await?;
             }
-            Step::CloseActive => self.close().await?,
+            Step::CloseActive => self.close_active().await?,
             Step::SyncSegment(segment) => self.segment_file(segment).await?.sync().await?,
             Step::Rewrite(unsynced, len) => {
                 // A file that is hard-linked into a backup was durable when it was sealed, and must
@@ -120,15 +120,15 @@ impl<'a, P: Platform> Executor<'a, P> {
                 }
             }
             Step::Restore { position, bytes, len } => {
-                let (segment, file) = self.active();
+                let (segment, file) = self.active_segment();
                 Rewriter::new(dir, segment, file).overwrite(position, &bytes, len).await?;
             }
             Step::BreakHardLink(len) => {
-                let (segment, file) = self.active();
+                let (segment, file) = self.active_segment();
                 self.replace_by_copy(segment, &file, len).await?;
-                self.activate(segment).await?;
+                self.open_as_active(segment).await?;
             }
-            Step::SetLen(len) => set_len_and_sync(&*self.active().1, len).await?,
+            Step::SetLen(len) => set_len_and_sync(&*self.active_segment().1, len).await?,
             Step::ReleaseSpace { segment, len } => {
                 let file = dir.lock_segment(segment, false).await?;
                 let allocated = file.len().await?;
@@ -149,41 +149,43 @@ impl<'a, P: Platform> Executor<'a, P> {
                 dir.leave_marker_on_error(dir.sync().await, &segment_file_name(segment)).await?;
             }
             Step::CreateManifest => dir.create_manifest().await?,
-            Step::RewriteManifest => dir.rewrite_manifest(self.marker()).await?,
-            Step::AdvanceMark(mark) => drop(dir.advance_mark(self.marker(), mark, true).await),
+            Step::RewriteManifest => dir.rewrite_manifest(self.manifest()).await?,
+            Step::AdvanceMark(mark) => drop(dir.advance_mark(self.manifest(), mark, true).await),
             Step::CommitManifest(bounds) => {
-                dir.commit_manifest(self.marker.get_or_insert(ManifestState::new(bounds)), bounds)
+                dir.commit_manifest(self.manifest.get_or_insert(ManifestState::new(bounds)), bounds)
                     .await?
             }
             Step::CommitAfterDamage(bounds) => {
-                self.commit_error = dir.commit_manifest(self.marker(), bounds).await.err()
+                self.commit_error = dir.commit_manifest(self.manifest(), bounds).await.err()
             }
         }
         Ok(())
     }
 
-    fn marker(&mut self) -> &mut ManifestState {
-        self.marker.as_mut().expect("the plan has seen a manifest")
+    fn manifest(&mut self) -> &mut ManifestState {
+        self.manifest.as_mut().expect("the plan has seen a manifest")
     }
 
-    fn active(&self) -> (u64, Rc<FileOf<P>>) {
-        self.active.clone().expect("the plan has seen the segment's file")
+    fn active_segment(&self) -> (u64, Rc<FileOf<P>>) {
+        self.active_segment.clone().expect("the plan has seen the segment's file")
     }
 
-    async fn activate(&mut self, segment: u64) -> Result<(), IoError> {
+    async fn open_as_active(&mut self, segment: u64) -> Result<(), IoError> {
         let file = self.dir.lock_segment(segment, self.config.enforce_fsync).await?;
-        self.active = Some((segment, Rc::new(file)));
+        self.active_segment = Some((segment, Rc::new(file)));
         Ok(())
     }
 
-    async fn close(&mut self) -> Result<(), IoError> {
-        close_if_last(self.active.take().map(|(_, file)| file)).await
+    async fn close_active(&mut self) -> Result<(), IoError> {
+        close_if_last(self.active_segment.take().map(|(_, file)| file)).await
     }
 
     /// Returns the active file if it is `segment`, and otherwise opens `segment` without locking
     /// it.
     async fn segment_file(&self, segment: u64) -> Result<Rc<FileOf<P>>, IoError> {
-        if let Some((_, file)) = self.active.clone().filter(|(active, _)| *active == segment) {
+        if let Some((_, file)) =
+            self.active_segment.clone().filter(|(active, _)| *active == segment)
+        {
             return Ok(file);
         }
         let path = self.dir.path(&segment_file_name(segment));
@@ -191,12 +193,12 @@ impl<'a, P: Platform> Executor<'a, P> {
     }
 
     async fn create_segment(&mut self, segment: u64) -> Result<(), IoError> {
-        self.close().await?;
+        self.close_active().await?;
         let created = self.dir.create_segment(segment, self.config.enforce_fsync).await;
         let file = created.map_err(
             |(CreateSegmentError::Retryable(error) | CreateSegmentError::Fatal(error))| error,
         )?;
-        self.active = Some((segment, Rc::new(file)));
+        self.active_segment = Some((segment, Rc::new(file)));
         Ok(())
     }
 

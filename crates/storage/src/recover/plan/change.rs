@@ -18,7 +18,7 @@ use super::{PlannedLog, RecoveryContext, directory};
 use crate::canary::{self, Canary};
 use crate::dir::manifest::{ManifestBounds, empty_segment_mark};
 use crate::recover::step::{COPY_INTENT, Step, TRUNCATE_INTENT};
-use crate::recover::survey::Survey;
+use crate::recover::survey::DirSurvey;
 use crate::recover::{OpenDamage, OpenReport};
 
 /// A change to a closed log.
@@ -43,7 +43,7 @@ pub(crate) enum ClosedLogChange {
 impl ClosedLogChange {
     pub(in crate::recover) fn plan(
         self,
-        survey: &Survey,
+        survey: &DirSurvey,
         mut bounds: ManifestBounds,
         is_tiered: bool,
     ) -> Vec<Step> {
@@ -71,7 +71,7 @@ impl ClosedLogChange {
                     steps.push(Step::CreateSegment(end_offset));
                 }
                 if start < bounds.start {
-                    let leftovers = survey.temporary.iter().chain(&survey.trimmed);
+                    let leftovers = survey.temporary_files.iter().chain(&survey.trimmed_files);
                     steps.extend(leftovers.cloned().map(Step::Remove));
                     // With tiering, the added offsets count as evicted, and are restored in the
                     // bucket.
@@ -82,7 +82,7 @@ impl ClosedLogChange {
                             survey
                                 .segments
                                 .first()
-                                .is_none_or(|log| *log > start)
+                                .is_none_or(|segment| *segment > start)
                                 .then_some(Step::CreateSegment(start)),
                         );
                         bounds.local_start = start;
@@ -100,14 +100,17 @@ impl ClosedLogChange {
                     Step::CreateSegment(offset),
                     Step::CommitManifest(ManifestBounds::empty(empty_segment_mark(offset, 0))),
                 ]);
-                let logs = survey
+                let segments = survey
                     .segments
                     .iter()
                     .chain([&bounds.local_start])
-                    .filter(|log| **log < offset);
-                let names = logs.flat_map(|log| [index_file_name(*log), segment_file_name(*log)]);
+                    .filter(|segment| **segment < offset);
+                let names = segments
+                    .flat_map(|segment| [index_file_name(*segment), segment_file_name(*segment)]);
                 steps.extend(
-                    names.chain(survey.records.gaps.iter().map(gap_file_name)).map(Step::Remove),
+                    names
+                        .chain(survey.records.accepted_gaps.iter().map(gap_file_name))
+                        .map(Step::Remove),
                 );
                 steps.extend([Step::SyncDirectory, finish]);
             }
@@ -126,17 +129,18 @@ impl ClosedLogChange {
 }
 
 /// Returns the steps that truncate the segments `logs` at the mark in `bounds`.
-fn truncation_steps(survey: &Survey, logs: &[u64], bounds: ManifestBounds) -> Vec<Step> {
+fn truncation_steps(survey: &DirSurvey, segments: &[u64], bounds: ManifestBounds) -> Vec<Step> {
     let (end, mut steps) = (bounds.mark, vec![Step::Touch(TRUNCATE_INTENT.to_owned())]);
     steps.extend((!canary::is(Canary::HighMark)).then_some(Step::CommitManifest(bounds)));
     steps.extend(
-        logs.iter()
+        segments
+            .iter()
             .copied()
             .rev()
-            .take_while(|log| *log >= end.next_offset)
+            .take_while(|segment| *segment >= end.next_offset)
             .map(Step::RemoveSegment),
     );
-    let gaps = survey.records.gaps.iter().filter(|gap| gap.end > end.next_offset);
+    let gaps = survey.records.accepted_gaps.iter().filter(|gap| gap.end > end.next_offset);
     steps.extend(gaps.map(gap_file_name).map(Step::Remove));
     steps.push(match end.position {
         0 => Step::CreateSegment(end.segment),
@@ -150,7 +154,7 @@ fn truncation_steps(survey: &Survey, logs: &[u64], bounds: ManifestBounds) -> Ve
 /// any are needed. The directory must be surveyed again afterwards.
 pub(in crate::recover) fn follow_up_steps(
     context: &mut RecoveryContext<'_>,
-    survey: &Survey,
+    survey: &DirSurvey,
     outcome: &PlannedLog,
     report: &mut OpenReport,
 ) -> Option<Vec<Step>> {

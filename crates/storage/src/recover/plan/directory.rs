@@ -9,13 +9,13 @@ use corelog_format::{SegmentNote, segment_file_name};
 use super::{DiskSpace, RecoveryContext};
 use crate::dir::manifest::{ManifestBounds, empty_segment_mark};
 use crate::recover::step::Step;
-use crate::recover::survey::Survey;
+use crate::recover::survey::DirSurvey;
 use crate::recover::{OpenDamage, OpenReport};
 
 /// Returns the preparatory steps, and updates `survey` to the state that they will produce.
 pub(in crate::recover) fn prepare(
     context: &RecoveryContext<'_>,
-    survey: &mut Survey,
+    survey: &mut DirSurvey,
     report: &mut OpenReport,
 ) -> Vec<Step> {
     // The process that left these files may have been killed before it synced them. A power cut
@@ -25,7 +25,7 @@ pub(in crate::recover) fn prepare(
         (survey.has_quarantine || survey.has_intent || survey.manifest_may_be_unsynced)
             .then_some(Step::SyncDirectory),
     );
-    let has_leftovers = !survey.temporary.is_empty() || !survey.trimmed.is_empty();
+    let has_leftovers = !survey.temporary_files.is_empty() || !survey.trimmed_files.is_empty();
     // The manifest's two slots can look equal even though the write of the second failed. So any
     // sign of a recent commit means that it may not be durable.
     let may_follow_commit =
@@ -35,22 +35,25 @@ pub(in crate::recover) fn prepare(
                 || !survey.records.evicted_with_file.is_empty()
                 || (mark.position == 0 && mark.segment > local_start)
         });
-    let mut is_in_doubt = survey.manifest_may_be_unsynced || may_follow_commit;
-    if is_in_doubt && context.space == DiskSpace::Available {
+    let mut may_be_unsynced = survey.manifest_may_be_unsynced || may_follow_commit;
+    if may_be_unsynced && context.space == DiskSpace::Available {
         steps.push(Step::RewriteManifest);
-        (survey.manifest_may_be_unsynced, is_in_doubt) = (false, false);
+        (survey.manifest_may_be_unsynced, may_be_unsynced) = (false, false);
     }
     steps.extend(finish_repairs(survey));
     survey.repaired.clear();
     // If the manifest is not durable, a power cut may restore the old start offset, which needs the
     // trimmed segments. Temporary files are not needed for that.
-    let mut removable =
-        if survey.manifest_may_be_unsynced { Vec::new() } else { take(&mut survey.temporary) };
-    if !is_in_doubt {
-        removable.append(&mut survey.trimmed);
+    let mut removable = if survey.manifest_may_be_unsynced {
+        Vec::new()
+    } else {
+        take(&mut survey.temporary_files)
+    };
+    if !may_be_unsynced {
+        removable.append(&mut survey.trimmed_files);
     }
     if has_leftovers {
-        let needed = survey.temporary.iter().chain(&survey.trimmed);
+        let needed = survey.temporary_files.iter().chain(&survey.trimmed_files);
         report.left = needed.map(|name| context.location.dir.join(name)).collect();
     }
     steps.extend((!removable.is_empty()).then_some(Step::RemoveLeftovers(removable)));
@@ -64,7 +67,7 @@ pub(in crate::recover) fn prepare(
         steps.insert(0, Step::RecordDamage(last));
     }
     let records = &mut survey.records;
-    match survey.published.take() {
+    match survey.bucket_manifest.take() {
         Some(Some(remote)) => {
             steps.extend([
                 Step::ReplaceFile(MANIFEST_COPY_FILE, remote.encode()),
@@ -87,11 +90,13 @@ pub(in crate::recover) fn prepare(
         return steps;
     }
     // Only directories written by the reference server legitimately have segments but no manifest.
-    let is_ours = survey.is_manifest_damaged
+    let should_have_manifest = survey.is_manifest_damaged
         || survey.has_remote_manifest_copy
-        || (context.is_tiered && !records.offsets.has_reference_dir);
+        || (context.is_tiered && !records.offset_files.has_iggy_dir);
     report.adopted |= survey.bounds.is_none();
-    report.add_damage((survey.bounds.is_none() && is_ours).then_some(OpenDamage::Manifest));
+    report.add_damage(
+        (survey.bounds.is_none() && should_have_manifest).then_some(OpenDamage::Manifest),
+    );
     report.add_damage(
         (survey.has_remote_manifest_copy && records.remote.is_none())
             .then_some(OpenDamage::RemoteManifestCopy),
@@ -106,7 +111,7 @@ pub(in crate::recover) fn prepare(
 
 /// Returns the steps that resolve interrupted repairs. The repaired copy is installed if the
 /// original was already moved away, and is removed otherwise.
-pub(super) fn finish_repairs(survey: &Survey) -> impl Iterator<Item = Step> {
+pub(super) fn finish_repairs(survey: &DirSurvey) -> impl Iterator<Item = Step> {
     survey.repaired.iter().flat_map(|&(segment, has_original)| {
         let name = SegmentNote::Repaired.file_name(segment);
         [
@@ -123,9 +128,9 @@ pub(super) fn finish_repairs(survey: &Survey) -> impl Iterator<Item = Step> {
 /// If the mark is outdated, returns the bounds with the mark moved after the published segments.
 /// Starting from an outdated mark, the walk would stop at an evicted segment and discard the files
 /// after it.
-fn bounds_after_published(survey: &Survey) -> Option<ManifestBounds> {
+fn bounds_after_published(survey: &DirSurvey) -> Option<ManifestBounds> {
     let (bounds, remote) = (survey.bounds?, survey.records.remote.as_ref()?);
-    let later = *survey.segments.iter().find(|log| **log >= remote.end())?;
+    let later = *survey.segments.iter().find(|segment| **segment >= remote.end())?;
     let mut needed = remote
         .from(bounds.mark.segment)
         .iter()
@@ -133,7 +138,7 @@ fn bounds_after_published(survey: &Survey) -> Option<ManifestBounds> {
         .chain([bounds.mark.segment, remote.end()]);
     let is_outdated = bounds.mark.segment < remote.end()
         && bounds.mark.next_offset <= later
-        && needed.any(|log| survey.segments.binary_search(&log).is_err());
+        && needed.any(|segment| survey.segments.binary_search(&segment).is_err());
     let last = remote.segments.last().filter(|last| !last.is_damaged && !last.time_goes_back);
     is_outdated.then_some(ManifestBounds {
         mark: empty_segment_mark(later, last.map_or(0, |last| last.last_timestamp)),

@@ -7,12 +7,13 @@ use super::{DiskSpace, PlannedLog, RecoveryContext, replay};
 use crate::dir::manifest::{ManifestBounds, empty_segment_mark};
 use crate::error::OpenError;
 use crate::recover::step::{Step, TRUNCATE_INTENT};
-use crate::recover::survey::Survey;
+use crate::recover::survey::DirSurvey;
 use crate::recover::survey::resync::LaterFile;
 use crate::recover::survey::torn::{SECTOR, STUB_BYTES};
 use crate::recover::survey::walk::TailWalk;
 use crate::recover::table::{
-    FollowingData, Proof, RecoveryAction, StopPosition, TailFacts, WalkStopReason, find_rule,
+    DurabilityProof, FollowingData, RecoveryAction, StopPosition, TailFacts, WalkStopReason,
+    find_rule,
 };
 use crate::recover::{OpenDamage, OpenReport, bypassed};
 use crate::segment::set::log_path;
@@ -24,7 +25,7 @@ const CLOCK_STEP_MAX_US: u64 = 86_400_000_000;
 /// Plans the creation of a log. The manifest stays empty until the directory entries of both files
 /// are durable.
 pub(in crate::recover) fn plan_creation(
-    survey: &Survey,
+    survey: &DirSurvey,
     report: &mut OpenReport,
 ) -> (Vec<Step>, PlannedLog) {
     assert!(survey.bounds.is_none() && survey.segments.len() <= 1, "a new log replaces nothing");
@@ -32,7 +33,7 @@ pub(in crate::recover) fn plan_creation(
     let row = find_rule(TailFacts {
         stop,
         position,
-        proof: Proof::None,
+        proof: DurabilityProof::None,
         following: FollowingData::Nothing,
     });
     (report.row, report.why, report.created) = (row.name, row.why, true);
@@ -73,7 +74,7 @@ pub(in crate::recover) fn plan_restore_from_journal(
 /// Plans the action that the recovery table prescribes for the tail.
 pub(in crate::recover) fn plan_tail_recovery(
     context: &RecoveryContext<'_>,
-    survey: &Survey,
+    survey: &DirSurvey,
     walked: &TailWalk,
     report: &mut OpenReport,
 ) -> Result<(Vec<Step>, PlannedLog), OpenError> {
@@ -85,7 +86,7 @@ pub(in crate::recover) fn plan_tail_recovery(
         (report.row, report.why, report.recovered_batches) = (row.name, row.why, walked.batches);
     }
     let (action, has_space) = (row.action, context.space == DiskSpace::Available);
-    let mut plan = Planner { context, survey, walked, action, has_space, steps: Vec::new() };
+    let mut plan = TailPlanner { context, survey, walked, action, has_space, steps: Vec::new() };
     let outcome = match action {
         RecoveryAction::NewSegment => plan.continue_after_damage(report)?,
         RecoveryAction::Keep | RecoveryAction::Truncate => plan.continue_at_stop(),
@@ -123,19 +124,19 @@ fn find_newer_format(walked: &TailWalk) -> Option<(u64, FormatError)> {
     })
 }
 
-struct Planner<'a> {
+struct TailPlanner<'a> {
     context: &'a RecoveryContext<'a>,
-    survey: &'a Survey,
+    survey: &'a DirSurvey,
     walked: &'a TailWalk,
     action: RecoveryAction,
     has_space: bool,
     steps: Vec<Step>,
 }
 
-impl Planner<'_> {
+impl TailPlanner<'_> {
     /// Truncates the log where the walk stopped, and quarantines or removes the later files.
     fn continue_at_stop(&mut self) -> PlannedLog {
-        let Planner { context, survey, walked, .. } = *self;
+        let TailPlanner { context, survey, walked, .. } = *self;
         let (end, rest, mark) = (walked.end, walked.rest_of_file, survey.mark());
         assert!(
             mark.is_none_or(|it| (it.segment, it.position) <= (end.segment, end.position)),
@@ -145,7 +146,7 @@ impl Planner<'_> {
         if !self.has_space {
             let unstored = mark.map(|mark| mark.next_offset..=end.next_offset);
             let synced = context
-                .synced
+                .synced_end
                 .filter(|it| unstored.is_some_and(|all| all.contains(&it.next_offset)));
             // The stored mark is not used for an `enforce_fsync` topic, because polls would end
             // there and hide acknowledged batches.
@@ -166,11 +167,8 @@ impl Planner<'_> {
             let (segment, stem) =
                 (end.segment, format!("{}.from-{}", segment_file_name(end.segment), end.position));
             self.steps.extend(
-                (rest.end_bound.is_some() || rest.has_strays).then_some(Step::QuarantineRange {
-                    segment,
-                    stem,
-                    range,
-                }),
+                (rest.end_bound.is_some() || rest.has_implausible_batches)
+                    .then_some(Step::QuarantineRange { segment, stem, range }),
             );
             outcome.truncated_bytes = walked.file_len.saturating_sub(end.position);
         }
@@ -226,7 +224,7 @@ impl Planner<'_> {
     /// Leaves the damage in place, and starts a new segment after every offset that may have been
     /// issued.
     fn continue_after_damage(&mut self, report: &mut OpenReport) -> Result<PlannedLog, OpenError> {
-        let Planner { context, survey, walked, .. } = *self;
+        let TailPlanner { context, survey, walked, .. } = *self;
         let (at, damage) =
             (walked.known_end.max_with(walked.possible_end).next_offset, remaining_damage(walked));
         if context.space < DiskSpace::NoWrites {
@@ -237,7 +235,7 @@ impl Planner<'_> {
             None,
         ));
         report.add_damage(damage);
-        let (blank, staying): (Vec<LaterFile>, Vec<LaterFile>) =
+        let (blank, kept): (Vec<LaterFile>, Vec<LaterFile>) =
             walked.later_files.iter().filter(|it| it.segment != at).partition(|it| it.is_blank());
         // A file that already has the new segment's name holds no valid batch, but its bytes are
         // quarantined.
@@ -256,14 +254,14 @@ impl Planner<'_> {
         self.make_durable();
         self.steps.push(Step::CloseActive);
         let segments =
-            walked.kept_segments.iter().copied().chain(staying.iter().map(|file| file.segment));
+            walked.kept_segments.iter().copied().chain(kept.iter().map(|file| file.segment));
         let outcome = self
             .planned_log(segments.collect(), empty_segment_mark(at, self.timestamp_upper_bound()));
         if self.has_space {
             self.steps.extend(blank.iter().map(quarantine_step));
             // In a sealed segment, preallocated space would count as damage.
             if let Some(&LaterFile { segment, search_result }) =
-                staying.last().filter(|it| it.end_bound().next_offset == at)
+                kept.last().filter(|it| it.end_bound().next_offset == at)
                 && search_result.valid_end == search_result.used_end
                 && search_result.first_unreadable.is_none()
             {
@@ -309,15 +307,15 @@ impl Planner<'_> {
     fn make_durable(&mut self) -> u64 {
         let (walked, mut active_len) = (self.walked, self.walked.file_len);
         let tail = if walked.is_proven_synced() { walked.valid_tail() } else { Vec::new() };
-        for above in walked.unsynced.iter().chain(&tail) {
-            let is_active = above.segment == walked.end.segment;
+        for batches in walked.unsynced.iter().chain(&tail) {
+            let is_active = batches.segment == walked.end.segment;
             // Zeros after the last batch are truncated now, unless the file's length is still
             // needed as evidence.
             let keeps_len = is_active
                 && (self.action != RecoveryAction::Keep || (walked.is_altered && !self.has_space));
-            let len = if keeps_len { above.file_len } else { above.range.end };
+            let len = if keeps_len { batches.file_len } else { batches.range.end };
             active_len = if is_active { len } else { active_len };
-            self.steps.push(Step::Rewrite(above.clone(), len));
+            self.steps.push(Step::Rewrite(batches.clone(), len));
         }
         let is_skipped = self.action == RecoveryAction::NewSegment;
         let is_unsynced = |segment: &u64| {

@@ -19,7 +19,7 @@ pub(super) struct RecoveryContext<'a> {
     pub(super) journaled: &'a [BacklogEntry],
     /// When reopening after a fault, the point up to which this process has synced the segments.
     /// The stored mark may lag behind it.
-    pub(super) synced: Option<Mark>,
+    pub(super) synced_end: Option<Mark>,
     pub(super) is_replica: bool,
     pub(super) is_tiered: bool,
     pub(super) now_us: u64,
@@ -63,10 +63,10 @@ impl RecoveryContext<'_> {
     /// Records that a step has failed for lack of space. Returns false if no plan can work with
     /// less.
     pub(super) fn downgrade_space(&mut self) -> bool {
-        let lower =
+        let downgraded =
             if self.space == DiskSpace::Available { DiskSpace::Full } else { DiskSpace::NoWrites };
         // A log cannot be served if it has not been created yet or lags behind its bucket.
-        std::mem::replace(&mut self.space, lower) < lower
+        std::mem::replace(&mut self.space, downgraded) < downgraded
             && !self.progress.has_aligned_with_bucket
             && !self.progress.is_creating
     }

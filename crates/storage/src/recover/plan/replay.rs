@@ -57,12 +57,12 @@ pub(super) fn skipped_batches(
     }
     let (from, to) =
         (walked.end.next_offset, walked.known_end.max_with(walked.possible_end).next_offset);
-    let is_passed = |entry: &&BacklogEntry| {
+    let is_skipped = |entry: &&BacklogEntry| {
         !entry.bytes.is_empty() && entry.end_offset() > from && entry.base_offset < to
     };
-    let passed: Vec<BacklogEntry> = journaled.iter().filter(is_passed).cloned().collect();
+    let skipped: Vec<BacklogEntry> = journaled.iter().filter(is_skipped).cloned().collect();
     let is_only_copy =
-        passed.last().is_some_and(|last| last.end_offset() > walked.known_end.next_offset);
+        skipped.last().is_some_and(|last| last.end_offset() > walked.known_end.next_offset);
     for damage in damage.iter().filter(|_| is_only_copy) {
         if let OpenDamage::Unreadable { segment, position } = damage {
             let why = format!(
@@ -72,7 +72,7 @@ pub(super) fn skipped_batches(
             return Err(IoError::other(IoOp::Read, log_path(&location.dir, *segment), why));
         }
     }
-    Ok(passed)
+    Ok(skipped)
 }
 
 /// A sequence of journaled batches with consecutive offsets.

@@ -7,7 +7,7 @@
 use corelog_format::{BATCH_HEADER_LEN, BatchHeader};
 use corelog_io::{File, IoError};
 
-use super::Survey;
+use super::DirSurvey;
 use super::torn::{SECTOR, STUB_BYTES, is_torn};
 use super::walk::TailWalk;
 use crate::config::{LogConfig, Place};
@@ -27,7 +27,7 @@ pub(crate) enum Alteration {
 pub(super) async fn find_alteration<F: File>(
     location: &Place,
     config: &LogConfig,
-    survey: &Survey,
+    survey: &DirSurvey,
     walked: &TailWalk,
     file: Option<&F>,
 ) -> Result<Option<Alteration>, IoError> {

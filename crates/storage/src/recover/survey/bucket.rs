@@ -33,6 +33,6 @@ pub(crate) async fn fetch_published_manifest<P: Platform>(
         return Err(failed(ErrorKind::TimedOut.into()));
     };
     let mut fetched = fetched.map_err(failed_store)?;
-    fetched.complete(&*tier.store).await.map_err(failed_store)?;
+    fetched.complete_from_objects(&*tier.store).await.map_err(failed_store)?;
     Ok(Some(fetched.manifest).filter(|manifest| manifest.end() > 0))
 }

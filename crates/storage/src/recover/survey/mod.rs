@@ -22,20 +22,21 @@ use corelog_io::{File, IoError, Platform, found};
 use super::step::{COPY_FILE, COPY_INTENT, TRUNCATE_INTENT};
 use crate::config::Place;
 use crate::consumers::{
-    CONSUMERS_FILE, CONSUMERS_PARTIAL, CONSUMERS_TEMPORARY, OffsetFileListing, REFERENCE_DIR,
+    CONSUMERS_FILE, CONSUMERS_PARTIAL_MARKER, CONSUMERS_TEMPORARY_FILE, IGGY_OFFSETS_DIR,
+    OffsetFileListing,
 };
 use crate::dir::manifest::{LoadedManifest, MANIFEST_FILE, ManifestBounds, ManifestState};
-use crate::dir::{DirReader, MARKER_TEMPORARY_SUFFIX, copy, swap};
+use crate::dir::{DirReader, MARKER_TEMPORARY_SUFFIX, manifest_copy, swap};
 use crate::error::OpenError;
-use crate::segment::audit::Audit;
+use crate::segment::audit::SegmentAudit;
 
 /// The information in a partition's directory, other than the log itself, that the running
 /// partition needs.
 #[derive(Default)]
 pub(crate) struct DirRecords {
-    pub(crate) offsets: OffsetFileListing,
+    pub(crate) offset_files: OffsetFileListing,
     /// Offsets whose loss an operator has accepted.
-    pub(crate) gaps: Vec<Range<u64>>,
+    pub(crate) accepted_gaps: Vec<Range<u64>>,
     pub(crate) forks: Vec<Fork>,
     /// The offsets at which earlier journal replays ended the log. Read only if there are batches
     /// to replay.
@@ -53,7 +54,7 @@ pub(crate) struct DirRecords {
 }
 
 #[derive(Default)]
-pub(super) struct Survey {
+pub(super) struct DirSurvey {
     /// `None` if the manifest is absent or damaged.
     pub(super) bounds: Option<ManifestBounds>,
     pub(super) is_manifest_damaged: bool,
@@ -64,15 +65,15 @@ pub(super) struct Survey {
     /// Segments with a complete repaired copy, and for each whether the original is still in place.
     pub(super) repaired: Vec<(u64, bool)>,
     /// The names of incomplete temporary files. `trimmed` lists leftover files of trimmed offsets.
-    pub(super) temporary: Vec<String>,
-    pub(super) trimmed: Vec<String>,
+    pub(super) temporary_files: Vec<String>,
+    pub(super) trimmed_files: Vec<String>,
     pub(super) ignored: Vec<OsString>,
     pub(super) records: DirRecords,
     /// Whether the local copy of the bucket's manifest exists, even if it is damaged.
     pub(super) has_remote_manifest_copy: bool,
     /// The bucket's manifest, fetched only if [`Survey::needs_end_from_bucket`]. `Some(None)` if
     /// the bucket holds nothing.
-    pub(super) published: Option<Option<RemoteManifest>>,
+    pub(super) bucket_manifest: Option<Option<RemoteManifest>>,
     /// The last segment, if it is empty and the mark's segment is before the end of the published
     /// segments.
     pub(super) empty_last_segment: Option<u64>,
@@ -85,17 +86,17 @@ pub(super) struct Survey {
     pub(super) is_new: bool,
 }
 
-impl Survey {
+impl DirSurvey {
     /// Lists the directory and reads the manifests. At most two segments are opened.
     pub(super) async fn read<P: Platform>(
         dir: &DirReader<'_, P>,
-    ) -> Result<(Survey, Option<ManifestState>), OpenError> {
-        let (location, mut survey) = (dir.location, Survey::default());
+    ) -> Result<(DirSurvey, Option<ManifestState>), OpenError> {
+        let (location, mut survey) = (dir.location, DirSurvey::default());
         let Some(names) = found(dir.list(&location.dir).await)? else {
             if location.dir == location.root {
                 return Err(OpenError::Missing { dir: location.dir.clone() });
             }
-            return Ok((Survey { is_new: true, ..survey }, None));
+            return Ok((DirSurvey { is_new: true, ..survey }, None));
         };
         let mut indexes = Vec::new();
         for (name, is_no_file) in names {
@@ -113,19 +114,19 @@ impl Survey {
             survey.records.remote = dir.remote_manifest().await?.map(Box::new);
         }
         match dir.manifest().await? {
-            LoadedManifest::Valid(marker) => {
+            LoadedManifest::Valid(manifest) => {
                 (survey.bounds, survey.manifest_may_be_unsynced) =
-                    (Some(marker.bounds()), !marker.is_settled());
-                let first = survey.first_local_offset(dir, marker.bounds()).await?;
-                survey.separate_old_files(marker.bounds().start, first, indexes);
+                    (Some(manifest.bounds()), !manifest.is_settled());
+                let first = survey.first_local_offset(dir, manifest.bounds()).await?;
+                survey.separate_old_files(manifest.bounds().start, first, indexes);
                 if let (Some(remote), Some(&last)) =
                     (&survey.records.remote, survey.segments.last())
-                    && marker.bounds().mark.segment < remote.end()
+                    && manifest.bounds().mark.segment < remote.end()
                 {
                     survey.empty_last_segment =
                         survey.is_segment_empty(dir, last).await?.then_some(last);
                 }
-                return Ok((survey, Some(marker)));
+                return Ok((survey, Some(manifest)));
             }
             LoadedManifest::Damaged => survey.is_manifest_damaged = true,
             // An empty segment that does not start at offset 0 shows that the partition once had
@@ -154,23 +155,25 @@ impl Survey {
         match name {
             CONSUMERS_FILE => {
                 // If it is not a regular file, that is reported when the offsets are read.
-                records.offsets.has_offsets_file = true;
+                records.offset_files.has_offsets_file = true;
                 return is_file;
             }
             QUARANTINE_DIR if !is_file => self.has_quarantine = true,
-            REFERENCE_DIR if !is_file => records.offsets.has_reference_dir = true,
+            IGGY_OFFSETS_DIR if !is_file => records.offset_files.has_iggy_dir = true,
             _ if let Some(fork) = Fork::parse(name) => records.forks.push(fork),
-            _ if let Some(gap) = parse_gap_file_name(name) => records.gaps.push(gap),
+            _ if let Some(gap) = parse_gap_file_name(name) => records.accepted_gaps.push(gap),
             _ if !is_file => return false,
             _ if parse_generation_file_name(name).is_some() => {}
-            MANIFEST_FILE | copy::TEMPORARY_FILE => {}
+            MANIFEST_FILE | manifest_copy::TEMPORARY_FILE => {}
             MANIFEST_COPY_FILE => self.has_remote_manifest_copy = true,
-            CONSUMERS_PARTIAL => records.offsets.has_partial_marker = true,
-            CONSUMERS_TEMPORARY => records.offsets.has_temporary_file = true,
+            CONSUMERS_PARTIAL_MARKER => records.offset_files.has_partial_marker = true,
+            CONSUMERS_TEMPORARY_FILE => records.offset_files.has_temporary_file = true,
             TRUNCATE_INTENT => self.has_intent = true,
             COPY_INTENT => (self.has_intent, self.has_copy_intent) = (true, true),
-            COPY_FILE | swap::TEMPORARY_FILE => self.temporary.push(name.to_owned()),
-            _ if name.ends_with(MARKER_TEMPORARY_SUFFIX) => self.temporary.push(name.to_owned()),
+            COPY_FILE | swap::TEMPORARY_FILE => self.temporary_files.push(name.to_owned()),
+            _ if name.ends_with(MARKER_TEMPORARY_SUFFIX) => {
+                self.temporary_files.push(name.to_owned())
+            }
             _ => match parse_file_name(name).ok_or_else(|| SegmentNote::parse(name)) {
                 Ok((segment, FileKind::Log)) => self.segments.push(segment),
                 Ok((segment, FileKind::Index)) => indexes.push(segment),
@@ -189,33 +192,44 @@ impl Survey {
         bounds: ManifestBounds,
     ) -> Result<u64, IoError> {
         let start = bounds.local_start;
-        let log = self.segments.iter().copied().rfind(|log| *log <= start).unwrap_or(start);
-        if log == start || bounds.mark.segment <= log {
-            return Ok(log);
+        let segment =
+            self.segments.iter().copied().rfind(|segment| *segment <= start).unwrap_or(start);
+        if segment == start || bounds.mark.segment <= segment {
+            return Ok(segment);
         }
         // Either this file contains the start offset, or it is a leftover and the first retained
         // file is lost.
-        let file = dir.open(&self.file_name(log)).await?;
-        let extent = (log..u64::MAX, file.len().await?);
-        let audit =
-            Audit::of_file(&file, dir.location.partition_id, extent, Vec::new(), async |_| Ok(()));
+        let file = dir.open(&self.file_name(segment)).await?;
+        let extent = (segment..u64::MAX, file.len().await?);
+        let audit = SegmentAudit::of_file(
+            &file,
+            dir.location.partition_id,
+            extent,
+            Vec::new(),
+            async |_| Ok(()),
+        );
         let is_retained = Box::pin(audit).await?.runs.iter().any(|run| run.offsets.end > start);
         file.close().await?;
-        Ok(if is_retained { log } else { start })
+        Ok(if is_retained { segment } else { start })
     }
 
     /// Removes the files below `first` from the segment list. Files below `start` were trimmed. The
     /// others were only evicted, and may be the last remaining copy.
     fn separate_old_files(&mut self, start: u64, first: u64, mut indexes: Vec<u64>) {
-        let (returned, trimmed): (BTreeSet<u64>, _) =
-            self.segments.extract_if(.., |log| *log < first).partition(|log| *log >= start);
-        indexes.retain(|index| *index < first && !returned.contains(index));
-        self.trimmed.extend(indexes.into_iter().map(index_file_name));
-        self.trimmed.extend(trimmed.into_iter().map(segment_file_name));
-        self.trimmed.extend(
-            self.records.gaps.extract_if(.., |gap| gap.end <= start).map(|gap| gap_file_name(&gap)),
+        let (evicted, trimmed): (BTreeSet<u64>, _) = self
+            .segments
+            .extract_if(.., |segment| *segment < first)
+            .partition(|segment| *segment >= start);
+        indexes.retain(|index| *index < first && !evicted.contains(index));
+        self.trimmed_files.extend(indexes.into_iter().map(index_file_name));
+        self.trimmed_files.extend(trimmed.into_iter().map(segment_file_name));
+        self.trimmed_files.extend(
+            self.records
+                .accepted_gaps
+                .extract_if(.., |gap| gap.end <= start)
+                .map(|gap| gap_file_name(&gap)),
         );
-        self.records.evicted_with_file = returned;
+        self.records.evicted_with_file = evicted;
     }
 
     /// The name of the file that holds `segment`. After an interrupted repair, that is the repaired

@@ -59,7 +59,7 @@ pub(crate) struct BatchSearchResult {
     pub(crate) end_bound: Option<EndBound>,
     /// Whether a valid batch has an offset too high to follow from the damaged position. Also set
     /// if the budget for finding such batches ran out.
-    pub(crate) has_strays: bool,
+    pub(crate) has_implausible_batches: bool,
     /// The position after the last non-zero or unreadable byte, or 0 if there is none.
     pub(crate) used_end: u64,
     /// The position after the last valid batch.
@@ -76,8 +76,8 @@ pub(crate) struct BatchSearchResult {
 }
 
 impl BatchSearchResult {
-    fn extend_to(&mut self, reached: EndBound) {
-        self.end_bound = Some(self.end_bound.unwrap_or_default().max_with(reached));
+    fn extend_to(&mut self, bound: EndBound) {
+        self.end_bound = Some(self.end_bound.unwrap_or_default().max_with(bound));
     }
 
     /// Assumes that the bytes from `from` up to position `end` hold as many messages as fit.
@@ -137,7 +137,7 @@ pub(super) struct BatchSearch<F: File> {
     end: u64,
     /// The end of the last batch that cannot be inside a payload, and the highest offset known
     /// there.
-    anchor: Mark,
+    last_certain_end: Mark,
     /// Limits on the bytes spent on verifying false candidates. Strays use the second, so that they
     /// cannot exhaust the first.
     budgets: [SearchBudget; 2],
@@ -148,7 +148,7 @@ impl<F: File> BatchSearch<F> {
     pub(super) fn new(file: Rc<F>, partition_id: u32, start: Mark, end: u64) -> Self {
         let budgets = std::array::repeat(SearchBudget::of_file(end - start.position));
         let (partition_id, result) = (partition_id.into(), BatchSearchResult::default());
-        BatchSearch { file, partition_id, start, end, anchor: start, budgets, result }
+        BatchSearch { file, partition_id, start, end, last_certain_end: start, budgets, result }
     }
 
     /// Searches the file. `known` is the last position whose offset is known. If some bytes cannot
@@ -212,31 +212,34 @@ impl<F: File> BatchSearch<F> {
         at: u64,
         header: BatchHeader,
     ) -> Result<Option<u64>, IoError> {
-        let (skipped, next_offset) = (at - self.anchor.position, self.anchor.next_offset);
+        let (skipped, next_offset) =
+            (at - self.last_certain_end.position, self.last_certain_end.next_offset);
         let anchor = Anchor { partition_id: self.partition_id, next_offset };
         let (class, is_certain) = (anchor.classify(&header, skipped), !may_be_payload(skipped));
-        let is_stray = !is_certain && class == Continuity::OutOfReach;
+        let is_implausible = !is_certain && class == Continuity::OutOfReach;
         if class == Continuity::OtherPartition
             || (!is_certain && header.base_offset < self.start.next_offset)
-            || (is_stray && (self.result.has_strays || self.result.end_bound.is_some()))
+            || (is_implausible
+                && (self.result.has_implausible_batches || self.result.end_bound.is_some()))
             || header.batch_length > self.end - at
         {
             return Ok(None);
         }
         let run = self.verify_run(at).await?;
-        let (found, budget) = (&mut self.result, &mut self.budgets[usize::from(is_stray)]);
+        let (found, budget) = (&mut self.result, &mut self.budgets[usize::from(is_implausible)]);
         found.bytes_read += run.bytes_read;
         if run.end_bound.is_none() {
             budget.charge(run.bytes_read);
         }
-        found.has_strays |= is_stray && (run.end_bound.is_some() || budget.is_used_up());
-        let Some(reached) = run.end_bound.filter(|_| !is_stray) else { return Ok(None) };
+        found.has_implausible_batches |=
+            is_implausible && (run.end_bound.is_some() || budget.is_used_up());
+        let Some(bound) = run.end_bound.filter(|_| !is_implausible) else { return Ok(None) };
         if is_certain {
             found.newer_format = found.newer_format.or(run.newer_format);
-            self.anchor.position = run.valid_end;
-            self.anchor.next_offset = next_offset.max(reached.next_offset);
+            self.last_certain_end.position = run.valid_end;
+            self.last_certain_end.next_offset = next_offset.max(bound.next_offset);
         }
-        found.extend_to(reached);
+        found.extend_to(bound);
         found.last_run = run.newer_format.is_none().then_some((at, header.base_offset));
         (found.used_end, found.valid_end) = (found.used_end.max(run.valid_end), run.valid_end);
         Ok(Some(run.valid_end))

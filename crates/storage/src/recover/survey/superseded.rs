@@ -9,7 +9,7 @@ use std::rc::Rc;
 
 use corelog_io::{File, IoError, Platform, found};
 
-use super::Survey;
+use super::DirSurvey;
 use crate::dir::DirReader;
 use crate::dir::manifest::ManifestBounds;
 use crate::journal::backlog::BacklogEntry;
@@ -17,7 +17,7 @@ use crate::recover::plan::RecoveryContext;
 use crate::resources::scheduler::close_if_last;
 use crate::segment::scanner::walk_to;
 
-impl Survey {
+impl DirSurvey {
     /// Returns the index of the first journaled batch that belongs to a former history. Reads
     /// segments only if the log has a recorded fork.
     pub(in crate::recover) async fn first_superseded<P: Platform>(
@@ -47,7 +47,7 @@ impl Survey {
         offset: u64,
         index_step: u64,
     ) -> Result<Option<u64>, IoError> {
-        let Some(&segment) = self.segments.iter().rfind(|log| **log <= offset) else {
+        let Some(&segment) = self.segments.iter().rfind(|base| **base <= offset) else {
             return Ok(None);
         };
         let hint = dir.index(segment, index_step).await.at_offset(offset);

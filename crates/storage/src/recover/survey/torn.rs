@@ -39,12 +39,12 @@ impl BlankSectors {
         }
     }
 
-    fn contain(&self, at: usize) -> bool {
+    fn contains(&self, at: usize) -> bool {
         self.sectors[(self.start_in_sector + at) / SECTOR]
     }
 
-    fn overlap(&self, mut range: Range<usize>) -> bool {
-        range.any(|at| self.contain(at))
+    fn overlaps(&self, mut range: Range<usize>) -> bool {
+        range.any(|at| self.contains(at))
     }
 }
 
@@ -64,9 +64,9 @@ pub(super) fn is_torn(
         return false;
     }
     if let Some(wrong) = known.iter().zip(&bytes).position(|(known, found)| known != found) {
-        return blanks.contain(wrong);
+        return blanks.contains(wrong);
     }
-    if blanks.overlap(known.len()..batch_header::RESERVED.at) {
+    if blanks.overlaps(known.len()..batch_header::RESERVED.at) {
         return true;
     }
     let Ok(header) = BatchHeader::parse(&bytes) else { return false };
@@ -83,7 +83,7 @@ pub(super) fn is_torn(
                 // A blank sector can only reduce the frame's stated length, and then it overlaps
                 // the frame header, so it is within `range`.
                 let range = at..at + frame.len();
-                return blanks.overlap(range.clone())
+                return blanks.overlaps(range.clone())
                     && !has_flipped_bit(&mut bytes, range, &blanks);
             }
         }
@@ -106,7 +106,7 @@ fn has_valid_checksum(frame: &[u8]) -> bool {
 /// that the zeros are real content, and that the write was not torn.
 fn has_flipped_bit(batch: &mut [u8], range: Range<usize>, blanks: &BlankSectors) -> bool {
     let start = range.start;
-    let written = |range: Range<usize>| range.filter(|at| !blanks.contain(*at));
+    let written = |range: Range<usize>| range.filter(|at| !blanks.contains(*at));
     let is_cheap = 8 * written(range.clone()).count() * range.len() <= BIT_FLIP_SEARCH_BYTES;
     let searched =
         if is_cheap { range } else { start + LENGTH_FIELDS.start..start + LENGTH_FIELDS.end };

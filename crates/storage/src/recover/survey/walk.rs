@@ -11,7 +11,7 @@ use corelog_io::{BLOCK, File, IoError, Platform, align_down};
 
 use super::altered::Alteration;
 use super::resync::{self, BatchSearch, BatchSearchResult, EndBound, LaterFile};
-use super::{Survey, altered};
+use super::{DirSurvey, altered};
 use crate::canary::{self, Canary};
 use crate::config::LogConfig;
 use crate::dir::manifest::empty_segment_mark;
@@ -19,8 +19,8 @@ use crate::dir::{DirReader, read_range};
 use crate::recover::bypassed;
 use crate::recover::plan::{DiskSpace, RecoveryContext};
 use crate::recover::table::{
-    FollowingData, Proof, RecoveryAction, RecoveryRule, StopPosition, TailFacts, WalkStopReason,
-    find_rule,
+    DurabilityProof, FollowingData, RecoveryAction, RecoveryRule, StopPosition, TailFacts,
+    WalkStopReason, find_rule,
 };
 use crate::resources::FileOf;
 use crate::segment::index::SparseIndex;
@@ -35,8 +35,8 @@ pub(crate) struct TailWalk {
     /// The end of the last batch that continues the log.
     pub(crate) end: Mark,
     pub(crate) stop: WalkStopReason,
-    position: StopPosition,
-    proof: Proof,
+    stop_position: StopPosition,
+    proof: DurabilityProof,
     /// The format error at `end`. `None` if the walk stopped at the end of the file or at
     /// unreadable bytes.
     pub(crate) format_error: Option<FormatError>,
@@ -82,7 +82,7 @@ pub(crate) struct UnsyncedBatches {
 pub(in crate::recover) async fn walk_tail<P: Platform>(
     dir: &DirReader<'_, P>,
     &RecoveryContext { config, journaled, is_replica, space, .. }: &RecoveryContext<'_>,
-    survey: &Survey,
+    survey: &DirSurvey,
 ) -> Result<(TailWalk, Option<Rc<FileOf<P>>>), IoError> {
     let (mut walked, mut file) = (TailWalk::new(survey), None);
     for &segment in &survey.segments[walked.kept_segments.len()..] {
@@ -116,15 +116,15 @@ pub(in crate::recover) async fn walk_tail<P: Platform>(
         walked.search_rest(dir.location.partition_id, survey, file).await?;
     }
     walked.known_end = walked.known_end.max_with(EndBound::from_mark(walked.end));
-    let reached =
+    let bounds =
         walked.later_files.iter().map(LaterFile::end_bound).chain(walked.rest_of_file.end_bound);
-    walked.possible_end = reached.fold(walked.possible_end, EndBound::max_with);
+    walked.possible_end = bounds.fold(walked.possible_end, EndBound::max_with);
     walked.bytes_read +=
         walked.remaining_files().map(|file| file.search_result.bytes_read).sum::<u64>();
     if walked.stop != WalkStopReason::Unreadable && bypassed::proves_sync(journaled, &walked) {
-        walked.proof = Proof::Synced;
+        walked.proof = DurabilityProof::Synced;
     } else if bypassed::is_replayable(journaled, &walked) {
-        walked.proof = Proof::Journaled;
+        walked.proof = DurabilityProof::Journaled;
     }
     if walked.rule().action != RecoveryAction::NewSegment {
         let alteration = Box::pin(altered::find_alteration(
@@ -144,7 +144,7 @@ pub(in crate::recover) async fn walk_tail<P: Platform>(
             && !may_truncate
             && walked.was_segment_closed(survey)
         {
-            walked.proof = Proof::Synced;
+            walked.proof = DurabilityProof::Synced;
             return Ok((walked, file));
         }
         walked.is_altered = alteration.is_some();
@@ -167,7 +167,7 @@ pub(in crate::recover) async fn walk_tail<P: Platform>(
 impl TailWalk {
     /// Starts a walk at the durable mark or, without a mark, at the last segment that may hold
     /// batches.
-    fn new(survey: &Survey) -> TailWalk {
+    fn new(survey: &DirSurvey) -> TailWalk {
         let published = survey.records.remote.as_ref().and_then(|remote| remote.segments.last());
         let last = survey.segments.last().copied().unwrap_or(0);
         let end = survey.mark().unwrap_or(match (published, &survey.segments[..]) {
@@ -185,7 +185,7 @@ impl TailWalk {
         TailWalk {
             end,
             stop: if is_missing { WalkStopReason::Missing } else { WalkStopReason::End },
-            position: match survey.bounds {
+            stop_position: match survey.bounds {
                 Some(_) if is_missing && end.position > 0 => StopPosition::BelowMark,
                 Some(_) => StopPosition::AboveMark,
                 None if survey.is_manifest_damaged => StopPosition::ManifestLost,
@@ -204,11 +204,11 @@ impl TailWalk {
 
     /// Whether the walk stopped above the mark, in bytes that are proven to have been synced.
     pub(crate) fn is_proven_synced(&self) -> bool {
-        self.position == StopPosition::AboveMark && self.proof == Proof::Synced
+        self.stop_position == StopPosition::AboveMark && self.proof == DurabilityProof::Synced
     }
 
     fn is_intact(&self) -> bool {
-        self.stop == WalkStopReason::End && self.position != StopPosition::BelowMark
+        self.stop == WalkStopReason::End && self.stop_position != StopPosition::BelowMark
     }
 
     /// The rest of the last file that was walked, and the later files.
@@ -247,7 +247,7 @@ impl TailWalk {
     /// Whether valid batches end the log and the damaged segment was closed or sealed, which means
     /// that the mark is outdated. A segment counts as closed if it has a successor, or has neither
     /// padding nor preallocated space.
-    fn was_segment_closed(&self, survey: &Survey) -> bool {
+    fn was_segment_closed(&self, survey: &DirSurvey) -> bool {
         let (tail, stop) = (self.valid_tail(), self.end);
         let Some(first) = tail.first() else { return false };
         let follows = (first.segment, first.range.start) > (stop.segment, stop.position)
@@ -279,7 +279,7 @@ impl TailWalk {
             _ => FollowingData::BlankFiles,
         };
         let stop = if is_unreadable { WalkStopReason::Unreadable } else { self.stop };
-        find_rule(TailFacts { stop, position: self.position, proof: self.proof, following })
+        find_rule(TailFacts { stop, position: self.stop_position, proof: self.proof, following })
     }
 
     /// Walks one segment to its end, or to the first bytes that do not continue the log.
@@ -287,7 +287,7 @@ impl TailWalk {
         &mut self,
         dir: &DirReader<'_, P>,
         config: &LogConfig,
-        survey: &Survey,
+        survey: &DirSurvey,
         (segment, file): (u64, &Rc<FileOf<P>>),
     ) -> Result<(), IoError> {
         self.file_len = file.len().await?;
@@ -306,8 +306,8 @@ impl TailWalk {
         self.index.truncate_at(trusted.saturating_add(1));
         let origin =
             empty_segment_mark(segment, if durable_to > 0 { 0 } else { self.end.last_timestamp });
-        let mut distrusted = 1;
-        let is_below = loop {
+        let mut entries_to_drop = 1;
+        let is_below_mark = loop {
             let entry = self.index.at_position(trusted).filter(|entry| entry.position > 0);
             let from = entry.map_or(origin, |it| Mark {
                 segment,
@@ -331,18 +331,18 @@ impl TailWalk {
                 READ_BYTES,
             );
             self.end = from;
-            let is_below = self.batches(&mut walker, config, mark).await?;
+            let is_below_mark = self.batches(&mut walker, config, mark).await?;
             self.bytes_read += walker.bytes_read;
             if entry.is_none() || self.end.position > from.position {
-                break is_below;
+                break is_below_mark;
             }
             // The index entry is wrong or its batch is damaged, so retry from an earlier entry.
             // Doubling the step bounds the cost if the whole index is wrong.
-            self.index.remove_last(distrusted);
-            distrusted *= 2;
+            self.index.remove_last(entries_to_drop);
+            entries_to_drop *= 2;
         };
-        if is_below && survey.bounds.is_some() {
-            self.position = StopPosition::BelowMark;
+        if is_below_mark && survey.bounds.is_some() {
+            self.stop_position = StopPosition::BelowMark;
         }
         if may_be_unsynced && self.end.position > durable_to {
             let first_offset = mark.map_or(segment, |mark| mark.next_offset);
@@ -367,7 +367,7 @@ impl TailWalk {
     ) -> Result<bool, IoError> {
         let durable_to = mark.map_or(0, |mark| mark.position);
         (self.stop, self.format_error) = (WalkStopReason::End, None);
-        let (why, is_below) = loop {
+        let (why, is_below_mark) = loop {
             let found = match walker.next().await {
                 Ok(Some(found)) => found,
                 Ok(None) => return Ok(false),
@@ -412,7 +412,7 @@ impl TailWalk {
         self.stop = match why.kind {
             // The file, or its non-zero data, ends below the mark.
             FormatErrorKind::Truncated { have: 0, .. }
-                if is_below && why.field == "batch_header" =>
+                if is_below_mark && why.field == "batch_header" =>
             {
                 WalkStopReason::End
             }
@@ -424,14 +424,14 @@ impl TailWalk {
             }
             _ => WalkStopReason::Damage,
         };
-        Ok(is_below)
+        Ok(is_below_mark)
     }
 
     /// Searches the rest of `file` to find which offsets it may hold.
     async fn search_rest<F: File>(
         &mut self,
         partition_id: u32,
-        survey: &Survey,
+        survey: &DirSurvey,
         file: &Rc<F>,
     ) -> Result<(), IoError> {
         let Mark { segment, position, next_offset, .. } = self.end;

@@ -14,7 +14,7 @@ use super::estimate::{DeviceEstimate, Estimator, Sample};
 use super::flushes::FlushPacer;
 
 /// The period of the check for hung requests is the highest recent latency, within these bounds.
-pub(super) const HANG_CHECK_PERIOD_US: [u64; 2] = [50_000, 1_000_000];
+pub(super) const HANG_CHECK_BOUNDS_US: [u64; 2] = [50_000, 1_000_000];
 /// A shard counts as active for this long after it has used the device.
 const ACTIVE_FOR_US: u64 = 200_000;
 
@@ -37,7 +37,7 @@ pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 /// is granted first.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) struct Bid {
-    pub(super) finish: u64,
+    pub(super) virtual_finish: u64,
     pub(super) cost: usize,
 }
 
@@ -154,7 +154,7 @@ impl Device {
             Some(bid) if bid.cost <= earlier => self.grant(bid, shard, woken),
             Some(bid) => {
                 let at = self.bids.partition_point(|(other, bidder)| {
-                    (other.finish, *bidder) < (bid.finish, shard)
+                    (other.virtual_finish, *bidder) < (bid.virtual_finish, shard)
                 });
                 self.bids.insert(at, (bid, shard));
             }
@@ -200,7 +200,7 @@ impl Device {
             self.period_us = std::mem::take(&mut self.slowest_us);
         }
         self.period_ends_us =
-            now_us + self.period_us.clamp(HANG_CHECK_PERIOD_US[0], HANG_CHECK_PERIOD_US[1]);
+            now_us + self.period_us.clamp(HANG_CHECK_BOUNDS_US[0], HANG_CHECK_BOUNDS_US[1]);
         self.is_probing
     }
 

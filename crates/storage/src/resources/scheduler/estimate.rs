@@ -11,7 +11,7 @@ pub(super) const BUDGET_INITIAL: usize = 4 << 20;
 /// The maximum budget per active shard.
 const BUDGET_MAX: usize = 32 << 20;
 /// The base horizon (target latency) is twice the latency of the idle device, within these bounds.
-const HORIZON_US: [u64; 2] = [5_000, 50_000];
+const HORIZON_BOUNDS_US: [u64; 2] = [5_000, 50_000];
 /// The second and the third active shard each extend the horizon by this much, because budget that
 /// passes between threads is unused while they wait for a CPU.
 const SHARD_HANDOVER_US: u64 = 5_000;
@@ -20,7 +20,7 @@ const ROUND_US: u64 = 20_000;
 const ROUND_REQUESTS: u64 = 4;
 /// The budget is the highest of this many rounds, because a shard that is waiting for a CPU looks
 /// like a slow device.
-const ROUNDS: usize = 4;
+const ROUNDS_KEPT: usize = 4;
 /// Measured device limits are discarded if the device has not been saturated for this long.
 const LIMITS_EXPIRY_US: u64 = 600_000_000;
 
@@ -80,7 +80,7 @@ impl DeviceEstimate {
     pub(super) fn sample(&self, request: IoRequest, latency_us: u64, was_alone: bool) -> Sample {
         let is_synced = request.transfer == Transfer::SyncedWrite;
         let idle_us = self.idle_latency_us[usize::from(is_synced)].or(self.idle_latency_us[0]);
-        let base_us = (2 * idle_us.unwrap_or(0)).clamp(HORIZON_US[0], HORIZON_US[1]);
+        let base_us = (2 * idle_us.unwrap_or(0)).clamp(HORIZON_BOUNDS_US[0], HORIZON_BOUNDS_US[1]);
         let horizon_us = match self.active_shards {
             // With many shards, small buffered writes saturate a device at a low data rate. A short
             // device queue costs them nothing, because they grow while they wait.
@@ -94,14 +94,14 @@ impl DeviceEstimate {
             active => base_us + (active.min(3) as u64 - 1) * SHARD_HANDOVER_US,
         };
         let horizon = |us: u64| HorizonSum { us, weighted_by_cost: us * request.cost() as u64 };
-        let lone_us = (was_alone && request.is_small()).then_some(latency_us);
+        let uncontended_us = (was_alone && request.is_small()).then_some(latency_us);
         Sample {
             requests: 1,
             bytes: request.bytes as u64,
             latency_us,
             slowest_us: latency_us,
             horizons: [horizon_us, base_us].map(horizon),
-            uncontended_latency_us: [lone_us, lone_us.filter(|_| is_synced)],
+            uncontended_latency_us: [uncontended_us, uncontended_us.filter(|_| is_synced)],
             ..Sample::default()
         }
     }
@@ -164,17 +164,18 @@ pub(super) struct Estimator {
     round: Sample,
     /// The most recent measurement rounds, each with the budget and the base budget that it
     /// justifies.
-    rounds: [(Sample, [usize; 2]); ROUNDS],
+    rounds: [(Sample, [usize; 2]); ROUNDS_KEPT],
 }
 
 impl Estimator {
     /// Adds a shard's sample to the current round. `is_alone` is set if no other shard has requests
     /// in flight. Returns true if the round is complete.
     pub(super) fn add(&mut self, sample: &Sample, is_alone: bool) -> bool {
-        for (idle_us, lone_us) in
+        for (idle_us, uncontended_us) in
             self.estimate.idle_latency_us.iter_mut().zip(sample.uncontended_latency_us)
         {
-            *idle_us = min_option(*idle_us, lone_us.filter(|_| is_alone || idle_us.is_some()));
+            *idle_us =
+                min_option(*idle_us, uncontended_us.filter(|_| is_alone || idle_us.is_some()));
         }
         self.round.add(sample);
         // A round that ended between completions would understate the rate.

@@ -28,7 +28,7 @@ impl<P: Platform> Shared<P> {
 
     /// Wraps `file` so that its reads and writes are scheduled in `class`. The file must not be
     /// opened with O_DSYNC.
-    pub(crate) fn scheduled(
+    pub(crate) fn scheduled_file(
         &self,
         class: IoClass,
         file: impl Into<Rc<FileOf<P>>>,

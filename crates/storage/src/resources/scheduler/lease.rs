@@ -34,7 +34,7 @@ pub(super) struct InFlightLoad {
 }
 
 impl InFlightLoad {
-    fn count(&mut self, request: IoRequest, apply: fn(&mut usize, usize)) {
+    fn apply_request(&mut self, request: IoRequest, apply: fn(&mut usize, usize)) {
         apply(&mut self.cost, request.cost());
         match request.transfer {
             Transfer::Read => apply(&mut self.read_bytes, request.bytes),
@@ -89,13 +89,13 @@ impl BudgetLease {
         with(&mut lock(&self.device).flushes)
     }
 
-    pub(super) fn load(&self, of: fn(&InFlightLoad) -> usize) -> usize {
+    pub(super) fn in_flight(&self, of: fn(&InFlightLoad) -> usize) -> usize {
         self.loads.iter().map(of).sum()
     }
 
     /// True if no shard is known to have a request in flight.
     pub(super) fn is_device_idle(&self) -> bool {
-        self.load(|load| load.cost) == 0 && lock(&self.device).is_idle()
+        self.in_flight(|load| load.cost) == 0 && lock(&self.device).is_idle()
     }
 
     /// Sets the task to wake on a grant. It also expires the lease, so that the next call checks
@@ -114,7 +114,7 @@ impl BudgetLease {
     }
 
     fn is_report_due(&self, now_us: u64) -> bool {
-        let has_become_idle = self.completed.cost > 0 && self.load(|load| load.cost) == 0;
+        let has_become_idle = self.completed.cost > 0 && self.in_flight(|load| load.cost) == 0;
         now_us >= self.expires_us
             || self.completed.cost > self.size
             || (has_become_idle && self.is_counted_by_device)
@@ -171,11 +171,11 @@ impl BudgetLease {
     }
 
     pub(super) fn start(&mut self, request: IoRequest, now_us: u64) -> StartedRequest {
-        let was_alone = self.load(|load| load.cost) == 0;
+        let was_alone = self.in_flight(|load| load.cost) == 0;
         if was_alone {
             self.busy_since_us = now_us;
         }
-        self.loads[0].count(request, |sum, part| *sum += part);
+        self.loads[0].apply_request(request, |sum, part| *sum += part);
         // A probe request starts without a grant, so expire the lease to report it at the next
         // call.
         if request.cost() > self.credit {
@@ -189,7 +189,7 @@ impl BudgetLease {
     pub(super) fn end(&mut self, started: &StartedRequest, now_us: Option<u64>) {
         let request = started.request;
         if let Some(load) = self.loads.get_mut((self.generation - started.generation) as usize) {
-            load.count(request, |sum, part| *sum -= part);
+            load.apply_request(request, |sum, part| *sum -= part);
         }
         self.completed.cost += request.cost();
         let Some(now_us) = now_us else { return };

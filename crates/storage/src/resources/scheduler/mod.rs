@@ -41,7 +41,7 @@ pub use class::{IoClass, IoQueueStats};
 pub use device::Devices;
 pub(crate) use estimate::DeviceCapacity;
 pub(crate) use request::{IoRequest, Transfer};
-pub(crate) use unsynced::{TimedLog, TimedSync, UnsyncedAge};
+pub(crate) use unsynced::{SyncableLog, TimedSyncGuard, UnsyncedAge};
 pub(crate) use writer::{ScheduledWriter, WriterState};
 
 use self::lease::{BudgetLease, StartedRequest};
@@ -80,7 +80,7 @@ impl<P: Platform> Waiter<P> {
     /// The current length of a partition's next write.
     fn current_write_len(&self) -> Option<usize> {
         let Waiter::Writer(writer) = self else { return None };
-        writer.upgrade().map(|writer| writer.state().next_bytes.get())
+        writer.upgrade().map(|writer| writer.state().next_write_bytes.get())
     }
 }
 
@@ -158,7 +158,7 @@ impl<P: Platform> Shared<P> {
             .sum()
     }
 
-    pub(crate) fn capacity(&self) -> DeviceCapacity {
+    pub(crate) fn device_capacity(&self) -> DeviceCapacity {
         self.scheduler.queue.borrow().lease.capacity()
     }
 
@@ -289,7 +289,7 @@ impl<P: Platform> Shared<P> {
             let mut period = pin!(
                 self.platform()
                     .clock()
-                    .sleep(Duration::from_micros(device::HANG_CHECK_PERIOD_US[0]))
+                    .sleep(Duration::from_micros(device::HANG_CHECK_BOUNDS_US[0]))
             );
             poll_fn(|cx| {
                 scheduler.queue.borrow_mut().lease.set_waker(Some(cx.waker()));

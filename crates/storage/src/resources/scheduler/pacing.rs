@@ -49,7 +49,7 @@ impl<P: Platform> Shared<P> {
     /// `flush_after` only if such writes would overload a device that has already reached its IOPS
     /// limit.
     pub(crate) fn write_delay(&self, flush_after: Duration) -> Duration {
-        let Some(rate) = self.capacity().requests_per_second else { return flush_after };
+        let Some(rate) = self.device_capacity().requests_per_second else { return flush_after };
         let (next_us, now_us) = (&self.scheduler.pacing.next_write_us, self.monotonic_us());
         // A heavy load is delayed less, so that pacing uses at most half of the allowed write
         // buffering.

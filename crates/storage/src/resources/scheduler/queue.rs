@@ -60,7 +60,7 @@ impl<W> FairQueue<W> {
     /// have no further writes queued here, so they get a fair share only if reads are also limited
     /// in the device's own queue.
     pub(super) fn read_limit(&self, now_us: u64) -> usize {
-        match self.lease.load(|load| load.awaited_bytes) {
+        match self.lease.in_flight(|load| load.awaited_bytes) {
             0 if now_us >= self.awaited_until_us => READ_BYTES_MAX,
             awaited => (awaited / 2).clamp(super::REQUEST_BYTES_MIN, READ_BYTES_MAX),
         }
@@ -69,8 +69,10 @@ impl<W> FairQueue<W> {
     /// Whether the shard's own limits allow another transfer of this kind.
     fn is_within_limits(&self, transfer: Transfer, now_us: u64) -> bool {
         match transfer {
-            Transfer::Read => self.lease.load(|load| load.read_bytes) < self.read_limit(now_us),
-            _ => self.lease.load(|load| load.write_bytes) < self.write_bytes_max,
+            Transfer::Read => {
+                self.lease.in_flight(|load| load.read_bytes) < self.read_limit(now_us)
+            }
+            _ => self.lease.in_flight(|load| load.write_bytes) < self.write_bytes_max,
         }
     }
 
@@ -94,8 +96,10 @@ impl<W> FairQueue<W> {
         if lane.waiting.is_empty() {
             lane.virtual_start = lane.virtual_start.max(self.lease.virtual_time);
         }
-        let bid =
-            Bid { finish: lane.virtual_start + request.virtual_duration(), cost: request.cost() };
+        let bid = Bid {
+            virtual_finish: lane.virtual_start + request.virtual_duration(),
+            cost: request.cost(),
+        };
         self.is_within_limits(request.transfer, now_us)
             && self.next_lane(now_us).is_none()
             && self.lease.acquire(bid, now_us)
@@ -116,7 +120,7 @@ impl<W> FairQueue<W> {
         now_us: u64,
         current_len: fn(&W) -> Option<usize>,
     ) -> Option<(IoRequest, W)> {
-        let Some((finish, lane)) = self.next_lane(now_us) else {
+        let Some((virtual_finish, lane)) = self.next_lane(now_us) else {
             self.probe_allowance = 0;
             self.lease.release(now_us);
             return None;
@@ -126,7 +130,7 @@ impl<W> FairQueue<W> {
                 let cost =
                     IoRequest { bytes: current_len(waiter).unwrap_or(request.bytes), ..*request }
                         .cost();
-                self.probe_allowance > 0 || self.lease.acquire(Bid { finish, cost }, now_us)
+                self.probe_allowance > 0 || self.lease.acquire(Bid { virtual_finish, cost }, now_us)
             })?;
         self.stats[request.class as usize].delay_us += now_us.saturating_sub(since_us);
         self.waiting -= 1;

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use corelog_io::{Clock, Platform, Spawn};
 
-use super::unsynced::{TimedLog, UnsyncedAge, UnsyncedLogs};
+use super::unsynced::{SyncableLog, UnsyncedAge, UnsyncedLogs};
 use crate::resources::Shared;
 use crate::signal::first_of;
 
@@ -64,8 +64,12 @@ impl<P: Platform> Shared<P> {
 
     /// Records which offsets or positions of `log` wait for a sync. Call it after each change.
     #[inline]
-    pub(crate) fn track_unsynced<L: TimedLog + 'static>(&self, log: &Rc<L>, unsynced: Range<u64>) {
-        if !log.age().observe(unsynced.start, unsynced.end) {
+    pub(crate) fn track_unsynced<L: SyncableLog + 'static>(
+        &self,
+        log: &Rc<L>,
+        unsynced: Range<u64>,
+    ) {
+        if !log.age().record_progress(unsynced.start, unsynced.end) {
             return;
         }
         log.age().advance(self.monotonic_us(), Rc::<L>::downgrade(log));
@@ -112,7 +116,7 @@ impl<P: Platform> Shared<P> {
     /// Whether the device is idle. Writes are paced on a device that is short of IOPS, so a pause
     /// between them does not count as idle.
     fn has_spare_capacity(&self, has_appended: bool) -> bool {
-        let is_paced = has_appended && self.capacity().requests_per_second.is_some();
+        let is_paced = has_appended && self.device_capacity().requests_per_second.is_some();
         !is_paced && self.scheduler.queue.borrow().lease.is_device_idle()
     }
 }

@@ -7,10 +7,10 @@ use std::rc::{Rc, Weak};
 use crate::signal::Signal;
 
 /// A log that the sync timer can sync: a partition or a journal.
-pub(crate) trait TimedLog {
+pub(crate) trait SyncableLog {
     fn age(&self) -> &UnsyncedAge;
     /// Starts making all appended data durable, and drops `sync` when that has finished.
-    fn sync_all(self: Rc<Self>, sync: TimedSync);
+    fn sync_all(self: Rc<Self>, sync: TimedSyncGuard);
 }
 
 /// A monotonic time in microseconds, and the id of a log.
@@ -22,7 +22,7 @@ pub(super) struct UnsyncedLogs {
     by_age: RefCell<BTreeSet<TimeKey>>,
     /// The same logs, in the order of their next syncs. A log whose sync fails or hangs keeps its age, but goes to
     /// the back of this queue.
-    queue: RefCell<BTreeMap<TimeKey, Weak<dyn TimedLog>>>,
+    queue: RefCell<BTreeMap<TimeKey, Weak<dyn SyncableLog>>>,
     /// The ids of the logs whose timed sync is in flight.
     syncing: RefCell<Vec<u64>>,
     pub(super) sync_ended: Rc<Signal>,
@@ -61,18 +61,18 @@ impl UnsyncedLogs {
         if !is_syncing {
             let id = age.id;
             self.syncing.borrow_mut().push(id);
-            log.sync_all(TimedSync { logs: Rc::clone(self), id });
+            log.sync_all(TimedSyncGuard { logs: Rc::clone(self), id });
         }
     }
 }
 
 /// Counts a timed sync as in flight until it is dropped.
-pub(crate) struct TimedSync {
+pub(crate) struct TimedSyncGuard {
     logs: Rc<UnsyncedLogs>,
     id: u64,
 }
 
-impl Drop for TimedSync {
+impl Drop for TimedSyncGuard {
     fn drop(&mut self) {
         self.logs.syncing.borrow_mut().retain(|id| *id != self.id);
         self.logs.sync_ended.raise();
@@ -102,7 +102,7 @@ impl UnsyncedAge {
     /// Records that the log ends at `end` and is durable up to `durable`. Returns true if the
     /// caller must call [`UnsyncedAge::advance`].
     #[inline]
-    pub(super) fn observe(&self, durable: u64, end: u64) -> bool {
+    pub(super) fn record_progress(&self, durable: u64, end: u64) -> bool {
         self.end.set(end);
         if durable >= end {
             self.clear();
@@ -113,7 +113,7 @@ impl UnsyncedAge {
 
     /// Updates the log's age after it received its first unsynced batch, or after its oldest
     /// batches were synced.
-    pub(super) fn advance(&self, now_us: u64, log: Weak<dyn TimedLog>) {
+    pub(super) fn advance(&self, now_us: u64, log: Weak<dyn SyncableLog>) {
         let (since_us, queued_us) = match self.times.get() {
             Some(times) => (times.checkpoint.1, times.checkpoint.1.max(times.queued_us)),
             None => (now_us, now_us),
@@ -121,7 +121,7 @@ impl UnsyncedAge {
         self.set(UnsyncedTimes { since_us, queued_us, checkpoint: (self.end.get(), now_us) }, log);
     }
 
-    fn set(&self, times: UnsyncedTimes, log: Weak<dyn TimedLog>) {
+    fn set(&self, times: UnsyncedTimes, log: Weak<dyn SyncableLog>) {
         self.clear();
         self.times.set(Some(times));
         self.logs.by_age.borrow_mut().insert((times.since_us, self.id));

@@ -68,7 +68,7 @@ pub(crate) struct WriterState {
     waiting_for: Cell<u16>,
     granted: Cell<Option<WriterPermission>>,
     /// The length of the queued write.
-    pub(super) next_bytes: Cell<usize>,
+    pub(super) next_write_bytes: Cell<usize>,
     /// This field and `unwritten` are the partition's contribution to `totals`.
     bytes: Cell<usize>,
     unwritten: Cell<usize>,
@@ -76,7 +76,7 @@ pub(crate) struct WriterState {
 }
 
 impl WriterState {
-    fn set_waiting(&self, unwritten: usize, is_buffered: bool) {
+    fn set_queued_bytes(&self, unwritten: usize, is_buffered: bool) {
         self.totals.unwritten.update(|all| all + unwritten - self.unwritten.replace(unwritten));
         let bytes = if is_buffered { unwritten } else { 0 };
         let before = self.bytes.replace(bytes);
@@ -93,7 +93,7 @@ impl WriterState {
 
 impl Drop for WriterState {
     fn drop(&mut self) {
-        self.set_waiting(0, false);
+        self.set_queued_bytes(0, false);
     }
 }
 
@@ -103,7 +103,7 @@ pub(super) fn resume(writer: &Weak<dyn ScheduledWriter>, permission: WriterPermi
     state.waiting_for.update(|bits| bits & !permission.bit());
     state.granted.set(Some(permission));
     if permission != WriterPermission::Append {
-        state.set_waiting(0, false);
+        state.set_queued_bytes(0, false);
     }
     // A partition that panics poisons itself, and must not fail the request that has just completed.
     let _ = catch_unwind(AssertUnwindSafe(|| Rc::clone(&writer).resume()));
@@ -111,11 +111,11 @@ pub(super) fn resume(writer: &Weak<dyn ScheduledWriter>, permission: WriterPermi
 }
 
 impl<P: Platform> Shared<P> {
-    pub(crate) fn new_writer(&self) -> WriterState {
+    pub(crate) fn new_writer_state(&self) -> WriterState {
         WriterState {
             waiting_for: Cell::new(0),
             granted: Cell::new(None),
-            next_bytes: Cell::new(0),
+            next_write_bytes: Cell::new(0),
             bytes: Cell::new(0),
             unwritten: Cell::new(0),
             totals: Rc::clone(&self.scheduler.buffered),
@@ -136,8 +136,8 @@ impl<P: Platform> Shared<P> {
         request: IoRequest,
         unwritten: usize,
     ) -> bool {
-        writer.state().set_waiting(unwritten, request.class == IoClass::Buffered);
-        writer.state().next_bytes.set(request.bytes);
+        writer.state().set_queued_bytes(unwritten, request.class == IoClass::Buffered);
+        writer.state().next_write_bytes.set(request.bytes);
         let is_new = writer.state().begin_waiting(WriterPermission::Write(request.lane()));
         if is_new {
             self.enqueue(request, false, Waiter::Writer(Rc::<W>::downgrade(writer)));
@@ -154,7 +154,7 @@ impl<P: Platform> Shared<P> {
         writer.granted.update(|permission| {
             permission.filter(|permission| *permission == WriterPermission::Append)
         });
-        writer.set_waiting(0, false);
+        writer.set_queued_bytes(0, false);
         if request.class == IoClass::Buffered {
             writer.totals.credit.update(|credit| credit.min(0) + 3 * request.bytes as isize / 4);
         }
@@ -190,7 +190,7 @@ impl<P: Platform> Shared<P> {
         writer: &Rc<W>,
         bytes: usize,
     ) -> bool {
-        let (state, mut held) = (writer.state(), self.scheduler.throttled.borrow_mut());
+        let (state, mut throttled) = (writer.state(), self.scheduler.throttled.borrow_mut());
         if state.granted.get() == Some(WriterPermission::Append) {
             state.granted.set(None);
             if self.is_backed_up() {
@@ -198,9 +198,9 @@ impl<P: Platform> Shared<P> {
             }
             return true;
         }
-        let is_free = held.is_empty() && !self.is_backed_up();
+        let is_free = throttled.is_empty() && !self.is_backed_up();
         if !is_free && state.begin_waiting(WriterPermission::Append) {
-            held.push_back(Rc::<W>::downgrade(writer));
+            throttled.push_back(Rc::<W>::downgrade(writer));
         }
         is_free
     }
@@ -217,7 +217,7 @@ impl<P: Platform> Shared<P> {
         bytes > useful.min(BUFFERED_BYTES_MAX)
             || bytes + writers * REQUEST_OVERHEAD_BYTES > BUFFERED_BUDGETS_MAX * self.budget_share()
             // The minimum budget overestimates a very slow device, so also check its measured IOPS.
-            || self.capacity().requests_per_second.is_some_and(|rate| writers as f64 > rate)
+            || self.device_capacity().requests_per_second.is_some_and(|rate| writers as f64 > rate)
     }
 
     pub(super) fn next_throttled_writer(&self) -> Option<Weak<dyn ScheduledWriter>> {

@@ -51,11 +51,11 @@ async fn open_partitions_with_observer(
     count: usize,
     active_files: usize,
     config: &LogConfig,
-    missing: &Rc<NoFileObserver>,
+    observer: &Rc<NoFileObserver>,
 ) -> (Vec<Log>, Shared<SimPlatform>) {
     let limits = SharedLimits { active_files, cache_bytes: 64 << 10, ..SharedLimits::default() };
     let shared =
-        Shared::new(platform.clone(), limits).observed_by(Rc::<NoFileObserver>::clone(missing));
+        Shared::new(platform.clone(), limits).observed_by(Rc::<NoFileObserver>::clone(observer));
     let mut logs = Vec::new();
     for number in 0..count {
         let opened = Log::open(shared.clone(), partition_place(number), config.clone()).await;
@@ -178,17 +178,17 @@ fn a_crash_loses_no_acknowledged_batch_when_partitions_share_one_handle() {
         sim.run(async {
             let platform = sim.platform();
             let (logs, _) = open_partitions(platform, 5, 1, &config).await;
-            let mut busy =
+            let mut workload =
                 std::pin::pin!(run_random_workload(platform, &logs, &mut rng, &mut sent));
             let mut crash = std::pin::pin!(platform.clock().sleep(until));
-            std::future::poll_fn(|cx| match busy.as_mut().poll(cx) {
+            std::future::poll_fn(|cx| match workload.as_mut().poll(cx) {
                 std::task::Poll::Pending => crash.as_mut().poll(cx),
                 done => done,
             })
             .await;
         });
-        let power = seed.is_multiple_of(2);
-        if power {
+        let is_power_cut = seed.is_multiple_of(2);
+        if is_power_cut {
             sim.disk().power_cut(seed)
         } else {
             sim.disk().process_kill(seed)
@@ -196,7 +196,7 @@ fn a_crash_loses_no_acknowledged_batch_when_partitions_share_one_handle() {
         sim.run(async {
             let (logs, _) = open_partitions(sim.platform(), 5, 1, &config).await;
             for ((log, sent), number) in logs.iter().zip(&sent).zip(0..) {
-                let must_survive = |ack| match power {
+                let must_survive = |ack| match is_power_cut {
                     true => ack == Ack::Durable || config.enforce_fsync,
                     false => ack != Ack::Appended || config.enforce_fsync,
                 };
@@ -213,8 +213,8 @@ fn appends_are_refused_without_data_loss_while_the_file_cannot_be_reopened() {
     let (sim, config) = (Sim::new(1), LogConfig::default());
     sim.run(async {
         let platform = sim.platform();
-        let missing = Rc::default();
-        let (logs, _) = open_partitions_with_observer(platform, 2, 1, &config, &missing).await;
+        let observer = Rc::default();
+        let (logs, _) = open_partitions_with_observer(platform, 2, 1, &config, &observer).await;
         let (one, other) = (batch(1, &[1000]), batch(2, &[1000]));
         append_wait(&logs[0], &one, Ack::Written).await;
         append_wait(&logs[1], &other, Ack::Written).await;
@@ -229,7 +229,7 @@ fn appends_are_refused_without_data_loss_while_the_file_cannot_be_reopened() {
         assert!(matches!(refused.get(), Some(Err(AppendError::NoFile(_)))), "{:?}", refused.get());
         assert_eq!(logs[0].watermarks().appended(), 1, "no offset was used");
         assert_eq!(
-            *missing.0.borrow(),
+            *observer.0.borrow(),
             [(); 2].map(|()| first_segment_path(0)),
             "each attempt is told"
         );
@@ -298,7 +298,7 @@ fn idle_partitions_release_their_handles_when_descriptors_run_out() {
 }
 
 #[test]
-fn closing_syncs_a_log_without_a_handle_and_skips_an_unchanged_log() {
+fn a_close_syncs_a_parked_partition_but_not_an_unchanged_one() {
     let (sim, config) = (Sim::new(4), LogConfig::default());
     sim.run(async {
         let platform = sim.platform();

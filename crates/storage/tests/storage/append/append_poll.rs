@@ -62,7 +62,7 @@ fn offsets_are_contiguous_and_timestamps_increase_despite_clock_jumps() {
 }
 
 #[test]
-fn poll_start_positions_resolve_equally_in_memory_and_on_disk() {
+fn poll_start_positions_resolve_the_same_in_memory_and_on_disk() {
     run(3, |platform| async move {
         let limits = SharedLimits { cache_bytes: 0, ..SharedLimits::default() };
         for flushed in [0, 50, 100] {
@@ -196,7 +196,7 @@ fn a_durable_flush_syncs_previously_written_data() {
 }
 
 #[test]
-fn durable_appends_share_syncs_and_a_tail_block_is_rewritten() {
+fn durable_appends_share_syncs_and_rewrite_the_partial_last_block() {
     run(8, |platform| async move {
         let log = open(&platform, LogConfig::default()).await;
         append_wait(&log, &batch(0, &[10]), Ack::Durable).await;

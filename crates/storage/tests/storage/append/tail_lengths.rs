@@ -22,7 +22,7 @@ fn end_of_batches(bytes: &[u8]) -> u64 {
 }
 
 #[test]
-fn readers_find_the_end_of_the_segment_for_every_batch_length() {
+fn a_scan_finds_the_end_of_the_data_for_every_batch_length() {
     let config = LogConfig::default;
     // Append two batches and vary the length of the first. The second then begins at every position
     // in a block, with and without sharing the block with the first.

@@ -41,30 +41,30 @@ async fn peak_writes_in_flight(
     logs: &[PanicTestLog],
     body: impl Future<Output = ()>,
 ) -> usize {
-    let (most, stop) = (Rc::new(Cell::new(0)), Rc::new(Cell::new(false)));
-    let watch = (logs.to_vec(), Rc::clone(&most), Rc::clone(&stop), sim.clock().clone());
+    let (peak, stop) = (Rc::new(Cell::new(0)), Rc::new(Cell::new(false)));
+    let watch = (logs.to_vec(), Rc::clone(&peak), Rc::clone(&stop), sim.clock().clone());
     sim.platform().spawn().spawn(async move {
-        let (logs, most, stop, clock) = watch;
+        let (logs, peak, stop, clock) = watch;
         while !stop.get() {
             let now = logs.iter().map(|log| log.stats().writes_in_flight).sum();
-            most.set(most.get().max(now));
+            peak.set(peak.get().max(now));
             clock.sleep(Duration::from_micros(1)).await;
         }
     });
     body.await;
     stop.set(true);
-    most.get()
+    peak.get()
 }
 
 #[test]
 fn partitions_share_the_write_budget_and_all_appends_complete() {
-    let at_once = |limits: SharedLimits| {
+    let peak_and_waits = |limits: SharedLimits| {
         let sim = Sim::new(31);
         sim.run(async {
             let logs = open_partitions(&sim, 5, limits).await;
             let mut replies = Vec::new();
             // Each partition fills three segments, so it rolls while others hold the write budget.
-            let most = peak_writes_in_flight(&sim, &logs, async {
+            let peak = peak_writes_in_flight(&sim, &logs, async {
                 for tag in 0..12 {
                     replies.extend(logs.iter().map(|log| append_written(log, tag, 250_000)));
                 }
@@ -72,7 +72,7 @@ fn partitions_share_the_write_budget_and_all_appends_complete() {
                     log.flush(Ack::Written).await.unwrap();
                 }
             });
-            let most = most.await;
+            let peak = peak.await;
             let waits: u64 = logs.iter().map(|log| log.stats().room_waits).sum();
             for reply in &replies {
                 assert!(reply.ok().is_some(), "{:?}", reply.get());
@@ -84,14 +84,15 @@ fn partitions_share_the_write_budget_and_all_appends_complete() {
                 log.close().await.unwrap();
             }
             assert!(sim.take_panics().is_empty());
-            (most, waits)
+            (peak, waits)
         })
     };
-    let (most, waits) = at_once(single_write_limits());
-    assert_eq!(most, 1);
+    let (peak, waits) = peak_and_waits(single_write_limits());
+    assert_eq!(peak, 1);
     assert!(waits >= 5, "who waited for room was counted: {waits}");
-    let (most, waits) = at_once(SharedLimits { flying_bytes: 1 << 30, ..single_write_limits() });
-    assert!(most > 10, "without the limit each has several: {most}");
+    let (peak, waits) =
+        peak_and_waits(SharedLimits { flying_bytes: 1 << 30, ..single_write_limits() });
+    assert!(peak > 10, "without the limit each has several: {peak}");
     assert_eq!(waits, 0);
 }
 

@@ -9,7 +9,7 @@ use corelog_format::checksum::xxh3;
 use corelog_format::{BatchBuilder, BatchHeader, Message};
 use corelog_io::sim::{Rng, Sim};
 use corelog_storage::{Ack, Appended, From, LogConfig, SharedLimits};
-use zero_hash::{SECRET_0, force_zero_hash};
+use zero_hash::{XXH3_SECRET_PREFIX, force_zero_hash};
 
 /// Bytes 32 to 47 of XXH3's secret, as two little-endian numbers.
 const XXH3_SECRET_AT_32: [u64; 2] = [0x78e5_c0cc_4ee6_79cb, 0x2172_ffcc_7dd0_5a82];
@@ -31,7 +31,7 @@ fn batch_with_zero_frame_checksum() -> Bytes {
     let mut builder = BatchBuilder::new();
     builder.push(Message::new(&[0; 24])).unwrap();
     let mut batch = builder.finish().unwrap();
-    force_zero_hash(&mut batch, 256 + 8, SECRET_0, |batch| xxh3(&batch[256 + 8..]));
+    force_zero_hash(&mut batch, 256 + 8, XXH3_SECRET_PREFIX, |batch| xxh3(&batch[256 + 8..]));
     batch[256..264].fill(0);
     update_batch_checksum(&mut batch, 1);
     batch.into()

@@ -83,7 +83,7 @@ impl CaseBuilder {
         self.model.batches[1..offset].iter().map(|(bytes, _)| bytes.len() as u64).sum()
     }
 
-    fn frames(&self, offset: usize) -> Bytes {
+    fn frames_of(&self, offset: usize) -> Bytes {
         self.model.batches[offset].0.slice(256..)
     }
 
@@ -169,7 +169,7 @@ fn case_above_mark(row: &'static str) -> Option<RecoveryCase> {
                 .zero(log_file(1), builder.position_of(2)..builder.position_of(3))
                 .unwrap();
             let (stray, _) = builder.add_stray_segment();
-            let quarantined = vec![builder.frames(3), stray.slice(256..)];
+            let quarantined = vec![builder.frames_of(3), stray.slice(256..)];
             RecoveryCase { quarantined, ..allow_truncation(builder.build(row, 2, 2, &[0, 1])) }
         }
         "stray segment" => {

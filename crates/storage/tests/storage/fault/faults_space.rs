@@ -286,7 +286,7 @@ fn descriptor_exhaustion_returns_typed_errors_and_is_recoverable() {
 }
 
 #[test]
-fn a_failed_preallocation_frees_its_blocks() {
+fn a_failed_preallocation_frees_its_blocks_for_other_partitions() {
     let sim = Sim::new(1);
     sim.run(async {
         let config = LogConfig { preallocate_segments: true, ..LogConfig::default() };

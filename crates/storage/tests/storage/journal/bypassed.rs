@@ -18,7 +18,7 @@ fn restart_with_damage<'a>(sim: &'a Sim, sizes: &[usize], damaged: &[usize]) -> 
 
 pub(crate) fn kill_and_damage(sim: &Sim, sizes: &[usize], damaged: &[usize]) -> Vec<Model> {
     let mut shard = ShardSetup::new(1).start(sim);
-    let unmarked = sim.disk().contents("/p0/manifest").unwrap();
+    let initial_manifest = sim.disk().contents("/p0/manifest").unwrap();
     let mut head = None;
     for &size in sizes {
         shard.append_rounds(1, 0..1, size);
@@ -32,7 +32,7 @@ pub(crate) fn kill_and_damage(sim: &Sim, sizes: &[usize], damaged: &[usize]) -> 
         |last: &usize| shard.models[0].batches[..=*last].iter().map(|it| it.0.len() as u64).sum();
     let ends: Vec<u64> = damaged.iter().map(end).collect();
     sim.disk().process_kill(1);
-    sim.disk().put("/p0/manifest", &unmarked).unwrap();
+    sim.disk().put("/p0/manifest", &initial_manifest).unwrap();
     sim.disk().overwrite(JOURNAL_FILE, 0, &head.unwrap()).unwrap();
     for end in ends {
         sim.disk().flip_bit(format!("/p0/{:020}.log", 0), end - 10, 3).unwrap();
@@ -110,7 +110,7 @@ fn two_damaged_batches_cause_truncation_and_a_journal_replay() {
 
 /// Injects `fault` at each operation of the startup in turn, crashes with `end`, and checks that
 /// the next startup loses nothing.
-fn assert_restore_survives(fault: impl Fn() -> Fault, end: impl Fn(&Sim, u64)) {
+fn assert_restore_survives(fault: impl Fn() -> Fault, crash: impl Fn(&Sim, u64)) {
     for nth in 1.. {
         let sim = Sim::new(nth);
         let models = kill_and_damage(
@@ -125,7 +125,7 @@ fn assert_restore_survives(fault: impl Fn() -> Fault, end: impl Fn(&Sim, u64)) {
         if sim.disk().hits(fault) == 0 {
             return assert!(nth > 20);
         }
-        end(&sim, nth);
+        crash(&sim, nth);
         drop(first);
         sim.disk().lift_all();
         TestShard::try_open(&sim, ShardSetup::new(1), models).unwrap().assert_survives();

@@ -115,7 +115,7 @@ fn offsets_lost_before_a_recorded_torn_write_are_not_reused() {
 }
 
 #[test]
-fn a_torn_group_truncates_all_its_partitions() {
+fn a_torn_journal_group_truncates_every_partition_in_it() {
     let sim = Sim::new(2);
     let shard = partly_synced_shard(&sim);
     let group = align_down(shard.header_position(0, 3));
@@ -247,7 +247,7 @@ fn shard_with_one_partition_ahead(sim: &Sim) -> TestShard<'_> {
 }
 
 #[test]
-fn a_lost_header_makes_partitions_without_a_later_record_read_only() {
+fn a_lost_journal_header_makes_partitions_without_a_later_record_read_only() {
     for is_group_header in [false, true] {
         let sim = Sim::new(4);
         let shard = shard_with_one_partition_ahead(&sim);
@@ -279,7 +279,7 @@ fn an_unreadable_sector_makes_partitions_without_a_later_record_read_only() {
 }
 
 #[test]
-fn an_unreadable_last_group_is_not_mistaken_for_a_torn_write() {
+fn an_unreadable_last_journal_group_is_not_mistaken_for_a_torn_write() {
     let sim = Sim::new(6);
     let mut shard = ShardSetup::new(2).start(&sim);
     shard.append_rounds(2, 0..2, 100);
@@ -291,7 +291,7 @@ fn an_unreadable_last_group_is_not_mistaken_for_a_torn_write() {
 }
 
 #[test]
-fn a_destroyed_head_or_truncated_journal_makes_every_partition_read_only() {
+fn a_destroyed_journal_head_or_truncated_journal_makes_every_partition_read_only() {
     for is_truncated in [false, true] {
         let sim = Sim::new(7);
         let shard = shard_with_one_partition_ahead(&sim).restart(|| {

@@ -78,7 +78,7 @@ fn a_failed_journal_sync_poisons_partitions_with_unsynced_records_until_reopened
 }
 
 #[test]
-fn a_flush_succeeds_if_only_a_later_group_fails() {
+fn a_flush_succeeds_if_only_a_later_journal_group_fails() {
     let sim = Sim::new(8);
     let mut shard = ShardSetup::new(2).start(&sim);
     shard.append_round(0..1, &[100], Ack::Written);
@@ -145,7 +145,7 @@ fn reopening_on_a_full_disk_serves_only_acknowledged_batches() {
 }
 
 #[test]
-fn a_reopening_that_failed_on_a_full_disk_succeeds_when_there_is_space() {
+fn reopening_again_resumes_the_journal_once_a_full_disk_has_space() {
     let sim = Sim::new(8);
     let mut shard = reopened_on_a_full_disk(&sim, true);
     sim.disk().set_capacity(u64::MAX);

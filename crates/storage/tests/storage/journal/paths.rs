@@ -20,7 +20,7 @@ fn count_calls(sim: &Sim, op: IoOp, ending: &str) -> usize {
 }
 
 #[test]
-fn many_partitions_share_one_write_and_one_sync() {
+fn appends_to_many_partitions_share_one_journal_write_and_sync() {
     for (ack, enforce_fsync, syncs) in
         [(Ack::Durable, false, 1), (Ack::Written, false, 0), (Ack::Written, true, 1)]
     {
@@ -60,7 +60,7 @@ fn the_journal_is_zero_filled_once_without_overwriting_a_group() {
 }
 
 #[test]
-fn a_drain_of_several_writes_reserves_and_syncs_once() {
+fn a_drain_of_several_writes_allocates_and_syncs_once() {
     let sim = Sim::new(1);
     let mut setup = ShardSetup { config: LogConfig::default(), ..ShardSetup::new(1) };
     setup.limits.write_bytes = 16 << 10;
@@ -79,7 +79,7 @@ fn a_drain_of_several_writes_reserves_and_syncs_once() {
 }
 
 #[test]
-fn a_durable_group_after_an_unsynced_one_syncs_both() {
+fn a_durable_journal_group_also_syncs_an_earlier_unsynced_group() {
     let sim = Sim::new(1);
     let mut shard = ShardSetup::new(2).start(&sim);
     shard.append_round(0..1, &[100], Ack::Written);
@@ -89,7 +89,7 @@ fn a_durable_group_after_an_unsynced_one_syncs_both() {
 }
 
 #[test]
-fn a_stronger_ack_level_journals_longer_batches() {
+fn the_largest_journaled_batch_size_grows_with_the_ack_level() {
     for (len, ack, is_journaled) in [
         (7_000, Ack::Appended, true),
         (9_000, Ack::Appended, false),
@@ -183,7 +183,7 @@ fn a_partition_switches_between_the_journal_and_its_segment_without_loss() {
 }
 
 #[test]
-fn a_clean_close_drains_everything() {
+fn a_clean_close_drains_every_backlog_to_its_segment() {
     let sim = Sim::new(5);
     let mut shard = ShardSetup::new(4).start(&sim);
     (0..3).for_each(|_| shard.append_round(0..4, &[100], Ack::Appended));
@@ -216,7 +216,7 @@ fn more_partitions_than_active_files_are_journaled_and_drained() {
 }
 
 #[test]
-fn ring_wraparounds_lose_nothing_and_replay_nothing_twice() {
+fn journal_wraparounds_lose_nothing_and_replay_nothing_twice() {
     for (seed, enforce_fsync) in [(1, false), (2, true)] {
         let (sim, mut rng) = (Sim::new(seed), Rng::new(seed));
         let mut setup = ShardSetup::new(3);

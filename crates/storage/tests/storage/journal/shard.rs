@@ -147,8 +147,8 @@ impl<'a> TestShard<'a> {
     }
 
     /// Calls `end` to end the current run, then reopens everything and keeps the old journal.
-    pub(super) fn restart(self, end: impl FnOnce()) -> Self {
-        end();
+    pub(super) fn restart(self, crash: impl FnOnce()) -> Self {
+        crash();
         let TestShard { sim, setup, models, shared, journal, logs, .. } = self;
         drop((shared, journal, logs));
         TestShard::open(sim, setup, models)

@@ -169,7 +169,7 @@ fn offsets_of_deleted_groups_do_not_return_after_a_power_cut() {
 /// A store with `Ack::Appended` returns once the offset takes effect in memory. With any stronger
 /// level, or with `enforce_fsync`, it returns once the offset is durable.
 #[test]
-fn a_stored_offset_is_as_durable_as_requested() {
+fn a_stored_offset_survives_a_power_cut_if_its_store_waited_for_durability() {
     for (enforce_fsync, ack) in [
         (false, Ack::Appended),
         (false, Ack::Written),
@@ -452,7 +452,7 @@ fn unreadable_offsets_return_an_error_instead_of_none() {
 }
 
 #[test]
-fn one_damaged_slot_falls_back_to_the_older_offset_and_two_are_reported() {
+fn one_damaged_offsets_slot_falls_back_to_the_other_and_two_are_reported() {
     let sim = Sim::new(8);
     sim.run(async {
         let log = log_with_messages(&sim, 10).await;

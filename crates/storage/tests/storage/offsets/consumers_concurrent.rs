@@ -29,9 +29,9 @@ fn an_offset_stored_while_a_deletion_is_queued_protects_its_segments() {
         sim.clock().sleep(Duration::from_millis(50)).await;
         assert_eq!(sim.disk().hits(stall), 1, "the first one has the manifest");
         let deleted = Rc::new(RefCell::new(None));
-        let (of, slot) = (log.clone(), Rc::clone(&deleted));
+        let (deleter, slot) = (log.clone(), Rc::clone(&deleted));
         sim.platform().spawn().spawn(async move {
-            let result = of.delete_segments(u32::MAX).await;
+            let result = deleter.delete_segments(u32::MAX).await;
             *slot.borrow_mut() = Some(result);
         });
         sim.clock().sleep(Duration::from_millis(50)).await;
@@ -205,7 +205,7 @@ fn the_first_message_after_reopening_is_served_before_it_is_written() {
 /// Otherwise, a segment roll that completed in between would wrongly treat its new directory entry
 /// as durable.
 #[test]
-fn a_failed_directory_sync_poisons_the_partition_before_the_store_cleans_up() {
+fn a_failed_directory_sync_poisons_the_partition_before_the_offset_store_cleans_up() {
     let sim = Sim::new(14);
     let log = sim.run(log_with_messages(&sim, 10));
     sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::SyncDir));

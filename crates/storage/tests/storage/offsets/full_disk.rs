@@ -78,7 +78,7 @@ fn a_sparse_offsets_file_is_fully_allocated_after_startup() {
 }
 
 #[test]
-fn a_sparse_file_is_overwritten_in_place_until_there_is_space() {
+fn a_sparse_offsets_file_is_overwritten_in_place_until_there_is_space() {
     let sim = Sim::new(1);
     sim.run(async {
         let log = open_with_sparse_offsets_file(&sim, 29).await;
@@ -90,7 +90,7 @@ fn a_sparse_file_is_overwritten_in_place_until_there_is_space() {
 }
 
 #[test]
-fn the_only_slot_is_overwritten_only_if_a_power_cut_cannot_tear_it() {
+fn the_only_allocated_offsets_slot_is_overwritten_only_if_the_write_cannot_tear() {
     for (consumers, id, is_safe) in [(29, 28, true), (29, 29, false), (30, 29, false)] {
         let sim = Sim::new(1);
         let ended = sim.run_until_halt(u64::MAX, async {

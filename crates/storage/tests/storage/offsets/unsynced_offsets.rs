@@ -48,22 +48,24 @@ fn kill_during_store(seed: u64, grows: bool) -> Option<Sim> {
     });
     sim.disk().process_kill(seed);
     sim.disk().lift_all();
-    let falls_back = (0..20).any(|cut| open_after_power_cut(&sim, cut).0 == Some(DURABLE_OFFSET));
+    let falls_back =
+        (0..20).any(|cut_seed| open_after_power_cut(&sim, cut_seed).0 == Some(DURABLE_OFFSET));
     (offset_in_file(&sim) == Some(UNSYNCED_OFFSET) && falls_back).then_some(sim)
 }
 
 /// Returns three simulators killed while writing the old file, and three killed while replacing it.
 fn sims_killed_during_store() -> Vec<Sim> {
-    let of = |grows| (0..100).filter_map(move |seed| kill_during_store(seed, grows)).take(3);
-    let killed: Vec<Sim> = of(false).chain(of(true)).collect();
+    let three_sims =
+        |grows| (0..100).filter_map(move |seed| kill_during_store(seed, grows)).take(3);
+    let killed: Vec<Sim> = three_sims(false).chain(three_sims(true)).collect();
     assert_eq!(killed.len(), 6, "kills that left something on its way");
     killed
 }
 
 /// Opens a copy of the disk as it would be after a power cut with seed `cut`. Returns consumer 1's
 /// offset and the open report.
-fn open_after_power_cut(sim: &Sim, cut: u64) -> (Option<u64>, OpenReport) {
-    let other = Sim::from_image(cut, &sim.disk().image_of_power_cut(cut));
+fn open_after_power_cut(sim: &Sim, cut_seed: u64) -> (Option<u64>, OpenReport) {
+    let other = Sim::from_image(cut_seed, &sim.disk().image_of_power_cut(cut_seed));
     other.run(async {
         let (log, report) = try_open(other.platform(), small_segments()).await.unwrap();
         (log.consumer_offset(consumer(1)).unwrap(), report)
@@ -77,8 +79,12 @@ fn offset_in_file(sim: &Sim) -> Option<u64> {
 }
 
 fn assert_offset_is_durable(sim: &Sim, what: &str) {
-    for cut in 0..20 {
-        assert_eq!(open_after_power_cut(sim, cut).0, Some(UNSYNCED_OFFSET), "{what}, cut {cut}");
+    for cut_seed in 0..20 {
+        assert_eq!(
+            open_after_power_cut(sim, cut_seed).0,
+            Some(UNSYNCED_OFFSET),
+            "{what}, cut {cut_seed}"
+        );
     }
 }
 
@@ -116,9 +122,9 @@ fn a_power_cut_during_the_first_store_keeps_the_old_or_new_offset() {
             log.store_offset(consumer(1), UNSYNCED_OFFSET + 1, Ack::Durable).await.unwrap();
         });
         assert!(ended.is_none(), "it stops while it writes");
-        for cut in 0..40 {
-            let (stored, report) = open_after_power_cut(sim, cut);
-            assert!(report.damage.is_empty(), "{number}, cut {cut}: {report:?}");
+        for cut_seed in 0..40 {
+            let (stored, report) = open_after_power_cut(sim, cut_seed);
+            assert!(report.damage.is_empty(), "{number}, cut {cut_seed}: {report:?}");
             assert!(
                 [UNSYNCED_OFFSET, UNSYNCED_OFFSET + 1].map(Some).contains(&stored),
                 "{number}: {stored:?}"
@@ -130,11 +136,11 @@ fn a_power_cut_during_the_first_store_keeps_the_old_or_new_offset() {
         sim.run(async {
             let log = open(sim.platform(), small_segments()).await;
             log.store_offset(consumer(1), UNSYNCED_OFFSET + 1, Ack::Durable).await.unwrap();
-            for cut in 0..20 {
+            for cut_seed in 0..20 {
                 assert_eq!(
-                    open_after_power_cut(&sim, cut).0,
+                    open_after_power_cut(&sim, cut_seed).0,
                     Some(UNSYNCED_OFFSET + 1),
-                    "cut {cut}"
+                    "cut {cut_seed}"
                 );
             }
             log.close().await.unwrap();

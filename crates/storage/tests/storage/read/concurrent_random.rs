@@ -17,7 +17,7 @@ type AcknowledgedBatches = Rc<RefCell<Vec<(u64, u64, Rc<[u8]>)>>>;
 /// appended batches.
 async fn run_random_reader(
     log: Log,
-    sim: corelog_io::sim::SimPlatform,
+    platform: corelog_io::sim::SimPlatform,
     mut rng: Rng,
     acknowledged: AcknowledgedBatches,
     stop: Rc<Cell<bool>>,
@@ -78,7 +78,7 @@ async fn run_random_reader(
             }
             _ => {}
         }
-        sim.clock().sleep(Duration::from_micros(rng.below(3_000))).await;
+        platform.clock().sleep(Duration::from_micros(rng.below(3_000))).await;
     }
 }
 

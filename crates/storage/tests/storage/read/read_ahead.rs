@@ -160,7 +160,7 @@ fn a_single_scan_longer_than_the_cache_stops_evicting_other_data() {
 }
 
 #[test]
-fn a_long_scan_keeps_its_windows_cached_for_a_lagging_reader() {
+fn a_long_scan_keeps_its_data_cached_for_a_lagging_reader() {
     let sim = Sim::new(3);
     write_6_mb_log(&sim);
     sim.run(async {
@@ -253,7 +253,7 @@ fn a_bit_flipped_during_read_ahead_is_neither_served_nor_cached() {
 }
 
 #[test]
-fn closing_or_dropping_a_partition_frees_its_windows_despite_pending_reads() {
+fn closing_or_dropping_a_partition_frees_its_cached_data_despite_pending_reads() {
     for drop_only in [false, true] {
         let sim = Sim::new(6);
         let model = write_6_mb_log(&sim);
@@ -305,7 +305,7 @@ fn a_poll_over_its_buffer_budget_returns_early_instead_of_waiting() {
 }
 
 #[test]
-fn cached_indexes_are_bounded_per_shard_and_trimming_frees_cached_windows() {
+fn cached_indexes_are_bounded_per_shard_and_trimming_frees_cached_data() {
     let sim = Sim::new(8);
     let other =
         Place { dir: default_place().dir.with_file_name("8"), partition_id: 8, ..default_place() };
@@ -351,16 +351,16 @@ fn a_timestamp_lookup_reports_only_damage_on_its_search_path() {
     sim.run(async {
         let log = open(sim.platform(), small_segments()).await;
         for (at, (_, appended)) in model.batches.iter().enumerate() {
-            let holds = segments.iter().rposition(|first| *first <= at as u64).unwrap();
+            let segment_index = segments.iter().rposition(|first| *first <= at as u64).unwrap();
             let got = poll(&log, From::Timestamp(appended.base_timestamp), 1, 1).await;
-            if holds == 0 || holds + 1 == segments.len() {
+            if segment_index == 0 || segment_index + 1 == segments.len() {
                 assert_eq!(got.unwrap().batches()[0].first_offset(), at as u64);
                 continue;
             }
             match got {
                 Ok(got) => assert_eq!(got.batches()[0].first_offset(), at as u64),
                 Err(PollError::Corrupt { segment, position: 0, resume_offset, .. }) => {
-                    assert!(segment <= segments[holds], "on the way to it");
+                    assert!(segment <= segments[segment_index], "on the way to it");
                     assert!(resume_offset.is_some());
                 }
                 Err(error) => panic!("{error}"),
@@ -422,7 +422,7 @@ fn reading_a_batch_larger_than_the_cache_empties_the_cache() {
 }
 
 #[test]
-fn a_failed_window_read_is_retried_for_only_the_requested_batch() {
+fn a_failed_large_read_is_retried_for_only_the_requested_batch() {
     let sim = Sim::new(11);
     let model = write_6_mb_log(&sim);
     sim.run(async {

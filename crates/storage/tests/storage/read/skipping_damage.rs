@@ -33,7 +33,7 @@ async fn read_skipping_damage(log: &Log) -> (Vec<u64>, usize) {
 /// The batches have one message each, with many batches between two index entries. Whichever part
 /// of a batch is damaged, reading resumes at the next batch.
 #[test]
-fn one_damaged_batch_hides_no_other() {
+fn reading_resumes_right_after_a_single_damaged_batch() {
     const COUNT: u64 = 60;
     for victim in [0, 1, 17, 58, 59] {
         // The bytes are in the header fields that a scan relies on, a reserved field, the frame's
@@ -57,7 +57,7 @@ fn one_damaged_batch_hides_no_other() {
 
 /// Either the header or the frames of a damaged batch show where the next batch begins.
 #[test]
-fn two_damaged_batches_hide_none_between_them() {
+fn intact_batches_between_two_damaged_ones_are_served() {
     const COUNT: u64 = 30;
     // Positions within a batch: a byte of the base offset, and a byte of the payload.
     const HEADER_BYTE: u64 = 8;
@@ -90,7 +90,7 @@ fn two_damaged_batches_hide_none_between_them() {
 /// Unreadable sectors hide only the batches that overlap their blocks, whatever the index step.
 /// Those batches are served again once the sectors are readable.
 #[test]
-fn unreadable_sectors_hide_no_other_batch() {
+fn batches_outside_unreadable_blocks_are_still_served() {
     let mut rng = Rng::new(1);
     for round in 0..60 {
         let sim = Sim::new(round);
@@ -194,7 +194,7 @@ fn an_index_that_points_beyond_a_truncated_segment_is_not_trusted() {
 }
 
 #[test]
-fn a_stray_segment_named_for_an_offset_inside_a_batch_is_reported_as_corrupt() {
+fn a_stray_segment_that_starts_inside_a_batch_is_reported_as_corrupt() {
     let sim = Sim::new(1);
     sim.run(async {
         let (log, mut times) = (open(sim.platform(), small_segments()).await, Vec::new());

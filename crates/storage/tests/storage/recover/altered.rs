@@ -13,7 +13,7 @@ use crate::common::*;
 /// The files of a killed partition with two batches above its durable mark.
 struct KilledPartition {
     config: LogConfig,
-    manifest_path: Vec<u8>,
+    manifest: Vec<u8>,
     log: Vec<u8>,
     /// The start position of the second batch. `end` is its end position.
     start: usize,
@@ -41,13 +41,13 @@ impl KilledPartition {
         });
         let (mut log, end) = (sim.disk().contents(log_file(0)).unwrap(), start + last.len());
         log.truncate(end.next_multiple_of(4096));
-        KilledPartition { config, manifest_path: manifest, log, start, end }
+        KilledPartition { config, manifest, log, start, end }
     }
 
     fn modified_disk(&self, change: impl FnOnce(&mut Vec<u8>)) -> Sim {
         let (sim, mut log) = (Sim::new(1), self.log.clone());
         change(&mut log);
-        sim.disk().put(manifest_path(), &self.manifest_path).unwrap();
+        sim.disk().put(manifest_path(), &self.manifest).unwrap();
         sim.disk().put(log_file(0), &log).unwrap();
         sim
     }
@@ -117,7 +117,7 @@ fn a_file_length_that_no_crash_can_cause_counts_as_altered() {
 fn a_missing_segment_or_an_unexpected_later_one_counts_as_altered() {
     let killed = KilledPartition::new(true, 600, &[b"a"]);
     let sim = Sim::new(1);
-    sim.disk().put(manifest_path(), &killed.manifest_path).unwrap();
+    sim.disk().put(manifest_path(), &killed.manifest).unwrap();
     assert_eq!(killed.recover(&sim), Some(Vec::new()));
     let sim = killed.modified_disk(|log| log.truncate(killed.start));
     sim.disk().put(log_file(2), &as_stored(&batch(2, &[10]), PARTITION, 2, 1)).unwrap();

@@ -244,21 +244,21 @@ fn a_foreign_log_is_adopted_and_only_its_last_batch_may_be_truncated() {
     };
     // Logs written by other servers can have decreasing timestamps.
     let batches: Vec<Bytes> = (0..5).map(|i| stored(PARTITION, i, 5_000 - i * 10, i)).collect();
-    for (cut, left) in [(0, 5), (1, 4), (300, 4)] {
+    for (cut, kept_batches) in [(0, 5), (1, 4), (300, 4)] {
         let sim = Sim::new(cut as u64);
         put(&sim, &batches, cut);
         sim.run(async {
             let (log, report) = try_open(sim.platform(), LogConfig::default()).await.unwrap();
             assert!(report.adopted);
-            assert_eq!(log.watermarks().appended(), left);
+            assert_eq!(log.watermarks().appended(), kept_batches);
             let got = poll(&log, From::First, 100, 1 << 20).await.unwrap();
-            assert_eq!(got.bytes, batches[..left as usize].concat(), "byte for byte");
+            assert_eq!(got.bytes, batches[..kept_batches as usize].concat(), "byte for byte");
             let appended = append_wait(&log, &batch(9, &[5]), Ack::Durable).await;
-            assert_eq!(appended.base_offset, left);
+            assert_eq!(appended.base_offset, kept_batches);
             log.close().await.unwrap();
             let (log, report) = try_open(sim.platform(), LogConfig::default()).await.unwrap();
             assert!(!report.adopted, "from now on it is ours");
-            assert_eq!(log.watermarks().appended(), left + 1);
+            assert_eq!(log.watermarks().appended(), kept_batches + 1);
         });
     }
     // Damage in the middle is not an incomplete last batch, so nothing is truncated.
@@ -293,7 +293,7 @@ fn a_misdirected_batch_of_another_partition_is_discarded() {
 }
 
 #[test]
-fn another_incarnation_is_refused_but_a_damaged_manifest_is_not() {
+fn opening_fails_for_another_incarnation_but_not_for_a_damaged_manifest() {
     let sim = Sim::new(13);
     sim.run(fill_and_close(sim.platform(), LogConfig::default(), &[10]));
     let path = default_place().dir.join(corelog_storage::MANIFEST_FILE);

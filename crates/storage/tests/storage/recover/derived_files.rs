@@ -353,8 +353,8 @@ fn randomly_damaged_indexes_are_rebuilt_with_the_original_entries() {
             // Two kinds of error are harmless and may remain: a wrong timestamp, and wrong or
             // missing entries in the last two index steps.
             let (now, original) = (entries(&now), entries(bytes));
-            let actual = now.iter().take(original.len() - 2);
-            let wrong = actual.filter(|entry| !original.contains(entry)).count();
+            let checked_entries = now.iter().take(original.len() - 2);
+            let wrong = checked_entries.filter(|entry| !original.contains(entry)).count();
             assert_eq!(wrong, 0, "seed {seed}: {}", path.display());
         }
     }
@@ -371,14 +371,15 @@ fn index_entries_beyond_the_end_of_the_log_are_removed() {
         let model = sim.run(async {
             let log = open(sim.platform(), config.clone()).await;
             let mut model = Model::default();
-            let lag = Fault::fail(errno::ENOSPC).of(IoOp::Open).on(MANIFEST_FILE).for_ever();
-            let lag = sim.disk().inject(lag);
+            let manifest_fault =
+                Fault::fail(errno::ENOSPC).of(IoOp::Open).on(MANIFEST_FILE).for_ever();
+            let manifest_fault = sim.disk().inject(manifest_fault);
             for (tag, len) in sizes.iter().enumerate() {
                 let bytes = batch(tag as u64, &[*len]);
                 model.push(bytes.clone(), append_wait(&log, &bytes, Ack::Durable).await);
             }
             let _ = log.close().await;
-            sim.disk().lift(lag);
+            sim.disk().lift(manifest_fault);
             model
         });
         let (starts, index) =

@@ -9,7 +9,7 @@ use corelog_io::{Buf, Clock, Disk, File, IoOp, Open, Platform};
 use corelog_storage::{Ack, LogConfig, MANIFEST_FILE};
 
 #[test]
-fn a_manifest_that_is_only_in_the_cache_is_written_again() {
+fn a_manifest_that_is_only_in_the_page_cache_is_written_again() {
     let mut lost = 0;
     for seed in 0..20 {
         let sim = Sim::new(seed);

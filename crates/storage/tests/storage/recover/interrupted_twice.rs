@@ -43,18 +43,18 @@ struct RecoveredState {
     /// For each offset, a hash of its message if it is served.
     served_hashes: Vec<Option<u64>>,
     damaged_segments: usize,
-    fork_files: usize,
+    fork_marker_count: usize,
     quarantine_hashes: BTreeSet<u64>,
 }
 
-struct PlanCase {
+struct RecoveryPlanCase {
     image: Image,
     startup: StartupMode,
     place: Place,
 }
 
-impl PlanCase {
-    fn new(kind: &str) -> PlanCase {
+impl RecoveryPlanCase {
+    fn new(kind: &str) -> RecoveryPlanCase {
         let sim = Sim::new(1);
         let startup = build_directory(&sim, kind);
         let place = match startup {
@@ -63,13 +63,13 @@ impl PlanCase {
             }
             _ => default_place(),
         };
-        PlanCase { image: sim.disk().image_of_power_cut(1), startup, place }
+        RecoveryPlanCase { image: sim.disk().image_of_power_cut(1), startup, place }
     }
 
     async fn open(&self, sim: &Sim) -> Option<(Log, Shared<SimPlatform>)> {
         let shared = Shared::new(sim.platform().clone(), SharedLimits::default());
         let (place, config) = (self.place.clone(), small_segments());
-        if let StartupMode::Cut(_) | StartupMode::Widen(_) = self.startup {
+        if let StartupMode::TruncateOrReset(_) | StartupMode::ExtendWithHoles(_) = self.startup {
             shared.open_as_replicas();
         }
         let opened = if let StartupMode::Journaled = self.startup {
@@ -86,8 +86,8 @@ impl PlanCase {
     async fn startup(&self, sim: &Sim) -> Option<Log> {
         let (log, _) = self.open(sim).await?;
         let plan = match &self.startup {
-            StartupMode::Cut(cut) => Some(log.plan_cut(*cut).await.ok()?),
-            StartupMode::Widen(offsets) => log.plan_holes(offsets.clone()).await.ok()?,
+            StartupMode::TruncateOrReset(cut) => Some(log.plan_cut(*cut).await.ok()?),
+            StartupMode::ExtendWithHoles(offsets) => log.plan_holes(offsets.clone()).await.ok()?,
             _ => None,
         };
         let Some(plan) = plan else { return Some(log) };
@@ -99,7 +99,7 @@ impl PlanCase {
     fn run_interrupted(&self, interruptions: &[(u64, Interruption)]) -> Result<Sim, String> {
         let sim = Sim::from_image(1, &self.image);
         match &self.startup {
-            StartupMode::Linked(segment) => sim.disk().hard_link(log_file(*segment)).unwrap(),
+            StartupMode::HardLinked(segment) => sim.disk().hard_link(log_file(*segment)).unwrap(),
             StartupMode::WithFault(fault) => drop(sim.disk().inject(fault.clone())),
             _ => {}
         }
@@ -186,7 +186,7 @@ impl PlanCase {
                 let got = poll(&log, From::Offset(offset), 1, 1).await.ok();
                 served_hashes.push(got.map(|got| xxh3(&got.batches()[0].bytes()[256..])));
             }
-            let fork_files =
+            let fork_marker_count =
                 disk.files().iter().filter(|path| file_name(path).ends_with("fork")).count();
             let kept = disk
                 .files()
@@ -201,7 +201,7 @@ impl PlanCase {
                 offset_range,
                 served_hashes,
                 damaged_segments,
-                fork_files,
+                fork_marker_count,
                 quarantine_hashes,
             })
         })
@@ -210,7 +210,7 @@ impl PlanCase {
 
 /// Tests each pair of steps with `pairs` (1, 4 or 16) of the 16 pairs of faults.
 fn check_all_step_pairs(kind: &str, pairs: usize) -> Result<(), String> {
-    let case = PlanCase::new(kind);
+    let case = RecoveryPlanCase::new(kind);
     let expected = case
         .recovered_state(&case.run_interrupted(&[])?, 0)
         .expect("an undisturbed start succeeds");
@@ -227,7 +227,7 @@ fn check_all_step_pairs(kind: &str, pairs: usize) -> Result<(), String> {
     let part = campaign_part(16);
     let steps = case.mutating_steps(&[])?;
     assert!(steps.len() > 3, "{kind} changes nothing");
-    for (turn, first) in steps
+    for (first_index, first) in steps
         .iter()
         .flat_map(|nth| INTERRUPTIONS.map(|interruption| (*nth, interruption)))
         .enumerate()
@@ -236,9 +236,13 @@ fn check_all_step_pairs(kind: &str, pairs: usize) -> Result<(), String> {
         // slot.
         (0..3).try_for_each(|_| check(&[first]))?;
         for (step, nth) in case.mutating_steps(&[first])?.into_iter().enumerate() {
-            let is_chosen = pairs > 1 || turn % 4 == (turn / 16 + step / 4 + part) % 4;
+            let is_chosen =
+                pairs > 1 || first_index % 4 == (first_index / 16 + step / 4 + part) % 4;
             for round in (0..pairs.div_ceil(4)).filter(|_| is_chosen) {
-                check(&[first, (nth, INTERRUPTIONS[(turn / 4 + step + round + part / 4) % 4])])?;
+                check(&[
+                    first,
+                    (nth, INTERRUPTIONS[(first_index / 4 + step + round + part / 4) % 4]),
+                ])?;
             }
         }
     }
@@ -305,14 +309,14 @@ fn interrupted_recovery_converges_when_changing_a_replicas_offset_range() {
 
 #[test]
 fn the_convergence_check_fails_when_a_safeguard_is_disabled() {
-    for (removed, kind) in [
+    for (safeguard, kind) in [
         (Canary::NoLatch, "flipped"),
         (Canary::OneSlot, "truncate"),
         (Canary::OneSlot, "trimmed"),
         (Canary::LateEvidence, "flipped"),
     ] {
-        canary::set(Some(removed));
-        assert!(check_all_step_pairs(kind, 4).is_err(), "{removed:?} is not caught by {kind}");
+        canary::set(Some(safeguard));
+        assert!(check_all_step_pairs(kind, 4).is_err(), "{safeguard:?} is not caught by {kind}");
     }
     canary::set(None);
 }

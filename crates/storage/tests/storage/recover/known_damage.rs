@@ -31,7 +31,7 @@ fn run_and_cut_power(sim: &Sim, work: impl AsyncFnOnce(&Log)) -> usize {
 
 #[test]
 fn damage_is_remembered_until_it_is_repaired_accepted_or_deleted() {
-    for (finder, end) in [("scrub", "repair"), ("scrub", "accept"), ("poll", "delete")] {
+    for (finder, resolution) in [("scrub", "repair"), ("scrub", "accept"), ("poll", "delete")] {
         let sim = Sim::new(1);
         write_segment(&sim, 0..3);
         write_segment(&sim, 3..4);
@@ -46,7 +46,7 @@ fn damage_is_remembered_until_it_is_repaired_accepted_or_deleted() {
             [0, 1, 1],
             "{finder}"
         );
-        match end {
+        match resolution {
             "repair" => write_segment(&sim, 0..3),
             "accept" => {
                 sim.disk().put(default_place().dir.join(gap_file_name(&(1..2))), &[]).unwrap()
@@ -57,7 +57,11 @@ fn damage_is_remembered_until_it_is_repaired_accepted_or_deleted() {
         }
         let has_record =
             || sim.disk().files().iter().any(|path| file_name(path).ends_with("damaged"));
-        assert_eq!(run_and_cut_power(&sim, async |_| assert!(!has_record(), "{end}")), 0, "{end}");
+        assert_eq!(
+            run_and_cut_power(&sim, async |_| assert!(!has_record(), "{resolution}")),
+            0,
+            "{resolution}"
+        );
     }
 }
 

@@ -36,7 +36,7 @@ fn a_log_ending_in_a_newer_format_batch_is_refused_and_left_unchanged() {
 }
 
 #[test]
-fn a_flipped_flag_is_damage_and_later_newer_format_offsets_are_not_reused() {
+fn a_flipped_format_flag_is_damage_and_later_offsets_are_not_reused() {
     let sim = Sim::new(1);
     write_segment_with_producer_section(&sim);
     sim.disk().flip_bit(log_file(0), BATCH_LEN + 52, 0).unwrap();

@@ -11,7 +11,7 @@ use corelog_io::{Clock, IoOp};
 use corelog_storage::{Ack, AppendError, From, LogConfig, MANIFEST_FILE, OpenDamage, PollError};
 
 /// Payload sizes. The batch at offset 0 fills the first segment, and the others are in the second.
-const SIZES: [usize; 4] = [1 << 20, 700, 600, 500];
+const PAYLOAD_SIZES: [usize; 4] = [1 << 20, 700, 600, 500];
 
 /// How the previous run ended, and whether its manifest survived.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -50,7 +50,7 @@ async fn served_offsets(log: &Log) -> Vec<u64> {
 #[test]
 fn a_newest_segment_with_a_damaged_first_header_is_kept_and_appends_continue() {
     for previous_run in [PreviousRun::Closed, PreviousRun::Killed, PreviousRun::ManifestLost] {
-        for sizes in [&SIZES[..2], &SIZES[..]] {
+        for sizes in [&PAYLOAD_SIZES[..2], &PAYLOAD_SIZES[..]] {
             let context = format!("{previous_run:?}, {} batches in it", sizes.len() - 1);
             let sim = Sim::new(1);
             let model = simulate_previous_run(&sim, previous_run, sizes);
@@ -112,7 +112,7 @@ fn a_newest_segment_with_a_damaged_first_header_is_kept_and_appends_continue() {
 fn the_newest_segment_may_be_empty_or_hold_only_zeros() {
     for previous_run in [PreviousRun::Closed, PreviousRun::Killed, PreviousRun::ManifestLost] {
         for zeros in [0, 1, 255, 256, 4096, 9_000, 1 << 20] {
-            for sizes in [&[][..], &SIZES[..1], &SIZES[..]] {
+            for sizes in [&[][..], &PAYLOAD_SIZES[..1], &PAYLOAD_SIZES[..]] {
                 let context = format!("{previous_run:?}, {zeros} zeros, {} batches", sizes.len());
                 let sim = Sim::new(2);
                 let mut model = simulate_previous_run(&sim, previous_run, sizes);
@@ -131,8 +131,10 @@ fn the_newest_segment_may_be_empty_or_hold_only_zeros() {
                             && sizes.len() == 4;
                         assert!(gap || report.damage.is_empty(), "{context}: {:?}", report.damage);
                         assert_eq!(log.watermarks().appended(), model.end(), "{context}");
-                        for place in [From::Last(1), From::Offset(model.end().saturating_sub(1))] {
-                            let got = poll(&log, place, 9, 1).await.unwrap();
+                        for poll_from in
+                            [From::Last(1), From::Offset(model.end().saturating_sub(1))]
+                        {
+                            let got = poll(&log, poll_from, 9, 1).await.unwrap();
                             assert_eq!(got.messages, u32::from(model.end() > 0), "{context}");
                         }
                         assert_eq!(
@@ -165,13 +167,13 @@ fn a_crash_at_any_step_of_creating_a_segment_is_recovered() {
                 let model = RefCell::new(Model::default());
                 let log = sim.run(async {
                     let log = open(sim.platform(), config.clone()).await;
-                    let bytes = batch(0, &[SIZES[0]]);
+                    let bytes = batch(0, &[PAYLOAD_SIZES[0]]);
                     let appended = append_wait(&log, &bytes, Ack::Durable).await;
                     model.borrow_mut().push(bytes, appended);
                     log
                 });
                 let halt = sim.disk().inject(Fault::halt().from_nth(step));
-                let next = batch(1, &[SIZES[1]]);
+                let next = batch(1, &[PAYLOAD_SIZES[1]]);
                 let done = sim.run_until_halt(u64::MAX >> 1, async {
                     let appended = append_wait(&log, &next, Ack::Durable).await;
                     model.borrow_mut().push(next.clone(), appended);
@@ -235,7 +237,7 @@ fn check_failed_segment_creation(context: &str, is_refusal: bool, inject_fault: 
     let mut model = sim.run(async {
         let log = open(sim.platform(), small_segments()).await;
         let mut model = Model::default();
-        let bytes = batch(0, &[SIZES[0]]);
+        let bytes = batch(0, &[PAYLOAD_SIZES[0]]);
         model.push(bytes.clone(), append_wait(&log, &bytes, Ack::Durable).await);
         // Wait until the mark is stored, because that also needs a file descriptor.
         sim.clock().sleep(Duration::from_secs(3)).await;

@@ -248,10 +248,10 @@ fn removal_of_a_stray_segment_is_durable_even_if_the_mark_is_unchanged() {
         for seed in 0..20 {
             let left = sim.disk().image_of_power_cut(seed).files();
             assert!(!left.contains(&log_file(9)), "seed {seed}: {left:?}");
-            let aside =
+            let quarantined =
                 left.iter().filter(|path| path.starts_with(default_place().dir.join("quarantine")));
             // The quarantine holds the file and the record of an altered tail.
-            assert_eq!(aside.count(), 2 * usize::from(!stray.is_empty()), "seed {seed}");
+            assert_eq!(quarantined.count(), 2 * usize::from(!stray.is_empty()), "seed {seed}");
         }
         drop(log);
     }

@@ -9,7 +9,7 @@ use corelog_storage::{Ack, From, LogConfig, OpenDamage, PollError};
 
 /// Returns a killed log with offsets 0..4 in one file above the mark, its model, and the positions
 /// of its batch boundaries.
-fn killed_log() -> (Sim, Model, [u64; 5]) {
+fn fill_log_and_kill_process() -> (Sim, Model, [u64; 5]) {
     let sim = Sim::new(1);
     let model = fill_and_kill(&sim, LogConfig::default(), &[5_000, 5_000, 9_000, 300]);
     let mut at = 0;
@@ -49,7 +49,7 @@ fn a_transient_read_error_during_recovery_loses_no_offset() {
 /// returning nothing.
 #[test]
 fn a_timestamp_lookup_that_may_match_unreadable_data_fails() {
-    let (sim, model, starts) = killed_log();
+    let (sim, model, starts) = fill_log_and_kill_process();
     inject_bad_sector(&sim, starts[2]);
     sim.run(async {
         let log = open(sim.platform(), LogConfig::default()).await;
@@ -63,7 +63,7 @@ fn a_timestamp_lookup_that_may_match_unreadable_data_fails() {
 #[test]
 fn unreadable_batches_are_served_once_the_read_error_clears() {
     for code in [errno::EIO, 61, 84] {
-        let (sim, mut model, starts) = killed_log();
+        let (sim, mut model, starts) = fill_log_and_kill_process();
         let at = starts[2].next_multiple_of(4096);
         let fault = Fault::fail(code).of(IoOp::Read).on(file_name(&log_file(0))).over(at..at + 1);
         let fault = sim.disk().inject(fault.for_ever());
@@ -110,7 +110,7 @@ fn unreadable_batches_are_served_once_the_read_error_clears() {
 
 #[test]
 fn a_torn_tail_before_a_bad_sector_is_not_truncated() {
-    let (sim, model, starts) = killed_log();
+    let (sim, model, starts) = fill_log_and_kill_process();
     let before = sim.disk().contents(log_file(0)).unwrap();
     sim.disk().flip_bit(log_file(0), starts[1] + 300, 1).unwrap();
     let fault = inject_bad_sector(&sim, starts[2]);
@@ -155,17 +155,18 @@ fn a_bad_sector_below_the_mark_does_not_change_the_end_offset() {
 
 #[test]
 fn without_space_for_the_quarantine_the_log_opens_read_only_and_loses_nothing() {
-    let situation = recovery_case("torn tail");
-    let sim = situation.sim(3);
+    let case = recovery_case("torn tail");
+    let sim = case.sim(3);
     let before = sim.disk().contents(log_file(1)).unwrap();
     sim.disk().set_capacity(sim.disk().used());
     sim.run(async {
         let (log, report) = try_open(sim.platform(), small_segments()).await.unwrap();
         assert!(report.read_only && report.row == "torn tail");
         assert!(log.fault().unwrap().error.is_full());
-        check_read_only(&situation, &log, "full").await;
-        let halves = sim.disk().files().into_iter().filter(|path| file_name(path).ends_with("tmp"));
-        assert_eq!(halves.count(), 0, "half a copy takes no space");
+        check_read_only(&case, &log, "full").await;
+        let partial_copies =
+            sim.disk().files().into_iter().filter(|path| file_name(path).ends_with("tmp"));
+        assert_eq!(partial_copies.count(), 0, "half a copy takes no space");
         let now = sim.disk().contents(log_file(1)).unwrap();
         assert_eq!(now.len(), before.len(), "nothing is cut");
         // While the disk is full, a reopen is read-only again. Once there is space, it completes
@@ -178,13 +179,13 @@ fn without_space_for_the_quarantine_the_log_opens_read_only_and_loses_nothing() 
         assert_eq!(report.quarantined.len(), 2);
     });
     sim.disk().process_kill(3);
-    situation.check_recovery(&sim, false, "after it was full");
+    case.check_recovery(&sim, false, "after it was full");
 }
 
 #[test]
 fn a_failure_to_store_the_mark_blocks_neither_opening_nor_appends() {
     for code in [errno::ENOSPC, errno::EIO] {
-        let (sim, mut model, _) = killed_log();
+        let (sim, mut model, _) = fill_log_and_kill_process();
         let fault = Fault::fail(code).of(IoOp::Write).on(corelog_storage::MANIFEST_FILE);
         let fault = sim.disk().inject(fault.for_ever());
         sim.run(async {

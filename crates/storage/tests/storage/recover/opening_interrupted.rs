@@ -22,14 +22,14 @@ fn open_with_fault(sim: &Sim, fault: Fault) -> (bool, OpenOutcome) {
 #[test]
 fn recovery_interrupted_at_any_step_reaches_the_same_result() {
     for row in row_names() {
-        let situation = recovery_case(row);
+        let case = recovery_case(row);
         let mut steps = 0;
         for nth in 1.. {
             let mut was_triggered = false;
             for (is_power_cut, seed) in [(false, nth), (true, nth + 1_000)] {
                 let context =
                     format!("{row}, cut off at operation {nth}, power {is_power_cut}, seed {seed}");
-                let sim = situation.sim(seed);
+                let sim = case.sim(seed);
                 // Interrupt the second attempt as well.
                 for at in [nth, 1 + seed % (steps + 1)] {
                     let (hit, opened) = open_with_fault(&sim, Fault::halt().from_nth(at));
@@ -39,9 +39,9 @@ fn recovery_interrupted_at_any_step_reaches_the_same_result() {
                         true => sim.disk().power_cut(seed),
                         false => sim.disk().process_kill(seed),
                     }
-                    situation.reset_faults(&sim);
+                    case.reset_faults(&sim);
                 }
-                situation.check_recovery(&sim, false, &context);
+                case.check_recovery(&sim, false, &context);
             }
             if !was_triggered {
                 break;
@@ -59,11 +59,11 @@ fn recovery_that_fails_at_any_step_loses_nothing_and_succeeds_on_retry() {
         _ => !matches!(op, IoOp::Read | IoOp::Sync | IoOp::SyncDir),
     };
     for row in row_names() {
-        let situation = recovery_case(row);
+        let case = recovery_case(row);
         for code in [errno::ENOSPC, errno::EMFILE] {
             for nth in 1.. {
                 let context = format!("{row}, error {code} at operation {nth}");
-                let sim = situation.sim(nth);
+                let sim = case.sim(nth);
                 // A run without faults and with the same seed shows which operation is the nth.
                 let (_, opened) = open_with_fault(&sim, Fault::fail(0).on("nowhere"));
                 drop(opened);
@@ -71,14 +71,14 @@ fn recovery_that_fails_at_any_step_loses_nothing_and_succeeds_on_retry() {
                 if !can_fail_with(event.op, code) {
                     continue;
                 }
-                let sim = situation.sim(nth);
+                let sim = case.sim(nth);
                 let (was_triggered, opened) =
                     open_with_fault(&sim, Fault::fail(code).from_nth(nth));
                 assert!(was_triggered, "{context}");
                 match opened.expect("nothing halts") {
                     Ok((log, report)) if report.read_only => {
-                        situation.reset_faults(&sim);
-                        sim.run(check_read_only(&situation, &log, &context));
+                        case.reset_faults(&sim);
+                        sim.run(check_read_only(&case, &log, &context));
                     }
                     Ok((log, _)) => assert!(log.fault().is_none(), "{context}"),
                     Err(OpenError::Io(error)) => {
@@ -87,8 +87,8 @@ fn recovery_that_fails_at_any_step_loses_nothing_and_succeeds_on_retry() {
                     Err(error) => panic!("{context}: {error}"),
                 }
                 sim.disk().process_kill(nth);
-                situation.reset_faults(&sim);
-                situation.check_recovery(&sim, false, &context);
+                case.reset_faults(&sim);
+                case.check_recovery(&sim, false, &context);
             }
         }
     }

@@ -18,12 +18,12 @@ pub(super) const BATCH_LEN: u64 = 2_304;
 pub(super) enum StartupMode {
     Plain,
     /// The segment with this first offset is hard-linked.
-    Linked(u64),
+    HardLinked(u64),
     /// This fault stays active in every startup.
     WithFault(Fault),
     Journaled,
-    Cut(Cut),
-    Widen(Range<u64>),
+    TruncateOrReset(Cut),
+    ExtendWithHoles(Range<u64>),
 }
 
 /// Writes a segment with one batch per offset.
@@ -98,7 +98,7 @@ pub(super) fn build_directory(sim: &Sim, kind: &str) -> StartupMode {
     write_segment(sim, 0..2);
     write_segment(sim, 2..6);
     write_manifest(sim, [0, 0], 2, 6);
-    let mut start = StartupMode::Plain;
+    let mut startup = StartupMode::Plain;
     for change in kind.split(", ") {
         match change {
             "unmarked" => write_manifest(sim, [0, 0], 0, 1),
@@ -121,17 +121,17 @@ pub(super) fn build_directory(sim: &Sim, kind: &str) -> StartupMode {
             "cut.tmp" | "unlink.tmp" => write_file(sim, change, &[]),
             "bucket ahead" => write_bucket_manifest_copy(sim, 2, &[(2, 6), (6, 9)]),
             "first published" => write_bucket_manifest_copy(sim, 0, &[(0, 2)]),
-            "linked" => start = StartupMode::Linked(2),
+            "linked" => startup = StartupMode::HardLinked(2),
             "unreadable" => {
                 let fault = Fault::fail(errno::EIO).of(IoOp::Read).on(file_name(&log_file(2)));
-                start = StartupMode::WithFault(fault.over(4_096..4_097).for_ever());
+                startup = StartupMode::WithFault(fault.over(4_096..4_097).for_ever());
             }
-            "truncate" => start = StartupMode::Cut(Cut::Truncate(1)),
-            "truncate at 4" => start = StartupMode::Cut(Cut::Truncate(4)),
-            "reset" => start = StartupMode::Cut(Cut::Reset(20)),
-            "widen" => start = StartupMode::Widen(0..9),
+            "truncate" => startup = StartupMode::TruncateOrReset(Cut::Truncate(1)),
+            "truncate at 4" => startup = StartupMode::TruncateOrReset(Cut::Truncate(4)),
+            "reset" => startup = StartupMode::TruncateOrReset(Cut::Reset(20)),
+            "widen" => startup = StartupMode::ExtendWithHoles(0..9),
             other => panic!("unknown change {other}"),
         }
     }
-    start
+    startup
 }

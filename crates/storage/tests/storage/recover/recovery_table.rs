@@ -18,16 +18,16 @@ macro_rules! rows {
 }
 
 rows! {
-    new_is_created: "new",
-    whole_is_kept: "whole",
-    adopted_is_kept: "adopted",
+    a_new_log_is_created: "new",
+    an_intact_log_is_kept: "whole",
+    an_intact_log_without_a_manifest_is_adopted: "adopted",
     a_torn_tail_is_truncated: "torn tail",
     a_stray_segment_is_quarantined: "stray segment",
     a_missing_segment_without_synced_data_is_recreated: "begun again",
-    corrupt_is_left: "corrupt",
+    corruption_below_the_mark_is_not_truncated: "corrupt",
     offsets_lost_below_the_mark_are_not_reused: "cut short",
     offsets_of_a_missing_segment_are_not_reused: "missing segment",
-    unreadable_is_left: "unreadable",
+    unreadable_data_is_not_truncated: "unreadable",
     an_incomplete_last_batch_is_truncated: "incomplete batch",
     an_incomplete_batch_inside_the_log_is_not_truncated: "incomplete batch inside",
     damage_without_a_mark_is_not_truncated: "damage without a mark",

@@ -30,7 +30,7 @@ fn fail_manifest_writes(sim: &Sim, code: i32) {
 
 /// Opens the log and appends a durable batch while the mark cannot advance. Returns the batch's
 /// offset, or `None` if the log did not open for writing.
-fn try_append(sim: &Sim) -> Option<u64> {
+fn try_open_and_append(sim: &Sim) -> Option<u64> {
     sim.run(async {
         let opened = try_open(sim.platform(), LogConfig::default()).await;
         let (log, _) = opened.ok().filter(|(_, report)| !report.read_only)?;
@@ -57,7 +57,7 @@ fn appends_after_skipped_damage_survive_failed_manifest_writes() {
             if attempt < failures {
                 fail_manifest_writes(&sim, code);
             }
-            let offset = try_append(&sim);
+            let offset = try_open_and_append(&sim);
             sim.disk().process_kill(seed);
             sim.disk().lift_all();
             offset
@@ -69,7 +69,7 @@ fn appends_after_skipped_damage_survive_failed_manifest_writes() {
 
 /// A failed write can still be readable, and then the next open starts after the damage.
 #[test]
-fn the_damage_is_reported_although_the_manifest_write_fails() {
+fn skipped_damage_is_reported_even_if_the_manifest_write_fails() {
     for code in [errno::EIO, errno::ENOSPC] {
         let sim = log_with_unreadable_tail(1);
         fail_manifest_writes(&sim, code);
@@ -85,7 +85,7 @@ fn the_damage_is_reported_although_the_manifest_write_fails() {
 fn appends_after_skipped_damage_survive_a_damaged_manifest_slot() {
     for slot in [0, SLOT_LEN as u64] {
         let sim = log_with_unreadable_tail(slot);
-        let offset = try_append(&sim).unwrap();
+        let offset = try_open_and_append(&sim).unwrap();
         sim.disk().power_cut(slot);
         sim.disk().flip_bit(default_place().dir.join(MANIFEST_FILE), slot + 20, 1).unwrap();
         assert_serves(&sim, offset);

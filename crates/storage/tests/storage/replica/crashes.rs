@@ -46,7 +46,7 @@ fn interrupt_at_every_step(cuts: &[Cut], is_linked: bool) {
                 }
                 let (log, _) = sim.run(open_replica(&sim));
                 let halt = sim.disk().inject(Fault::halt().from_nth(step));
-                let cutting = async { drop(super::apply_cut(&log, cut).await) };
+                let cutting = async { drop(super::truncate_or_reset(&log, cut).await) };
                 is_done.set(sim.run_until_halt(u64::MAX >> 1, cutting).is_some());
                 sim.disk().lift(halt);
                 match is_power_cut {
@@ -97,7 +97,7 @@ fn check_recovered_log(sim: &Sim, requested: Cut, is_done: bool, stored: &[u8], 
         assert_eq!((report.damage, report.ignored), (vec![], vec![]), "{context}");
         assert_unaltered(sim, context);
         assert!(read_whole_log(&log).await == kept, "{context}");
-        let bounds = apply_cut(&log, requested).await.bounds();
+        let bounds = truncate_or_reset(&log, requested).await.bounds();
         assert_eq!((bounds.start, bounds.end), expected_bounds(requested), "{context}");
     });
     assert_eq!(segment_offsets(sim)[0], expected_bounds(requested).0, "{context}");

@@ -65,7 +65,7 @@ pub(crate) async fn read_whole_log(log: &Log) -> Vec<u8> {
     all
 }
 
-async fn apply_cut(log: &Log, cut: Cut) -> Log {
+async fn truncate_or_reset(log: &Log, cut: Cut) -> Log {
     let (log, report) = log.cut(log.plan_cut(cut).await.unwrap()).await.unwrap();
     assert_eq!((report.row, report.recovered_batches, report.cut_bytes), ("whole", 0, 0));
     log

@@ -23,7 +23,7 @@ fn a_truncation_that_is_interrupted_twice_becomes_durable() {
             open_replica(&sim).await.0
         });
         disk.inject(Fault::halt().of(IoOp::Sync).on(".log"));
-        assert!(sim.run_until_halt(1 << 24, apply_cut(&log, Cut::Truncate(2))).is_none());
+        assert!(sim.run_until_halt(1 << 24, truncate_or_reset(&log, Cut::Truncate(2))).is_none());
         disk.process_kill(seed);
         drop(log);
         disk.inject(Fault::halt().of(IoOp::Remove).on(file_name(&index_file(2))));

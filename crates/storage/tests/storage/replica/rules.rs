@@ -129,7 +129,7 @@ fn a_refused_truncation_or_reset_changes_nothing() {
         assert!(read_whole_log(&log).await == stored);
         drop(snapshot);
         assert_eq!(log.trim(8).await.unwrap().start, 8);
-        assert_eq!(apply_cut(&log, Cut::Truncate(10)).await.bounds().visible, 8);
+        assert_eq!(truncate_or_reset(&log, Cut::Truncate(10)).await.bounds().visible, 8);
     });
 }
 
@@ -146,7 +146,7 @@ fn a_truncated_follower_ends_up_with_the_same_files_as_its_leader() {
                 let (mut log, _) = open_replica(sim).await;
                 append_up_to(&log, 0, diverges_to).await;
                 if diverges_to > end {
-                    log = apply_cut(&log, Cut::Truncate(end)).await;
+                    log = truncate_or_reset(&log, Cut::Truncate(end)).await;
                 }
                 assert_eq!(log.bounds().last_timestamp, 1_000 * end.saturating_sub(1));
                 append_up_to(&log, 1, 22).await;

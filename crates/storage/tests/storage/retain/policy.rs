@@ -78,7 +78,7 @@ fn a_lagging_consumer_blocks_retention_until_consumers_are_ignored() {
 }
 
 #[test]
-fn durable_offsets_are_on_the_disk_when_acknowledged() {
+fn the_durable_offsets_policy_writes_consumer_offsets_before_acknowledging_them() {
     let sim = Sim::new(4);
     sim.run(async {
         let log = log_with_messages(&sim, 5).await;

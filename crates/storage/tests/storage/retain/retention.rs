@@ -325,8 +325,8 @@ fn preallocation_is_bounded_by_the_segment_size() {
 }
 
 fn end_of_last_batch(file: &[u8]) -> u64 {
-    let lens = corelog_format::scan(file, 0, corelog_format::Expect::default());
-    let end = lens.filter_map(|step| match step {
+    let steps = corelog_format::scan(file, 0, corelog_format::Expect::default());
+    let end = steps.filter_map(|step| match step {
         corelog_format::Step::Batch { at, batch, .. } => Some(at + batch.bytes().len() as u64),
         _ => None,
     });

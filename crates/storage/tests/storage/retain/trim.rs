@@ -115,7 +115,7 @@ fn the_new_start_offset_is_durable_before_any_file_is_deleted() {
         sim.disk().clear_trace();
         log.trim(u64::MAX).await.unwrap();
         let trace = sim.disk().trace();
-        let ends = |op, part: &str| {
+        let end_time_of_last = |op, part: &str| {
             let fits =
                 |e: &&corelog_io::sim::Event| e.op == op && file_name(&e.path).contains(part);
             trace.iter().rfind(fits).unwrap_or_else(|| panic!("no {op:?} of {part}")).ended.unwrap()
@@ -124,7 +124,7 @@ fn the_new_start_offset_is_durable_before_any_file_is_deleted() {
         let removals: Vec<_> = trace.iter().filter(|e| e.op == IoOp::Remove).collect();
         assert_eq!(removals.len(), 4, "log and index of two segments");
         assert!(removals.iter().all(|e| e.begun > stored.ended.unwrap()));
-        assert!(ends(IoOp::SyncDir, "7") > ends(IoOp::Remove, ".log"));
+        assert!(end_time_of_last(IoOp::SyncDir, "7") > end_time_of_last(IoOp::Remove, ".log"));
     });
 }
 
@@ -137,7 +137,7 @@ fn a_crash_at_any_step_of_a_trim_leaves_the_old_or_the_new_start() {
         for (seed, is_power_cut) in [(step, false), (step + 1000, true), (step + 2000, true)] {
             let sim = Sim::new(seed);
             let mut model = Model::default();
-            let trimmed = sim.run(async {
+            let old_log = sim.run(async {
                 let log = open(sim.platform(), small_segments()).await;
                 append_batches(&log, &mut model, 60).await;
                 sim.clock().sleep(Duration::from_secs(3)).await;
@@ -145,9 +145,9 @@ fn a_crash_at_any_step_of_a_trim_leaves_the_old_or_the_new_start() {
             });
             let segments = segment_offsets(&sim);
             let halt = sim.disk().inject(Fault::halt().from_nth(step));
-            let done = sim.run_until_halt(u64::MAX >> 1, trimmed.trim(u64::MAX));
+            let done = sim.run_until_halt(u64::MAX >> 1, old_log.trim(u64::MAX));
             sim.disk().lift(halt);
-            drop(trimmed);
+            drop(old_log);
             match is_power_cut {
                 true => sim.disk().power_cut(seed),
                 false => sim.disk().process_kill(seed),

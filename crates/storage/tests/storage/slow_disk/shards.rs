@@ -36,7 +36,7 @@ impl Server {
     }
 
     /// Runs for `millis`. Returns the median latency of a small durable append, and each shard's bytes written.
-    fn measure(&self, millis: u64) -> (u128, Vec<u64>) {
+    fn measure_latency_and_bytes_written(&self, millis: u64) -> (u128, Vec<u64>) {
         let written = || self.shards.iter().map(|shard| shard.shared.counts().bytes_written);
         let before: Vec<_> = written().collect();
         let durable = self.shards[0].spawn_producer(
@@ -65,7 +65,7 @@ fn bulk_producers_saturate_the_device_without_delaying_a_small_append() {
         let server = Server::new(shards, 32);
         server.spawn_bulk_producers(ack);
         server.shards[0].run_for_ms(600);
-        let (median, written) = server.measure(500);
+        let (median, written) = server.measure_latency_and_bytes_written(500);
         let percent = 200 * written.iter().sum::<u64>() / VOLUME_LIMITS.1;
         assert!(median <= 60 && percent >= 90, "{shards} shards: {median} ms, {percent} %");
     }
@@ -87,7 +87,7 @@ fn a_second_shard_does_not_lengthen_the_queue_of_a_slow_device() {
 }
 
 #[test]
-fn scattered_single_appends_keep_their_rate_and_a_short_queue() {
+fn small_appends_across_many_partitions_keep_their_rate_and_low_latency() {
     for shards in [8, 64] {
         let server = Server::new(shards, 256);
         let produce = |shard: &TestShard| {
@@ -105,7 +105,7 @@ fn scattered_single_appends_keep_their_rate_and_a_short_queue() {
         let (writes, _) = server.shards[0].run_for_ms(1_000);
         assert!(writes <= 1_000, "{shards} shards: {writes} writes per second");
         sent();
-        let (median, _) = server.measure(1_000);
+        let (median, _) = server.measure_latency_and_bytes_written(1_000);
         // The write and the sync each wait for the device once.
         let sent = sent();
         assert!(median <= 2 * 8 && sent >= 3_900, "{shards} shards: {median} ms, {sent} sends");
@@ -113,7 +113,7 @@ fn scattered_single_appends_keep_their_rate_and_a_short_queue() {
 }
 
 #[test]
-fn only_the_first_flush_of_a_sustained_load_stalls_appends() {
+fn only_the_first_device_flush_under_sustained_load_causes_a_long_stall() {
     let server = Server::new(2, 4);
     let (disk, first) = (server.sim.disk(), &server.shards[0]);
     disk.set_throughput(100_000, 2_000_000_000);
@@ -141,7 +141,7 @@ fn latency_settles_after_the_device_gets_ten_times_slower() {
         server.shards[0].run_for_ms(600);
         server.sim.disk().set_throughput(VOLUME_LIMITS.0 / 10, VOLUME_LIMITS.1 / 10);
         server.shards[0].run_for_ms(2_000);
-        let (median, _) = server.measure(1_000);
+        let (median, _) = server.measure_latency_and_bytes_written(1_000);
         // One bulk write takes 40 ms now.
         assert!(median <= 130, "{shards} shards: {median} ms");
         assert!(
@@ -172,7 +172,7 @@ fn shards_get_equal_bandwidth_whatever_their_load() {
             .for_each(|at| _ = shard.spawn_producer(at..at + 1, 300_000, Ack::Appended, 200));
     }
     server.shards[0].run_for_ms(500);
-    let (_, written) = server.measure(1_000);
+    let (_, written) = server.measure_latency_and_bytes_written(1_000);
     let (least, most) = (written.iter().min().unwrap(), written.iter().max().unwrap());
     assert!(10 * least >= 8 * most, "{written:?}");
 }

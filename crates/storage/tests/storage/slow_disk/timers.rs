@@ -16,7 +16,7 @@ fn append_to_each(logs: &[Log]) {
     logs.iter().for_each(|log| drop(append(log, &batch(1, &[100]), Ack::Appended)));
 }
 
-fn durable_offsets(logs: &[Log]) -> Vec<u64> {
+fn durable_end_offsets(logs: &[Log]) -> Vec<u64> {
     logs.iter().map(|log| log.watermarks().durable()).collect()
 }
 
@@ -41,10 +41,10 @@ fn a_lone_batch_is_synced_once_after_the_interval_despite_a_long_flush_delay() {
         let syncs = sim.disk().count(IoOp::Sync);
         append_to_each(&logs);
         shard.run_for_ms(4_900);
-        assert_eq!(durable_offsets(&logs), [0]);
+        assert_eq!(durable_end_offsets(&logs), [0]);
         assert!((4_800..=4_900).contains(&unsynced_age_ms(&shard)), "{}", unsynced_age_ms(&shard));
         shard.run_for_ms(200);
-        assert_eq!((durable_offsets(&logs), shard.shared.unsynced_age_us()), (vec![1], 0));
+        assert_eq!((durable_end_offsets(&logs), shard.shared.unsynced_age_us()), (vec![1], 0));
         assert_eq!(sim.disk().count(IoOp::Sync), syncs + 1);
         assert_eq!(shard.journal.stats().batches, u64::from(is_journaled));
 
@@ -62,7 +62,10 @@ fn without_the_sync_timer_the_unsynced_age_grows_until_a_flush_or_close() {
         append_to_each(log);
         shard.run_for_ms(60_400);
     }
-    assert_eq!((durable_offsets(&shard.logs), unsynced_age_ms(&shard) / 1000), (vec![0, 0], 120));
+    assert_eq!(
+        (durable_end_offsets(&shard.logs), unsynced_age_ms(&shard) / 1000),
+        (vec![0, 0], 120)
+    );
     shard.sim.run(shard.logs[0].flush(Ack::Durable)).unwrap();
     assert_eq!(unsynced_age_ms(&shard) / 1000, 60);
     shard.sim.run(shard.logs[1].close()).unwrap();
@@ -102,7 +105,7 @@ fn a_file_that_hangs_fails_or_cannot_be_opened_does_not_delay_the_others() {
         let fault = shard.sim.disk().inject(fault.of(op).on("/p0/").for_ever());
         for round in 1..=6 {
             shard.run_for_ms(5_500);
-            assert_eq!(durable_offsets(&shard.logs), [0, round, round, round, round], "{op:?}");
+            assert_eq!(durable_end_offsets(&shard.logs), [0, round, round, round, round], "{op:?}");
             append_to_each(&shard.logs[1..]);
         }
         assert!(shard.sim.disk().hits(fault) <= 6, "at most one attempt per interval");
@@ -110,7 +113,7 @@ fn a_file_that_hangs_fails_or_cannot_be_opened_does_not_delay_the_others() {
         shard.sim.disk().lift(fault);
         shard.run_for_ms(5_500);
         assert_eq!(
-            (durable_offsets(&shard.logs)[0], unsynced_age_ms(&shard)),
+            (durable_end_offsets(&shard.logs)[0], unsynced_age_ms(&shard)),
             (u64::from(recovers), 0)
         );
     }

@@ -144,30 +144,34 @@ impl TestWorld {
     }
 
     async fn run_operation(&self, log: &Log, operation: Operation) -> Result<(), String> {
-        fn text<T>(result: Result<T, impl ToString>) -> Result<(), String> {
+        fn stringify_error<T>(result: Result<T, impl ToString>) -> Result<(), String> {
             result.map(drop).map_err(|error| error.to_string())
         }
         match operation {
             Operation::Append => {
                 let reply = append(log, &batch(0, &[1]), Ack::Durable);
                 let _ = log.flush(Ack::Durable).await;
-                text(reply.get().expect("a flush does not overtake an append"))
+                stringify_error(reply.get().expect("a flush does not overtake an append"))
             }
-            Operation::Poll => text(poll(log, From::Offset(20), 1, 1).await),
-            Operation::Fetch => text(poll(log, From::Offset(0), 1, 1).await),
-            Operation::LongRead => text(log.scrub(0, u64::MAX).await),
+            Operation::Poll => stringify_error(poll(log, From::Offset(20), 1, 1).await),
+            Operation::Fetch => stringify_error(poll(log, From::Offset(0), 1, 1).await),
+            Operation::LongRead => stringify_error(log.scrub(0, u64::MAX).await),
             Operation::ConfirmLoss => match poll(log, From::Offset(DAMAGED_OFFSET), 1, 1).await {
                 Err(PollError::Corrupt { .. }) => Ok(()),
                 Ok(_) => panic!("damage was served"),
-                other => text(other),
+                other => stringify_error(other),
             },
-            Operation::AcceptLoss => text(log.losses(LossQuery::Accept(DAMAGED_OFFSET..24)).await),
-            Operation::Trim => text(log.trim(10).await),
+            Operation::AcceptLoss => {
+                stringify_error(log.losses(LossQuery::Accept(DAMAGED_OFFSET..24)).await)
+            }
+            Operation::Trim => stringify_error(log.trim(10).await),
             Operation::Retain => {
                 let trimmed = log.retain(Retention { expiry: None, sealed_bytes: Some(0) }).await;
-                text(trimmed.ok().filter(|it| it.segments > 0).ok_or("nothing was deleted"))
+                stringify_error(
+                    trimmed.ok().filter(|it| it.segments > 0).ok_or("nothing was deleted"),
+                )
             }
-            Operation::Backup => text(log.snapshot().await),
+            Operation::Backup => stringify_error(log.snapshot().await),
             Operation::Maintain => {
                 log.set_repair_source(Some(Arc::new(IntactCopy(
                     self.segment_with_damage_toggled().into(),
@@ -175,7 +179,9 @@ impl TestWorld {
                 let _ = poll(log, From::Offset(DAMAGED_OFFSET), 1, 1).await;
                 self.sim.clock().sleep(Duration::from_millis(400)).await;
                 // A repair has no caller, so only the condition names the remedy.
-                text((log.stats().repaired_segments == 1).then_some(()).ok_or(log.condition()))
+                stringify_error(
+                    (log.stats().repaired_segments == 1).then_some(()).ok_or(log.condition()),
+                )
             }
             Operation::HandOver | Operation::Ready => {
                 unreachable!("no call of a partition; the broker's test has them")
@@ -331,7 +337,7 @@ fn a_poll_of_a_poisoned_partition_does_not_wait_for_the_bucket_manifest() {
 }
 
 #[test]
-fn a_lookup_by_time_waits_for_the_bucket_although_the_repair_has_failed() {
+fn a_timestamp_lookup_in_a_damaged_segment_waits_for_the_bucket_comparison() {
     let world = TestWorld::new();
     world.sim.run(async {
         world.create_damaged_log().await;
@@ -508,7 +514,7 @@ fn retention_during_an_outage_waits_only_if_consumer_offsets_must_be_restored() 
 }
 
 #[test]
-fn unreadable_offsets_that_turn_out_to_be_damaged_are_restored_from_the_bucket() {
+fn unreadable_consumer_offsets_that_prove_damaged_are_restored_from_the_bucket() {
     let world = TestWorld::new();
     world.sim.run(async {
         let log = world.start_with_evicted_segments(3).await.0.log;

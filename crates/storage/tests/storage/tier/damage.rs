@@ -162,7 +162,7 @@ fn a_damaged_local_segment_is_uploaded_unchanged_and_flagged() {
 }
 
 #[test]
-fn a_lost_or_damaged_remote_manifest_is_replaced_from_the_local_copy() {
+fn a_lost_or_damaged_bucket_manifest_is_replaced_from_the_local_copy() {
     for is_missing in [true, false] {
         let world = TestWorld::new();
         world.sim.run(async {

@@ -206,9 +206,9 @@ fn uploads_that_vanished_with_the_bucket_are_not_published() {
     let world = TestWorld::new();
     world.sim.run(async {
         let (node, mut model) = world.start_with_evicted_segments(1).await;
-        let mounted = world.store.with(std::mem::take);
+        let original_objects = world.store.with(std::mem::take);
         world.append_segment(&node, &mut model, 5, 10).await;
-        world.store.with(|objects| *objects = mounted);
+        world.store.with(|objects| *objects = original_objects);
         world.sleep_secs(20).await;
         assert_eq!(segment_offsets(&world.sim), [20]);
         node.assert_serves(&model).await;

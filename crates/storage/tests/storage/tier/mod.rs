@@ -74,13 +74,13 @@ impl TestWorld {
     async fn claim_bucket(&self, node: &Node) -> Result<Bucket, TierError> {
         let mut bucket =
             Bucket::new(self.store.shared(), Arc::clone(&node.ownership), self.owner.get(), 0);
-        let named = RemotePartition {
+        let remote_partition = RemotePartition {
             stream: 1,
             topic: 2,
             partition: PARTITION,
             incarnation: default_place().incarnation,
         };
-        self.publish_catalog(&mut bucket, vec![named]).await.map(|()| bucket)
+        self.publish_catalog(&mut bucket, vec![remote_partition]).await.map(|()| bucket)
     }
 
     async fn publish_catalog(

@@ -83,7 +83,7 @@ fn a_scrub_restores_segment_objects_indexes_and_the_bucket_manifest() {
 }
 
 #[test]
-fn a_missing_evicted_object_is_reported_until_it_is_restored() {
+fn a_scrub_reports_an_evicted_segments_missing_object_until_it_is_restored() {
     let world = TestWorld::new();
     world.sim.run(async {
         let (node, _) = world.start_with_evicted_segments(2).await;

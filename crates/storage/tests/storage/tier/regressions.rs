@@ -241,7 +241,7 @@ fn one_corrupted_read_does_not_replace_an_intact_file() {
 }
 
 #[test]
-fn a_poisoned_partition_does_not_wait_for_a_manifest_that_it_will_not_read() {
+fn a_poll_of_damage_in_a_poisoned_partition_fails_without_waiting_for_the_bucket() {
     let world = TestWorld::without_eviction();
     world.sim.run(world.publish_and_close());
     world.sim.disk().delete(manifest_copy_path()).unwrap();

@@ -15,7 +15,7 @@ use crate::common::{default_place, log_file, poll, scrub, segment_offsets};
 fn segment_contents(world: &TestWorld) -> Vec<Vec<u8>> {
     segment_offsets(&world.sim)
         .into_iter()
-        .map(|log| world.sim.disk().contents(log_file(log)).unwrap())
+        .map(|segment| world.sim.disk().contents(log_file(segment)).unwrap())
         .collect()
 }
 
@@ -109,7 +109,7 @@ fn a_crash_at_any_step_of_a_repair_leaves_the_old_or_the_new_file() {
         let world = TestWorld::without_eviction();
         let ((node, model), disk) =
             (world.sim.run(world.start_with_published_segments()), world.sim.disk());
-        let sound = segment_contents(&world);
+        let intact = segment_contents(&world);
         FILE_DAMAGE_KINDS[0](disk, 10);
         disk.hard_link(log_file(10)).unwrap();
         let damaged = segment_contents(&world);
@@ -122,10 +122,10 @@ fn a_crash_at_any_step_of_a_repair_leaves_the_old_or_the_new_file() {
         }
         world.sim.run(async {
             let node = world.open().await;
-            assert!([&sound, &damaged].contains(&&segment_contents(&world)), "step {steps}");
+            assert!([&intact, &damaged].contains(&&segment_contents(&world)), "step {steps}");
             node.assert_serves(&model).await;
             world.sleep_secs(2).await;
-            assert!(segment_contents(&world) == sound, "step {steps}");
+            assert!(segment_contents(&world) == intact, "step {steps}");
         });
         assert_eq!(disk.take_violations(), [""; 0]);
         if ended.is_some() && is_power_cut {

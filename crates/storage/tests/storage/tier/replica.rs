@@ -7,7 +7,7 @@ use corelog_storage::{From, RepairSource, SourceError};
 
 use super::*;
 use crate::common::{as_stored, poll, scrub, segment_offsets};
-use crate::replica::holes::{FakePeer, missing_ranges, widen_log};
+use crate::replica::holes::{FakePeer, extend_with_holes, missing_ranges};
 use crate::replica::{append_stamped, append_up_to, read_whole_log};
 
 async fn start_replica(world: &TestWorld) -> Node {
@@ -87,7 +87,7 @@ fn filled_holes_are_uploaded_even_if_the_repair_source_is_late() {
                 (case == "late" && offset % 4 < 2).then_some(SourceError::Damaged)
             });
             node.log.set_repair_source(Some(Arc::new(peer)));
-            node.log = widen_log(&node.log, 0, 12).await;
+            node.log = extend_with_holes(&node.log, 0, 12).await;
             append_segments(&world, &node, &[14]).await;
             world.sleep_secs(30).await;
             assert_eq!(world.bucket_manifest().end(), 14);
@@ -108,7 +108,7 @@ fn evicted_holes_count_as_missing_until_the_source_has_responded() {
         let mut node = start_replica(&world).await;
         let down = FakePeer(|_| Some(SourceError::Unavailable("down".to_owned())));
         node.log.set_repair_source(Some(Arc::new(down)));
-        node.log = widen_log(&node.log, 0, 12).await;
+        node.log = extend_with_holes(&node.log, 0, 12).await;
         append_segments(&world, &node, &[14]).await;
         world.sleep_secs(120).await;
         assert_eq!(
@@ -150,7 +150,7 @@ fn uploads_continue_after_local_files_were_lost() {
             world.sim.run(async {
                 let mut node = start_replica(&world).await;
                 world.sleep_secs(2).await;
-                node.log = widen_log(&node.log, 0, expected).await;
+                node.log = extend_with_holes(&node.log, 0, expected).await;
                 world.sleep_secs(2).await;
                 append_segments(&world, &node, &[12, 14]).await;
                 check_published(&world, &node, &format!("{lost} {expected}")).await;
@@ -181,20 +181,20 @@ fn cached_ranges_of_trimmed_objects_do_not_hide_restored_ones() {
         poll(&log, From::Offset(1), 1, 1).await.unwrap();
         log.trim(6).await.unwrap();
         world.sleep_secs(10).await;
-        let log = widen_log(&log, 0, 0).await;
+        let log = extend_with_holes(&log, 0, 0).await;
         world.sleep_secs(10).await;
         assert_eq!(poll(&log, From::Offset(5), 1, 1).await.unwrap().next, 6);
     });
 }
 
 #[test]
-fn a_hidden_log_is_readable_if_its_last_intact_published_batch_has_no_local_file() {
+fn a_replica_reads_beyond_its_visible_end_when_a_published_batch_has_no_local_file() {
     let world = TestWorld::without_eviction();
     let (first, with_hole) = world.sim.run(async {
         let log = start_replica(&world).await.log;
         log.set_repair_source(None);
         let first = append_up_to(&log, 0, 4).await;
-        let _log = widen_log(&log, 0, 8).await;
+        let _log = extend_with_holes(&log, 0, 8).await;
         world.sleep_secs(30).await;
         assert!(world.bucket_manifest().segments[0].is_damaged);
         (first, world.store.with(|objects| objects.clone()))
@@ -206,7 +206,7 @@ fn a_hidden_log_is_readable_if_its_last_intact_published_batch_has_no_local_file
         let node = start_replica(&world).await;
         append_segments(&world, &node, &[4, 8]).await;
         assert_eq!(node.log.trim(4).await.unwrap().start, 4);
-        widen_log(&node.log, 0, 8).await.close().await.unwrap();
+        extend_with_holes(&node.log, 0, 8).await.close().await.unwrap();
         world.store.with(|objects| *objects = with_hole);
         world.sim.disk().delete(default_place().dir.join("tier-manifest")).unwrap();
         let log = start_replica_with_visible_end(&world, 0).await.log;
@@ -218,7 +218,7 @@ fn a_hidden_log_is_readable_if_its_last_intact_published_batch_has_no_local_file
 /// The replica's files differ from the published segments, so it must compare a batch beyond its
 /// visible end.
 #[test]
-fn a_restarted_replica_reads_the_bucket_while_its_log_is_hidden() {
+fn a_restarted_replica_reads_the_bucket_before_its_batches_become_visible() {
     let world = TestWorld::without_eviction();
     let (all, published) = world.sim.run(async {
         let node = start_replica(&world).await;
@@ -230,7 +230,7 @@ fn a_restarted_replica_reads_the_bucket_while_its_log_is_hidden() {
         let node = start_replica(&world).await;
         append_segments(&world, &node, &[4, 6, 8]).await;
         node.log.trim(4).await.unwrap();
-        widen_log(&node.log, 0, 8).await.close().await.unwrap();
+        extend_with_holes(&node.log, 0, 8).await.close().await.unwrap();
         world.store.with(|objects| *objects = published);
         world.sim.disk().delete(default_place().dir.join("tier-manifest")).unwrap();
         assert_eq!(

@@ -93,7 +93,7 @@ fn a_deleted_partition_leaves_the_catalog_before_its_objects_are_deleted() {
 }
 
 #[test]
-fn a_grace_period_survives_restarts_and_later_garbage_gets_its_own() {
+fn each_trim_gets_its_own_deletion_grace_period_that_survives_restarts() {
     let mut world = TestWorld::new();
     world.config.delete_after = Duration::from_secs(25);
     world.sim.run(async {

@@ -113,7 +113,11 @@ async fn restart_with_slow_store(
 }
 
 /// Appends to each log, and returns after `wait` how many appends were stored and how many were refused.
-async fn append_all(world: &TestWorld, logs: &[Log], wait: Duration) -> (usize, usize) {
+async fn append_and_count_replies(
+    world: &TestWorld,
+    logs: &[Log],
+    wait: Duration,
+) -> (usize, usize) {
     let replies =
         Vec::from_iter(logs.iter().map(|log| append(log, &batch(0, &[1]), Ack::Appended)));
     world.sim.clock().sleep(wait + Duration::from_millis(100)).await;
@@ -134,7 +138,10 @@ fn appends_wait_at_most_five_seconds_whatever_the_number_of_shards() {
         world.sim.run(async {
             let logs = restart_with_slow_store(&world, shards, delay, &Arc::default()).await;
             assert!(!logs.iter().any(is_ready));
-            assert_eq!(append_all(&world, &logs, Duration::from_secs(5)).await, (200, 0));
+            assert_eq!(
+                append_and_count_replies(&world, &logs, Duration::from_secs(5)).await,
+                (200, 0)
+            );
             assert!(logs.iter().all(is_ready));
         });
     }
@@ -147,13 +154,16 @@ fn a_partition_with_a_waiting_append_is_compared_with_the_bucket_first() {
         world.sim.run(async {
             let logs =
                 restart_with_slow_store(&world, shards, SLOW_STORE_DELAY, &Arc::default()).await;
-            assert_eq!(append_all(&world, &logs[192..], SLOW_STORE_DELAY).await, (8, 0));
+            assert_eq!(
+                append_and_count_replies(&world, &logs[192..], SLOW_STORE_DELAY).await,
+                (8, 0)
+            );
         });
     }
 }
 
 #[test]
-fn the_deadline_refuses_appends_once_any_partition_is_behind_the_bucket() {
+fn appends_are_refused_at_the_deadline_if_any_partition_is_behind_the_bucket() {
     let world = TestWorld::new();
     world.sim.run(async {
         // Only the last partition is up to date with the bucket.
@@ -162,14 +172,17 @@ fn the_deadline_refuses_appends_once_any_partition_is_behind_the_bucket() {
             world.store.put(&manifest_key(incarnation), manifest.encode().into()).await.unwrap();
         }
         let logs = restart_with_slow_store(&world, 2, SLOW_STORE_DELAY, &Arc::default()).await;
-        assert_eq!(append_all(&world, &logs[..199], Duration::from_secs(5)).await, (0, 199));
+        assert_eq!(
+            append_and_count_replies(&world, &logs[..199], Duration::from_secs(5)).await,
+            (0, 199)
+        );
         world.sleep_secs(60).await;
         assert_eq!(logs[199].condition(), Condition::Serving);
     });
 }
 
 #[test]
-fn the_deadline_refuses_appends_to_a_fenced_directory_or_a_backup() {
+fn appends_to_a_fenced_directory_or_a_backup_are_refused_at_the_deadline() {
     for case in ["fenced in this run", "fenced before", "backup"] {
         let (world, ownership) = (TestWorld::new(), Arc::<Ownership>::default());
         world.sim.run(async {
@@ -189,7 +202,11 @@ fn the_deadline_refuses_appends_to_a_fenced_directory_or_a_backup() {
                 }
             }
             let logs = restart_with_slow_store(&world, 2, HUNG_STORE_DELAY, &ownership).await;
-            assert_eq!(append_all(&world, &logs, Duration::from_secs(5)).await, (0, 200), "{case}");
+            assert_eq!(
+                append_and_count_replies(&world, &logs, Duration::from_secs(5)).await,
+                (0, 200),
+                "{case}"
+            );
         });
     }
 }

@@ -224,7 +224,7 @@ fn a_replaced_manifest_lists_the_objects_after_a_bad_one() {
 }
 
 #[test]
-fn an_outdated_copy_does_not_shorten_a_segment_in_a_replaced_manifest() {
+fn an_outdated_manifest_copy_does_not_shorten_a_segment_in_the_new_manifest() {
     for is_last_file_lost in [false, true] {
         let world = TestWorld::without_eviction();
         world.sim.run(async {

@@ -116,7 +116,7 @@ fn the_owner_of_another_prefix_with_the_same_partitions_is_fenced() {
 }
 
 #[test]
-fn the_buckets_version_of_a_file_that_changed_between_runs_is_kept() {
+fn a_file_changed_while_stopped_is_uploaded_and_the_replaced_version_is_saved() {
     let fixture = Fixture::new();
     let open = || {
         open_with_client(

@@ -20,7 +20,7 @@ fn lose_catalog_and_streams(fixture: &Fixture) {
     fs::remove_dir_all(fixture.path("data/streams")).unwrap();
 }
 
-fn rebuild(fixture: &Fixture) -> bool {
+fn rebuild_uses_bucket_catalog(fixture: &Fixture) -> bool {
     rebuild_catalog(fixture.path("data"), TopicConfig::default()).unwrap().is_from_bucket
 }
 
@@ -41,7 +41,7 @@ fn a_lost_catalog_is_reported_and_a_restore_brings_the_messages_back() {
     lose_catalog_and_streams(&fixture);
     assert_outdated(&fixture);
     assert_outdated(&fixture);
-    assert!(rebuild(&fixture));
+    assert!(rebuild_uses_bucket_catalog(&fixture));
     restore(fixture.path("new"), &fixture.tier()).unwrap();
     let (_engine, client) = fixture.open("new");
     assert!(client.catalog().topic("shop", "orders").is_some());
@@ -111,14 +111,14 @@ fn an_older_catalog_overwrites_neither_partitions_nor_names_and_a_rebuild_update
     for older in [without_topic, without_group] {
         fs::write(&catalog, older).unwrap();
         assert_outdated(&fixture);
-        assert!(rebuild(&fixture));
+        assert!(rebuild_uses_bucket_catalog(&fixture));
         let (engine, client) = fixture.open("data");
         until_published(&client);
         assert!(client.catalog().group("shop", "orders", "billing").is_some());
         assert_messages(&client, P, 0..5, 1);
         engine.close_blocking().unwrap();
     }
-    assert!(!rebuild(&fixture));
+    assert!(!rebuild_uses_bucket_catalog(&fixture));
 }
 
 #[test]
@@ -169,18 +169,18 @@ fn a_directory_that_was_unmounted_during_a_rebuild_is_served_after_remounting() 
             fs::create_dir(&point).unwrap();
             fs::remove_file(fixture.path("data/catalog.redb")).unwrap();
             if has_copy {
-                assert!(rebuild(&fixture));
+                assert!(rebuild_uses_bucket_catalog(&fixture));
                 let (engine, client) = fixture.open("data");
                 until_published(&client);
                 engine.close_blocking().unwrap();
             } else {
                 fs::remove_file(fixture.path("data/catalog.tier")).unwrap();
-                assert!(!rebuild(&fixture));
+                assert!(!rebuild_uses_bucket_catalog(&fixture));
                 assert_outdated(&fixture);
             }
             fs::remove_dir_all(&point).unwrap();
             fs::rename(&device, &point).unwrap();
-            assert!(has_copy || rebuild(&fixture));
+            assert!(has_copy || rebuild_uses_bucket_catalog(&fixture));
             let (engine, client) = fixture.open("data");
             until_published(&client);
             assert!(client.catalog().topic("shop", "orders").is_some(), "{below}");
@@ -246,5 +246,5 @@ fn a_rebuild_keeps_a_catalog_that_is_newer_than_the_cached_bucket_catalog() {
     until_status(&client, "deleted", |it| it.ended_partitions == 0);
     engine.close_blocking().unwrap();
     fs::write(fixture.path("data/catalog.tier"), stale).unwrap();
-    assert!(!rebuild(&fixture));
+    assert!(!rebuild_uses_bucket_catalog(&fixture));
 }

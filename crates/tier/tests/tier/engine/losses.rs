@@ -149,7 +149,7 @@ fn no_part_of_an_uncertain_loss_is_accepted() {
 }
 
 #[test]
-fn no_partition_is_searched_after_the_deadline() {
+fn a_loss_survey_searches_no_partition_after_its_deadline() {
     let (fixture, gate) = (with_evicted_partitions(12, 4), Arc::new(Semaphore::new(0)));
     let (_engine, client, reads) = open_counting(&fixture, Arc::clone(&gate));
     let found = survey_losses(&client, true, Some(Duration::from_millis(300))).unwrap();
@@ -160,7 +160,7 @@ fn no_partition_is_searched_after_the_deadline() {
 }
 
 #[test]
-fn a_decision_does_not_cover_a_later_loss_with_the_same_id() {
+fn accepting_a_loss_does_not_cover_a_later_loss_with_the_same_id() {
     let fixture = Fixture::with_evicted_segments();
     let lose = || fs::remove_dir_all(fixture.path("data/streams")).unwrap();
     lose();

@@ -83,7 +83,7 @@ impl ObjectStore for RateLimitedStore {
 }
 
 #[test]
-fn one_write_per_key_per_second_suffices_for_the_probe_and_the_catalog() {
+fn startup_and_catalog_publication_need_only_one_write_per_key_per_second() {
     let fixture = Fixture::new();
     let tier = Tier::new(RateLimitedStore::new(&fixture, Duration::from_secs(1)));
     let (_engine, client) = open_with_client(fixture.builder("data").tier(tier));
@@ -95,7 +95,7 @@ fn one_write_per_key_per_second_suffices_for_the_probe_and_the_catalog() {
 }
 
 #[test]
-fn a_file_that_was_lost_and_recreated_during_an_outage_does_not_replace_its_copy() {
+fn a_file_recreated_during_a_store_outage_does_not_replace_the_buckets_copy() {
     let fixture = Fixture::new();
     let open = |tier: Tier| {
         open_with_client(

@@ -191,7 +191,7 @@ fn a_backup_keeps_its_settings_and_users_over_those_of_an_unconfirmed_copy() {
 }
 
 #[test]
-fn lost_or_damaged_records_of_either_side_are_replaced() {
+fn a_take_over_replaces_lost_or_damaged_local_and_bucket_metadata() {
     let fixture = original_and_backup();
     let manifest = format!("{}/manifest", fixture.incarnations()[0]);
     for is_lost in [true, false] {
@@ -223,7 +223,7 @@ fn lost_or_damaged_records_of_either_side_are_replaced() {
 }
 
 #[test]
-fn an_unrelated_or_empty_bucket_is_refused() {
+fn a_take_over_of_an_unrelated_or_empty_bucket_is_refused() {
     let (fixture, other, empty) = (original_and_backup(), original_and_backup(), Fixture::new());
     fs::rename(other.path("old"), fixture.path("other")).unwrap();
     assert!(matches!(take_over_error(&fixture, "other"), TakeOverError::Unrelated));
@@ -260,7 +260,7 @@ fn a_replicated_directory_takes_over_only_if_it_has_nothing_to_adopt() {
 
 /// A take-over ignores the deletions of a catalog that is marked as unconfirmed.
 #[test]
-fn a_confirmation_during_a_publication_is_published_before_objects_are_deleted() {
+fn a_copy_publishes_its_confirmation_before_it_deletes_objects() {
     let fixture = Fixture::with_evicted_segments();
     let incarnation = fixture.incarnations()[0];
     copy_path(&fixture, "data", "copy");

@@ -96,7 +96,7 @@ fn a_repeated_restore_deletes_nothing_that_was_put_into_its_directory() {
 }
 
 #[test]
-fn an_accepted_gap_survives_every_procedure() {
+fn an_accepted_gap_survives_a_hand_over_a_restore_and_a_take_over() {
     let fixture = original_and_backup();
     run_offline(&fixture, "old", |client| append(client, P, 6..14, 1));
     let partition = fixture.path("old/streams/0/topics/0/partitions/0");

@@ -34,7 +34,7 @@ fn lagging_backup() -> Fixture {
     fixture
 }
 
-fn divergence(error: TakeOverError) -> (u64, u64, u64) {
+fn divergence_offsets(error: TakeOverError) -> (u64, u64, u64) {
     let TakeOverError::Diverged(all) = error else { panic!("{error}") };
     let [Divergence { partition: P, offset, local_end, bucket_end, .. }] = all[..] else {
         panic!("{all:?}")
@@ -68,7 +68,7 @@ fn a_backup_adopts_segments_trims_and_offsets_and_fences_the_running_owner() {
 }
 
 #[test]
-fn an_older_partition_directory_catches_up() {
+fn a_take_over_extends_an_outdated_partition_directory_from_the_bucket() {
     let fixture = lagging_backup();
     fs::remove_dir_all(fixture.path("old").join(PARTITION_DIR)).unwrap();
     assert!(matches!(
@@ -83,7 +83,7 @@ fn an_older_partition_directory_catches_up() {
 }
 
 #[test]
-fn a_log_that_is_ahead_continues_although_the_bucket_ends_inside_its_segment() {
+fn a_take_over_keeps_a_local_log_that_is_ahead_of_the_bucket() {
     let fixture = original_and_backup();
     upload_all(&fixture, "old");
     run_offline_writable(&fixture, "backup", |client| append(client, P, 6..11, 2));
@@ -97,7 +97,7 @@ fn a_log_that_is_ahead_continues_although_the_bucket_ends_inside_its_segment() {
 fn diverged_logs_are_refused_and_resolved_by_a_restore_or_keep_local() {
     let fixture = lagging_backup();
     run_offline_writable(&fixture, "backup", |client| append(client, P, 6..10, 2));
-    assert_eq!(divergence(take_over_error(&fixture, "backup")), (6, 10, 14));
+    assert_eq!(divergence_offsets(take_over_error(&fixture, "backup")), (6, 10, 14));
     restore(fixture.path("new"), &tier(&fixture)).unwrap();
     run_online(&fixture, "new", |client| {
         assert_messages(client, P, 0..14, 1);
@@ -115,7 +115,7 @@ fn diverged_logs_are_refused_and_resolved_by_a_restore_or_keep_local() {
     assert!(after.contains_key(kept) && before.keys().all(|key| after.contains_key(key)));
 
     // The other branch of the log has no local segment, but it can still take the bucket back.
-    assert_eq!(divergence(take_over_error(&fixture, "new")), (6, 14, 10));
+    assert_eq!(divergence_offsets(take_over_error(&fixture, "new")), (6, 14, 10));
     take_over_keeping_local(&fixture, "new");
     upload_all(&fixture, "new");
     run_online(&fixture, "new", |client| drop(assert_messages(client, P, 0..14, 1)));
@@ -136,7 +136,7 @@ fn batches_that_only_the_journal_has_are_compared() {
         send(&client, "later");
     }
     upload_all(&fixture, "old");
-    assert_eq!(divergence(take_over_error(&fixture, "killed-backup")), (6, 7, 8));
+    assert_eq!(divergence_offsets(take_over_error(&fixture, "killed-backup")), (6, 7, 8));
     try_take_over(&fixture, "killed-old").unwrap();
     let (_engine, client) = upload_and_restore(&fixture, "killed-old");
     for (offset, text) in [(6, "old"), (7, "later")] {
@@ -146,7 +146,7 @@ fn batches_that_only_the_journal_has_are_compared() {
 }
 
 #[test]
-fn without_an_overlap_later_messages_are_refused_and_earlier_ones_are_set_aside() {
+fn if_logs_do_not_overlap_a_take_over_refuses_newer_and_sets_aside_older_messages() {
     let fixture = lagging_backup();
     run_online(&fixture, "old", |client| {
         assert_eq!(client.trim_to(P, 12).wait().unwrap().start, 12)
@@ -154,7 +154,7 @@ fn without_an_overlap_later_messages_are_refused_and_earlier_ones_are_set_aside(
     upload_all(&fixture, "old");
     copy_path(&fixture, "backup", "used");
     run_offline_writable(&fixture, "used", |client| append(client, P, 6..7, 2));
-    assert_eq!(divergence(take_over_error(&fixture, "used")), (6, 7, 14));
+    assert_eq!(divergence_offsets(take_over_error(&fixture, "used")), (6, 7, 14));
     let segment =
         file_checksums(&fixture.path("backup").join(PARTITION_DIR).join(format!("{:020}.log", 4)));
     let changes = try_take_over(&fixture, "backup").unwrap().changes;

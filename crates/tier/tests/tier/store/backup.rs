@@ -27,7 +27,7 @@ fn with_evicted_messages() -> Fixture {
 }
 
 #[test]
-fn a_self_contained_backup_serves_what_a_plain_one_reports_as_omitted() {
+fn a_self_contained_backup_includes_the_evicted_segments_that_a_plain_one_omits() {
     let fixture = Fixture::new();
     let (_engine, client) = fixture.open("data");
     create_orders(&client, 1, 5 << 20);
@@ -55,7 +55,7 @@ fn a_self_contained_backup_serves_what_a_plain_one_reports_as_omitted() {
 }
 
 #[test]
-fn segments_that_only_the_bucket_lists_are_counted_and_downloaded() {
+fn a_backup_counts_and_downloads_segments_that_only_the_bucket_lists() {
     let fixture = with_evicted_messages();
     fs::remove_file(fixture.path(PARTITION_DIR).join("tier-manifest")).unwrap();
     let (_engine, client) = open_with_client(fixture.builder("data"));
@@ -66,7 +66,7 @@ fn segments_that_only_the_bucket_lists_are_counted_and_downloaded() {
 }
 
 #[test]
-fn a_damaged_local_segment_is_taken_from_the_bucket() {
+fn a_backup_replaces_a_damaged_local_segment_with_the_buckets_copy() {
     let fixture = Fixture::new();
     let (engine, client) =
         open_with_client(fixture.builder("data").tier(fixture.tier().local_bytes(1 << 30)));

@@ -147,7 +147,7 @@ fn a_cleanup_does_not_disturb_writes_in_flight() {
 }
 
 #[test]
-fn temporary_files_are_removed_at_the_owners_startup_but_not_by_procedures() {
+fn temporary_files_are_removed_at_startup_but_not_by_a_hand_over_restore_or_take_over() {
     let (fixture, root) = with_directory_store();
     let (engine, client) = crate::support::open_with_client(fixture.builder("data"));
     create_orders(&client, 1, 1 << 20);

@@ -36,14 +36,14 @@ async fn main() {
         std::process::exit(2);
     };
     if args.large > 0 {
-        let shape = Workload { batches: args.large, messages: 16, payload: 64 << 10 };
+        let workload = Workload { batches: args.large, messages: 16, payload: 64 << 10 };
         println!("Batches of 1 MiB. Goals: a ratio of 70 %, and under 1.2 device bytes per byte.");
-        throughput::compare(&args, shape).await;
+        throughput::compare(&args, workload).await;
     }
     if args.small > 0 {
-        let shape = Workload { batches: args.small, messages: 1, payload: 1 << 10 };
+        let workload = Workload { batches: args.small, messages: 1, payload: 1 << 10 };
         println!("Batches of 1 KiB, for information.");
-        throughput::compare(&args, shape).await;
+        throughput::compare(&args, workload).await;
     }
     if args.kills > 0 {
         println!("From SIGKILL of the leader to an acknowledged write. Goal: 5 s.");

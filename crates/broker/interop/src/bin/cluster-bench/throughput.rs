@@ -93,8 +93,8 @@ async fn run(
         }
     }
     settle();
-    let write_amplification = || nodes.iter().map(|node| device_written_bytes(node.pid().unwrap()));
-    let before: Vec<u64> = write_amplification().collect();
+    let device_bytes = || nodes.iter().map(|node| device_written_bytes(node.pid().unwrap()));
+    let before: Vec<u64> = device_bytes().collect();
     let each = workload.batches.div_ceil(args.producers);
     let begin = Instant::now();
     let mut tasks = JoinSet::new();
@@ -111,12 +111,10 @@ async fn run(
     // Writes that follow the acknowledgements count as well.
     tokio::time::sleep(Duration::from_secs(2)).await;
     let bytes = f64::from(each * args.producers) * (workload.messages * workload.payload) as f64;
-    let mut write_amplification: Vec<f64> = write_amplification()
-        .zip(before)
-        .map(|(after, before)| (after - before) as f64 / bytes)
-        .collect();
-    write_amplification.sort_by(f64::total_cmp);
-    RunResult { megabytes_per_second: bytes / seconds / 1e6, write_amplification }
+    let mut device_bytes: Vec<f64> =
+        device_bytes().zip(before).map(|(after, before)| (after - before) as f64 / bytes).collect();
+    device_bytes.sort_by(f64::total_cmp);
+    RunResult { megabytes_per_second: bytes / seconds / 1e6, write_amplification: device_bytes }
 }
 
 fn batch(workload: Workload) -> Vec<IggyMessage> {

@@ -5,8 +5,8 @@ use std::time::SystemTime;
 use corelog_interop::program;
 
 use crate::fault::{Fault, SCENARIOS, TRANSIENT};
-use crate::ledger::LOST;
-use crate::matrix::{self, Case};
+use crate::ledger::LOST_BATCH;
+use crate::matrix::{self, DamageCase};
 use crate::remedy::UNREPAIRED;
 
 pub const USAGE: &str = "\
@@ -22,9 +22,9 @@ Usage: faults [OPTIONS] [FAULTS [SEED]], with CORELOG_BROKER as scripts/cluster-
 
 /// Each planted bug, the faults that expose it, and the prefix of the violation that it causes.
 const CANARIES: [(&str, &str, &str); 4] = [
-    ("early-ack", "IsolateAndKillLeader", LOST),
-    ("local-retention", "MissLongerExpiry", LOST),
-    ("trusted-damage", "DamageVoter", LOST),
+    ("early-ack", "IsolateAndKillLeader", LOST_BATCH),
+    ("local-retention", "MissLongerExpiry", LOST_BATCH),
+    ("trusted-damage", "DamageVoter", LOST_BATCH),
     ("no-repair", "RotEverywhere", UNREPAIRED),
 ];
 
@@ -38,7 +38,7 @@ pub struct Args {
     pub pace: u32,
     /// The kinds of fault to inject, with their weights.
     pub kinds: Vec<(Fault, usize)>,
-    pub cases: Vec<Case>,
+    pub cases: Vec<DamageCase>,
     pub canary: Option<&'static str>,
     /// The prefix of the violation that the canary must cause. Empty without a canary.
     pub expected_violation: &'static str,
@@ -79,7 +79,7 @@ impl Args {
 
     /// Whether `violations` end the campaign: any violation does, or with a canary only the
     /// expected one.
-    pub fn is_decided_by(&self, violations: &[String]) -> bool {
+    pub fn should_stop_for(&self, violations: &[String]) -> bool {
         violations.iter().any(|what| what.starts_with(self.expected_violation))
     }
 

@@ -4,8 +4,8 @@
 use corelog_interop::{Endpoint, PASSWORD, USER, id};
 use iggy::prelude::*;
 
-use crate::churn::Model;
-use crate::session::{HELD, PARTITIONS, STREAM, Shared};
+use crate::churn::CatalogModel;
+use crate::session::{HELD_BACK_PARTITION, PARTITIONS, RoundState, STREAM};
 use crate::traffic::{PLAIN_CONSUMER, READER, contents, poll};
 
 /// Audits `endpoint` and records violations under the label `location`. Returns the catalog as
@@ -13,8 +13,8 @@ use crate::traffic::{PLAIN_CONSUMER, READER, contents, poll};
 pub async fn audit(
     endpoint: &Endpoint,
     location: &str,
-    shared: &Shared,
-    model: &Model,
+    shared: &RoundState,
+    model: &CatalogModel,
 ) -> Result<Vec<String>, IggyError> {
     let client = endpoint.login(USER, PASSWORD).await?;
     for (at, (topic, partition)) in PARTITIONS.into_iter().enumerate() {
@@ -23,19 +23,25 @@ pub async fn audit(
         loop {
             let bounds = shared.ledger(at).bounds();
             let polled = poll(&client, STREAM, (topic, partition), end, 200).await?;
-            shared.check(location, shared.ledger(at).check_poll(end, bounds, contents(&polled)));
+            shared.record_if_violation(
+                location,
+                shared.ledger(at).check_poll(end, bounds, contents(&polled)),
+            );
             let Some(last) = polled.messages.last() else { break };
             end = last.header.offset + 1;
         }
-        shared.check(location, shared.ledger(at).check_complete(end));
+        shared.record_if_violation(location, shared.ledger(at).check_complete(end));
         let reader = Consumer::new(id(READER));
         let found = stored_offset(&client, &reader, &id(STREAM), &id(topic), partition).await?;
-        shared.check(location, shared.ledger(at).check_stored_offset(found));
+        shared.record_if_violation(location, shared.ledger(at).check_stored_offset(found));
     }
-    shared.check(location, model.check(&client).await?);
+    shared.record_if_violation(location, model.check(&client).await?);
     for user in model.users() {
         let login = endpoint.login(user, user).await.map(drop);
-        shared.check(location, login.map_err(|error| format!("{user} cannot log in: {error}")));
+        shared.record_if_violation(
+            location,
+            login.map_err(|error| format!("{user} cannot log in: {error}")),
+        );
     }
     catalog(&client).await
 }
@@ -50,7 +56,7 @@ async fn catalog(client: &IggyClient) -> Result<Vec<String>, IggyError> {
         for listed in client.get_topics(&stream).await? {
             let Topic { id: number, name, created_at, messages_count, options, .. } = listed;
             // A node's first segment may begin below the committed start.
-            let count = (name != PARTITIONS[HELD].0).then_some(messages_count);
+            let count = (name != PARTITIONS[HELD_BACK_PARTITION].0).then_some(messages_count);
             lines.push(format!("topic {number} {name} {created_at:?} {count:?} {options:?}"));
             let topic = id(&name);
             let mut consumers = vec![Consumer::new(id(READER)), Consumer::new(id(PLAIN_CONSUMER))];

@@ -10,7 +10,9 @@ use corelog_io::sim::Rng;
 
 use crate::harness::Harness;
 use crate::network::Link;
-use crate::session::{HELD, PARTITIONS, RECOVERY_TIMEOUT, Shared, partition_directory};
+use crate::session::{
+    HELD_BACK_PARTITION, PARTITIONS, RECOVERY_TIMEOUT, RoundState, partition_directory,
+};
 use crate::{disk, logs, matrix, volumes};
 
 /// Backs up a node while it refills an empty `streams/`, and again when it is ready. The first backup
@@ -45,7 +47,7 @@ pub fn back_up_while_refilling(
 }
 
 /// Returns the end offsets of the partitions without retention.
-fn end_offsets(shared: &Shared) -> [u64; HELD] {
+fn end_offsets(shared: &RoundState) -> [u64; HELD_BACK_PARTITION] {
     std::array::from_fn(|at| shared.ledger(at).end())
 }
 
@@ -54,15 +56,15 @@ pub struct Backup {
     path: PathBuf,
     /// The end offsets of the partitions without retention when the backup started. Later batches
     /// may be uncommitted.
-    end_offsets: [u64; HELD],
+    end_offsets: [u64; HELD_BACK_PARTITION],
     /// The end offsets that the backup must reach in those partitions.
-    required_ends: [u64; HELD],
+    required_ends: [u64; HELD_BACK_PARTITION],
 }
 
 impl Backup {
     /// Starts a backup to `path`. `broker` is the broker command with a node's options.
-    pub fn start(mut broker: Command, path: PathBuf, shared: &Shared) -> Backup {
-        let (ends, required_ends) = (end_offsets(shared), [0; HELD]);
+    pub fn start(mut broker: Command, path: PathBuf, shared: &RoundState) -> Backup {
+        let (ends, required_ends) = (end_offsets(shared), [0; HELD_BACK_PARTITION]);
         broker.args(["--self-contained", "--backup"]).arg(&path);
         Backup {
             command: thread::spawn(move || disk::run(&mut broker)),
@@ -77,10 +79,10 @@ impl Backup {
     }
 
     /// Checks that the backup holds a prefix of each log, and deletes it.
-    pub fn finish(self, may_fail: bool, shared: &Shared) -> Result<(), String> {
+    pub fn finish(self, may_fail: bool, shared: &RoundState) -> Result<(), String> {
         self.wait(Duration::from_secs(60))?;
         match self.command.join().unwrap() {
-            Err(_) if may_fail => shared.count("backups interrupted or refused", 1),
+            Err(_) if may_fail => shared.add_to_counter("backups interrupted or refused", 1),
             Err(why) => return Err(why),
             Ok(_) => {
                 for (at, end) in self.end_offsets.into_iter().enumerate() {
@@ -98,8 +100,8 @@ impl Backup {
                         batches.into_iter().take_while(|batch| batch.offsets.end <= end);
                     let messages = committed.flat_map(|batch| batch.messages(&log));
                     let result = shared.ledger(at).check_poll(0, 0..0, messages);
-                    shared.check(("a backup", PARTITIONS[at]), result);
-                    shared.count("backup bytes", log.len() as u64);
+                    shared.record_if_violation(("a backup", PARTITIONS[at]), result);
+                    shared.add_to_counter("backup bytes", log.len() as u64);
                 }
             }
         }

@@ -18,17 +18,17 @@ use crate::traffic::{GROUP, READER, contents, poll};
 pub const STREAM: &str = "churn";
 
 /// The number of topics, and of users, that are kept at a time.
-const KEPT_NAMES: usize = 4;
+const LIVE_NAMES_MAX: usize = 4;
 
 /// The names of topics or users that exist, or that may exist because a request's outcome is
 /// unknown.
 #[derive(Default)]
-struct Names {
+struct NameSet {
     present: BTreeSet<String>,
     unknown: BTreeSet<String>,
 }
 
-impl Names {
+impl NameSet {
     fn record_creation<T>(&mut self, name: &str, result: &Result<T, IggyError>) {
         let names = if result.is_ok() { &mut self.present } else { &mut self.unknown };
         names.insert(name.to_owned());
@@ -36,7 +36,7 @@ impl Names {
 
     /// Takes the oldest name for deletion, if there are too many.
     fn take_surplus(&mut self) -> Option<String> {
-        let name = (self.present.len() > KEPT_NAMES).then(|| self.present.pop_first())??;
+        let name = (self.present.len() > LIVE_NAMES_MAX).then(|| self.present.pop_first())??;
         self.unknown.insert(name.clone());
         Some(name)
     }
@@ -52,14 +52,14 @@ impl Names {
 
 /// The state that the acknowledged changes must have produced.
 #[derive(Default)]
-pub struct Model {
-    topics: Names,
-    users: Names,
+pub struct CatalogModel {
+    topics: NameSet,
+    users: NameSet,
     /// The batches of each topic whose changes were all acknowledged.
     batches: BTreeMap<String, Vec<Batch>>,
 }
 
-impl Model {
+impl CatalogModel {
     /// Users that must exist. Each has its name as its password.
     pub fn users(&self) -> impl Iterator<Item = &String> {
         self.users.present.iter()
@@ -96,9 +96,9 @@ impl Model {
 }
 
 /// Changes the catalog until the round ends.
-pub async fn run(mut session: Session) -> Model {
+pub async fn run(mut session: Session) -> CatalogModel {
     let shared = session.shared.clone();
-    let mut model = Model::default();
+    let mut model = CatalogModel::default();
     for number in (0..).take_while(|_| shared.is_running()) {
         while shared.is_churn_paused.load(Relaxed) {
             tokio::time::sleep(Duration::from_millis(10)).await;
@@ -128,7 +128,7 @@ pub async fn run(mut session: Session) -> Model {
             model.users.unknown.remove(&old);
         }
         if let Ok(result) = session.request(async |client| model.check(client).await).await {
-            shared.check(STREAM, result);
+            shared.record_if_violation(STREAM, result);
         }
         session.pause(0..600).await;
     }
@@ -136,7 +136,11 @@ pub async fn run(mut session: Session) -> Model {
 }
 
 /// Creates a topic with a group and fills it; some are purged and filled again.
-async fn add_topic(session: &mut Session, model: &mut Model, name: &str) -> Result<(), IggyError> {
+async fn add_topic(
+    session: &mut Session,
+    model: &mut CatalogModel,
+    name: &str,
+) -> Result<(), IggyError> {
     let (stream, topic, reader) = (id(STREAM), id(name), Consumer::new(id(READER)));
     let options = TopicCreateOptions { partitions_count: Some(1), ..TopicCreateOptions::default() };
     let created = change(session, async |c| c.create_topic(&stream, name, &options).await).await;
@@ -176,9 +180,13 @@ async fn change<T>(
 ) -> Result<T, IggyError> {
     let result = session.request(request).await;
     match &result {
-        Ok(_) => session.shared.count("acknowledged changes of passing topics and users", 1),
+        Ok(_) => {
+            session.shared.add_to_counter("acknowledged changes of passing topics and users", 1)
+        }
         Err(error) if ["not_found", "exists"].iter().any(|s| error.as_string().ends_with(s)) => {
-            session.shared.check(STREAM, Err(format!("a valid change failed: {error}")));
+            session
+                .shared
+                .record_if_violation(STREAM, Err(format!("a valid change failed: {error}")));
         }
         Err(_) => {}
     }

@@ -13,17 +13,18 @@ use corelog_io::sim::Rng;
 use crate::disk::run;
 use crate::harness::{Harness, ProcessState};
 use crate::logs::{self, ENTRY_LOG};
-use crate::matrix::{self, Case, Damage};
+use crate::matrix::{self, Damage, DamageCase};
 use crate::random::RngExt;
 use crate::remedy::{UNREPAIRED, recover};
-use crate::session::{HELD, PARTITIONS, partition_directory};
+use crate::session::{HELD_BACK_PARTITION, PARTITIONS, partition_directory};
 
 /// Applies the next case of the matrix for which some node has a file.
 pub fn apply_next_case(harness: &mut Harness, random: &mut Rng) -> Result<(), String> {
     for _ in 0..2 * harness.cases.len() {
         let case = harness.cases[0];
         harness.cases.rotate_left(1);
-        let pairs = harness.all().into_iter().map(|n| (0..PARTITIONS.len()).map(move |at| (n, at)));
+        let pairs =
+            harness.all_nodes().into_iter().map(|n| (0..PARTITIONS.len()).map(move |at| (n, at)));
         let mut pairs: Vec<_> = pairs.flatten().collect();
         random.shuffle(&mut pairs);
         let found = pairs.into_iter().find_map(|(node, at)| {
@@ -34,7 +35,7 @@ pub fn apply_next_case(harness: &mut Harness, random: &mut Rng) -> Result<(), St
         let Some((node, at, path)) = found else { continue };
         harness.log(&format!("  node {node}: {case}, {}", path.display()));
         if apply(harness, case, node, at, &path, random).map_err(|why| format!("{why} ({case})"))? {
-            harness.shared.count(&format!("damage: {case}"), 1);
+            harness.shared.add_to_counter(&format!("damage: {case}"), 1);
             return Ok(());
         }
     }
@@ -44,7 +45,7 @@ pub fn apply_next_case(harness: &mut Harness, random: &mut Rng) -> Result<(), St
 /// Returns false if the file was deleted or emptied before it could be damaged.
 fn apply(
     harness: &mut Harness,
-    case: Case,
+    case: DamageCase,
     node: usize,
     at: usize,
     path: &Path,
@@ -105,7 +106,7 @@ pub fn inject_bit_rot(
     nodes: &[usize],
     random: &mut Rng,
 ) -> Result<(), String> {
-    let (at, mut taken) = (random.within(0..HELD), Vec::new());
+    let (at, mut taken) = (random.within(0..HELD_BACK_PARTITION), Vec::new());
     for _ in 0..nodes.len() + 2 {
         harness.operator.send(at, true)?;
     }
@@ -125,13 +126,13 @@ pub fn inject_bit_rot(
             let byte = random.within(batch.bytes);
             if matrix::flip_bit(&path, byte, random).is_some() {
                 harness.log(&format!("  {:?}: byte {byte} of {}", batch.offsets, path.display()));
-                harness.shared.count("batches with a flipped bit", 1);
+                harness.shared.add_to_counter("batches with a flipped bit", 1);
                 taken.push(batch.offsets);
                 break;
             }
         }
     }
-    harness.heal(random)?;
+    harness.undo_faults(random)?;
     harness.check_service()?;
     harness.operator.read_all(at).map_err(|why| format!("{UNREPAIRED}: {why}"))?;
     nodes.iter().try_for_each(|&node| recover(harness, node, true))
@@ -144,17 +145,17 @@ pub fn damage_voter(harness: &mut Harness, voter: usize, random: &mut Rng) -> Re
     // A checkpoint would make the entries unnecessary.
     harness.halt(&[voter], ProcessState::Dead)?;
     harness.revive(voter, false)?;
-    let (leader, mut lagging) = (harness.cluster.await_ready()?, harness.all());
+    let (leader, mut lagging) = (harness.cluster.await_ready()?, harness.all_nodes());
     lagging.retain(|node| ![leader, voter].contains(node));
-    lagging.truncate(harness.all().len() / 2);
+    lagging.truncate(harness.all_nodes().len() / 2);
     harness.halt(&lagging, ProcessState::Dead)?;
-    let at = random.within(0..HELD);
+    let at = random.within(0..HELD_BACK_PARTITION);
     // Send only a few batches, so that they often stay above the durable mark, where damage
     // resembles a torn write.
     let sent = (0..random.within(1..6))
         .map(|_| harness.operator.send(at, false))
         .collect::<Result<Vec<_>, _>>()?;
-    harness.halt(&harness.running(), ProcessState::Dead)?;
+    harness.halt(&harness.running_nodes(), ProcessState::Dead)?;
     // Prefer the first batch: a node that has lost it has no reason to refuse its vote.
     let batch = if random.once_in(3) { random.pick(&sent) } else { sent[0] };
     let segments = logs::files(&harness.cluster.nodes[voter].data.join(ENTRY_LOG), "log");
@@ -167,14 +168,14 @@ pub fn damage_voter(harness: &mut Harness, voter: usize, random: &mut Rng) -> Re
     if let Some((path, byte)) = found {
         harness.log(&format!("  byte {byte} of {}", path.display()));
         harness.is_damaged[voter] = matrix::flip_bit(path, byte, random).is_some();
-        harness.shared.count("entries with a flipped bit", 1);
+        harness.shared.add_to_counter("entries with a flipped bit", 1);
     }
     lagging.iter().chain([&voter]).try_for_each(|&node| harness.revive(node, true))?;
     lagging.iter().try_for_each(|&node| harness.cluster.nodes[node].await_listening())?;
     if wait_for("an election", Duration::from_secs(6), || harness.leader()).is_ok() {
         harness.operator.read_all(at)?;
     }
-    harness.heal(random)?;
+    harness.undo_faults(random)?;
     harness.operator.read_all(at)?;
     recover(harness, voter, true)
 }

@@ -21,9 +21,10 @@ const DELETION_TIMEOUT: Duration = Duration::from_secs(90);
 /// Fills the disks of a majority, but not the leader's. The cluster must refuse sends and still
 /// perform deletions.
 pub fn unequal_disks(harness: &mut Harness, leader: usize, random: &mut Rng) -> Result<(), String> {
-    let (stream, mut small) = (ScratchStream::create(harness, 8, random)?, harness.others(leader));
+    let (stream, mut small) =
+        (ScratchStream::create_filled(harness, 8, random)?, harness.other_nodes(leader));
     random.shuffle(&mut small);
-    small.truncate(harness.all().len() / 2 + 1);
+    small.truncate(harness.all_nodes().len() / 2 + 1);
     let reserve = harness.disks[leader].space().1 / 8;
     harness.log(&format!("  nodes {small:?}: small disks"));
     if random.once_in(2) {
@@ -55,8 +56,8 @@ pub fn unequal_disks(harness: &mut Harness, leader: usize, random: &mut Rng) -> 
 /// object, but not before the period ends.
 pub fn restart_during_grace(harness: &mut Harness, random: &mut Rng) -> Result<(), String> {
     let tiered: Vec<_> =
-        harness.all().into_iter().filter(|&it| harness.buckets[it].is_some()).collect();
-    let (node, stream) = (random.pick(&tiered), ScratchStream::create(harness, 1, random)?);
+        harness.all_nodes().into_iter().filter(|&it| harness.buckets[it].is_some()).collect();
+    let (node, stream) = (random.pick(&tiered), ScratchStream::create_filled(harness, 1, random)?);
     let restart = |harness: &mut Harness, random: &mut Rng| {
         harness.halt(&[node], random.pick(&[ProcessState::Dead, ProcessState::Stopping]))?;
         harness.revive(node, true)?;
@@ -86,7 +87,7 @@ pub fn restart_during_grace(harness: &mut Harness, random: &mut Rng) -> Result<(
         if begin.elapsed() > DELETION_TIMEOUT {
             return Err(format!("node {node} never deleted {}", object.display()));
         }
-        harness.shared.count("restarts during a grace period", 1);
+        harness.shared.add_to_counter("restarts during a grace period", 1);
         restart(harness, random)?;
     }
     if begin.elapsed() < GRACE {

@@ -57,7 +57,7 @@ impl Disk {
     /// Remounts the file system with the data that survived the power cut. The node must not be
     /// running.
     pub fn restore_power(&mut self) -> Result<(), String> {
-        self.device.detach().map_err(|trouble| trouble.to_string())?;
+        self.device.detach().map_err(|error| error.to_string())?;
         self.medium.restore_power();
         self.device = mount(&self.medium, &self.mount_point)?;
         Ok(())
@@ -98,7 +98,7 @@ impl Disk {
     }
 
     /// Undoes [`Disk::fill`] and [`Disk::leave_free`], durably.
-    pub fn free(&self) {
+    pub fn release_space(&self) {
         if fs::remove_file(self.filler_path()).is_ok() {
             File::open(&self.mount_point).unwrap().sync_all().unwrap();
         }
@@ -121,7 +121,7 @@ impl Disk {
 fn mount(medium: &CachedImage, point: &Path) -> Result<BlockDevice, String> {
     BlockDevice::attach(medium.clone(), &point.with_extension("fuse"))
         .and_then(|mut device| device.mount(&["-t", "ext4"], point).map(|()| device))
-        .map_err(|trouble| trouble.to_string())
+        .map_err(|error| error.to_string())
 }
 
 /// Runs a program to completion and returns its standard output.

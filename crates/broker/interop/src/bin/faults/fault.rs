@@ -160,23 +160,23 @@ impl Fault {
             harness.leader()
         };
         harness.log(&format!("{self:?}, leader {leader:?}"));
-        let any = random.pick(&harness.running());
+        let any = random.pick(&harness.running_nodes());
         let leader = leader.unwrap_or(any);
-        let follower = random.pick(&harness.others(leader));
+        let follower = random.pick(&harness.other_nodes(leader));
         let cut = random.pick(&[Link::Closed, Link::Stalled]);
         match self {
             Fault::KillOne => harness.signal(&[any], ProcessState::Dead)?,
             Fault::KillLeader => harness.signal(&[leader], ProcessState::Dead)?,
-            Fault::KillAll => harness.signal(&harness.all(), ProcessState::Dead)?,
+            Fault::KillAll => harness.signal(&harness.all_nodes(), ProcessState::Dead)?,
             Fault::Freeze => harness.signal(&[any], ProcessState::Frozen)?,
             Fault::Restart => harness.signal(&[any], ProcessState::Stopping)?,
             Fault::CutOneWay if random.once_in(3) => harness.set_link(follower, leader, cut),
             Fault::CutOneWay => harness.set_link(leader, follower, cut),
             Fault::LoseReplies => {
-                harness.set_link(leader, follower, Link::Deaf);
+                harness.set_link(leader, follower, Link::DropsReplies);
                 if random.once_in(2) {
-                    for other in harness.others(leader) {
-                        harness.set_link(leader, other, Link::Deaf);
+                    for other in harness.other_nodes(leader) {
+                        harness.set_link(leader, other, Link::DropsReplies);
                     }
                 }
             }
@@ -201,7 +201,7 @@ impl Fault {
             Fault::KillDuringSnapshot => kill_during_snapshot(harness, random)?,
             Fault::Replace => harness.replace(any, random.once_in(2))?,
             Fault::PowerCutOne => cut_power(harness, &[any], random)?,
-            Fault::PowerCutAll => cut_power(harness, &harness.all(), random)?,
+            Fault::PowerCutAll => cut_power(harness, &harness.all_nodes(), random)?,
             Fault::FullDisk => {
                 harness.log(&format!("  node {any}: disk full"));
                 harness.disks[any].fill();
@@ -242,7 +242,9 @@ impl Fault {
             Fault::ExpireByClock => retention::expire_by_clock(harness, follower)?,
             Fault::MissLongerExpiry => retention::miss_longer_expiry(harness, follower)?,
             Fault::MissDeletion => retention::miss_deletion(harness, follower)?,
-            Fault::JoinWhileHeld => retention::join_while_held(harness, follower)?,
+            Fault::JoinWhileHeld => {
+                retention::join_while_retention_is_held_back(harness, follower)?
+            }
             Fault::UnequalDisks => deletion::unequal_disks(harness, leader, random)?,
             Fault::EmptyStreams => volumes::empty_streams(harness, random)?,
             Fault::FullFollower => volumes::full_follower(harness, follower, random)?,
@@ -254,11 +256,11 @@ impl Fault {
                 backup::back_up_while_refilling(harness, follower, random)?
             }
             Fault::SwapAddresses => {
-                harness.swap_addresses(any, random.pick(&harness.others(any)), random)?
+                harness.swap_addresses(any, random.pick(&harness.other_nodes(any)), random)?
             }
             Fault::RestartDuringGrace => deletion::restart_during_grace(harness, random)?,
             Fault::RotLeader => damage::inject_bit_rot(harness, &[leader], random)?,
-            Fault::RotEverywhere => damage::inject_bit_rot(harness, &harness.all(), random)?,
+            Fault::RotEverywhere => damage::inject_bit_rot(harness, &harness.all_nodes(), random)?,
             Fault::DamageVoter => damage::damage_voter(harness, follower, random)?,
             Fault::Damage => damage::apply_next_case(harness, random)?,
         }
@@ -288,10 +290,10 @@ fn force_snapshot(harness: &mut Harness, random: &mut Rng) -> Result<[usize; 2],
     // Three checkpoint intervals suffice, unless the machine is busy.
     for lag in [3, 6, 12] {
         let leader = leader_with_short_checkpoints(harness)?;
-        let follower = random.pick(&harness.others(leader));
+        let follower = random.pick(&harness.other_nodes(leader));
         harness.set_links(follower, Link::Closed);
         sleep(Duration::from_secs(lag));
-        let started = watch_log(harness, follower, SNAPSHOT_STARTED);
+        let started = log_event_waiter(harness, follower, SNAPSHOT_STARTED);
         harness.set_links(follower, Link::Open);
         if started() {
             return Ok([leader, follower]);
@@ -306,14 +308,18 @@ fn kill_during_snapshot(harness: &mut Harness, random: &mut Rng) -> Result<(), S
     let victim = if random.once_in(4) { leader } else { follower };
     let delay = random.millis(0..60);
     if random.once_in(2) {
-        watch_log(harness, follower, SNAPSHOT_RECEIVED)();
+        log_event_waiter(harness, follower, SNAPSHOT_RECEIVED)();
     }
     sleep(delay);
     harness.signal(&[victim], ProcessState::Dead)
 }
 
 /// Returns a function that waits a while for a node to log `event` after this call.
-fn watch_log(harness: &Harness, node: usize, event: &'static str) -> impl FnOnce() -> bool + use<> {
+fn log_event_waiter(
+    harness: &Harness,
+    node: usize,
+    event: &'static str,
+) -> impl FnOnce() -> bool + use<> {
     let mut log = File::open(&harness.cluster.nodes[node].log).unwrap();
     log.seek(SeekFrom::End(0)).unwrap();
     move || {

@@ -17,11 +17,11 @@ use crate::args::Args;
 use crate::backup::Backup;
 use crate::clock::{self, Clock};
 use crate::disk::Disk;
-use crate::matrix::{self, Case};
+use crate::matrix::{self, DamageCase};
 use crate::network::{Link, Network};
 use crate::operator::{Operator, Retention};
 use crate::random::RngExt;
-use crate::session::{RECOVERY_TIMEOUT, RetryPolicy, Session, Shared};
+use crate::session::{RECOVERY_TIMEOUT, RetryPolicy, RoundState, Session};
 
 /// Each seed starts this many cases further into the damage matrix, which is about as many as one
 /// round covers.
@@ -32,7 +32,7 @@ pub const SNAPSHOT_STARTED: &str = "snapshot_started";
 pub const SNAPSHOT_RECEIVED: &str = "snapshot_received";
 
 /// The log event of a node that may have lost entries.
-pub const SUSPECT: &str = "node_suspect";
+pub const NODE_SUSPECT_EVENT: &str = "node_suspect";
 
 /// The short and the long checkpoint interval. With the short one, a lagging node soon needs a
 /// snapshot.
@@ -62,10 +62,10 @@ pub struct Harness {
     /// The bucket directory of each node that uses tiering.
     pub buckets: Vec<Option<PathBuf>>,
     /// The damage cases, with the next one first.
-    pub cases: Vec<Case>,
+    pub cases: Vec<DamageCase>,
     pub backup: Option<Backup>,
     pub operator: Operator,
-    pub shared: Arc<Shared>,
+    pub shared: Arc<RoundState>,
     pub directory: PathBuf,
     program: String,
     clocks: Vec<Clock>,
@@ -81,7 +81,7 @@ impl Harness {
         args: &Args,
         seed: u64,
         directory: &Path,
-        shared: Arc<Shared>,
+        shared: Arc<RoundState>,
         runtime: Handle,
     ) -> Result<Harness, String> {
         let mut random = Rng::new(seed).fork();
@@ -173,12 +173,12 @@ impl Harness {
 
     /// Checks what the nodes have logged since the last call, and clears `is_damaged`.
     pub fn check_logs(&mut self) -> Result<(), String> {
-        for node in self.all() {
+        for node in self.all_nodes() {
             let log = fs::read(&self.cluster.nodes[node].log).unwrap();
             let from = std::mem::replace(&mut self.checked_log_bytes[node], log.len());
             let is_damaged = std::mem::take(&mut self.is_damaged[node]);
             for line in String::from_utf8_lossy(&log[from..]).lines() {
-                if line.contains("panicked") || (line.contains(SUSPECT) && !is_damaged) {
+                if line.contains("panicked") || (line.contains(NODE_SUSPECT_EVENT) && !is_damaged) {
                     return Err(format!("node {node} had no reason to log: {line}"));
                 }
             }
@@ -192,14 +192,14 @@ impl Harness {
         self.operator.check_service().map_err(|why| format!("a sound majority is down: {why}"))?;
         self.log(&format!("  served after {:.1?}", begin.elapsed()));
         let seconds = (begin.elapsed().as_secs() + 1).next_power_of_two();
-        self.shared.count(&format!("served during a fault within {seconds:2} s"), 1);
+        self.shared.add_to_counter(&format!("served during a fault within {seconds:2} s"), 1);
         Ok(())
     }
 
     /// Whether all nodes but at most one are healthy and connected to each other.
-    pub fn has_one_faulty_node(&self) -> bool {
+    pub fn has_at_most_one_faulty_node(&self) -> bool {
         let links = self.network.state().links;
-        self.all().into_iter().map(|faulty| self.others(faulty)).any(|rest| {
+        self.all_nodes().into_iter().map(|faulty| self.other_nodes(faulty)).any(|rest| {
             rest.iter().all(|&node| {
                 self.process_states[node] == ProcessState::Running
                     && !self.disks.get(node).is_some_and(Disk::is_full)
@@ -208,16 +208,16 @@ impl Harness {
         })
     }
 
-    pub fn all(&self) -> Vec<usize> {
+    pub fn all_nodes(&self) -> Vec<usize> {
         (0..self.cluster.nodes.len()).collect()
     }
 
-    pub fn others(&self, node: usize) -> Vec<usize> {
-        self.all().into_iter().filter(|&other| other != node).collect()
+    pub fn other_nodes(&self, node: usize) -> Vec<usize> {
+        self.all_nodes().into_iter().filter(|&other| other != node).collect()
     }
 
-    pub fn running(&self) -> Vec<usize> {
-        self.all()
+    pub fn running_nodes(&self) -> Vec<usize> {
+        self.all_nodes()
             .into_iter()
             .filter(|&node| self.process_states[node] == ProcessState::Running)
             .collect()
@@ -226,7 +226,7 @@ impl Harness {
     /// Returns a running node that considers itself the leader.
     pub fn leader(&self) -> Option<usize> {
         let leads = |&node: &usize| self.cluster.nodes[node].metric("leader") == Some(1);
-        self.running().into_iter().find(leads)
+        self.running_nodes().into_iter().find(leads)
     }
 
     /// An entry index that covers everything acknowledged before this call.
@@ -245,8 +245,8 @@ impl Harness {
     }
 
     /// Sends SIGKILL, SIGSTOP or SIGTERM, whichever leads to `condition`, to all `nodes` at once.
-    pub fn signal(&mut self, nodes: &[usize], condition: ProcessState) -> Result<(), String> {
-        let signal = match condition {
+    pub fn signal(&mut self, nodes: &[usize], state: ProcessState) -> Result<(), String> {
+        let signal = match state {
             ProcessState::Frozen => Signal::STOP,
             ProcessState::Stopping => Signal::TERM,
             _ => Signal::KILL,
@@ -259,18 +259,18 @@ impl Harness {
         for &node in nodes {
             self.cluster.nodes[node].signal(signal);
             if self.process_states[node] != ProcessState::Unpowered {
-                self.process_states[node] = condition;
+                self.process_states[node] = state;
             }
         }
-        self.log(&format!("  nodes {nodes:?}: {condition:?}"));
+        self.log(&format!("  nodes {nodes:?}: {state:?}"));
         Ok(())
     }
 
     /// Kills or stops `nodes`, and waits until their files no longer change.
-    pub fn halt(&mut self, nodes: &[usize], condition: ProcessState) -> Result<(), String> {
-        self.signal(nodes, condition)?;
+    pub fn halt(&mut self, nodes: &[usize], state: ProcessState) -> Result<(), String> {
+        self.signal(nodes, state)?;
         for &node in nodes {
-            if condition == ProcessState::Stopping {
+            if state == ProcessState::Stopping {
                 self.cluster.nodes[node].await_stopped()?;
             }
             self.cluster.nodes[node].kill();
@@ -288,7 +288,7 @@ impl Harness {
 
     /// Sets all links from and to `node`.
     pub fn set_links(&mut self, node: usize, link: Link) {
-        for other in self.others(node) {
+        for other in self.other_nodes(node) {
             let links = &mut self.network.state().links;
             (links[node][other], links[other][node]) = (link, link);
         }
@@ -316,8 +316,8 @@ impl Harness {
             self.log(&format!("  electing node {node}"));
             // First only `node` receives entries, so that its log is the longest. Then only `node`
             // can request votes.
-            for targets in [self.others(node), vec![node]] {
-                for source in self.others(node) {
+            for targets in [self.other_nodes(node), vec![node]] {
+                for source in self.other_nodes(node) {
                     let links = &mut self.network.state().links[source];
                     targets.iter().for_each(|&target| links[target] = Link::Closed);
                 }
@@ -344,7 +344,7 @@ impl Harness {
             ProcessState::Unpowered => {
                 process.kill();
                 self.disks[node].restore_power()?;
-                self.disks[node].free();
+                self.disks[node].release_space();
             }
         }
         let checkpoint = CHECKPOINT_INTERVALS[usize::from(!has_short_checkpoints)];
@@ -355,12 +355,12 @@ impl Harness {
     }
 
     /// Undoes all faults.
-    pub fn heal(&mut self, random: &mut Rng) -> Result<(), String> {
+    pub fn undo_faults(&mut self, random: &mut Rng) -> Result<(), String> {
         self.log("heal");
         self.network.state().links = Default::default();
-        self.disks.iter().for_each(Disk::free);
+        self.disks.iter().for_each(Disk::release_space);
         self.clocks.iter().for_each(|clock| clock.shift(0));
-        let mut nodes = self.all();
+        let mut nodes = self.all_nodes();
         // Revive stopping nodes last, so that waiting for a graceful stop does not keep the others
         // down.
         nodes.sort_by_key(|&node| self.process_states[node] == ProcessState::Stopping);
@@ -381,7 +381,7 @@ impl Harness {
         self.revive(node, true)?;
         self.cluster.nodes[node].await_listening()?;
         let (old, others) =
-            (if by_id { id.to_string() } else { address.clone() }, self.others(node));
+            (if by_id { id.to_string() } else { address.clone() }, self.other_nodes(node));
         let through = self.operator.session.random.pick(&others);
         self.cluster.command(through, &["replace", &old, &address])?;
         self.refresh_member_ids()?;
@@ -394,8 +394,10 @@ impl Harness {
     /// Swaps the peer and client addresses of nodes `a` and `b`, and restarts those two or all
     /// nodes. The cluster must serve and record the new addresses without an operator's command.
     pub fn swap_addresses(&mut self, a: usize, b: usize, random: &mut Rng) -> Result<(), String> {
-        let (ids, stopped) =
-            (self.network.state().ids, if random.once_in(3) { vec![a, b] } else { self.all() });
+        let (ids, stopped) = (
+            self.network.state().ids,
+            if random.once_in(3) { vec![a, b] } else { self.all_nodes() },
+        );
         self.halt(&stopped, random.pick(&[ProcessState::Dead, ProcessState::Stopping]))?;
         self.log(&format!("  nodes {a} and {b}: addresses swapped"));
         self.network.swap([a, b]);
@@ -406,7 +408,7 @@ impl Harness {
             let flag = node.args.iter().position(|it| it == "--cluster-advertise").unwrap();
             node.args[flag + 1].clone_from(&node.advertised);
         }
-        self.heal(random)?;
+        self.undo_faults(random)?;
         self.check_service()?;
         wait_for("the swapped addresses in the status", Duration::from_secs(60), || {
             let status = self.cluster.command(a, &["status"]).ok()?;
@@ -423,7 +425,9 @@ impl Harness {
         let members = self.cluster.status(self.cluster.await_ready()?)?;
         for (number, node) in self.cluster.nodes.iter().enumerate() {
             match members.iter().find(|member| member.peer == node.advertised) {
-                Some(member) if members.len() == self.all().len() && member.role != "learner" => {
+                Some(member)
+                    if members.len() == self.all_nodes().len() && member.role != "learner" =>
+                {
                     self.network.state().ids[number] = member.id;
                 }
                 _ => return Err(format!("the members are {members:?}")),

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use crate::batch::Batch;
 
 /// The prefix of a violation that reports a lost batch.
-pub const LOST: &str = "lost an acknowledged batch";
+pub const LOST_BATCH: &str = "lost an acknowledged batch";
 
 /// A leader whose clock is behind may stamp a batch this much too early.
 const CLOCK_TOLERANCE: Duration = Duration::from_millis(2500);
@@ -61,13 +61,13 @@ impl Ledger {
     }
 
     /// Records that a retention of `kept_for` is about to be requested. `None` means unlimited.
-    pub fn begin_retention_change(&mut self, kept_for: Option<Duration>) {
-        self.min_retention = self.min_retention.into_iter().chain(kept_for).min();
+    pub fn begin_retention_change(&mut self, retention_time: Option<Duration>) {
+        self.min_retention = self.min_retention.into_iter().chain(retention_time).min();
     }
 
     /// Records that the change of retention was acknowledged.
-    pub fn finish_retention_change(&mut self, kept_for: Option<Duration>) {
-        (self.expired_before, self.min_retention) = (self.expired_before(), kept_for);
+    pub fn finish_retention_change(&mut self, retention_time: Option<Duration>) {
+        (self.expired_before, self.min_retention) = (self.expired_before(), retention_time);
     }
 
     pub fn record_send(&mut self, batch: Batch) {
@@ -171,9 +171,10 @@ impl Ledger {
 
     /// Checks offsets that a poll has skipped. Only retention can justify that.
     fn check_skipped(&mut self, offsets: Range<u64>) -> Result<(), String> {
-        let (expired, unanswered) =
+        let (expired, unacknowledged) =
             (self.expired_before(), self.unacknowledged_stores.last().copied());
-        let unread = self.stored.map_or(u64::MAX, |stored| stored.max(unanswered.unwrap_or(0)) + 1);
+        let unread =
+            self.stored.map_or(u64::MAX, |stored| stored.max(unacknowledged.unwrap_or(0)) + 1);
         let ends = self.by_offset.range(..offsets.end).rev().map(|(at, it)| (at + it.count, it));
         for (end, batch) in ends.take_while(|(end, _)| *end > offsets.start.max(self.start)) {
             let send = &self.sends[&batch.number];
@@ -222,7 +223,8 @@ impl Ledger {
 
 impl SendRecord {
     fn describe_loss(&self) -> String {
-        let what = if self.outcome == Outcome::Acknowledged { LOST } else { "lost a polled batch" };
+        let what =
+            if self.outcome == Outcome::Acknowledged { LOST_BATCH } else { "lost a polled batch" };
         format!("{what}: {:?} at {:?}", self.batch, self.base)
     }
 }
@@ -264,10 +266,10 @@ mod tests {
     fn a_replaced_or_missing_acknowledged_batch_is_reported_as_lost() {
         let (mut ledger, a, b) = two_sends();
         ledger.record_ack(a, None).unwrap();
-        assert!(ledger.check_complete(0).unwrap_err().starts_with(LOST));
+        assert!(ledger.check_complete(0).unwrap_err().starts_with(LOST_BATCH));
         ledger.record_ack(a, Some(0)).unwrap();
-        assert!(ledger.check_complete(a.count - 1).unwrap_err().starts_with(LOST));
-        assert!(poll(&mut ledger, b, 0).unwrap_err().starts_with(LOST));
+        assert!(ledger.check_complete(a.count - 1).unwrap_err().starts_with(LOST_BATCH));
+        assert!(poll(&mut ledger, b, 0).unwrap_err().starts_with(LOST_BATCH));
     }
 
     #[test]
@@ -286,10 +288,10 @@ mod tests {
     }
 
     #[test]
-    fn retention_may_delete_only_expired_and_consumed_batches_and_permanently() {
+    fn retention_deletes_only_expired_consumed_batches_which_never_reappear() {
         let (mut ledger, a, _) = two_sends();
         let is_lost = |it: &mut Ledger| {
-            it.check_poll(0, it.bounds(), []).is_err_and(|why| why.starts_with(LOST))
+            it.check_poll(0, it.bounds(), []).is_err_and(|why| why.starts_with(LOST_BATCH))
         };
         ledger.record_ack(a, Some(0)).unwrap();
         ledger.begin_retention_change(Some(Duration::from_secs(60)));

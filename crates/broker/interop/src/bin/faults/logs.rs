@@ -152,13 +152,13 @@ mod tests {
     #[test]
     fn segment_boundaries_and_deleted_prefixes_may_differ_but_retained_bytes_may_not() {
         let first = node(&["ab", "c"]);
-        let against = |segments, start| {
+        let compare_with = |segments, start| {
             compare(&[first.path(), node(segments).path()], &[(PARTITION.into(), start)].into())
         };
-        assert_eq!(against(&["a", "bc"], 0), Ok(3 * 257));
-        assert_eq!(against(&["bc"], 1), Ok(2 * 257));
-        assert!(against(&["abC"], 0).unwrap_err().contains("from byte 770"));
-        assert!(against(&["c"], 1).unwrap_err().contains("from byte 8"));
-        assert!(against(&[], 0).unwrap_err().contains("from byte 0"));
+        assert_eq!(compare_with(&["a", "bc"], 0), Ok(3 * 257));
+        assert_eq!(compare_with(&["bc"], 1), Ok(2 * 257));
+        assert!(compare_with(&["abC"], 0).unwrap_err().contains("from byte 770"));
+        assert!(compare_with(&["c"], 1).unwrap_err().contains("from byte 8"));
+        assert!(compare_with(&[], 0).unwrap_err().contains("from byte 0"));
     }
 }

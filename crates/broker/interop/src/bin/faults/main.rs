@@ -57,7 +57,7 @@ use args::{Args, USAGE};
 use corelog_interop::directory_for_data;
 use corelog_io::sim::Rng;
 use round::Round;
-use session::{Counters, Shared};
+use session::{Counters, RoundState};
 
 /// The number of faults that are injected into one cluster.
 const FAULTS_PER_ROUND: usize = 100;
@@ -85,11 +85,11 @@ fn main() -> ExitCode {
     for (what, count) in counters {
         println!("{count:12}  {what}");
     }
-    violations.sort_by_key(|what| !what.starts_with(ledger::LOST));
+    violations.sort_by_key(|what| !what.starts_with(ledger::LOST_BATCH));
     for what in violations.iter().take(10) {
         println!("violation: {what}");
     }
-    let (verdict, code) = match (args.canary.is_some(), args.is_decided_by(&violations)) {
+    let (verdict, code) = match (args.canary.is_some(), args.should_stop_for(&violations)) {
         (false, false) => ("passed", ExitCode::SUCCESS),
         (false, true) => ("FAILED", ExitCode::FAILURE),
         (true, true) => ("passed: the canary was caught", ExitCode::SUCCESS),
@@ -107,7 +107,7 @@ fn run_round(args: &Args, faults: usize, seed: u64, counters: &mut Counters) -> 
     let mut random = Rng::new(seed);
     let episodes = fault::plan(faults, &args.kinds, &mut random);
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
-    let shared = Arc::new(Shared::new(args.pace));
+    let shared = Arc::new(RoundState::new(args.pace));
     let round = Round { args, seed, directory: &directory, shared, runtime };
     let result = round.run(&episodes, &mut random);
     let Round { shared, runtime, .. } = round;
@@ -117,7 +117,7 @@ fn run_round(args: &Args, faults: usize, seed: u64, counters: &mut Counters) -> 
     }
     let mut violations = shared.violations.lock().unwrap().clone();
     violations.extend(result.err());
-    if violations.is_empty() || (args.canary.is_some() && args.is_decided_by(&violations)) {
+    if violations.is_empty() || (args.canary.is_some() && args.should_stop_for(&violations)) {
         std::fs::remove_dir_all(&directory).unwrap();
     } else {
         std::fs::write(directory.join("violations.log"), violations.join("\n") + "\n").unwrap();

@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 use crate::logs::{self, ENTRY_LOG};
 use crate::random::RngExt;
 use Damage::{Flipped, Lost, Older, Truncated};
-use Directory::{Bucket, Data, Entries, Journal, Partition, Prefix};
-use Item::{Any, Earlier, Last, Named, Whole};
+use Directory::{Bucket, BucketPartition, Data, EntryLog, Journal, Partition};
+use PathSelector::{Any, AnyButLast, Last, Named, WholeDirectory};
 use corelog_io::sim::Rng;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -24,24 +24,24 @@ pub enum Damage {
 enum Directory {
     Data,
     Journal,
-    Entries,
+    EntryLog,
     Partition,
     Bucket,
     /// A partition's directory in the bucket.
-    Prefix,
+    BucketPartition,
 }
 
 /// Selects a directory itself, one of its entries by name, or one of its files by extension.
 #[derive(Clone, Copy)]
-enum Item {
-    Whole,
+enum PathSelector {
+    WholeDirectory,
     Named(&'static str),
     Any(&'static str),
     Last(&'static str),
-    Earlier(&'static str),
+    AnyButLast(&'static str),
 }
 
-type Target = (&'static str, Directory, Item, &'static [Damage]);
+type Target = (&'static str, Directory, PathSelector, &'static [Damage]);
 
 const MUTABLE: &[Damage] = &[Lost, Truncated, Flipped, Older];
 const WRITTEN_ONCE: &[Damage] = &[Lost, Truncated, Flipped];
@@ -56,61 +56,65 @@ const SELF_HEALING: &[Target] = &[
     ("cluster", Data, Named("cluster"), DIRECTORY),
     ("entries", Data, Named("cluster/log"), DIRECTORY),
     ("entries-catalog", Data, Named("cluster/log/catalog.redb"), WRITTEN_ONCE),
-    ("entries-manifest", Entries, Named("manifest"), MUTABLE),
-    ("entries-log", Entries, Last("log"), MUTABLE),
-    ("entries-index", Entries, Last("index"), WRITTEN_ONCE),
+    ("entries-manifest", EntryLog, Named("manifest"), MUTABLE),
+    ("entries-log", EntryLog, Last("log"), MUTABLE),
+    ("entries-index", EntryLog, Last("index"), WRITTEN_ONCE),
     ("catalog", Data, Named("catalog.redb"), MUTABLE),
     ("users", Data, Named("users"), MUTABLE),
     ("password", Data, Named("root-password"), WRITTEN_ONCE),
     ("streams", Data, Named("streams"), &[Lost]),
-    ("partition", Partition, Whole, &[Lost]),
+    ("partition", Partition, WholeDirectory, &[Lost]),
     ("saved-catalog", Data, Named("catalog.tier"), MUTABLE),
     ("manifest", Partition, Named("manifest"), MUTABLE),
     ("tier-manifest", Partition, Named("tier-manifest"), MUTABLE),
     ("offsets", Partition, Named("consumer_offsets"), MUTABLE),
-    ("sealed-log", Partition, Earlier("log"), WRITTEN_ONCE),
-    ("sealed-index", Partition, Earlier("index"), WRITTEN_ONCE),
+    ("sealed-log", Partition, AnyButLast("log"), WRITTEN_ONCE),
+    ("sealed-index", Partition, AnyButLast("index"), WRITTEN_ONCE),
     ("active-log", Partition, Last("log"), MUTABLE),
     ("active-index", Partition, Last("index"), WRITTEN_ONCE),
-    ("bucket-manifest", Prefix, Named("manifest"), MUTABLE),
-    ("bucket-log", Prefix, Any("log"), WRITTEN_ONCE),
-    ("bucket-index", Prefix, Any("index"), WRITTEN_ONCE),
+    ("bucket-manifest", BucketPartition, Named("manifest"), MUTABLE),
+    ("bucket-log", BucketPartition, Any("log"), WRITTEN_ONCE),
+    ("bucket-index", BucketPartition, Any("index"), WRITTEN_ONCE),
 ];
 
 /// Targets for which a node may name a remedy instead of repairing the damage.
 const MAY_NEED_OPERATOR: &[Target] = &[
-    ("data", Data, Whole, DIRECTORY),
+    ("data", Data, WholeDirectory, DIRECTORY),
     ("owner", Data, Named("tier-owner"), MUTABLE),
     ("origin", Data, Named("tier-owner.origin"), WRITTEN_ONCE),
     ("journal", Journal, Any("journal"), MUTABLE),
     ("streams", Data, Named("streams"), &[Older]),
-    ("partition", Partition, Whole, &[Older]),
-    ("bucket", Bucket, Whole, DIRECTORY),
+    ("partition", Partition, WholeDirectory, &[Older]),
+    ("bucket", Bucket, WholeDirectory, DIRECTORY),
     ("bucket-lock", Bucket, Named("lock#0"), &[Lost]),
     ("bucket-catalog", Bucket, Named("catalog"), MUTABLE),
-    ("bucket-partition", Prefix, Whole, DIRECTORY),
+    ("bucket-partition", BucketPartition, WholeDirectory, DIRECTORY),
 ];
 
 #[derive(Clone, Copy)]
-pub struct Case {
+pub struct DamageCase {
     target: &'static Target,
     pub damage: Damage,
     pub is_self_healing: bool,
 }
 
 /// All cases, in a fixed order that mixes the targets.
-pub fn cases() -> Vec<Case> {
+pub fn cases() -> Vec<DamageCase> {
     let mut cases = Vec::new();
     for (targets, is_self_healing) in [(SELF_HEALING, true), (MAY_NEED_OPERATOR, false)] {
         for target in targets {
-            cases.extend(target.3.iter().map(|&damage| Case { target, damage, is_self_healing }));
+            cases.extend(target.3.iter().map(|&damage| DamageCase {
+                target,
+                damage,
+                is_self_healing,
+            }));
         }
     }
     Rng::new(0).shuffle(&mut cases);
     cases
 }
 
-impl Case {
+impl DamageCase {
     /// Whether only a poll may detect the damage, because a scrub does not download evicted
     /// segments.
     pub fn is_latent(&self) -> bool {
@@ -129,24 +133,24 @@ impl Case {
         let directory = match self.target.1 {
             Data => data.to_owned(),
             Journal => data.join("journal"),
-            Entries => data.join(ENTRY_LOG),
+            EntryLog => data.join(ENTRY_LOG),
             Partition => data.join(partition),
             Bucket => bucket?.to_owned(),
-            Prefix => logs::bucket_prefix(&data.join(partition), bucket?)?,
+            BucketPartition => logs::bucket_prefix(&data.join(partition), bucket?)?,
         };
         let mut paths = match self.target.2 {
-            Whole => vec![directory],
+            WholeDirectory => vec![directory],
             Named(name) => vec![directory.join(name)],
             Any(extension) => logs::files(&directory, extension),
             Last(extension) => vec![logs::files(&directory, extension).pop()?],
-            Earlier(extension) => logs::files(&directory, extension).split_last()?.1.to_vec(),
+            AnyButLast(extension) => logs::files(&directory, extension).split_last()?.1.to_vec(),
         };
         random.shuffle(&mut paths);
         paths.into_iter().find(|path| path.metadata().is_ok_and(|it| it.len() > 0))
     }
 }
 
-impl fmt::Display for Case {
+impl fmt::Display for DamageCase {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&format!("{}.{:?}", self.target.0, self.damage).to_lowercase())
     }

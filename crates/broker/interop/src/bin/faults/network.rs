@@ -25,7 +25,7 @@ pub enum Link {
     /// No data is forwarded. Data that was sent arrives when the link opens again.
     Stalled,
     /// Requests arrive and replies vanish. The connection breaks when the link opens again.
-    Deaf,
+    DropsReplies,
     /// A round trip takes at least 40 ms, and a connection carries at most 3 MB/s.
     Slow,
     /// A connection carries at most 20 MB/s.
@@ -147,7 +147,7 @@ impl Connection<'_> {
         from.set_read_timeout(Some(TICK))?;
         to.set_nodelay(true)?;
         let mut buffer = vec![0; 64 << 10];
-        let mut has_lost = false;
+        let mut has_dropped_reply = false;
         loop {
             let read = from.read(&mut buffer);
             let link = self.link();
@@ -157,14 +157,14 @@ impl Connection<'_> {
                 read => read?,
             };
             match link {
-                Link::Deaf if is_reply => has_lost |= len > 0,
+                Link::DropsReplies if is_reply => has_dropped_reply |= len > 0,
                 Link::Closed => return Ok(()),
-                _ if has_lost => return Ok(()),
+                _ if has_dropped_reply => return Ok(()),
                 Link::Slow if len > 0 => thread::sleep(SLOW_LINK_DELAY),
                 Link::Throttled => thread::sleep(Duration::from_micros(len as u64 / 20)),
                 _ => {}
             }
-            if !has_lost {
+            if !has_dropped_reply {
                 to.write_all(&buffer[..len])?;
             }
         }

@@ -8,7 +8,7 @@ use tokio::runtime::Handle;
 
 use crate::batch::Batch;
 use crate::random::RngExt;
-use crate::session::{EXPIRING, HELD, PARTITIONS, STREAM, Session};
+use crate::session::{EXPIRING_PARTITION, HELD_BACK_PARTITION, PARTITIONS, STREAM, Session};
 use crate::traffic;
 
 /// The longest time for which a request may keep failing while a majority is healthy.
@@ -48,8 +48,10 @@ impl Operator {
 
     /// Polls the partitions with retention from offset 0, so that the ledgers check their start
     /// offsets.
-    pub fn check_starts(&mut self) -> Result<(), String> {
-        [HELD, EXPIRING].into_iter().try_for_each(|at| self.poll(at, 0, 1).map(drop))
+    pub fn check_start_offsets(&mut self) -> Result<(), String> {
+        [HELD_BACK_PARTITION, EXPIRING_PARTITION]
+            .into_iter()
+            .try_for_each(|at| self.poll(at, 0, 1).map(drop))
     }
 
     /// Sends a batch and polls it.
@@ -62,12 +64,14 @@ impl Operator {
 
     /// Stores the slow consumer's first offset, which holds back retention.
     pub fn hold_back_retention(&mut self) -> Result<(), String> {
-        self.send(HELD, false)?;
-        self.retry("storing an offset", async |session| traffic::store(session, HELD, 0).await)
+        self.send(HELD_BACK_PARTITION, false)?;
+        self.retry("storing an offset", async |session| {
+            traffic::store_reader_offset(session, HELD_BACK_PARTITION, 0).await
+        })
     }
 
     pub fn set_retention(&mut self, retention: Retention) -> Result<(), String> {
-        let (expiry, size, kept_for) = match retention {
+        let (expiry, size, retention_time) = match retention {
             Retention::Long => (LONG_EXPIRY, MaxTopicSize::Unlimited, None),
             Retention::Short => (SHORT_EXPIRY, MaxTopicSize::Unlimited, Some(SHORT_EXPIRY)),
             Retention::BySize => {
@@ -79,16 +83,16 @@ impl Operator {
             max_topic_size: Some(size),
             ..TopicUpdateOptions::default()
         };
-        let (shared, topic) = (self.session.shared.clone(), PARTITIONS[HELD].0);
-        for at in [HELD, EXPIRING] {
-            shared.ledger(at).begin_retention_change(kept_for);
+        let (shared, topic) = (self.session.shared.clone(), PARTITIONS[HELD_BACK_PARTITION].0);
+        for at in [HELD_BACK_PARTITION, EXPIRING_PARTITION] {
+            shared.ledger(at).begin_retention_change(retention_time);
         }
         self.retry("a change of retention", async |session| {
             let (stream, old) = (id(STREAM), id(topic));
             session.request(async |it| it.update_topic(&stream, &old, topic, &options).await).await
         })?;
-        for at in [HELD, EXPIRING] {
-            shared.ledger(at).finish_retention_change(kept_for);
+        for at in [HELD_BACK_PARTITION, EXPIRING_PARTITION] {
+            shared.ledger(at).finish_retention_change(retention_time);
         }
         Ok(())
     }
@@ -104,7 +108,7 @@ impl Operator {
 
     fn poll(&mut self, at: usize, from: u64, count: u32) -> Result<Option<u64>, String> {
         let what = format!("a poll of {:?} from {from}", PARTITIONS[at]);
-        self.retry(&what, async |session| traffic::read(session, at, from, count).await)
+        self.retry(&what, async |session| traffic::poll_and_check(session, at, from, count).await)
     }
 
     fn retry<T>(

@@ -45,25 +45,25 @@ const REMEDY_PHRASES: &[(&str, Remedy)] = &[
 /// Waits until `node` is ready and passes a scrub. Applies the remedies that it names, unless
 /// `is_self_healing` is set.
 pub fn recover(harness: &mut Harness, node: usize, is_self_healing: bool) -> Result<(), String> {
-    let (mut since, mut followed, mut refusal) = (Instant::now(), Vec::new(), String::new());
+    let (mut since, mut applied, mut refusal) = (Instant::now(), Vec::new(), String::new());
     while let Err(symptom) = check_health(harness, node) {
         let process = &harness.cluster.nodes[node];
         let advice = format!("{symptom}\n{refusal}\n{}", process.output());
         let waited = if process.pid().is_some() { since.elapsed() } else { Duration::MAX };
         let named =
-            REMEDY_PHRASES.iter().find(|it| advice.contains(it.0) && !followed.contains(&it.1));
+            REMEDY_PHRASES.iter().find(|it| advice.contains(it.0) && !applied.contains(&it.1));
         let has_settled = waited > REMEDY_DELAY && !symptom.contains("the node is recovering");
         match named.filter(|_| !is_self_healing && has_settled) {
             Some(&(_, remedy)) => {
                 harness.log(&format!("  node {node}: {remedy:?}, after {symptom:?}"));
-                harness.shared.count(&format!("remedies: {remedy:?}"), 1);
+                harness.shared.add_to_counter(&format!("remedies: {remedy:?}"), 1);
                 refusal = apply_remedy(harness, node, remedy)?;
                 refusal.lines().for_each(|line| harness.log(&format!("  {line}")));
-                followed.push(remedy);
+                applied.push(remedy);
                 since = Instant::now();
             }
             None if waited > REPAIR_TIMEOUT => {
-                return Err(format!("{UNREPAIRED} on node {node} after {followed:?}: {symptom}"));
+                return Err(format!("{UNREPAIRED} on node {node} after {applied:?}: {symptom}"));
             }
             None => sleep(Duration::from_millis(100) + waited / 8),
         }

@@ -9,10 +9,10 @@ use corelog_interop::wait_for;
 
 use crate::clock::YEAR;
 use crate::harness::Harness;
-use crate::ledger::LOST;
+use crate::ledger::LOST_BATCH;
 use crate::network::Link;
 use crate::operator::{Retention, SHORT_EXPIRY};
-use crate::session::{EXPIRING, HELD};
+use crate::session::{EXPIRING_PARTITION, HELD_BACK_PARTITION};
 
 /// Enough time for a node to seal and delete a segment that it considers expired.
 const RETENTION_PASS_TIME: Duration = Duration::from_secs(3);
@@ -22,12 +22,12 @@ const CLOCK_SETTLE_TIME: Duration = Duration::from_secs(30);
 
 /// A new node receives expired segments long before the consumer offset that protects them from
 /// deletion.
-pub fn join_while_held(harness: &mut Harness, node: usize) -> Result<(), String> {
+pub fn join_while_retention_is_held_back(harness: &mut Harness, node: usize) -> Result<(), String> {
     harness.shared.is_slow_consumer_paused.store(true, Ordering::Relaxed);
     harness.set_retention(Retention::Short)?;
     let mut bytes = 0;
     while bytes < 6 << 20 {
-        bytes += harness.operator.send(HELD, true)?.bytes();
+        bytes += harness.operator.send(HELD_BACK_PARTITION, true)?.bytes();
     }
     sleep(SHORT_EXPIRY);
     harness.set_links(node, Link::Slow);
@@ -40,9 +40,9 @@ pub fn join_while_held(harness: &mut Harness, node: usize) -> Result<(), String>
 /// The expiry is raised while `node` is cut off.
 pub fn miss_longer_expiry(harness: &mut Harness, node: usize) -> Result<(), String> {
     harness.set_retention(Retention::Short)?;
-    harness.operator.send(EXPIRING, false)?;
+    harness.operator.send(EXPIRING_PARTITION, false)?;
     // The next entry carries the commit to the followers.
-    harness.operator.send(EXPIRING, false)?;
+    harness.operator.send(EXPIRING_PARTITION, false)?;
     harness.set_links(node, Link::Closed);
     harness.set_retention(Retention::Long)?;
     sleep(SHORT_EXPIRY + RETENTION_PASS_TIME);
@@ -53,15 +53,15 @@ pub fn miss_longer_expiry(harness: &mut Harness, node: usize) -> Result<(), Stri
 /// node returns.
 pub fn miss_deletion(harness: &mut Harness, node: usize) -> Result<(), String> {
     harness.set_retention(Retention::Long)?;
-    harness.operator.send(EXPIRING, false)?;
-    harness.operator.check_starts()?;
-    let start = harness.shared.ledger(EXPIRING).bounds().start;
+    harness.operator.send(EXPIRING_PARTITION, false)?;
+    harness.operator.check_start_offsets()?;
+    let start = harness.shared.ledger(EXPIRING_PARTITION).bounds().start;
     harness.set_links(node, Link::Closed);
     harness.set_retention(Retention::Short)?;
     wait_for("expired messages to be deleted", Duration::from_secs(60), || {
         sleep(Duration::from_millis(300));
-        let polled = harness.operator.check_starts();
-        (polled.is_err() || harness.shared.ledger(EXPIRING).bounds().start > start)
+        let polled = harness.operator.check_start_offsets();
+        (polled.is_err() || harness.shared.ledger(EXPIRING_PARTITION).bounds().start > start)
             .then_some(polled)
     })??;
     harness.set_retention(Retention::Long)?;
@@ -71,7 +71,7 @@ pub fn miss_deletion(harness: &mut Harness, node: usize) -> Result<(), String> {
 /// Moves the clock of `node` forward for a while, so that it considers all messages expired.
 pub fn expire_by_clock(harness: &mut Harness, node: usize) -> Result<(), String> {
     harness.set_retention(Retention::Long)?;
-    harness.operator.send(EXPIRING, false)?;
+    harness.operator.send(EXPIRING_PARTITION, false)?;
     harness.shift_clock(node, YEAR);
     sleep(CLOCK_SETTLE_TIME + RETENTION_PASS_TIME);
     harness.check_service()?;
@@ -81,8 +81,10 @@ pub fn expire_by_clock(harness: &mut Harness, node: usize) -> Result<(), String>
 
 fn elect_and_check(harness: &mut Harness, node: usize) -> Result<(), String> {
     harness.elect(node)?;
-    harness.operator.send(EXPIRING, false)?;
+    harness.operator.send(EXPIRING_PARTITION, false)?;
     // A node that has deleted committed offsets either skips them or fails the poll.
-    let read = [HELD, EXPIRING].into_iter().try_for_each(|at| harness.operator.read_all(at));
-    read.map_err(|why| format!("{LOST}, or cannot serve it: {why}"))
+    let read = [HELD_BACK_PARTITION, EXPIRING_PARTITION]
+        .into_iter()
+        .try_for_each(|at| harness.operator.read_all(at));
+    read.map_err(|why| format!("{LOST_BATCH}, or cannot serve it: {why}"))
 }

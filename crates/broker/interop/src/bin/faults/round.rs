@@ -13,12 +13,17 @@ use iggy::prelude::*;
 use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;
 
-use crate::churn::{self, Model};
+use crate::churn::{self, CatalogModel};
 use crate::fault::Fault;
-use crate::harness::{Harness, ProcessState, SNAPSHOT_RECEIVED, SNAPSHOT_STARTED, SUSPECT};
+use crate::harness::{
+    Harness, NODE_SUSPECT_EVENT, ProcessState, SNAPSHOT_RECEIVED, SNAPSHOT_STARTED,
+};
 use crate::operator::Retention;
 use crate::random::RngExt;
-use crate::session::{self, EXPIRING, HELD, RECOVERY_TIMEOUT, RetryPolicy, Session, Shared};
+use crate::session::{
+    self, EXPIRING_PARTITION, HELD_BACK_PARTITION, RECOVERY_TIMEOUT, RetryPolicy, RoundState,
+    Session,
+};
 use crate::{Args, audit, disk, logs, traffic};
 
 /// After healing, some producer must get an acknowledgement within this time.
@@ -31,7 +36,7 @@ pub struct Round<'a> {
     pub args: &'a Args,
     pub seed: u64,
     pub directory: &'a Path,
-    pub shared: Arc<Shared>,
+    pub shared: Arc<RoundState>,
     pub runtime: Runtime,
 }
 
@@ -59,13 +64,13 @@ impl Round<'_> {
         self.shared.await_progress_of_all_clients()?;
         for episode in episodes {
             self.run_episode(&mut harness, episode, &mut random.fork())?;
-            if self.args.is_decided_by(&self.shared.violations.lock().unwrap()) {
+            if self.args.should_stop_for(&self.shared.violations.lock().unwrap()) {
                 return Ok(());
             }
         }
         harness.log("end of the faults");
         harness.set_retention(Retention::Long)?;
-        harness.operator.check_starts()?;
+        harness.operator.check_start_offsets()?;
         self.shared.await_progress_of_all_clients()?;
         self.shared.is_ending.store(true, Ordering::Relaxed);
         for client in clients {
@@ -74,21 +79,24 @@ impl Round<'_> {
         let model = self.block_on_with_timeout("the churn", churn)?;
         let (started, received) =
             (harness.count_events(SNAPSHOT_STARTED), harness.count_events(SNAPSHOT_RECEIVED));
-        self.shared.count("snapshots received", received);
-        self.shared.count("snapshots interrupted", started - received);
-        self.shared.count("starts as a suspect", harness.count_events(SUSPECT));
-        self.compare(&mut harness, &model)
+        self.shared.add_to_counter("snapshots received", received);
+        self.shared.add_to_counter("snapshots interrupted", started - received);
+        self.shared.add_to_counter("starts as a suspect", harness.count_events(NODE_SUSPECT_EVENT));
+        self.audit_and_compare_nodes(&mut harness, &model)
     }
 
     fn start_clients(
         &self,
         harness: &Harness,
         seeds: &mut Rng,
-    ) -> (Vec<JoinHandle<()>>, JoinHandle<Model>) {
+    ) -> (Vec<JoinHandle<()>>, JoinHandle<CatalogModel>) {
         use RetryPolicy::{FailFast, SdkDefault};
         let mut session = |name: &str, retry_policy| {
-            let endpoints =
-                harness.all().into_iter().map(|node| harness.cluster.endpoint(node)).collect();
+            let endpoints = harness
+                .all_nodes()
+                .into_iter()
+                .map(|node| harness.cluster.endpoint(node))
+                .collect();
             self.shared.progress.lock().unwrap().insert(name.to_owned(), Instant::now());
             Session::new(
                 name.to_owned(),
@@ -107,7 +115,7 @@ impl Round<'_> {
             runtime.spawn(traffic::tail_partitions(session("poller 0", SdkDefault), vec![0, 3])),
             runtime.spawn(traffic::tail_partitions(
                 session("poller 1", FailFast),
-                vec![1, 2, 4, HELD],
+                vec![1, 2, 4, HELD_BACK_PARTITION],
             )),
             runtime.spawn(traffic::consume_without_group(session("plain consumer", SdkDefault), 3)),
             runtime.spawn(traffic::consume_in_group(session("member 0", SdkDefault), "persisted")),
@@ -124,13 +132,13 @@ impl Round<'_> {
     ) -> Result<(), String> {
         for fault in faults {
             fault.inject(harness, random)?;
-            self.shared.count(&format!("faults: {fault:?}"), 1);
+            self.shared.add_to_counter(&format!("faults: {fault:?}"), 1);
         }
         // The other episodes are healed immediately, possibly in the middle of an election.
-        if random.once_in(2) && harness.has_one_faulty_node() {
+        if random.once_in(2) && harness.has_at_most_one_faulty_node() {
             harness.check_service()?;
         }
-        harness.heal(random)?;
+        harness.undo_faults(random)?;
         let healed = Instant::now();
         let resumed = wait_for("an acknowledged send after healing", RESUME_TIMEOUT, || {
             let progress = self.shared.progress.lock().unwrap();
@@ -141,11 +149,11 @@ impl Round<'_> {
         resumed?;
         let took = healed.elapsed();
         harness.log(&format!("  writes resumed after {took:.1?}"));
-        self.shared.count(&format!("writes resumed within {:2} s", took.as_secs() + 1), 1);
+        self.shared.add_to_counter(&format!("writes resumed within {:2} s", took.as_secs() + 1), 1);
         if let Some(backup) = harness.backup.take() {
             backup.finish(faults.len() > 1, &self.shared)?;
         }
-        harness.operator.check_starts()?;
+        harness.operator.check_start_offsets()?;
         harness.check_logs()?;
         // Give the other clients time to reconnect and to send new data before the next fault.
         sleep(random.millis(100..700));
@@ -153,7 +161,11 @@ impl Round<'_> {
     }
 
     /// Audits the cluster, stops it, and compares each node's files and catalog with the others'.
-    fn compare(&self, harness: &mut Harness, model: &Model) -> Result<(), String> {
+    fn audit_and_compare_nodes(
+        &self,
+        harness: &mut Harness,
+        model: &CatalogModel,
+    ) -> Result<(), String> {
         let audit = |endpoint: &Endpoint, location: &str| {
             let what = format!("the audit of {location}");
             self.block_on_with_timeout(&what, audit::audit(endpoint, location, &self.shared, model))
@@ -162,11 +174,11 @@ impl Round<'_> {
         let expected =
             audit(&harness.cluster.endpoint(harness.cluster.await_ready()?), "the cluster")?;
         harness.cluster.await_caught_up()?;
-        harness.halt(&harness.all(), ProcessState::Stopping)?;
+        harness.halt(&harness.all_nodes(), ProcessState::Stopping)?;
         harness.check_logs()?;
         // Self-contained backups also hold the evicted segments, and can be opened as single nodes.
         let mut copies = Vec::new();
-        for node in harness.all() {
+        for node in harness.all_nodes() {
             let copy = Node::new(&self.args.broker, self.directory, &format!("copy-{node}"));
             std::fs::create_dir_all(&copy.data).unwrap();
             disk::run(
@@ -175,10 +187,14 @@ impl Round<'_> {
             copies.push(copy);
         }
         let start = |at| (session::partition_directory(at), self.shared.ledger(at).bounds().start);
-        let starts = [HELD, EXPIRING].map(start);
-        self.shared.count("messages deleted by retention", starts.iter().map(|it| it.1).sum());
+        let starts = [HELD_BACK_PARTITION, EXPIRING_PARTITION].map(start);
+        self.shared
+            .add_to_counter("messages deleted by retention", starts.iter().map(|it| it.1).sum());
         let stores: Vec<_> = copies.iter().map(|copy| copy.data.as_path()).collect();
-        self.shared.count("log bytes equal on all nodes", logs::compare(&stores, &starts.into())?);
+        self.shared.add_to_counter(
+            "log bytes equal on all nodes",
+            logs::compare(&stores, &starts.into())?,
+        );
         for (node, mut copy) in copies.into_iter().enumerate() {
             copy.spawn(&[]);
             copy.await_listening()?;

@@ -11,7 +11,7 @@ use iggy::prelude::*;
 use crate::batch::Batch;
 use crate::harness::Harness;
 use crate::ledger::Ledger;
-use crate::session::Shared;
+use crate::session::RoundState;
 use crate::traffic::{contents, poll};
 
 pub const MIB: u64 = 1 << 20;
@@ -25,23 +25,23 @@ pub struct ScratchStream {
     pub directory: PathBuf,
     ledger: RefCell<Ledger>,
     next_batch: Cell<u64>,
-    shared: Arc<Shared>,
+    shared: Arc<RoundState>,
 }
 
 impl ScratchStream {
     /// Creates a stream and fills three segments of `mib` MiB.
-    pub fn create(
+    pub fn create_filled(
         harness: &mut Harness,
         mib: u64,
         random: &mut Rng,
     ) -> Result<ScratchStream, String> {
-        let stream = ScratchStream::empty(harness, mib, random)?;
+        let stream = ScratchStream::create_empty(harness, mib, random)?;
         (0..=3 * mib * MIB / BATCH_BYTES).try_for_each(|_| stream.send(harness, 1, BATCH_BYTES))?;
         Ok(stream)
     }
 
     /// Creates an empty stream whose segments hold `mib` MiB.
-    pub fn empty(
+    pub fn create_empty(
         harness: &mut Harness,
         mib: u64,
         random: &mut Rng,
@@ -90,7 +90,8 @@ impl ScratchStream {
         let (stream, to) = (id(&self.name), Partitioning::partition_id(0));
         let reply = client.send_messages(&stream, &id(TOPIC), &to, &mut batch.messages()).await?;
         let base = reply.confirmations.first().map(|confirmed| confirmed.base_offset);
-        self.shared.check(&self.name, self.ledger.borrow_mut().record_ack(batch, base));
+        self.shared
+            .record_if_violation(&self.name, self.ledger.borrow_mut().record_ack(batch, base));
         Ok(())
     }
 

@@ -29,8 +29,8 @@ pub const PARTITIONS: [(&str, u32); 7] = [
 
 /// The indexes in [`PARTITIONS`] of the partitions with retention. `HELD` has a slow consumer that
 /// holds back deletion, and `EXPIRING` has no consumer.
-pub const HELD: usize = 5;
-pub const EXPIRING: usize = 6;
+pub const HELD_BACK_PARTITION: usize = 5;
+pub const EXPIRING_PARTITION: usize = 6;
 
 /// The directory of an entry of [`PARTITIONS`], relative to a data directory.
 pub fn partition_directory(at: usize) -> PathBuf {
@@ -47,7 +47,7 @@ pub type Counters = BTreeMap<String, u64>;
 
 /// The observations and control flags that the clients of a round share.
 #[derive(Default)]
-pub struct Shared {
+pub struct RoundState {
     ledgers: [Mutex<Ledger>; PARTITIONS.len()],
     pub violations: Mutex<Vec<String>>,
     pub counters: Mutex<Counters>,
@@ -63,9 +63,9 @@ pub struct Shared {
     pace: u32,
 }
 
-impl Shared {
-    pub fn new(pace: u32) -> Shared {
-        Shared { pace, ..Shared::default() }
+impl RoundState {
+    pub fn new(pace: u32) -> RoundState {
+        RoundState { pace, ..RoundState::default() }
     }
 
     /// The ledger of an entry of [`PARTITIONS`].
@@ -73,12 +73,12 @@ impl Shared {
         self.ledgers[partition].lock().unwrap()
     }
 
-    pub fn count(&self, what: &str, more: u64) {
+    pub fn add_to_counter(&self, what: &str, more: u64) {
         *self.counters.lock().unwrap().entry(what.to_owned()).or_default() += more;
     }
 
     /// Records the violation, if there is one.
-    pub fn check(&self, location: impl std::fmt::Debug, result: Result<(), String>) {
+    pub fn record_if_violation(&self, location: impl std::fmt::Debug, result: Result<(), String>) {
         if let Err(what) = result {
             self.violations.lock().unwrap().push(format!("{what} (in {location:?})"));
         }
@@ -112,7 +112,7 @@ pub enum RetryPolicy {
 
 /// A client that reconnects as needed and records its progress.
 pub struct Session {
-    pub shared: Arc<Shared>,
+    pub shared: Arc<RoundState>,
     pub random: Rng,
     name: String,
     retry_policy: RetryPolicy,
@@ -125,7 +125,7 @@ impl Session {
         name: String,
         retry_policy: RetryPolicy,
         endpoints: Vec<Endpoint>,
-        shared: Arc<Shared>,
+        shared: Arc<RoundState>,
         random: Rng,
     ) -> Session {
         Session { shared, random, name, retry_policy, endpoints, client: None }
@@ -159,7 +159,7 @@ impl Session {
                 progress.entry(self.name.clone()).and_modify(|at| *at = begin);
             }
             Err(error) => {
-                self.shared.count(&format!("errors: {}", error.as_string()), 1);
+                self.shared.add_to_counter(&format!("errors: {}", error.as_string()), 1);
                 sleep(Duration::from_millis(50)).await;
             }
         }
@@ -186,7 +186,10 @@ impl Session {
             match timeout(Duration::from_secs(2), login).await {
                 Ok(Ok(client)) => return Ok(client),
                 Ok(Err(IggyError::InvalidCredentials)) => {
-                    self.shared.check(&endpoint.address, Err("root's password was refused".into()));
+                    self.shared.record_if_violation(
+                        &endpoint.address,
+                        Err("root's password was refused".into()),
+                    );
                 }
                 _ => {}
             }

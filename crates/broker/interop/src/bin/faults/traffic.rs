@@ -8,7 +8,7 @@ use iggy::prelude::*;
 
 use crate::batch::Batch;
 use crate::random::RngExt;
-use crate::session::{HELD, PARTITIONS, STREAM, Session};
+use crate::session::{HELD_BACK_PARTITION, PARTITIONS, STREAM, Session};
 
 /// The consumer whose offsets are stored explicitly, and the group that commits automatically.
 pub const READER: &str = "reader";
@@ -61,18 +61,18 @@ pub async fn send(session: &mut Session, at: usize, is_large: bool) -> Result<Ba
     };
     let reply = session.request(send).await;
     if matches!(reply, Err(IggyError::TransientNotAccepted)) {
-        shared.check(PARTITIONS[at], shared.ledger(at).record_refusal(batch));
+        shared.record_if_violation(PARTITIONS[at], shared.ledger(at).record_refusal(batch));
     }
     let base = reply?.confirmations.first().map(|confirmed| confirmed.base_offset);
-    shared.check(PARTITIONS[at], shared.ledger(at).record_ack(batch, base));
-    shared.count("acknowledged batches", 1);
-    shared.count("acknowledged bytes", batch.bytes());
-    shared.count("acknowledged messages", batch.count);
+    shared.record_if_violation(PARTITIONS[at], shared.ledger(at).record_ack(batch, base));
+    shared.add_to_counter("acknowledged batches", 1);
+    shared.add_to_counter("acknowledged bytes", batch.bytes());
+    shared.add_to_counter("acknowledged messages", batch.count);
     Ok(batch)
 }
 
 /// Polls an entry of [`PARTITIONS`] and checks the reply. Returns its last offset.
-pub async fn read(
+pub async fn poll_and_check(
     session: &mut Session,
     at: usize,
     from: u64,
@@ -82,18 +82,28 @@ pub async fn read(
     let bounds = shared.ledger(at).bounds();
     let polled =
         session.request(async |it| poll(it, STREAM, PARTITIONS[at], from, count).await).await?;
-    shared.check(PARTITIONS[at], shared.ledger(at).check_poll(from, bounds, contents(&polled)));
-    shared.count("polled messages", polled.messages.len() as u64);
+    shared.record_if_violation(
+        PARTITIONS[at],
+        shared.ledger(at).check_poll(from, bounds, contents(&polled)),
+    );
+    shared.add_to_counter("polled messages", polled.messages.len() as u64);
     let Some(last) = polled.messages.last().map(|last| &last.header) else { return Ok(None) };
     let latest = SystemTime::UNIX_EPOCH.elapsed().unwrap() + Duration::from_secs(60);
     if Duration::from_micros(last.timestamp) > latest {
-        shared.check(PARTITIONS[at], Err(format!("message {} is from the future", last.offset)));
+        shared.record_if_violation(
+            PARTITIONS[at],
+            Err(format!("message {} is from the future", last.offset)),
+        );
     }
     Ok(Some(last.offset))
 }
 
 /// Stores the offset of [`READER`], and records the outcome.
-pub async fn store(session: &mut Session, at: usize, offset: u64) -> Result<(), IggyError> {
+pub async fn store_reader_offset(
+    session: &mut Session,
+    at: usize,
+    offset: u64,
+) -> Result<(), IggyError> {
     let (reader, (topic, partition)) = (Consumer::new(id(READER)), PARTITIONS[at]);
     session.shared.ledger(at).begin_offset_store(offset);
     let store = async |it: &IggyClient| {
@@ -101,7 +111,7 @@ pub async fn store(session: &mut Session, at: usize, offset: u64) -> Result<(), 
     };
     session.request(store).await?;
     session.shared.ledger(at).stored(offset);
-    session.shared.count("acknowledged offset stores", 1);
+    session.shared.add_to_counter("acknowledged offset stores", 1);
     Ok(())
 }
 
@@ -117,7 +127,7 @@ pub async fn tail_partitions(mut session: Session, partitions: Vec<usize>) {
         let (topic, partition) = (id(PARTITIONS[at].0), Some(PARTITIONS[at].1));
         let is_paused = begin.elapsed().as_secs() % 15 < 12
             || shared.is_slow_consumer_paused.load(Ordering::Relaxed);
-        if at == HELD && is_paused {
+        if at == HELD_BACK_PARTITION && is_paused {
             continue;
         }
         let is_replay = session.random.once_in(20);
@@ -126,7 +136,7 @@ pub async fn tail_partitions(mut session: Session, partitions: Vec<usize>) {
         } else {
             next[at]
         };
-        let last = read(&mut session, at, from, 200).await.ok().flatten();
+        let last = poll_and_check(&mut session, at, from, 200).await.ok().flatten();
         let Some(offset) = last.filter(|_| !is_replay) else { continue };
         next[at] = offset + 1;
         let get = async |client: &IggyClient| {
@@ -134,10 +144,11 @@ pub async fn tail_partitions(mut session: Session, partitions: Vec<usize>) {
         };
         if let Ok(found) = session.request(get).await {
             let found = found.map(|info| info.stored_offset);
-            shared.check(PARTITIONS[at], shared.ledger(at).check_stored_offset(found));
+            shared
+                .record_if_violation(PARTITIONS[at], shared.ledger(at).check_stored_offset(found));
         }
         // The outcome is recorded in the ledger.
-        let _ = store(&mut session, at, offset).await;
+        let _ = store_reader_offset(&mut session, at, offset).await;
     }
 }
 
@@ -156,8 +167,12 @@ pub async fn consume_without_group(mut session: Session, at: usize) {
         };
         let Ok(polled) = session.request(poll).await else { continue };
         let Some((first, _)) = contents(&polled).next() else { continue };
-        shared.check(PARTITIONS[at], shared.ledger(at).check_poll(first, 0..0, contents(&polled)));
-        shared.count("polled messages, by the plain consumer", polled.messages.len() as u64);
+        shared.record_if_violation(
+            PARTITIONS[at],
+            shared.ledger(at).check_poll(first, 0..0, contents(&polled)),
+        );
+        shared
+            .add_to_counter("polled messages, by the plain consumer", polled.messages.len() as u64);
     }
 }
 
@@ -184,8 +199,8 @@ pub async fn consume_in_group(mut session: Session, topic: &'static str) {
             Some(at) => shared.ledger(at).check_poll(first.header.offset, 0..0, contents(&polled)),
             None => Err("a poll named an unknown partition".to_owned()),
         };
-        shared.check(location, result);
-        shared.count("polled messages, by the group", polled.messages.len() as u64);
+        shared.record_if_violation(location, result);
+        shared.add_to_counter("polled messages, by the group", polled.messages.len() as u64);
     }
 }
 

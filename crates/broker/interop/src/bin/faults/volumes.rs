@@ -11,12 +11,12 @@ use corelog_io::sim::Rng;
 
 use crate::disk::{Disk, run};
 use crate::harness::{Harness, ProcessState};
-use crate::ledger::LOST;
+use crate::ledger::LOST_BATCH;
 use crate::network::Link;
 use crate::random::RngExt;
 use crate::remedy::recover;
 use crate::scratch::ScratchStream;
-use crate::session::{HELD, partition_directory};
+use crate::session::{HELD_BACK_PARTITION, partition_directory};
 use crate::{logs, matrix};
 
 const DETECTION_TIMEOUT: Duration = Duration::from_secs(30);
@@ -30,20 +30,20 @@ const SMALL_BYTES: u64 = 100;
 
 /// Restarts each node in turn with an empty `streams/`, as soon as the previous node is ready.
 pub fn empty_streams(harness: &mut Harness, random: &mut Rng) -> Result<(), String> {
-    harness.all().into_iter().for_each(|node| harness.set_links(node, Link::Throttled));
-    for node in harness.all() {
+    harness.all_nodes().into_iter().for_each(|node| harness.set_links(node, Link::Throttled));
+    for node in harness.all_nodes() {
         let data = harness.cluster.nodes[node].data.clone();
         restart_with_streams(harness, node, None, random)?;
         harness.cluster.await_ready()?;
         // A tiered node may fill its holes in the bucket.
-        let mut kept = (0..HELD).filter(|_| harness.buckets[node].is_none());
+        let mut kept = (0..HELD_BACK_PARTITION).filter(|_| harness.buckets[node].is_none());
         if let Some(path) =
             kept.find_map(|at| logs::segment_after_hole(&data.join(partition_directory(at))))
         {
             return Err(format!("node {node} is ready with a hole before {}", path.display()));
         }
     }
-    harness.operator.read_all(random.within(0..HELD))
+    harness.operator.read_all(random.within(0..HELD_BACK_PARTITION))
 }
 
 /// Restarts a node with the directory `volume` as its `streams/`, or without one.
@@ -71,7 +71,7 @@ pub fn stale_volume(
     later_sends: usize,
     random: &mut Rng,
 ) -> Result<(), String> {
-    let stream = ScratchStream::empty(harness, 1, random)?;
+    let stream = ScratchStream::create_empty(harness, 1, random)?;
     let node = kill_with_unreplicated_batch(harness, &stream)?;
     let data = harness.cluster.nodes[node].data.clone();
     let volume = data.with_file_name("unmounted");
@@ -124,21 +124,21 @@ pub fn lose_disk_while_others_are_full(
     random: &mut Rng,
 ) -> Result<(), String> {
     // Use the short checkpoint interval everywhere, so that restarted nodes need a snapshot.
-    for node in harness.all() {
+    for node in harness.all_nodes() {
         if !harness.has_short_checkpoints[node] {
             harness.halt(&[node], ProcessState::Dead)?;
             harness.revive(node, true)?;
         }
     }
     let leader = harness.cluster.await_ready()?;
-    let mut nodes = harness.others(leader);
+    let mut nodes = harness.other_nodes(leader);
     random.shuffle(&mut nodes);
     let lost = std::mem::replace(&mut nodes[0], leader);
     let (returning, full) = nodes.split_at(nodes.len() / 2);
     for &node in full {
         exhaust_disk(harness, node, random)?;
     }
-    let at = random.within(0..HELD);
+    let at = random.within(0..HELD_BACK_PARTITION);
     (0..10).try_for_each(|_| harness.operator.send(at, true).map(drop))?;
     let index = harness.committed_index()?;
     // Send one more batch, which no checkpoint should cover.
@@ -154,8 +154,8 @@ pub fn lose_disk_while_others_are_full(
         // Let the restarted nodes contact the full nodes before space is freed.
         let _ = harness.await_applied(leader, index + 1, OPTIONAL_STEP_WAIT);
     }
-    harness.disks.iter().for_each(Disk::free);
-    harness.operator.read_all(at).map_err(|why| format!("{LOST} with one disk: {why}"))?;
+    harness.disks.iter().for_each(Disk::release_space);
+    harness.operator.read_all(at).map_err(|why| format!("{LOST_BATCH} with one disk: {why}"))?;
     harness.cluster.await_ready()?;
     harness.replace(lost, true)?;
     harness.cluster.await_ready().map(drop)
@@ -165,9 +165,10 @@ pub fn lose_disk_while_others_are_full(
 /// once the follower has space again.
 pub fn full_follower(harness: &mut Harness, full: usize, random: &mut Rng) -> Result<(), String> {
     exhaust_disk(harness, full, random)?;
-    let (stream, mut others) = (ScratchStream::create(harness, 2, random)?, harness.others(full));
+    let (stream, mut others) =
+        (ScratchStream::create_filled(harness, 2, random)?, harness.other_nodes(full));
     random.shuffle(&mut others);
-    let (lost, rest) = others.split_at(harness.all().len() / 2);
+    let (lost, rest) = others.split_at(harness.all_nodes().len() / 2);
     harness.halt(lost, random.pick(&[ProcessState::Dead, ProcessState::Stopping]))?;
     if random.once_in(3) {
         harness.halt(rest, ProcessState::Dead)?;
@@ -176,13 +177,13 @@ pub fn full_follower(harness: &mut Harness, full: usize, random: &mut Rng) -> Re
     // Sometimes longer than a leader waits for a commit.
     sleep(random.millis(0..12_000));
     harness.log(&format!("  node {full}: has space"));
-    harness.disks[full].free();
+    harness.disks[full].release_space();
     harness.check_service()?;
     stream.store_offset(harness)?;
     stream.check(harness)?;
-    harness.operator.read_all(random.within(0..HELD))?;
+    harness.operator.read_all(random.within(0..HELD_BACK_PARTITION))?;
     stream.delete(harness)?;
-    harness.heal(random)?;
+    harness.undo_faults(random)?;
     harness.cluster.await_ready().map(drop)
 }
 

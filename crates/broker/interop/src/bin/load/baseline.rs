@@ -9,7 +9,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
 use crate::shape::{HEADER, Shape};
-use crate::window::{Limit, LoadClient, Outcome, measure};
+use crate::window::{LoadClient, Measurement, WindowLimit, measure};
 
 /// The first argument, which makes this program run as a baseline server.
 pub const SERVE: &str = "--serve";
@@ -68,7 +68,7 @@ impl Drop for BaselineServer {
 }
 
 /// Measures the exchange of dummy requests and replies that have the workload's frame sizes.
-pub async fn echo(shape: &Shape, limit: &Limit) -> Outcome {
+pub async fn echo(shape: &Shape, limit: &WindowLimit) -> Measurement {
     let (request, reply) = shape.frame_sizes();
     let peer = BaselineServer::start(&["echo", &request.to_string(), &reply.to_string()]);
     let mut clients = Vec::new();

@@ -6,7 +6,7 @@ use iggy::prelude::*;
 use crate::Args;
 use crate::baseline::BaselineServer;
 use crate::shape::{self, Activity, PAYLOAD, Shape};
-use crate::window::{LoadClient, Outcome, measure};
+use crate::window::{LoadClient, Measurement, measure};
 
 /// The bytes that are stored for consumers to poll. This exceeds all of the broker's caches.
 const STORED_BYTES: u64 = 2_000_000_000;
@@ -135,7 +135,7 @@ pub async fn measure_broker(
     transport: Transport,
     shape: &Shape,
     args: &Args,
-) -> Outcome {
+) -> Measurement {
     let broker = start_broker(program, transport, args);
     let stored = STORED_BYTES.min(STORED_BATCHES * u64::from(shape.stored_batch) * PAYLOAD as u64);
     let clients = clients(broker.endpoint(), *shape, stored).await;
@@ -151,7 +151,7 @@ pub async fn measure_broker(
 
 /// Measures a workload against the no-op server, which immediately replays an earlier reply of a
 /// broker.
-pub async fn measure_no_op(shape: &Shape, args: &Args) -> Outcome {
+pub async fn measure_no_op(shape: &Shape, args: &Args) -> Measurement {
     let broker = start_broker(&args.broker, Transport::Tcp, args);
     // Create the topics, each with one batch if the workload polls.
     drop(clients(broker.endpoint(), *shape, 0).await);

@@ -144,12 +144,12 @@ async fn measure(mut broker: Broker, load: Load, time: Duration) -> String {
     let (rate, per_megabyte) = (megabytes / seconds, (device_writes() - first) / megabytes);
     let stored = broker.client().await.get_topic(&stream, &id("bulk")).await.unwrap().unwrap();
     assert_eq!(stored.messages_count, messages);
-    let beside = match probes {
+    let probe_report = match probes {
         Some(probes) => probes.await.unwrap(),
         None => String::new(),
     };
     format!(
-        "{rate:6.1} MB/s {per_megabyte:5.0} writes/MB {per_second:6.0} writes/s  send {}{beside}",
+        "{rate:6.1} MB/s {per_megabyte:5.0} writes/MB {per_second:6.0} writes/s  send {}{probe_report}",
         percentiles(&latencies)
     )
 }

@@ -48,7 +48,7 @@ Usage: load [OPTIONS], with CORELOG_BROKER as scripts/load.sh sets it
 struct Args {
     broker: String,
     rounds: usize,
-    limit: window::Limit,
+    limit: window::WindowLimit,
     shapes: Vec<String>,
     shards: usize,
     cache: Option<String>,
@@ -135,7 +135,7 @@ fn parse(words: Vec<String>) -> Result<Args, String> {
     let mut args = Args {
         broker: program("CORELOG_BROKER"),
         rounds: 3,
-        limit: window::Limit { bytes: 1_000_000_000, time: Duration::from_secs(4) },
+        limit: window::WindowLimit { bytes: 1_000_000_000, time: Duration::from_secs(4) },
         shapes: Vec::new(),
         shards: 2,
         cache: None,

@@ -3,17 +3,17 @@
 use serde_json::{Value, json};
 
 use crate::shape::Shape;
-use crate::window::Outcome;
+use crate::window::Measurement;
 
 /// The results of one workload: for each server, one outcome per round.
 pub struct Row {
     name: &'static str,
     batch: u32,
-    pub broker: Vec<Outcome>,
-    pub echo: Vec<Outcome>,
-    pub no_op: Vec<Outcome>,
-    pub tls: Vec<Outcome>,
-    pub other: Vec<Outcome>,
+    pub broker: Vec<Measurement>,
+    pub echo: Vec<Measurement>,
+    pub no_op: Vec<Measurement>,
+    pub tls: Vec<Measurement>,
+    pub other: Vec<Measurement>,
 }
 
 impl Row {
@@ -24,7 +24,7 @@ impl Row {
 }
 
 /// Computes a metric from the outcome of a round.
-type Metric = fn(&Outcome) -> f64;
+type Metric = fn(&Measurement) -> f64;
 
 /// The metrics, with their JSON names.
 const METRICS: [(&str, Metric); 11] = [
@@ -42,7 +42,7 @@ const METRICS: [(&str, Metric); 11] = [
 ];
 
 /// Returns the median of the metric `name`, or 0 if nothing was measured.
-fn median(outcomes: &[Outcome], name: &str) -> f64 {
+fn median(outcomes: &[Measurement], name: &str) -> f64 {
     let metric = METRICS.iter().find(|(known, _)| *known == name).expect("a figure's name").1;
     let mut values: Vec<f64> = outcomes.iter().map(metric).collect();
     values.sort_by(f64::total_cmp);
@@ -58,7 +58,7 @@ pub fn print(rows: &[Row]) {
     println!("|{}", " --- |".repeat(12));
     for row in rows {
         let of = |name| median(&row.broker, name);
-        let beside = |outcomes: &[Outcome]| {
+        let baseline_cell = |outcomes: &[Measurement]| {
             if outcomes.is_empty() {
                 return "not measured".to_owned();
             }
@@ -85,14 +85,14 @@ pub fn print(rows: &[Row]) {
             of("read_amplification"),
             of("rss_mb"),
             of("rss_max_mb"),
-            beside(&row.no_op),
-            beside(&row.echo),
+            baseline_cell(&row.no_op),
+            baseline_cell(&row.echo),
         );
     }
 }
 
 /// Prints a table of two series: their medians, and the first as a percentage of the second.
-pub fn compare(rows: &[Row], [first, second]: [&str; 2], series: fn(&Row) -> [&[Outcome]; 2]) {
+pub fn compare(rows: &[Row], [first, second]: [&str; 2], series: fn(&Row) -> [&[Measurement]; 2]) {
     println!(
         "\n| shape: {first} / {second} | MB/s | p50 us | p99 us | CPU s/GB | clients' | RSS MB |"
     );
@@ -116,11 +116,11 @@ pub fn compare(rows: &[Row], [first, second]: [&str; 2], series: fn(&Row) -> [&[
 
 /// Formats the metrics of every round as JSON.
 pub fn json(rows: &[Row]) -> String {
-    let round = |outcome: &Outcome| -> Value {
+    let round = |outcome: &Measurement| -> Value {
         let metric = |(name, metric): &(&str, Metric)| (name.to_string(), json!(metric(outcome)));
         METRICS.iter().map(metric).collect::<serde_json::Map<String, Value>>().into()
     };
-    let rounds = |outcomes: &[Outcome]| outcomes.iter().map(round).collect::<Vec<Value>>();
+    let rounds = |outcomes: &[Measurement]| outcomes.iter().map(round).collect::<Vec<Value>>();
     let row = |row: &Row| {
         json!({
             "shape": row.name,

@@ -19,7 +19,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(2);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The limits of the measurement window. It ends when either is reached.
-pub struct Limit {
+pub struct WindowLimit {
     pub bytes: u64,
     pub time: Duration,
 }
@@ -31,7 +31,7 @@ pub trait LoadClient: Send + 'static {
 }
 
 /// The measurements of a workload in one round.
-pub struct Outcome {
+pub struct Measurement {
     pub requests: u64,
     /// The payload bytes transferred.
     pub bytes: u64,
@@ -60,11 +60,11 @@ struct Progress {
 /// # Panics
 /// When a request gets no reply.
 pub async fn measure<C: LoadClient>(
-    limit: &Limit,
+    limit: &WindowLimit,
     pid: u32,
     payload: u64,
     clients: Vec<C>,
-) -> (Outcome, Vec<C>) {
+) -> (Measurement, Vec<C>) {
     let (progress, read_before) = (Arc::new(Progress::default()), device_read_bytes(pid));
     let tasks: Vec<_> =
         clients.into_iter().map(|client| tokio::spawn(drive(client, progress.clone()))).collect();
@@ -81,7 +81,7 @@ pub async fn measure<C: LoadClient>(
         (begin.elapsed().as_secs_f64(), requests() - before, cpu());
     progress.is_stopping.store(true, Ordering::Relaxed);
     let served = progress.requests.load(Ordering::Relaxed) * payload;
-    let mut outcome = Outcome {
+    let mut outcome = Measurement {
         requests,
         bytes: requests * payload,
         seconds,

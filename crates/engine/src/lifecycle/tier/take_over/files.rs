@@ -17,7 +17,7 @@ use corelog_storage::MANIFEST_FILE;
 
 use crate::catalog::PartitionEntry;
 use crate::data_dir::durable::{self, rename};
-use crate::data_dir::{DataDir, create_dirs, read_small, sync_dir};
+use crate::data_dir::{DataDir, create_dirs, read_file_prefix, sync_dir};
 use crate::lifecycle::copy::{to_io_error, write_new_file};
 use crate::lifecycle::tier::compare::LogComparison;
 use crate::lifecycle::tier::local_log::LocalLog;
@@ -157,7 +157,7 @@ pub(super) fn undo_local_trims(log: &LocalLog, manifest: &RemoteManifest) -> Res
         return Ok(());
     }
     let path = log.path.join(MANIFEST_FILE);
-    let slots = read_small(&path, 2 * SLOT_LEN)?;
+    let slots = read_file_prefix(&path, 2 * SLOT_LEN)?;
     let (a, b) = slots.split_at(SLOT_LEN.min(slots.len()));
     // Without a valid local manifest, recovery takes the start from the copy of the bucket's
     // manifest.
@@ -188,7 +188,7 @@ pub(super) fn read_offsets(
     incarnation: u64,
 ) -> Result<Option<Vec<OffsetEntry>>, IoError> {
     let path = log.path.join(OFFSETS_FILE);
-    let bytes = read_small(&path, 2 * OffsetTable::slot_len(OFFSET_ENTRIES_MAX))?;
+    let bytes = read_file_prefix(&path, 2 * OffsetTable::slot_len(OFFSET_ENTRIES_MAX))?;
     match OffsetTable::pick(&bytes) {
         Ok(Some((table, ..))) if table.incarnation == incarnation => Ok(Some(table.entries)),
         Ok(_) | Err(SlotError::BothDamaged { .. }) => Ok(None),

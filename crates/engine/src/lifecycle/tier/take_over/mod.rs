@@ -29,7 +29,7 @@ use super::settings::Tier;
 use super::{lost_catalog, owner_file, restore};
 use crate::catalog::MergeSide;
 use crate::data_dir::lock::DirLock;
-use crate::data_dir::{DataDir, read_small};
+use crate::data_dir::{DataDir, read_file_prefix};
 use crate::lifecycle::backup;
 use crate::lifecycle::error::OpenError;
 
@@ -71,7 +71,7 @@ pub fn take_over(
     let store = &*tier.store;
     let (id, marker, mut attempt) =
         (owner_file::new_id(&dir)?, dir.root().join(INCOMPLETE_MARKER), 0);
-    let recorded = Precedence::decode(&read_small(&marker, 4096)?);
+    let recorded = Precedence::decode(&read_file_prefix(&marker, 4096)?);
     let mut plan = TakeOverPlan::prepare(&dir, tier, on_divergence, recorded)?;
     block_on(probe_store(store, id))?;
     files::replace(&marker, plan.precedence.encode().as_bytes(), 0o644)?;

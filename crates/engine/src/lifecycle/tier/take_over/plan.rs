@@ -17,7 +17,7 @@ use super::{OnDivergence, Precedence};
 use crate::catalog::{
     CatalogCopy, CatalogModel, EndedIncarnation, MergeSide, MergedCatalog, PartitionEntry, now_us,
 };
-use crate::data_dir::{DataDir, DirContents, read_small};
+use crate::data_dir::{DataDir, DirContents, read_file_prefix};
 use crate::groups::GroupId;
 use crate::lifecycle::tier::compare::LogComparison;
 use crate::lifecycle::tier::local_log::LocalLog;
@@ -155,7 +155,7 @@ impl<'a> TakeOverPlan<'a> {
         self.report.changes.sort_by_key(|(id, _)| *id);
         for (name, bytes) in &catalog.files {
             let path = dir.root().join(name);
-            let ours = read_small(&path, bytes.len() + 1)?;
+            let ours = read_file_prefix(&path, bytes.len() + 1)?;
             if ours != *bytes && (self.precedence.newer == MergeSide::Bucket || !path.exists()) {
                 files::keep_previous(&path)?;
                 // These files may hold credentials.

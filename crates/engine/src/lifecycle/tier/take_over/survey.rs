@@ -69,21 +69,18 @@ impl TakeOverSurvey {
         ids.extend(remote.incarnations());
         // List the objects too: even a valid catalog may be outdated, or may have been written by
         // this directory after a loss.
-        let uploaded_incarnations = block_on(lost_catalog::list_incarnations(tier))?;
+        let found = block_on(lost_catalog::list_incarnations(tier))?;
         let mut ended_incarnations: HashSet<u64> =
             catalog.value.iter().flat_map(|it| it.ended.clone()).collect();
-        let unknown = uploaded_incarnations
-            .keys()
-            .filter(|one| !ids.contains_key(one) && !ended_incarnations.contains(one));
+        let unknown =
+            found.keys().filter(|one| !ids.contains_key(one) && !ended_incarnations.contains(one));
         let orphans = catalog_for_orphans(dir, tier, &local, &remote, unknown.copied().collect())?;
         ids.extend(orphans.iter().flat_map(CatalogModel::incarnations));
         let (ids, journaled) = (Vec::from_iter(ids), journaled_batches(dir)?);
         let copies = try_map_concurrently(&ids, async |&(incarnation, id)| {
             let is_here = match dir.contents(id)? {
                 DirContents::Empty => false,
-                DirContents::Incarnation(uploaded_incarnations) => {
-                    uploaded_incarnations == incarnation
-                }
+                DirContents::Incarnation(found) => found == incarnation,
                 _ => local.incarnation(id).is_none_or(|listed| listed == incarnation),
             };
             let journaled = journaled.get(&incarnation).cloned().unwrap_or_default();
@@ -105,7 +102,7 @@ impl TakeOverSurvey {
             orphans,
             catalog,
             copies: copies.into_iter().collect(),
-            uploaded_incarnations,
+            uploaded_incarnations: found,
             ended_incarnations,
             owner,
         })
@@ -117,14 +114,14 @@ impl TakeOverSurvey {
         dir: &DataDir,
         on_divergence: OnDivergence,
     ) -> Result<(), TakeOverError> {
-        let is_shared = |(&one, copies): (&u64, &PartitionCopies)| {
-            let is_local = self.local.incarnation(copies.id) == Some(one)
+        let is_shared = |(&incarnation, copies): (&u64, &PartitionCopies)| {
+            let is_local = self.local.incarnation(copies.id) == Some(incarnation)
                 || dir
                     .contents(copies.id)
-                    .is_ok_and(|found| found == DirContents::Incarnation(one));
+                    .is_ok_and(|found| found == DirContents::Incarnation(incarnation));
             is_local
-                && (self.remote.incarnation(copies.id) == Some(one)
-                    || self.uploaded_incarnations.contains_key(&one)
+                && (self.remote.incarnation(copies.id) == Some(incarnation)
+                    || self.uploaded_incarnations.contains_key(&incarnation)
                     || copies.manifest.version.is_some())
         };
         let is_related = match &self.catalog.value {
@@ -161,7 +158,10 @@ impl TakeOverSurvey {
     }
 
     fn has_older_catalog(&self) -> bool {
-        self.remote.incarnations().into_keys().any(|one| self.local.was_issued_later(one))
+        self.remote
+            .incarnations()
+            .into_keys()
+            .any(|incarnation| self.local.was_issued_later(incarnation))
     }
 
     fn newer_side(&self) -> MergeSide {
@@ -208,13 +208,13 @@ impl TakeOverSurvey {
         newer: MergeSide,
         on_divergence: OnDivergence,
     ) -> Option<MergeSide> {
-        let is_unused = |one: &u64| {
-            let PartitionCopies { log, manifest, .. } = &self.copies[one];
+        let is_unused = |incarnation: &u64| {
+            let PartitionCopies { log, manifest, .. } = &self.copies[incarnation];
             manifest.value.as_ref().map_or(manifest.version.is_none(), |it| it.end() == 0)
                 && log.as_ref().is_none_or(|log| log.end == 0)
         };
         let is_trusted = newer == MergeSide::Bucket && !self.is_unconfirmed();
-        let is_replaced = conflict.local.iter().any(|one| self.is_ended(*one))
+        let is_replaced = conflict.local.iter().any(|incarnation| self.is_ended(*incarnation))
             || (is_trusted && (conflict.is_purge || conflict.local.iter().all(is_unused)));
         let (keeps_local, is_empty) =
             (on_divergence == OnDivergence::KeepLocal, conflict.remote.iter().all(is_unused));
@@ -226,7 +226,10 @@ impl TakeOverSurvey {
 
     fn divergence(&self, theirs: u64) -> Divergence {
         let (partition, bucket_end) = (self.copies[&theirs].id, self.copies[&theirs].bucket_end());
-        let ours = self.local.incarnation(partition).and_then(|one| self.copies[&one].log.as_ref());
+        let ours = self
+            .local
+            .incarnation(partition)
+            .and_then(|incarnation| self.copies[&incarnation].log.as_ref());
         Divergence { partition, offset: 0, local_end: ours.map_or(0, |log| log.end), bucket_end }
     }
 
@@ -234,11 +237,18 @@ impl TakeOverSurvey {
     /// deleted.
     pub(super) fn unlisted_incarnations(&self, merged: &CatalogModel) -> Vec<u64> {
         let listed = self.copies.iter().filter(|(_, copies)| copies.bucket_end() > 0);
-        let mut all: BTreeSet<u64> =
-            listed.map(|(one, _)| one).chain(self.uploaded_incarnations.keys()).copied().collect();
+        let mut all: BTreeSet<u64> = listed
+            .map(|(incarnation, _)| incarnation)
+            .chain(self.uploaded_incarnations.keys())
+            .copied()
+            .collect();
         let (live, deleted) =
             (merged.incarnations(), merged.bucket_tombstones().collect::<HashSet<_>>());
-        all.retain(|one| !live.contains_key(one) && !self.is_ended(*one) && !deleted.contains(one));
+        all.retain(|incarnation| {
+            !live.contains_key(incarnation)
+                && !self.is_ended(*incarnation)
+                && !deleted.contains(incarnation)
+        });
         all.into_iter().collect()
     }
 
@@ -264,7 +274,7 @@ fn catalog_for_orphans(
     for discarded in local.bucket_tombstones() {
         unknown.remove(&discarded);
     }
-    unknown.retain(|one| local.was_issued_later(*one));
+    unknown.retain(|incarnation| local.was_issued_later(*incarnation));
     if unknown.is_empty() || local.applied_index.is_some() {
         return Ok(None);
     }
@@ -274,8 +284,8 @@ fn catalog_for_orphans(
         streams.remove(&id.stream);
         // This incarnation has a local directory, so a catalog rebuild lists it under its original
         // id.
-        if let DirContents::Incarnation(one) = dir.contents(id)? {
-            unknown.remove(&one);
+        if let DirContents::Incarnation(incarnation) = dir.contents(id)? {
+            unknown.remove(&incarnation);
         }
     }
     let layout =

@@ -10,7 +10,7 @@ use corelog_shard::PartitionId;
 
 use super::WorkerState;
 use crate::catalog::{OwnerClaim, TierCatalogView};
-use crate::data_dir::read_small;
+use crate::data_dir::read_file_prefix;
 use crate::lifecycle::tier::owner_file;
 
 impl WorkerState {
@@ -61,7 +61,8 @@ impl WorkerState {
     /// Returns the highest generation in the local copy of a partition's bucket manifest.
     fn highest_generation(&self, p: &RemotePartition) -> Option<u64> {
         let dir = self.dir.partition_dir(PartitionId::new(p.stream, p.topic, p.partition));
-        let bytes = read_small(&dir.join(MANIFEST_COPY_FILE), WHOLE_OBJECT_BYTES_MAX as usize);
+        let bytes =
+            read_file_prefix(&dir.join(MANIFEST_COPY_FILE), WHOLE_OBJECT_BYTES_MAX as usize);
         let copy = RemoteManifest::decode(&bytes.ok()?, p.incarnation).ok()?;
         copy.segments.iter().map(|segment| segment.generation).chain([copy.generation]).max()
     }

@@ -13,7 +13,7 @@ use futures_lite::future::{block_on, or};
 use futures_timer::Delay;
 
 use super::{WorkerState, saved};
-use crate::data_dir::read_small;
+use crate::data_dir::read_file_prefix;
 use crate::lifecycle::tier::owner_file;
 
 const FILE_BYTES_MAX: usize = 64 << 20;
@@ -35,16 +35,17 @@ pub(super) struct FilesAtStartup {
 
 impl WorkerState {
     pub(super) fn file_versions(&self) -> FileVersions {
-        let of = |name| fs::metadata(self.dir.root().join(name)).ok();
-        let sign = |file: fs::Metadata| (file.ino(), file.len(), file.mtime(), file.mtime_nsec());
-        self.tier.files.iter().map(|name| of(name).map(sign)).collect()
+        let metadata_of = |name| fs::metadata(self.dir.root().join(name)).ok();
+        let version_of =
+            |file: fs::Metadata| (file.ino(), file.len(), file.mtime(), file.mtime_nsec());
+        self.tier.files.iter().map(|name| metadata_of(name).map(version_of)).collect()
     }
 
     /// Reads one of the embedder's files. Returns `None` if it is missing or damaged.
     fn read_file(&self, name: &str) -> Result<Option<Vec<u8>>, IoError> {
         let path = self.dir.root().join(name);
         let existed = path.exists();
-        let bytes = read_small(&path, FILE_BYTES_MAX)?;
+        let bytes = read_file_prefix(&path, FILE_BYTES_MAX)?;
         if bytes.len() == FILE_BYTES_MAX {
             return Err(IoError::new(IoOp::Read, path, io::ErrorKind::FileTooLarge.into()));
         }

@@ -78,7 +78,7 @@ impl<'a> CatalogPublisher<'a> {
         let state = self.state;
         self.is_provisional = state.ownership.is_provisional();
         if state.file_versions() != self.published_file_versions {
-            state.invalidate();
+            state.request_publication();
         }
         if !state.is_current() || self.last_checked.elapsed() >= RECHECK_INTERVAL {
             let updated = self.update_bucket_catalog().await;
@@ -89,7 +89,8 @@ impl<'a> CatalogPublisher<'a> {
             updated?;
         }
         // Deletion fails if the bucket's catalog is lost. The next update repairs that.
-        let has_deleted = self.delete_due_objects().await.inspect_err(|_| state.invalidate())?;
+        let has_deleted =
+            self.delete_due_objects().await.inspect_err(|_| state.request_publication())?;
         Ok(if has_deleted { Duration::ZERO } else { POLL_INTERVAL })
     }
 
@@ -101,10 +102,10 @@ impl<'a> CatalogPublisher<'a> {
             (state.catalog_change_count.load(Ordering::Acquire), state.file_versions());
         let mut view = state
             .run_on_catalog_thread(|writer| Ok(TierCatalogView::from_model(&writer.model())))?;
-        let is_forced = state.has_entry(CLAIM_MARKER) && !owner_file::is_disowned(&owner);
+        let is_forced = state.has_root_entry(CLAIM_MARKER) && !owner_file::is_disowned(&owner);
         let examined =
             self.bucket.examine(&view.catalog.partitions, self.generation, is_forced).await;
-        let stored = examined.inspect_err(|_| state.invalidate())?;
+        let stored = examined.inspect_err(|_| state.request_publication())?;
         new_dir::remove_marker(&state.dir)?;
         state.is_new.store(false, Ordering::Relaxed);
         state.status().needs_restore = false;
@@ -115,7 +116,7 @@ impl<'a> CatalogPublisher<'a> {
             self.bucket.is_older(stored) || saved.as_ref().is_some_and(is_later)
         });
         if is_lost {
-            state.invalidate();
+            state.request_publication();
         }
         let is_saved = saved == stored.0;
         let newest = saved.filter(|_| is_lost).or_else(|| stored.0.clone()).unwrap_or_default();
@@ -169,8 +170,9 @@ impl<'a> CatalogPublisher<'a> {
         stored: &RemoteCatalog,
     ) -> Result<(), TierError> {
         let (state, unknown) = (self.state, view.unknown_incarnations(stored));
-        let is_behind =
-            |first: &TierCatalogView| first.is_behind(stored, state.has_entry(SAVED_CATALOG_FILE));
+        let is_behind = |first: &TierCatalogView| {
+            first.is_behind(stored, state.has_root_entry(SAVED_CATALOG_FILE))
+        };
         if self.unverified_view.as_ref().is_some_and(is_behind)
             || self.has_segments(&unknown).await?
         {
@@ -214,11 +216,11 @@ impl<'a> CatalogPublisher<'a> {
 
     /// Writes the local copy of the bucket's catalog. Uploads must not wait for disk space, so a
     /// failure is only logged, and the next update retries.
-    fn save_local_copy(&self, catalog: RemoteCatalog, unmade: Vec<u64>) {
+    fn save_local_copy(&self, catalog: RemoteCatalog, pending_directories: Vec<u64>) {
         let state = self.state;
-        let is_first = !state.has_entry(ORIGIN_FILE) && !state.ownership.is_provisional();
+        let is_first = !state.has_root_entry(ORIGIN_FILE) && !state.ownership.is_provisional();
         let recorded = if is_first { owner_file::confirm(&state.dir) } else { Ok(()) };
-        let copy = SavedCatalog { catalog, unmade };
+        let copy = SavedCatalog { catalog, unmade: pending_directories };
         if let Err(error) = recorded.and_then(|()| saved::store(&state.dir, &copy)) {
             state.events.tier_not_saved(&error);
         }
@@ -256,7 +258,7 @@ impl<'a> CatalogPublisher<'a> {
         }
         state.run_on_catalog_thread(move |writer| writer.drop_bucket_tombstones(&due))?;
         if self.deletion_deadlines.is_empty() {
-            state.invalidate();
+            state.request_publication();
         }
         state.status().ended_partitions = self.deletion_deadlines.len() as u64;
         Ok(true)

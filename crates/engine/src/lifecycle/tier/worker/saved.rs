@@ -5,13 +5,13 @@ use corelog_format::tier::{SAVED_CATALOG_FILE, SavedCatalog};
 use corelog_io::IoError;
 use corelog_io::store::WHOLE_OBJECT_BYTES_MAX;
 
-use crate::data_dir::{DataDir, durable, read_small};
+use crate::data_dir::{DataDir, durable, read_file_prefix};
 use crate::lifecycle::tier::owner_file;
 
 /// Loads the copy. Returns `None` if it is missing, unreadable or damaged.
 pub(crate) fn load(dir: &DataDir) -> Option<SavedCatalog> {
     let path = dir.root().join(SAVED_CATALOG_FILE);
-    SavedCatalog::decode(&read_small(&path, WHOLE_OBJECT_BYTES_MAX as usize).ok()?).ok()
+    SavedCatalog::decode(&read_file_prefix(&path, WHOLE_OBJECT_BYTES_MAX as usize).ok()?).ok()
 }
 
 /// Replaces the copy. If that fails, the old copy is removed.

@@ -18,7 +18,7 @@ fn render_page(name: &str, change: impl FnOnce(&mut Value)) -> String {
 }
 
 #[test]
-fn a_higher_percentage_of_raw_is_better_even_for_latency() {
+fn a_higher_percentage_of_the_baseline_is_better_even_for_latency() {
     let page = render_page("page-share", |run| {
         run["ratio_interval_95"] = json!({"append": [0.85, 0.95], "durable_p50": [1.25, 2.0]});
         run["durable"]["latency_us"]["p50"] = json!(140);
@@ -37,7 +37,7 @@ fn a_higher_percentage_of_raw_is_better_even_for_latency() {
 }
 
 #[test]
-fn the_page_shows_only_one_median_per_latency() {
+fn the_html_page_shows_only_one_median_per_latency() {
     let page = render_page("page-median", |run| {
         run["durable"]["latency_us"]["p50"] = json!(4563);
         run["durable"]["figure"]["engine"] = json!(7777);
@@ -49,13 +49,13 @@ fn the_page_shows_only_one_median_per_latency() {
 }
 
 #[test]
-fn the_page_shows_a_warning_with_its_advice() {
-    let doubt = "A round of append took 1.0 ms: too short for reliable MB/s. Raise --total.";
-    assert!(render_page("page-advice", |run| run["doubts"] = json!([doubt])).contains(doubt));
+fn the_html_page_shows_a_warning_with_its_advice() {
+    let warning = "A round of append took 1.0 ms: too short for reliable MB/s. Raise --total.";
+    assert!(render_page("page-advice", |run| run["doubts"] = json!([warning])).contains(warning));
 }
 
 #[test]
-fn results_precede_warnings_are_consistent_and_use_readable_units() {
+fn the_html_page_shows_consistent_readable_results_before_warnings() {
     let page = render_page("page-readable", |run| {
         run["doubts"] = json!(["A warning."]);
         run["append"]["matched"]["ratio"] = json!(0.485);

@@ -29,8 +29,8 @@ pub(crate) fn missing_tests(text: &str, sources: &[Source]) -> Vec<Finding> {
 /// Whether `file::function` is a test.
 fn test_exists(test: &str, sources: &[Source]) -> bool {
     let Some((file, function)) = test.split_once("::") else { return false };
-    let is_whole = ["crates/", "benches/"].iter().any(|top| file.starts_with(top));
-    let path = match is_whole {
+    let starts_at_root = ["crates/", "benches/"].iter().any(|top| file.starts_with(top));
+    let path = match starts_at_root {
         true => file.to_owned(),
         false => format!("{DEFAULT_DIR}{file}"),
     };
@@ -38,11 +38,11 @@ fn test_exists(test: &str, sources: &[Source]) -> bool {
     let tokens = source.tokens();
     (0..tokens.len()).any(|i| {
         starts_with_pattern(&tokens[i..], "# [ test ]")
-            && tokens[i + 4..].iter().position(|token| token.text == "fn").is_some_and(|fun| {
+            && tokens[i + 4..].iter().position(|token| token.text == "fn").is_some_and(|fn_index| {
                 // Other attributes may come between `#[test]` and `fn`, but another item may not.
-                let between = &tokens[i + 4..i + 4 + fun];
+                let between = &tokens[i + 4..i + 4 + fn_index];
                 between.iter().all(|token| !["{", "}", ";"].contains(&token.text))
-                    && tokens.get(i + 5 + fun).is_some_and(|name| name.text == function)
+                    && tokens.get(i + 5 + fn_index).is_some_and(|name| name.text == function)
             })
     })
 }
@@ -50,7 +50,7 @@ fn test_exists(test: &str, sources: &[Source]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::finding::lines;
+    use crate::finding::line_numbers;
 
     #[test]
     fn a_name_that_is_not_a_test_is_reported() {
@@ -58,7 +58,7 @@ mod tests {
             Source::new(&format!("{DEFAULT_DIR}a.rs"), "fn helper() {} #[test] fn one() { two() }"),
             Source::new("crates/x/b.rs", "#[test] #[should_panic] fn two() {} fn three() {}"),
         ];
-        let check = |text: &str| lines(&missing_tests(text, &sources));
+        let check = |text: &str| line_numbers(&missing_tests(text, &sources));
         assert!(check("| `a.rs::one`; `crates/x/b.rs::two` |").is_empty());
         for wrong in
             ["a.rs::gone", "a.rs::helper", "a.rs::two", "b.rs::two", "crates/x/b.rs::three"]

@@ -39,7 +39,7 @@ impl EntryUpdate {
 
 /// An atomic change: a creation or removal (one entry update), or a rename (two).
 #[derive(Clone)]
-struct NameChange {
+struct EntryChange {
     updates: Vec<EntryUpdate>,
     applied_at: SeqNo,
     /// A sync of its directory failed, so no later sync makes it durable.
@@ -48,13 +48,13 @@ struct NameChange {
 
 /// The changes that are not durable yet, oldest first.
 #[derive(Clone, Default)]
-pub(super) struct NameChanges {
-    list: Vec<NameChange>,
+pub(super) struct PendingEntryChanges {
+    list: Vec<EntryChange>,
 }
 
-impl NameChanges {
+impl PendingEntryChanges {
     pub(super) fn push(&mut self, updates: Vec<EntryUpdate>, applied_at: SeqNo) {
-        self.list.push(NameChange { updates, applied_at, sync_failed: false });
+        self.list.push(EntryChange { updates, applied_at, sync_failed: false });
     }
 
     /// The inodes that pending changes refer to.
@@ -84,14 +84,16 @@ impl NameChanges {
     /// name's changes are never reordered. Returns their updates in order.
     pub(super) fn take_selected(
         &mut self,
-        mut kept: impl FnMut(&[EntryUpdate]) -> bool,
+        mut select: impl FnMut(&[EntryUpdate]) -> bool,
     ) -> Vec<EntryUpdate> {
         let mut names: BTreeSet<(Ino, OsString)> = BTreeSet::new();
         let mut rest = Vec::new();
         let mut done = Vec::new();
         for change in std::mem::take(&mut self.list).into_iter().rev() {
-            let drawn = kept(&change.updates);
-            if drawn || change.updates.iter().any(|e| names.contains(&(e.dir, e.name.clone()))) {
+            let is_selected = select(&change.updates);
+            if is_selected
+                || change.updates.iter().any(|e| names.contains(&(e.dir, e.name.clone())))
+            {
                 names.extend(change.updates.iter().map(|e| (e.dir, e.name.clone())));
                 done.push(change);
             } else {

@@ -13,21 +13,21 @@ pub(crate) struct Document {
 }
 
 #[derive(Default)]
-pub(crate) struct Tree {
+pub(crate) struct Repository {
     /// Every Rust file.
     pub(crate) sources: Vec<Source>,
     /// Every other hand-written file: manifests, documents and scripts.
     pub(crate) documents: Vec<Document>,
 }
 
-pub(crate) static TREE: LazyLock<Tree> = LazyLock::new(Tree::load);
+pub(crate) static REPOSITORY: LazyLock<Repository> = LazyLock::new(Repository::load);
 
 /// The extensions of the hand-written files to load, besides Rust sources and scripts.
 const DOCUMENT_EXTENSIONS: &[&str] = &["toml", "md", "sh", "py", "yml", "yaml"];
 
-impl Tree {
-    fn load() -> Tree {
-        let mut tree = Tree::default();
+impl Repository {
+    fn load() -> Repository {
+        let mut tree = Repository::default();
         tree.load_folder(Path::new(""));
         tree
     }
@@ -63,7 +63,7 @@ impl Tree {
         document.map(|document| document.text.as_str())
     }
 
-    pub(crate) fn with_extension(&self, extension: &str) -> impl Iterator<Item = &Document> {
+    pub(crate) fn documents_ending_with(&self, extension: &str) -> impl Iterator<Item = &Document> {
         self.documents.iter().filter(move |document| document.path.ends_with(extension))
     }
 }

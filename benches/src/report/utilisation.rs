@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use super::Report;
 use crate::results::{Pacing, Phase};
-use crate::units::percent;
+use crate::units::format_percent;
 use crate::usage::ResourceUsage;
 
 /// The utilisation at or above which a resource counts as the limit.
@@ -29,7 +29,7 @@ impl Report<'_> {
             return Utilisation::default();
         };
         let wall = used.wall.as_secs_f64();
-        let iops = used.device.zip(self.outcome.iops).map(|(device, iops)| {
+        let iops = used.device.zip(self.results.iops).map(|(device, iops)| {
             (device.reads as f64 / iops.read + device.writes as f64 / iops.write) / wall
         });
         let bandwidth = used.device.zip(self.raw_mb_per_s(phase)).map(|(device, raw)| {
@@ -78,7 +78,7 @@ impl Utilisation {
 
     pub(super) fn describe(&self) -> String {
         let known = |(name, share): (&str, Option<f64>)| {
-            share.map(|share| format!("{name} {}", percent(share)))
+            share.map(|share| format!("{name} {}", format_percent(share)))
         };
         let shares: Vec<_> = self.named_fractions().into_iter().filter_map(known).collect();
         let limit = self.limiting_resource().unwrap_or("cannot tell");

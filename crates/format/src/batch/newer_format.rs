@@ -9,9 +9,9 @@ use crate::{FormatError, FormatErrorKind};
 
 /// The byte ranges of the producer section's flag, producer id, epoch and sequence. The batch
 /// checksum covers them.
-const FIELDS: [Range<usize>; 4] = [52..53, 56..64, 64..66, 68..72];
+const PRODUCER_FIELDS: [Range<usize>; 4] = [52..53, 56..64, 64..66, 68..72];
 /// From this byte on, a header of any known format is zero.
-pub(crate) const PRODUCER_SECTION_END: usize = FIELDS[3].end;
+pub(crate) const PRODUCER_SECTION_END: usize = PRODUCER_FIELDS[3].end;
 
 impl BatchHeader {
     /// As [`BatchHeader::parse`], but also accepts a header with a producer section, which it
@@ -22,8 +22,9 @@ impl BatchHeader {
     pub fn parse_any(bytes: &[u8]) -> Result<Self, FormatError> {
         Self::parse(bytes).or_else(|why| {
             let header = bytes.first_chunk::<BATCH_HEADER_LEN>();
-            let mut plain = *header.filter(|header| header[FIELDS[0].start] == 1).ok_or(why)?;
-            FIELDS.into_iter().for_each(|field| plain[field].fill(0));
+            let mut plain =
+                *header.filter(|header| header[PRODUCER_FIELDS[0].start] == 1).ok_or(why)?;
+            PRODUCER_FIELDS.into_iter().for_each(|field| plain[field].fill(0));
             Self::parse(&plain).map_err(|_| why)
         })
     }
@@ -34,13 +35,13 @@ impl BatchHeader {
 pub(crate) fn detect_newer_format(header: &BatchHeader, batch: &[u8]) -> Option<FormatError> {
     let mut sums = BufferedXxh3::new();
     sums.push(&header.checksummed_bytes());
-    FIELDS.into_iter().flatten().for_each(|at| sums.push(&[batch[at]]));
-    let frames = walk(batch, header.message_count, |visit| {
-        sums.push(visit.frame.checksum_bytes());
-        visit.frame.check_checksum(visit.at)
+    PRODUCER_FIELDS.into_iter().flatten().for_each(|at| sums.push(&[batch[at]]));
+    let frames = walk(batch, header.message_count, |located| {
+        sums.push(located.frame.checksum_bytes());
+        located.frame.check_checksum(located.at)
     });
     let kind =
         FormatErrorKind::NewerFormat { len: header.batch_length, end_offset: header.end_offset()? };
-    let why = FormatError::new(FIELDS[0].start as u64, "idempotent_producer", kind);
+    let why = FormatError::new(PRODUCER_FIELDS[0].start as u64, "idempotent_producer", kind);
     (frames.is_ok() && sums.finish() == header.batch_checksum).then_some(why)
 }

@@ -19,7 +19,7 @@ fn concatenated_bytes(records: &Records) -> Vec<u8> {
 }
 
 /// Returns the length, message count and offsets of `records`.
-fn metadata(records: &Records) -> (usize, u32, Option<u64>, u64, u64) {
+fn length_and_offsets(records: &Records) -> (usize, u32, Option<u64>, u64, u64) {
     let (first, next, end) = (records.first_offset(), records.next_offset(), records.end_offset());
     (records.len(), records.messages(), first, next, end)
 }
@@ -33,7 +33,10 @@ fn assert_copy_releases_leases(client: &Client, sent: &[u8]) -> Records {
     assert!(leases > 0 && bytes >= records.len() && copied == 0, "{leases}, {bytes}, {copied}");
     let owned = records.to_owned();
     assert_eq!(lease_stats(client), (leases, bytes, 0), "the records still hold theirs");
-    assert_eq!((metadata(&owned), owned.slices().len()), (metadata(&records), 1));
+    assert_eq!(
+        (length_and_offsets(&owned), owned.slices().len()),
+        (length_and_offsets(&records), 1)
+    );
     assert!(concatenated_bytes(&owned) == concatenated_bytes(&records), "the bytes are the same");
     assert!(concatenated_bytes(&owned) == sent, "and are those of the log");
     let address_range = |records: &Records| records.slices()[0].as_ptr_range();

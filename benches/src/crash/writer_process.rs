@@ -24,12 +24,12 @@ const ACK_CHECK_INTERVAL: Duration = Duration::from_micros(200);
 #[derive(Debug)]
 pub(crate) struct WriterProcess<'a> {
     pub(crate) settings: &'a Settings,
-    pub(crate) data: &'a Path,
+    pub(crate) data_dir: &'a Path,
     pub(crate) round: u32,
     /// The number of batches that the process sends unless it is killed first.
     pub(crate) batches: u64,
     /// The process is killed after this many acknowledgements.
-    pub(crate) kill_after: u64,
+    pub(crate) kill_after_acks: u64,
 }
 
 /// The acknowledgements received from a killed process.
@@ -64,17 +64,17 @@ impl WriterProcess<'_> {
         let mut stdout = child.stdout.take().expect("piped");
         let counts_written = write_sent(sent, self.settings.partitions, &mut stdin);
         let ack_count = AtomicU64::new(0);
-        let (ended, acked) = thread::scope(|scope| {
+        let (exit, acked) = thread::scope(|scope| {
             let listener = scope.spawn(|| read_acks(&mut stdout, sent.clone(), &ack_count));
-            let ended =
+            let exit =
                 counts_written.and_then(|()| self.wait_and_kill(&mut child, &ack_count, interrupt));
             // Always kill the child, because the listener runs until the pipe is closed.
             let _ = child.kill();
             let _ = child.wait();
-            (ended, listener.join().expect("the listener panicked"))
+            (exit, listener.join().expect("the listener panicked"))
         });
-        match ended.map_err(failed)? {
-            ChildExit::KilledProcess => Ok(KilledProcess { acked: acked.map_err(failed)? }),
+        match exit.map_err(failed)? {
+            ChildExit::Killed => Ok(KilledProcess { acked: acked.map_err(failed)? }),
             ChildExit::Interrupted => Err(Interrupted.into()),
             ChildExit::ExitedEarly(status) => {
                 Err(failed(io::Error::other(format!("it exited before it was killed: {status}"))))
@@ -89,9 +89,9 @@ impl WriterProcess<'_> {
         interrupt: &Interrupt,
     ) -> io::Result<ChildExit> {
         loop {
-            if ack_count.load(Ordering::Relaxed) >= self.kill_after {
+            if ack_count.load(Ordering::Relaxed) >= self.kill_after_acks {
                 child.kill()?;
-                return Ok(ChildExit::KilledProcess);
+                return Ok(ChildExit::Killed);
             }
             if interrupt.is_raised() {
                 return Ok(ChildExit::Interrupted);
@@ -108,7 +108,7 @@ impl WriterProcess<'_> {
             *self.settings;
         let sizes = &self.settings.sizes;
         ChildArgs {
-            data: self.data.to_owned(),
+            data: self.data_dir.to_owned(),
             seed,
             round: self.round,
             batches: self.batches,
@@ -132,7 +132,7 @@ impl WriterProcess<'_> {
 
 /// How the process ended.
 enum ChildExit {
-    KilledProcess,
+    Killed,
     Interrupted,
     ExitedEarly(String),
 }

@@ -44,7 +44,7 @@ fn a_standalone_broker_rejects_cluster_only_queries() {
 
 /// `tests/fixtures/README.md` of the engine lists the contents.
 #[test]
-fn format_5_opens_after_a_close_and_after_a_kill_and_the_manual_lists_its_metrics() {
+fn format_5_fixtures_open_and_all_cluster_metrics_are_documented() {
     for directory in ["closed", "killed"] {
         let mut nodes = Nodes::from_fixture("format-5.tar.gz", directory);
         nodes.start(0);

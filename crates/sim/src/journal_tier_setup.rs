@@ -17,14 +17,14 @@ pub(crate) fn claim_bucket(
     sim: &Sim,
     mut bucket: Bucket,
     incarnation: u64,
-    keep: impl Fn(Owner) + 'static,
+    store_owner: impl Fn(Owner) + 'static,
 ) {
     let clock = sim.platform().clock().clone();
     sim.platform().spawn().spawn(async move {
         let partition = RemotePartition { stream: 0, topic: 0, partition: 0, incarnation };
         let catalog = RemoteCatalog { partitions: vec![partition], ..RemoteCatalog::default() };
         let remember = |owner: &Owner| {
-            keep(*owner);
+            store_owner(*owner);
             Ok(())
         };
         while let Err(TierError::Store(_)) =

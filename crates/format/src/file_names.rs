@@ -26,14 +26,14 @@ impl SegmentNote {
     /// The name of this file for `offset`.
     pub fn file_name(self, offset: u64) -> String {
         match self {
-            SegmentNote::Damaged => format!("{offset:0DIGITS$}.damaged"),
-            SegmentNote::Repaired => format!("{offset:0DIGITS$}.repaired"),
+            SegmentNote::Damaged => format!("{offset:0OFFSET_DIGITS$}.damaged"),
+            SegmentNote::Repaired => format!("{offset:0OFFSET_DIGITS$}.repaired"),
         }
     }
 
     /// The offset and kind in a name made by [`SegmentNote::file_name`].
     pub fn parse(name: &str) -> Option<(u64, SegmentNote)> {
-        let offset = name.get(..DIGITS)?.parse().ok()?;
+        let offset = name.get(..OFFSET_DIGITS)?.parse().ok()?;
         let mut kinds = [SegmentNote::Damaged, SegmentNote::Repaired].into_iter();
         Some((offset, kinds.find(|kind| kind.file_name(offset) == name)?))
     }
@@ -70,7 +70,7 @@ const ALTERED_EXTENSION: &str = ".altered";
 /// Returns the file name for the copy of an altered tail (one with damage that a crash cannot
 /// explain). `offset` is where the log ends without that tail.
 pub fn altered_file_name(offset: u64) -> String {
-    format!("{offset:0DIGITS$}{ALTERED_EXTENSION}")
+    format!("{offset:0OFFSET_DIGITS$}{ALTERED_EXTENSION}")
 }
 
 /// The copies of earlier altered tails at `offset` have this name, followed by a dot and a number.
@@ -97,7 +97,7 @@ impl FileKind {
 }
 
 /// The width of an offset in a file name, which is enough for any u64.
-const DIGITS: usize = 20;
+const OFFSET_DIGITS: usize = 20;
 
 /// Name of the segment whose first message has this offset.
 pub fn segment_file_name(first_offset: u64) -> String {
@@ -110,13 +110,13 @@ pub fn index_file_name(first_offset: u64) -> String {
 }
 
 fn file_name(first_offset: u64, kind: FileKind) -> String {
-    format!("{first_offset:0width$}{}", kind.extension(), width = DIGITS)
+    format!("{first_offset:0width$}{}", kind.extension(), width = OFFSET_DIGITS)
 }
 
 /// Parses the name of a segment or index file into its first offset and kind. Returns `None` for
 /// any other name.
 pub fn parse_file_name(name: &str) -> Option<(u64, FileKind)> {
-    let (digits, extension) = name.split_at_checked(DIGITS)?;
+    let (digits, extension) = name.split_at_checked(OFFSET_DIGITS)?;
     let kind =
         [FileKind::Log, FileKind::Index].into_iter().find(|kind| kind.extension() == extension)?;
     // `parse` alone would accept a leading `+`.
@@ -128,7 +128,7 @@ pub fn parse_file_name(name: &str) -> Option<(u64, FileKind)> {
 
 /// Name of the empty file with which a repair records that `offsets` are permanently lost.
 pub fn gap_file_name(offsets: &Range<u64>) -> String {
-    format!("{:0DIGITS$}-{:0DIGITS$}.gap", offsets.start, offsets.end)
+    format!("{:0OFFSET_DIGITS$}-{:0OFFSET_DIGITS$}.gap", offsets.start, offsets.end)
 }
 
 /// The offsets in a name made by [`gap_file_name`].
@@ -141,7 +141,7 @@ pub fn parse_gap_file_name(name: &str) -> Option<Range<u64>> {
 /// Name of the empty marker file that lets a cluster node distinguish a partition's directory from
 /// earlier copies.
 pub fn generation_file_name(generation: u64) -> String {
-    format!("{generation:0DIGITS$}.generation")
+    format!("{generation:0OFFSET_DIGITS$}.generation")
 }
 
 /// The generation in a name made by [`generation_file_name`].

@@ -28,7 +28,7 @@ impl<D: Disk, A> Appender<D, A> {
         // A drain or a roll that a fault has interrupted never ends.
         let is_in_progress =
             self.fault.is_none() && (self.is_draining() || self.roll.blocks_appends());
-        (self.pending.is_empty() || awaits_journal)
+        (self.pending_requests.is_empty() || awaits_journal)
             && self.waiters.is_empty()
             && !(is_closing || is_in_progress)
             && self.is_quiescent()
@@ -47,14 +47,14 @@ impl<D: Disk, A> Appender<D, A> {
     /// Makes buffered bytes be written without waiting for `flush_after`, because other partitions
     /// wait for a file handle. Returns whether this changed anything.
     pub(crate) fn expedite_flush(&mut self) -> bool {
-        self.tail.is_dirty() && !std::mem::replace(&mut self.flush_now, true)
+        self.tail.is_dirty() && !std::mem::replace(&mut self.is_flush_due, true)
     }
 
     /// Records that the file is closed and may be reopened. The queues are shrunk too. Otherwise
     /// each of many partitions would keep the memory that its longest burst needed.
     pub(crate) fn on_parked(&mut self) {
-        self.end_step(|busy| &mut busy.closing_idle_file);
-        self.pending.shrink_to_fit();
+        self.end_step(|in_flight| &mut in_flight.closing_idle_file);
+        self.pending_requests.shrink_to_fit();
         self.unwritten_batch_ends.shrink_to_fit();
         self.ready_responses.shrink_to_fit();
         self.waiters.shrink();
@@ -65,13 +65,13 @@ impl<D: Disk, A> Appender<D, A> {
 
     /// Records that the file was reopened.
     pub(crate) fn on_file_opened(&mut self) {
-        self.end_step(|busy| &mut busy.opening);
+        self.end_step(|in_flight| &mut in_flight.opening);
     }
 
     /// Handles a failure to reopen the file. The requests that needed it are refused, and the next
     /// request tries again.
     pub(crate) fn on_open_failed(&mut self, error: Arc<IoError>) {
-        self.end_step(|busy| &mut busy.opening);
+        self.end_step(|in_flight| &mut in_flight.opening);
         self.roll.apply(RollEvent::OpenFailed);
         let error = AppendError::NoFile(error);
         // Only a flush can be waiting for a sync while the file is closed.

@@ -23,8 +23,8 @@ pub(crate) struct RatioEstimate {
 ///
 /// `confidence` is a fraction such as 0.99.
 pub(crate) fn estimate_ratio(a: &[f64], b: &[f64], confidence: f64) -> Option<RatioEstimate> {
-    let is_fit = |value: &f64| value.is_finite() && *value > 0.0;
-    if a.is_empty() || b.is_empty() || !a.iter().chain(b).all(is_fit) {
+    let is_valid = |value: &f64| value.is_finite() && *value > 0.0;
+    if a.is_empty() || b.is_empty() || !a.iter().chain(b).all(is_valid) {
         return None;
     }
     let mut quotients: Vec<f64> = b.iter().flat_map(|b| a.iter().map(move |a| b / a)).collect();
@@ -147,10 +147,10 @@ mod tests {
     #[test]
     fn a_known_ratio_is_estimated_within_its_interval() {
         let a = [98.0, 99.0, 100.0, 101.0, 102.0, 100.5, 99.5];
-        let shift = estimate_ratio(&a, &a.map(|value| value * 0.9), 0.99).unwrap();
-        assert!((shift.ratio - 0.9).abs() < 1e-9);
-        let (low, high) = shift.interval.unwrap();
-        assert!(low < 0.9 && 0.9 < high && high < 1.0, "{shift:?}");
+        let estimate = estimate_ratio(&a, &a.map(|value| value * 0.9), 0.99).unwrap();
+        assert!((estimate.ratio - 0.9).abs() < 1e-9);
+        let (low, high) = estimate.interval.unwrap();
+        assert!(low < 0.9 && 0.9 < high && high < 1.0, "{estimate:?}");
     }
 
     #[test]
