@@ -22,7 +22,8 @@ fn packaged_commit() -> Option<String> {
     Some(commit.to_owned() + if info.contains(r#""dirty": true"#) { "-dirty" } else { "" })
 }
 
-/// The commit of this checkout. Debug builds omit it, because every commit would rebuild them.
+/// Returns the commit of this checkout. Debug builds omit it, because otherwise every commit would
+/// trigger a rebuild.
 fn checkout_commit() -> Option<String> {
     env::var("PROFILE").ok().filter(|profile| profile == "release")?;
     let root = git(&["rev-parse", "--show-toplevel"])?;

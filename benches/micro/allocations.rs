@@ -43,8 +43,8 @@ const fn case(label: &'static str, on_shard: bool, messages: u32, ack: Ack, topi
     Case { label, on_shard, messages, payload: 100, ack, topic }
 }
 
-/// Call sites with fewer allocations per append than this are not reported: they belong to
-/// unrelated work.
+/// Call sites with fewer allocations per append than this are not reported, because their
+/// allocations come from unrelated work.
 const REPORT_THRESHOLD: f64 = 0.1;
 
 /// The number of allocations per call site.

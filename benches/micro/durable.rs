@@ -1,5 +1,5 @@
-//! Measures durable appends of small batches against synced writes on a raw ring: with one
-//! producer, with 64 on one partition, and with 64 on a partition each. Also compares O_DSYNC
+//! Measures durable appends of small batches against raw synced io_uring writes: with one producer,
+//! with 64 on one partition, and with 64 that each have their own partition. Also compares O_DSYNC
 //! writes with write + fdatasync.
 
 use std::process::ExitCode;
@@ -78,8 +78,8 @@ struct DurableBench<'a> {
 struct PhaseResult {
     latency: Latency,
     appends_per_s: f64,
-    /// Bytes written, including zero-fill, per byte appended. It is counted since the engine was
-    /// opened, because zeros are written in large steps.
+    /// The bytes written, including zero-fill, per byte appended. The ratio covers the whole time
+    /// since the engine was opened, because zeros are written in large, infrequent steps.
     write_amplification: f64,
     cpu: Cpu,
 }
@@ -244,8 +244,8 @@ impl DurableBench<'_> {
         })
     }
 
-    /// Runs `producers` for one measurement window. The write amplification is that of partition
-    /// `of`.
+    /// Runs `producers` for one measurement window. The write amplification is measured on
+    /// `partition_id`.
     fn measure_phase(
         &self,
         partition_id: PartitionId,

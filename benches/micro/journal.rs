@@ -2,9 +2,10 @@
 //! bypass it, the first request after SIGKILL, and 100,000 partitions. The process is limited to
 //! 4,096 open files.
 //!
-//! A lap is one pass through the journal's capacity. A load that uses the journal runs without a
-//! pause for five laps, since a pause lets drains catch up. Its baseline runs for a fixed time
-//! before and after it. Loads that bypass the journal alternate with their baseline in short pairs.
+//! A lap is one pass through the circular journal, from start to end. A load that uses the journal
+//! runs without a pause for five laps, since a pause lets drains catch up. Its baseline runs for a
+//! fixed time before and after it. Loads that bypass the journal alternate with their baseline in
+//! short pairs.
 
 use std::cell::Cell;
 use std::path::{Path, PathBuf};
@@ -26,13 +27,13 @@ const OPEN_FILES_MAX: u64 = 4096;
 const PRODUCERS: u32 = 64;
 /// The number of 1 KB batches that each partition is filled with.
 const BATCHES_PER_PARTITION: u32 = 10;
-/// The number of partitions in the `large` row. There are enough to enable the journal, so only
-/// their size keeps the batches out of it.
+/// The number of partitions in the `large` row. With this many partitions the journal is in use, so
+/// the batches bypass it only because of their size.
 const LARGE_PARTITIONS: u32 = 16;
 /// Disk space that a partition takes beyond its batches.
 const PARTITION_OVERHEAD_BYTES: u64 = 128 << 10;
-/// After this time, a load that mostly bypasses the journal is an error, because it would never
-/// fill the journal often enough to finish.
+/// A load that still mostly bypasses the journal after this time fails, because it would never fill
+/// the journal often enough to finish.
 const BYPASS_TIMEOUT: Duration = Duration::from_secs(10);
 /// The longest wait for the background recovery.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(300);
@@ -91,7 +92,7 @@ enum RowGroup {
     Scale,
 }
 
-/// A measured process, from its start to its end.
+/// The work of one measured child process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum ChildStep {
     /// Without the journal: creates and fills the partitions.
@@ -285,8 +286,8 @@ impl JournalBench<'_> {
         })
     }
 
-    /// The measurement and its baseline use one directory, which is reopened with and without the
-    /// journal.
+    /// Measures 1 KB batches that go round-robin to many partitions. The measurement and its
+    /// baseline share one directory, which is reopened with and without the journal.
     fn measure_scattered(&mut self) -> Result<(), Failed> {
         let (dir, partitions) = (self.run.fresh_dir(0)?, self.args.partitions);
         let batch = micro::batches(1, 1000)?.remove(0);
@@ -461,7 +462,7 @@ impl JournalBench<'_> {
         StopAfter::Time(Duration::from_millis(self.run.pick(millis, 10)))
     }
 
-    /// Runs one measured process on `dir`.
+    /// Runs one measured child process on `dir`, and returns the values that it reported.
     fn run_child(
         &self,
         dir: &Path,
@@ -543,7 +544,7 @@ impl<'a> JournalLaps<'a> {
     }
 
     /// Returns the journals' activity since the start. `batches` is the number appended in that
-    /// time; it is an error if most of them keep bypassing the journal.
+    /// time. Fails if, after `BYPASS_TIMEOUT`, fewer than a tenth of them were journaled.
     fn usage_since_start(&self, batches: u64) -> Result<JournalUse, Failed> {
         let journal = Self::total_usage(self.client)?.since(self.usage_at_start);
         if self.began.elapsed() > BYPASS_TIMEOUT && journal.batches < batches / 10 {

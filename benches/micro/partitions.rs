@@ -27,12 +27,13 @@ const FEW_PARTITIONS: u32 = 8;
 const BATCHES_PER_PARTITION: u32 = 10;
 /// The number of 1 KB messages in a large batch.
 const LARGE_BATCH_MESSAGES: u32 = 100;
-/// The number of 1 KB messages in a batch of the default benchmark workload.
+/// The number of 1 KB messages in a standard batch, as in the default benchmark workload.
 const STANDARD_BATCH_MESSAGES: u32 = 1000;
-/// The maximum number of standard batches per measurement. They go to the partitions whose files
-/// were closed longest ago, one to each.
+/// The maximum number of standard batches per measurement. Each goes to a different partition,
+/// starting with the partition whose files were closed longest ago.
 const STANDARD_BATCHES_MAX: u32 = 2000;
-/// The number of files that the raw rings write to. It fits the usual limit of 1,024 descriptors.
+/// The number of files that the raw I/O baseline writes to. It fits the usual limit of 1,024
+/// descriptors.
 const RAW_FILES: usize = 800;
 
 #[derive(Debug, Parser)]
@@ -63,14 +64,14 @@ struct Args {
     step: ChildStep,
 }
 
-/// A measured process, from its start to its end.
+/// The work of one measured child process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum ChildStep {
     /// Creates the partitions and appends to all of them; closes.
     Create,
     /// Opens them, idles, appends; closes.
     Append,
-    /// Opens them and appends ten batches to each; is killed when all are answered as written.
+    /// Opens them and appends ten batches to each; is killed when all are acknowledged as written.
     Kill,
     /// Opens them after that, idles; closes.
     Recover,
@@ -117,8 +118,8 @@ fn measure(run: &Run<'_>, args: &Args) -> Result<Vec<Table>, Failed> {
     Ok(vec![table])
 }
 
-/// Measures raw scattered writes per second, with one ring per shard. This is the upper bound when
-/// every batch needs its own write.
+/// Measures raw writes per second to many files, with one io_uring per CPU. This is the upper bound
+/// when every batch needs its own write.
 fn raw_writes_per_s(run: &Run<'_>) -> Result<f64, Failed> {
     let rings = thread::available_parallelism()?.get();
     run.place.settle()?;
@@ -272,8 +273,8 @@ fn compare_append_rates(client: &Client, partitions: u32, rows: &[String]) -> Re
         let batch = micro::batches(messages, 1000)?.remove(0);
         let mut rates = [0.0, 0.0];
         for pair in 0..2 {
-            // If one pass does not reach every partition, the second pass continues with the next
-            // ones.
+            // If one pass does not reach every partition, the second pass continues where the first
+            // one stopped.
             let batch_numbers = pair as u32 * count..(pair as u32 + 1) * count;
             for side in [pair, 1 - pair] {
                 let partition_count = if side == 0 { partitions } else { FEW_PARTITIONS };
@@ -288,8 +289,8 @@ fn compare_append_rates(client: &Client, partitions: u32, rows: &[String]) -> Re
     Ok(())
 }
 
-/// Appends the batches `numbers` round-robin to `partition_count` partitions, `run` consecutive
-/// batches to each, and waits until all are written. Returns batches per second.
+/// Appends the batches `numbers` round-robin to `partition_count` partitions, with `consecutive`
+/// batches in a row to each, and waits until all are written. Returns batches per second.
 fn append(
     client: &Client,
     partition_count: u32,

@@ -105,8 +105,8 @@ pub(crate) struct Checker<'a> {
     next_offset: u64,
     /// The number of messages verified so far.
     messages_checked: u64,
-    /// False until the first batch shows where the log begins, if retention may have deleted its
-    /// start.
+    /// Whether the log's first offset is known. If retention may have deleted the start of the log,
+    /// this is false until the first batch is read.
     knows_start: bool,
     /// Whether retention may delete messages while the log is read, so that the next batch may
     /// start at a later offset.
@@ -197,7 +197,6 @@ impl<'a> Checker<'a> {
         self.completed_batches.as_mut().map(std::mem::take).unwrap_or_default()
     }
 
-    /// Returns the number of messages verified so far.
     pub(crate) fn messages_checked(&self) -> u64 {
         self.messages_checked
     }
@@ -331,7 +330,8 @@ impl<'a> Checker<'a> {
         Ok(())
     }
 
-    /// Checks every byte of a header and returns the batch it belongs to and its message count.
+    /// Checks every byte of a header. `first` is the index within the batch of the first message
+    /// that follows the header. Returns the batch's id and the header's message count.
     fn check_header(&mut self, header: &[u8], first: u32) -> Result<(BatchId, u32), Mismatch> {
         let found = BatchHeader::parse(header).map_err(|error| {
             let expected = "a valid one".to_owned();

@@ -83,7 +83,7 @@ fn ignores_hangup() -> bool {
     mask.is_some_and(|mask| mask & (1 << (SIGHUP - 1)) != 0)
 }
 
-/// Ends the thread that watches for a slow stop when dropped.
+/// Dropping this guard ends the thread that watches for a slow stop.
 #[derive(Debug)]
 pub(crate) struct SlowStopGuard(Arc<AtomicBool>);
 

@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 /// The period over which the current throughput is averaged.
 const WINDOW: Duration = Duration::from_secs(1);
 
-/// Running totals of bytes and messages, shared by all clones. An update costs two uncontended
-/// instructions per batch.
+/// Running totals of bytes and messages, shared by all clones. An update costs two relaxed atomic
+/// additions per batch.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct LiveCounters(Arc<Totals>);
 

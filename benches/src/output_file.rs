@@ -11,7 +11,8 @@ use corelog_format::parse_file_name;
 
 use crate::place;
 
-/// The subdirectories of a data directory. Even a new file in them can do harm.
+/// The engine's subdirectories of a data directory. No output may go there, because even a new file
+/// can do harm.
 const ENGINE_DIRS: [&str; 4] = ["streams", "journal", "cluster", "trash"];
 
 /// File names that are reserved in a data directory or a partition, even if the file does not exist
@@ -20,7 +21,8 @@ const DATA_FILE_NAMES: &str = "catalog.redb users root-password clock control.so
                             consumer_offsets accept-loss tier-manifest tier-owner tier-claim \
                             tier-confirm tier-discard";
 
-/// No file of the engine or the broker has one of these extensions.
+/// The extensions of result files, which may be overwritten. No file of the engine or the broker
+/// has one of them.
 const RESULT_EXTENSIONS: [&str; 5] = ["json", "html", "csv", "hlog", "hdr"];
 
 /// The kernel's limit on symbolic links in a path.
@@ -33,7 +35,8 @@ enum FileIdentity {
     File(u64, u64),
     /// The resolved path of a file that does not exist yet.
     New(PathBuf),
-    /// The name of something that a write does not replace, such as a terminal or a pipe.
+    /// The path of a non-regular file, such as a terminal or a pipe, whose contents a write does
+    /// not replace.
     Stream(PathBuf),
 }
 
@@ -47,7 +50,8 @@ impl FileIdentity {
     }
 }
 
-/// Checks that `outputs` can be written without harm. `working_dir` need not exist yet.
+/// Checks that `outputs` are writable and would not overwrite an input, each other or stored data.
+/// `working_dir` need not exist yet.
 pub(crate) fn check(
     outputs: &[&Path],
     inputs: &[&Path],
@@ -150,7 +154,7 @@ fn check_writable(path: &Path) -> io::Result<()> {
     if existed { Ok(()) } else { fs::remove_file(resolve(path)) }
 }
 
-/// Writes a whole file.
+/// Creates or replaces the file at `path` with the output of `render`.
 pub(crate) fn write(
     path: &Path,
     render: impl FnOnce(&mut dyn Write) -> io::Result<()>,
@@ -163,8 +167,8 @@ pub(crate) fn write(
     written.map_err(|error| cannot_write(path, &error))
 }
 
-/// A file with several hard links is unlinked instead of truncated: its other names cannot be
-/// found, and may be in a data directory.
+/// Creates or truncates a file. A file with several hard links is unlinked first, because one of
+/// its other names, which cannot be looked up, may be in a data directory.
 fn create(path: &Path) -> io::Result<File> {
     if fs::metadata(path).is_ok_and(|file| file.is_file() && file.nlink() > 1) && !is_stdout(path) {
         fs::remove_file(resolve(path))?;

@@ -25,8 +25,8 @@ pub(crate) struct Progress {
 }
 
 impl Progress {
-    /// Creates a progress line for `count` items. Nothing is drawn if `quiet` is set or stderr is
-    /// not a terminal.
+    /// Creates a progress line for `item_count` items. Nothing is drawn if `quiet` is set or stderr
+    /// is not a terminal.
     pub(crate) fn new(item_name: &'static str, item_count: u32, quiet: bool) -> Progress {
         let target = if quiet {
             ProgressDrawTarget::hidden()

@@ -132,14 +132,15 @@ pub(crate) struct PhaseRound {
     pub(crate) equal_syncs: Option<EqualSyncBaseline>,
 }
 
-/// The raw baseline with as many syncs per byte as the engine. Counts exclude the final sync.
+/// The result of a raw I/O baseline that syncs as often per byte as the engine did. The sync counts
+/// exclude the final sync. The `ceiling_` fields describe the baseline.
 #[derive(Debug, Clone, Copy, serde::Serialize)]
 pub(crate) struct EqualSyncBaseline {
-    /// Including the final sync.
+    /// The baseline's throughput, including the final sync.
     pub(crate) ceiling_mb_per_s: f64,
     pub(crate) ceiling_syncs: u64,
     pub(crate) ceiling_bytes: u64,
-    /// `None` if the engine synced every write.
+    /// The engine's number of syncs, or `None` if it synced every write.
     pub(crate) engine_syncs: Option<u64>,
     pub(crate) engine_bytes: u64,
     /// True if the baseline reached its limit of one sync per request, and so may have synced less
@@ -156,7 +157,8 @@ pub(crate) struct SyncedThroughput {
     pub(crate) ratio_interval_95: Option<(f64, f64)>,
 }
 
-/// A phase compared with the matched baseline, as medians over the rounds.
+/// A phase compared with the matched baseline (raw I/O plus copying and checksums), as medians over
+/// the rounds.
 #[derive(Debug, serde::Serialize)]
 pub(crate) struct MatchedComparison {
     /// The matched baseline's throughput.
@@ -191,7 +193,7 @@ impl Phase {
         })
     }
 
-    /// Combines the rounds' equal-sync baselines into their median rate and total counts.
+    /// Combines the rounds' `EqualSyncBaseline` results into their median rate and total counts.
     pub(crate) fn equal_syncs(&self) -> Option<EqualSyncBaseline> {
         let rounds = || self.rounds.iter().filter_map(|round| round.equal_syncs);
         let rates: Vec<_> = rounds().map(|round| round.ceiling_mb_per_s).collect();
@@ -205,8 +207,8 @@ impl Phase {
         })
     }
 
-    /// Returns the 95 % confidence interval for the ratio of the engine's rate to the equal-sync
-    /// baseline's rate.
+    /// Returns the 95 % confidence interval for the ratio of the engine's rate to the rate of the
+    /// baseline that syncs equally often.
     pub(crate) fn equal_syncs_interval(&self) -> Option<(f64, f64)> {
         let ratio = |round: &PhaseRound| {
             Some(round.synced_mb_per_s?.0 / round.equal_syncs?.ceiling_mb_per_s)
@@ -274,8 +276,8 @@ impl Phase {
         self.rounds.iter().map(|round| round.elapsed).sum()
     }
 
-    /// Returns the journal's activity over all rounds. `None` without a journal, and for a phase
-    /// that only reads.
+    /// Returns the journal's activity over all rounds, or `None` if there is no journal or the
+    /// phase only reads.
     pub(crate) fn journal(&self) -> Option<JournalUse> {
         let used = ResourceUsage::merged(self.rounds.iter().map(|round| &round.usage))?;
         used.journal.filter(|_| !self.ack_level.is_empty())

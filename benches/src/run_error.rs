@@ -20,7 +20,7 @@ pub(crate) enum RunError {
     /// The messages cannot be made into batches.
     #[error("building batches: {0}")]
     Content(BuildError),
-    /// The schedule's interval is longer than the phase.
+    /// At the requested rate, the interval between appends is longer than the whole phase.
     #[error(
         "at this --rate, appends are {} s apart, which is longer than --duration; raise one of \
          them, or lower {lower}",
@@ -64,7 +64,8 @@ impl RunError {
     }
 }
 
-/// An engine error, with its advice for embedders replaced by this program's flag.
+/// Formats an engine error for users. Advice about the library's API is replaced with advice about
+/// this program's `--dir` flag.
 pub(crate) fn user_message(error: &dyn Error) -> String {
     let for_embedders = ", or choose DirectIo::Preferred to use the page cache";
     error.to_string().replace(for_embedders, " with --dir")

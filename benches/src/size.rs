@@ -27,8 +27,8 @@ impl FromStr for Size {
 }
 
 impl Size {
-    /// The size that fio reads from `text`, in which K, M and G are powers of 1024. None if the text
-    /// has no such unit.
+    /// Parses `text` as fio does, with K, M and G as powers of 1024. Returns `None` if the text has
+    /// no such unit.
     pub(crate) fn parse_like_fio(text: &str) -> Option<Size> {
         let text = text.strip_suffix(['b', 'B']).unwrap_or(text);
         let is_decimal = text.ends_with(['k', 'K', 'm', 'M', 'g', 'G']);

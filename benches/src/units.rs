@@ -25,7 +25,7 @@ pub(crate) fn format_number(value: f64) -> String {
     }
 }
 
-/// A formatted value and its unit. A time is converted to the unit that suits its size.
+/// Returns a formatted value and its unit. A time is converted to the unit that suits its size.
 pub(crate) fn number_and_unit(value: f64, unit: &str) -> (String, &str) {
     let (value, unit) = match unit {
         "ms" => return number_and_unit(value * 1e3, "us"),
@@ -37,7 +37,7 @@ pub(crate) fn number_and_unit(value: f64, unit: &str) -> (String, &str) {
     (format_number(value), unit)
 }
 
-/// A value with its unit, such as `1,800 MB/s`; a dash if the value is not finite.
+/// Formats a value with its unit, such as `1,800 MB/s`, or as a dash if the value is not finite.
 pub(crate) fn format_quantity(value: f64, unit: &str) -> String {
     let (number, unit) = number_and_unit(value, unit);
     if value.is_finite() { format!("{number} {unit}") } else { number }

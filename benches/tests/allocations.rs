@@ -14,16 +14,16 @@ use corelog_bench::micro::{self, BenchAlloc, Blamed, Failed, OneShard, blame, pa
 #[global_allocator]
 static ALLOCATOR: BenchAlloc = BenchAlloc;
 
-/// The number of appends in one window of traced allocations.
+/// The number of appends in one measurement window, during which allocations are traced.
 const APPENDS_PER_WINDOW: u32 = 100;
 
-/// The maximum number of windows that are traced to find one without allocations. A list whose
-/// length depends on the device's latency may still grow after any warm-up, whereas a per-append
-/// allocation appears in every window.
+/// The maximum number of windows that are traced in search of one without allocations. A list whose
+/// length depends on the device's latency may occasionally grow even after the warm-up, whereas a
+/// per-append allocation appears in every window.
 const WINDOWS_MAX: u32 = 12;
 
-/// The source files of tasks that run on a timer, which on a slow machine happens in every window.
-/// Their allocations count only if there is one per append.
+/// The source files of timer-driven tasks. On a slow machine these tasks run in every window, so
+/// their allocations count only if there is at least one per append.
 const PERIODIC_TASK_FILES: [&str; 4] = [
     "src/partition/checkpoint.rs:",
     "src/partition/timed_sync.rs:",
@@ -126,7 +126,7 @@ fn count_corelog_allocations(
 fn count_by_call_site(traces: &[&Backtrace]) -> BTreeMap<Blamed, u32> {
     let mut ours = BTreeMap::new();
     for call_site in traces.iter().copied().filter_map(blame) {
-        // Exempt the requests to the file threads that preallocate 64 MiB of log at a time, which
+        // Exempt the requests to the file threads, which preallocate log space in large steps and
         // are not on the append path.
         if call_site.is_ours() && !call_site.place.starts_with("fs/file_threads.rs:") {
             *ours.entry(call_site).or_default() += 1;
@@ -147,8 +147,8 @@ fn appends_in_steady_state_do_not_allocate_in_corelog_code() -> Result<(), Faile
         let config = TopicConfig { enforce_fsync: *enforce_fsync, ..TopicConfig::default() };
         engine.topic(topic, config)?;
         append(&engine, &interrupt, case, *warm_up_appends, false)?;
-        // With no appends, this counts the overhead of submitting a task to the shard. It also
-        // proves that allocations are attributed.
+        // With no appends, this counts only the allocations for submitting a task to the shard. It
+        // also proves that attributing allocations to call sites works.
         let overhead = count_corelog_allocations(&engine, &interrupt, case, 0)?;
         assert!(!overhead.is_empty(), "{description}: nobody is blamed");
         let mut found = BTreeMap::new();

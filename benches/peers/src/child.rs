@@ -16,7 +16,7 @@ use crate::producer::{self, Timings, histogram};
 use crate::usage::{UsageSnapshot, allocated_bytes, peak_memory};
 use crate::workload::{Checker, Workload};
 
-/// Runs the child and prints what it measured.
+/// Runs the measurement and prints its results as JSON.
 pub(crate) fn run(args: &ChildArgs) -> Result<(), BoxError> {
     // Do not outlive the parent process.
     let _ = set_parent_process_death_signal(Some(Signal::KILL));

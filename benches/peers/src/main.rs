@@ -3,8 +3,8 @@
 //!
 //! `peers run` starts a child process for each log in each round (`rounds`). The child appends,
 //! reads everything back and verifies it (`child`). The medians become one table per class
-//! (`table`). Classes (`workload`) are never mixed, because the guarantee of an acknowledgement
-//! determines its cost.
+//! (`table`). A class (`workload`) is a durability guarantee with a number of producers. Classes
+//! are never mixed, because the guarantee determines the cost of an append.
 
 mod args;
 mod child;

@@ -55,7 +55,6 @@ pub(crate) fn run(args: &RunArgs) -> Result<(), BoxError> {
     Ok(())
 }
 
-/// Returns the selected values, or all values if none is selected.
 fn selected_or_all<T: ValueEnum + Clone>(selected: &[T]) -> Vec<T> {
     if selected.is_empty() { T::value_variants().to_vec() } else { selected.to_vec() }
 }
@@ -126,8 +125,8 @@ fn run_and_clean_up(command: &mut Command, dir: &Path, log: LogKind) -> Result<S
     Ok(String::from_utf8(output.stdout)?)
 }
 
-/// Returns the system calls per batch, or `None` without `perf`. The count of a child that appends
-/// almost nothing is subtracted, to exclude startup and shutdown.
+/// Returns the system calls per batch, or `None` if `perf` is unavailable. To exclude startup and
+/// shutdown, it subtracts the system calls of a child that appends almost nothing.
 fn syscalls_per_batch(args: &RunArgs, class: Class, log: LogKind) -> Result<Option<f64>, BoxError> {
     let least = RunArgs { size: WorkloadSize { scale: 1, ..args.size }, ..args.clone() };
     let (all, minimal) = (count_syscalls(args, class, log)?, count_syscalls(&least, class, log)?);
@@ -160,7 +159,6 @@ fn count_syscalls(
     Ok(calls.zip(batches))
 }
 
-/// Returns a short description of the machine.
 fn describe_machine(dir: &Path) -> Value {
     let read = |path| fs::read_to_string(path).ok().map(|text| text.trim().to_owned());
     let cpu = read("/proc/cpuinfo").and_then(|text| {

@@ -48,8 +48,8 @@ fn append_workload(kind: LogKind, class: Class, workload: Workload, dir: &Path) 
     log.close().unwrap();
 }
 
-/// All logs except walrus, which reads its directory from the environment. Only the benchmark
-/// itself verifies walrus.
+/// Returns all logs except walrus, which takes its directory from the environment. Its data is
+/// verified only when the benchmark runs.
 fn testable_kinds() -> impl Iterator<Item = LogKind> {
     LogKind::value_variants().iter().copied().filter(|kind| *kind != LogKind::Walrus)
 }
@@ -71,8 +71,8 @@ fn every_log_returns_the_records_that_were_appended() {
 #[test]
 fn spread_workload_reads_back_and_missing_records_are_detected() {
     let class = Class::DurableSpread;
-    // With 70 lanes and 64 producers, six producers have two lanes, which get different numbers of
-    // batches.
+    // There are 70 lanes (ordered record sequences) for 64 producers, so six producers have two
+    // lanes each. Their three batches are split unevenly between the two.
     let workload = Workload {
         batches_per_producer: 3,
         ..class.workload(WorkloadSize { partitions: Some(70), journal_mib: 1, ..FULL_SIZE })

@@ -8,7 +8,7 @@ use corelog_io::sim::Rng;
 
 use crate::BoxError;
 
-/// Payload bytes of a record, except in the classes of small records.
+/// The payload size of a record in bytes, except in the workload classes that use small records.
 pub(crate) const RECORD_BYTES: usize = 1000;
 
 /// The number of producers in [`Class::DurableSpread`].
@@ -18,8 +18,8 @@ const SMALL_RECORD_BYTES: usize = 100;
 /// The bytes that a small record takes in Corelog's journal, including the batch, frame and journal
 /// record headers.
 const JOURNALED_BYTES: u64 = 256 + 48 + 48 + SMALL_RECORD_BYTES as u64;
-/// How many times the spread class fills the journal. Fewer would leave out much of the cost of
-/// draining it.
+/// How many times the `durable-spread` workload fills the journal. A smaller number would leave out
+/// much of the cost of draining the journal.
 const JOURNAL_LAPS: u64 = 5;
 
 /// The flags that say how much is appended, and where.
@@ -42,8 +42,8 @@ pub(crate) struct WorkloadSize {
 /// The length of the prefix that identifies a record: its lane and its number.
 const RECORD_HEADER_BYTES: usize = 16;
 
-/// What an answer promises, and how many ask for it at once. Figures of different classes are never
-/// set side by side.
+/// The guarantee of an acknowledgement, and the number of producers. Results of different classes
+/// are never compared.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, ValueEnum)]
 pub(crate) enum Class {
     /// Batches survive a process crash; one producer.
@@ -141,7 +141,8 @@ pub(crate) struct Workload {
     /// The number of ordered record sequences, at least one per producer. A producer appends to its
     /// own lanes round-robin.
     pub(crate) lanes: u32,
-    /// With a journal of this size, Corelog gives each lane a partition. Otherwise all share one.
+    /// The size of Corelog's journal. If it is set, each lane has its own partition. Otherwise all
+    /// lanes share one partition.
     pub(crate) journal_bytes: Option<usize>,
 }
 
@@ -174,7 +175,7 @@ impl Workload {
         (producer + (batch % lanes) as u32 * self.producers, batch / lanes * self.records_per_batch)
     }
 
-    /// Returns the number of records that `lane` receives.
+    /// Returns the number of records that the producers append to `lane`.
     fn records_in_lane(self, lane: u32) -> u64 {
         let (producer, turn) = (lane % self.producers, u64::from(lane / self.producers));
         self.batches_per_producer.saturating_sub(turn).div_ceil(self.lanes_of_producer(producer))

@@ -5,8 +5,9 @@ use std::str::FromStr;
 use crate::ceiling::BLOCK_BYTES;
 use crate::size::{Size, format_block_size};
 
-/// A block size that O_DIRECT accepts. K, M and G are powers of 1000 if that gives a valid block size
-/// (`512k`), as in every other size, and otherwise powers of 1024 (`4k`).
+/// A block size that O_DIRECT accepts. As in all other size flags, K, M and G are powers of 1000
+/// (`512k`). If that does not give a valid block size, they are read as powers of 1024 instead
+/// (`4k`).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct BlockSize {
     pub(crate) bytes: usize,

@@ -9,7 +9,7 @@ use clap::Args;
 use crate::compare::Gate;
 use crate::report::schema::Document;
 
-/// Two sides, and what must not have changed.
+/// The arguments of `compare`.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct CompareArgs {
     /// Result of `run --json` before the change; separate several files with commas
@@ -78,7 +78,7 @@ impl FromStr for FileList {
     }
 }
 
-/// Where to look.
+/// The arguments of `doctor`.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct DoctorArgs {
     /// An existing directory on the disk to check; your files in it are not touched
@@ -90,7 +90,7 @@ pub(crate) struct DoctorArgs {
     pub(crate) json: bool,
 }
 
-/// A result made into a page.
+/// The arguments of `report`.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct ReportArgs {
     /// Result of `run --json`, with any preset
@@ -102,7 +102,7 @@ pub(crate) struct ReportArgs {
     pub(crate) html: PathBuf,
 }
 
-/// Which schema.
+/// The arguments of `schema`.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct SchemaArgs {
     /// Command whose JSON output to describe

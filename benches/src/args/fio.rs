@@ -1,5 +1,5 @@
-//! Hints for options that users know from fio. They replace clap's suggestions, which go by
-//! spelling.
+//! Hints for fio options that users may try here. They replace clap's suggestions, which are based
+//! only on similar spelling.
 
 use std::env;
 

@@ -1,4 +1,4 @@
-//! Which options have no effect in which combination.
+//! Detects options that have no effect in combination with the other options.
 //!
 //! Released command lines must keep working, so such an option causes a warning and not an error.
 //! Each command has a table that lists all of its options, so a new option must be classified.
@@ -46,7 +46,8 @@ impl GivenOptions {
         GivenOptions(command.get_arguments().filter_map(option).collect())
     }
 
-    /// The warnings for `run`, which consists of `runs`. It prints a text report unless `is_quiet`.
+    /// Returns the warnings for the `run` command. `runs` holds the settings of each run that the
+    /// command performs, and `is_quiet` is true if it prints no text report.
     pub(crate) fn run_warnings(
         &self,
         args: &RunArgs,
@@ -177,7 +178,8 @@ impl GivenOptions {
         self.warnings(&[always_effective("confidence json"), least])
     }
 
-    /// One warning per rule that applies to a given option. An option is named only once.
+    /// Returns one warning per rule that applies to an option on the command line. Each option
+    /// appears in at most one warning.
     fn warnings(&self, rules: &[WarningRule<'_>]) -> Vec<String> {
         let mut named: Vec<(&str, Vec<String>)> = Vec::new();
         for (option, is_given) in &self.0 {

@@ -19,7 +19,7 @@ pub(crate) struct JournalArgs {
 }
 
 impl JournalArgs {
-    /// None without `--journal`.
+    /// Returns the journal options, or `None` if `--journal` was not given.
     pub(super) fn options(&self) -> Option<JournalOptions> {
         self.journal.then_some(JournalOptions { bytes: self.journal_bytes })
     }

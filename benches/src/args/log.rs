@@ -6,7 +6,7 @@ use super::units::DurationArg;
 use crate::engine_adapter::LogOptions;
 use crate::size::Size;
 
-/// How the topic's logs are kept; what is not given is the engine's default.
+/// The topic's options. An option that is not given keeps the engine's default.
 #[derive(Debug, Clone, Default, Args)]
 #[command(next_help_heading = "Topic options")]
 pub(crate) struct LogArgs {

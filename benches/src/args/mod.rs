@@ -107,7 +107,7 @@ pub(crate) enum Command {
     },
 }
 
-/// The name of the hidden command.
+/// The name of the hidden subcommand that runs the writer process for the crash tests.
 pub(crate) const APPEND_UNTIL_KILLED: &str = "append-until-killed";
 
 #[cfg(test)]

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 
-/// Files for tools and browsers, beside `--json`.
+/// Output files other than `--json`.
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct OutputArgs {
     /// Write the latency histograms to FILE, as an HdrHistogram log (V2)

@@ -48,7 +48,7 @@ fn check_unambiguous(text: &str, amount: &str) -> Result<(), String> {
     if amount.ends_with(|c: char| c.is_ascii_digit() || c == 'k' || c == 'K') {
         return Err(format!("this could be bytes or messages; write {amount}B/s or {amount}msg/s"));
     }
-    // `100mb/s` is `100MB/s` without the shift key, but `100Mb/s` and `100mbps` often mean bits.
+    // `100mb/s` is taken as a lower-case `100MB/s`, but `100Mb/s` and `100mbps` often mean bits.
     if let Some(count) = amount.strip_suffix('b')
         && (count.contains(char::is_uppercase) || !text.contains('/'))
     {

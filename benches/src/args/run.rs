@@ -18,8 +18,8 @@ use crate::run::preset::{Preset, Step};
 use crate::run::{Rate, Settings};
 use crate::size::Size;
 
-/// The encoded size of a user header: a kind and a length for both key and value, a key such as
-/// `key-10`, and a 64-bit value.
+/// An upper bound on the encoded size of a user header: a kind and a length for both key and value,
+/// 9 bytes for a key such as `key-10`, and a 64-bit value.
 const USER_HEADER_BYTES: u64 = 2 * 5 + 9 + 8;
 
 #[derive(Debug, Clone, Args)]
@@ -186,21 +186,23 @@ pub(crate) struct RunArgs {
 /// Enough rounds for a confidence interval, and few enough to finish within a minute.
 const DEFAULT_ROUNDS: u32 = 9;
 
-/// Shards per CPU that are accepted on any machine.
+/// The number of shards per CPU that `--shards` always allows, regardless of memory.
 const SHARDS_PER_CPU: usize = 16;
 
-/// Shards per CPU that are accepted if there is enough memory. With hundreds per CPU, startup times
-/// out.
+/// The number of shards per CPU that `--shards` allows if there is enough memory. With hundreds per
+/// CPU, startup times out.
 const SHARDS_PER_CPU_MAX: usize = 64;
 
-/// Memory for a shard whose buffers the engine has scaled down, and for its baseline ring.
+/// The minimum memory per shard: the engine's buffers when scaled down for low memory, plus one
+/// ring of the raw I/O baseline.
 const SHARD_BYTES_MIN: usize = 32 << 20;
 
 /// The maximum number of partitions with `--tail` or `--catch-up`. With 5,000, the consumers'
-/// waiting polls used up the CPU, and appends fell to 1 MB/s.
+/// waiting polls use up the CPU, and appends fall to 1 MB/s.
 const PARTITIONS_WITH_CONSUMERS_MAX: u32 = 1000;
 
-/// The maximum number of 4-byte batch counters that all producers keep together, which is 1 GB.
+/// The maximum total number of per-partition batch counters over all producers. At 4 bytes each,
+/// they take 1 GB.
 const PRODUCER_COUNTERS_MAX: u64 = 250_000_000;
 
 /// The time limit of a run whose length the user did not specify.
@@ -225,7 +227,8 @@ impl RunArgs {
         let rounds = if self.duration.is_some() { 1 } else { DEFAULT_ROUNDS };
         let mut log = self.log.options();
         if workload.steps.contains(&Step::Startup) {
-            // The check after the kill would report deleted data as lost.
+            // Disable retention, because the check after the kill would report deleted data as
+            // lost.
             (log.max_topic_size, log.message_expiry) = (None, None);
         }
         let settings = Settings {

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 
-/// Where to work; both commands have these.
+/// The working directory and output options that `run`, `ceiling` and `crash` share.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct WorkDirArgs {
     /// Working directory: new, empty, or left by an earlier run [default: a temporary directory in

@@ -90,12 +90,10 @@ impl BufferSlots {
         Ok(slots)
     }
 
-    /// Returns the number of slots.
     pub(crate) fn count(&self) -> usize {
         self.count
     }
 
-    /// Returns the size of one slot.
     pub(crate) fn slot_bytes(&self) -> usize {
         self.slot_bytes
     }
@@ -105,7 +103,7 @@ impl BufferSlots {
         self.pages
     }
 
-    /// Start and length in bytes of all slots together.
+    /// Returns the start address and the length in bytes of all slots together.
     pub(crate) fn region(&self) -> (*mut u8, usize) {
         (self.base, self.count * self.slot_bytes)
     }

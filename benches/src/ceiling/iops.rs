@@ -11,8 +11,8 @@ use super::{BLOCK_BYTES, BufferSlots, Ceiling, CeilingError, Shape, Step, file, 
 const DEPTH: usize = 32;
 /// The number of blocks in each ring's file.
 const BLOCKS: usize = 2048;
-/// The distance in blocks between consecutive requests. It visits every block, and keeps requests
-/// in flight apart so that the kernel cannot merge them.
+/// The distance in blocks between consecutive requests. This stride visits every block, and keeps
+/// the requests in flight non-adjacent so that the kernel cannot merge them.
 const STRIDE: usize = 37;
 /// This initial period is not counted, because a throttled volume allows a short burst.
 const WARM_UP: Duration = Duration::from_millis(200);

@@ -17,12 +17,14 @@ use super::ring::{Ring, WriteSync};
 use super::{Ceiling, CeilingError, Shape, Step, file, parallel};
 use crate::stats::mb_per_s;
 
-/// Few enough files to fit the descriptors that an open engine leaves to the rest of the process.
+/// The maximum number of files. It must fit within the file descriptors that an open engine leaves
+/// for the rest of the process.
 const FILES_MAX: usize = 64;
 const BLOCK_MAX: usize = 1 << 20;
 /// Requests in flight per ring.
 const DEPTH: usize = 8;
-/// Buffers per ring: those in flight, and the one that is being verified.
+/// The number of buffers per ring: one per request in flight, plus one for the block that is being
+/// verified.
 const BUFFERS: usize = DEPTH + 1;
 /// The stored size of a message with 1,000 bytes of payload.
 const FRAME_BYTES: usize = 1048;
@@ -39,8 +41,9 @@ pub(crate) struct MatchedBaseline {
 }
 
 impl MatchedBaseline {
-    /// Sizes the baseline for `bytes` spread over `partitions`, based on the raw baseline's shape.
-    /// Like a shard, a ring without a partition does nothing.
+    /// Sizes the baseline for `bytes` spread over `partitions`, using the raw baseline's block size
+    /// and ring count. There are never more rings than files, since a shard without a partition is
+    /// idle too.
     pub(crate) fn new(bytes: u64, partitions: u32, raw: Shape) -> MatchedBaseline {
         let block = raw.block.min(BLOCK_MAX);
         let blocks = bytes.div_ceil(block as u64).max(1) as usize;

@@ -104,8 +104,8 @@ impl Ceiling {
         self.write_with(bytes, shape, Chores::default())
     }
 
-    /// Like `write_once`, but also does `chores`, to show what that part of an engine's work costs
-    /// by itself.
+    /// Like `write_once`, but also does the extra work in `chores`, to show what that part of an
+    /// engine's work costs by itself.
     pub fn write_with(
         &self,
         bytes: u64,
@@ -192,7 +192,7 @@ impl Ceiling {
         synced_many::measure(self, many, time)
     }
 
-    /// Removes the sequential phases' files, which are large.
+    /// Removes the large files that the sequential and mixed measurements created.
     pub fn remove_files(&self, rings: usize) -> Result<(), CeilingError> {
         (0..rings).try_for_each(|ring| {
             file::remove(&self.sequential_path(ring))?;

@@ -15,7 +15,6 @@ use super::ring::{Ring, WriteSync};
 use super::sync_schedule::{SyncPlan, SyncSchedule};
 use super::{Ceiling, CeilingError, Chores, Measured, Shape, Step, file};
 
-/// The direction of a transfer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Direction {
     Write,
@@ -51,7 +50,8 @@ pub(super) fn write_with_periodic_syncs(
     shape: Shape,
     sync_plan: SyncPlan,
 ) -> Result<(Measured, u64), CeilingError> {
-    // A ring has capacity for one sync per slot.
+    // A ring's queue has space for only one sync per buffer slot, so limit the syncs in flight to
+    // the depth.
     let sync_plan =
         SyncPlan { in_flight_max: sync_plan.in_flight_max.min(shape.depth as u64), ..sync_plan };
     let mut jobs = jobs(shape, Direction::Write, |ring| ceiling.sequential_path(ring));
@@ -128,7 +128,7 @@ fn sync(jobs: &[RingJob]) -> Result<(), CeilingError> {
     })
 }
 
-/// Runs all jobs concurrently, each with its own thread and ring. Returns their time spans in job
+/// Runs all jobs concurrently, each with its own thread and ring. Returns their timings in job
 /// order.
 fn run(
     ceiling: &Ceiling,
@@ -153,7 +153,7 @@ fn blocks_per_ring(bytes: u64, shape: Shape) -> u64 {
     bytes.div_ceil(shape.rings as u64).div_ceil(shape.block as u64)
 }
 
-/// Combines the time spans of rings that transferred `bytes` in total into one measurement.
+/// Combines the timings of rings that transferred `bytes` in total into one measurement.
 fn combine_timings(bytes: u64, shape: Shape, timings: &[RingTiming]) -> Measured {
     Measured {
         bytes: blocks_per_ring(bytes, shape) * shape.block as u64 * shape.rings as u64,

@@ -64,7 +64,7 @@ pub(crate) fn measurement_bytes(shape: Shape, total: u64) -> u64 {
 pub(crate) fn space_needed(args: &CeilingArgs) -> u64 {
     let block_max = args.blocks.iter().map(|block| block.bytes as u64).max().unwrap_or(0);
     // The sequential files are rounded up to a whole block per ring. The files of the synced writes
-    // are kept between rounds, and the methods of one size and depth share a file.
+    // are kept between rounds, and the sync methods share one file per block size and depth.
     let synced: u64 = args.synced_cases().iter().map(|many| many.bytes()).sum();
     let sequential = args.total.0.saturating_add(block_max * u64::from(args.rings));
     sequential.saturating_add(synced).saturating_add(16 << 20)
@@ -215,7 +215,6 @@ impl Sweep {
         Ok(())
     }
 
-    /// Returns the results as JSON.
     pub(crate) fn to_json(&self, machine: &Machine) -> Value {
         let cell = |cell: &SequentialCell| {
             json!({

@@ -8,12 +8,12 @@ use super::ring::WriteSync;
 pub(crate) struct SyncPlan {
     /// The total number of syncs for all rings. Each write is followed by at most one sync.
     pub(crate) syncs: u64,
-    /// The maximum number of syncs in flight per ring. Without a limit, they would merge into one
-    /// flush.
+    /// The maximum number of syncs in flight per ring. Without a limit, concurrent syncs would
+    /// merge into one device flush.
     pub(crate) in_flight_max: u64,
 }
 
-/// The syncs of one ring, which divide its blocks into equal parts.
+/// The sync schedule of one ring. The syncs are evenly spaced among the ring's blocks.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct SyncSchedule {
     ring_plan: SyncPlan,

@@ -15,7 +15,7 @@ use super::ring::{IoCompletion, WriteSync};
 /// The maximum number of threads. With a deeper queue, slots share threads.
 const THREADS_MAX: usize = 256;
 
-/// True if io_uring is denied or missing, so that the baseline uses threads.
+/// Whether io_uring is denied or missing, in which case the raw I/O baseline uses threads.
 pub(super) fn uses_blocking_threads() -> bool {
     static IS_FALLBACK: LazyLock<bool> =
         LazyLock::new(|| Runtime::best_available() == Runtime::Epoll);
@@ -31,7 +31,7 @@ pub(super) struct BlockingRequest {
     pub(super) write_sync: Option<WriteSync>,
 }
 
-// SAFETY: the memory is lent to the request until it completes.
+// SAFETY: the request has exclusive use of its buffer until it completes.
 unsafe impl Send for BlockingRequest {}
 
 impl BlockingRequest {
@@ -90,9 +90,12 @@ impl BlockingIoPool {
         })
     }
 
+    /// Queues a request, which the next `submit` starts.
+    ///
     /// # Safety
     ///
-    /// The file stays open, and the memory mapped and otherwise unused, until the request completes.
+    /// Until the request completes, the file must stay open, and the buffer must stay mapped and
+    /// not be used otherwise.
     pub(super) unsafe fn push(&mut self, request: BlockingRequest) {
         self.queued.push(request);
     }

@@ -100,7 +100,7 @@ fn a_trimmed_log_passes_whichever_batch_it_starts_with() {
     checker.check_log_end(&[2, 1]).unwrap();
     let mut checker = Checker::with_unknown_start(&content, ROUND, PARTITION, 2).allowing_gaps();
     checker.feed(&log[..batch]).unwrap();
-    // A skipped sequence number without a gap in the offsets cannot be explained by deletion.
+    // Retention cannot explain a skipped sequence number if the offsets have no gap.
     let early = stored_batch(&content, 0, 2, 2);
     assert!(matches!(checker.feed(&early).unwrap_err().kind, MismatchKind::OutOfOrder { .. }));
     // An empty log is valid only if nothing was appended.

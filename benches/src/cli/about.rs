@@ -16,11 +16,11 @@ pub(super) fn schema(args: &SchemaArgs) -> Result<ExitCode, Box<dyn Error>> {
 
 pub(super) fn completions(shell: Shell) -> Result<ExitCode, Box<dyn Error>> {
     let all = Cli::command();
-    // The generators would also offer the hidden command.
+    // Omit the hidden subcommand, which clap's generators would otherwise offer as a completion.
     let visible = all.get_subcommands().filter(|command| !command.is_hide_set()).cloned();
     let mut program =
         clap::Command::new("corelog-bench").version(env!("CORELOG_VERSION")).subcommands(visible);
-    // The generators panic on a write error, so they write to memory first.
+    // Generate into memory first, because clap's generators panic on a write error.
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut program, all.get_name(), &mut script);
     write_stdout(&String::from_utf8_lossy(&script))?;

@@ -180,7 +180,7 @@ fn run_series<R: SeriesRow>(
         }
         Ok(RunEndReason::Complete)
     };
-    // The rows that were printed need their warnings even if a later run fails.
+    // Delay any error, so that the warnings about the rows already printed still appear.
     let end_reason = run_all();
     if let Ok(end_reason) = end_reason {
         let series = json!({"ended": end_reason_name(end_reason), "planned_rows": grid.len()});
@@ -327,7 +327,8 @@ fn measure_baseline(args: &CeilingArgs, given: &GivenOptions) -> Result<ExitCode
     Ok(exit_status_for(sweep.end_reason))
 }
 
-/// Returns the exit status. An interruption is reported even with `--quiet`.
+/// Returns the exit status for the way in which a run ended. Reports an interruption, even with
+/// `--quiet`.
 fn exit_status_for(end_reason: RunEndReason) -> ExitCode {
     match end_reason {
         RunEndReason::Interrupted => {
@@ -348,7 +349,7 @@ fn notify_on_slow_stop(interrupt: &Interrupt) -> SlowStopGuard {
     })
 }
 
-/// Returns `ran` unchanged. After a data mismatch, keeps the files for inspection.
+/// Returns `result` unchanged. After a data mismatch, keeps the files for inspection.
 fn keep_files_on_mismatch<T>(
     result: Result<T, RunError>,
     work_dir: &mut Place,

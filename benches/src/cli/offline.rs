@@ -19,11 +19,10 @@ use crate::place::Place;
 use crate::report::{html, with_summaries};
 use crate::run_error::RunError;
 
-/// A `--fail-if` condition holds, `moved` found a regression, or `doctor` found the machine
-/// unsuitable.
+/// The exit status when a `--fail-if` condition holds, `moved` finds a regression, or `doctor`
+/// finds the machine unsuitable.
 const EXIT_CHECK_FAILED: u8 = 1;
 
-/// Runs the `compare` command.
 pub(crate) fn compare(args: &CompareArgs) -> Result<ExitCode, Box<dyn Error>> {
     check_stdout_is_not_an_input(args.a.0.iter().chain(&args.b.0))?;
     let (a, b) = (load_result_set(&args.a)?, load_result_set(&args.b)?);
@@ -118,7 +117,6 @@ fn json_files(FileList(paths): &FileList) -> Result<Vec<PathBuf>, String> {
     Ok(files)
 }
 
-/// Runs the `doctor` command.
 pub(crate) fn doctor(args: &DoctorArgs) -> Result<ExitCode, Box<dyn Error>> {
     if !args.dir.is_dir() {
         let dir = args.dir.display();
@@ -138,7 +136,7 @@ pub(crate) fn doctor(args: &DoctorArgs) -> Result<ExitCode, Box<dyn Error>> {
     Ok(if diagnosis.is_suitable() { ExitCode::SUCCESS } else { ExitCode::from(EXIT_CHECK_FAILED) })
 }
 
-/// Runs the `report` command.
+/// Runs the `report` command, which renders a JSON result as an HTML page.
 pub(crate) fn report(args: &ReportArgs) -> Result<ExitCode, Box<dyn Error>> {
     let page = match parse_json(&args.result)? {
         Value::Array(points) => {

@@ -120,7 +120,8 @@ pub(super) fn write_stdout(text: &str) -> io::Result<()> {
     }
 }
 
-/// Unlike `isatty`, this also recognises a terminal that has hung up.
+/// Whether standard output is a character device. Unlike `isatty`, this also recognises a terminal
+/// that has hung up.
 fn stdout_is_device() -> bool {
     fstat(io::stdout()).is_ok_and(|stat| FileType::from_raw_mode(stat.st_mode).is_char_device())
 }
@@ -130,7 +131,8 @@ pub(crate) fn notify(message: impl Display) {
     let _ = io::stderr().write_all(wrap(&format!("corelog-bench: {message}")).as_bytes());
 }
 
-/// Like `notify`, but on one line, so that scripts and log searches get a whole error or path.
+/// Like `notify`, but never wraps the line, so that scripts and log searches see a whole error or
+/// path.
 pub(crate) fn notify_unwrapped(message: impl Display) {
     let message = message.to_string().replace(char::is_control, "\u{fffd}");
     let _ = writeln!(io::stderr(), "corelog-bench: {message}");
@@ -141,7 +143,7 @@ pub(crate) fn notify_warnings(warnings: impl IntoIterator<Item = impl Display>) 
     warnings.into_iter().for_each(|warning| notify(format_args!("warning: {warning}")));
 }
 
-/// Reads a result that was written by `--json` and has a schema.
+/// Reads a result that was written by `--json`, and checks its schema version.
 pub(crate) fn read_json(path: &Path) -> Result<Value, String> {
     check_schema(path, parse_json(path)?)
 }

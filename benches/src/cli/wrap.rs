@@ -1,11 +1,13 @@
 //! Wraps the lines of text reports.
 
 const COLUMNS: usize = 120;
-/// Padding that ends within this many columns separates a label from its text.
+/// A run of spaces within this many leading columns separates a label from its text. Continuation
+/// lines are indented past the label.
 const LABEL_COLUMNS: usize = 40;
 
-/// Breaks long lines at spaces and indents their continuations. A longer word, such as a path,
-/// stays whole. Control characters are replaced, because names in results come from files.
+/// Breaks long lines at spaces and indents their continuations. A word that is too long for a line,
+/// such as a path, stays whole. Control characters are replaced, because the text may contain names
+/// from untrusted result files.
 pub(super) fn wrap(text: &str) -> String {
     let mut wrapped = String::new();
     for line in text.lines() {

@@ -33,7 +33,8 @@ pub(super) fn differences(a: &[Value], b: &[Value]) -> Vec<EnvironmentDifference
     });
     // Results that predate `--journal` ran without the journal, so null equals false.
     found.retain(|one| one.key != "settings.journal" || one.a == true || one.b == true);
-    // Older results do not record ext4's journal, and the note only repeats that fact.
+    // Older results do not record whether ext4 has a journal, so null is not a difference.
+    // `file_system_note` is ignored because it is derived from `ext4_journal`.
     found.retain(|one| match one.key.as_str() {
         "machine.ext4_journal" => !one.a.is_null() && !one.b.is_null(),
         key => key != "machine.file_system_note",

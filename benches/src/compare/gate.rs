@@ -5,7 +5,7 @@ use std::str::FromStr;
 use super::metrics::FINAL_SYNC_KEY_PARTS;
 use super::{Comparison, MetricRow};
 
-/// The prefix of a condition on the second result's value.
+/// The prefix of a condition that tests the second result's value instead of the change.
 const VALUE_PREFIX: &str = "value:";
 
 /// A `--fail-if` condition on a metric's change, such as `append.mb_per_s<-5%`, or on its value.
@@ -18,12 +18,13 @@ pub(crate) struct Gate {
     quantity: TestedQuantity,
 }
 
-/// What the limit applies to.
+/// The quantity that a condition compares with its limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum TestedQuantity {
-    /// The change in percent of the first result.
+    /// The change as a percentage of the first result's value.
     Percent,
-    /// The change in the metric's unit.
+    /// The change in the metric's unit. `has_sign` is whether the limit was written with `+` or
+    /// `-`.
     Difference { has_sign: bool },
     /// The value in the second result.
     Value,
@@ -99,7 +100,7 @@ pub(crate) struct GateResult {
     pub(crate) expression: String,
     pub(crate) key: String,
     pub(crate) holds: bool,
-    /// The condition does not hold, but the interval does not rule it out.
+    /// Whether the condition does not hold, although the confidence interval does not rule it out.
     pub(crate) inconclusive: bool,
     /// A human-readable explanation.
     pub(crate) why: String,
@@ -121,7 +122,8 @@ impl GateResult {
 pub(crate) struct GateError(String);
 
 impl Gate {
-    /// A warning if a limit on the change looks like an absolute limit.
+    /// Returns a warning if the limit has neither a sign nor `%`, because the user may then have
+    /// meant a limit on the value instead of the change.
     pub(crate) fn warning(&self) -> Option<String> {
         let Gate { text, limit, .. } = self;
         (self.quantity == TestedQuantity::Difference { has_sign: false }).then(|| {

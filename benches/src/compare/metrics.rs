@@ -34,13 +34,13 @@ enum SampleSource {
     Total(&'static str),
     /// The sample is the engine's value divided by the raw I/O baseline.
     Ratio,
-    /// The sample is the fraction of the raw I/O baseline that the engine reached. The fields are
-    /// the round's keys for the engine and the baseline. The run's value cannot be derived from the
-    /// samples.
+    /// The sample is the fraction of the raw I/O baseline's performance that the engine reached.
+    /// The two strings are the round's keys for the engine and the baseline. The run's value cannot
+    /// be derived from the samples.
     ShareOfBaseline(&'static str, &'static str),
 }
 
-/// A metric's value and samples on one side.
+/// A metric's value and samples on one side of a comparison.
 #[derive(Debug, Default)]
 pub(super) struct MetricSamples {
     pub(super) value: Option<f64>,
@@ -82,7 +82,7 @@ pub(super) fn metrics(a: &[Value], b: &[Value]) -> Vec<Metric> {
     metrics
 }
 
-/// The key of a phase's share of the raw baseline.
+/// Returns the key of the fraction of the raw I/O baseline that a phase reached.
 pub(super) fn share_key(phase: &str) -> String {
     format!("{phase}.summary.raw.share")
 }
@@ -153,7 +153,7 @@ impl Metric {
     }
 
     /// Returns the metric's value and samples on one side. The samples are the runs' values if
-    /// `are_runs`, and otherwise the values of all their rounds.
+    /// `runs_are_samples`, and otherwise the values of all their rounds.
     pub(super) fn samples_in(&self, runs: &[Value], runs_are_samples: bool) -> MetricSamples {
         let values: Vec<f64> = runs.iter().filter_map(|run| self.value(run)).collect();
         let Some(value) = median(&values) else { return MetricSamples::default() };

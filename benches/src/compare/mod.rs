@@ -1,8 +1,8 @@
 //! The `compare` command: separates real changes between two results from noise.
 //!
 //! The samples are the rounds of the runs, or whole runs if each side has at least four. Two runs
-//! have no rounds in common, so the samples are unpaired; `shift` describes how the interval is
-//! computed. A metric that is inconsistent with its samples, as in an edited file, is compared
+//! have no rounds in common, so the samples are unpaired; `stats::shift` describes how the interval
+//! is computed. A metric that is inconsistent with its samples, as in an edited file, is compared
 //! without them.
 
 mod environment;
@@ -29,8 +29,8 @@ pub(crate) use moved::compare_micro_results;
 /// If both sides have at least this many runs, whole runs are the samples instead of rounds.
 const MIN_RUNS_AS_SAMPLES: usize = 4;
 
-/// The verdict "no difference" requires an interval that rules out any relative change larger than
-/// this.
+/// The verdict "no difference" requires a confidence interval that rules out any relative change
+/// larger than this fraction.
 const NO_DIFFERENCE_MARGIN: f64 = 0.1;
 
 /// One side of a comparison: one or more results of the same benchmark.
@@ -72,8 +72,8 @@ impl Verdict {
         }
     }
 
-    /// Returns the label for JSON. The schema has no verdict for noise, so the separate key `noisy`
-    /// marks it.
+    /// Returns the label for JSON. The schema has no `Noisy` verdict, so it is written as "not
+    /// known", and the separate key `noisy` marks it.
     fn json_label(self) -> &'static str {
         if self == Verdict::Noisy { Verdict::NotKnown.label() } else { self.label() }
     }
@@ -115,7 +115,7 @@ impl MetricRow {
     }
 }
 
-/// The result of a comparison.
+/// The result of comparing side A with side B.
 #[derive(Debug)]
 pub(crate) struct Comparison {
     a: String,
@@ -192,7 +192,8 @@ pub(crate) fn compare(a: &ResultSet, b: &ResultSet, confidence: f64) -> Comparis
     }
 }
 
-/// The warnings that the runs recorded. Each appears once, after the files that contain it.
+/// Returns the warnings that are stored in the results. Each appears once, prefixed with the names
+/// of the files that contain it.
 fn stored_warnings(sides: [&ResultSet; 2]) -> Vec<String> {
     let mut files: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
     for (name, run) in sides.into_iter().flat_map(|side| side.names.iter().zip(&side.runs)) {
@@ -221,7 +222,8 @@ fn verdict(interval: Option<(f64, f64)>, lower_is_better: bool, margin: f64) -> 
     }
 }
 
-/// Returns a warning if a side's results with the journal are not representative.
+/// Returns a warning if a side mixes runs with and without the journal, or if a run wrote too
+/// little to the journal to reach a steady state.
 fn journal_warning(side: &ResultSet) -> Option<String> {
     let journaled = side.runs.iter().filter(|run| run["settings"]["journal"] == true).count();
     if (1..side.runs.len()).contains(&journaled) {

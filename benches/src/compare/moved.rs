@@ -3,7 +3,7 @@
 //!
 //! A row has one sample per round. If the row has a baseline, the sample is the ratio of engine to
 //! baseline, which cancels out drift in the disk's speed. Otherwise it is the engine's value. The
-//! rounds of two results are independent, so [`shift`] bounds the change without pairing them.
+//! rounds of two results are independent, so [`estimate_ratio`] treats them as unpaired samples.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
@@ -34,14 +34,14 @@ struct MicroRow {
     /// The median of the samples of each side, or `None` if that side has none.
     a: Option<f64>,
     b: Option<f64>,
-    /// The estimated ratio of `b` to `a`. `interval` holds its bounds.
+    /// The estimated ratio of `b` to `a`. `interval` is its confidence interval.
     change: Option<f64>,
     interval: Option<(f64, f64)>,
     verdict: Verdict,
 }
 
 impl MicroRow {
-    /// The change that the text shows: the quotient of the two medians.
+    /// Returns the ratio of the two medians, which is the change that the text report shows.
     fn ratio_of_medians(&self) -> Option<f64> {
         Some(self.b? / self.a?)
     }
@@ -226,7 +226,6 @@ impl MicroComparison {
         )
     }
 
-    /// Returns the comparison as JSON.
     pub(crate) fn to_json(&self) -> Value {
         let row = |row: &MicroRow| {
             json!({
@@ -261,8 +260,9 @@ mod tests {
 
     use super::*;
 
-    /// Returns a result with one row of nine rounds around `middle`. The baseline is 2,000 and
-    /// varies by a third. If `is_compared`, the engine's values vary with it.
+    /// Returns a result with one row of nine rounds, whose engine values are near `middle`. The
+    /// baseline varies by a third around 2,000. If `is_compared`, the engine's values vary with the
+    /// baseline.
     fn micro_result(what: &str, unit: &str, middle: f64, is_compared: bool) -> Value {
         let swing = |n: i32| 1.0 + f64::from(n - 4) / 12.0;
         let noise = |n: i32| 1.0 + f64::from(n % 3 - 1) / 200.0;

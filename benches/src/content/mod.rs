@@ -3,8 +3,8 @@
 //!
 //! A few template batches are built once with the producers' batch builder. Each batch is a
 //! template whose first frame has an id that encodes the producer, partition and sequence number.
-//! That costs only one frame's checksum, so a producer spends its time on appending. The `check`
-//! module verifies the batches that are read back.
+//! Deriving a batch recomputes only one frame's checksum, so a producer spends its time on
+//! appending. The `check` module verifies the batches that are read back.
 
 mod outbox;
 mod template;
@@ -173,12 +173,14 @@ impl Content {
         self.template(id).frame_start(index)
     }
 
-    /// The header of the first frame of batch `id`; its payload is the template's.
+    /// Returns the header of the first frame of batch `id`. That frame's payload is the same as in
+    /// the template.
     pub fn first_frame_header(&self, id: BatchId) -> [u8; FRAME_HEADER_LEN] {
         self.template(id).first_frame_header(id)
     }
 
-    /// The first frame of the template of `id`.
+    /// Returns the first frame of the template for batch `id`, without the batch id written into
+    /// it.
     pub fn first_frame(&self, id: BatchId) -> &[u8] {
         let template = self.template(id);
         &template.frames()[..template.first_frame_len()]
@@ -206,8 +208,9 @@ impl Content {
     }
 }
 
-/// A number in `start..end`, which is not empty. A range of one number does not advance `rng`.
-/// `verify` recomputes the contents of kept files with this, so its results must never change.
+/// Returns a random number in `start..end`, which must not be empty. A range of one number does not
+/// advance `rng`. The `verify` command uses this to regenerate the contents of kept files, so its
+/// results must never change.
 pub(crate) fn random_in_range(rng: &mut corelog_io::sim::Rng, start: u64, end: u64) -> u64 {
     assert!(start < end, "{start}..{end} is empty");
     if end - start == 1 { start } else { start + rng.next_u64() % (end - start) }

@@ -1,5 +1,5 @@
-//! A producer's reusable batch buffers. Making a batch costs one frame's checksum instead of a
-//! copy.
+//! A producer's reusable batch buffers. Reusing a buffer avoids copying the template: only the id
+//! and the checksums are rewritten.
 
 use std::collections::VecDeque;
 

@@ -21,7 +21,7 @@ const ORIGIN_TIMESTAMP_US: u64 = 1_750_000_000_000_000;
 pub(super) struct Template {
     bytes: Vec<u8>,
     header: BatchHeader,
-    /// The checksums of its frames, eight bytes each.
+    /// The concatenated checksums of the frames, eight bytes each.
     frame_checksums: Vec<u8>,
     /// The end position of each frame, relative to the start of the first frame.
     frame_ends: Vec<usize>,

@@ -2,9 +2,9 @@
 //! survive.
 //!
 //! The child (`child`) reports the acknowledged batches on its standard output. This process kills
-//! it (`appender`), reopens the data directory and verifies every byte (`check`). Contents are
-//! generated from the seed, so the child need not report them. A kill loses data in memory, but not
-//! data already passed to the device, so this tests the `written` guarantee. `corelog-powercut`
+//! it (`writer_process`), reopens the data directory and verifies every byte (`check`). Contents
+//! are generated from the seed, so the child need not report them. A kill loses data in memory, but
+//! not data already passed to the device, so this tests the `written` guarantee. `corelog-powercut`
 //! tests power cuts.
 
 mod check;
@@ -43,7 +43,7 @@ pub(crate) struct CrashOutcome {
     pub(crate) acked_batches: u64,
     /// The number of batches that survived without having been acknowledged, which is allowed.
     pub(crate) unacked_surviving_batches: u64,
-    /// Batches that were copied from journals to segments after the kills.
+    /// The number of batches that were copied from journals to segments after the kills.
     pub(crate) replayed_batches: u64,
     /// The total number of messages, and of bytes, that were read back and verified.
     pub(crate) messages: u64,
@@ -81,7 +81,7 @@ pub(crate) fn run(
         recovery_latency: Latency::default(),
         end_reason: RunEndReason::Complete,
     };
-    // Creates the topics, which the child expects.
+    // Open the engine once to create the topics, which the child expects to exist.
     match open_engine(&dir, requirements.clone(), interrupt) {
         Err(error) if error.is_interrupt() => {
             return Ok(CrashOutcome { end_reason: RunEndReason::Interrupted, ..outcome });

@@ -11,7 +11,6 @@ use crate::size;
 use crate::units::format_time;
 
 impl CrashOutcome {
-    /// Prints the outcome as text.
     pub(crate) fn print(&self, settings: &Settings, out: &mut dyn Write) -> io::Result<()> {
         writeln!(
             out,
@@ -36,7 +35,6 @@ impl CrashOutcome {
         )
     }
 
-    /// Returns the outcome as JSON.
     pub(crate) fn to_json(&self, settings: &Settings) -> Value {
         json!({
             "schema": SCHEMA_VERSION,

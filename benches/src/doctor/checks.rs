@@ -6,9 +6,10 @@ use crate::machine::{Limit, Load, Machine};
 use crate::size::{format_block_size, format_bytes};
 use crate::units::format_time;
 
-/// Locked memory below which the glommio runtime does not start. The ring runtime still does.
+/// The locked-memory limit below which the glommio runtime does not start. The ring runtime starts
+/// regardless.
 const MEMLOCK_MIN: u64 = 512 * 1024;
-/// Enough locked memory to also register the buffers of the raw I/O baseline.
+/// A locked-memory limit that is also enough to register the buffers of the raw I/O baseline.
 const MEMLOCK_RECOMMENDED: u64 = 8 << 20;
 /// An open-file limit at which thousands of partitions still work at full speed.
 const OPEN_FILES_RECOMMENDED: u64 = 4096;
@@ -16,11 +17,11 @@ const OPEN_FILES_RECOMMENDED: u64 = 4096;
 const SPACE_MIN: u64 = 64 << 20;
 /// Free space for two segments of the default size, so that retention can delete one.
 const SPACE_RECOMMENDED: u64 = 2 << 30;
-/// Above this, SSDs and file systems slow down.
+/// The disk usage in percent above which SSDs and file systems slow down.
 const USED_PERCENT_WARNING: f64 = 90.0;
 /// Below this much memory, an engine with default settings is short of buffers.
 const MEMORY_RECOMMENDED: u64 = 1 << 30;
-/// A synced write to a real device takes longer than this.
+/// A synced write that is faster than this many microseconds cannot have reached a real device.
 const SYNC_SUSPICIOUS_US: f64 = 8.0;
 /// The largest O_DIRECT alignment that the engine's blocks satisfy.
 const BLOCK_BYTES: u64 = 4096;

@@ -1,8 +1,8 @@
 //! The `doctor` command: checks whether this machine and directory are suitable, and advises on any
 //! problems.
 //!
-//! It first collects facts (`machine`, and a `trial` on the disk itself). The checks are a pure
-//! function of those facts, so tests can simulate any machine.
+//! It first collects facts (the machine's properties, and the results of test I/O on the disk). The
+//! checks are a pure function of those facts, so tests can simulate any machine.
 
 mod checks;
 mod trial;
@@ -37,7 +37,7 @@ pub(crate) enum CheckStatus {
     Unknown,
     /// The engine works, but measurements or throughput suffer.
     Warning,
-    /// The engine cannot work like this.
+    /// The engine cannot work under this condition.
     Fail,
 }
 
@@ -106,7 +106,6 @@ impl Diagnosis {
         writeln!(out, "\n{} is {verdict}.", self.dir)
     }
 
-    /// Returns the diagnosis as JSON.
     pub(crate) fn to_json(&self) -> Value {
         let check = |check: &Check| {
             json!({

@@ -18,7 +18,8 @@ use crate::outstanding::Outstanding;
 use crate::place::Place;
 use crate::run_error::user_message;
 
-/// The number of raw synced writes per sync method.
+/// The number of raw synced writes per sync method. The engine test makes up to four times as many
+/// durable appends.
 const SYNCED_WRITES: u32 = 50;
 const TIME_LIMIT: Duration = Duration::from_secs(1);
 
@@ -44,7 +45,7 @@ pub(super) enum RawIoResult {
     NotTried,
     /// The file system refused O_DIRECT.
     NoDirectIo(String),
-    /// Something else went wrong.
+    /// Raw I/O failed for any other reason.
     Failed(String),
     /// Raw I/O works. `synced_p50_us` is the median latency of a small synced write with the faster
     /// method.

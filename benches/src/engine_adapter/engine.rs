@@ -96,8 +96,8 @@ impl EngineOpener for CorelogOpener {
     }
 }
 
-/// Creates a topic, adding its partitions in groups. Each partition needs files and syncs, so this
-/// lets the user interrupt between groups.
+/// Creates a topic, adding its partitions in groups. Creating partitions is slow, because each
+/// needs files and syncs, so the user can interrupt between groups.
 fn create_topic(
     client: &Client,
     topic: Topic,

@@ -39,7 +39,7 @@ pub(crate) struct EngineRequirements {
     pub(crate) ack: Ack,
     /// The storage options of [`Topic::Written`].
     pub(crate) log: LogOptions,
-    /// None without a journal.
+    /// The journal's options, or `None` to run without a journal.
     pub(crate) journal: Option<JournalOptions>,
     /// The maximum number of outstanding appends of all producers. The engine's limits must allow
     /// this many, or the benchmark would measure the limits.
@@ -75,7 +75,7 @@ impl Ack {
     }
 }
 
-/// The storage options of a topic. None selects the engine's default.
+/// The storage options of a topic. A field that is `None` selects the engine's default.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct LogOptions {
     pub(crate) enforce_fsync: bool,
@@ -86,7 +86,7 @@ pub(crate) struct LogOptions {
     pub(crate) flush_after: Option<Duration>,
     /// The topic size in bytes above which the oldest sealed segments are deleted.
     pub(crate) max_topic_size: Option<u64>,
-    /// Age beyond which sealed segments are deleted.
+    /// The age beyond which sealed segments are deleted.
     pub(crate) message_expiry: Option<Duration>,
     pub(crate) trust_reads: bool,
 }
@@ -162,8 +162,8 @@ pub(crate) trait Engine: Sync {
     fn close(self) -> Result<(), EngineError>;
 }
 
-/// Consecutive batches, split into slices at arbitrary positions. Empty if there was nothing to
-/// read.
+/// A poll's reply: consecutive batches, split into slices at arbitrary positions. Empty if there
+/// was nothing to read.
 pub(crate) trait Records: Send {
     /// Returns the slices in order.
     fn slices(&self) -> &[Bytes];

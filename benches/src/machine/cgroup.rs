@@ -1,4 +1,4 @@
-//! The limits of this process's control groups, as results record them.
+//! Converts the limits of this process's control groups to JSON for the results.
 
 use corelog::machine::Cgroup;
 use serde_json::{Value, json};

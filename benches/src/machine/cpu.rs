@@ -12,7 +12,7 @@ use super::text::{Limit, field_value, limit_json, parse_kib, read, read_number, 
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Cpu {
     pub(crate) model: Option<String>,
-    /// CPUs this process may use.
+    /// The number of CPUs that this process may use.
     pub(crate) cpus: Option<u64>,
     pub(crate) governor: Option<String>,
     /// Whether the CPU may run above its nominal frequency.
@@ -80,7 +80,7 @@ pub(crate) struct Memory {
     pub(crate) total_bytes: Option<u64>,
     /// `always`, `madvise` or `never`.
     pub(crate) transparent_huge_pages: Option<String>,
-    /// Pages of the default huge size that are reserved and unused.
+    /// The number of reserved but unused huge pages of the default size.
     pub(crate) huge_pages_free: Option<u64>,
     pub(crate) memlock_bytes: Option<Limit<u64>>,
     pub(crate) open_files: Option<Limit<u64>>,

@@ -10,10 +10,11 @@ use super::text;
 const SAMPLE_DURATION: Duration = Duration::from_millis(200);
 const BUSY_CPU_THRESHOLD: f64 = 0.3;
 
-/// The load while this process is idle.
+/// The CPU load caused by other programs, sampled while this process sleeps.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) struct Load {
-    /// The used share of the CPUs that this process may run on, including stolen time.
+    /// The utilisation, from 0 to 1, of the CPUs that this process may run on. It includes steal
+    /// time.
     pub(crate) cpu_utilisation: f64,
     /// The one-minute load average, for information only: it covers the past and other CPUs.
     pub(crate) load_average: f64,
@@ -76,7 +77,7 @@ impl fmt::Display for Load {
     }
 }
 
-/// The CPU's number, busy ticks and all ticks in a `cpuN` line of `/proc/stat`.
+/// Parses a `cpuN` line of `/proc/stat` into the CPU's number, its busy ticks and its total ticks.
 fn parse_cpu_ticks(line: &str) -> Option<(usize, u64, u64)> {
     let mut fields = line.split_whitespace();
     let cpu = fields.next()?.strip_prefix("cpu")?.parse().ok()?;

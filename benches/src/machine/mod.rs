@@ -1,5 +1,5 @@
-//! Describes the measured machine, without which results cannot be compared. Unknown values are
-//! null.
+//! Describes the machine on which a benchmark runs, so that results can be compared. Unknown values
+//! are null in JSON.
 
 mod cgroup;
 mod cpu;
@@ -155,7 +155,7 @@ impl UringSupport {
     }
 }
 
-/// `PRETTY_NAME` of an `os-release` text.
+/// Returns the value of `PRETTY_NAME` from the contents of an `os-release` file.
 fn pretty_name(text: &str) -> Option<String> {
     let value = text.lines().find_map(|line| line.strip_prefix("PRETTY_NAME="))?;
     Some(value.trim_matches('"').to_owned())

@@ -64,15 +64,17 @@ pub(crate) struct Alignment {
     pub(crate) memory: u64,
 }
 
-/// The mount of the device `number` that holds `dir`. File systems such as btrfs report another device number than
-/// their mount does; then the longest mount point that contains the directory decides.
+/// Finds the mount that contains `dir`, preferring a mount of device `number`. File systems such as
+/// btrfs report a device number that differs from their mount's. In that case, the longest mount
+/// point that contains `dir` is chosen.
 fn find_mount(mountinfo: &str, number: (u32, u32), dir: &Path) -> Option<Mount> {
     let wanted = format!("{}:{}", number.0, number.1);
     let candidates = mountinfo.lines().filter_map(|line| {
         let (left, right) = line.split_once(" - ")?;
         let left: Vec<&str> = left.split(' ').collect();
         let right: Vec<&str> = right.split(' ').collect();
-        // id parent major:minor root point options [optional..] - kind source super-options
+        // The fields of a line: id parent major:minor root mount-point options [optional..] - type
+        // source super-options
         let (device, point, options) = (left.get(2)?, left.get(4)?, left.get(5)?);
         let point = point.replace("\\040", " ");
         let holds_dir = dir.starts_with(&point);
@@ -86,15 +88,15 @@ fn find_mount(mountinfo: &str, number: (u32, u32), dir: &Path) -> Option<Mount> 
     candidates.max_by_key(|(rank, _)| *rank).map(|(_, mount)| mount)
 }
 
-/// Whether the ext4 that holds `dir` has a journal, according to the sysfs at `sys`. None for
-/// another file system, or if sysfs does not say.
+/// Whether the ext4 file system that holds `dir` has a journal, according to the sysfs at `sys`.
+/// Returns `None` for another file system, or if sysfs does not report it.
 pub(super) fn ext4_journal(sys: &Path, dir: &Path) -> Option<bool> {
     let device = fs::read_link(sys.join(device_link(dir)?)).ok()?;
     let task = read(sys.join("fs/ext4").join(device.file_name()?).join("journal_task"))?;
     if task == "<none>" { Some(false) } else { task.parse::<u32>().is_ok().then_some(true) }
 }
 
-/// The link in sysfs to the disk or partition that holds `dir`.
+/// Returns the path, relative to sysfs, of the link to the disk or partition that holds `dir`.
 fn device_link(dir: &Path) -> Option<String> {
     let stat = statx(CWD, dir, AtFlags::empty(), StatxFlags::BASIC_STATS).ok()?;
     Some(format!("dev/block/{}:{}", stat.stx_dev_major, stat.stx_dev_minor))
@@ -155,7 +157,8 @@ mod tests {
         let link = sys.join(device_link(dir).unwrap());
         std::os::unix::fs::symlink("../../block/sda/sda2", link).unwrap();
         assert_eq!(ext4_journal(&sys, dir), None);
-        // In a PID namespace, the journal's thread has the number 0.
+        // `journal_task` holds the PID of the journal's thread, which reads as 0 inside a PID
+        // namespace.
         for (task, expected) in [("<none>\n", Some(false)), ("0\n", Some(true)), ("?\n", None)] {
             fs::write(sys.join("fs/ext4/sda2/journal_task"), task).unwrap();
             assert_eq!(ext4_journal(&sys, dir), expected, "{task}");

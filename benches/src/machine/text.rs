@@ -6,7 +6,8 @@ use std::path::Path;
 pub(crate) use corelog::machine::Quota as Limit;
 use serde_json::{Value, json};
 
-/// The text of a small kernel file without its last newline; None when absent, unreadable or empty.
+/// Reads a small kernel file, without trailing whitespace. Returns `None` if the file is absent,
+/// unreadable or empty.
 pub(super) fn read(path: impl AsRef<Path>) -> Option<String> {
     let text = fs::read_to_string(path).ok()?.trim_end().to_owned();
     (!text.is_empty()).then_some(text)
@@ -17,7 +18,7 @@ pub(super) fn read_number(path: impl AsRef<Path>) -> Option<u64> {
     read(path)?.parse().ok()
 }
 
-/// The value after `name:` on the first line that begins with it.
+/// Returns the value from the first line of the form `name: value`.
 pub(super) fn field_value(text: &str, name: &str) -> Option<String> {
     text.lines().find_map(|line| {
         let (key, value) = line.split_once(':')?;
@@ -30,7 +31,7 @@ pub(super) fn parse_kib(text: &str) -> Option<u64> {
     text.strip_suffix(" kB")?.parse::<u64>().ok()?.checked_mul(1024)
 }
 
-/// The word in brackets of a kernel choice such as `always [madvise] never`.
+/// Returns the bracketed word in a list of kernel options such as `always [madvise] never`.
 pub(super) fn selected_option(text: &str) -> Option<String> {
     let (_, rest) = text.split_once('[')?;
     Some(rest.split_once(']')?.0.to_owned())

@@ -96,15 +96,17 @@ fn may_be_pool(layout: Layout) -> bool {
     layout.align() >= 4096
 }
 
-// SAFETY: each call goes unchanged to `System` or to `HugePageAlloc`. Which one depends on the
-// layout's alignment alone, which is the same when memory is grown or freed, and on a choice that
-// is made once before the first such allocation. The counters are thread-locals without destructor
-// or lazy initialisation, so touching them cannot allocate or run after they are gone.
+// SAFETY: each call is forwarded unchanged to `System` or to `HugePageAlloc`. The choice depends
+// only on the layout's alignment, which is the same when memory is grown or freed, and on
+// `POOL_ALLOCATOR`, which is fixed by the first page-aligned allocation at the latest. The counters
+// are thread-locals without a destructor or lazy initialisation, so accessing them never allocates
+// and is always valid.
 unsafe impl GlobalAlloc for BenchAlloc {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         record_allocation();
         if may_be_pool(layout) && uses_huge_pages() {
-            // SAFETY: the caller keeps `alloc`'s contract, which is the same.
+            // SAFETY: the caller upholds the contract of `alloc`, which is the same for the inner
+            // allocator.
             return unsafe { HugePageAlloc.alloc(layout) };
         }
         // SAFETY: as above.
@@ -113,17 +115,19 @@ unsafe impl GlobalAlloc for BenchAlloc {
 
     unsafe fn dealloc(&self, start: *mut u8, layout: Layout) {
         if may_be_pool(layout) && uses_huge_pages() {
-            // SAFETY: the memory came from `HugePageAlloc`, see above, with this layout.
+            // SAFETY: `HugePageAlloc` allocated the memory with this layout (see the comment on the
+            // impl).
             return unsafe { HugePageAlloc.dealloc(start, layout) };
         }
-        // SAFETY: the memory came from `System`, see above, with this layout.
+        // SAFETY: `System` allocated the memory with this layout (see the comment on the impl).
         unsafe { System.dealloc(start, layout) }
     }
 
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
         record_allocation();
         if may_be_pool(layout) && uses_huge_pages() {
-            // SAFETY: the caller keeps the contract, which is the same.
+            // SAFETY: the caller upholds the contract of `alloc_zeroed`, which is the same for the
+            // inner allocator.
             return unsafe { HugePageAlloc.alloc_zeroed(layout) };
         }
         // SAFETY: as above.
@@ -133,10 +137,11 @@ unsafe impl GlobalAlloc for BenchAlloc {
     unsafe fn realloc(&self, start: *mut u8, layout: Layout, size: usize) -> *mut u8 {
         record_allocation();
         if may_be_pool(layout) && uses_huge_pages() {
-            // SAFETY: the memory came from `HugePageAlloc`, see above, with this layout.
+            // SAFETY: `HugePageAlloc` allocated the memory with this layout (see the comment on the
+            // impl).
             return unsafe { HugePageAlloc.realloc(start, layout, size) };
         }
-        // SAFETY: the memory came from `System`, see above, with this layout.
+        // SAFETY: `System` allocated the memory with this layout (see the comment on the impl).
         unsafe { System.realloc(start, layout, size) }
     }
 }
@@ -150,7 +155,8 @@ mod tests {
     fn each_allocation_method_counts_once_and_realloc_preserves_contents() {
         let small = Layout::from_size_align(4096, 4096).expect("valid");
         let before = counted();
-        // SAFETY: layouts are those of the allocations; nothing is read that was not written.
+        // SAFETY: each call passes the allocation's own layout, and only initialised bytes are
+        // read.
         unsafe {
             let start = BenchAlloc.alloc(small);
             start.write_bytes(7, 4096);

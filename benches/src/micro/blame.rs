@@ -17,7 +17,7 @@ pub struct Blamed {
 }
 
 impl Blamed {
-    /// True for the packages of the engine.
+    /// Whether the package is one of Corelog's own crates.
     pub fn is_ours(&self) -> bool {
         self.owner.starts_with("corelog-")
     }
@@ -63,8 +63,8 @@ fn owner(path: &str) -> Option<(String, &str)> {
     if before.rsplit('/').nth(1) == Some("crates") {
         return Some((format!("corelog-{folder}"), inside));
     }
-    // A dependency's directory has a version, as in `glommio-0.9.0`. Any other directory is not a
-    // crate of the engine or a dependency.
+    // A dependency's directory name ends in a version, as in `glommio-0.9.0`. A directory without a
+    // version belongs to neither the engine nor a dependency.
     let (name, version) = folder.rsplit_once('-')?;
     version.starts_with(|c: char| c.is_ascii_digit()).then(|| (name.to_owned(), inside))
 }

@@ -43,7 +43,8 @@ pub fn find(reported: &Told, name: &str) -> Option<f64> {
     reported.iter().find(|(reported, _)| reported == name).map(|(_, value)| *value)
 }
 
-/// Waits to be killed. Returns only if the parent process has died.
+/// Reports that this child is ready to be killed, and waits. Returns only if the parent process has
+/// died.
 pub fn await_kill() -> Result<(), Failed> {
     println!("{READY_LINE}");
     io::stdout().flush()?;

@@ -1,7 +1,7 @@
 //! The CPU usage of a phase, for the shard's thread and for the whole process.
 //!
-//! The process also includes the benchmark's own threads, and the kernel workers that complete the
-//! requests that io_uring could not do immediately.
+//! The process's usage also includes the benchmark's own threads, and the kernel workers that
+//! complete the requests that io_uring could not do immediately.
 
 use std::time::{Duration, Instant};
 
@@ -16,7 +16,7 @@ pub struct Cpu {
     pub process: f64,
 }
 
-/// CPU time of the calling thread.
+/// Returns the CPU time of the calling thread.
 pub(super) fn thread_time() -> Duration {
     read_clock(ClockId::ThreadCPUTime)
 }

@@ -24,7 +24,7 @@ pub struct Many<'a> {
     pub client: &'a Client,
     /// The topic's id. Topics are created in the order of their ids.
     pub topic: u32,
-    /// Its number of partitions.
+    /// The topic's number of partitions.
     pub partitions: u32,
 }
 
@@ -50,8 +50,8 @@ impl Many<'_> {
         Ok(longest)
     }
 
-    /// Appends the batches `numbers` round-robin, with `run` consecutive batches per partition, and
-    /// waits until all are written. Returns batches per second.
+    /// Appends `batch` once for each number in `numbers`, moving to the next partition after every
+    /// `run` appends, and waits until all are written. Returns batches per second.
     pub fn append(&self, numbers: Range<u32>, run: u32, batch: &Bytes) -> Result<f64, Failed> {
         let start = Instant::now();
         self.send(numbers.clone(), run, batch, Ack::Appended)?;
@@ -72,8 +72,8 @@ impl Many<'_> {
         wait_for_all(calls, (IN_FLIGHT_BYTES_MAX / batch.len()).clamp(1, IN_FLIGHT_CALLS_MAX))
     }
 
-    /// Flushes the partitions at the round-robin positions `turns`, each at most once. This also
-    /// opens any that are not open yet.
+    /// Flushes the partitions with the numbers in `turns`, modulo the partition count, each at most
+    /// once. This also opens any that are not open yet.
     pub fn flush(&self, turns: Range<u32>) -> Result<(), Failed> {
         let to = |turn: u32| partition(self.topic, turn % self.partitions);
         let turns = turns.take(self.partitions as usize);
@@ -84,7 +84,7 @@ impl Many<'_> {
     }
 }
 
-/// Makes the calls with `outstanding` in flight, and waits for them in order.
+/// Makes the calls with about `in_flight_limit` in flight at a time, and waits for them in order.
 fn wait_for_all<V, E: From<Unavailable> + std::error::Error + Send + Sync + 'static>(
     calls: impl Iterator<Item = Call<V, E>>,
     in_flight_limit: usize,

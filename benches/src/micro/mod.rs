@@ -77,8 +77,8 @@ pub struct Run<'a> {
     name: &'static str,
 }
 
-/// The `main` of a benchmark: reads the flags, calls `bench`, prints its tables. `target` is the
-/// build's temporary directory, which is on a real disk: `env!("CARGO_TARGET_TMPDIR")`.
+/// The `main` of a benchmark: parses the flags, calls `bench` and prints its tables. `target` is
+/// the build's temporary directory, `env!("CARGO_TARGET_TMPDIR")`, which is on a real disk.
 pub fn main<O: HasOptions>(
     name: &'static str,
     target: &str,
@@ -194,12 +194,12 @@ impl Run<'_> {
     }
 }
 
-/// A time in [`Unit::Ms`].
+/// Converts a duration to milliseconds, for [`Unit::Ms`].
 pub fn ms(time: Duration) -> f64 {
     time.as_secs_f64() * 1e3
 }
 
-/// A size in [`Unit::Mib`].
+/// Converts a size in bytes to MiB, for [`Unit::Mib`].
 pub fn mib(bytes: u64) -> f64 {
     bytes as f64 / f64::from(1 << 20)
 }

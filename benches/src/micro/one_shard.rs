@@ -17,7 +17,7 @@ use crate::outstanding::Outstanding;
 /// The id of the stream that contains all topics.
 const STREAM: u32 = 0;
 
-/// Partition `partition` of topic `topic`.
+/// Returns the id of partition `partition` of topic `topic` in the benchmark's stream.
 pub fn partition(topic: u32, partition: u32) -> PartitionId {
     PartitionId::new(STREAM, topic, partition)
 }
@@ -36,7 +36,7 @@ pub fn engine(dir: &Path) -> EngineBuilder {
     Engine::builder(dir).pin(true).runtime(RUNTIME.get().copied().unwrap_or_default())
 }
 
-/// An open engine of one shard.
+/// An open engine with a single shard.
 pub struct OneShard {
     engine: Engine,
     client: Client,
@@ -95,6 +95,7 @@ impl OneShard {
     }
 
     /// Runs `count` jobs concurrently on the shard. `code` creates each job from its number.
+    /// Returns the results in order of completion.
     pub fn on_shard_each<T, F>(
         &self,
         count: u32,
@@ -137,7 +138,7 @@ impl OneShard {
         Ok(ClockSnapshot::now(shard))
     }
 
-    /// Counters of one partition.
+    /// Returns the counters of one partition, which must be open.
     pub fn stats(&self, partition: PartitionId) -> Result<PartitionStats, Failed> {
         let stats = self.client.stats_blocking()?;
         let mut all = stats.shards.iter().flat_map(|shard| &shard.partitions);
@@ -145,7 +146,7 @@ impl OneShard {
         found.ok_or_else(|| format!("{partition} is not open").into())
     }
 
-    /// Returns how often data was copied because no lease was available.
+    /// Returns how often data was copied because the limits on buffer leases were reached.
     pub fn copied(&self) -> Result<u64, Failed> {
         let stats = self.client.stats_blocking()?;
         Ok(stats.memory.iter().map(|memory| memory.copied).sum())
@@ -158,7 +159,7 @@ impl OneShard {
 }
 
 impl Interrupt {
-    /// Blocks until `future` completes, or fails if the user stops the wait.
+    /// Blocks until `future` completes. Fails if the user interrupts the wait.
     pub fn awaited<F: Future>(&self, future: F) -> Result<F::Output, Failed> {
         let mut outstanding = Outstanding::on_this_thread();
         if let Some((output, _)) = outstanding.push(Instant::now(), future) {

@@ -38,7 +38,7 @@ pub struct Options {
     bench: bool,
 }
 
-/// The library's default, unless io_uring is unavailable.
+/// Returns the library's default runtime, or epoll if io_uring is unavailable.
 fn default_runtime() -> Runtime {
     Some(Runtime::best_available()).filter(|best| *best == Runtime::Epoll).unwrap_or_default()
 }
@@ -49,7 +49,7 @@ impl Options {
         if self.quick { 1 } else { self.rounds }
     }
 
-    /// Which allocator the process has, for reports.
+    /// Returns the name of the process's allocator, for reports.
     pub fn allocator(&self) -> &'static str {
         if self.system_alloc { "the system's allocator" } else { "HugePageAlloc" }
     }

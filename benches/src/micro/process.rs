@@ -34,7 +34,7 @@ pub fn open_descriptors() -> io::Result<usize> {
     Ok(fs::read_dir("/proc/self/fd")?.count() - 1)
 }
 
-/// CPU time of all threads of this process, the kernel's work for it included.
+/// Returns the CPU time of all threads of this process, including time in the kernel.
 pub fn cpu_time() -> Duration {
     cpu::read_clock(ClockId::ProcessCPUTime)
 }

@@ -65,7 +65,7 @@ pub struct Row {
 pub struct Table {
     title: String,
     rows: Vec<Row>,
-    /// Lines below the table.
+    /// The notes that are printed below the table.
     notes: Vec<String>,
 }
 
@@ -197,7 +197,8 @@ impl Row {
         }
     }
 
-    /// The ratio that the table shows.
+    /// Returns the engine's median divided by the baseline's median, which is the ratio that the
+    /// table shows.
     fn ratio_of_medians(&self) -> Option<f64> {
         let engine = median(&self.per_round(|sample| Some(sample.engine)))?;
         let beside = median(&self.per_round(|sample| sample.beside))?;

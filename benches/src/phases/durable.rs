@@ -14,7 +14,7 @@ use crate::outstanding::Outstanding;
 use crate::phases::plan::{Plan, SentCounts};
 use crate::run_error::RunError;
 
-/// The minimum number of appends, even if the time budget is exceeded.
+/// The minimum number of appends, even if the time budget is exceeded, unless fewer are requested.
 const SAMPLES_MIN: u32 = 20;
 
 /// Appends up to `samples` batches (at least 1) from the context's content to partition 0 of

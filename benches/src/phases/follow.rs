@@ -23,8 +23,8 @@ pub(crate) enum StartPosition {
     /// Start after the batches sent before the phase. Latency is measured per batch, from its
     /// append until the consumer receives it.
     End,
-    /// Start at the first message, which is on disk, and read everything that was sent before the
-    /// phase. Latency is measured per poll.
+    /// Start at the first message, which is on disk, and read until everything that was sent before
+    /// the phase has been read or the producers finish. Latency is measured per poll.
     Start,
 }
 
@@ -70,7 +70,7 @@ pub(crate) fn run<E: Engine>(
 struct PartitionCursor<'a> {
     partition: u32,
     checker: Checker<'a>,
-    /// The offset at which the consumer has caught up.
+    /// The partition's end offset before the phase. A consumer that reaches it has caught up.
     catch_up_offset: u64,
 }
 

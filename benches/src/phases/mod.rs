@@ -37,8 +37,8 @@ pub(crate) struct RoundContext<'a> {
     /// The maximum size of a poll's reply in bytes.
     pub(crate) poll_bytes: usize,
     pub(crate) interrupt: &'a Interrupt,
-    /// The live progress counters, updated on each completion. There is only one rate, so consumers
-    /// that run alongside producers do not update it.
+    /// The live progress counters, updated on each completion. The progress line shows a single
+    /// rate, so consumers that run alongside producers do not update them.
     pub(crate) live: &'a LiveCounters,
 }
 

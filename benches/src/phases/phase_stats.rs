@@ -6,7 +6,7 @@ use crate::latency::Latency;
 use crate::results::ThroughputSeries;
 use crate::stats::per_second::PerSecondLatencies;
 
-/// An operation that was sent.
+/// The timing and size of one append, poll or read.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Operation {
     /// The scheduled send time, or `None` in a closed loop.

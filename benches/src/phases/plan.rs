@@ -220,7 +220,7 @@ impl SentCounts {
     }
 
     /// Creates counts from one row per partition and one column per producer. Returns `None` if the
-    /// rows are empty or differ in length.
+    /// rows are empty, differ in length or have more than `u16::MAX` columns.
     pub(crate) fn from_rows(by_partition: Vec<Vec<u32>>) -> Option<SentCounts> {
         let producers = by_partition.first()?.len();
         let is_even = by_partition.iter().all(|row| row.len() == producers);
@@ -228,12 +228,10 @@ impl SentCounts {
             .then_some(SentCounts { by_partition })
     }
 
-    /// Returns the number of partitions.
     pub(crate) fn partitions(&self) -> u32 {
         self.by_partition.len() as u32
     }
 
-    /// Returns the number of producers.
     pub(crate) fn producers(&self) -> u16 {
         self.by_partition.first().map_or(0, |row| row.len() as u16)
     }

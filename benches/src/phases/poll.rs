@@ -16,7 +16,7 @@ use crate::phases::plan::SentCounts;
 use crate::run_error::RunError;
 
 /// Reads all partitions of [`Topic::Written`], divided among the consumer threads. If
-/// `is_retained`, retention may have deleted old segments.
+/// `has_retention`, retention may have deleted old segments.
 ///
 /// A poll's latency runs from the call until the consumer collects the reply, so it includes
 /// checking the previous reply.

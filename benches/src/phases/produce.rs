@@ -32,7 +32,7 @@ pub(crate) struct ProducerLoad<'a> {
     pub(crate) plan: &'a Plan,
     /// The maximum number of appends in flight per producer.
     pub(crate) in_flight: usize,
-    /// When appends are due; None in a closed loop.
+    /// The open-loop schedule of the appends, or `None` in a closed loop.
     pub(crate) schedule: Option<Schedule>,
     /// How long to send, including the warm-up. If `None`, sending stops at the end of the plan.
     pub(crate) duration: Option<Duration>,
@@ -101,8 +101,8 @@ impl StartBarrier {
 }
 
 /// Runs the producers of `load`. Each one's first batch to each partition is an untimed warm-up.
-/// Sequence numbers continue from `sent`, which is updated. If `times` is given, it records every
-/// batch's send time.
+/// Sequence numbers continue from `sent`, which is updated. If `send_times` is given, it records
+/// every batch's send time.
 pub(crate) fn run<E: Engine>(
     engine: &E,
     context: RoundContext<'_>,
@@ -141,7 +141,8 @@ pub(crate) fn run<E: Engine>(
         all.merge(&stats);
         sent.add_difference(&before, &its_sent);
     }
-    // An even schedule starts with an append, so n appends span only n - 1 intervals.
+    // An even schedule starts with an append, so n appends span only n - 1 intervals. Wait for the
+    // last interval to pass, so that the rate is not overstated.
     if let Some(Schedule { appends_per_s, arrivals: Arrivals::Even, .. }) = load.schedule
         && all.service_time.count() > 0
     {
@@ -302,7 +303,7 @@ impl<'a, E: Engine> Producer<'a, E> {
         Ok(())
     }
 
-    /// Processes acknowledgements until the time `wanted`, or until the run is interrupted.
+    /// Processes acknowledgements until `deadline`, or until the run is interrupted.
     fn wait_until(&mut self, deadline: Instant, stats: &mut PhaseStats) -> Result<(), RunError> {
         while !self.context.interrupt.is_raised() {
             self.call_on_begin_if_due();

@@ -34,8 +34,8 @@ pub(crate) struct Schedule {
     pub(crate) burst: u32,
     /// The seed for random intervals.
     pub(crate) seed: u64,
-    /// How long after the end of the phase overdue appends are still sent. This lets a stalled log
-    /// receive all of them, while bounding the phase for a log that is too slow.
+    /// How long after the end of the phase overdue appends are still sent. An engine that stalled
+    /// briefly thus receives all appends, while the phase still ends if the engine is too slow.
     pub(crate) grace_period: Duration,
 }
 

@@ -139,7 +139,7 @@ fn a_stall_raises_the_response_time_of_every_delayed_append() {
     assert!(response.max_us() >= 395_000.0, "{}", response.max_us());
     assert!(response.percentile_us(99.0) >= 300_000.0, "{}", response.percentile_us(99.0));
     assert!(response.percentile_us(80.0) >= 100_000.0, "{}", response.percentile_us(80.0));
-    // The achieved rate is not overstated: the 1000 appends take the whole second.
+    // The achieved rate is not overstated: the 1000 appends take the scheduled second.
     assert!(stats.elapsed() >= Duration::from_millis(950), "{:?}", stats.elapsed());
     // In the service times, the stall affects only one append. That is the coordinated omission.
     assert!(stats.service_time.max_us() >= 395_000.0);
@@ -213,7 +213,8 @@ fn an_interrupt_stops_the_warm_up() {
 
 #[test]
 fn overdue_appends_are_sent_only_within_the_grace_period() {
-    // 100 ms contain 20 starts at 5 ms intervals, and the first append stalls for longer than that.
+    // The 100 ms phase has 20 scheduled appends, 5 ms apart. The first of them stalls until after
+    // the phase has ended.
     let acked_count = |grace_period| {
         let plan = Plan::new(1, 1, 1).endless();
         let engine = StallingEngine { stall_at: Some(1), ..StallingEngine::default() };

@@ -23,8 +23,8 @@ const MARKER: &str = "corelog-bench.marker";
 /// The first line of the marker file.
 const MARKER_TEXT: &str = "This directory belongs to corelog-bench, which removes what it finds.\n";
 
-/// Follows `MARKER_TEXT` unless the files are to be kept. In an unlocked marker, it shows that the
-/// run was killed.
+/// The marker's second line, unless the files are to be kept. If a marker has this line but is not
+/// locked, its run was killed.
 const TEMPORARY_TEXT: &str = "The files are temporary.\n";
 
 /// Directories that a file system creates itself; a mount point with only these is empty.
@@ -180,8 +180,8 @@ impl Place {
             .map_err(|error| PlaceError::new(&self.path, WorkDirFailure::Flush(error.into())))
     }
 
-    /// Fails if the file system has less than `bytes` available. `lower` is the flag, if any, that
-    /// the error message suggests lowering.
+    /// Fails if the file system has less than `bytes` available. `flag_to_lower` is the flag, if
+    /// any, that the error message suggests lowering.
     pub fn need_space(
         &self,
         bytes: u64,
@@ -196,7 +196,7 @@ impl Place {
         Ok(())
     }
 
-    /// Bytes that the file system has available.
+    /// Returns the number of bytes that are available on the file system.
     pub fn available(&self) -> Result<u64, PlaceError> {
         let stat = fstatvfs(&self.marker)
             .map_err(|error| PlaceError::new(&self.path, WorkDirFailure::Read(error.into())))?;
@@ -286,7 +286,7 @@ fn is_file_system_dir(entry: &fs::DirEntry) -> bool {
 /// Whether the files in a marked directory may be removed, according to its marker.
 enum MarkerState {
     Temporary,
-    /// Releases before 0.1.4 mark all their files like this.
+    /// The files must be kept. Releases before 0.1.4 always write this form of the marker.
     Kept,
 }
 
@@ -392,7 +392,7 @@ pub(crate) mod tests {
         Place::take(Some(&empty_dir(name).join("place")), false).unwrap()
     }
 
-    /// An empty directory for the test `name`, in `target/tmp`.
+    /// Creates an empty directory in `target/tmp` for the test `name`.
     fn empty_dir(name: &str) -> PathBuf {
         let binary = std::env::current_exe().unwrap();
         let target = binary.ancestors().nth(3).expect("target/PROFILE/deps/BINARY");

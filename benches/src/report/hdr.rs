@@ -18,7 +18,7 @@ use hdrhistogram::serialization::interval_log::{
 use super::Report;
 use crate::run::RunEndReason;
 
-/// Converts an interval's maximum from nanoseconds to milliseconds.
+/// The divisor that converts an interval's maximum from nanoseconds to milliseconds.
 const NANOS_PER_MILLI: f64 = 1e6;
 
 /// One line of the log: a histogram with its tag and time range.
@@ -30,7 +30,6 @@ struct Interval {
 }
 
 impl Report<'_> {
-    /// Writes the whole log.
     pub(crate) fn write_hdr(&self, out: &mut dyn Write) -> io::Result<()> {
         let mut intervals = Vec::new();
         for phase in &self.results.phases {

@@ -58,8 +58,8 @@ impl Report<'_> {
         with_summaries(Value::Object(json))
     }
 
-    /// Returns an object with the value of `of` for each phase. The key of the durable phase is
-    /// `durable_p50`.
+    /// Returns a JSON object that maps each phase's name to `value_of(phase)`. The key of the
+    /// durable phase is `durable_p50`.
     fn per_phase_json(&self, value_of: impl Fn(&Phase) -> Value) -> Value {
         let mut values = Map::new();
         for name in ["append", "poll", "durable"] {
@@ -129,7 +129,7 @@ pub(super) fn ratio_key(phase: &str) -> String {
     if phase == "durable" { "durable_p50".to_owned() } else { phase.to_owned() }
 }
 
-/// Returns the median of `of` over the phase's rounds.
+/// Returns the median of `value_of` over the phase's rounds.
 fn median_over_rounds(phase: &Phase, value_of: impl Fn(&PhaseRound) -> f64) -> Option<f64> {
     median(&phase.rounds.iter().map(value_of).collect::<Vec<_>>())
 }
@@ -146,7 +146,8 @@ fn phase_json(phase: &Phase) -> Value {
     json!({
         "operation": phase.operation,
         "answered_when": is_append.then_some(phase.ack_level),
-        // Always true: the engine cannot open without direct I/O, and is reopened before reads.
+        // Always true: the engine cannot open without direct I/O, and it is reopened before the
+        // read phases.
         "direct_io": true,
         "page_cache": "bypassed",
         "loop": phase.pacing.name(),

@@ -83,8 +83,8 @@ mod tests {
         assert_eq!(violations(&schema, &whole, ""), [""; 0]);
     }
 
-    /// Runs the append, poll, durable and verify phases on the real engine and disk. The JSON must
-    /// have no unknown or missing keys, and every phase that ran must have results.
+    /// Runs every phase except the startup phases on the real engine and disk. The JSON must have
+    /// no unknown or missing keys, and every phase that ran must have results.
     #[test]
     fn reports_of_real_runs_conform_to_the_schema() {
         let small = "--total 1MiB --rounds 2 --shards 1 --batch-messages 10 --message-size 300 \

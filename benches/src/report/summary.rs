@@ -13,8 +13,8 @@ use crate::stats::{fraction_of_baseline, widen_to_include};
 /// A phase's result, compared with each baseline that was measured.
 #[derive(Debug, Serialize)]
 pub(super) struct Summary {
-    /// The engine's result, in the unit given by `figure.unit`. For a time, it is the p50 of all
-    /// samples.
+    /// The engine's result, in the unit given by the phase's JSON key `figure.unit`. For a time, it
+    /// is the p50 of all samples.
     pub(super) engine: Option<f64>,
     pub(super) raw: Option<BaselineComparison>,
     pub(super) matched: Option<BaselineComparison>,
@@ -101,7 +101,7 @@ pub(super) fn sync_counts_line(phase: &Value) -> Option<String> {
 }
 
 /// Returns the label prefix for a phase's rate. The append rate excludes the final sync, so it is
-/// labelled as a burst.
+/// labelled as a burst rate.
 pub(super) fn burst_prefix(phase: &str) -> &'static str {
     if phase == "append" { "burst: " } else { "" }
 }

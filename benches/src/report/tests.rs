@@ -125,7 +125,8 @@ fn the_json_report_matches_the_golden_file() {
     json["program"]["commit"].take();
     json["machine"]["architecture"].take();
     let mut golden: Value = serde_json::from_str(include_str!("golden.json")).unwrap();
-    // The file also serves as a result of an older release. The golden text checks the summaries.
+    // The golden file also serves as a result of an older release, so add the newer keys here. The
+    // test of the text report checks the summary values.
     golden["machine"]["ext4_journal"] = Value::Null;
     golden["machine"]["file_system_note"] = Value::Null;
     for phase in ["append", "poll", "durable"] {
@@ -320,7 +321,7 @@ fn throughput_that_drifts_during_a_round_causes_a_warning() {
 
 #[test]
 fn falling_behind_the_schedule_causes_a_warning() {
-    // 1000 acknowledgements in 750 ms are 1333 per second.
+    // The sample has 1000 acknowledgements in 750 ms, which is 1333 per second.
     let warnings = |operations_per_s| {
         let mut results = sample_results();
         results.phases[0].pacing = Pacing::OpenLoop { operations_per_s };
@@ -493,7 +494,8 @@ fn a_busy_machine_causes_a_warning() {
 #[test]
 fn a_printed_percentage_is_the_quotient_of_the_printed_rates() {
     let mut results = sample_results();
-    // The median of the ratios is 50 %.
+    // The median of the rounds' ratios is 50 %, whereas the ratio of the medians (713 / 739) is
+    // 96.5 %.
     let pairs = [(300.0, 600.0), (713.0, 1470.0), (900.0, 739.0)];
     for (round, (engine, baseline)) in results.phases[0].rounds.iter_mut().zip(pairs) {
         (round.engine_value, round.baseline_value, round.matched_mb_per_s) =

@@ -15,7 +15,6 @@ use crate::units::{format_number, format_percent, format_quantity, format_time};
 use crate::usage::ResourceUsage;
 
 impl Report<'_> {
-    /// Writes the text report.
     pub(crate) fn print(&self, out: &mut dyn Write) -> io::Result<()> {
         let Report { settings, machine, results, .. } = self;
         writeln!(out, "{}", machine.summary_line())?;

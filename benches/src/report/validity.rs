@@ -92,8 +92,8 @@ impl Report<'_> {
         })
     }
 
-    /// Warns if a round was too short to measure throughput. `length` is the flag that makes a
-    /// round longer.
+    /// Warns if a round was too short to measure throughput. `length_setting` names what the user
+    /// should raise to make a round longer.
     fn short_round_warning(&self, length_setting: &str) -> Option<String> {
         let throughput =
             self.results.phases.iter().filter(|phase| phase.metric == PhaseMetric::MbPerS);
@@ -127,8 +127,9 @@ impl Report<'_> {
     }
 }
 
-/// Warns if the journal wrapped around too few times. It can absorb a short burst and drain it
-/// after the measurement has ended. `length` is the flag that makes the append phase longer.
+/// Warns if the journal wrapped around too few times. The journal can absorb a short burst and
+/// drain it after the measurement has ended, which inflates the result. `length_setting` names what
+/// the user should raise to make the append phase longer.
 fn few_journal_laps_warning(phase: &Phase, length_setting: &str) -> Option<String> {
     let journal = phase.journal().filter(|journal| journal.batches > 0)?;
     let length_setting = if phase.name == "append" { length_setting } else { "--durable-time" };

@@ -11,7 +11,8 @@ pub(crate) fn is_interrupted(run: &Value) -> bool {
     run["ended"] == "interrupted"
 }
 
-/// Returns the rows of a series, without the last row if its run was interrupted.
+/// Returns the results of a `scale` or `sweep` series, without the last one if that run was
+/// interrupted.
 pub(super) fn complete_rows(points: &[Value]) -> &[Value] {
     &points[..points.len() - usize::from(points.last().is_some_and(is_interrupted))]
 }

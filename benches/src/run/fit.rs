@@ -10,8 +10,8 @@ use crate::place::Place;
 use crate::run_error::RunError;
 use crate::size::format_bytes;
 
-/// The time budget in seconds for all transfers, at raw disk speed. A default run aims at one
-/// minute, which leaves the rest for other work.
+/// The time budget in seconds for all transfers, at raw disk speed. A default run should take about
+/// a minute, and the rest of that minute is left for other work.
 const TRANSFER_BUDGET_S: f64 = 33.0;
 /// The maximum number of times that the size is halved. Using only halvings makes repeated runs on
 /// one disk likely to get the same size.
@@ -45,7 +45,7 @@ pub(crate) fn fit_to_disk(
         Err(error) if error.is_interrupt() => return Ok(None),
         speed => speed?,
     };
-    // The space of the trial file counts as free only once its removal is committed.
+    // The trial file's space counts as free only once the file system has committed its removal.
     work_dir.settle()?;
     let preset = settings.total_bytes;
     (settings.total_bytes, settings.rounds) =
@@ -85,7 +85,8 @@ fn choose_total_and_rounds(
     kept_rounds: u64,
 ) -> (u64, u32) {
     let has_backlog = settings.catch_up_consumers > 0;
-    // How often the engine and the baselines transfer each byte.
+    // The number of times that each step transfers the data, counting both the engine and the
+    // baselines.
     let passes = settings.steps.iter().map(|step| match step {
         Step::Append if has_backlog => 8.0,
         Step::Append | Step::Poll => 3.0,

@@ -31,7 +31,7 @@ use crate::place::Place;
 use crate::results::Phase;
 use crate::run_error::RunError;
 
-/// Part of the note that is reported when a round measured no append.
+/// Part of the note that is reported when a round measured no appends.
 pub(crate) const NO_APPEND_NOTE: &str = "no append was acknowledged after the warm-up";
 
 /// The payload size of the single message in each batch of the durable phases.
@@ -48,8 +48,8 @@ const BASELINE_BYTES_MAX: u64 = 1_000_000_000;
 /// space.
 const BASELINE_BYTES_MIN: u64 = 64_000_000;
 
-/// The bytes that the baseline transfers per second of `--duration`. Scaling keeps a short run from
-/// spending most of its time on the baseline.
+/// The number of bytes that the baseline transfers per second of `--duration`. This keeps a short
+/// run from spending most of its time on the baseline.
 const BASELINE_BYTES_PER_S: f64 = 250e6;
 
 /// All measurements of a run.
@@ -59,12 +59,12 @@ pub(crate) struct RunResults {
     pub(crate) phases: Vec<Phase>,
     pub(crate) synced_write_latencies: Synced,
     pub(crate) granted_features: Option<Granted>,
-    /// The number of files that the matched baseline used; None if it did not run.
+    /// The number of files that the matched baseline used; None if that baseline did not run.
     pub(crate) matched_files: Option<usize>,
     /// The device's measured IOPS. None if the probe was skipped, as in an interrupted or very
     /// short run.
     pub(crate) iops: Option<Iops>,
-    /// The mean size of a batch.
+    /// The mean size of a batch, in bytes.
     pub(crate) batch_bytes: u64,
     /// The number of completed rounds.
     pub(crate) rounds: u32,
@@ -118,7 +118,8 @@ pub(crate) fn run<O: EngineOpener>(
     }
     let RoundSize { plan, baseline_bytes, has_space_for_matched } =
         choose_round_size(settings, work_dir, &content)?;
-    // A series of runs reports neither the matched baseline nor limits.
+    // The `scale` and `sweep` presets report neither the matched baseline nor the limiting
+    // resource.
     let is_detailed = !settings.preset.is_series();
     let matched_baseline =
         (is_detailed && settings.has_step(Step::Append) && has_space_for_matched).then(|| {
@@ -225,7 +226,8 @@ fn choose_round_size(
     // Catch-up consumers need a backlog, which doubles the data of both the engine and the
     // baseline.
     let backlog_factor = if settings.catch_up_consumers > 0 { 2 } else { 1 };
-    // The process that `recovery` kills appends up to as much again.
+    // The `recovery` preset starts and kills a child process, which appends up to the same amount
+    // of data again.
     let log_copies = backlog_factor + u64::from(settings.has_step(Step::Startup));
     let free = work_dir.available()?.saturating_sub(fixed);
     if let Some(duration) = settings.duration {

@@ -33,7 +33,7 @@ struct ShardedThroughput {
     mb_per_s_per_shard: f64,
 }
 
-/// Returns the powers of two below `most`, followed by `most`.
+/// Returns the powers of two below `max`, followed by `max`.
 fn shard_counts(max: u16) -> impl Iterator<Item = u16> {
     (0..u16::BITS).map(|shift| 1 << shift).take_while(move |count| *count < max).chain([max])
 }

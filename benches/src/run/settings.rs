@@ -41,7 +41,7 @@ pub(crate) struct Settings {
     pub(crate) sizes: Sizes,
     pub(crate) ack: Ack,
     pub(crate) log: LogOptions,
-    /// None without a journal.
+    /// The journal's options; None if the journal is disabled.
     pub(crate) journal: Option<JournalOptions>,
     /// The target rate of an open loop. None for a closed loop, which runs as fast as possible.
     pub(crate) rate: Option<Rate>,
@@ -56,7 +56,7 @@ pub(crate) struct Settings {
     /// Appends that are acknowledged within this time from the start of the phase are not measured.
     pub(crate) warm_up: Duration,
     pub(crate) rounds: u32,
-    /// A round is not started if it would probably end after this much run time.
+    /// The time limit of the run. A round is not started if it would probably exceed this limit.
     pub(crate) time_limit: Option<Duration>,
     pub(crate) poll_bytes: usize,
     /// The number of appends in the single-producer durable phase, and of synced writes in its
@@ -95,8 +95,8 @@ impl Settings {
         self.steps.contains(&step)
     }
 
-    /// Returns the first partition of the `durable_spread` phase. The partitions of the `durable`
-    /// and `durable_shared` phases come before it.
+    /// Returns the first partition of the `durable_spread` phase. The lower-numbered partitions
+    /// belong to the `durable` and `durable_shared` phases.
     pub(super) fn first_spread_partition(&self) -> u32 {
         1 + u32::from(self.has_step(Step::DurableShared))
     }
@@ -107,7 +107,7 @@ impl Settings {
         self.first_spread_partition() + u32::from(spread)
     }
 
-    /// Returns the total number of partitions in both topics.
+    /// Returns the total number of partitions in the main topic and the topic for durable appends.
     pub(crate) fn total_partitions(&self) -> u64 {
         u64::from(self.partitions) + u64::from(self.durable_partitions())
     }

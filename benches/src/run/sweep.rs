@@ -55,7 +55,8 @@ pub(crate) struct SweepPoint {
     append: PhaseThroughput,
     poll: PhaseThroughput,
     read_amplification: f64,
-    /// How often the journal wrapped around in the append phase; None without a journal.
+    /// The number of times that the journal wrapped around in the append phase; None without a
+    /// journal.
     #[serde(skip_serializing_if = "Option::is_none")]
     journal_laps: Option<f64>,
 }

@@ -116,8 +116,8 @@ impl Engine for InMemoryEngine {
         partition: u32,
         batch: Bytes,
     ) -> impl Future<Output = Result<(), EngineError>> + Send {
-        // As in the real engine, the call fixes the order of the batch, and the acknowledgement
-        // comes later.
+        // As in the real engine, a batch's position in the log is fixed by this call, and the
+        // acknowledgement comes later.
         let mut stored = Some(self.store(topic, partition, &batch));
         let mut is_first = true;
         std::future::poll_fn(move |context| {
@@ -256,7 +256,8 @@ fn every_phase_of_every_round_is_measured() {
 
 #[test]
 fn the_baseline_syncs_as_often_as_the_engine_did() {
-    // The in-memory engine counts one sync per batch, and a batch is longer than two blocks.
+    // The in-memory engine counts one sync per batch. The baseline syncs at most once per block, so
+    // make each batch longer than two blocks.
     let large =
         Settings { sizes: Sizes::fixed(10, 1000), total_bytes: 100_000, ..small_settings() };
     let results = run_with_fault("run-equal-syncs", &large, Fault::None).unwrap();

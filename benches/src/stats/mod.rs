@@ -1,5 +1,5 @@
-//! Statistics: medians and confidence intervals of paired rounds, per-second histograms (`seconds`)
-//! and the ratio between two samples (`shift`).
+//! Statistics: medians and confidence intervals of paired rounds, per-second histograms
+//! (`per_second`) and the ratio between two samples (`ratio`).
 
 pub(crate) mod per_second;
 pub(crate) mod ratio;
@@ -41,7 +41,8 @@ pub(crate) fn widen_to_include((low, high): (f64, f64), estimate: f64) -> (f64, 
     (low.min(estimate), high.max(estimate))
 }
 
-/// The fraction of the baseline's speed that the engine reached. Higher is better, also for times.
+/// Returns the fraction of the baseline's speed that the engine reached. The quotient is inverted
+/// for times, so higher is always better.
 pub(crate) fn fraction_of_baseline(engine: f64, baseline: f64, is_time: bool) -> f64 {
     if is_time { baseline / engine } else { engine / baseline }
 }

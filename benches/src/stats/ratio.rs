@@ -67,8 +67,8 @@ fn approximate_critical_u(a: usize, b: usize, alpha: f64) -> usize {
     k.max(0.0).floor() as usize
 }
 
-/// Returns the `p` quantile of the standard normal distribution. Uses bisection, since speed does
-/// not matter here.
+/// Returns the `p` quantile of the standard normal distribution, for `p` of at least 0.5. Uses
+/// bisection, since speed does not matter here.
 fn normal_quantile(p: f64) -> f64 {
     let (mut low, mut high) = (0.0, 10.0);
     for _ in 0..60 {

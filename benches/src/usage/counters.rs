@@ -15,7 +15,7 @@ const INSTRUCTIONS: u64 = 1;
 #[cfg(test)]
 const TASK_CLOCK: u64 = 1;
 
-/// Threads that the process starts later are counted too.
+/// The flag that makes a counter include threads that are started later.
 const INHERIT: u64 = 1 << 1;
 /// Counts only user mode, because an unprivileged process may not count anything else.
 const EXCLUDE_KERNEL: u64 = 1 << 5;

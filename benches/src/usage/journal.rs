@@ -3,8 +3,8 @@
 use corelog::stats::JournalStats;
 use serde::Serialize;
 
-/// The number of laps (passes through the journal's capacity) after which drains cost as much as
-/// under sustained load. The first half lap has no drains.
+/// The number of laps (passes through the journal's capacity) that a measurement needs for the cost
+/// of draining to match that under sustained load. No draining happens in the first half lap.
 pub const STEADY_LAPS: f64 = 5.0;
 
 /// The journals' activity in one round of a phase, or in several rounds.

@@ -59,7 +59,7 @@ pub(crate) struct ResourceUsage {
     pub(crate) wall: Duration,
     pub(crate) cpu_user: Option<Duration>,
     pub(crate) cpu_system: Option<Duration>,
-    /// CPU time of the busiest thread that outlived the phase, normally a shard.
+    /// The CPU time of the busiest thread that existed throughout the phase, normally a shard.
     pub(crate) busiest_thread: Option<Duration>,
     pub(crate) switches_voluntary: Option<u64>,
     pub(crate) switches_involuntary: Option<u64>,
@@ -81,7 +81,7 @@ pub(crate) struct ResourceUsage {
     /// The syncs of log files and journals that the engine started, or `None` in phases without the
     /// engine. The O_DSYNC writes of a topic with `enforce_fsync` are not counted.
     pub(crate) engine_syncs: Option<u64>,
-    /// None without a journal, and in phases without the engine.
+    /// The journals' activity. None without a journal, and in phases without the engine.
     pub(crate) journal: Option<JournalUse>,
     /// Instructions in user mode. This and `cycles` need hardware counters.
     pub(crate) instructions: Option<u64>,

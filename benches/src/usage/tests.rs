@@ -153,7 +153,8 @@ fn the_meter_records_cpu_writes_and_peak_memory() {
         file.write_all(block).unwrap();
     }
     file.sync_all().unwrap();
-    // Spin on CPU time: on a busy machine, wall time passes without any.
+    // Spin until the thread has used 30 ms of CPU time. On a busy machine, a wall-clock wait might
+    // use almost none.
     let cpu = || Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap();
     let until = cpu() + Duration::from_millis(30);
     while cpu() < until {}

@@ -77,7 +77,8 @@ fn a_run_writes_the_stable_json_keys_and_honours_the_keep_flag() {
     }
     assert!(json["machine"]["kernel"].is_string(), "{}", json["machine"]);
     assert_eq!(json["rounds"].as_array().unwrap().len(), 2);
-    // Both rounds were kept. Each has a segment for the three main partitions and the durable one.
+    // Both rounds were kept. Each has one segment per partition: three in the main topic and one in
+    // the durable topic.
     let logs = segment_files_below(&dir.join("here"));
     assert_eq!(logs.len(), 2 * (3 + 1), "{logs:?}");
     let bytes: u64 = logs.iter().map(|log| fs::metadata(log).unwrap().len()).sum();
@@ -177,7 +178,8 @@ fn a_run_adapts_to_low_open_file_and_locked_memory_limits() {
     let mut command = std::process::Command::new("sh");
     command.args(["-c", script, env!("CARGO_BIN_EXE_corelog-bench")]);
     command.current_dir(empty_test_dir("low-limits"));
-    // Some kernels charge rings to the user's locked memory, which concurrent tests also use.
+    // Some kernels charge io_uring rings to the user's locked memory, which concurrent tests also
+    // use. Retry until enough is free.
     let is_starved = |output: &_| describe_output(output).contains("ulimit -l");
     let run = || command.output().unwrap();
     let output = until("locked memory", run, |it| it.status.success() || !is_starved(it));

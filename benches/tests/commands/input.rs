@@ -118,7 +118,7 @@ fn a_directory_on_tmpfs_causes_a_warning() {
         let warnings = printed.each_ref().map(|printed| printed.matches(WARNING).count());
         assert_eq!(warnings, [1, 0, 0], "{printed:?}");
     }
-    // tmpfs may be full, and supports O_DIRECT only since Linux 6.6.
+    // The run may fail, because tmpfs may be full and supports O_DIRECT only since Linux 6.6.
     if run.status.success() {
         assert!(fs::read_to_string(dir.join("out.html")).unwrap().contains(WARNING));
     } else {

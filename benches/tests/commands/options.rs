@@ -22,7 +22,8 @@ fn options_warned_about(dir: &Path, args: &str, code: i32) -> String {
 #[test]
 fn options_without_effect_are_named_in_a_warning() {
     let dir = empty_test_dir("options");
-    // The warnings precede the refusal of this directory, so nothing is measured.
+    // This file makes the command refuse the directory, so nothing is measured. The warnings are
+    // printed before the refusal.
     fs::write(dir.join("foreign"), "").unwrap();
     for (args, options) in [
         ("run --ack appended --flush-after 1ms --consumers 4 --percentiles 50 --verify", ""),

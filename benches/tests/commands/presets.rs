@@ -136,8 +136,8 @@ fn an_open_loop_is_labelled_and_sends_the_scheduled_number_of_appends() {
     assert!(printed.contains("500 messages/s (open loop)"), "{printed}");
     let json = read_json(&dir.join("out.json"));
     assert_eq!(json["settings"]["loop"], "open");
-    // The count equals the appends scheduled after the warm-up, however slow the disk is. It may
-    // also include warm-up appends that were acknowledged late.
+    // Regardless of the disk's speed, the count covers all appends scheduled after the warm-up. It
+    // may also include warm-up appends that were acknowledged late.
     let count = json["append"]["latency_us"]["count"].as_u64().unwrap();
     assert!((296..=352).contains(&count), "{count}");
 }
@@ -249,7 +249,8 @@ fn insufficient_disk_space_is_reported_before_anything_is_written() {
 #[test]
 fn a_run_can_be_interrupted_while_it_creates_partitions() {
     let dir = empty_test_dir("stopped-early");
-    // The run cannot end before the signal, however late that comes.
+    // The run is long enough that it cannot finish before the signal is sent, even on a slow
+    // machine.
     let flags = "run --partitions 1000 --duration 10min --rate 1000msg --batch-messages 1 \
                  --dir here --json out.json";
     let mut run = BenchProcess::start(&dir, flags);
@@ -266,7 +267,8 @@ fn an_interrupted_run_reports_its_measurements_and_cleans_up() {
     let dir = empty_test_dir("stopped-run");
     let flags = "run --duration 10min --rate 1000msg --batch-messages 1 --dir here --json out.json";
     let mut run = BenchProcess::start(&dir, flags);
-    // The warm-up is one batch per producer and partition. Reserved space reads as zeros.
+    // Wait until a log has grown past the warm-up, which is one batch per producer and partition.
+    // Preallocated space reads as zeros, so the last non-zero byte marks the end of the data.
     let written = |log| fs::read(log).ok()?.iter().rposition(|byte| *byte != 0);
     let longest = || segment_files_below(&dir).into_iter().filter_map(written).max();
     run.wait_until("it appends", longest, |bytes| *bytes > Some(128 << 10));

@@ -11,7 +11,7 @@ use crate::support::{empty_test_dir, read_json, run_bench};
 fn scale_and_sweep_results_record_the_machine_and_their_warnings() {
     let dir = empty_test_dir("series");
     for preset in ["scale --shards 2", "sweep --shards 1"] {
-        // Two partitions never use the journal, which causes a warning.
+        // The journal is not used with only two partitions, which causes a warning.
         let flags = "--total 100K --rounds 1 --partitions 2 --batch-messages 10 --journal \
                      --journal-bytes 256KiB --json a --html page";
         let text = run_bench(&dir, &format!("run {preset} {flags}"), 0);

@@ -20,7 +20,8 @@ pub(crate) fn empty_test_dir(name: &str) -> PathBuf {
     path
 }
 
-/// How many sync methods the baseline measures in `dir`, which depends on its file system.
+/// Returns the number of sync methods that the baseline measures in `dir`, which depends on its
+/// file system.
 pub(crate) fn sync_method_count(dir: &Path) -> usize {
     1 + usize::from(SyncMethod::safe_at(dir).contains(&SyncMethod::Dsync))
 }
@@ -32,8 +33,8 @@ pub(crate) fn bench_command(working_dir: &Path) -> Command {
     command
 }
 
-/// Runs the binary with the whitespace-separated arguments `words`, and asserts that it exits with
-/// `code`. Returns stdout followed by stderr.
+/// Runs the binary with the whitespace-separated `args`, and asserts that it exits with `code`.
+/// Returns stdout followed by stderr.
 pub(crate) fn run_bench(working_dir: &Path, args: &str, code: i32) -> String {
     let output = bench_command(working_dir).args(args.split_whitespace()).output().unwrap();
     assert_eq!(output.status.code(), Some(code), "`{args}`: {}", describe_output(&output));
@@ -51,12 +52,12 @@ pub(crate) struct BenchProcess {
 }
 
 impl BenchProcess {
-    /// Starts the binary with the whitespace-separated arguments `words`.
+    /// Starts the binary with the whitespace-separated `args`.
     pub(crate) fn start(working_dir: &Path, args: &str) -> BenchProcess {
         BenchProcess::spawn(bench_command(working_dir), working_dir, args)
     }
 
-    /// Like `start`, with a command that executes the binary.
+    /// Like `start`, but the caller supplies the command that executes the binary.
     pub(crate) fn spawn(mut command: Command, working_dir: &Path, args: &str) -> BenchProcess {
         let path = working_dir.with_extension("stderr");
         command.args(args.split_whitespace()).stdout(Stdio::null());

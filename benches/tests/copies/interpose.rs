@@ -61,9 +61,9 @@ unsafe fn count_if_payload(from: *const c_void, len: usize) {
 unsafe extern "C" fn memcpy(to: *mut c_void, from: *const c_void, len: usize) -> *mut c_void {
     // SAFETY: the caller guarantees that `from` is readable for `len` bytes.
     unsafe { count_if_payload(from, len) };
-    // SAFETY: the caller guarantees that both ranges are valid, and the calling convention that the
-    // direction flag is clear. This uses assembly because a Rust loop might be compiled into a call
-    // to `memcpy` itself.
+    // SAFETY: the caller guarantees that both ranges are valid, and the calling convention
+    // guarantees that the direction flag is clear. This uses assembly because a Rust loop might be
+    // compiled into a call to `memcpy` itself.
     unsafe {
         asm!("rep movsb", inout("rcx") len => _, inout("rdi") to => _, inout("rsi") from => _,
              options(nostack, preserves_flags));

@@ -77,8 +77,8 @@ fn messages_are_copied_once_to_the_device_and_never_to_a_consumer() {
     }
     for (what, expected, bytes, copied) in rows {
         let copies = copied as f64 / bytes as f64;
-        // Small batches have no expected value, because the number of times that their block is
-        // rewritten depends on the disk.
+        // Small batches have no expected value, because the number of times that a partly filled
+        // block is rewritten depends on the disk.
         if !expected.is_nan() {
             let is_within_tolerance = (copies - expected).abs() < COPIES_TOLERANCE;
             assert!(

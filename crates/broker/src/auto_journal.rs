@@ -1,5 +1,5 @@
-//! The marker of a data directory whose journal is automatic by default. Older directories have none, so an
-//! upgrade does not change how they are written.
+//! The marker file of a data directory whose journal starts on demand by default. Directories from
+//! earlier releases have no marker, so an upgrade does not change how they are written.
 
 use std::path::Path;
 

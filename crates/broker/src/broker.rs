@@ -246,7 +246,7 @@ pub enum StartError {
     /// A limit is out of range.
     #[error("{name}: {why}")]
     Limit {
-        /// Its name in [`ClientsMay`].
+        /// The name of the limit's field in [`ClientsMay`].
         name: &'static str,
         /// The given value and the allowed range.
         why: String,
@@ -306,7 +306,8 @@ impl Broker {
         let metrics = config.metrics.map(bind).transpose()?;
         let metrics_server =
             metrics.map(MetricsServer::start).transpose().map_err(StartError::Thread)?;
-        // This may wait for a leader, so `/health` must already respond.
+        // The restore may wait for a leader, so the metrics server must already respond to
+        // `/health`.
         cluster::restore(&config, credentials.clone()).map_err(StartError::Cluster)?;
         let bind = |(address, credentials)| {
             let listener =

@@ -99,7 +99,8 @@ impl ClientRegistry {
     /// group memberships, and returns whether it had any. Clients that had any are marked as stale
     /// and returned.
     ///
-    /// As in [`Seat::log_out`], `release` is called with the table locked, at most once per client.
+    /// As in [`Registration::log_out`], `release` is called with the table locked, at most once per
+    /// client.
     pub(crate) fn expire_silent_clients(
         &self,
         now: u64,
@@ -149,7 +150,7 @@ impl ClientRegistry {
         all.find(|(connected, _)| connected.id == id)
     }
 
-    /// True if the latest login of `client` is that of `user`, with this session number.
+    /// Whether the latest login of `client` belongs to `user` and has this session number.
     pub(crate) fn is_logged_in(&self, client: ClientId, user: u32, session: u64) -> bool {
         let table = self.lock();
         let entry =
@@ -196,7 +197,8 @@ impl Registration {
         self.number as u32
     }
 
-    /// Records a request from the client. Returns false, once, if the client was marked as stale.
+    /// Records a request from the client. Clears the client's stale mark, and returns false if it
+    /// was set.
     pub(crate) fn record_activity(&self) -> bool {
         self.liveness.last_active_secs.store(self.clients.now(), Ordering::Relaxed);
         // Load before swapping: a swap would take the cache line away from other cores on every
@@ -260,8 +262,9 @@ impl Registration {
         }
     }
 
-    /// Runs `act` unless this connection, or the one on which `who` is logged in, is a member of
-    /// the group or was evicted from it. No client can join a group while `act` runs.
+    /// Runs `act` unless this connection, or the connection on which the client of `member` is
+    /// logged in, has joined the group and not explicitly left it. No client can join a group while
+    /// `act` runs.
     pub(crate) fn unless_group_member<T>(
         &self,
         member: Member,

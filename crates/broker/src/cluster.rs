@@ -16,7 +16,8 @@ use rustix::io::Errno;
 use crate::net::tls::Certificate;
 use crate::{Config, credentials, users};
 
-/// The number of file descriptors that are reserved for peers and for the entry log.
+/// The number of file descriptors that are reserved for peer connections and for the Raft entry
+/// log.
 pub(crate) const RESERVED_DESCRIPTORS: usize = 80;
 
 /// Replication: see `docs/cluster.md`.

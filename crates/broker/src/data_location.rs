@@ -10,7 +10,8 @@ use crate::log::Events;
 const DEPTH_MAX: usize = 3;
 const ENTRIES_MAX: usize = 1000;
 
-/// Checks the existing directory `data`. `is_new` says that it held no data before this start.
+/// Logs a warning if the existing directory `data` is on tmpfs, or is inside or above another data
+/// directory. `is_new` is true if it held no data before this start.
 pub(crate) fn check(data: &Path, is_new: bool) {
     let Ok(data) = data.canonicalize() else { return };
     if corelog::file_system_name(&data) == "tmpfs" {

@@ -1,4 +1,4 @@
-//! Detects a send or an offset write that a released Iggy SDK retries. No I/O.
+//! Detects sends and offset writes that a released Iggy SDK retries. No I/O.
 //!
 //! A request counts as a retry only if its contents match too, so a client that reuses a request
 //! number for another batch loses nothing.

@@ -1,5 +1,5 @@
-//! Lets a command that root started run as the owner of a data directory, so that the broker can
-//! use the files that it creates.
+//! Lets a command that was started as root run as the owner of a data directory, so that the broker
+//! can use the files that the command creates.
 
 use std::fs::Metadata;
 use std::os::unix::fs::MetadataExt;

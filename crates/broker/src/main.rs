@@ -27,7 +27,7 @@ const USAGE_EXIT_CODE: u8 = 2;
 fn main() -> ExitCode {
     let mut unknown = UnknownVariable::among(std::env::vars_os().map(|(name, _)| name));
     let code = configure_and_run(&mut unknown);
-    // Any variables that remain were not logged, because no log was started.
+    // Report the unknown variables that were not logged because no logger was started.
     for variable in unknown {
         warn(&variable);
     }

@@ -10,7 +10,8 @@ use corelog::error::{IoError, IoOp};
 /// The mode of a new data directory, before the umask.
 pub(crate) const MODE: u32 = 0o750;
 
-/// Returns the mode for a new copy of `data`, which is at least as restrictive as the original's.
+/// Returns the mode for a new copy of `data`. The group gets no more access than it has to the
+/// original, and other users get none.
 pub(crate) fn mode_of_copy(data: &Path) -> u32 {
     fs::metadata(data).map_or(0, |metadata| metadata.mode() & 0o070) | 0o700
 }

@@ -119,7 +119,7 @@ mod tests {
         assert!(found > 1000, "{found} were commands: the bytes are not like any");
     }
 
-    /// Random bytes rarely form a permissions block, so these are mutations of one.
+    /// Random bytes rarely form a permissions block, so this test mutates a valid block instead.
     #[test]
     fn decoding_mutated_user_commands_never_panics() {
         let stream =

@@ -75,23 +75,24 @@ impl Session {
     }
 }
 
-/// Logs out however the connection ends, so that no group keeps waiting for its client.
+/// Logs out whichever way the connection ends, so that no group keeps waiting for its client.
 impl Drop for Session {
     fn drop(&mut self) {
         self.log_out();
     }
 }
 
-/// An active login.
+/// The state of a connection's current login.
 pub(crate) struct ActiveLogin {
     pub(crate) client: ClientId,
-    /// The client whose group memberships apply: this one, or that of the login to which this one
-    /// is attached.
+    /// The client whose group memberships apply. It is `client`, unless ATTACH_CONSUMER_SESSION has
+    /// attached this login to another.
     pub(crate) member_client: ClientId,
     /// The session number, which replies carry.
     pub(crate) session: u64,
     pub(crate) principal: Principal,
-    /// `None` for a client that reuses request numbers.
+    /// The recently applied writes, for detecting retries. `None` for a client that reuses request
+    /// numbers.
     pub(crate) recent_writes: Option<RecentWrites>,
     reply_cache: ReplyCache,
 }
@@ -130,7 +131,7 @@ pub(crate) struct ChangeKey {
     /// The request number that the client assigned.
     pub(crate) number: u64,
     pub(crate) operation: Operation,
-    /// XXH3-64 of its body.
+    /// The XXH3-64 hash of the request's body.
     pub(crate) body_hash: u64,
 }
 

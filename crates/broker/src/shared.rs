@@ -31,7 +31,7 @@ pub(crate) struct SharedState {
     pub(crate) tls: Option<Arc<Certificate>>,
     pub(crate) clients: Arc<ClientRegistry>,
     pub(crate) client_limits: ClientsMay,
-    /// The most bytes that a poll returns, unless its first batch is longer.
+    /// The maximum number of bytes that a poll returns, unless its first batch is longer.
     pub(crate) poll_bytes: usize,
     pub(crate) oversized: OversizedBudget,
     pub(crate) started_at: SystemTime,
@@ -50,9 +50,9 @@ pub(crate) struct SharedState {
     /// Whether tiering is enabled, so that a poll may have to wait for the object store.
     pub(crate) is_tiered: bool,
     pub(crate) tier_poll_timeout: Duration,
-    /// Where a self-contained backup gets the evicted segments.
+    /// The tier from which a self-contained backup downloads evicted segments.
     pub(crate) tier: Option<Tier>,
-    /// `None` on a single node.
+    /// The handle of the cluster, or `None` on a single node.
     pub(crate) cluster: Option<Cluster>,
     /// When a connection was last closed to move its client to another node.
     pub(crate) last_dismissal: Mutex<Option<Instant>>,
@@ -104,7 +104,7 @@ impl SharedState {
         }
     }
 
-    /// False on a node of a cluster that is not its leader.
+    /// Whether this broker serves clients. In a cluster, only the leader does.
     pub(crate) fn is_serving(&self) -> bool {
         self.cluster.as_ref().is_none_or(Cluster::serves)
     }

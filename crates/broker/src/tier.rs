@@ -50,7 +50,8 @@ impl TierOptions {
             .local_age(self.local_age)
             .seal_after(self.seal_after)
             .delete_after(self.delete_after)
-            // A poll holds reply memory, so it waits for the store outside the engine.
+            // A poll holds reply memory, so it must not wait for the store inside the engine. The
+            // connection releases the memory and retries instead.
             .read_timeout(Duration::ZERO)
             .checked_file(users::file::NAME, users::file::is_sound)
             .checked_file(credentials::FILE_NAME, credentials::is_sound);

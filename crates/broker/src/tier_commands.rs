@@ -52,8 +52,8 @@ pub fn restore_read_only(config: &Config) -> Result<Restored, RestoreError> {
     restore_with(config, |tier| corelog::tier::restore_read_only(&config.data, tier))
 }
 
-/// Restores with `fill`. Root runs it as the owner of an existing directory, if that user can
-/// access both the directory and the store.
+/// Restores with `fill`. If the caller is root and the data directory exists, this runs as the
+/// directory's owner, provided that user can access both the directory and the store.
 fn restore_with(
     config: &Config,
     fill: impl Fn(&Tier) -> Result<Restored, engine::RestoreError> + Sync,

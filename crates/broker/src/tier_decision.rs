@@ -21,7 +21,7 @@ pub enum TierDecision {
     Discard,
 }
 
-/// True if a broker has used this data directory with a bucket.
+/// Whether a broker has used this data directory with a bucket.
 pub(crate) fn has_bucket_record(data: &Path) -> bool {
     [OWNER_FILE, SAVED_CATALOG_FILE].iter().any(|name| data.join(name).exists())
 }

@@ -21,7 +21,7 @@ pub enum Action {
     Add(String),
     /// Removes a node.
     Remove(String),
-    /// Adds the node at the second address and removes the first one, in one change of the voters.
+    /// Replaces the first node with the node at the second address, in one change of the voters.
     Replace(String, String),
     /// Raises the cluster's level (its feature and format version) to the highest one, if every
     /// member supports it. Older releases then refuse to open the members' directories.
@@ -41,6 +41,6 @@ pub(crate) enum AttemptOutcome {
     Progress(String),
     /// The command cannot proceed at the moment. The client repeats it for a limited time.
     Blocked(String),
-    /// The node is in no cluster.
+    /// The node is not in any cluster.
     Outside(Status),
 }

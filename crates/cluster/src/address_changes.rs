@@ -34,7 +34,8 @@ pub(crate) async fn search(node: &RunningNode) {
 
 /// Probes for unreachable members at the `address` that the operator gave. If a member is found
 /// there, or no leader is reachable (this node may have moved), sends all working addresses to the
-/// peers. Another node may be the leader, or the only one that is current enough to be elected.
+/// peers. They need them because one of them may be the leader, or the only node whose log is
+/// recent enough to win an election.
 pub(crate) async fn search_at(node: &RunningNode, address: &String) {
     let is_found = node.store.peers.locate(std::slice::from_ref(address)).await;
     if is_found || node.shared.status().leader().is_none() {
@@ -90,8 +91,8 @@ fn current_addresses(node: &RunningNode, recorded: &Members) -> Members {
         .filter_map(|(id, it)| Some((*id, node.store.peers.observed_addresses(*id, it)?)));
     let (observed, mut members) = (observed.collect::<Members>(), recorded.clone());
     let Some(before) = recorded.get(&id) else { return members };
-    // Keep the recorded address unless there is evidence of a move. It may be an alias of the
-    // advertised one.
+    // Keep this node's recorded address unless there is evidence that the node has moved. The
+    // recorded address may be an alias of the advertised one.
     let has = |members: &Members, peer: &str| members.values().any(|it| it.peer == peer);
     if !has(recorded, &own.peer) && !has(&observed, &before.peer) {
         own.peer.clone_from(&before.peer);

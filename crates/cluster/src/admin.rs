@@ -22,7 +22,7 @@ const CAUGHT_UP_LAG_MAX: u64 = 1000;
 /// A learner that receives nothing for this long is stuck. Creating its partitions can take minutes.
 const LEARNER_STALL_TIMEOUT: Duration = Duration::from_secs(180);
 
-/// The error is the reason for refusing the command.
+/// The result of one attempt at a command. The error is the reason for refusing the command.
 type AttemptResult = Result<AttemptOutcome, String>;
 
 pub(crate) async fn handle_command(shared: &Shared, action: Action, is_repeated: bool) -> Reply {
@@ -293,7 +293,8 @@ async fn change_voters(
         });
     }
     let responsive = || status.members.iter().filter(|it| voters.contains(&it.id) && !it.is_silent);
-    // A reachable node is removed only if its replacement and a majority have all messages.
+    // A reachable node is removed only once its replacement and a majority of the remaining voters
+    // have all messages.
     let has_all_messages = |it: &&Member| {
         it.missing_messages == 0
             && it.lag <= Some(CAUGHT_UP_LAG_MAX)

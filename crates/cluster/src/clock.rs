@@ -11,7 +11,8 @@ pub(crate) fn now_us() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_micros() as u64
 }
 
-/// The highest of `values` that a majority of `voters` has reached.
+/// Returns the highest value that a majority of the `voters` has reached. `values` has at most one
+/// value per voter.
 pub(crate) fn reached_by_majority<T: Ord>(mut values: Vec<T>, voters: usize) -> Option<T> {
     values.sort_unstable();
     values.into_iter().nth_back(voters / 2)
@@ -27,8 +28,8 @@ pub(crate) struct ClockBounds {
 }
 
 impl ClockBounds {
-    /// Computes the range from the clock readings of the other voters (`others`). Returns `None`
-    /// unless they are a majority of all `voters`.
+    /// Computes the bounds from the clock readings of the other voters (`others`). Returns `None`
+    /// unless those voters are a majority of all `voters`.
     pub(crate) fn new(others: Vec<Range<u64>>, voters: usize) -> Option<ClockBounds> {
         let (lower, mut upper): (Vec<u64>, Vec<u64>) =
             others.into_iter().map(|clock| (clock.start, clock.end)).unzip();

@@ -54,7 +54,8 @@ pub(crate) fn newer_release_error(what: &str) -> io::Error {
     )
 }
 
-/// An optional last field of a message. Older releases neither send it nor read it.
+/// Serde functions for an optional last field of a message. Older releases neither send the field
+/// nor read it.
 pub(crate) mod trailing {
     use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -75,7 +76,8 @@ pub(crate) mod trailing {
     }
 }
 
-/// Implements [`Codec`] for each type, from the two conversions.
+/// Implements [`Codec`] for each listed type, given its conversions to and from its serialised
+/// form.
 macro_rules! codecs {
     ($(for<$($param:ident),*> $type:ty as $form:ty { $value:pat => $to:expr; $coded:pat => $from:expr; })*) => {$(
         impl<$($param: Codec),*> Codec for $type {
@@ -109,7 +111,8 @@ pub(crate) enum AppendRejection {
     HigherVote(Coded<Vote>),
 }
 
-/// Each variant holds the expected value, then the actual one.
+/// The serialised reason for rejecting a leadership transfer. Each variant holds the expected
+/// value, then the actual one.
 #[derive(Serialize, Deserialize)]
 pub(crate) enum TransferRejection {
     Vote(Coded<Vote>, Coded<Vote>),
@@ -178,8 +181,8 @@ codecs! {
             AppendRejection::HigherVote(Coded(vote)) => Self::HigherVote(vote),
         };
     }
-    // The encoding omits the leader that authorised a transfer, so the receiving voter fills that
-    // in.
+    // The encoding omits which leader authorised a leadership transfer. The receiving voter fills
+    // in the leader that it follows.
     for<> VoteRequest<Types> as (Coded<Vote>, MaybeLogId, bool) {
         it => (Coded(it.vote), Coded(it.last_log_id), it.leadership_transfer_from.is_some());
         (Coded(vote), Coded(last_log_id), is_transfer) =>

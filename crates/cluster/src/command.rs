@@ -79,7 +79,8 @@ pub fn administer(
                 }
                 return Ok(Status { level: levels.current, ..status });
             }
-            // A node outside the cluster now has the address of the former leader.
+            // The redirect led to a node that is not in the cluster: it has taken over the former
+            // leader's address.
             AttemptOutcome::Outside(_) if address != node => {
                 (address, is_repeated) =
                     (node.to_owned(), is_repeated || *action == Action::Status);

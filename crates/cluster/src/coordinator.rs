@@ -24,8 +24,8 @@ use crate::sync::lock;
 /// lagging peer.
 const APPLY_WAIT: Duration = Duration::from_secs(1);
 
-/// The reference is weak because the engine outlives the node. Once the node has stopped, the
-/// engine deletes and repairs nothing.
+/// The node's implementation of the engine's `Coordinator`. The reference is weak because the
+/// engine outlives the node. Once the node has stopped, the engine deletes and repairs nothing.
 pub(crate) struct NodeCoordinator(pub(crate) Weak<Shared>);
 
 impl Coordinator for NodeCoordinator {
@@ -97,8 +97,8 @@ async fn read(
     offset: u64,
 ) -> Result<Bytes, SourceError> {
     let (store, began) = (&node.store, Instant::now());
-    // Above this offset, the peers may have committed batches that differ from those in this node's
-    // entries.
+    // Only batches below this offset are fetched. Above it, the peers may have committed batches
+    // that differ from the batches in this node's log.
     let committed = store.with_progress(partition, |progress| progress.committed_end);
     if offset >= committed {
         return Err(SourceError::Behind);

@@ -97,7 +97,7 @@ pub(crate) struct Batch {
 }
 
 impl Batch {
-    /// Describes the batch with `header`.
+    /// Creates the description of a batch from its `header`, without a body.
     pub(crate) fn new(partition: PartitionIncarnation, header: &BatchHeader) -> Batch {
         Batch {
             partition,
@@ -131,7 +131,8 @@ pub(crate) struct UnstampedBatch {
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) enum Command {
     Batch(Batch),
-    /// Replaces a batch or a deletion that was already outdated when it reached the leader's log.
+    /// A no-op that replaces a batch or a deletion which was already outdated when it reached the
+    /// leader's log.
     Dropped,
     /// A change of the catalog, as the rows from `Planned::rows`.
     Catalog(Bytes),
@@ -149,8 +150,9 @@ pub(crate) enum Command {
     /// its log.
     #[serde(skip)]
     Send(Box<UnstampedBatch>),
-    /// A proposed deletion, which is converted like `Send`. The start offsets were planned when the
-    /// entries below this index had been applied.
+    /// A proposed deletion of segments. Like `Send`, it is converted when the leader appends the
+    /// entry. The number is the index of the next entry to apply at the time when the start offsets
+    /// were planned.
     #[serde(skip)]
     Delete(u64, Vec<(PartitionIncarnation, PlannedStart)>),
 }

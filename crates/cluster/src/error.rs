@@ -13,16 +13,17 @@ pub enum WriteError {
     /// a majority lacks disk space, or the record has changed. Try again, here or on the leader.
     #[error("the change was not accepted; retry on the leader")]
     NotAccepted,
-    /// The node lost its majority or its leadership meanwhile. The change may still take effect.
+    /// The node lost its majority or its leadership while the change was in flight. The change may
+    /// still take effect.
     #[error("the leader changed; the change may or may not take effect")]
     Unknown,
-    /// The partition was deleted or purged first.
+    /// The partition was deleted or purged before the change took effect.
     #[error("there is no such partition")]
     UnknownPartition,
     /// The bytes are not exactly one valid batch.
     #[error("{0}")]
     Refused(#[from] FormatError),
-    /// A record has more than 48 MiB.
+    /// The embedder's record is larger than 48 MiB.
     #[error("the record exceeds 48 MiB")]
     TooLarge,
 }

@@ -17,7 +17,7 @@ use crate::replicate::snapshot::{ResumeOffsets, SnapshotMessage};
 use crate::serve::read_append;
 use crate::store::Checkpoint;
 
-/// Receives `input` as the bytes of a connection, and as the body of every kind of message.
+/// Decodes `input` as the raw bytes of a connection, and as the body of every kind of message.
 ///
 /// # Panics
 /// If an accepted message changes when it is encoded and decoded again.

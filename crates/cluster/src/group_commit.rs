@@ -1,4 +1,4 @@
-//! Gathers the small sends of a few producers into one round of replication.
+//! Group commit: gathers the small appends of a few producers into one round of replication.
 //!
 //! Producers that send again after each acknowledgement tend to split into groups, and each group
 //! waits for the other group's write before its own. Waiting until every producer has sent its next
@@ -26,9 +26,9 @@ pub(crate) struct GroupCommit {
 }
 
 impl GroupCommit {
-    /// Returns the next round's requests, in order, or none if the queue is closed. `outstanding`
-    /// counts the requests that are queued or in flight. Only requests for which `may_wait` is true
-    /// are delayed.
+    /// Returns the next round's requests, in order, or an empty list if the queue is closed.
+    /// `outstanding` counts the requests that are queued or in flight. Only requests for which
+    /// `may_wait` is true are delayed.
     pub(crate) async fn next_round<T>(
         &mut self,
         queue: &mut Receiver<T>,

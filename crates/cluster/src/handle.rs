@@ -26,14 +26,15 @@ use crate::{Status, coordinator, retention};
 pub struct Cluster(pub(crate) Arc<Shared>);
 
 impl Cluster {
-    /// True while this node is the leader, has applied all earlier terms, and holds a lease from a
-    /// majority. Its engine then shows every acknowledged change. A call costs one read of the
-    /// clock.
+    /// True while this node is the leader, has applied the entries of all earlier terms, and holds
+    /// a lease from a majority. Its engine then shows every acknowledged change. A call costs one
+    /// read of the clock.
     pub fn serves(&self) -> bool {
         self.0.is_serving()
     }
 
-    /// This node's view of the cluster. [`Status::applied`] includes every change that it has acknowledged.
+    /// Returns this node's view of the cluster. [`Status::applied`] includes every change that the
+    /// node has acknowledged.
     pub fn status(&self) -> Arc<Status> {
         let mut status = self.0.status();
         let finished = self.0.running().map_or(0, |node| node.store.state().last_finished_index);
@@ -84,8 +85,9 @@ impl Cluster {
         node.append_budget.run(batch.len(), append).await.unwrap_or(Err(WriteError::NotAccepted))
     }
 
-    /// Returns the engine's catalog, set up to replicate its changes. A change fails with `Busy` in
-    /// the cases of [`WriteError`]'s `NotAccepted`, and with `Closed` in those of `Unknown`.
+    /// Returns the engine's catalog, set up to replicate its changes. A change fails with `Busy`
+    /// where other writes fail with [`WriteError`]'s `NotAccepted`, and with `Closed` where they
+    /// fail with `Unknown`.
     pub fn catalog(&self) -> Catalog {
         let shared = Arc::clone(&self.0);
         self.0.client.catalog().proposing(move |proposal| match shared.proposals.try_reserve() {
@@ -140,7 +142,8 @@ impl Cluster {
         }
     }
 
-    /// As [`corelog::Client::delete_segments`], on every node. Nothing is deleted before that is committed.
+    /// Like [`corelog::Client::delete_segments`], but on every node. Nothing is deleted before the
+    /// deletion is committed.
     ///
     /// # Errors
     /// See [`WriteError`].
@@ -191,7 +194,8 @@ impl Cluster {
         node.runtime.clone().spawn(coordinator::replicate_loss(node, partition, offsets)).await?
     }
 
-    /// The version of the [`Record`](crate::Record). Read it before the state that a change is based on.
+    /// Returns the version of the [`Record`](crate::Record). Read the version before reading the
+    /// state that a change is based on.
     pub fn record_version(&self) -> u64 {
         self.0.running().map_or(0, |node| node.store.state().record.0)
     }

@@ -14,7 +14,7 @@ use crate::timing::Timing;
 use crate::{Member, Role, Status};
 
 /// A node counts as catching up if it needs longer than this to apply a committed entry, or lags by
-/// more bytes than the next constant.
+/// more than `LAG_BYTES_MAX`.
 const LAG_TIME_MAX: Duration = Duration::from_secs(2);
 const LAG_BYTES_MAX: u64 = 64 << 20;
 /// A follower that has run out of disk space gives the other nodes this long to commit an entry
@@ -54,8 +54,8 @@ pub(crate) struct NodeView {
     /// The leader that this node has voted for.
     pub(crate) voted_for: Option<LeaderId>,
     pub(crate) applied: Option<LogId>,
-    /// Whether that leader has committed an entry of its own term, so that its commit index is up
-    /// to date.
+    /// Whether the current leader has committed an entry of its own term, so that its commit index
+    /// is up to date.
     pub(crate) is_commit_known: bool,
     pub(crate) is_receiving_snapshot: bool,
     /// Whether the node still has to check its partitions for missing messages after their start
@@ -123,9 +123,9 @@ impl Health {
         let Status { role, applied, lag, .. } = view.status;
         let (committed, leads) = (applied + lag, role == Role::Leader);
         let last = view.voted_for.and_then(|leader| view.reports.get(&leader.node_id)?.last);
-        // A suspect node has kept its vote, so earlier leaders can be ignored. Every entry that the
-        // node had acknowledged and that may be committed is therefore in this leader's log, at or
-        // before the reported entry.
+        // A suspect node (one that may have lost entries) has kept its vote, so earlier leaders can
+        // be ignored. Every entry that the node had acknowledged and that may be committed is
+        // therefore in the current leader's log, at or before the reported entry.
         let mut reported = self.catch_up_target.into_iter().chain(last);
         self.catch_up_target = reported.find(|it| Some(it.leader_id) == view.voted_for);
         let has_entries = self.catch_up_target.is_some() && view.applied >= self.catch_up_target;
@@ -152,8 +152,9 @@ impl Health {
         }
     }
 
-    /// Restarts the stall timers while a long entry, such as the creation of many partitions, makes progress.
-    /// A voter stores no further entries meanwhile, so it also delays commits.
+    /// Restarts the stall timers while a slow entry, such as the creation of many partitions, makes
+    /// progress. A voter stores no further entries while it applies such an entry, so it also
+    /// delays commits.
     fn note_progress(&mut self, view: &NodeView) {
         let own = view.status.id;
         let peers = view.applied_by_peers.iter().map(|(id, it)| (*id, it.steps));
@@ -206,7 +207,8 @@ impl NodeView {
         all.into_iter().find_map(|(holds, why)| holds.then_some(why))
     }
 
-    /// A removed node may never receive the entry that removes it, so the peers' latest membership decides.
+    /// Whether this node was removed from the cluster. A removed node may never receive the entry
+    /// that removes it, so the latest membership that a peer reports decides.
     fn is_removed(&self) -> bool {
         let latest = self.applied_by_peers.values().max_by_key(|it| it.membership_index);
         let omits = |it: &ApplyReport| {
@@ -273,7 +275,8 @@ impl NodeView {
         Some(format!("node {id} at {} {what}", addresses.peer))
     }
 
-    /// The cause and the remedy, if the network is too slow for the election timeout.
+    /// Returns a message with the cause and the remedy, if the network is too slow for the election
+    /// timeout.
     pub(crate) fn slow_network_advice(&self) -> Option<String> {
         self.timeout_advice("a round trip to a peer", self.round_trip, Timing::for_round_trip)
     }

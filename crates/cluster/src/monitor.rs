@@ -31,7 +31,8 @@ pub(crate) const BLOCKED_SEND_ERROR: &str = "no majority has disk space for its 
 
 type Metrics = RaftMetrics<Types>;
 
-/// Runs until openraft stops.
+/// Checks the node's state and acts on it, periodically. Runs until openraft stops or the leader
+/// must step down.
 pub(crate) async fn watch(node: &RunningNode) -> io::Result<()> {
     let (shared, began) = (&node.shared, Instant::now());
     let (mut health, mut warned) = (Health::default(), LoggedWarnings::default());
@@ -110,8 +111,8 @@ impl CheckpointScheduler {
             self.purge(node, upto).await;
         }
         let entries = applied.saturating_sub(last.unwrap_or(0));
-        // Ordinary entries have completed an interrupted snapshot transfer, and only a checkpoint
-        // records that.
+        // Ordinary log entries have supplied the rest of an interrupted snapshot transfer. Only a
+        // checkpoint records that the transfer is complete.
         let ends_staging = node.store.has_staged_batches() && !node.store.is_receiving_snapshot();
         let is_urgent = {
             let state = node.store.state();
@@ -136,8 +137,8 @@ impl CheckpointScheduler {
             self.requested_at = Instant::now();
             let _ = node.raft.trigger().snapshot().await;
         } else if let Some(last) = last.filter(|last| is_due && self.purge_index < *last) {
-            // An idle cluster takes no further checkpoint, and a follower may lack the disk space
-            // to keep the entries.
+            // Purge up to the last checkpoint, because an idle cluster takes no further checkpoint,
+            // and a follower may lack the disk space to keep the entries.
             self.purge(node, last).await;
         }
     }
@@ -147,8 +148,9 @@ impl CheckpointScheduler {
         let _ = node.raft.trigger().purge_log(upto).await;
     }
 
-    /// True while a follower that responds is catching up from a snapshot. Further checkpoints would purge
-    /// the entries that it needs next, so a slow transfer would be followed by another one for ever.
+    /// True while a follower that responds is catching up from a snapshot. Further checkpoints
+    /// would purge the entries that it needs next, so each slow transfer would make another
+    /// transfer necessary.
     fn awaits_follower(&mut self, node: &RunningNode, metrics: &Metrics) -> bool {
         let followers = metrics.replication.iter().flatten().filter(|(id, matched)| {
             let was_restoring =
@@ -205,7 +207,7 @@ fn track_peers(node: &RunningNode, metrics: &Metrics) {
     state.clock_bounds = ClockBounds::new(clocks, members.voter_ids().count());
 }
 
-/// Returns the highest value that a majority of every voter set has reached. `granted` gives each
+/// Returns the highest value that a majority of every voter set has reached. `value_of` gives each
 /// voter's value.
 fn quorum_value<T: Ord>(metrics: &Metrics, value_of: impl Fn(u64) -> Option<T>) -> Option<T> {
     let configs = [&metrics.membership_config, &metrics.committed_membership_config];
@@ -235,8 +237,8 @@ fn lease_end(node: &RunningNode, metrics: &Metrics) -> Option<Instant> {
     end.filter(|_| is_ready && stays && metrics.vote.leader_id == leader)
 }
 
-/// Returns the disk space limit for sends that a majority of the voters grants. Only voters that
-/// currently follow this leader count.
+/// Returns the limit on the cumulative bytes of sends for which a majority of the voters has disk
+/// space. Only voters that currently follow this leader count.
 fn majority_space_limit(node: &RunningNode, metrics: &Metrics) -> u64 {
     let peers = &node.store.peers;
     let granted = |id| {

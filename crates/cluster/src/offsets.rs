@@ -32,7 +32,8 @@ pub(crate) async fn synchronise(node: &RunningNode) -> io::Result<()> {
         let is_due =
             tokio::time::timeout(CHECK_INTERVAL, node.shared.offsets_due.notified()).await.is_ok();
         let applied = node.store.state().applied.last_log_id.map(|last| last.leader_id);
-        // A leader has applied all earlier terms once it has applied an entry of its own term.
+        // Once a leader has applied an entry of its own term, it has applied the entries of all
+        // earlier terms.
         let leader =
             node.leadership().filter(|leader| Some(*leader) == applied && !node.store.is_suspect());
         let ready = *lock(&node.ready_term);
@@ -46,8 +47,8 @@ pub(crate) async fn synchronise(node: &RunningNode) -> io::Result<()> {
                 *lock(&node.ready_term) = None;
                 copy_replicated_to_engine(node).await?;
                 node.store.check_start_offsets().await?;
-                // The engine rejects a consumer offset until its batch has reached the partition,
-                // so wait for that.
+                // The engine rejects a consumer offset until the batch with that offset has reached
+                // the partition, so a new leader waits for that before it serves.
                 let is_settled = leader.is_none() || node.store.state().stale_offsets.is_empty();
                 settled_at = if is_settled { Instant::now() } else { settled_at };
                 *lock(&node.ready_term) =
@@ -161,7 +162,7 @@ async fn write_to_engine(
             Err(OffsetError::Storage(NothingStored | GroupIsGone { .. } | TooMany { .. })) => {
                 Ok(())
             }
-            // The offset's batch has not reached the partition yet, so retry later.
+            // The batch with this offset has not reached the partition yet, so retry later.
             Err(OffsetError::Storage(OutOfRange { .. })) => {
                 node.store.state().stale_offsets.insert((partition, consumer));
                 Ok(())

@@ -178,8 +178,9 @@ async fn handle_appends(
 
 /// Waits until there is space for the batches that `request` adds to the log.
 ///
-/// A leader searches for the end of this log with requests that repeat entries or leave a gap. Such
-/// requests must not wait, because the deletions that free space arrive only after the search.
+/// A leader searches for the end of this follower's log with requests that repeat entries or leave
+/// a gap. Such requests must not wait, because the deletions that free space arrive only after the
+/// search.
 async fn await_space(
     node: &RunningNode,
     request: &mut AppendEntriesRequest<Types>,
@@ -199,7 +200,8 @@ async fn await_space(
         let Some(batch) = batch_of(entry).filter(|it| !it.lacks_payload) else { continue };
         let needed = match is_exhausted {
             true => node.store.bytes_to_append(entry.log_id, batch).await?,
-            // This is an upper bound, which the next measurement of free space corrects.
+            // Twice the batch's length is an upper bound, which the next measurement of free space
+            // corrects.
             false => 2 * u64::from(batch.len),
         };
         space.wait_for_space(needed).await?;

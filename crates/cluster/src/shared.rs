@@ -59,7 +59,8 @@ pub(crate) struct Shared {
     heard_leader: AtomicU64,
 }
 
-/// One run of the node, from a recovery to the next error.
+/// The state of one run of the node. A run lasts from a recovery until the next error, restart or
+/// shutdown.
 pub(crate) struct RunningNode {
     pub(crate) shared: Arc<Shared>,
     pub(crate) raft: Raft,
@@ -68,14 +69,14 @@ pub(crate) struct RunningNode {
     pub(crate) ready_term: Mutex<Option<LeaderId>>,
     /// The term in which this node has begun to hand over the leadership.
     pub(crate) resigned_term: Mutex<Option<LeaderId>>,
-    /// Ends this run without an error.
+    /// Signalled to end this run without an error, so that the next run starts at once.
     pub(crate) restart: Notify,
     /// Held while the node bootstraps or joins a cluster.
     pub(crate) join_lock: tokio::sync::Mutex<()>,
     /// Held while a catalog change or a deletion is planned and proposed, because each invalidates
     /// the other's plan.
     pub(crate) planning_lock: tokio::sync::Mutex<()>,
-    /// Whether this node knows no reason why another node should lead instead.
+    /// Whether this node is ready, and knows of no reason why another node should lead instead.
     pub(crate) is_fit_to_lead: AtomicBool,
     pub(crate) append_budget: AppendBudget,
     pub(crate) runtime: tokio::runtime::Handle,

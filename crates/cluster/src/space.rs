@@ -39,8 +39,8 @@ const MEASURE_INTERVAL: Duration = Duration::from_millis(100);
 pub(crate) struct Capacity {
     /// A directory on a file system that is full.
     pub(crate) full_dir: Option<PathBuf>,
-    /// The bytes left until half of the reserve is reached. The next field counts down to a
-    /// quarter, where the node stores no more batches.
+    /// The free bytes above half of the reserve; negative below it. `bytes_until_floor` is the same
+    /// for a quarter of the reserve, below which the node stores no more batches.
     bytes_until_exhausted: i64,
     bytes_until_floor: i64,
 }
@@ -68,7 +68,7 @@ impl Capacity {
         self.bytes_until_exhausted < 0
     }
 
-    /// The bytes that this node offers for new sends.
+    /// Returns the disk space that this node offers for new sends.
     pub(crate) fn spare_bytes(&self) -> u64 {
         if self.full_dir.is_some() { 0 } else { self.bytes_until_exhausted.max(0) as u64 }
     }
@@ -85,7 +85,7 @@ impl Capacity {
     }
 }
 
-/// This node's free disk space and, on a leader, the space budget for sends.
+/// This node's free disk space and, on a leader, the space budget for sends (producers' appends).
 ///
 /// Measurements are up to half a second old, so each is converted to a *limit* on the cumulative
 /// bytes of all sends: the bytes of the sends that were complete before the measurement, plus the
@@ -94,8 +94,8 @@ impl Capacity {
 pub(crate) struct DiskSpace {
     capacity: Mutex<Capacity>,
     pub(crate) is_needed_for_commit: AtomicBool,
-    /// The cumulative disk bytes of the admitted sends. The next field counts only the completed
-    /// ones.
+    /// The cumulative disk bytes of the admitted sends. `completed_bytes` counts only the sends
+    /// that have completed.
     admitted_bytes: AtomicU64,
     completed_bytes: AtomicU64,
     own_limit: AtomicU64,
@@ -173,7 +173,8 @@ impl DiskSpace {
     }
 }
 
-/// Measures the disks for one run of the node. Dropping it frees the ballast for the next recovery.
+/// The monitor of free disk space for one run of the node. Dropping it frees the ballast files,
+/// which gives the next recovery space to work in.
 pub(crate) struct DiskMonitor {
     volumes: Volumes,
     /// The ballast file of each volume. `None` means that the file system could not allocate it.
@@ -181,7 +182,8 @@ pub(crate) struct DiskMonitor {
 }
 
 impl DiskMonitor {
-    /// The journals' file system is not measured, because journals do not grow.
+    /// Creates the monitor for the data directory `data`. The file system of the engine's journals
+    /// is not measured, because journals do not grow.
     pub(crate) fn new(data: &Path) -> DiskMonitor {
         let (dir, data) = (data.join(crate::DIRECTORY), data.to_owned());
         let volumes = Volumes::new(vec![data.clone(), dir.join(WAL_DIRECTORY)], vec![data, dir]);

@@ -74,11 +74,12 @@ pub struct Status {
     pub problem: Option<String>,
     /// All nodes, by id.
     pub members: Vec<Member>,
-    /// The cluster's level, or 0 if the node does not know it. It is not serialized.
+    /// The cluster's level (its feature and format version), or 0 if the node does not know it. It
+    /// is not serialised.
     #[serde(skip)]
     pub level: u32,
-    /// Bytes that the leader has applied and this node has not, as far as the leader's log reaches back.
-    /// It is not serialized.
+    /// Bytes that the leader has applied and this node has not, as far as the leader's log reaches
+    /// back. It is not serialised.
     #[serde(skip)]
     pub lag_bytes: u64,
 }

@@ -15,14 +15,14 @@ impl Timing {
     /// The default, which is also the fixed timeout of releases that lack the option.
     pub(crate) const DEFAULT: Timing = Timing(Duration::from_millis(1500));
 
-    /// Returns the lowest timeout that suits a network. A vote takes five round trips, and must
-    /// finish within 0.4 timeouts.
+    /// Returns the lowest election timeout that suits a network. A vote takes five round trips, and
+    /// must finish within 0.4 times the timeout.
     pub(crate) fn for_round_trip(round_trip: Duration) -> Timing {
         Timing(15 * round_trip)
     }
 
-    /// Returns the lowest timeout that suits a disk. A vote must also be stored within 0.4
-    /// timeouts.
+    /// Returns the lowest election timeout that suits a disk. A vote must be stored within 0.4
+    /// times the timeout.
     pub(crate) fn for_vote_save_time(storing: Duration) -> Timing {
         Timing(3 * storing)
     }
@@ -31,8 +31,8 @@ impl Timing {
         self.0 / 6
     }
 
-    /// How long an acknowledgement lets the leader serve. The margin allows for clocks that run at
-    /// different rates.
+    /// How long the leader may serve after it sent a request that was acknowledged. The margin
+    /// allows for clocks that run at different rates.
     pub(crate) fn lease(self) -> Duration {
         self.0 * 9 / 10
     }
@@ -60,7 +60,7 @@ impl Timing {
             // Lets the leader resend entries to a follower that has lost them.
             allow_log_reversion: Some(true),
             max_payload_entries: 1024,
-            // The monitor triggers checkpoints and purges itself.
+            // The `monitor` module triggers checkpoints and log purges, so openraft must not.
             snapshot_policy: SnapshotPolicy::Never,
             max_in_snapshot_log_to_keep: u64::MAX / 2,
             ..openraft::Config::default()

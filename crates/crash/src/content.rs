@@ -75,7 +75,7 @@ impl BatchGenerator {
         BatchGenerator { seed, max_batch_bytes: DEFAULT_MAX_BATCH_BYTES }
     }
 
-    /// Limits batches to about `bytes`. Small batches remain as frequent as before.
+    /// Limits batches to about `bytes`. The share of small batches does not change.
     #[must_use]
     pub fn max_batch_bytes(self, bytes: usize) -> BatchGenerator {
         BatchGenerator { max_batch_bytes: bytes.max(1 << 10), ..self }

@@ -2,9 +2,9 @@
 //! process is killed.
 //!
 //! Each event is one line, written with one system call. A pipe therefore holds a line completely
-//! or not at all, and keeps it after the process dies. `offered` is written before the append, so
-//! every batch that may be stored is listed. An acknowledgement is written after it arrives, so
-//! every listed one was really given.
+//! or not at all, and keeps it after the process dies. The submission (`offered`) is written before
+//! the append, so every batch that may be stored is listed. An acknowledgement is written after it
+//! arrives, so every listed one was really given.
 //!
 //! ```text
 //! 1700000000000000 offered 0/1/2 3 4294967296 written

@@ -68,7 +68,7 @@ impl Setup {
     }
 }
 
-/// Returns the batch generator of `seed` for a run with journals. A large batch makes its partition
+/// Returns the batch generator for `seed` in a run with journals. A large batch makes its partition
 /// bypass the journal for a second, so three seeds in four generate only small batches.
 pub fn generator_for_journals(seed: u64) -> BatchGenerator {
     BatchGenerator::new(seed)
@@ -105,7 +105,7 @@ impl JournalStats {
         Some(used)
     }
 
-    /// Prints each increase of the counters to the ledger, until `is_over` returns true.
+    /// Prints each increase of the counters to the ledger, until `should_stop` returns true.
     pub fn report(client: &Client, should_stop: impl Fn() -> bool) {
         let mut reported = JournalStats::default();
         while !should_stop() {

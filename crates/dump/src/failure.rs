@@ -34,7 +34,7 @@ pub(crate) enum Failure {
         path: PathBuf,
         /// The length of the file when it was opened.
         old_len: u64,
-        /// The position at which a read reached the end of the file.
+        /// The shorter length that the file was found to have.
         new_len: u64,
     },
     /// The `--pipe` command did not start or did not succeed.

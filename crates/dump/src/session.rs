@@ -46,7 +46,6 @@ pub(crate) struct Session {
 }
 
 impl Session {
-    /// Creates a session that writes to standard output.
     pub(crate) fn new(access: AccessOptions, style: Style) -> Session {
         Session::with_output(Box::new(io::stdout().lock()), access, style)
     }
@@ -123,7 +122,6 @@ impl Session {
         !(self.failed || self.refused || self.damage_found)
     }
 
-    /// Whether any operation has failed.
     pub(crate) fn has_failed(&self) -> bool {
         self.failed
     }

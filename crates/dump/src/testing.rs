@@ -1,4 +1,4 @@
-//! Helpers for unit tests: temporary files and stamped batches.
+//! Helpers for unit tests: temporary files, and batches as a log stores them.
 
 use std::fs;
 use std::path::PathBuf;

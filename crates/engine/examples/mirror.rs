@@ -65,9 +65,9 @@ fn catch_up(source: &Log, mirror: &Log) -> Result<u64> {
     }
 }
 
-/// The partition of the topic `shop/orders`, which is created if it is missing.
+/// Returns the partition of the topic `shop/orders`, and creates the topic if it is missing.
 fn ensure_orders_partition(client: &Client) -> Result<PartitionId> {
-    // With equal segment sizes, the files are equal too.
+    // Both engines use the same segment size, so that their segment files are identical.
     let config = TopicConfig { segment_bytes: 1 << 20, ..TopicConfig::default() };
     Ok(client.catalog().ensure_topic("shop", "orders", config).wait()?[0])
 }

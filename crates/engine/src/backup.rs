@@ -12,7 +12,7 @@
 //! every batch that was durable before the call, the consumer offsets, and any other regular files
 //! at the top of the data directory, such as a broker's credentials. Each log is a gap-free prefix.
 //! Quarantined files and directories that the catalog does not list are left out, and damage is
-//! copied as it is. A replica's backup includes its hidden batches.
+//! copied as it is. A replica's backup includes the batches that are not visible yet.
 //!
 //! Segments that [tiering](crate::tier) has evicted are left out, and counted in
 //! [`BackupReport::omitted_messages`].

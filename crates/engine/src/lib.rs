@@ -36,8 +36,9 @@
 //!
 //! The most common types are at the crate root. The others are grouped by subject: [`streams`] (the
 //! catalog and topic options), [`consumers`] (stored offsets and groups), [`calls`] (requests in
-//! flight), [`replication`], [`backup`], [`tier`], [`error`], [`stats`], [`machine`] and [`mod@format`] (the byte
-//! layouts). Every type in a public signature can be named through this crate.
+//! flight), [`replication`], [`backup`], [`tier`], [`error`], [`stats`], [`machine`] and
+//! [`mod@format`] (the byte layouts). Every type in a public signature can be named through this
+//! crate.
 //!
 //! # Acknowledgement levels
 //!
@@ -47,9 +48,9 @@
 //! | [`Ack::Written`] | written to the device, but not synced | a process crash | yes |
 //! | [`Ack::Durable`] | written and synced | power loss | yes |
 //!
-//! On a topic with `enforce_fsync`, every append is acknowledged as `Durable`, and polls return only
-//! durable messages. On other topics, a batch becomes durable within about 5 s at any level: see
-//! [`EngineBuilder::sync_interval`].
+//! On a topic with `enforce_fsync`, every append is acknowledged as `Durable`, and polls return
+//! only durable messages. On other topics, a batch becomes durable within about 5 s at any level:
+//! see [`EngineBuilder::sync_interval`].
 //!
 //! # The path of a batch
 //!
@@ -60,7 +61,7 @@
 //! | route | the same thread | the partition determines the owning shard | |
 //! | enqueue | the shard's mailbox | the only cross-thread hand-off, by reference | `Busy` if it is full; a shard never blocks |
 //! | stamp | the owning shard | sets partition, offset and timestamp, and updates the batch checksum | `UnknownPartition`, `StorageFull`, `Poisoned`, `Closed` |
-//! | buffer | storage | the only copy, into the aligned tail buffer | none; it waits if the pool is exhausted |
+//! | buffer | storage | the only copy, into the aligned tail buffer | none; the append waits if the buffer pool is exhausted |
 //! | write | the disk | concurrent O_DIRECT writes and group commit | `Poisoned`, with the first I/O error |
 //! | acknowledge | storage | the `written` and `durable` watermarks advance and waiting appends complete | |
 //! | poll | the owning shard | reads from the tail buffer or the disk, verifies, and applies the size limit | `Corrupt`, with segment and position |
@@ -68,10 +69,11 @@
 //!
 //! # Many partitions
 //!
-//! By default, small batches cost a device write per partition. With [`EngineBuilder::journal`], the
-//! small batches of all partitions of a shard share one write and one sync. They wait in memory, where
-//! polls find them, and are copied to their segments later. Acknowledgements mean the same, and the
-//! option may change at any start. [`EngineBuilder::open_lazily`] opens partitions on first use.
+//! By default, small batches cost a device write per partition. With [`EngineBuilder::journal`],
+//! the small batches of all partitions of a shard share one write and one sync. They wait in
+//! memory, where polls find them, and are copied to their segments later. Acknowledgements mean the
+//! same, and the option may change at any start. [`EngineBuilder::open_lazily`] opens partitions on
+//! first use.
 //!
 //! # Consumers
 //!
@@ -86,8 +88,8 @@
 //!
 //! # Cancellation
 //!
-//! A request is queued, in order, when the call is made, not when its future is first polled. Dropping
-//! the future discards the result. It does not cancel the request, and it leaks nothing:
+//! A request is queued, in order, when the call is made, not when its future is first polled.
+//! Dropping the future discards the result. It does not cancel the request, and it leaks nothing:
 //!
 //! | dropped future | effect |
 //! | --- | --- |
@@ -122,10 +124,9 @@
 //!
 //! # Errors and observability
 //!
-//! [`error`] has one enum per operation, and each converts into [`Error`].
-//! [`stats`] has counters and latencies, and the `metrics`
-//! feature publishes them to exporters. Operational events go to `tracing` and are listed in
-//! `docs/operations.md`; this crate installs no subscriber.
+//! [`error`] has one enum per operation, and each converts into [`Error`]. [`stats`] has counters
+//! and latencies, and the `metrics` feature publishes them to exporters. Operational events go to
+//! `tracing` and are listed in `docs/operations.md`; this crate installs no subscriber.
 //!
 //! Types that may gain fields or variants are `non_exhaustive`. Construct [`Limits`] and
 //! [`TopicConfig`] with `..Default::default()`.

@@ -77,7 +77,7 @@ pub struct Limits {
     /// `Busy`, but a larger batch is accepted if no other is in flight. The default, 128 MiB, is
     /// multiplied by the number of shards.
     pub client_bytes_in_flight: usize,
-    /// Partitions that are opened or closed concurrently. Default 64.
+    /// The number of partitions that are opened or closed concurrently. Default 64.
     pub openings: usize,
     /// Threads for blocking file operations (open, allocate, truncate, rename), **per engine**,
     /// from 1 to 63. If hung operations delay others, more are started, up to 64 in total. Beyond

@@ -1,4 +1,5 @@
-//! Primitives for replicating logs. The unit is the stamped batch, so replicas are byte-equal.
+//! Primitives for replicating logs. The unit is the stamped batch, so replicas are identical byte
+//! for byte.
 //!
 //! ```
 //! # use corelog::{Ack, Client, PartitionId, Poll};
@@ -20,14 +21,14 @@
 //! | [`Log::truncate_to`] | removes nothing, since visible messages are never replaced | down to the visible end |
 //! | [`Log::reset_to`] | to the end or beyond | to the visible end or beyond |
 //!
-//! Agreeing on the log is the embedder's task. The example `mirror.rs` copies one engine into another,
-//! and the crate `corelog-cluster` does it with Raft, as a
-//! [state machine](crate::EngineBuilder::state_machine).
+//! Agreeing on the log is the embedder's task. The example `mirror.rs` copies one engine into
+//! another, and the crate `corelog-cluster` does it with Raft, as a [state
+//! machine](crate::EngineBuilder::state_machine).
 //!
-//! To replicate the catalog, start every node from one [export](crate::streams::Catalog::export). On the
-//! leader, [`Catalog::proposing`](crate::streams::Catalog::proposing) turns each change into a
-//! [`Proposal`]. Plan one at a time, replicate its rows, and [apply](crate::streams::Catalog::apply)
-//! them on every node.
+//! To replicate the catalog, start every node from one [export](crate::streams::Catalog::export).
+//! On the leader, [`Catalog::proposing`](crate::streams::Catalog::proposing) turns each change into
+//! a [`Proposal`]. Plan one at a time, replicate its rows, and
+//! [apply](crate::streams::Catalog::apply) them on every node.
 
 pub use crate::api::log::{Log, stamp};
 pub use crate::api::proposal::{Planned, Proposal};

@@ -19,14 +19,14 @@
 //! # }
 //! ```
 //!
-//! Appends wait for the store only once, when their partition was just opened, and continue if it is
-//! unavailable. A poll of evicted messages then fails with `Io`; it never skips them.
+//! Appends wait for the store only once, when their partition was just opened, and continue if it
+//! is unavailable. A poll of evicted messages then fails with `Io`; it never skips them.
 //!
 //! | Situation | Procedure |
 //! | --- | --- |
 //! | The directory is lost | [`restore`]; for a drill, [`restore_read_only`] |
-//! | It is a backup or an older copy, or is fenced | [`take_over`] |
-//! | It is to move | [`hand_over`], then [`restore`] |
+//! | The directory is a backup or an older copy, or is fenced | [`take_over`] |
+//! | The node is moving to another machine | [`hand_over`], then [`restore`] |
 
 pub use crate::api::hand_over::report::HandOverProgress;
 pub use crate::api::hand_over::{hand_over, hand_over_while};

@@ -35,6 +35,6 @@ fn partitions_release_their_memory_after_a_burst() {
     let warm = bursts(0..100);
     let grown = bursts(100..500).saturating_sub(warm);
     engine.close_blocking().expect("nothing failed");
-    // Keeping only the per-batch entries would already take 14 MiB.
+    // If the partitions kept only their per-batch bookkeeping, that alone would take 14 MiB.
     assert!(grown < 8 << 10, "{grown} KiB more behind bursts to 400 partitions");
 }

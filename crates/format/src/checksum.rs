@@ -44,8 +44,8 @@ pub fn xxh32(bytes: &[u8]) -> u32 {
     xxhash_rust::xxh32::xxh32(bytes, 0)
 }
 
-/// The number of bytes that are buffered before the streaming hasher is started: 44 bytes of batch
-/// header plus 58 frame checksums.
+/// The number of bytes that are buffered before the streaming hasher is started. It is enough for
+/// the 44 checksummed bytes of a batch header and 58 frame checksums.
 const BUFFER_BYTES: usize = 44 + 8 * 58;
 
 /// Computes XXH3-64 over a sequence of short pieces, without allocating.

@@ -19,7 +19,7 @@ impl Compression {
         }
     }
 
-    /// The name, as the server writes it.
+    /// The algorithm's name in lower case.
     pub const fn name(self) -> &'static str {
         match self {
             Compression::None => "none",

@@ -5,7 +5,7 @@
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("{field} at byte {at}: {kind}")]
 pub struct FormatError {
-    /// Byte position of the field in the input that was given.
+    /// The byte position of the field in the decoder's input.
     pub at: u64,
     /// The field's name as in `docs/format.md`, e.g. `batch_length`.
     pub field: &'static str,
@@ -25,7 +25,8 @@ impl FormatError {
         matches!(self.kind, FormatErrorKind::NewerFormat { .. })
     }
 
-    /// Adds `base` to the position, for input that starts at byte `base` of a larger one.
+    /// Adds `base` to the error's position. Use it when the decoded bytes start at byte `base` of a
+    /// larger input, such as a file.
     #[must_use]
     pub const fn inside(mut self, base: u64) -> Self {
         self.at = self.at.saturating_add(base);

@@ -3,20 +3,23 @@
 
 use std::ops::Range;
 
-/// A data directory that holds a file of this name is a backup that was not completed.
+/// The name of the marker file that identifies a data directory as an incomplete backup.
 pub const INCOMPLETE_BACKUP_FILE: &str = "BACKUP-INCOMPLETE";
 
-/// The marker with which an operator accepts the loss of a partition's directory, or of a journal.
+/// The name of the marker with which an operator accepts the loss of a partition's directory or of
+/// a journal.
 pub const ACCEPT_LOSS: &str = "accept-loss";
 
-/// The folder in a partition's directory that keeps what recovery or a repair has taken out of the log.
+/// The name of the subdirectory of a partition that keeps the data that recovery or a repair has
+/// removed from the log.
 pub const QUARANTINE_DIR: &str = "quarantine";
 
-/// A file, other than a log or an index, that is named after one offset.
+/// The type of an auxiliary file beside the segments. Like a segment, it is named after an offset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum SegmentNote {
-    /// An empty file: damage was found in the segment that holds the offset.
+    /// An empty marker file, which records that damage was found in the segment that holds the
+    /// offset.
     Damaged,
     /// The complete, repaired copy of a segment, before it is renamed over the `.log` file.
     Repaired,
@@ -31,7 +34,7 @@ impl SegmentNote {
         }
     }
 
-    /// The offset and kind in a name made by [`SegmentNote::file_name`].
+    /// Parses a name made by [`SegmentNote::file_name`] into its offset and type.
     pub fn parse(name: &str) -> Option<(u64, SegmentNote)> {
         let offset = name.get(..OFFSET_DIGITS)?.parse().ok()?;
         let mut kinds = [SegmentNote::Damaged, SegmentNote::Repaired].into_iter();
@@ -73,7 +76,8 @@ pub fn altered_file_name(offset: u64) -> String {
     format!("{offset:0OFFSET_DIGITS$}{ALTERED_EXTENSION}")
 }
 
-/// The copies of earlier altered tails at `offset` have this name, followed by a dot and a number.
+/// Returns the file name prefix of older copies of altered tails at `offset` (see
+/// [`altered_file_name`]). A dot and a number follow the prefix.
 pub fn earlier_altered_stem(offset: u64) -> String {
     segment_file_name(offset) + ALTERED_EXTENSION
 }

@@ -1,4 +1,5 @@
-//! Typed values of user headers and options, read from and written as a field's kind and data.
+//! Typed values of user headers and options, and their conversion from and to a kind code and data
+//! bytes.
 
 use crate::{FormatError, FormatErrorKind, HeaderKind, tlv};
 

@@ -337,8 +337,8 @@ pub mod manifest {
     );
     /// Zero padding up to the end of the slot.
     pub const RESERVED: Field = Field::new(88, 4008, "reserved", "bytes", "zero");
-    /// The first retained offset, locally or in the bucket. Only version 2 has it, in the first
-    /// reserved bytes.
+    /// The first retained offset, whether it is stored locally or in the bucket. This field exists
+    /// only in version 2, where it takes the first eight reserved bytes.
     pub const LOG_START: Field =
         Field::new(88, 8, "log_start", "u64", "the first retained offset of either tier");
     /// The zero padding of a version 2 slot.
@@ -391,7 +391,8 @@ pub mod clock_record {
     const _: () = super::assert_contiguous(&FIELDS, LEN);
 }
 
-/// One slot of a partition's offset table, after the slot header; its entries follow.
+/// The fixed part of one slot of a partition's offset table. It follows the slot header and
+/// precedes the entries.
 pub mod offset_table {
     use super::Field;
 
@@ -403,7 +404,7 @@ pub mod offset_table {
     /// How many entries follow.
     pub const ENTRIES: Field =
         Field::new(40, 4, "entries", "u32", "how many entries follow; then zeros up to the end");
-    /// The slot's own length.
+    /// The length of the slot in bytes.
     pub const SLOT_BYTES: Field =
         Field::new(44, 4, "slot_bytes", "u32", "bytes of each slot: 4,096 times a power of two");
     /// The fields of the fixed part, in byte order.
@@ -437,7 +438,7 @@ pub mod offset_entry {
     const _: () = super::assert_contiguous(&FIELDS, LEN);
 }
 
-/// One slot of a journal's head, after the slot header.
+/// One slot of a journal's head (the metadata at the start of its file), after the slot header.
 pub mod journal_head {
     use super::Field;
 
@@ -481,13 +482,15 @@ pub mod journal_head {
     const _: () = super::assert_contiguous(&FIELDS, LEN);
 }
 
-/// The header of a group in a journal; its records follow.
+/// The header of a journal group: a block-aligned sequence of records that are written together.
+/// The records follow the header.
 pub mod journal_group {
     use super::Field;
 
     /// The size of the group header in bytes.
     pub const LEN: usize = 28;
-    /// The header's checksum. It also covers the position, so the header is valid only there.
+    /// The header's checksum. It also covers the header's position, so a copy at another position
+    /// is invalid.
     pub const CHECKSUM: Field = Field::new(
         0,
         8,
@@ -525,7 +528,8 @@ pub mod journal_record {
 
     /// The size of the record header in bytes.
     pub const LEN: usize = 48;
-    /// The header's checksum. It also covers the position, so the header is valid only there.
+    /// The header's checksum. It also covers the header's position, so a copy at another position
+    /// is invalid.
     pub const CHECKSUM: Field = Field::new(
         0,
         8,

@@ -28,10 +28,11 @@ pub struct Manifest {
     /// A number that is new each time the partition is created or purged. It distinguishes this
     /// partition's files from those of an earlier partition with the same id.
     pub incarnation: u64,
-    /// First offset that is retained in local files: see [`TieredManifest`].
+    /// The first offset that is retained in local files. The bucket may hold earlier offsets: see
+    /// [`TieredManifest`].
     pub first_offset: u64,
-    /// Batches below this offset may come from another server, and their timestamps may decrease. 0
-    /// if none were adopted.
+    /// The end offset of the batches that were imported from another server, or 0 if there are
+    /// none. Timestamps may decrease below this offset.
     pub adopted_end: u64,
     /// The durable mark.
     pub mark: Mark,
@@ -61,11 +62,12 @@ impl Manifest {
 pub struct TieredManifest {
     /// The manifest of the local files.
     pub local: Manifest,
-    /// First retained offset of either tier; at most `local.first_offset`.
+    /// The first retained offset, whether it is stored locally or in the bucket. At most
+    /// `local.first_offset`.
     pub log_start: u64,
 }
 
-/// Releases without tiered storage refuse this version.
+/// The manifest version that adds `log_start`. Releases without tiered storage reject it.
 const TIERED_VERSION: u32 = 2;
 
 impl From<Manifest> for TieredManifest {

@@ -87,7 +87,7 @@ impl OffsetTable {
         Ok(newer.map(|(table, slot)| (table, slot, a.len())))
     }
 
-    /// True if the file has a valid slot and no damaged one.
+    /// Whether the file has at least one valid slot and no damaged slot.
     pub fn is_sound(file: &[u8]) -> bool {
         let (a, b) = file.split_at(file.len() / 2);
         matches!(

@@ -21,8 +21,8 @@ pub struct OptionsBlock<'a> {
 impl<'a> OptionsBlock<'a> {
     /// Decodes the whole of `bytes`, which may be empty.
     ///
-    /// Allocates nothing: the keys are sorted in a fixed array (24 KiB of stack), so the search for
-    /// duplicates is bounded by the two limits for any input.
+    /// Allocates nothing: the keys are sorted in a fixed array (24 KiB of stack), so the size and
+    /// entry limits bound the cost of the search for duplicates.
     pub fn decode(bytes: &'a [u8]) -> Result<Self, FormatError> {
         if bytes.len() > OPTIONS_BYTES_MAX {
             return Err(limit_error(0, "options length", bytes.len(), OPTIONS_BYTES_MAX));

@@ -3,7 +3,7 @@
 use crate::reader::Reader;
 use crate::{FormatError, FormatErrorKind};
 
-/// The kind of starting point of a poll.
+/// The ways to specify where a poll starts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum PollingKind {
     /// Kind 1: the value is an offset.

@@ -9,7 +9,7 @@
 //!
 //! | caller | knows | if a candidate is ambiguous |
 //! | --- | --- | --- |
-//! | [`Walk`](crate::tier::Walk): polls, scrubs, repairs, uploads | the first and last offset | rejects it: a payload must never be served as a batch |
+//! | [`Walk`](crate::tier::Walk): polls, scrubs, repairs, uploads | the first and last offset | rejects it, because a payload must never be served as a batch |
 //! | recovery | the first offset | accepts it, even inside the damaged batch: an offset must never be reused |
 //! | the engine's quarantine | no offset | accepts it: the caller confirms each run of batches by its last batch |
 //! | `corelog-dump` | perhaps not even the partition | picks the likeliest: it also salvages files with bytes removed or inserted |
@@ -38,12 +38,13 @@ fn find_header(
     loop {
         let header = window.get(at..at + BATCH_HEADER_LEN)?;
         at += match header[PRODUCER_SECTION_END..].iter().rposition(|byte| *byte != 0) {
-            // A header ends in zeros, so skip every start position that would put this non-zero
-            // byte among them.
+            // A header ends in reserved zero bytes. Skip every start position at which this
+            // non-zero byte would be one of them.
             Some(last) => last + 1,
             None if let Ok(header) = parse(header) => return Some((at, header)),
             None if first_nonzero(header).is_some() => 1,
-            // A header cannot be all zeros, so skip ahead until the next non-zero byte is in range.
+            // A header cannot be all zeros, so skip to the first start position whose header would
+            // include the next non-zero byte.
             None => first_nonzero(&window[at + BATCH_HEADER_LEN..])? + 1,
         };
     }
@@ -70,9 +71,10 @@ pub fn skip_sound_frames<B: AsRef<[u8]>, E>(
     Ok((count > 0).then_some((at, count)))
 }
 
-/// True if a batch with `base_offset` can follow `lost` damaged bytes that began at `next_offset`.
-/// At least one offset must be missing, and no more than those bytes could hold as batches. A batch
-/// embedded in a lost payload rarely passes this test.
+/// Whether a batch with `base_offset` can follow `lost` damaged bytes, where the first lost batch
+/// would have had offset `next_offset`. If any bytes were lost, at least one offset must be
+/// missing, and a batch with the missing messages must fit in those bytes. A batch embedded in a
+/// lost payload rarely passes this test.
 pub fn may_follow(next_offset: u64, lost: u64, base_offset: u64) -> bool {
     match base_offset.checked_sub(next_offset) {
         Some(0) | None => lost == 0 && base_offset == next_offset,
@@ -84,8 +86,8 @@ pub fn may_follow(next_offset: u64, lost: u64, base_offset: u64) -> bool {
     }
 }
 
-/// Whether a batch that starts `skipped` bytes after a batch boundary could be embedded in a message
-/// payload. No payload starts before one batch header and one frame header.
+/// Whether a batch that starts `skipped` bytes after a batch boundary could be embedded in a
+/// message payload. A payload is always preceded by at least a batch header and a frame header.
 pub fn may_be_payload(skipped: u64) -> bool {
     skipped >= (BATCH_HEADER_LEN + FRAME_HEADER_LEN) as u64
 }
@@ -136,11 +138,12 @@ impl Anchor {
     }
 }
 
-/// Limits the bytes that searches in one file may verify for false candidates.
+/// Limits the number of bytes that searches in one file may hash for candidate headers that turn
+/// out not to be batches.
 ///
-/// Each candidate header costs up to a batch of checksums. Damaged batches do not overlap, so four
-/// times the file's length plus a constant is enough for accidental damage. If a crafted file
-/// exhausts the budget, the caller must stop the search and report that.
+/// Verifying one candidate may hash a whole batch. Damaged batches do not overlap, so four times
+/// the file's length plus a constant is enough for accidental damage. If a crafted file exhausts
+/// the budget, the caller must stop the search and report that.
 #[derive(Debug, Clone)]
 pub struct SearchBudget {
     remaining: u64,
@@ -152,7 +155,7 @@ impl SearchBudget {
         SearchBudget { remaining: len.saturating_mul(4).saturating_add(BATCH_BYTES_MAX) }
     }
 
-    /// Charges `bytes` of work, never less than a header's.
+    /// Deducts `bytes` from the budget, but at least the size of a batch header.
     pub fn charge(&mut self, bytes: u64) {
         self.remaining = self.remaining.saturating_sub(bytes.max(BATCH_HEADER_LEN as u64));
     }

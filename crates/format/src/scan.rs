@@ -326,8 +326,8 @@ pub fn scan(bytes: &[u8], durable_to: u64, expect: Expect) -> impl Iterator<Item
         while !is_finished {
             let window = bytes.get(scan.position() as usize..).unwrap_or_default();
             match scan.next(window) {
-                // The window always reaches the end of the file, so this can happen only after
-                // zeros were skipped.
+                // The window always reaches the end of the file, so the scan never needs more
+                // bytes.
                 Step::NeedBytes { .. } => continue,
                 step @ Step::Batch { .. } => return Some(step),
                 last => {

@@ -11,7 +11,7 @@ use crate::{FormatError, FormatErrorKind, checksum};
 /// The size of one slot in bytes.
 pub const SLOT_LEN: usize = 4096;
 
-/// The default format version of a record.
+/// The format version of a record, unless its type overrides `SlotRecord::version`.
 pub(crate) const VERSION: u32 = 1;
 
 /// One of the two copies of a record in its file.
@@ -112,7 +112,7 @@ pub(crate) fn encode<R: SlotRecord>(record: &R) -> [u8; SLOT_LEN] {
     slot
 }
 
-/// The newer valid record of two slots; `None` when neither was ever written.
+/// Returns the newer valid record of two slots, or `None` if neither slot was ever written.
 pub(crate) fn pick<R: SlotRecord>(a: &[u8], b: &[u8]) -> Result<Option<(R, Slot)>, SlotError> {
     choose_newer(R::NAME, R::sequence, read_slot::<R>(a)?, read_slot::<R>(b)?)
 }

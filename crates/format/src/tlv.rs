@@ -128,7 +128,8 @@ fn field_at(bytes: &[u8], at: usize) -> Option<Field<'_>> {
     let rest = bytes.get(at..)?;
     let [kind, l0, l1, l2, l3] = *rest.first_chunk::<FIELD_HEADER_LEN>()?;
     let length = u32::from_le_bytes([l0, l1, l2, l3]) as usize;
-    // Not short-circuited on purpose: three cheap comparisons, one branch.
+    // `|` instead of `||` is deliberate, so that there is only one branch. The wrapping subtraction
+    // also rejects a length of 0.
     if (kind == 0) | (length.wrapping_sub(1) >= FIELD_DATA_LEN_MAX) {
         return None;
     }

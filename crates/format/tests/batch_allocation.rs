@@ -1,5 +1,5 @@
-//! Allocation tests for batches. Lengths that the input merely claims must not cause allocations,
-//! and reused buffers must avoid allocation altogether (SEC-2 in
+//! Allocation tests for batches. False lengths in the input must not cause large allocations, and
+//! reused buffers must avoid allocation altogether (SEC-2 in
 //! `crates/storage/tests/known-failures.md`).
 
 mod counting;

@@ -4,7 +4,7 @@ use corelog_format::layout::{self, Field};
 
 const DOCUMENT: &str = include_str!("../../../docs/format.md");
 
-/// Every fixed record, by the name that its table carries in the document.
+/// The fields of each documented record, with the name in its table's marker in the document.
 const TABLES: [(&str, &[Field]); 11] = [
     ("batch_header", &layout::batch_header::FIELDS),
     ("frame_header", &layout::frame_header::FIELDS),

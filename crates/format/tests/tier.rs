@@ -1,4 +1,4 @@
-//! The records of tiered storage, and the walk over a streamed segment.
+//! Tests of the tiered storage records, and of `Walk`, which verifies a streamed segment.
 
 use corelog_format::tier::{
     Found, ObjectError, Owner, RemoteCatalog, RemoteManifest, RemotePartition, RemoteSegment, Walk,
@@ -110,7 +110,8 @@ fn a_manifest_has_version_2_only_while_its_log_begins_in_the_bucket() {
     }
 }
 
-/// Eight batches of one message, and an index entry for every other one.
+/// Returns a segment of eight one-message batches, and an index with an entry for every second
+/// batch.
 fn segment() -> (Vec<u8>, Vec<IndexEntry>) {
     let (mut log, mut index) = (Vec::new(), Vec::new());
     for offset in 0..8 {
@@ -172,7 +173,8 @@ fn a_walk_resumes_only_at_a_batch_that_reaches_the_next_index_entry() {
     log[at..header_of_5].fill(0);
     assert_eq!(verified_offsets(&log, log.len(), &index, 100), [0, 1, 2, 3, 5, 6, 7]);
 
-    // A valid batch that does not lead to the next index entry.
+    // Move batch 5 ten bytes earlier. It is still valid, but no longer ends at the next index
+    // entry.
     log.copy_within(header_of_5..next, header_of_5 - 10);
     log[next - 10..next].fill(0);
     assert_eq!(verified_offsets(&log, log.len(), &index, 100), [0, 1, 2, 3, 6, 7]);

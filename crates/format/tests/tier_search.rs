@@ -1,4 +1,4 @@
-//! The search of a streamed segment for the batches after damage.
+//! Tests of how `Walk` searches a streamed segment for the batches that follow damage.
 
 use std::ops::Range;
 
@@ -135,7 +135,7 @@ fn cpu_seconds() -> u64 {
     ticks.parse::<u64>().unwrap() / 100
 }
 
-/// Each false batch has a frame of 8 MiB to hash. Checking all of them would hash half a tebibyte.
+/// Each false header declares a frame of 8 MiB. Verifying all of them would hash half a tebibyte.
 #[test]
 fn many_false_headers_do_not_stall_the_search() {
     let mut log = stamped_batch(1, &vec![7; 8 << 20])[..BOTH_HEADERS_LEN].repeat(100_000);

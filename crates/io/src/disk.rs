@@ -16,8 +16,8 @@ pub const fn align_down(position: u64) -> u64 {
     position & !(BLOCK as u64 - 1)
 }
 
-/// `position` rounded up to a block boundary. A position within a block of `u64::MAX` is rounded
-/// down instead. No file is that long, so the caller's bounds check rejects it.
+/// `position` rounded up to a block boundary. If that would overflow, it is rounded down instead.
+/// No file is that long, so the caller's bounds check rejects the result.
 pub const fn align_up(position: u64) -> u64 {
     match position.checked_add(BLOCK as u64 - 1) {
         Some(p) => align_down(p),
@@ -66,7 +66,8 @@ pub enum Lookup {
 }
 
 impl Lookup {
-    /// Whether the `expected` file was removed, moved or replaced. `None` if that is unknown.
+    /// Whether the file with the identity `expected` was removed from the path, moved or replaced.
+    /// `None` if that is unknown.
     pub fn is_removed(self, expected: Option<FileId>) -> Option<bool> {
         match self {
             Lookup::Found(found) => Some(found.zip(expected).is_some_and(|(a, b)| a != b)),

@@ -20,7 +20,7 @@ pub enum IoOp {
     Sync,
     /// Preallocating space.
     Allocate,
-    /// Truncating a file or reading its length.
+    /// Setting or reading a file's length.
     SetLen,
     /// Closing a file.
     Close,
@@ -32,7 +32,7 @@ pub enum IoOp {
     SyncDir,
     /// Renaming a file or directory.
     Rename,
-    /// Removing a file.
+    /// Removing a file or an empty directory.
     Remove,
     /// Reading from an object store.
     Fetch,

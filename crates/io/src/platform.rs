@@ -7,8 +7,8 @@ use crate::Disk;
 
 /// Wall time and timers.
 pub trait Clock: Clone + 'static {
-    /// Microseconds since the Unix epoch. The value may repeat or go backwards, which the code that
-    /// assigns timestamps corrects.
+    /// Microseconds since the Unix epoch. The value may repeat or go backwards, so the code that
+    /// assigns timestamps must keep them in order itself.
     fn now_us(&self) -> u64;
 
     /// Microseconds for measuring durations, which steps of the wall clock do not affect.

@@ -1,34 +1,38 @@
-//! Decides how long a thread polls before it sleeps. Callers, shards and the ring executor all use
-//! this policy.
+//! Decides how long a thread busy-polls before it sleeps. Application threads that wait for a
+//! shard, the shards and the ring executor all use this policy.
 //!
-//! A thread yields its CPU while it polls, because the kernel may need it to complete the I/O. Each
-//! thread keeps an account of the time that polling has saved and lost, and stops for a while when
-//! it has lost more: on a slow device, between rare requests, or on a CPU that another thread
-//! wants.
+//! A thread yields its CPU while it polls, because the kernel may need that CPU to complete the
+//! I/O. Each thread keeps a credit: the time that polling has saved, minus the time that it has
+//! wasted. When the credit runs out, the thread stops polling for a while. That happens on a slow
+//! device, between rare requests, or on a CPU that is shared with another busy thread.
 //!
-//! Only the shard polls for the disk. A caller that also did so would double the CPU time of a
-//! durable append, so its account is charged for all the time that it polls.
+//! Only the shard should poll for as long as disk I/O takes. An application thread that did so too
+//! would double the CPU time of a durable append, so all of its polling time is deducted from its
+//! credit.
 
 use std::cell::Cell;
 use std::time::Duration;
 
-/// How long either side polls for a response, and how long the shard then polls for the next request.
+/// How long a thread polls for a response or an I/O completion and, below, how long a shard then
+/// polls for the next request.
 const RESPONSE_POLL_NS: u64 = 400_000;
 const REQUEST_POLL_NS: u64 = 50_000;
-/// The time between two yields.
+/// How long a polling thread spins before it yields the CPU.
 const YIELD_INTERVAL_NS: u64 = 2_000;
 /// The assumed cost of a sleep and a wake-up.
 const WAKE_UP_COST_NS: i64 = 30_000;
 /// A longer pause between two checks means that another thread has had the CPU.
 const PREEMPTION_GAP_NS: u64 = 200_000;
-/// The initial credit for a trial period of polling, and the maximum credit that a thread can
+/// The credit that a thread has at first and after each pause and, below, the most that it can
 /// accumulate.
 const INITIAL_CREDIT_NS: i64 = 300_000;
 const CREDIT_MAX_NS: i64 = 10_000_000;
-/// How long a thread does not poll after its credit is used up. This doubles with every failed trial.
+/// The bounds of the pause during which a thread does not poll after its credit has run out. The
+/// pause doubles each time, until the credit reaches its maximum again.
 const PAUSE_MIN_NS: u64 = 8_000_000;
 const PAUSE_MAX_NS: u64 = 2_000_000_000;
-/// A pause lasts at least this many times as long as the amount by which the credit was overdrawn.
+/// A pause lasts at least this multiple of the time by which the credit was overdrawn, up to the
+/// maximum pause.
 const PAUSE_TO_DEBT_RATIO: u64 = 100;
 
 thread_local! {
@@ -85,12 +89,13 @@ pub enum Expected {
     Response,
     /// The request that often follows a response.
     Request,
-    /// Any work. The user has configured polling for this long, whether or not it saves time.
+    /// Any work, for the duration that the user has configured, whether or not polling saves time.
     Anything(Duration),
 }
 
 impl Scheduler {
-    /// Polls until `is_done`. Returns false if it is better to sleep.
+    /// Polls until `is_done` returns true. Returns false if polling is paused, timed out or was
+    /// preempted, in which case the caller should sleep.
     pub fn poll(&self, expected: Expected, is_done: impl Fn() -> bool) -> bool {
         self.begin(expected).is_some_and(|wait| wait.finish(is_done))
     }
@@ -130,12 +135,12 @@ pub struct PollingPeriod<'a> {
 }
 
 impl PollingPeriod<'_> {
-    /// Charges the thread's account for all the time that this wait takes.
+    /// Deducts all the time spent in this period from the thread's polling credit.
     pub fn charged(self) -> Self {
         PollingPeriod { counts_polling_time: true, ..self }
     }
 
-    /// Polls until the wait is over, and returns whether it has paid off.
+    /// Polls until the period ends, and returns whether polling saved time compared with sleeping.
     pub fn finish(mut self, is_done: impl Fn() -> bool) -> bool {
         loop {
             if let Some(saved_time) = self.step(&is_done) {
@@ -144,7 +149,8 @@ impl PollingPeriod<'_> {
         }
     }
 
-    /// Polls for a moment and yields the CPU. If the wait is over, returns whether it has paid off.
+    /// Polls briefly. If the period has ended, returns whether polling saved time compared with
+    /// sleeping. Otherwise yields the CPU and returns `None`.
     pub fn step(&mut self, is_done: impl Fn() -> bool) -> Option<bool> {
         let mut yield_ns = None;
         loop {

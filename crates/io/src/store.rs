@@ -10,7 +10,8 @@ use bytes::Bytes;
 /// The maximum size of an object that is read without a range.
 pub const WHOLE_OBJECT_BYTES_MAX: u64 = 256 << 20;
 
-/// A request in flight. It starts at the call, continues if this is dropped, and ends in bounded time.
+/// The future of a request in flight. The request starts at the call, continues if the future is
+/// dropped, and ends in bounded time.
 pub type Request<T> = Pin<Box<dyn Future<Output = Result<T, StoreError>>>>;
 
 /// Objects under one prefix. Keys are relative to it. No method blocks.

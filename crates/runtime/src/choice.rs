@@ -39,7 +39,7 @@ pub struct UnknownRuntime {
 }
 
 impl Runtime {
-    /// The runtimes that use io_uring.
+    /// The runtimes that use io_uring. Despite the name, this excludes [`Runtime::Epoll`].
     pub const ALL: [Runtime; 2] = [Runtime::Glommio, Runtime::Ring];
 
     pub(crate) const ALL_WITH_EPOLL: [Runtime; 3] =

@@ -1,8 +1,9 @@
-//! Runs Corelog's shards on real threads and disks, behind the traits of `corelog-io`. Programs use
-//! it through the `corelog` crate, which re-exports the types that they need.
+//! Runs Corelog's shards on real threads and disks, by implementing the traits of `corelog-io`.
+//! Programs use it through the `corelog` crate, which re-exports the types that they need.
 //!
-//! There are three runtimes: glommio; *ring*, Corelog's own io_uring executor; and *epoll*, which is
-//! the ring executor without io_uring. No other part of the library uses glommio or io_uring directly.
+//! There are three runtimes: glommio; *ring*, Corelog's own io_uring executor; and *epoll*, which
+//! is the ring executor without io_uring. No other part of the library uses glommio or io_uring
+//! directly.
 //!
 //! | module | contents |
 //! | --- | --- |

@@ -1,4 +1,5 @@
-//! Reports a shard's file operations to an observer, and has it check them for hangs.
+//! Reports a shard's file operations to an observer, and periodically asks the observer to check
+//! for hung operations.
 
 use std::any::Any;
 use std::cell::Cell;
@@ -92,8 +93,9 @@ impl IoMonitor {
         self.is_stopped.set(true);
     }
 
-    /// Runs while any operation is in flight. It must end with the shard, which wakes it: glommio
-    /// leaks a task that is asleep when its executor is dropped, and the observer holds histograms.
+    /// Checks for hangs as long as any operation is in flight. The task must end when shutdown
+    /// wakes it, because glommio leaks a task that is asleep when its executor is dropped. That
+    /// would also leak the observer and its histograms.
     async fn check_for_hangs(self: Rc<Self>, runtime: Runtime) {
         loop {
             let mut sleep = pin!(runtime.sleep(self.observer.check_interval()));

@@ -1,4 +1,4 @@
-//! Disk, clock and tasks of one shard, as storage sees them.
+//! The disk, clock and task spawner that a shard gives to the storage layer.
 
 use corelog_io::Platform;
 

@@ -104,7 +104,8 @@ pub enum AppendError {
     /// The partition returned an error.
     #[error("{0}")]
     Storage(#[source] corelog_storage::AppendError),
-    /// A conditional append would have got another offset. Nothing was stored.
+    /// The batch of a conditional append would not have been stored at the required offset. Nothing
+    /// was stored.
     #[error("{}", corelog_storage::AppendError::Conflict(*end))]
     Conflict {
         /// The offset that the batch would have got. All messages below it have reached the

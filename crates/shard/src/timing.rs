@@ -169,7 +169,7 @@ impl corelog_storage::Observer for PartitionObserver {
 struct Sampler {
     /// The time of the last sample.
     last_sample_ns: u64,
-    /// The total number of requests to skip after the last sample.
+    /// The number of requests that are skipped between the last sample and the next.
     skips_total: u32,
     /// The number of requests still to skip before the next sample.
     skips_left: u32,
@@ -222,7 +222,7 @@ mod tests {
         }
     }
 
-    /// Issues `requests` requests, `apart` nanoseconds apart, and returns how many were timed.
+    /// Issues `requests` requests, `gap_ns` nanoseconds apart, and returns how many were timed.
     fn count_samples(sampler: &mut Sampler, now: &mut u64, requests: u64, gap_ns: u64) -> u64 {
         let mut timed = 0;
         for _ in 0..requests {

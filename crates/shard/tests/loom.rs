@@ -61,7 +61,8 @@ mod sync {
         }
     }
 
-    /// A queue with weaker memory ordering than the real one, like [`super::Mailbox`].
+    /// A queue with weaker memory ordering than the real one, for the same reason as
+    /// [`super::Mailbox`].
     pub(crate) struct Queue<T> {
         items: Mutex<std::collections::VecDeque<T>>,
         waiting: AtomicUsize,
@@ -167,7 +168,8 @@ impl Mailbox {
     }
 }
 
-/// `preemptions` bounds how often a thread is interrupted (`None`: all interleavings).
+/// Checks that a receiver gets `messages` messages from each of `count` sending threads.
+/// `preemptions` bounds how often a thread is interrupted (`None` explores all interleavings).
 fn check_senders(count: usize, messages: usize, preemptions: Option<usize>) {
     let mut model = loom::model::Builder::new();
     model.preemption_bound = preemptions;

@@ -21,7 +21,7 @@ use crate::world::World;
 
 /// The shards, shared resources and journals of one process.
 pub(crate) struct Engine {
-    /// The resources of the partitions without a shard.
+    /// The caches and limits that the partitions without a shard have in common.
     shared: Shared<corelog_io::sim::SimPlatform>,
     shards: Shards,
     client: Client,

@@ -215,8 +215,8 @@ impl PartitionHandle {
         }
     }
 
-    /// Returns the offsets up to which a poll must and may serve now. With `faults`, the partition
-    /// may be poisoned during the poll, and then serves only written batches.
+    /// Returns the offsets up to which a poll must and may serve now. With `has_faults`, the
+    /// partition may be poisoned during the poll, and then serves only written batches.
     pub(crate) fn poll_bounds(
         &self,
         marks: Watermarks,

@@ -72,9 +72,8 @@ impl InjectedFaults {
         self.may_be_full || (cause.errno == Some(errno::ENOSPC) && self.injected(cause))
     }
 
-    /// Whether this error may poison a partition, which only an injected error may. A full disk or
-    /// a lack of descriptors or buffers never poisons, because it is detected before an offset is
-    /// assigned.
+    /// Whether this error may poison a partition. Only an injected error may: a full disk or a lack
+    /// of descriptors or buffers is detected before an offset is assigned.
     pub(crate) fn explains_poisoning(&self, cause: IoCause) -> bool {
         self.injected(cause)
     }

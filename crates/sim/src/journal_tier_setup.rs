@@ -12,7 +12,7 @@ use corelog_io::{Clock, Disk, IoOp, Platform, Spawn};
 use corelog_shard::Shards;
 use corelog_storage::{Bucket, JournalConfig, TierError};
 
-/// Claims the bucket for one partition in the background. `keep` stores the owner record.
+/// Claims the bucket for one partition in the background. `store_owner` persists the owner record.
 pub(crate) fn claim_bucket(
     sim: &Sim,
     mut bucket: Bucket,
@@ -73,7 +73,7 @@ pub(crate) async fn replace_journal(
     Ok(shards.start_journal(0).await?)
 }
 
-/// Where a node's journaled batches are, according to its disk operations.
+/// Where a node's journaled batches are stored, as inferred from its disk operations.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum BacklogState {
     #[default]

@@ -27,7 +27,7 @@ use crate::probes::Probe;
 use crate::world::World;
 
 const DIR: &str = "/journal";
-/// The number of the journal of the partitions without a shard.
+/// The file number of the journal that the partitions without a shard share.
 const DIRECT_JOURNAL: u32 = 9;
 /// The virtual time within which the journals must accept batches again after all faults have
 /// ended.
@@ -49,7 +49,8 @@ pub(crate) struct JournalLedger {
 pub(crate) struct Journals {
     setup: ProcessSetup,
     shards: Shards,
-    /// `None` if this process has journaling disabled and finds no old journals.
+    /// The journal of the partitions without a shard. `None` if this process has journaling
+    /// disabled and finds no old journals.
     pub(crate) direct: Option<Journal<SimPlatform>>,
     is_replaced: Cell<bool>,
 }
@@ -72,7 +73,7 @@ fn journal_of(world: &World, partition: usize, shards: usize) -> u32 {
     }
 }
 
-/// Repeats a request until the shard accepts it.
+/// Repeats a request while the shard responds with `Busy`.
 async fn retry_while_busy<T, F>(world: &World, call: impl Fn() -> F) -> Result<T, ControlFailure>
 where
     F: Future<Output = Result<T, ControlError>>,
@@ -113,9 +114,8 @@ impl Journals {
         (0..self.setup.shards as u32).chain([DIRECT_JOURNAL])
     }
 
-    /// Reads the old journals and passes their batches to the partitions' owners. Unless
-    /// `accepts_loss` is set, each partition that may have lost batches is marked as in doubt, and
-    /// refuses appends.
+    /// Reads the old journals and passes their batches to the shards that own the partitions.
+    /// Unless `accepts_loss` is set, each partition that may have lost batches refuses appends.
     pub(crate) async fn restore(&self, world: &World, accepts_loss: bool) {
         let Some(direct) = &self.direct else { return };
         let catalog = world.journal_ledger.catalog.borrow().clone();

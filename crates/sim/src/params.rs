@@ -36,7 +36,7 @@ pub(crate) struct PartitionParams {
     /// The number of appends per producer and process.
     pub(crate) appends: u64,
     pub(crate) batch_sizes: BatchSizes,
-    /// Longest pause between two actions of one actor, microseconds.
+    /// The longest pause between two actions of one actor, in microseconds.
     pub(crate) max_pause_us: u64,
     /// The number of actors that store offsets. They alternate between consumers and consumer
     /// groups.
@@ -83,7 +83,7 @@ pub(crate) struct Params {
     pub(crate) limits: SharedLimits,
     pub(crate) shard_limits: ShardLimits,
     pub(crate) client_limits: ClientLimits,
-    /// Memory of all tail buffers, bytes.
+    /// The size of the buffer pool, in bytes.
     pub(crate) pool_bytes: usize,
     /// The minimum and maximum latency of a disk operation, in microseconds.
     pub(crate) disk_latency_us: (u64, u64),
@@ -94,7 +94,7 @@ pub(crate) struct Params {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ProcessSetup {
     pub(crate) shards: usize,
-    /// `None` with the journal off.
+    /// The size of each journal, or `None` if journaling is disabled.
     pub(crate) journal_bytes: Option<u64>,
     pub(crate) journal_threshold: usize,
     pub(crate) is_journal_automatic: bool,
@@ -273,12 +273,12 @@ impl PartitionParams {
 impl FaultParams {
     fn random(rng: &mut Rng) -> Self {
         let index_damage = rng.chance(1, 2);
-        // A third of the runs have an honest disk: there everything but the crash must succeed.
+        // A third of the runs inject no I/O faults, so all their requests must succeed.
         if rng.chance(1, 3) {
             return FaultParams { index_damage, ..FaultParams::default() };
         }
         let count = rng.between(1, 8);
-        // Damage excuses a loss, so most runs have none.
+        // Damage to a log makes the oracle accept lost batches, so most runs have no such damage.
         let (bit_flips, bad_writes) = (rng.chance(1, 6), rng.chance(1, 6));
         let mut coin_flip = || rng.chance(1, 2);
         FaultParams {

@@ -57,7 +57,8 @@ pub fn a_crash_may_interrupt_the_final_retention_pass() {
     assert!(oracle.borrow().start() > 0, "the pass has moved the start");
 }
 
-/// Panics if the oracle checks the start of a failed deletion against an offset that was stored later.
+/// Panics if the oracle rejects the start that a failed deletion has set, because of a consumer
+/// offset that was stored afterwards.
 pub fn a_deletion_that_fails_to_remove_files_still_moves_the_start() {
     let (world, consumer) = (world_with_sealed_segments().0, consumer_key(0));
     let oracle = &world.partitions[0].oracle;

@@ -164,7 +164,7 @@ fn run_on_this_thread(
     let failed = failed_operations(&world);
     world.hash_disk_trace();
     let panicked = result.err().map(|payload| panic_message(payload.as_ref()));
-    // A panic is often the cause of what the oracle noticed.
+    // Task panics are included in the report, because they often cause the violation.
     let tasks: Vec<String> = world.sim.take_panics().iter().map(|p| p.message.clone()).collect();
     match world.take_failure().or(panicked) {
         None => {
@@ -228,8 +228,8 @@ enum ProcessEnd {
 }
 
 impl ProcessEnd {
-    /// Chooses an end for a process with journals, which take many steps to start and add disk
-    /// operations to crash in.
+    /// Chooses the end of a process with journals. Such a process takes more steps to start, and
+    /// can also crash in a journal operation.
     fn random_journaled(rng: &mut Rng) -> Self {
         let ops = [
             (IoOp::Write, ".journal", 100),

@@ -241,7 +241,7 @@ impl World {
         self.sim.clock().sleep(Duration::from_micros(us)).await;
     }
 
-    /// Sleeps for up to `most_us`. A third of the calls do not sleep at all.
+    /// Sleeps for up to `max_us`. A third of the calls do not sleep at all.
     pub(crate) async fn pause(&self, rng: &mut Rng, max_us: u64) {
         if rng.chance(2, 3) {
             self.sleep_us(rng.below(max_us + 1)).await;

@@ -71,7 +71,8 @@ pub struct AdmittedBatch {
     required_position: Option<Position>,
 }
 
-/// The position that a conditional append must get. It stays valid across restarts.
+/// The incarnation and offset at which a conditional append must be stored. It stays valid across
+/// restarts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Position {
     /// The partition's incarnation, from `Catalog::incarnation`. Purging or recreating a topic changes it.
@@ -124,8 +125,8 @@ impl AdmittedBatch {
         &self.bytes
     }
 
-    /// Keeps the partition, offset and timestamp in the batch's header: it is stored verbatim, and
-    /// only if it continues the log.
+    /// Marks the batch as already stamped, so that it keeps the partition id, offset and timestamp
+    /// in its header. It is then stored verbatim, and only if it continues the log.
     #[must_use]
     pub fn already_stamped(self) -> Self {
         AdmittedBatch { is_stamped: true, ..self }

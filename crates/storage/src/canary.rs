@@ -18,7 +18,7 @@ pub enum Canary {
     SkippedSync,
     /// Recovery begins at an index entry above the durable mark.
     TrustedIndex,
-    /// Retention deletes messages that a consumer has not read.
+    /// Retention deletes messages that a consumer has not read yet.
     IgnoredBarrier,
     /// Segments are unlinked before the first retained offset is durable.
     EarlyUnlink,
@@ -40,22 +40,23 @@ pub enum Canary {
     SkippedReplay,
     /// A segment is evicted before it is published.
     EarlyEviction,
-    /// An owner overwrites the manifest of a later generation.
+    /// A bucket's owner overwrites a bucket manifest that a later generation has written.
     IgnoredGeneration,
-    /// A segment that one read shows as damaged is uploaded without a second read.
+    /// A segment that looks damaged on the first read is uploaded without a second read to confirm
+    /// the damage.
     TrustedRead,
     /// A segment is evicted without a check of its object.
     UncheckedEviction,
     /// A repaired segment replaces the original before it is synced.
     UnsyncedRepair,
-    /// A directory accepts changes after a failed sync.
+    /// A partition's directory still accepts changes after a sync of it has failed.
     NoLatch,
     /// Every change of the manifest is written to only one of its two slots.
     OneSlot,
     /// Recovery changes the log before it has stored its record of the damage.
     LateEvidence,
-    /// Deletion is allowed in a one-off command, a backup or a fenced directory, although their
-    /// state may be outdated.
+    /// A one-off command, a backup or a fenced directory may delete data, although its state may be
+    /// outdated.
     UnprovenDeletion,
 }
 

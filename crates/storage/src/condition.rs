@@ -117,14 +117,15 @@ pub enum Operation {
     ConfirmLoss,
     /// Record that a loss is accepted.
     AcceptLoss,
-    /// Delete segments or objects. A start offset that the cluster or the bucket has recorded is
-    /// applied even if the log is not known to match the bucket.
+    /// Delete segments or objects. If the cluster or the bucket has already recorded the new start
+    /// offset, only local conditions can refuse this, and conditions that concern the bucket are
+    /// ignored.
     Trim,
     /// Read the bucket's manifest, upload, evict and repair.
     Maintain,
     /// Take a snapshot for a backup.
     Backup,
-    /// Hand the log over to the bucket, relying on all of it being uploaded.
+    /// Hand the log over to the bucket, which requires that all of the log is uploaded.
     HandOver,
     /// Report the node as ready.
     Ready,
@@ -232,7 +233,8 @@ impl ConditionSet {
         Condition::ALL.iter().copied().filter(move |it| self.holds(*it))
     }
 
-    /// Use this for reporting only, because a less severe condition may have a stricter verdict.
+    /// The most severe condition that holds. Use it for reporting only, because a less severe
+    /// condition may have a stricter verdict.
     pub(crate) fn most_severe(self) -> Condition {
         self.iter().max().unwrap_or(Condition::Serving)
     }
@@ -262,7 +264,8 @@ pub(crate) struct PartitionStatus {
 }
 
 impl PartitionStatus {
-    /// Only `Inner::set_condition` calls this.
+    /// Sets whether `condition` holds, and wakes the waiters if that is a change. Only
+    /// `Inner::set_condition` may call this.
     pub(crate) fn set(&self, condition: Condition, holds: bool) {
         if self.holds(condition) != holds {
             self.conditions.update(|it| it.with(condition, holds));
@@ -287,7 +290,8 @@ impl PartitionStatus {
         self.conditions.get().0 == 0 || self.verdict(operation) == Verdict::Proceed
     }
 
-    /// Returns the condition that refuses `operation` as an error.
+    /// Fails with the condition that refuses `operation`. An operation that only has to wait
+    /// passes.
     pub(crate) fn check(&self, operation: Operation) -> Result<(), Condition> {
         match self.verdict(operation) {
             Verdict::Proceed | Verdict::Wait(_) => Ok(()),
@@ -295,8 +299,8 @@ impl PartitionStatus {
         }
     }
 
-    /// Waits until `operation` is allowed or refused, or until the partition has stopped reading
-    /// its bucket.
+    /// Waits until `operation` is allowed or refused. Also returns if `Operation::Maintain` is not
+    /// allowed, because the bucket is then not read and the wait might never end.
     pub(crate) async fn wait_until_decided(&self, operation: Operation) {
         while matches!(self.verdict(operation), Verdict::Wait(_))
             && self.allows(Operation::Maintain)

@@ -8,9 +8,9 @@ pub const SEGMENT_BYTES_MIN: u64 = 1 << 20;
 /// The largest segment size that can be configured, in bytes.
 pub const SEGMENT_BYTES_MAX: u64 = 1 << 30;
 
-/// The name of an entry that, placed in a partition's empty directory, lets the partition start
-/// once without its lost files. Opening the path of that entry instead of the directory is the same
-/// as calling `Partition::open_lost`.
+/// The name of a marker that accepts the loss of a partition's files. If the marker is placed in
+/// the partition's empty directory, the partition starts once without those files. Opening the
+/// marker's path instead of the directory is the same as calling `Partition::open_lost`.
 pub const ACCEPT_LOSS: &str = corelog_format::ACCEPT_LOSS;
 
 /// How one partition's log behaves. Fixed while the partition is open.
@@ -23,16 +23,16 @@ pub struct LogConfig {
     /// Whether every append is made durable before it is acknowledged, regardless of the flush
     /// thresholds. Polls then end at the `durable` watermark. Default false.
     pub enforce_fsync: bool,
-    /// Buffered messages are written to the device at the latest when there are this many.
-    /// 1..=16,777,216. Default 1,024.
+    /// The number of buffered messages that triggers a write to the device. 1..=16,777,216. Default
+    /// 1,024.
     pub messages_required_to_save: u32,
-    /// Buffered bytes are written to the device at the latest when there are this many. 1..=1 GiB.
-    /// Default 1 MiB.
+    /// The number of buffered bytes that triggers a write to the device. 1..=1 GiB. Default 1 MiB.
     pub size_of_messages_required_to_save: u64,
     /// Whether a segment's whole size is allocated when it is created, instead of in growing steps.
     /// Default false.
     pub preallocate_segments: bool,
-    /// Buffered bytes are sent to the device after this long, at the latest. Default 5 ms.
+    /// How long bytes stay buffered before their write is started. The delay is longer only if the
+    /// device has reached its IOPS limit. Default 5 ms.
     pub flush_after: Duration,
     /// The spacing of index entries, in bytes of the log. The first batch that starts at or after
     /// each step gets an entry. 4 KiB..=1 GiB. Default 64 KiB.
@@ -120,15 +120,15 @@ pub struct SharedLimits {
     /// read or read ahead from files. Each of the two kinds is guaranteed half of it. Default 32
     /// MiB.
     pub cache_bytes: usize,
-    /// Open files kept for reading segments. Default 256.
+    /// The maximum number of files that are kept open for reading segments. Default 256.
     pub open_files: usize,
     /// The maximum number of open files of active segments. If more partitions are being appended
     /// to, a partition without I/O in flight closes its file, and reopens it for its next append.
     /// Default 1,024.
     pub active_files: usize,
-    /// Largest single write, bytes: a power of two from 4 KiB. Default 1 MiB.
+    /// The largest single write, in bytes: a power of two, at least 4 KiB. Default 1 MiB.
     pub write_bytes: usize,
-    /// Writes in flight for one partition. Default 8.
+    /// The maximum number of writes in flight for one partition. Default 8.
     pub writes_in_flight: usize,
     /// The limit on the bytes of writes in flight. A write starts only below this limit, however
     /// fast the device is. Hung writes do not count. Default 8 MiB.
@@ -142,8 +142,8 @@ pub struct SharedLimits {
     /// The bytes of buffers that polls may hold while they wait for further reads. Above this
     /// limit, a poll returns the messages that it already has. Default 32 MiB.
     pub held_bytes: usize,
-    /// Consumers and groups that may have stored an offset in one partition, at most 1,048,573.
-    /// Default 10,000.
+    /// The maximum number of consumers and groups with a stored offset in one partition, at most
+    /// 1,048,573. Default 10,000.
     pub consumers: usize,
     /// The maximum number of indexes of sealed segments in memory, across all partitions.
     /// Default 64.

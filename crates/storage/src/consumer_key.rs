@@ -10,7 +10,7 @@ use corelog_format::{ConsumerKind, Identifier};
 pub struct ConsumerKey {
     /// Consumer or group. The two have separate id spaces.
     pub kind: ConsumerKind,
-    /// A consumer's number, or the XXH32 (seed 0) of its name; a group's id.
+    /// For a consumer, its numeric id or the XXH32 hash (seed 0) of its name. For a group, its id.
     pub id: u32,
 }
 
@@ -25,7 +25,7 @@ impl ConsumerKey {
         ConsumerKey { kind: ConsumerKind::Consumer, id }
     }
 
-    /// A consumer group by its id in the topic.
+    /// The key of the consumer group that has this id in its topic.
     pub const fn group(id: u32) -> Self {
         ConsumerKey { kind: ConsumerKind::ConsumerGroup, id }
     }

@@ -11,10 +11,11 @@ pub trait Coordinator: Send + Sync + 'static {
     /// partition's start offset.
     fn retention_due(&self, incarnation: u64);
 
-    /// The other copies of the partition with this incarnation.
+    /// Returns the source that reads the other copies of the partition with this incarnation.
     fn repair_source(&self, incarnation: u64) -> Arc<dyn RepairSource>;
 
-    /// Whether a repair may write this many more bytes to the disk. If not, it continues later.
+    /// Whether a repair may write this many more bytes to the disk. If not, the repair continues
+    /// later.
     fn reserve_for_repair(&self, _bytes: u64) -> bool {
         true
     }
@@ -41,7 +42,8 @@ impl CoordinatorSlot {
 pub enum Deletion {
     /// The segments that the topic's retention policy allows to be deleted.
     Retention {
-        /// Expiry uses this time, in microseconds since the Unix epoch, or the engine's if that is earlier.
+        /// The time at which expiry is evaluated, in microseconds since the Unix epoch. If the
+        /// engine's clock is earlier, that is used instead.
         now_us: u64,
     },
     /// The given number of oldest segments, but only if consumers have read them.

@@ -20,7 +20,7 @@ use crate::config::ConfigError;
 pub struct Fault {
     /// Microseconds since the Unix epoch, by the partition's clock.
     pub since_us: u64,
-    /// What failed.
+    /// The I/O error.
     pub error: IoError,
     /// `Poisoned`, or a condition that describes a loss which reopening the partition cannot undo.
     pub condition: Condition,
@@ -275,7 +275,7 @@ pub enum OpenError {
         #[source]
         why: FormatError,
     },
-    /// The directory must exist and does not.
+    /// The partition's directory is expected to exist, but is missing or empty.
     #[error(
         "{} is missing or empty: put back the directory, or accept its loss with `corelog-broker losses`",
         dir.display()
@@ -352,7 +352,7 @@ pub enum TrimError {
     Remove {
         /// First retained offset.
         start: u64,
-        /// What failed.
+        /// The I/O error.
         error: IoError,
     },
     /// The partition has had a fault. Nothing was removed; reopen it and trim again.
@@ -410,7 +410,7 @@ pub enum LogError {
         /// The end of the log.
         end: u64,
     },
-    /// Batches are never split.
+    /// The offset is inside a batch, and batches are never split.
     #[error("offset {offset} is inside the batch from {start} to {end}; truncate to either end")]
     InsideBatch {
         /// The requested offset.
@@ -432,10 +432,10 @@ pub enum LogError {
     /// The partition uses tiered storage.
     #[error("a partition with tiered storage cannot be reset; purge its topic instead")]
     Tiered,
-    /// The partition assigns its own offsets.
+    /// The call requires a replica, but this partition assigns its own offsets.
     #[error("only a replica can expect offsets; open the engine as a replica or a state machine")]
     NotReplica,
-    /// No log reaches this offset.
+    /// The offset is 2^63 or higher, which no log can reach.
     #[error("offset {offset} is too high; pass an end below 2^63, or 0 to keep the log's end")]
     OffsetTooHigh {
         /// The requested offset.

@@ -5,7 +5,7 @@
 //! | folder | responsibility |
 //! | --- | --- |
 //! | `partition` | the public handle; drives the appender's I/O, rolls, checkpoints, retention, repair |
-//! | `recover` | recovery at startup, and truncation: a survey, a pure plan and its executor |
+//! | `recover` | recovery at startup, and truncation: inspects the files, plans without I/O, then executes the plan |
 //! | `read` | polls, from a read-only view of the log |
 //! | `consumers` | stored consumer offsets |
 //! | `appender` | the write state machine; performs no I/O |

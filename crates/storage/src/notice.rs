@@ -95,7 +95,7 @@ pub enum Notice<'a> {
         /// Where the damaged file is kept.
         original: Option<&'a Path>,
     },
-    /// A damaged or missing segment was not repaired. That is retried.
+    /// A damaged or missing segment could not be repaired. The repair is retried.
     RepairFailed {
         /// The segment's first offset.
         segment: u64,
@@ -124,14 +124,14 @@ pub enum Notice<'a> {
     ScrubFailed(&'a TierError),
     /// The local files of published segments were removed.
     Evicted {
-        /// The first offset with local files now.
+        /// The first offset that is still stored locally.
         local_start: u64,
         /// The number of evicted segments.
         segments: usize,
     },
     /// Segments were deleted from the start of the log.
     Dropped {
-        /// First retained offset now.
+        /// The new first retained offset.
         start: u64,
         /// The number of deleted segments.
         segments: usize,

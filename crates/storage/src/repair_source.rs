@@ -14,11 +14,11 @@ pub trait RepairSource: Send + Sync + 'static {
     /// It is called on the shard's thread and must not block. The future is dropped after 10 s.
     fn read(&self, offset: u64) -> Pin<Box<dyn Future<Output = Result<Bytes, SourceError>>>>;
 
-    /// The offsets around `offset` whose loss was accepted on another copy. The engine then accepts
-    /// it too.
+    /// Returns the range of offsets around `offset` whose loss was accepted on another copy. The
+    /// engine then accepts that loss too.
     ///
-    /// A source that represents several copies returns `Unavailable` instead of `None` while one of
-    /// them does not respond, so that no loss is accepted without it.
+    /// A source that represents several copies returns `Unavailable` instead of `None` while any
+    /// copy does not respond, so that no loss is accepted before every copy was checked.
     fn accepted_loss(&self, _offset: u64) -> AcceptedLoss {
         Box::pin(async { Ok(None) })
     }
@@ -57,7 +57,7 @@ pub enum RepairError {
     Source {
         /// The damaged offsets.
         offsets: Range<u64>,
-        /// The last source's reason.
+        /// The error of the last source that was tried.
         why: SourceError,
     },
     /// The local disk failed.

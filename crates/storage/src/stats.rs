@@ -29,7 +29,7 @@ macro_rules! counts {
             }
         }
 
-        /// Counts since the partition was opened, and queue lengths now.
+        /// A partition's counters since it was opened, and its current state and queue lengths.
         #[derive(Debug, Clone, Copy, PartialEq, Eq)]
         #[non_exhaustive]
         pub struct PartitionStats {
@@ -61,7 +61,7 @@ macro_rules! counts {
         }
 
         impl PartitionStats {
-            /// The statistics of an idle partition with these counts.
+            /// Creates the statistics of an idle partition with these counts.
             pub(crate) fn new(watermarks: Watermarks, conditions: ConditionSet, counts: Counts) -> Self {
                 PartitionStats {
                     watermarks,
@@ -105,17 +105,17 @@ counts! {
     /// Times an append had to wait for a buffer or a timestamp. A waiting append is retried every
     /// millisecond, and each retry counts.
     stalls,
-    /// Times a write was delayed by the limit on writes in flight.
+    /// Times a write had to wait for the I/O scheduler, which limits the writes in flight.
     room_waits,
     /// Segment writes submitted to the device.
     writes,
     /// The bytes of segment writes, including padding and rewritten tail blocks. The write
     /// amplification is the sum of this and `bytes_zeroed`, divided by `bytes`.
     bytes_written,
-    /// Zeros written ahead of the tail (`enforce_fsync` only).
+    /// Bytes of zeros that were written ahead of the log's end (`enforce_fsync` only).
     bytes_zeroed,
-    /// Bytes copied a second time because their block was dispatched before it was full, or because
-    /// their buffer was replaced by a larger one while the device was congested.
+    /// Bytes that were copied a second time, either because their block was written before it was
+    /// full, or because their buffer was replaced by a larger one while the device was congested.
     bytes_carried,
     /// Syncs of segment files that were started. With `enforce_fsync`, the writes are synchronous
     /// instead.

@@ -7,7 +7,7 @@ use corelog_io::store::{StoreError, StoreErrorKind};
 const RECLAIM_ADVICE: &str = "run `corelog-broker tier claim` on its owner's data directory and restart that \
                        node, or run `corelog-broker tier take-over --keep-local` on a backup";
 
-/// Why something was not uploaded, published, evicted or deleted. Local data is not affected.
+/// Why an upload, a publication, an eviction or a deletion failed. Local data is not affected.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum TierError {
@@ -17,7 +17,7 @@ pub enum TierError {
     /// The local disk failed.
     #[error("{0}")]
     Io(#[from] IoError),
-    /// Another data directory owns the bucket, or a newer copy of this one.
+    /// The bucket is owned by another data directory, or by a newer copy of this directory.
     #[error(
         "another data directory owns the bucket, so this one only reads it; check the URL, or stop \
          this node and run `corelog-broker tier take-over` if it is a copy or a former owner, and \
@@ -51,7 +51,8 @@ pub enum TierError {
          empty directory and `corelog-broker cluster replace` instead"
     )]
     Outdated,
-    /// The store accepted a write whose condition did not hold.
+    /// The store does not support conditional writes: it accepted a write whose condition did not
+    /// hold.
     #[error(
         "the store ignores If-Match or If-None-Match; use one that supports conditional writes"
     )]

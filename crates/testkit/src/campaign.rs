@@ -1,5 +1,5 @@
-//! Selects the sample of a long randomised or exhaustive test that runs by default. Release testing
-//! runs all of it.
+//! Selects the part of a long randomised or exhaustive test (a campaign) that runs by default.
+//! Release testing runs all of it.
 
 use std::env;
 use std::ops::Range;

@@ -49,7 +49,7 @@ impl Mounted {
         run(Command::new("mount").args(["-o", "remount,abort"]).arg(&self.mounts[0].0));
     }
 
-    /// The reads, writes and flushes that the loop device has completed.
+    /// The numbers of reads, writes and flushes that the loop device has completed.
     pub fn requests(&self) -> [u64; 3] {
         let name = self.device.as_ref().expect("there is a loop device").replace("/dev/", "");
         let stat = fs::read_to_string(format!("/sys/block/{name}/stat")).expect("there is /sys");

@@ -30,10 +30,10 @@ pub fn until<T: Debug>(
     }
 }
 
-/// Like [`until`], for a harness that reports a timeout itself.
+/// Like [`until`], but with the given time limit, and returns an error instead of panicking.
 ///
 /// # Errors
-/// The last observation, which was begun after `limit` had passed.
+/// On a timeout, the last observation. That observation began after `limit` had passed.
 pub fn within<T>(
     limit: Duration,
     mut observe: impl FnMut() -> T,

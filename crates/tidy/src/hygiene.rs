@@ -1,9 +1,11 @@
-//! File headers, ignored tests, machine paths and registry hosts.
+//! Checks for missing file headers, ignored tests, machine-specific paths and package registry
+//! hosts.
 
 use crate::finding::Finding;
 use crate::source::{Source, starts_with_pattern};
 
-/// A source file starts with `//!`. A fuzz target may start with `#![no_main]`.
+/// Reports a source file that does not start with `//!`. A fuzz target may start with
+/// `#![no_main]`.
 pub(crate) fn missing_header(source: &Source) -> Vec<Finding> {
     let Source { path, text, .. } = source;
     let mut findings = Vec::new();

@@ -6,13 +6,13 @@ use crate::source::{Source, starts_with_pattern};
 /// Where storage may read a file's length: any number of times in a listed folder, and once in a
 /// listed file. Files are preallocated, so their length is not the end of their data.
 const FILE_LENGTH_READERS: &[&str] = &[
-    "recover/",                    // derives the logical end, which nothing else knows yet
-    "consumers/file.rs", // bounds the read of a table that has its own length and checksum
-    "dir/quarantine.rs", // compares a copy, which is not preallocated
-    "journal/recovered.rs", // bounds the read of a ring whose records mark its end
-    "partition/sealed.rs", // the size of a sealed segment, for retention
-    "resources/scheduler/file.rs", // forwards the call on behalf of the other entries
-    "dir/segment.rs",    // an existing file may be reused for a new segment if it is empty
+    "recover/",             // determines the logical end of the data, which is not known yet
+    "consumers/file.rs",    // bounds the read of a table that has its own length and checksum
+    "dir/quarantine.rs",    // compares a copy, which is not preallocated
+    "journal/recovered.rs", // bounds the read of the journal, whose records show where it ends
+    "partition/sealed.rs",  // the size of a sealed segment, for retention
+    "resources/scheduler/file.rs", // only forwards the call for the other listed modules
+    "dir/segment.rs",       // an existing file may be reused for a new segment if it is empty
     "segment/index/load.rs", // bounds the read of an index, which is only a hint
     "dir/manifest_copy.rs", // bounds the read of a record that has its own checksum
 ];

@@ -6,7 +6,7 @@ use crate::source::{Source, starts_with_pattern};
 
 pub(crate) const KNOWN_FAILURES_PAGE: &str = "crates/storage/tests/known-failures.md";
 
-/// Paths that name no crate are relative to this folder.
+/// The folder that test paths are relative to, unless they start at the repository root.
 const DEFAULT_DIR: &str = "crates/storage/tests/storage/";
 
 /// Reports each named test that is not in `sources`, and a page that names none.

@@ -136,8 +136,8 @@ fn reexports(lib: &Source) -> HashMap<String, String> {
     exports
 }
 
-/// The first segment of every path that starts at the crate root, either with `crate` or with as
-/// many `super`s as the file's module is deep. A group gives one name for each of its entries.
+/// The first segment after the crate root in every path that starts there, either with `crate` or
+/// with `depth` times `super`. A `{..}` group yields one segment for each of its entries.
 fn crate_root_segments<'a>(tokens: &[Token<'a>], depth: usize) -> Vec<Token<'a>> {
     let supers = vec!["super : :"; depth].join(" ");
     let mut names = Vec::new();

@@ -111,7 +111,7 @@ fn declared_dependencies<'a>(manifest: &'a DeValue<'_>, text: &str) -> Vec<Depen
     found
 }
 
-/// Checks one manifest against [`OURS`] and [`HEAVY_DEPENDENCIES`].
+/// Checks one manifest against [`ALLOWED_CRATE_DEPENDENCIES`] and [`HEAVY_DEPENDENCIES`].
 pub(crate) fn forbidden_dependencies(path: &str, text: &str) -> Vec<Finding> {
     let manifest = parse(path, text);
     let declared = declared_dependencies(&manifest, text);
@@ -145,7 +145,8 @@ pub(crate) fn forbidden_dependencies(path: &str, text: &str) -> Vec<Finding> {
     findings
 }
 
-/// Every member inherits the workspace's lints, which include the ban on unsafe code.
+/// Reports a workspace member that does not inherit the workspace's lints, which include the ban on
+/// unsafe code.
 pub(crate) fn missing_workspace_lints(path: &str, text: &str) -> Vec<Finding> {
     let manifest = parse(path, text);
     let inherits = get(&manifest, &["lints", "workspace"]).and_then(DeValue::as_bool);

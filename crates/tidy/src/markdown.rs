@@ -21,7 +21,7 @@ fn heading(line: &str) -> Option<(usize, &str)> {
     (depth > 0).then(|| words.strip_prefix(' ')).flatten().map(|words| (depth, words.trim()))
 }
 
-/// The code spans of a cell: `` `a`, `b` `` gives a and b.
+/// The code spans in a line or table cell: `` `a`, `b` `` gives a and b.
 pub(crate) fn code_spans(cell: &str) -> Vec<String> {
     cell.split('`').skip(1).step_by(2).map(String::from).collect()
 }

@@ -3,7 +3,7 @@
 use crate::finding::Finding;
 use crate::source::{Source, Token, starts_with_pattern};
 
-/// The test files that may pause in real time, how often, and why.
+/// The test files that may pause in real time, each with its number of pauses and the reason.
 pub(crate) const ALLOWED_SLEEPS: &[(&str, usize, &str)] = &[
     ("crates/testkit/src/wait.rs", 1, "the pause between two observations"),
     // These test timers or idle time.
@@ -54,7 +54,7 @@ const SIMULATED_CRATES: &[&str] =
 /// The only file that may name the broker's executable.
 const LAUNCHER: &str = "crates/broker/tests/support/launch.rs";
 
-/// Checks that each test file pauses exactly as often as `allowed` lists.
+/// Checks that each test file contains exactly as many pauses as `allowed` lists for it.
 pub(crate) fn unexpected_sleeps(
     sources: &[Source],
     allowed: &[(&str, usize, &str)],

@@ -12,7 +12,8 @@ use corelog_format::tier::{
     parse_restore_key,
 };
 
-/// Creates the store's directory durably. It is private, because the catalog may hold password hashes.
+/// Creates the store's directory durably. Only its owner may access it, because the catalog may
+/// hold password hashes.
 pub(crate) fn create(root: &Path) -> io::Result<()> {
     if root.is_dir() {
         return Ok(());
@@ -26,8 +27,8 @@ pub(crate) fn create(root: &Path) -> io::Result<()> {
     })
 }
 
-/// Fails if the root has no lock file, which its first conditional write creates. Such a directory
-/// may be an empty mount point.
+/// Fails if the root has no lock file, which the first conditional write to the root creates. A
+/// directory without it may be an empty mount point.
 pub(crate) fn check_mounted(root: &Path) -> io::Result<()> {
     match root.join(LOCK_FILE).try_exists()? {
         true => Ok(()),
@@ -131,8 +132,9 @@ pub(crate) fn list(root: &Path, dir: &Path) -> io::Result<Vec<(String, u64)>> {
     Ok(objects)
 }
 
-/// Removes the temporary files of interrupted writes. The caller is the owner with `generation`,
-/// and opened the store at `opened`. A file that cannot be removed is left for the next start.
+/// Removes the temporary files of interrupted writes. The caller is the bucket's owner in run
+/// number `generation`, and it opened the store at time `opened`. A file that cannot be removed is
+/// left for the next startup.
 pub(crate) fn remove_unfinished(
     root: &Path,
     generation: u64,

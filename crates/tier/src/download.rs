@@ -26,8 +26,8 @@ const HEDGES_MAX: usize = 8;
 
 pub(crate) struct Downloader {
     pub(crate) pooled: AmazonS3,
-    /// A client that never reuses connections. Whatever killed one connection has often killed all
-    /// idle ones.
+    /// A client that never reuses connections, for retries. When one pooled connection is dead, the
+    /// other idle ones often are too.
     unpooled: AmazonS3,
     hedges: Semaphore,
     buffers: BufferPool,

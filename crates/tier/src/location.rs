@@ -7,15 +7,15 @@ use std::str::FromStr;
 use object_store::path::Path;
 use url::Url;
 
-/// Where a store is. It never holds a secret.
+/// The location of a store, parsed from a URL or a path. It never holds a secret.
 ///
 /// | form | store |
 /// | --- | --- |
 /// | `/path`, `./path`, `file:///path` | a local directory, created on the first write |
 /// | `s3://bucket/prefix` | a bucket, which must exist; the prefix is optional |
 ///
-/// An `s3` URL takes the parameters `endpoint=http://host:port` for a compatible server, `region=NAME`,
-/// and `credentials=role`: see [`Store::open`](crate::Store::open).
+/// An `s3` URL takes the parameters `endpoint=http://host:port` for a compatible server,
+/// `region=NAME`, and `credentials=role`: see [`Store::open`](crate::Store::open).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Location {
     text: String,
@@ -37,7 +37,8 @@ pub(crate) struct Bucket {
     pub(crate) uses_role: bool,
 }
 
-/// Why a store cannot be used. The message never repeats the URL, which may hold a secret by mistake.
+/// The reason why a store cannot be opened. The message never repeats the URL, which may hold a
+/// secret by mistake.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum OpenError {

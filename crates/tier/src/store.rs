@@ -24,7 +24,8 @@ use crate::window::Window;
 /// limit, so they do not wait for uploads.
 pub(crate) const READS_MAX: usize = 24;
 pub(crate) const WRITES_MAX: usize = 24;
-/// Threads for TLS and request signing: one per CPU, up to this many. Each hashes about 1.5 GB/s.
+/// The maximum number of threads for TLS and request signing. There is one per CPU, and each hashes
+/// about 1.5 GB/s.
 const THREADS_MAX: usize = 8;
 /// The base timeout of a request. Time for transferring its bytes is added to it.
 const BASE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -32,7 +33,8 @@ const BASE_TIMEOUT: Duration = Duration::from_secs(60);
 const BYTES_PER_SECOND_MIN: u64 = 64 << 10;
 /// The length that is assumed for a listing, a whole object or the completion of an upload.
 pub(crate) const ASSUMED_TRANSFER_BYTES: u64 = 4 << 20;
-/// Shorter writes bypass the [`Window`]: their duration shows the latency, not the speed.
+/// Uploads below this length bypass the [`Window`], because their duration reflects the latency and
+/// not the bandwidth.
 const WINDOWED_BYTES_MIN: usize = 64 << 10;
 /// How long a request may wait for a connection, or for the upload window while no earlier upload
 /// succeeds.
@@ -74,7 +76,7 @@ struct Inner {
     read_permits: Arc<Semaphore>,
     write_permits: Arc<Semaphore>,
     window: Arc<Window>,
-    /// Dropping it ends the threads.
+    /// Dropping this sender stops the runtime's threads.
     _stop: tokio::sync::oneshot::Sender<()>,
 }
 

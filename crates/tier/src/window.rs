@@ -37,7 +37,7 @@ impl WindowState {
     }
 }
 
-/// A request in the window.
+/// A request's reservation in the window, which is released on drop.
 pub(crate) struct WindowSlot<'a> {
     window: &'a Window,
     bytes: usize,
@@ -55,7 +55,7 @@ impl Window {
     }
 
     /// Waits until `bytes` fit into the window, or nothing else is in flight. Returns `None` if no
-    /// request succeeds for `stall`.
+    /// request succeeds within `stall_timeout`.
     pub(crate) async fn reserve(
         &self,
         bytes: usize,

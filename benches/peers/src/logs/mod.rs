@@ -23,11 +23,13 @@ use crate::workload::{Checker, Class, Workload};
 
 /// A log that is open for appends.
 pub(crate) trait Log: Send + Sync {
-    /// Appends a batch, with the durability that the class requires. `first` is the number of the
-    /// batch's first record in its lane.
+    /// Appends a batch, with the durability that the workload class requires. `lane` identifies the
+    /// ordered record sequence that the batch belongs to, and `first` is the number of the batch's
+    /// first record in that sequence.
     fn append(&self, lane: u32, first: u64, records: &[&[u8]]) -> Result<(), BoxError>;
 
-    /// Runs the only producer on the log's own thread. `None` if producers are to call [`Log::append`].
+    /// Runs the workload's single producer on the log's own thread. Returns `None` if the log does
+    /// not do that, in which case producer threads call [`Log::append`].
     fn produce_internally(&self, _: Workload) -> Result<Option<Timings>, BoxError> {
         Ok(None)
     }
@@ -50,7 +52,7 @@ pub(crate) trait Log: Send + Sync {
     fn close(self: Box<Self>) -> Result<(), BoxError>;
 }
 
-/// Which log.
+/// The log implementation to measure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, ValueEnum)]
 pub(crate) enum LogKind {
     Corelog,
@@ -96,8 +98,8 @@ impl LogKind {
         }
     }
 
-    /// Whether opening the log fills its files with zeros. The open is then timed, because
-    /// Corelog's zero-fill is timed too.
+    /// Whether opening the log fills its files with zeros. If so, the measured time includes the
+    /// open, because Corelog's measured time includes its zero-fill too.
     pub(crate) fn zero_fills_on_open(self, class: Class) -> bool {
         self == LogKind::Okaywal || (self == LogKind::RawDirect && class.is_durable())
     }
@@ -111,8 +113,9 @@ impl LogKind {
             LogKind::Baseline => {
                 !matches!(class, Class::WrittenMany | Class::DurableMany | Class::DurableSpread)
             }
-            // The remaining logs have no partitions. `CorelogAsked` would add nothing, because with
-            // the journal enforce_fsync changes no write.
+            // The remaining logs have no partitions. `CorelogAsked` (durability requested per
+            // append) would repeat Corelog's result, because `enforce_fsync` does not affect
+            // journaled writes.
             _ if class == Class::DurableSpread => false,
             LogKind::Okaywal | LogKind::CorelogAsked => class.is_durable(),
             _ if class.has_small_records() => false,
@@ -186,7 +189,8 @@ pub(crate) fn read_and_verify(
 /// A callback that receives records in log order.
 type RecordSink<'a> = &'a mut dyn FnMut(&[u8]) -> Result<(), BoxError>;
 
-/// Fails where O_DSYNC may do nothing, so that no time is reported for a sync that did not happen.
+/// Fails on a file system that may ignore O_DSYNC, so that no time is reported for a sync that did
+/// not happen.
 fn require_dsync(dir: &Path) -> Result<(), BoxError> {
     use ::corelog::machine::SyncMethod;
     match SyncMethod::safe_at(dir).contains(&SyncMethod::Dsync) {

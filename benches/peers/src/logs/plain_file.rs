@@ -1,4 +1,5 @@
-//! The optimisations that Corelog applies to its own I/O, for the baselines that write a plain file.
+//! Helpers that give the plain-file baselines the same I/O optimisations as Corelog: huge-page
+//! buffers and zero-filled files.
 
 use std::cell::RefCell;
 use std::fs::File;
@@ -18,7 +19,8 @@ thread_local! {
 
 fn map_buffer() -> MmapMut {
     let mapping = MmapMut::map_anon(2 * BUFFER_BYTES).expect("memory for one buffer");
-    // A failure is ignored: if the kernel has no huge pages, Corelog gets none either.
+    // A failure is ignored. The comparison stays fair, because without huge pages in the kernel
+    // Corelog has none either.
     let _ = mapping.advise(Advice::HugePage);
     mapping
 }

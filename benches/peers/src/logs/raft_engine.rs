@@ -1,5 +1,6 @@
-//! The adapter for raft-engine. Each lane is a Raft group, because the indexes within a group must
-//! be contiguous. Compression is off, as in the other logs. File recycling keeps its default.
+//! The adapter for raft-engine. Each lane (ordered record sequence) is a separate Raft group,
+//! because the indexes within a group must be contiguous. Compression is off, as in the other logs.
+//! File recycling keeps its default.
 
 use std::path::Path;
 
@@ -25,7 +26,7 @@ impl MessageExt for RecordEntryType {
     }
 }
 
-/// A Raft group that no lane uses. `sync` writes its marker there.
+/// A Raft group that holds no records. `sync` writes its marker to this group.
 const SYNC_MARKER_GROUP: u64 = u64::MAX;
 
 struct RaftEngineAdapter {
@@ -61,7 +62,8 @@ impl Log for RaftEngineAdapter {
     }
 
     fn sync(&self) -> Result<bool, BoxError> {
-        // `Engine::sync` is an empty write, which syncs nothing, so write a marker instead.
+        // `Engine::sync` performs an empty write, which syncs nothing, so write a marker with sync
+        // enabled instead.
         let mut end = LogBatch::default();
         end.put(SYNC_MARKER_GROUP, b"end".to_vec(), b"end".to_vec())?;
         self.engine.write(&mut end, true)?;

@@ -90,7 +90,7 @@ fn undamaged_segment_files_pass_verification() {
     let dirs = (0..2)
         .flat_map(|one| fs::read_dir(fixture.work_dir.round_dir(0).join(one.to_string())).unwrap());
     let bytes: u64 = dirs.map(|entry| entry.unwrap().metadata().unwrap().len()).sum();
-    // Each segment is larger than a block, so it takes several reads.
+    // Each segment is larger than `READ_BYTES`, so it takes several reads.
     assert!(stats.bytes == bytes && bytes > 4 * READ_BYTES as u64, "{} of {bytes}", stats.bytes);
 }
 

@@ -58,8 +58,8 @@ impl PhaseView<'_> {
     }
 }
 
-/// Returns a round's throughput as a step line that starts at time `begun`, with one horizontal
-/// segment per interval.
+/// Returns a round's throughput as a step line that starts at `round_start` seconds, with one
+/// horizontal segment per interval.
 fn throughput_steps(round: &Value, round_start: f64) -> Points {
     let interval = number_at(round, "/series/interval_s").unwrap_or(0.1);
     let slots = round["series"]["bytes"].as_array();

@@ -41,8 +41,7 @@ pub(super) fn string_at<'a>(value: &'a Value, path: &str) -> &'a str {
     value.pointer(path).and_then(Value::as_str).unwrap_or_default()
 }
 
-/// Formats a JSON value as escaped, readable text. The parameter `null` is the text to show for a
-/// JSON null.
+/// Formats a JSON value as escaped, readable text. A JSON null is shown as `null_text`.
 pub(super) fn format_value(value: &Value, null_text: &str) -> String {
     match value {
         Value::Null => format!("<span class=\"unknown\">{null_text}</span>"),
@@ -62,7 +61,7 @@ pub(super) fn format_value(value: &Value, null_text: &str) -> String {
 }
 
 /// Renders a JSON object as a table with one row per leaf value. The keys of nested objects are
-/// joined with dots. The parameter `null` is the text to show for a JSON null.
+/// joined with dots. A JSON null is shown as `null_text`.
 pub(super) fn key_value_table(value: &Value, null_text: &str) -> String {
     let mut rows = String::new();
     write_key_value_rows(&mut rows, "", value, null_text);

@@ -70,8 +70,8 @@ pub(crate) fn page(run: &Value) -> String {
     html_document(&title(run), &body)
 }
 
-/// Returns the result with only one value per quantity. The JSON has two medians of the raw synced
-/// write, and in a closed loop its service times repeat the latencies.
+/// Returns a copy of the run's JSON without redundant values. The JSON has two medians of the raw
+/// synced write, and in a closed loop the service times repeat the latencies.
 fn without_redundant_values(run: &Value) -> Value {
     let mut shown = super::with_summaries(run.clone());
     for PhaseView { name, json, .. } in measured_phases(run) {

@@ -90,7 +90,7 @@ fn round_step(wanted: f64) -> f64 {
     fit.unwrap_or(10.0) * power
 }
 
-/// A plot that is being drawn.
+/// A builder for one SVG plot and its legend.
 #[derive(Debug)]
 pub(super) struct Plot {
     x: Axis,

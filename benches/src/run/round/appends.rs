@@ -55,8 +55,8 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
         if settings.catch_up_consumers > 0 {
             // Catch-up consumers must read from the disk, so write a backlog and reopen the engine.
             self.ensure_engine_open(state)?;
-            // With --duration the plan would fill the disk, so the time limit also applies to the
-            // backlog.
+            // With --duration the plan is large enough to fill the disk, so the backlog is limited
+            // to that duration too.
             let load =
                 ProducerLoad { schedule: None, warm_up: Duration::ZERO, ..self.producer_load() };
             let context = self.round_context(state.number, &self.content);
@@ -131,7 +131,8 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
             let length = if settings.duration.is_some() { "--duration" } else { "--total" };
             results.notes.push(format!("In round {round}, {NO_APPEND_NOTE}. Raise {length}."));
         }
-        // The matched writes had the disk to themselves, unlike appends during a catch-up.
+        // The matched baseline writes without concurrent reads, so it is not comparable to appends
+        // during a catch-up.
         let matched = matched.filter(|_| settings.catch_up_consumers == 0);
         if let Some(round) = self.record_phase(results, "append", (append, used.clone()), written) {
             (round.matched_mb_per_s, round.synced_mb_per_s, round.equal_syncs) =
@@ -146,8 +147,8 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
         Ok(())
     }
 
-    /// Repeats the raw baseline with as many syncs per byte as the engine made. If that rounds to
-    /// zero, reuses `synced_once`, the baseline's MB/s with only a final sync.
+    /// Repeats the raw I/O baseline with as many syncs per byte as the engine made. If that rounds
+    /// to zero syncs, reuses `synced_once`, the baseline's MB/s with only a final sync.
     fn run_equal_syncs_baseline(
         &self,
         syncs: u64,
@@ -162,7 +163,8 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
         let cadence = match engine_syncs {
             Some(syncs) => SyncPlan {
                 syncs: (syncs as f64 * ceiling_bytes as f64 / engine_bytes as f64).round() as u64,
-                // A partition has one sync in flight at a time.
+                // Like the engine, allow one sync in flight per partition. The limit applies to
+                // each ring.
                 in_flight_max: u64::from(settings.partitions)
                     .div_ceil(settings.baseline_shape.rings as u64),
             },

@@ -65,8 +65,8 @@ struct RoundState<E> {
 type StartAccounting<'a> = &'a (dyn Fn() + Sync);
 
 impl<O: EngineOpener> RoundRunner<'_, O> {
-    /// Runs a round. Calls `note` at the start of each step, with the step's zero-based index and
-    /// its name.
+    /// Runs a round. Calls `on_step` at the start of each step, with the step's zero-based index
+    /// and its name.
     pub(super) fn run_round(
         &self,
         number: u32,
@@ -232,9 +232,9 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
         Ok(read.map(|read| mb_per_s(read.bytes, read.elapsed)))
     }
 
-    /// Runs a phase and measures its resource usage from the moment at which it calls its callback.
-    /// The usage therefore excludes the warm-up, like the byte counts. `engine` is the engine that
-    /// the phase uses, if any.
+    /// Runs `phase` and measures its resource usage, starting when the phase calls the callback
+    /// that it is given. Like the byte counts, the usage therefore excludes the warm-up. `engine`
+    /// is the engine that the phase uses, if any.
     fn measure_usage<T>(
         &self,
         engine: Option<&O::Engine>,
@@ -260,7 +260,7 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
         RoundContext { content, round, poll_bytes, interrupt: self.interrupt, live: self.live }
     }
 
-    /// Opens the engine unless it is open.
+    /// Returns the round's engine, opening it first if it is closed.
     fn ensure_engine_open<'b>(
         &self,
         state: &'b mut RoundState<O::Engine>,

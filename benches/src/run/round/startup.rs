@@ -20,7 +20,8 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
         self.close_engine(state)?;
         self.measure_startup(state, results, "open_clean", false)?;
         self.close_engine(state)?;
-        // With --duration the plan would fill the disk, so append no more than was sent before.
+        // With --duration the plan is large enough to fill the disk, so the child appends no more
+        // batches than this round has already sent.
         let batches = self.plan.timed_batches().min(state.sent.total());
         let appender = WriterProcess {
             settings: self.settings,

@@ -48,7 +48,8 @@ fuzz_target!(|input: &[u8]| {
 
 impl FuzzClient {
     fn start() -> FuzzClient {
-        // The directory is not dropped when the fuzzer exits, so put it below `target`.
+        // The directory is not deleted when the fuzzer exits, so put it in Cargo's `target`
+        // directory.
         let builds = concat!(env!("CARGO_MANIFEST_DIR"), "/target");
         std::fs::create_dir_all(builds).unwrap();
         let directory = tempfile::tempdir_in(builds).unwrap();
@@ -125,7 +126,6 @@ impl FuzzClient {
         self.receive()
     }
 
-    /// Reads the next reply.
     fn receive(&mut self) -> Vec<u8> {
         let mut header = vec![0; HEADER];
         self.socket.read_exact(&mut header).expect("the broker goes on answering");

@@ -1,5 +1,5 @@
-//! A restore from a directory bucket whose objects have valid checksums and arbitrary content. It
-//! fails with an error, or leaves a bucket that can be restored again.
+//! Restores from a directory bucket whose objects have valid checksums and arbitrary content. The
+//! restore must either fail with an error, or leave a bucket that can be restored again.
 //!
 //! The input is a catalog followed by manifests, each of which begins with its magic.
 #![no_main]

@@ -49,7 +49,7 @@ impl Broker {
         Broker::start_with_transport(Transport::Tcp)
     }
 
-    /// Like [`Broker::start`], with or without TLS.
+    /// Like [`Broker::start`], with the given transport.
     ///
     /// # Panics
     /// When it cannot be started.

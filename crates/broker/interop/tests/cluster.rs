@@ -1,4 +1,4 @@
-//! Released clients against a cluster: they find the leader, and the next one after a kill.
+//! Tests that released clients find a cluster's leader, and find the new leader after a kill.
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -35,7 +35,7 @@ impl ClusterWithTopic {
         ClusterWithTopic { cluster, directory }
     }
 
-    /// A running follower, once there is a leader.
+    /// Waits for a leader, and returns the endpoint of a running follower.
     fn follower(&self) -> Endpoint {
         let leader = self.cluster.await_ready().unwrap();
         let follows = |&node: &usize| node != leader && self.cluster.nodes[node].pid().is_some();

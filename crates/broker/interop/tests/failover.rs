@@ -1,5 +1,5 @@
-//! Released clients fail over from a leader that has failed. `--nocapture` prints how long they
-//! were interrupted.
+//! Tests that released clients fail over from a failed leader. `--nocapture` prints the length of
+//! each outage.
 
 mod scene;
 

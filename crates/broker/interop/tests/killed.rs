@@ -1,4 +1,5 @@
-//! Kills a broker under load. No acknowledged durable message and no stored offset may be lost.
+//! Repeatedly kills a broker under load. No acknowledged durable message and no stored offset may
+//! be lost.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -46,7 +47,7 @@ async fn produce(client: IggyClient, partition: u32, recorded: Arc<Progress>) {
     }
 }
 
-/// Polls, checks and stores until the broker is gone.
+/// Polls and checks messages and stores their offsets, until the broker is gone.
 async fn consume(client: IggyClient, partition: u32, recorded: Arc<Progress>) {
     let me = Consumer::new(id("me"));
     loop {

@@ -96,7 +96,7 @@ impl LoadGenerator {
         let (client, number, s) = (&self.client, self.rounds, id("s"));
         let (to, text, me) = (Partitioning::partition_id(0), payload(number), Consumer::default());
         // A stored offset of 0 protects the first batch from deletion only if the batch has a
-        // second message.
+        // second, unconsumed message.
         let batch = vec![text.as_str(); if number == 0 { 2 } else { 1 }];
         for topic in ["lasting", "held", "expiring"].map(id) {
             retry(async || client.send_messages(&s, &topic, &to, &mut messages(&batch)).await)
@@ -261,7 +261,7 @@ fn a_cluster_is_upgraded_one_node_at_a_time() {
     mixed.assert_level_stays();
     mixed.restart(0, NEW, Duration::ZERO);
 
-    // A node that has led an upgraded cluster can still go back.
+    // A node that has led an upgraded cluster can still return to the old release.
     let leader = mixed.audit();
     mixed.restart(leader, OLD, Duration::ZERO);
     mixed.assert_level_stays();

@@ -35,7 +35,7 @@ pub struct BackupReport {
     pub path: PathBuf,
     /// The number of partitions in the backup.
     pub partitions: usize,
-    /// Bytes that it shares with the data directory by hard link.
+    /// The bytes that the backup shares with the data directory through hard links.
     pub linked_bytes: u64,
     /// Bytes that were copied.
     pub copied_bytes: u64,
@@ -122,7 +122,7 @@ fn io_error(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Back
 /// Backs up `config.data` to `to`, which must be new or empty, and waits for the result.
 ///
 /// A broker that runs on the directory writes the backup and keeps serving. Otherwise the directory
-/// is opened with `config`; a caller that is root does so as the owner of its catalog.
+/// is opened with `config`; if the caller is root, that is done as the owner of the catalog file.
 ///
 /// # Errors
 /// The backup is incomplete or was not started, unless the error says otherwise.

@@ -23,7 +23,7 @@ pub enum ScrubError {
     Failed(String),
 }
 
-/// Has the broker that runs on `config.data` scrub everything now, and waits for the result.
+/// Makes the broker that runs on `config.data` scrub everything now, and waits for the result.
 ///
 /// # Errors
 /// See [`ScrubError`]. Damage is not an error.

@@ -43,7 +43,8 @@ struct ControlContext {
 }
 
 impl ControlServer {
-    /// Logs a failure and returns `None`: the broker can serve without the socket.
+    /// Starts the server. On failure it logs the error and returns `None`, because the broker can
+    /// serve without the socket.
     pub(crate) fn start(
         client: Client,
         scrubber: Arc<Scrubber>,
@@ -89,7 +90,8 @@ impl ControlServer {
         Ok(server)
     }
 
-    /// Stops listening, runs `close`, and lets a backup that it interrupts log its outcome and reply.
+    /// Stops listening and runs `close`. Then waits briefly, so that a backup that `close`
+    /// interrupted can log its outcome and reply.
     pub(crate) fn stop_then<T>(mut self, close: impl FnOnce() -> T) -> T {
         let ended = self.threads_finished.take();
         drop(self);
@@ -101,7 +103,7 @@ impl ControlServer {
 
 impl Drop for ControlServer {
     fn drop(&mut self) {
-        // The next start replaces a socket that remains.
+        // If the removal fails, the next start replaces the socket file.
         let _ = fs::remove_file(&self.path);
         self.stop = None;
         // Wakes the thread in `accept`.
@@ -110,7 +112,8 @@ impl Drop for ControlServer {
 }
 
 impl ControlContext {
-    /// Computes a reply on another thread. `None` means that the broker is stopping.
+    /// Runs `reply` on a new thread, and sends its result to `peer`. `reply` returns `None` if the
+    /// broker is stopping.
     fn spawn_reply(
         self: &Arc<Self>,
         peer: &UnixStream,

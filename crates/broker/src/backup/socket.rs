@@ -34,7 +34,7 @@ pub(super) const SCRUB_VERB: &[u8] = b"scrub\0";
 const LOSSES_VERB: &[u8] = b"losses\0";
 const BACKUP_VERB: &[u8] = b"backup\0";
 const SELF_CONTAINED_VERB: &[u8] = b"self-contained\0";
-/// Linux's limit, including the final NUL.
+/// Linux's limit on the length of a path, including the final NUL.
 const PATH_MAX: usize = 4096;
 /// The limit on a `losses` request, large enough to accept the longest list of losses.
 const LOSSES_BYTES_MAX: usize = 4 << 20;

@@ -8,7 +8,7 @@ use rustix::thread::{CpuSet, sched_getaffinity};
 use super::options::find;
 use super::{ConfigError, Settings};
 
-/// The engine's limit.
+/// The engine's limit on the number of shards.
 const SHARDS_MAX: usize = 1024;
 
 impl Settings {

@@ -12,7 +12,7 @@ use super::options::{self, OPTIONS};
 /// The maximum file size in bytes.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
-/// A value in the file.
+/// An option that the file sets.
 pub(super) struct FileEntry {
     /// The option's index in the option table.
     pub(super) option: usize,
@@ -81,7 +81,7 @@ fn parse(text: &str) -> Result<Vec<FileEntry>, (usize, String)> {
     Ok(entries)
 }
 
-/// A string or a whole number, as it would be written in a flag.
+/// Converts a TOML string or whole number to the text that a flag would take.
 fn scalar_to_text(value: &DeValue<'_>) -> Result<String, String> {
     let wrong = || format!("expected a string or an integer, found {}", value.type_str());
     match value {
@@ -97,7 +97,7 @@ fn scalar_to_text(value: &DeValue<'_>) -> Result<String, String> {
     }
 }
 
-/// A key may be spelled like its flag, and in any case.
+/// Normalises a key, which may be written with dashes like its flag, and in any case.
 fn canonical_key(key: &str) -> String {
     key.to_ascii_lowercase().replace('-', "_")
 }
@@ -119,7 +119,7 @@ fn unknown_key_message(key: &str, value: &DeValue<'_>) -> String {
     format!("unknown key {key:?}: {advice}")
 }
 
-/// The most similar key, if any is similar.
+/// Returns the option key that is most similar to `name`, if any is similar enough.
 fn closest_key(name: &str) -> Option<&'static str> {
     let scores = OPTIONS.iter().map(|option| {
         let short = option.key.trim_start_matches("engine_");

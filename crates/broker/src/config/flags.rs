@@ -131,7 +131,8 @@ impl CommandLine {
         self.command.uses("root_password_file")
     }
 
-    /// Stores the command in `settings`, unless it is one for a [cluster](Flags::cluster_action).
+    /// Stores the selected command in `settings`. Cluster commands are handled by
+    /// [`CommandLine::cluster_action`] instead.
     pub(super) fn select_command(&self, settings: &mut Settings) {
         settings.print = self.prints_config;
         settings.serves = self.command.path.is_empty() && !self.prints_config;

@@ -1,4 +1,5 @@
-//! Builds clap's tree of commands from the tables, and the help, completions and manual pages from that.
+//! Builds clap's command tree from the tables of options and subcommands, and generates the help,
+//! completions and manual pages from it.
 
 use std::path::PathBuf;
 

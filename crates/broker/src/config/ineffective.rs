@@ -12,7 +12,7 @@ use crate::tier_decision::has_bucket_record;
 struct FeatureDependency {
     prefixes: &'static [&'static str],
     is_on: fn(&Config) -> bool,
-    /// What turns the feature on.
+    /// The flag that enables the feature.
     enabling_flag: &'static str,
 }
 
@@ -43,7 +43,7 @@ pub(super) fn warnings(command: &Subcommand, settings: &Settings) -> Vec<String>
     let data = &settings.broker.data;
     let why = match command.path {
         "" | "print-config" => return disabled_feature_warnings(settings),
-        // The socket may be stale, so the warning is conditional.
+        // The socket file may be stale, so the warning only says "if a broker is running".
         "backup" | "losses" if data.join(socket::FILE_NAME).exists() => {
             "if a broker is running, because it then does the work with its own options"
         }

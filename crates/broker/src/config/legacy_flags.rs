@@ -34,7 +34,7 @@ const MODIFIERS: [(&str, &[&str]); 7] = [
     ("keep-local", &["tier take-over"]),
 ];
 
-/// Combined with a command, it prints the options of that command instead of running it.
+/// The flag that, combined with a command, prints that command's options instead of running it.
 const PRINT_CONFIG_FLAG: &str = "print-config";
 
 pub(super) fn add_to(program: Command) -> Command {

@@ -81,7 +81,7 @@ pub struct Settings {
     pub take_over: Option<corelog::tier::OnDivergence>,
     /// Upload everything instead of serving.
     pub hand_over: bool,
-    /// Have the running broker scrub instead of serving.
+    /// Make the running broker scrub its data, instead of serving.
     pub scrub: bool,
     /// List or accept losses instead of serving.
     pub losses: Option<crate::LossOptions>,

@@ -38,7 +38,7 @@ impl OptionSpec {
         format!("CORELOG_{}", self.key.to_ascii_uppercase())
     }
 
-    /// True if its default is scaled to the machine at startup.
+    /// Whether the option's default is scaled to the machine at startup.
     pub(super) fn is_scaled(&self) -> bool {
         ["frame_memory", "reply_memory", "engine_poll_bytes"].contains(&self.key)
             || self.key.strip_prefix("engine_").is_some_and(|it| Resources::SCALED.contains(&it))
@@ -51,7 +51,7 @@ impl OptionSpec {
         HEADINGS.iter().rposition(has).unwrap_or(0)
     }
 
-    /// Its help with its default and its variable.
+    /// Returns the option's help text, followed by its default and its environment variable.
     pub(super) fn long_help(&self, defaults: &Settings) -> String {
         let mut help = self.help.to_owned();
         // `data` has no default; its empty path is only a placeholder.
@@ -62,7 +62,8 @@ impl OptionSpec {
     }
 }
 
-/// The headings of the help, with the prefixes of their keys. The last match counts.
+/// The headings of the help, each with the key prefixes of its options. An option is listed under
+/// the last heading that matches.
 pub(super) const HEADINGS: [(&str, &str); 9] = [
     ("Options", ""),
     ("Security", "root_ tls_"),

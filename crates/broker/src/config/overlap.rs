@@ -4,7 +4,8 @@ use std::path::{Path, PathBuf};
 
 use super::Settings;
 
-/// Describes the overlap, if the bucket is a directory and there is one.
+/// Returns an error message if the bucket is a directory that contains the command's output
+/// directory.
 pub(super) fn find(settings: &Settings) -> Option<String> {
     let bucket = settings.broker.tier.location.as_ref()?.directory()?;
     let output = settings.backup.as_ref().or(settings.restore.then_some(&settings.broker.data))?;

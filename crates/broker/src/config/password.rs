@@ -1,4 +1,4 @@
-//! The root password, from a variable or a file. No error quotes it.
+//! Reads the root password from a variable or a file. Error messages never contain the password.
 
 use std::ffi::OsString;
 use std::fs::{self, File};

@@ -10,14 +10,15 @@ use super::values::OptionValue;
 
 /// A subcommand, a group of subcommands, or the server itself.
 pub(super) struct Subcommand {
-    /// The words that select it. They are empty for the server.
+    /// The words that select the subcommand, such as `tier restore`. Empty for the server.
     pub(super) path: &'static str,
-    /// Its line in the list of commands.
+    /// The one-line description in the list of commands.
     pub(super) summary: &'static str,
     pub(super) details: &'static str,
-    /// Shell commands that need no wrapping at 80 columns.
+    /// Example command lines for the help. Each must fit in 80 columns.
     pub(super) examples: &'static str,
-    /// The keys of the options that it uses. A key that ends in `*` is a prefix.
+    /// The keys of the options that the command uses, as space-separated lists. A key that ends in
+    /// `*` is a prefix.
     options: &'static [&'static str],
     pub(super) args: fn() -> Vec<Arg>,
 }
@@ -54,10 +55,10 @@ fn matches(pattern: &str, key: &str) -> bool {
 const ALL_OPTIONS: &str = "*";
 const DATA_OPTIONS: &str = "config data";
 const LOG_OPTIONS: &str = "log_*";
-/// The options of a command that opens a stopped directory.
+/// The options of a command that opens a data directory while no broker runs.
 const ENGINE_OPTIONS: &str = "shards cpus pin memory_limit prefault direct_io runtime sync_interval \
                       journal_bytes skip_damage engine_*";
-/// The additional options of a command that opens a stopped directory and writes to its bucket.
+/// The additional options of a command that opens a data directory and writes to its bucket.
 const TIERING_OPTIONS: &str =
     "journal tier tier_local_* tier_seal_after tier_delete_after tier_cache_bytes";
 /// The options of a command that connects to a running node.

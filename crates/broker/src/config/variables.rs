@@ -9,7 +9,8 @@ use crate::log::Events;
 
 const PREFIX: &str = "CORELOG_";
 
-/// The variables of Corelog's scripts and tests, which a broker inherits. Those that end in `_` are prefixes.
+/// The variables of Corelog's own scripts and tests, without the `CORELOG_` prefix. A broker
+/// inherits them, so they are not reported. Names that end in `_` are prefixes.
 const TOOL_VARIABLES: &str = "BIN BROKER CANARY COMMIT FAULTS_ IGGY_CLI MATRIX MATRIX_ OLD_ POWERCUT_ \
                         PYTHON SEEDS SIM TEST_ UPDATE";
 

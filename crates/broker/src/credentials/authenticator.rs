@@ -27,7 +27,7 @@ const CACHE_CLEAR_INTERVAL: Duration = Duration::from_secs(60);
 /// An attempt that has waited this long is not checked: its client is about to give up.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(25);
 
-/// The memory for hashes is released after this long without a job.
+/// The hashing memory is released after this long without a job.
 const RELEASE_MEMORY_AFTER: Duration = Duration::from_millis(500);
 
 type Job = Box<dyn FnOnce(&mut HashWorker) + Send>;
@@ -38,7 +38,7 @@ pub(crate) struct Authenticator {
     rate_limiter: Arc<Mutex<LoginRateLimiter>>,
 }
 
-/// The thread's state.
+/// The state of the hashing thread.
 struct HashWorker {
     hasher: Hasher,
     rate_limiter: Arc<Mutex<LoginRateLimiter>>,
@@ -93,9 +93,8 @@ impl Authenticator {
         Ok(Authenticator { queue, rate_limiter })
     }
 
-    /// Whether `password` matches the `stored` hash. Without one, as for an unknown user, it takes
-    /// as
-    /// long as for a wrong password.
+    /// Returns whether `password` matches the `stored` hash. Without a hash, as for an unknown
+    /// user, this takes as long as for a wrong password.
     ///
     /// # Errors
     /// See [`ThrottleReason`].

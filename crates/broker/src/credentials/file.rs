@@ -85,7 +85,8 @@ fn decode(bytes: &[u8]) -> Option<String> {
     parse(str::from_utf8(bytes).ok()?.trim_end()).map(|hash| hash.to_string())
 }
 
-/// True if the file holds a hash. It has no checksum, so a changed digit passes.
+/// Whether `bytes` hold a well-formed hash. The file has no checksum, so a changed digit is not
+/// detected.
 pub(crate) fn is_sound(bytes: &[u8]) -> bool {
     decode(bytes).is_some()
 }

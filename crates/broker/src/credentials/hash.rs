@@ -14,7 +14,7 @@ const SALT_LEN: usize = 16;
 /// and unmaps it when it is freed. The unused part is never touched.
 const BLOCKS_RESERVED: usize = 33 << 10;
 
-/// The memory that hashes are computed in. It is reused until [`Hasher::release`].
+/// A password hasher. It reuses its working memory until [`Hasher::release`] is called.
 #[derive(Default)]
 pub(crate) struct Hasher {
     memory: Vec<Block>,
@@ -62,7 +62,7 @@ impl Hasher {
     }
 }
 
-/// `None` if `text` is not a complete PHC string.
+/// Parses a PHC string. Returns `None` if it is malformed or lacks the hash.
 pub(super) fn parse(text: &str) -> Option<PasswordHash> {
     PasswordHash::new(text).ok().filter(|hash| hash.hash.is_some())
 }

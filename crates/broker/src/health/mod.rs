@@ -21,7 +21,7 @@ use crate::wire::frame::FRAME_MAX;
 
 /// A send that storage refused makes the broker unready for at least this long.
 const UNREADY_AFTER_FAILURE: Duration = Duration::from_secs(3);
-/// A disk with less free space is full.
+/// A disk with fewer free bytes than this counts as full.
 const FREE_BYTES_MIN: u64 = 1 << 20;
 /// The limit on the partitions that one readiness response reports.
 const REASONS_MAX: usize = 20;
@@ -93,7 +93,8 @@ impl Health {
             reasons.push("a disk operation is stalled".to_owned());
         }
         let tier = stats.tier.unwrap_or_default();
-        // A member accepts sends before it has read its bucket.
+        // A cluster member accepts sends before it has read its bucket, so an unread bucket does
+        // not make it unready.
         let blocks = |why: &TierError| {
             !matches!(why, TierError::Unread) || !corelog_cluster::is_member(data)
         };

@@ -9,7 +9,7 @@ use corelog::streams::Catalog;
 
 const NAMES_MAX: usize = 16_384;
 
-/// Consumer names seen since the start. Storage keeps only their hashes.
+/// The consumer names seen since the broker started. The engine stores only their hashes.
 #[derive(Default)]
 pub(crate) struct ConsumerNames(Mutex<HashMap<ConsumerKey, String>>);
 

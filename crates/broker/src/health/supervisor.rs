@@ -36,7 +36,7 @@ pub(crate) struct Supervisor {
 
 #[derive(Default)]
 struct SupervisorState {
-    /// Per partition, when the next attempt is due and the delay before it.
+    /// For each partition, the time of the next reopen attempt and the current backoff delay.
     backoff: HashMap<PartitionId, (Instant, Duration)>,
     /// The reopens in flight. They are polled without blocking, so that a hung one does not delay
     /// the others.

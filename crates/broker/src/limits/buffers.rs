@@ -27,7 +27,7 @@ pub(super) struct BufferPool {
 
 struct SpareBuffer {
     buffer: BytesMut,
-    /// True if it has not been used since the last call of [`BufferPool::free_idle`].
+    /// Whether the buffer has been unused since the last call of [`BufferPool::free_idle`].
     is_idle: bool,
 }
 

@@ -112,7 +112,8 @@ impl Default for ClientsMay {
 }
 
 impl ClientsMay {
-    /// Takes the descriptors for connections out of `machine`, and describes any reduction.
+    /// Subtracts the file descriptors for connections from `machine`. Returns a message if the
+    /// connection limit had to be reduced.
     pub(crate) fn reserve_descriptors(&mut self, machine: &mut Resources) -> Option<String> {
         let (wanted, max) = (self.connections, machine.open_files / 2);
         self.connections = wanted.min(max);

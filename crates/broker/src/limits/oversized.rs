@@ -20,13 +20,14 @@ const RESERVATION_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) struct OversizedBudget {
     bytes: usize,
     free: Arc<Semaphore>,
-    /// The longest batch that a poll's reply memory covers; `None` if any batch fits anyway.
+    /// The longest batch that a poll's ordinary reply memory covers. `None` if memory is so
+    /// plentiful that no batch needs a reservation.
     ordinary_batch_max: Option<usize>,
     /// Cloned by each waiting request, so that its reference count is the number of waiters plus
     /// one.
     waiters: Arc<()>,
-    /// Cloned by each reservation that is released only when a client sends or reads, so that its
-    /// reference count reveals them.
+    /// Cloned by each reservation that is held until a client finishes sending or reading. A
+    /// reference count above one shows that such a reservation exists.
     transfers: Arc<()>,
 }
 
@@ -36,8 +37,9 @@ pub(crate) struct Reservation {
     _transfer: Option<Arc<()>>,
 }
 
-/// A poll's share of the budget. A poll that cannot have it at once is deferred: its connection releases
-/// the reply memory, waits for the share, and repeats the request.
+/// A poll's share of the oversized budget. If the share is not available at once, the poll is
+/// deferred: its connection releases the reply memory, waits for the share, and repeats the
+/// request.
 #[derive(Default)]
 pub(crate) struct PollClaim {
     permit: Option<OwnedSemaphorePermit>,
@@ -117,7 +119,8 @@ impl OversizedBudget {
         Reservation { _permit: permit, _transfer: Some(Arc::clone(&self.transfers)) }
     }
 
-    /// Makes `claim` cover a poll of a batch of `longest` bytes, or defers it.
+    /// Reserves enough memory in `claim` to poll a batch of `longest` bytes. If that is not
+    /// available at once, marks the claim as deferred.
     pub(crate) fn reserve_for_poll(&self, claim: &mut PollClaim, longest: usize) {
         let held = std::mem::take(claim).permit;
         if self.is_oversized(longest) {
@@ -137,7 +140,8 @@ impl OversizedBudget {
         }
     }
 
-    /// Releases a poll's reservation, except for what an oversized reply occupies until it is sent.
+    /// Releases a poll's reservation. An oversized reply keeps the part that it occupies until it
+    /// is sent.
     pub(crate) fn settle(&self, claim: PollClaim, views: &mut [Bytes]) {
         let len = views.iter().map(Bytes::len).sum();
         if self.is_oversized(len)
@@ -150,7 +154,7 @@ impl OversizedBudget {
         }
     }
 
-    /// True while a request waits and a client's transfer holds some of the budget.
+    /// Whether a request is waiting while a transfer to or from a client holds part of the budget.
     pub(crate) fn is_exhausted(&self) -> bool {
         Arc::strong_count(&self.waiters) > 1 && Arc::strong_count(&self.transfers) > 1
     }

@@ -14,10 +14,11 @@ const SHARD_OVERHEAD_BYTES: usize = 2 * MIB;
 /// The default frame and reply memory grow to this much per shard.
 const SHARD_FRAME_BYTES: usize = 64 * MIB;
 const SHARD_REPLY_BYTES: usize = 128 * MIB;
-/// The default size of a poll shrinks, down to the minimum, until a shard can run this many at once.
+/// The default poll size shrinks, down to `POLL_BYTES_MIN`, until a shard's reply memory holds this
+/// many polls at once.
 const CONCURRENT_POLLS_PER_SHARD: usize = 4;
 const POLL_BYTES_MIN: usize = 2 * MIB;
-/// See [`corelog::EngineBuilder::journal_bytes`].
+/// The upper bound on the default journal size: see [`corelog::EngineBuilder::journal_bytes`].
 const DEFAULT_JOURNAL_BYTES_MAX: usize = 256 * MIB;
 
 /// The division of memory that is decided before the engine opens.
@@ -31,9 +32,10 @@ pub(crate) struct MemoryPlan {
     pub(crate) trim_above: usize,
 }
 
-/// The budgets for the shards that the engine has started.
+/// The division of memory that is decided after the engine has opened, when the shard count is
+/// known.
 pub(crate) struct Budgets {
-    /// The most bytes that a poll returns, unless its first batch is longer.
+    /// The maximum number of bytes that a poll returns, unless its first batch is longer.
     pub(crate) poll_bytes: usize,
     pub(crate) oversized: OversizedBudget,
     /// Descriptions of the settings that were reduced.
@@ -41,7 +43,7 @@ pub(crate) struct Budgets {
     pub(crate) shortage: Option<MemoryShortage>,
 }
 
-/// The settings allow more memory use than the limit does.
+/// A warning that the settings allow more memory use than the memory limit.
 #[derive(Debug)]
 pub(crate) struct MemoryShortage {
     pub(crate) limit_bytes: usize,

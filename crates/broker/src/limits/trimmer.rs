@@ -14,10 +14,10 @@ use crate::process::resident_bytes;
 /// The assumed maximum growth rate of resident memory. It determines how soon the next check is
 /// due.
 const GROWTH_BYTES_PER_MS_MAX: usize = 2 * MIB;
-/// The growth after which another trim is worthwhile.
+/// The growth of resident memory after which another trim is worthwhile.
 const TRIM_STEP_BYTES: usize = 8 * MIB;
 
-/// A thread that ends when this is dropped.
+/// The handle of the thread that trims the heap. The thread ends when this is dropped.
 pub(crate) struct HeapTrimmer {
     _stop: Sender<()>,
 }

@@ -151,8 +151,9 @@ impl Events {
              again after creating those");
     }
 
-    /// This event is not rate-limited, or one user could hide another's changes. Each change takes
-    /// a sync, which limits the rate anyway.
+    /// Logs a change to a user. This event is not rate-limited, so that one user cannot hide
+    /// another's changes by flooding the log. Each change needs an fsync, which limits the rate
+    /// anyway.
     pub(crate) fn user_changed(&self, peer: SocketAddr, by: &str, user: &str, change: &str) {
         tracing::info!(name: "user_changed", target: "corelog::broker", { %peer, by, user, change },
             "user changed");

@@ -1,5 +1,5 @@
-//! The `losses` command: lists the messages that no copy holds any more, and accepts the chosen
-//! losses after a confirmation.
+//! The `losses` command: lists the messages of which no copy remains, and accepts the chosen losses
+//! after a confirmation.
 
 mod recovery;
 pub(crate) mod service;
@@ -45,8 +45,8 @@ fn loss_error(why: impl ToString) -> LossError {
     LossError(why.to_string())
 }
 
-/// Runs the command on the broker of `config.data`, or on the stopped directory. It passes its output to `print`, and
-/// accepts nothing unless `confirm` returns true.
+/// Runs the command through the broker that runs on `config.data`, or opens that directory if no
+/// broker runs. It passes its output to `print`, and accepts nothing unless `confirm` returns true.
 ///
 /// # Errors
 /// A listing has found losses, or a chosen one was not accepted.

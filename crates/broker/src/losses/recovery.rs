@@ -1,5 +1,5 @@
-//! Describes what recovery found and changed in a stopped directory. This is printed because the
-//! command writes no log.
+//! Describes what recovery found and changed when the `losses` command opened the directory itself.
+//! This is printed, because the command writes no log.
 
 use corelog::stats::{OpenDamage, OpenReport, OpenSummary};
 

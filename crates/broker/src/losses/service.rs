@@ -17,9 +17,9 @@ pub(crate) enum Request {
         reads_all: bool,
         timeout: Option<Duration>,
     },
-    /// Sent by earlier releases.
+    /// Accepts one loss by its id. Earlier releases use this instead of `AcceptEach`.
     Accept(String),
-    /// The id and the evidence of each loss.
+    /// Accepts several losses, each given by its id and its evidence.
     AcceptEach {
         losses: Vec<(String, Option<String>)>,
         timeout: Option<Duration>,
@@ -34,7 +34,7 @@ pub(crate) enum Reply {
     Failed(String),
 }
 
-/// A loss as the operator sees it.
+/// One entry in the list of losses that is shown to the operator.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct LossRow {
     pub(super) id: String,
@@ -42,8 +42,8 @@ pub(crate) struct LossRow {
     pub(super) is_uncertain: bool,
     #[serde(default)]
     pub(super) kind: LossStatus,
-    /// The evidence that is sent back to accept the loss. `None` if the broker is of an earlier
-    /// release.
+    /// The fingerprint of the damage, which is sent back to accept the loss. `None` if the broker
+    /// is of an earlier release.
     pub(super) evidence: Option<String>,
 }
 

@@ -1,17 +1,13 @@
 //! Migrates a connection to the shard that owns the partition which it keeps using.
 //!
 //! The kernel assigns connections to shards at random. A request for another shard's partition
-//! costs two
-//! wake-ups, and its bytes move between the CPUs' caches. After [`STREAK_LEN`] consecutive requests
-//! for one such
-//! partition, the connection therefore migrates between two frames, with its login and its unread
-//! input.
-//! The client notices nothing.
+//! costs two wake-ups, and its bytes move between the CPUs' caches. After [`STREAK_LEN`]
+//! consecutive requests for one such partition, the connection therefore migrates between two
+//! frames, with its login and its unread input. The client notices nothing.
 //!
 //! The socket I/O of a busy partition must still be spread over all shards. Each partition
-//! therefore has
-//! [`SLOTS_PER_PARTITION`] slots for migrated connections, and a connection with longer requests
-//! takes more of them.
+//! therefore has [`SLOTS_PER_PARTITION`] slots for migrated connections, and a connection with
+//! longer requests takes more of them.
 
 use std::collections::HashMap;
 use std::io;
@@ -32,7 +28,7 @@ const STREAK_LEN: u32 = 64;
 /// A connection takes one slot per this many bytes of its largest request plus reply.
 const SLOT_BYTES: usize = 64 << 10;
 
-/// The number of slots per partition.
+/// The number of slots per partition. They limit how many connections migrate to its shard.
 const SLOTS_PER_PARTITION: usize = 4;
 
 /// Tracks which partition a connection keeps using.
@@ -89,7 +85,7 @@ impl Affinity {
 #[derive(Default)]
 pub(crate) struct MigratedConnections(Mutex<HashMap<PartitionId, usize>>);
 
-/// The slots of one connection, until this is dropped.
+/// The migration slots that one connection holds. They are released when this is dropped.
 struct SlotReservation {
     registry: Arc<MigratedConnections>,
     partition: PartitionId,

@@ -45,7 +45,8 @@ fn bind_socket(address: SocketAddr, shared: bool) -> io::Result<OwnedFd> {
     let family = if address.is_ipv4() { AddressFamily::INET } else { AddressFamily::INET6 };
     let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
     let socket = socket_with(family, SocketType::STREAM, flags, None)?;
-    // Connections inherit this, so those left in TIME_WAIT do not block a restart.
+    // Accepted connections inherit this option, so connections left in TIME_WAIT do not block a
+    // restart.
     sockopt::set_socket_reuseaddr(&socket, true)?;
     sockopt::set_socket_reuseport(&socket, shared)?;
     bind(&socket, &address)?;

@@ -133,8 +133,8 @@ impl Socket {
         self.tcp.local()
     }
 
-    /// Refuses the login of a legacy client, which a heartbeat may precede. If it were only
-    /// disconnected, it would reconnect without end and report nothing.
+    /// Refuses the login of a client of the legacy protocol, which may send a ping first. If such a
+    /// client were only disconnected, it would reconnect for ever and report nothing.
     ///
     /// # Errors
     /// A socket error.

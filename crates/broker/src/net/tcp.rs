@@ -99,8 +99,8 @@ impl TcpConnection {
             .await
     }
 
-    /// Repeats `receive`, whose buffer has `capacity` bytes for the rest of a message, until it
-    /// succeeds.
+    /// Receives the rest of a partly received message: repeats `receive`, whose buffer holds
+    /// `capacity` bytes, until it succeeds.
     async fn receive_more(
         &self,
         capacity: usize,

@@ -161,8 +161,8 @@ fn put_shard(families: &MetricFamilies, number: usize, counters: &ShardCounters)
     }
 }
 
-/// The standard `process_*` metrics. Returns the two with fractional values as text, because the
-/// exporter's counters are integers.
+/// Sets the standard `process_*` metrics. The two that have fractional values are returned as text
+/// instead, because the exporter's counters are integers.
 fn put_process(families: &MetricFamilies, shared: &SharedState) -> String {
     let usage = process::usage(shared.started_at);
     families.put(RESIDENT, &[], usage.resident_bytes);

@@ -65,8 +65,9 @@ pub(super) fn put(families: &MetricFamilies, catalog: &Catalog, stats: &EngineSt
     }
 }
 
-/// The largest lags of a shard. All lags of its groups are added to `totals`. A group reads every
-/// partition of its topic, so it lags by the whole partition until it stores an offset there.
+/// Returns the largest lags of a shard, and adds the lags of all its groups to `totals`. A group
+/// reads every partition of its topic, so it lags by the whole partition until it stores an offset
+/// there.
 fn largest_lags(
     shard: &ShardStats,
     totals: &mut GroupLagTotals,

@@ -52,7 +52,7 @@ pub(crate) struct ShardCounters {
     pub(crate) refused: LocalCounter,
     /// Connections taken over from other shards.
     pub(crate) migrated_in: LocalCounter,
-    /// In the order of [`CLOSE_REASONS`].
+    /// Closed connections, in the order of [`CLOSE_REASONS`].
     pub(super) closed: [LocalCounter; CLOSE_REASONS.len()],
     pub(crate) received_bytes: LocalCounter,
     pub(crate) sent_bytes: LocalCounter,
@@ -62,10 +62,10 @@ pub(crate) struct ShardCounters {
     pub(super) operations: CounterArray<256>,
     /// Queries, in the order of [`Query::ALL`]. The last element counts unknown codes.
     pub(super) queries: [LocalCounter; Query::ALL.len() + 1],
-    /// In the order of [`Status::ALL`].
+    /// Error responses, in the order of [`Status::ALL`].
     pub(super) errors: CounterArray<{ Status::ALL.len() }>,
     pub(crate) evictions: LocalCounter,
-    /// In the order of [`LoginResult`].
+    /// Login attempts, in the order of [`LoginResult`].
     pub(super) logins: [LocalCounter; 3],
     pub(crate) frame_budget: Arc<BudgetStats>,
     pub(crate) reply_budget: Arc<BudgetStats>,

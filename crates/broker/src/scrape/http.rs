@@ -1,5 +1,6 @@
-//! The HTTP/1 server for metrics and probes. It has its own threads and runs before the engine opens. A
-//! slow client occupies one thread for two seconds, and no more memory than the longest request.
+//! The HTTP/1 server for metrics and probes. It has its own threads and runs before the engine
+//! opens. A slow client occupies one thread until a two-second timeout, and uses no more memory
+//! than the longest request.
 
 use std::fmt::Write as _;
 use std::future::Future;
@@ -88,7 +89,7 @@ impl MetricsServer {
         Ok(server)
     }
 
-    /// A listener for the progress of recovery, which `/ready` reports.
+    /// Returns the callback that records the progress of recovery, which `/ready` reports.
     pub(crate) fn on_progress(&self) -> impl Fn(OpenProgress) -> ControlFlow<()> + use<> {
         let inner = Arc::clone(&self.inner);
         move |progress| {
@@ -102,7 +103,7 @@ impl MetricsServer {
         *lock(&self.inner.progress) = Some((partitions, partitions));
     }
 
-    /// Reports the state of this broker from now on.
+    /// Records that startup is complete, so that requests report the running broker's state.
     pub(crate) fn set_started(&self, client: Client, shared: Arc<SharedState>) {
         let (engine_metrics, topics) = Default::default();
         self.inner.started.get_or_init(|| RunningBroker { client, shared, engine_metrics, topics });
@@ -273,14 +274,15 @@ impl RunningBroker {
         if reasons.is_empty() { Ok(()) } else { Err(reasons.join("\n")) }
     }
 
-    /// The lines that a node of a cluster adds to its readiness.
+    /// Returns the role and lag lines that a cluster node appends to its `/ready` response.
     fn role_lines(&self) -> String {
         let status = self.shared.cluster.as_ref().map(|cluster| cluster.status());
         status.map_or_else(String::new, |it| format!("role: {}\nlag: {}\n", it.role, it.lag))
     }
 
-    /// Without the shards' statistics only the engine's series are missing: the others matter most
-    /// while a shard is stuck, and a failed scrape would report the broker as down.
+    /// Renders all metrics. If the shards' statistics time out, only the engine's series are
+    /// omitted. The other series matter most while a shard is stuck, and a failed scrape would
+    /// report the broker as down.
     fn metrics(&self) -> String {
         let (began, partition_stats) = (Instant::now(), self.client.known_figures());
         let stats = self.stats().inspect_err(|why| self.shared.events.scrape_failed(why)).ok();

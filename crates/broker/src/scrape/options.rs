@@ -1,4 +1,5 @@
-//! `GET /options/SCOPE`: the rows that DESCRIBE_OPTIONS gives an unrecognised client, as JSON.
+//! `GET /options/SCOPE`: the options that DESCRIBE_OPTIONS returns to a client of an unknown SDK,
+//! as JSON.
 
 use corelog::streams::{OptionDescription, OptionKeys, OptionScope};
 use serde_json::{Value, json};

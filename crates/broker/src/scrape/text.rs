@@ -43,7 +43,7 @@ impl MetricFamilies {
         }
     }
 
-    /// The families in no particular order, without blank lines between them.
+    /// Renders the families in no particular order, without blank lines between them.
     pub(super) fn render(&self) -> String {
         self.recorder.handle().render().replace("\n\n", "\n")
     }

@@ -24,8 +24,9 @@ type ResourcePath<'a> = (Identifier<'a>, Option<Identifier<'a>>);
 pub(super) struct AccessPermit<'a>(Option<(ResourcePath<'a>, Resolved)>);
 
 impl AccessPermit<'_> {
-    /// Checks that the permit covers the topic with these ids; otherwise the client must retry. Pin
-    /// the shard before calling this.
+    /// Checks that the permit covers the topic with these ids; otherwise the client must retry.
+    /// Call `ShardContext::pinned` before this, so that the request cannot reach a later topic with
+    /// the same ids.
     pub(super) fn confirm(
         self,
         server: &ShardServer,
@@ -38,7 +39,7 @@ impl AccessPermit<'_> {
         }
     }
 
-    /// True if the request's path still refers to what was checked.
+    /// Whether the request's path still refers to the stream or topic that was authorised.
     pub(super) fn is_still_valid(self, server: &ShardServer) -> bool {
         self.0
             .is_none_or(|((stream, topic), was)| server.router.resolve(stream, topic) == Some(was))
@@ -139,7 +140,7 @@ pub(super) fn refresh(server: &ShardServer, session: &mut Session) {
                 .zip(topic)
                 .is_some_and(|(all, it)| all.effective_on(it).allows(rules::USE_GROUPS))
             {
-                // It fails only if the group is gone.
+                // Leaving fails only if the group was deleted.
                 let _ = server.groups.leave(Member { group, client });
             }
         }

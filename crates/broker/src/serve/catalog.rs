@@ -17,7 +17,7 @@ use corelog::{PartitionId, TopicConfig};
 #[derive(Default)]
 struct UsageStats {
     partitions: HashMap<PartitionId, Figures>,
-    /// By stream and topic.
+    /// The totals by stream id and topic id.
     topics: HashMap<(u32, u32), UsageTotals>,
     streams: HashMap<u32, UsageTotals>,
 }

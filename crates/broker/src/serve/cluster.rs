@@ -43,9 +43,9 @@ pub(super) async fn non_leader_refusal(
     }
 }
 
-/// Whether to refuse a login. A node outside any cluster knows neither the users nor another node.
-/// A node without a leader refuses too, or the clients that it has just dismissed would reconnect
-/// and stay.
+/// Whether to refuse a login. A node that has not joined a cluster refuses, because it knows
+/// neither the users nor another node. A node without a leader refuses shortly after a dismissal,
+/// because the dismissed clients would otherwise reconnect to it and stay.
 async fn refuses_login(server: &ShardServer, cluster: &Cluster) -> bool {
     cluster.status().members.is_empty()
         || (dismissal::was_recently_dismissed(&server.shared)
@@ -116,8 +116,8 @@ pub(super) fn route(server: &ShardServer, session: &Session, request: &Request) 
     let own = status.members.iter().find(|member| member.id == status.id).ok_or(NOT_ACCEPTED)?;
     let number = session.login.as_ref().ok_or(NOT_ACCEPTED)?.session;
     let mut out = request.client.to_le_bytes().to_vec();
-    // Write the session number twice. Replies carry it as their commit number, so it is also the
-    // watermark.
+    // Write the session number twice: as the session, and as the watermark. Replies carry the
+    // session number as their commit number, so the two are equal.
     [number, number].into_iter().for_each(|number| put_u64(&mut out, number));
     response::encode_node(&mut out, &node_info(own, true));
     Ok(Response::success(out))
@@ -166,7 +166,7 @@ pub(super) async fn send(
 pub(super) struct OffsetReplicationGuard<'a>(Option<(&'a Cluster, PartitionId, ConsumerKey)>);
 
 impl<'a> OffsetReplicationGuard<'a> {
-    /// Creates the guard. It does nothing on a single node, or if `may_move` is false.
+    /// Creates the guard. It does nothing on a single node, or if `may_change` is false.
     pub(super) fn new(
         server: &'a ShardServer,
         partition: PartitionId,

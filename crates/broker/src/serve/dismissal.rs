@@ -18,16 +18,16 @@ use crate::wire::status::Status;
 /// How long a node without contact to a leader responds with `NOT_ACCEPTED` before it closes the
 /// connection. A leader handover takes less time.
 const LEADERLESS_GRACE: Duration = Duration::from_secs(1);
-/// How long logins are refused after a dismissal, since dismissed clients may reconnect again
-/// during the election. It is below the 5 s after which a new client retries the login that it
-/// needs to learn the other addresses.
+/// How long a node without a leader refuses logins after a dismissal, because dismissed clients may
+/// reconnect during the election. It is below the 5 s after which a new client retries its login,
+/// without which that client cannot learn the other nodes' addresses.
 const LOGIN_PAUSE: Duration = Duration::from_secs(4);
 
 /// Why a connection is closed instead of getting a response.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Dismissal {
-    /// If this were reported as a status, the client would retry, and mistake a follower's refusal
-    /// for the request's outcome.
+    /// The request may or may not have been applied. If this were reported as a status, the client
+    /// would retry, and mistake a follower's refusal for the request's outcome.
     #[error("this node has no majority or no cluster, so the outcome of a request is unknown")]
     OutcomeUnknown,
     #[error("this node does not lead, so the client must reconnect to another")]

@@ -26,8 +26,8 @@ const UNASSIGNED_PARTITION: u32 = u32::MAX;
 /// The limit on partitions that one round-robin poll tries. The next poll continues after them.
 const ROUND_ROBIN_PARTITIONS_MAX: usize = 64;
 
-/// A send to a new data directory waits for the first read of the bucket, checking up to this many
-/// times.
+/// The maximum number of checks while a send to a new data directory waits for the first read of
+/// the bucket.
 const BUCKET_CHECKS_MAX: usize = 1000;
 const BUCKET_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -226,7 +226,7 @@ async fn poll_partition(
     }
 }
 
-/// The error of a poll that may have met a batch over its limit.
+/// A poll error that may report a batch that is longer than the poll's limit.
 trait BatchLimitError {
     fn needed_bytes(&self) -> Option<usize>;
 }
@@ -357,7 +357,8 @@ pub(super) async fn flush(server: &ShardServer, body: &[u8]) -> HandlerResult {
     let ack = if is_durable { Ack::Durable } else { Ack::Written };
     let mut flushed = shard.flush(id, ack).await;
     if flushed.is_ok() && is_durable && server.shared.cluster.is_some() {
-        // Only a flush with `Ack::Written` drains a replica's automatic journal.
+        // Flush again, because only a flush with `Ack::Written` drains a replica's on-demand
+        // journal.
         flushed = shard.flush(id, Ack::Written).await;
     }
     match flushed {

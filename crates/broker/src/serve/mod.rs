@@ -71,7 +71,7 @@ pub(crate) struct ShardServer {
     pub(crate) reply_memory: Rc<Budget>,
     /// A single permit, which serialises the expensive step of TLS handshakes.
     pub(crate) handshake_permits: Rc<Budget>,
-    /// The most bytes that a poll returns, unless its first batch is longer.
+    /// The maximum number of bytes that a poll returns, unless its first batch is longer.
     pub(crate) poll_bytes: usize,
 }
 
@@ -125,7 +125,8 @@ impl From<MalformedBody> for Failure {
     }
 }
 
-/// Handles one request. The checks run in the same order as in the reference server.
+/// Handles one request. The checks run in the same order as in the reference server (Apache Iggy's
+/// own).
 pub(crate) async fn handle_request(
     server: &ShardServer,
     session: &mut Session,

@@ -98,8 +98,8 @@ async fn write_offset(
         .map_err(Failure::Refused)
 }
 
-/// Runs `submit` if the group has no members and the user may manage its topic. An evicted member is refused,
-/// because its late commit could undo its successor's.
+/// Runs `submit` if the group has no members and the user may manage its topic. An evicted member
+/// is refused, because its late commit could overwrite the offset that its successor stored.
 fn if_group_is_empty<T>(
     server: &ShardServer,
     session: &Session,

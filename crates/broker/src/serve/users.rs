@@ -82,7 +82,7 @@ async fn update(server: &ShardServer, session: &Session, body: &[u8]) -> Handler
         None => "updated",
     };
     let user = find(server, session, user)?;
-    // Only root may rename root. Otherwise another user could lock it out by choosing a secret
+    // Only root may rename root. Otherwise another user could lock root out by giving it an unknown
     // name.
     if user.id == ROOT_ID && name.is_some() && session_user(session)?.id != ROOT_ID {
         return Err(status::from_user_change_error(&UserChangeError::CannotRestrictRoot));
@@ -213,7 +213,7 @@ fn empty_response(committed: Result<Arc<User>, Failure>) -> HandlerResult {
     committed.map(|_| Response::change_succeeded(&[]))
 }
 
-/// Converts a refusal, and logs it if the operator has to act on it.
+/// Converts the error of a user change, and logs it if the operator has to act on it.
 fn change_error_to_failure(server: &ShardServer, why: &UserChangeError) -> Failure {
     if matches!(why, UserChangeError::Io(_) | UserChangeError::Full) {
         server.shared.events.user_change_failed(why);

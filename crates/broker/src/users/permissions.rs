@@ -35,7 +35,8 @@ impl PermissionFlags {
         PermissionFlags(self.0 | other.0)
     }
 
-    /// True if it has one of `wanted`. Each `manage` flag includes the `read` flag after it.
+    /// Whether any of the `wanted` flags is granted. Each `manage` flag implies the `read` flag in
+    /// the next bit.
     pub(crate) const fn allows(self, wanted: PermissionFlags) -> bool {
         const MANAGE: u16 = 0b0101_0101;
         (self.0 | (self.0 & MANAGE) << 1) & wanted.0 != 0

@@ -9,7 +9,7 @@ use super::user::{Token, User};
 #[derive(Clone)]
 pub(crate) struct Principal {
     user: Arc<User>,
-    /// The token that it logged in with.
+    /// The token that the connection logged in with, if any.
     token: Option<Token>,
     /// The generation of the table that `user` is from.
     seen_generation: Option<u64>,
@@ -17,7 +17,8 @@ pub(crate) struct Principal {
 }
 
 impl Principal {
-    /// `user` may be from an older table; the first refresh catches up.
+    /// Creates the principal of a new login. `user` may come from an outdated table; the first
+    /// refresh updates it.
     pub(crate) fn new(user: Arc<User>, token: Option<Token>) -> Principal {
         Principal { user, token, seen_generation: None, is_revoked: false }
     }
@@ -32,7 +33,8 @@ impl Principal {
         &self.user.name
     }
 
-    /// Catches up with `users`. True if the user has changed or was revoked.
+    /// Updates the user from the current table in `users`. Returns true if the user has changed or
+    /// the login was revoked.
     pub(crate) fn refresh(&mut self, users: &UserStore) -> bool {
         let generation = Some(users.generation());
         let is_expired = self.token.as_ref().is_some_and(Token::is_expired);

@@ -23,8 +23,8 @@ use crate::{credentials, private_file};
 /// The capacity of the queue of changes. Further changes get a retryable refusal.
 const QUEUE_CAPACITY: usize = 256;
 
-/// The limit on one user's changes in flight, so that the user cannot delay logins or its own
-/// revocation.
+/// The limit on one user's changes in flight, so that a flood of changes cannot delay logins or
+/// that user's revocation.
 const CHANGES_PER_USER_MAX: usize = 4;
 
 type ChangeResult = Result<Arc<User>, UserChangeError>;
@@ -56,7 +56,7 @@ struct PublishedUsers {
     table: ArcSwap<UserTable>,
     /// Incremented after each new table.
     generation: AtomicU64,
-    /// The data directory, while it may be written to.
+    /// The data directory. `None` once the [`WriteGuard`] is dropped.
     data: Mutex<Option<PathBuf>>,
     /// The cluster, if any. Changes are then proposed to it, and take effect through
     /// [`Record::replace`].
@@ -75,7 +75,7 @@ impl Drop for WriteGuard {
 }
 
 impl UserStore {
-    /// Starts the thread, which ends when the `Users` are dropped.
+    /// Starts the thread that stores changes. It ends when the `UserStore` is dropped.
     pub(crate) fn start(data: &Path, table: UserTable) -> io::Result<(UserStore, WriteGuard)> {
         let (table, generation) = (ArcSwap::from_pointee(table), AtomicU64::new(0));
         let (data, cluster) = (Mutex::new(Some(data.to_owned())), Mutex::default());
@@ -92,7 +92,7 @@ impl UserStore {
         Ok((users, writer))
     }
 
-    /// The users as a cluster replicates them.
+    /// Returns the users as the [`Record`] that a cluster replicates.
     pub(crate) fn replicated_record(&self) -> Arc<dyn Record> {
         Arc::<PublishedUsers>::clone(&self.published)
     }
@@ -106,7 +106,8 @@ impl UserStore {
         self.published.table.load_full()
     }
 
-    /// Changes when the table does. A table that is read afterwards is at least that new.
+    /// Returns a counter that increases whenever the table changes. A table that is read afterwards
+    /// is at least that new.
     pub(super) fn generation(&self) -> u64 {
         self.published.generation.load(Ordering::Acquire)
     }
@@ -121,7 +122,7 @@ impl UserStore {
         Ok(ChangeGuard(self, author))
     }
 
-    /// Makes a change, which is durable and in force on all shards when this returns.
+    /// Applies a change. On success it is durable and in effect on all shards.
     pub(crate) async fn change(&self, author: Principal, change: UserChange) -> ChangeResult {
         let (sender, outcome) = oneshot::channel();
         self.changes.try_send((author, change, sender)).map_err(|_| UserChangeError::Busy)?;
@@ -143,7 +144,8 @@ impl PublishedUsers {
         }
         let (table, user) = before.apply(change)?;
         let bytes = file::encode(&table);
-        // The margin lets a full file still take a deactivation, which adds a byte.
+        // The one-byte margin allows a user to be deactivated even if the file is full, because
+        // `false` is a byte longer than `true`.
         if bytes.len() > file::BYTES_MAX && bytes.len() > file::encode(&before).len() + 1 {
             return Err(UserChangeError::Full);
         }
@@ -173,7 +175,8 @@ impl PublishedUsers {
     }
 }
 
-/// The root user's password hash on a line, then the users `file`.
+/// Encodes the replicated state: a line with the root user's password hash, followed by the
+/// contents of the users `file`.
 fn with_root_password(table: &UserTable, file: &[u8]) -> Vec<u8> {
     let hash = table.get(ROOT_ID).map_or("", |root| &root.password);
     [hash.as_bytes(), b"\n", file].concat()

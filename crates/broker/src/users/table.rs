@@ -13,7 +13,7 @@ use crate::root::ROOT_ID;
 const TOKENS_MAX: usize = 100;
 
 pub(crate) struct UserTable {
-    /// Ids are never reused.
+    /// The id of the next user. Ids are never reused.
     pub(super) next_id: u32,
     users: BTreeMap<u32, Arc<User>>,
     by_name: HashMap<String, u32>,
@@ -22,7 +22,7 @@ pub(crate) struct UserTable {
 
 /// A change whose secrets are already hashed.
 pub(crate) enum UserChange {
-    /// Its id is assigned when it is applied.
+    /// Creates a user. The id is assigned when the change is applied.
     Create(User),
     Delete(u32),
     Edit(u32, UserEdit),
@@ -88,8 +88,8 @@ impl UserTable {
         self
     }
 
-    /// Copies the deactivation counts, which are not replicated, from `before` into this table from
-    /// another node.
+    /// Copies the deactivation counts from the previous local table `before`, because they are not
+    /// replicated. Also counts the deactivations that this table introduces.
     pub(super) fn with_local_state_from(mut self, before: &UserTable) -> UserTable {
         for user in self.users.values_mut() {
             let Some(earlier) = before.get(user.id) else { continue };

@@ -17,7 +17,8 @@ pub(crate) struct User {
     pub(crate) name: String,
     pub(crate) created_us: u64,
     pub(crate) is_active: bool,
-    /// The Argon2id hash as a PHC string. The root user's has a file of its own.
+    /// The password's Argon2id hash, as a PHC string. The root user's hash is stored in a separate
+    /// file.
     pub(crate) password: String,
     pub(crate) permissions: Option<Permissions>,
     pub(crate) tokens: Vec<Token>,
@@ -40,7 +41,7 @@ impl User {
         User {
             id: ROOT_ID,
             name: ROOT_NAME.to_owned(),
-            // As the reference server reports it.
+            // The reference server reports this creation time for the root user.
             created_us: 1,
             is_active: true,
             password: String::new(),

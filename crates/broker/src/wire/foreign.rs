@@ -36,7 +36,8 @@ impl ForeignProtocol {
             {
                 Some(ForeignProtocol::Legacy)
             }
-            // A length, then the key and the version of Metadata or ApiVersions.
+            // A Kafka request starts with a length, then the API key (Metadata or ApiVersions) and
+            // its version.
             [0, 0, 0..=3, _, 0, 3 | 18, 0, 0..=31, ..] => Some(ForeignProtocol::Kafka),
             _ => HTTP_PREFIXES
                 .iter()

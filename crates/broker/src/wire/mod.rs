@@ -1,4 +1,5 @@
-//! The Iggy wire protocol: encoding and decoding, without I/O.
+//! The Iggy wire protocol: encoding and decoding, without I/O. "The reference server" is Apache
+//! Iggy's own server, whose behaviour the broker matches.
 //!
 //! | module | contents |
 //! | --- | --- |

@@ -84,7 +84,7 @@ numbers! {
         GetUsers = 32,
         /// A login of an older protocol.
         LegacyLogin = 38,
-        /// A login with a token of an older protocol.
+        /// A token login of an older protocol.
         LegacyTokenLogin = 44,
         GetPersonalAccessTokens = 41,
         PollMessages = 100,

@@ -2,7 +2,7 @@
 
 use corelog::streams::OptionKeys;
 
-/// 0.11.0, as a login carries it: `major << 20 | minor << 10 | patch`.
+/// The protocol version 0.11.0, encoded as in a login: `major << 20 | minor << 10 | patch`.
 pub(crate) const VERSION: u32 = 11 << 10;
 
 /// The oldest supported version: the same minor version with patch 0.

@@ -9,6 +9,9 @@ use corelog_cluster::WriteError;
 use crate::users::UserChangeError;
 
 /// A protocol error code. Success is 0, which has no constant here.
+///
+/// `NOT_ACCEPTED` guarantees that the request was not applied, so it can be retried. `NOT_DONE`
+/// means that the outcome is unknown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Status(pub(crate) u32);
 
@@ -184,7 +187,8 @@ pub(crate) fn from_cluster_error(error: WriteError) -> Status {
     }
 }
 
-/// True for a partition that a full disk kept from opening, as on its first use. The supervisor retries.
+/// Whether a partition failed to open because the disk is full, for example on its first use. The
+/// supervisor retries such a partition.
 fn lacks_space(reason: &FailureReason) -> bool {
     let FailureReason::Open(error) = reason else { return false };
     matches!(&**error, storage::OpenError::Io(error) if error.is_full())

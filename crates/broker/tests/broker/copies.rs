@@ -13,16 +13,18 @@ use crate::client::{Client, join};
 use crate::messages::{self, CONSUMER, PollFrom};
 use crate::running::TestBroker;
 
-/// The tolerance: up to 4 KiB of a batch arrive with its header, and up to 4 KiB are saved for the next write.
+/// The tolerance, in copies per byte. Up to 4 KiB of a batch are read together with its header, and
+/// up to 4 KiB are kept for the next write; both are copied again.
 const TOLERANCE: f64 = 0.1;
 
-/// The workloads: messages of 1,000 bytes per batch, the number of batches, and the expected copies
+/// Each workload's messages per batch (of 1,000 bytes each), number of batches, and expected copies
 /// per byte. Batches of one message have no expectation, because how often their block is rewritten
 /// depends on the disk.
 const WORKLOADS: [(u32, usize, Option<f64>); 3] =
     [(1000, 24, Some(1.0)), (100, 100, Some(1.0)), (1, 300, None)];
 
-// Copies are counted per process, and other tests move uninitialised memory that once held a payload.
+// Runs in its own process, because copies are counted per process and other tests move
+// uninitialised memory that once held a payload.
 #[test]
 fn a_message_is_copied_once_from_a_socket_to_the_device_and_never_to_a_socket() {
     let name = "copies::a_message_is_copied_once_from_a_socket_to_the_device_and_never_to_a_socket";

@@ -104,7 +104,7 @@ fn key_and_round_robin_partitioning_select_the_right_partitions() {
 fn a_send_with_enforce_fsync_is_acknowledged_only_when_durable() {
     let broker = TestBroker::start();
     let mut client = broker.log_in();
-    // `enforce_fsync`: a string key, a bool.
+    // The option `enforce_fsync = true`, encoded as a string key and a bool value.
     let option = [&[2, 13, 0, 0, 0][..], b"enforce_fsync", &[3, 1, 0, 0, 0, 1]].concat();
     create(&mut client, 1, &option);
     send(&mut client, &to_partition(0), &["kept"]);

@@ -1,4 +1,5 @@
-//! The program as it is deployed: mounted secrets, inherited variables, directory modes and other clients.
+//! Tests the broker executable as it is deployed: mounted secrets, inherited variables, directory
+//! modes and clients of other protocols.
 
 use std::fs::{self, Permissions};
 use std::io::Read;

@@ -10,7 +10,6 @@ use crate::messages::{
 };
 use crate::running::TestBroker;
 
-/// Every request except a ping requires a login.
 #[test]
 fn requests_other_than_a_ping_are_refused_before_a_login() {
     let broker = TestBroker::start();
@@ -208,7 +207,6 @@ fn a_new_login_with_the_same_client_id_fences_the_old_connection() {
     assert_eq!(parse_poll(&all).messages.len(), 1, "nothing was sent");
 }
 
-/// The broker parses the same frames whether they arrive fragmented or coalesced.
 #[test]
 fn frames_may_arrive_fragmented_or_coalesced() {
     let broker = TestBroker::start();

@@ -84,7 +84,7 @@ fn many_megabyte_batches_keep_memory_below_the_limit() {
 fn explicit_settings_that_exceed_the_memory_limit_cause_a_warning() {
     let data = directory();
     for (flags, part) in [
-        // These three equal their defaults.
+        // These three values equal the defaults, but are set explicitly.
         ("--reply-memory 256MiB", "reply_memory 256 MiB"),
         ("--frame-memory 256MiB", "frame_memory 256 MiB"),
         ("--engine-write-bytes 64MiB", "engine buffers 80 MiB"),
@@ -120,7 +120,7 @@ fn the_pools_are_resident_from_the_start_only_with_prefault() {
     assert!(lazy < 64 && eager >= 64, "{lazy} and {eager} MiB");
 }
 
-/// Starts a broker with only enough memory for one poll of a `LONG` message.
+/// Starts a broker with only enough memory for one poll of a message of `LARGE_MESSAGE_BYTES`.
 fn start_with_scarce_memory() -> TestBroker {
     TestBroker::start_with(|config| {
         (config.memory_limit, config.metrics) = (Some(32 << 20), "127.0.0.1:0".parse().ok());
@@ -140,7 +140,8 @@ fn only_a_poll_of_a_large_batch_disconnects_a_stalled_oversized_frame() {
         let body = [poll_body(&CONSUMER, Some(0), from, 10, true), vec![0; padding]].concat();
         parse_poll(&consumer.query(100, &body)).messages.len()
     };
-    // This request is oversized itself, and must not wait for its own memory.
+    // The padding makes this request an oversized frame. Its poll must not wait for the memory that
+    // the frame holds.
     assert_eq!(poll(PollFrom::Next, 1 << 20), 1);
     stalled.send_raw(&stalled.frame(160, 0, &vec![0; 1 << 20])[..1000]);
     broker.http().await_metric(FRAME_BYTES, |bytes| bytes > 0.0);
@@ -180,7 +181,8 @@ fn small_polls_are_served_while_a_large_poll_waits_for_memory() {
     assert_eq!([0; 4].map(|offset| poll(&mut consumer, 0, offset)), [10; 4]);
 
     stalled.send_raw(&stalled.frame(160, 0, &vec![0; LARGE_MESSAGE_BYTES])[..1000]);
-    // A client that is silent for 2 s would lose its memory.
+    // Keep sending bytes, because a client that is silent for 2 s is disconnected to free its
+    // memory.
     let (stop, stopped) = mpsc::channel::<()>();
     let trickle = thread::spawn(move || {
         while stopped.recv_timeout(Duration::from_millis(20)) == Err(RecvTimeoutError::Timeout) {

@@ -186,7 +186,7 @@ fn the_port_is_free_at_once_after_a_stop_with_a_client_connected() {
 #[test]
 fn a_thousand_partitions_work_under_a_low_open_file_limit() {
     let data = directory();
-    // As many shards as the machine has CPUs.
+    // Without `--shards`, the broker has as many shards as the machine has CPUs.
     let launcher = program().flags("--listen 127.0.0.1:0 --data").arg(data.path());
     let launcher = launcher.env(PASSWORD_VARIABLE, "iggy");
     let program = launcher.after("ulimit -n 1024 && ulimit -Sn 256").start();
@@ -196,7 +196,7 @@ fn a_thousand_partitions_work_under_a_low_open_file_limit() {
         assert_eq!(send(&mut client, &to_partition(partition), &["x"]).status(), 0);
     }
     let log = program.terminate();
-    // Whether the disk is slow depends on the machine's load, not on the limits.
+    // Ignore `io_slow` warnings, which depend on the machine's load and not on the limits.
     let warns = log.lines().any(|line| line.contains("WARN") && !line.contains("io_slow"));
     assert!(log.contains("from 256 to 1024") && !warns, "{log}");
     assert_eq!(log.matches("defaults_scaled").count(), 1);
@@ -278,7 +278,7 @@ fn files_of_a_deleted_stream_that_are_restored_after_a_kill_are_kept() {
 fn a_deletion_that_resumes_at_startup_is_logged() {
     let data = directory();
     let (program, mut client) = with_one_message(data.path());
-    // A file in place of the trash makes the deletion fail after its commit.
+    // A file in place of the trash directory makes the deletion fail after its commit.
     fs::write(data.path().join("trash"), "").unwrap();
     client.execute(DELETE_STREAM, &STREAM_0);
     drop(program);
@@ -328,7 +328,8 @@ fn readiness_returns_only_when_a_segment_can_be_created_again() {
     let http = broker.http();
     let mut client = broker.log_in();
     create(&mut client, 1, &options_block(&[("segment_size", "1MiB")]));
-    // A directory takes the name of the second segment. Unlike a change of mode, this also stops root.
+    // A directory with the second segment's name blocks its creation. Unlike a change of
+    // permissions, this also works for root.
     let partition = broker.directory().join("data").join(PARTITION);
     let obstacle = partition.join(format!("{:020}.log", 11));
     fs::create_dir(&obstacle).unwrap();
@@ -338,7 +339,7 @@ fn readiness_returns_only_when_a_segment_can_be_created_again() {
         || send(&mut client, &to_partition(0), &[&large]).status(),
         |status| *status != 0,
     );
-    // Checks are a second apart, and the refusal itself counts for three seconds.
+    // Health checks are a second apart, and the refusal alone fails readiness for three seconds.
     http.await_rise("corelog_broker_health_checks_total", 4);
     let why = http.await_get("/ready", 503, "appends are failing");
     assert!(why.contains(PARTITION), "{why}");

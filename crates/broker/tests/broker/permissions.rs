@@ -262,7 +262,7 @@ fn a_queued_deletion_does_not_apply_to_a_new_topic_with_the_same_id() {
     ];
     for (client, operation, body) in &mut requests {
         client.send_raw(&client.frame(*operation, 0, body));
-        // The shard has picked up the request once it has replied to two later ones.
+        // The shard has picked up the request once it has replied to two later pings.
         (0..2).for_each(|_| drop(root.query(1, &[])));
     }
     let codes = requests.map(|(client, ..)| client.receive().result());

@@ -22,7 +22,7 @@ fn a_starting_broker_is_healthy_and_reports_its_progress() {
     // Opening a pipe blocks, which stalls the startup.
     mkfifoat(CWD, data.path().join("users"), Mode::RWXU).unwrap();
 
-    // The address is printed only after startup.
+    // Choose the address in advance, because the broker prints it only after startup.
     let http = Http(unique_address(19_090));
     let _program = broker(&data).args(["--metrics", &http.0.to_string()]).spawn();
     until("bound", || TcpStream::connect(http.0), Result::is_ok).unwrap();

@@ -11,8 +11,8 @@ use crate::recorded::{Exchange, exchanges, recorded_batches};
 use crate::reply_fields::fields;
 use crate::running::TestBroker;
 
-/// The connection and sequence number of the poll that needs the batches after the first, whose
-/// sends the recording omits.
+/// The connection and sequence number of the first poll that needs the batches whose sends the
+/// recording omits.
 const POLL_OF_OMITTED_BATCHES: (u64, u64) = (0, 45);
 
 #[test]

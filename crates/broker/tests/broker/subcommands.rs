@@ -1,5 +1,5 @@
-//! The subcommands, the released flags that they replace, their help, and options that have no
-//! effect.
+//! Tests the subcommands, their help, options that have no effect, and the flags of earlier
+//! releases that the subcommands replace.
 
 use std::ffi::OsString;
 

@@ -119,7 +119,7 @@ impl RunningBroker {
         });
     }
 
-    /// Checks the messages from `next` on, and returns the end of the log.
+    /// Checks the messages from offset `next` on, and returns the log's end offset.
     fn verify_from(&mut self, mut next: u64) -> u64 {
         loop {
             let messages = parse_poll(&self.client.query(100, &poll_body_from(next))).messages;

@@ -36,7 +36,7 @@ fn an_expired_token_loses_its_access_and_frees_its_name() {
     create_token(&mut root, "long", 3_600_000_000);
     assert_ne!(root.query(41, &[]).body[5..], [0; 8]);
     root.execute(147, &name("long")).expect_ok();
-    // A token that expires before its first use frees its name for the next one.
+    // Retry if the token expires before its first use. Its name is then free for the next attempt.
     let mut client = broker.connect();
     let log_in = || {
         let token = create_token(&mut root, "short", 500_000);

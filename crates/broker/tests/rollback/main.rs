@@ -1,5 +1,6 @@
-//! The previous release takes over a healthy node of this build, and this build then continues.
-//! `CORELOG_OLD_BIN` is the directory of its programs.
+//! Tests a rollback: the previous release runs on a healthy node that this build has written, and
+//! this build then runs on it again. `CORELOG_OLD_BIN` is the directory of the previous release's
+//! executables.
 
 #![expect(dead_code, reason = "the modules are shared with the damage matrix")]
 

@@ -52,7 +52,6 @@ pub(crate) fn set_active(admin: &mut Client, user: &str, is_active: bool) -> Rep
     admin.execute(142, &join([&named_id(user), &[0, 1, 2 - u8::from(is_active)]]))
 }
 
-/// The permissions that the broker reports for `user`.
 pub(crate) fn permissions_of(admin: &mut Client, user: &str) -> Vec<u8> {
     admin.query(31, &named_id(user)).body[18 + user.len()..].to_vec()
 }

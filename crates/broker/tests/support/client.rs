@@ -91,7 +91,6 @@ impl Client {
         self.try_receive()
     }
 
-    /// Reads the next frame.
     pub(crate) fn receive(&mut self) -> Reply {
         self.try_receive().unwrap()
     }

@@ -23,7 +23,7 @@ pub(crate) struct Nodes {
     /// Command-line options for every node that starts from now on.
     pub(crate) options: Vec<&'static str>,
     pub(crate) variables: &'static [(&'static str, &'static str)],
-    /// The offset of each node's client and peer ports.
+    /// The number that is added to the base client and peer ports for each node.
     pub(crate) ports: [usize; 5],
     /// The peer addresses that the nodes advertise, if not their own.
     pub(crate) proxies: Vec<String>,

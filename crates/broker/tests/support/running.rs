@@ -42,12 +42,12 @@ impl TestBroker {
         Http(self.broker().metrics().unwrap())
     }
 
-    /// A client that has connected and not logged in.
+    /// Returns a client that is connected but not logged in.
     pub(crate) fn connect(&self) -> Client {
         Client::connect(self.broker().listen())
     }
 
-    /// A client that has logged in.
+    /// Returns a client that is logged in as root.
     pub(crate) fn log_in(&self) -> Client {
         Client::root(self.broker().listen())
     }

@@ -177,7 +177,8 @@ fn a_full_disk_can_be_backed_up_with_a_running_or_stopped_broker() {
             }
         };
         back_up("running");
-        // On btrfs a write has failed, and these checks reopen the poisoned partition.
+        // On btrfs a write has failed. Wait for the health checks, which reopen the poisoned
+        // partition.
         broker.http().await_rise("corelog_broker_health_checks_total", 4);
         back_up("reopened");
         assert!(check(&mut client) >= sent, "{kind}, journal {journal}");

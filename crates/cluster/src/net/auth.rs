@@ -33,7 +33,7 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
 const SECRET_BYTES_MIN: usize = 16;
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
-/// Returns the TLS configuration with the node's current certificate.
+/// A callback that returns the TLS configuration with the node's current certificate.
 pub(crate) type CertificateProvider = Arc<dyn Fn() -> Arc<ServerConfig> + Send + Sync>;
 
 /// A file of [`Credentials`] cannot be used. The message contains nothing of the secret.

@@ -16,7 +16,7 @@ use tokio::io::{
 use super::{IO_TIMEOUT, unexpected_message};
 
 const HEADER_LEN: usize = 12;
-/// The largest message is a checkpoint.
+/// The limit is high because a message may hold a whole checkpoint.
 const MESSAGE_BYTES_MAX: usize = 512 << 20;
 
 pub(crate) trait Duplex: AsyncRead + AsyncWrite + Send + Sync + Unpin {}

@@ -71,7 +71,7 @@ pub(crate) struct NodeReport {
     pub(crate) clock_us: u64,
     pub(crate) election_timeout_ms: u64,
     pub(crate) is_suspect: bool,
-    /// Whether the node knows no reason why another node should lead instead.
+    /// Whether the node is ready, and knows of no reason why another node should lead instead.
     pub(crate) is_fit_to_lead: bool,
     /// The node's last log entry, if it is the leader.
     #[serde(with = "crate::codec")]
@@ -98,8 +98,8 @@ pub(crate) struct ReportDetails {
 /// The fields of a report that were added after version 0.1.3.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct ProgressReport {
-    /// The index of the node's next entry to apply and, while it receives a snapshot, the sum of
-    /// its partitions' committed offsets.
+    /// A measure of how far the node has caught up: the index of its next entry to apply and, while
+    /// it receives a snapshot, the sum of its partitions' committed offsets.
     pub(crate) position: (u64, u64),
     pub(crate) missing_messages: u64,
     pub(crate) problem: Option<String>,
@@ -135,13 +135,14 @@ struct PeerState {
     recorded_address: String,
     /// The address at which the peer was found after the recorded one stopped working.
     discovered_address: Option<String>,
-    /// The peer's last details, and this node's cumulative bytes of completed sends when it
-    /// requested them.
+    /// The peer's last report details, with the cumulative bytes of sends that this node had
+    /// completed when it requested them.
     details: Option<(ReportDetails, u64)>,
     idle_connections: Vec<(Connection, Instant)>,
     report: Option<(NodeReport, Instant)>,
     round_trips: [Duration; ROUND_TRIP_SAMPLES],
-    /// The highest position that the peer has reported, and when it first reported it.
+    /// The highest `ProgressReport::position` that the peer has reported, and the time when it
+    /// first did so.
     last_advance: Option<((u64, u64), Instant)>,
 }
 
@@ -260,8 +261,8 @@ impl Peers {
         lock(&self.nodes).values().filter_map(shortest).max().unwrap_or_default()
     }
 
-    /// Returns how long the node refuses to vote for another candidate after it has acknowledged a
-    /// request.
+    /// Returns the leader lease that an acknowledgement from the node `id` grants. The node votes
+    /// for no other candidate during that time.
     pub(crate) fn lease(&self, id: u64) -> Duration {
         let Some(report) = self.with_peer(id, |peer_state| peer_state.report) else {
             return self.timing.lease();

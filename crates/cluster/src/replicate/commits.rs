@@ -1,7 +1,7 @@
 //! Limits how often a follower learns of a new commit index.
 //!
-//! openraft announces every commit at once, mostly in a request of its own. That doubles the messages, and
-//! has followers apply entries one by one although no client waits for them.
+//! openraft announces every commit at once, mostly in a request of its own. That doubles the number
+//! of messages, and makes followers apply entries one by one although no client waits for them.
 
 use std::time::Duration;
 

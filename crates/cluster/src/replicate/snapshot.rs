@@ -38,8 +38,8 @@ pub(crate) enum SnapshotMessage {
 /// The receiver's response to a checkpoint: the offset from which it needs each partition, or the
 /// vote of a later leader.
 ///
-/// A node that runs an older release and has a full disk appends a request to leave out batches,
-/// which is ignored.
+/// A node that runs an older release and has a full disk adds a trailing field that requests a
+/// snapshot without batches. That field is ignored.
 pub(crate) type ResumeOffsets = Result<Vec<u64>, Coded<Vote>>;
 
 pub(crate) async fn send(

@@ -67,7 +67,8 @@ impl Store {
         match result {
             _ if !self.is_current(partition) => Ok(ReadOutcome::Deleted(u64::MAX)),
             _ if offset < start => Ok(ReadOutcome::Deleted(start)),
-            // Level 1 stores no committed start offsets, so the local start offset decides.
+            // Cluster level 1 stores no committed start offsets, so everything below the first
+            // local offset counts as deleted.
             Ok(first) if first > offset && level == ClusterLevel::One => {
                 Ok(ReadOutcome::Deleted(first))
             }
@@ -174,7 +175,8 @@ impl Store {
         Ok(())
     }
 
-    /// Responds to [`Query::Batch`]. `Damaged` and `Deleted` mean that this node has the entry.
+    /// Responds to [`Query::Batch`]. The responses `Damaged` and `Deleted` imply that this node has
+    /// the entry, but not its batch.
     pub(crate) async fn serve_batch(&self, index: u64, wanted: &Batch) -> Response {
         let held = self.state().slots.get(&index).and_then(|slot| {
             let is_same = batch_of(&slot.entry)?.checksum == wanted.checksum;

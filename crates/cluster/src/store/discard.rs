@@ -35,7 +35,8 @@ pub(super) enum DiscardReason {
     Contradicted,
     /// The Raft log ends before these batches.
     BeyondLog,
-    /// The leader has no batches below this offset to compare them with, so they may be committed.
+    /// A snapshot has no batches below this offset to compare the local batches with, so they may
+    /// be committed.
     Unproven(u64),
     /// The batches have failed the history check at startup, possibly at committed offsets. They
     /// may mix two histories, so their quarantined copy gets a name that `salvage` ignores.
@@ -116,7 +117,7 @@ impl Store {
         }
         let log = self.client.log(partition.id());
         loop {
-            // A stale tail needs no new fork, because it belongs to a fork that is already
+            // Truncating stale batches needs no new fork record, because their fork is already
             // recorded.
             if !is_stale {
                 self.begin_fork(partition, end).await?;

@@ -96,7 +96,8 @@ pub(super) fn may_be_stale(data: &Path, catalog: &Catalog) -> bool {
 }
 
 impl Store {
-    /// Reads the forks, and deletes those of partitions that no longer exist. Blocks.
+    /// Loads the recorded forks, and deletes the records of partitions that no longer exist.
+    /// Blocks.
     pub(super) fn load_forks(&self) -> io::Result<()> {
         let partitions: HashMap<_, _> = self
             .partitions()
@@ -134,15 +135,16 @@ impl Store {
         Ok(stale_from(&forks, self.generation(partition).await?))
     }
 
-    /// Declares every copy of the partition's directory stale from `offset` on, including the current one.
+    /// Records a fork, which marks every copy of the partition's directory as stale from `offset`
+    /// on, including the current directory.
     pub(super) async fn begin_fork(
         &self,
         partition: PartitionIncarnation,
         offset: u64,
     ) -> io::Result<()> {
         let generation = self.generation(partition).await?.max(self.latest_generation(partition));
-        // Include the clock, because an unmounted directory may have a generation whose record was
-        // lost with the cluster's directory.
+        // Make the generation at least the current time, because an unmounted directory may have a
+        // generation whose record was lost with the cluster's directory.
         let generation = generation.saturating_add(1).max(clock::now_us());
         self.record_fork(partition, Fork { generation, offset }).await
     }

@@ -19,7 +19,7 @@ use super::{Checkpoint, Store};
 use crate::entry::{Batch, Entry, LogEnd, PartitionIncarnation, batch_of};
 
 impl StoreState {
-    /// Notes which batches `snapshot` proves to be committed.
+    /// Records which local batches `snapshot` proves to be committed.
     pub(super) fn mark_proven_by_snapshot(&mut self, snapshot: &Checkpoint) {
         let ends: HashMap<PartitionIncarnation, LogEnd> =
             snapshot.partitions.iter().map(|it| (it.0, it.1)).collect();
@@ -30,7 +30,8 @@ impl StoreState {
         let is_last = |batch: &Batch| ends.get(&batch.partition) == Some(&batch.end);
         let (mut is_covered, mut is_proven) = (false, false);
         for (_, slot) in self.slots.range(..=snapshot.index().unwrap_or(0)).rev() {
-            // An entry of the snapshot's last term is in the snapshot.
+            // An entry of the snapshot's last term is covered by the snapshot, and so are all
+            // earlier entries.
             is_covered |= Some(slot.entry.log_id.leader_id) == term;
             let Some(batch) = batch_of(&slot.entry) else { continue };
             is_proven |= is_covered || is_last(batch);

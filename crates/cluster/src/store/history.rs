@@ -1,4 +1,5 @@
-//! Reads what the checkpoint and the entry log record about the members and the catalog, without the engine.
+//! Reads the members and the catalog's rows from the checkpoint and the entry log, without opening
+//! the main engine.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -19,7 +20,8 @@ pub(crate) struct StoredHistory {
     pub(crate) members: BTreeMap<u64, Addresses>,
     /// An intact catalog has applied at least this index.
     pub(crate) catalog_applied: Option<u64>,
-    /// The checkpoint's catalog, and the changes in the entry log, committed or not.
+    /// The rows of the checkpoint's catalog and of the catalog changes in the entry log, committed
+    /// or not.
     pub(crate) catalog_rows: Vec<Bytes>,
     checkpointed: Option<u64>,
 }

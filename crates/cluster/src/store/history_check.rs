@@ -28,7 +28,7 @@ use crate::entry::{Batch, LogEnd, PartitionIncarnation, batch_of};
 
 const READ_BYTES: usize = 1 << 20;
 
-/// How a stored batch compares with the log.
+/// The result of comparing a stored batch with the batch that the Raft log has at its offsets.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Verdict {
     Same,
@@ -157,7 +157,7 @@ impl<'s> HistoryCheck<'s> {
         let logged =
             last.map_or(store.with_progress(partition, |it| it.committed_end), |it| it.end.offset);
         let mut end = offsets.end;
-        // An unreadable batch is left to repair.
+        // The search stops at an unreadable batch, which the engine repairs later.
         while end.min(logged) > offsets.start
             && let Ok(ReadOutcome::Batches(found)) =
                 store.read_local(partition, end.min(logged) - 1, 1).await

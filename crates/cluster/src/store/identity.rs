@@ -1,6 +1,6 @@
 //! The state that a node must never lose, such as its id and vote, in two files outside the entry
-//! log. They are written after the entry log or the checkpoint, so if they are newer than either,
-//! data was lost.
+//! log. They are written after the entry log or the checkpoint, so identity files that are newer
+//! than either show that data was lost.
 
 use std::fs::File;
 use std::io;

@@ -148,7 +148,7 @@ impl Store {
         self.truncate_partitions(|progress| progress.logged_end.offset).await
     }
 
-    /// Deletes the records of purged entries, if a checkpoint covers them.
+    /// Deletes the entry log's records of purged entries, if a checkpoint covers them.
     pub(super) async fn trim_wal(&self) -> io::Result<()> {
         let hard_state_at = self.save_hard_state(|_| {}).await?;
         let first = {

@@ -97,8 +97,8 @@ impl Store {
         assert!(before < end, "{}: the batch below {end} is stored twice", partition.id());
     }
 
-    /// Advances the partition to `offset`, past entries without payload, if it ends below that
-    /// offset.
+    /// If the partition ends below `offset`, advances it to `offset`. This skips the batches of
+    /// entries that came without payload.
     pub(super) async fn skip_to(
         &self,
         partition: PartitionIncarnation,
@@ -116,8 +116,8 @@ impl Store {
         }
     }
 
-    /// Advances the partition to `end`, if it ends below that offset. The engine repairs the
-    /// skipped offsets from the peers.
+    /// If the partition ends below `end`, advances it to `end` and leaves a hole, which the engine
+    /// repairs from the peers.
     pub(super) async fn leave_hole(
         &self,
         partition: PartitionIncarnation,

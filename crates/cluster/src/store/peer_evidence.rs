@@ -13,7 +13,7 @@ use crate::net::peers::{Query, Response};
 /// message, and other nodes recognise its state by this text, so it must not change.
 pub(crate) const WAITING_FOR_PEER: &str = "waiting for another node to confirm its history";
 
-/// Why no peer has supplied a batch.
+/// Whether a peer may still supply a batch that no peer has supplied so far.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum NoPeerCopy {
     /// A peer that is down or lagging may supply the batch later.
@@ -33,7 +33,7 @@ pub(super) struct PeerEvidence<'s> {
 }
 
 impl<'s> PeerEvidence<'s> {
-    /// Takes the peers' addresses from the last membership in the log.
+    /// Creates the fetcher, and sets the store's peers from the last membership in the log.
     pub(super) fn new(store: &'s Store) -> Self {
         let state = store.state();
         let logged = state.slots.values().rev().find_map(|slot| match &slot.entry.payload {
@@ -83,8 +83,8 @@ impl<'s> PeerEvidence<'s> {
         }
         let waiting = self.failed_peers.values().filter(|is_waiting| **is_waiting).count();
         let is_down = waiting < self.failed_peers.len();
-        // Do not wait if a majority, including this node, is waiting. That would block the cluster
-        // for ever.
+        // Do not wait for the peers if a majority, including this node, is already waiting for a
+        // peer. That would block the cluster for ever.
         let is_majority = 2 * (waiting + 1) > self.store.peers.ids().len() + 1;
         match (is_down || is_behind) && !is_deleted && !is_majority {
             true => Err(NoPeerCopy::Temporary),

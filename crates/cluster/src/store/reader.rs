@@ -1,4 +1,5 @@
-//! openraft's log reader. Only replication gets the bytes of batches; the state machine finds them itself.
+//! openraft's log reader. Only reads for replication include the batches' bytes; the state machine
+//! fetches the bytes itself.
 
 use std::fmt::Debug;
 use std::io;
@@ -96,9 +97,9 @@ impl Store {
                 _ => {}
             }
             let found = self.peers.read(&Query::Batch(id.index, batch.clone())).await;
-            // A peer has the entry too, but not its batch. That is accepted in place of a commit,
-            // because after a restart nothing is known to be committed, and even a probe of a
-            // follower's log may need this entry.
+            // Whether a peer has this entry too, but not its batch. The entry is then treated like
+            // a committed one, because after a restart nothing is known to be committed, and even a
+            // probe of a follower's log may need this entry.
             let peer_has_entry = matches!(found, Err(SourceError::Damaged | SourceError::Deleted));
             if let Some((_, body)) = verified_batches(found.clone().unwrap_or_default())
                 .find(|(it, _)| batch.matches_header(it))

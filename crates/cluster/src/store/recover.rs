@@ -48,8 +48,8 @@ fn open_error(partition: PartitionIncarnation, error: ControlError) -> io::Error
 }
 
 impl Store {
-    /// Opens and recovers the store. `client` belongs to the main engine, and `wal` to the engine
-    /// of the entry log in `dir`. With `is_forced` (`force-init`), recovery waits for no peer.
+    /// Opens and recovers the store. `client` belongs to the main engine, and `wal_client` to the
+    /// engine of the entry log in `dir`. With `is_force_init`, recovery waits for no peer.
     pub(crate) async fn open(
         client: Client,
         wal_client: Client,
@@ -137,8 +137,8 @@ impl Store {
         Ok(store)
     }
 
-    /// Makes the partitions match the entry log. The entries below `was_flushed` are known to have
-    /// been durable, with their batches.
+    /// Makes the partitions match the entry log. The entries below `flushed_below` are known to
+    /// have been durable, with their batches.
     async fn recover(&self, flushed_below: u64, is_force_init: bool) -> io::Result<()> {
         self.check_catalog().await?;
         self.check_record().await?;
@@ -262,8 +262,8 @@ impl Store {
         let mut shortened = HashSet::new();
         for partitions in self.partitions().chunks(256) {
             try_join_all(partitions.iter().map(&open)).await?;
-            // Appends of the previous run may still be queued, and openraft counts every entry as
-            // flushed.
+            // Flush, because appends of the previous run may still be queued, and openraft assumes
+            // that every entry in the log is durable.
             self.flush_partitions(partitions).await?;
             shortened.extend(
                 try_join_all(partitions.iter().map(&recover_one)).await?.into_iter().flatten(),

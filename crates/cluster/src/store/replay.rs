@@ -27,7 +27,8 @@ pub(super) struct Replay {
     continuity: Continuity,
     /// The offset in the entry log after the last damaged range.
     intact_from: u64,
-    /// Whether damage follows the last `Record::HardState`, so that a newer hard state may be lost.
+    /// Whether damage follows the last `WalRecord::HardState`, so that a newer hard state may be
+    /// lost.
     may_lack_hard_state: bool,
 }
 
@@ -60,7 +61,7 @@ impl Replay {
         self.state.slots.split_off(&from);
         self.flushed_below = from.min(self.flushed_below);
         if from <= self.first_index {
-            // The checkpoint covers whatever was lost.
+            // The checkpoint covers every lost entry that this truncation does not discard.
             self.continuity = Continuity::Contiguous;
         }
     }
@@ -74,9 +75,11 @@ impl Replay {
             return;
         }
         let follows = match self.continuity {
-            // An index may go back, because a rewrite of the entry log repeats entries.
+            // The index may be lower than the previous one, because a rewrite of the entry log
+            // repeats entries.
             Continuity::Contiguous => id.index <= self.next_index(),
-            // Logs that agree on an entry agree on all earlier ones.
+            // An entry with the next index and the same leader shows that the damage hid no entry,
+            // because logs that agree on an entry agree on all earlier ones.
             Continuity::AfterDamage => self
                 .state
                 .last_log_id()

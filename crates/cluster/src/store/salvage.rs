@@ -99,8 +99,8 @@ impl Store {
                 if has_last { last.index + 1 } else { 0 },
             )
         };
-        // The nearest anchor is enough, because a sequence of batches that reaches a later anchor
-        // contains this one too.
+        // The nearest anchor (a batch end that is known to belong to the log) is enough, because a
+        // sequence of batches that reaches a later anchor passes through the nearest one.
         let mut anchor =
             self.known_batch_ends(partition, applied).into_iter().find(|end| end.offset > offset);
         let mut next = offset;

@@ -11,8 +11,9 @@ use crate::entry::PartitionIncarnation;
 
 const MARKER_DIR: &str = "shortened";
 
-/// Creates a marker if the partition's `end` is below `committed`. Returns whether it is, or was
-/// during an interrupted startup. `dir` is the cluster's directory.
+/// Creates a marker if the partition's `end` is below `committed`. Returns true in that case, or if
+/// the partition was marked earlier, as by an interrupted startup. `dir` is the cluster's
+/// directory.
 pub(super) fn mark_if_shortened(
     dir: &Path,
     partition: PartitionIncarnation,

@@ -21,8 +21,8 @@ use crate::entry::{
 /// them yet.
 const CACHE_BYTES: usize = 64 << 20;
 
-/// The node's own persistent state: its ids, its vote and the progress of a snapshot. It is stored
-/// in the entry log.
+/// The node's own persistent state: its node and cluster ids, its vote and the progress of a
+/// snapshot transfer. It is stored in the entry log.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct HardState {
     /// The node's id. It is chosen when the entry log is created, so a node that has lost its vote
@@ -37,7 +37,7 @@ pub(crate) struct HardState {
     /// visible.
     pub(super) staged: Vec<(PartitionIncarnation, u64)>,
     /// Whether the node may have lost entries that it had acknowledged. It is stored as a separate
-    /// record, `Record::Suspect`.
+    /// record, `WalRecord::Suspect`.
     #[serde(skip)]
     pub(crate) is_suspect: bool,
 }
@@ -59,13 +59,13 @@ pub(crate) struct PartitionProgress {
     /// The partition's end once all entries in the log are applied.
     pub(super) logged_end: LogEnd,
     pub(super) applied_end: LogEnd,
-    /// The partition's end once the calls in flight are done.
+    /// The partition's end offset once the engine calls in flight have completed.
     pub(super) stored_end: u64,
     /// The partition's batches below this offset are committed, even if the log's entries disagree.
     pub(crate) committed_end: u64,
     /// The committed start offset. At cluster level 1 it is not persisted.
     pub(crate) start_offset: u64,
-    /// On a suspect node, the batches from `stored` up to this offset have lost their entries.
+    /// On a suspect node, the batches from `stored_end` up to this offset have lost their entries.
     pub(super) unconfirmed_end: u64,
     /// The partition's end in the latest snapshot that has begun to arrive.
     pub(super) snapshot_end: LogEnd,
@@ -101,7 +101,7 @@ pub(crate) struct StoreState {
     pub(crate) slots: BTreeMap<u64, EntrySlot>,
     pub(crate) purged: Option<LogId>,
     pub(crate) partitions: HashMap<PartitionIncarnation, PartitionProgress>,
-    /// The last applied entry and membership.
+    /// The log id of the last applied entry, and the last applied membership.
     pub(crate) applied: SnapshotMeta,
     /// The index of the last entry that this run has finished applying. It is set before the
     /// proposers are notified.
@@ -114,15 +114,15 @@ pub(crate) struct StoreState {
     pub(crate) checkpoint: Option<Arc<Checkpoint>>,
     /// The consumer offsets whose value in the engine may differ from the replicated one.
     pub(crate) stale_offsets: HashSet<(PartitionIncarnation, Consumer)>,
-    /// If set, any consumer offset may differ in the engine. All are compared once the entries
-    /// below this index are applied.
+    /// If set, any of the engine's consumer offsets may differ from the replicated one. All offsets
+    /// are compared once the entries below this index are applied.
     pub(crate) all_offsets_stale_until: Option<u64>,
     /// Bytes written to the entry log since the last checkpoint began.
     pub(crate) logged_bytes: usize,
     /// Snapshots that this run has installed.
     pub(crate) snapshots_installed: u64,
     pub(crate) level: ClusterLevel,
-    /// The index of the entry that raised the level in this run.
+    /// The index of the entry that raised the cluster level, if it was applied in this run.
     pub(super) upgraded_at: u64,
     /// No entry from this index on changes the catalog.
     pub(super) catalog_changes_end: u64,
@@ -239,7 +239,7 @@ impl StoreState {
         self.purged = self.purged.max(Some(last));
     }
 
-    /// Recomputes each partition's tail from the entries that are not applied yet.
+    /// Recomputes each partition's `logged_end` from the entries that are not applied yet.
     pub(super) fn recompute_logged_ends(&mut self) {
         let (first, slots) = (self.next_to_apply(), &self.slots);
         for progress in self.partitions.values_mut() {
@@ -251,8 +251,8 @@ impl StoreState {
         }
     }
 
-    /// Frees the cached bodies of the entries below `unwanted`, and more if the cache is full.
-    /// Entries from `flushed` on keep their bodies.
+    /// Frees the cached batch bodies of the entries below `needed_from`, and more if the cache is
+    /// full. Entries from `flushed` on keep their bodies.
     pub(super) fn evict(&mut self, needed_from: u64, flushed: u64) {
         for (index, slot) in self.slots.range_mut(self.evicted_below..) {
             if *index >= flushed || (*index >= needed_from && self.cached_bytes <= CACHE_BYTES) {

@@ -69,7 +69,8 @@ impl RaftStateMachine<Types> for Store {
 }
 
 impl Store {
-    /// A counter that rises while entries are applied, even within one that affects many partitions.
+    /// Returns a counter that rises while entries are applied. It also rises during a single slow
+    /// entry that affects many partitions.
     pub(crate) fn apply_steps(&self) -> u64 {
         self.state().applied_calls + self.catalog.progress()
     }
@@ -135,7 +136,7 @@ impl Store {
         }
     }
 
-    /// Applies one entry. `is_own` means that this run of the node has proposed it.
+    /// Applies one entry. `is_own` means that this node proposed the entry during its current run.
     async fn apply_one(
         &self,
         entry: &Entry,

@@ -20,8 +20,9 @@ impl Store {
         self.state().hard_state.is_suspect
     }
 
-    /// Finds the partitions whose batches differ from the log's entries, and returns the index of
-    /// their earliest entry. A truncation record that was lost may have removed that entry.
+    /// Finds the partitions whose stored batches differ from the log's entries, and returns the
+    /// lowest index of an entry for such a partition. The lost part of the entry log may have held
+    /// a truncation that removed this entry.
     pub(super) async fn first_contradicted_entry(&self) -> io::Result<Option<u64>> {
         let mut spans = std::collections::HashMap::new();
         {

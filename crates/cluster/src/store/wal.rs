@@ -34,13 +34,13 @@ pub(super) enum WalRecord {
     },
     /// Discards the entries from this index on.
     Truncate(u64),
-    /// Marks the node as suspect. It follows each `Record::HardState` of a suspect node.
+    /// Marks the node as suspect. It follows each `WalRecord::HardState` of a suspect node.
     Suspect,
 }
 
 impl WalRecord {
-    /// Returns the version with which the record is stored. Releases that support only a lower
-    /// level refuse the log.
+    /// Returns the cluster level that the record requires, which is stored as its version. Releases
+    /// that support only a lower level refuse the log.
     fn level(&self) -> ClusterLevel {
         match self {
             WalRecord::Entry { entry, .. } => ClusterLevel::required_by(entry),

@@ -84,8 +84,8 @@ pub(super) fn has_lost_tail(dir: &Path, end: u64, next_index: u64) -> io::Result
     let quarantine = Quarantine::new(&dir.join(DIR_NAME));
     let mut is_lost = quarantine.altered(WAL_PARTITION)?.contains(&end);
     quarantine.for_each(WAL_PARTITION, |before, batch| {
-        // Skip users' batches that are stored inline in a torn record. Such a batch follows a frame
-        // header with `CHUNK_ID`, unless that header was torn too.
+        // Skip producers' batches that are stored inline in a torn record. Such a batch follows a
+        // frame header with `CHUNK_ID`, unless that header was torn too.
         let is_inline = before.len() == FRAME_HEADER_LEN && before[8..24] == [0xff; 16];
         let is_later = !is_inline && batch.first_offset() > end;
         for frame in batch.frames().filter(|frame| is_later && frame.id() > 0) {

@@ -71,8 +71,8 @@ impl Store {
         tokio::try_join!(write, report).map(drop)
     }
 
-    /// Frees the cached batches of the entries below index `unwanted`, and more if the cache is
-    /// full.
+    /// Frees the cached batches of the entries below the index `needed_from`, and more if the cache
+    /// is full.
     pub(crate) fn evict_cached_batches(&self, needed_from: u64) {
         let flushed = *self.flushed.borrow();
         self.state().evict(needed_from, flushed);

@@ -27,7 +27,7 @@ pub struct Operator<'a> {
     generator: BatchGenerator,
     run_number: u32,
     random: Rng,
-    /// Numbers the batches of this run.
+    /// The number of batches submitted in this run, which is also the next batch's sequence number.
     batches_submitted: u32,
     names_generated: u32,
     /// The number of bytes that the operator may still append.
@@ -43,8 +43,8 @@ enum StopReason {
 }
 
 impl<'a> Operator<'a> {
-    /// Creates the operator for run `run_number` of a data directory. It appends at most about
-    /// `bytes`.
+    /// Creates the operator for run `run_number` of a data directory. It appends at most
+    /// `remaining_bytes`.
     #[must_use]
     pub fn new(
         client: &'a Client,
@@ -64,7 +64,7 @@ impl<'a> Operator<'a> {
         }
     }
 
-    /// Makes changes until `is_over` returns true or the engine is closed.
+    /// Makes changes until `should_stop` returns true or the engine is closed.
     ///
     /// # Errors
     /// A description of an invalid response from the engine.

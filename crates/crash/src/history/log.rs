@@ -29,8 +29,8 @@ struct Submission {
     order: u64,
     level: Ack,
     state: BatchState,
-    /// If the batch is stored, its offset is below this one, where the log ended after a later
-    /// crash.
+    /// An exclusive upper bound for the batch's offset, if it is stored: the log's end after the
+    /// first recovery that followed the submission.
     offset_limit: u64,
 }
 
@@ -51,8 +51,8 @@ pub(super) struct LogModel {
     enforce_fsync: bool,
     submissions: HashMap<BatchKey, Submission>,
     submission_count: u64,
-    /// The keys submitted in this run. The next field has those of earlier runs that have not been
-    /// verified since their crash.
+    /// The keys submitted in this run. `unverified_run_keys` holds the keys of earlier runs whose
+    /// data has not been verified since their crash.
     current_run_keys: Vec<BatchKey>,
     unverified_run_keys: Vec<BatchKey>,
     /// The batches that were acknowledged or read, by base offset.
@@ -61,8 +61,8 @@ pub(super) struct LogModel {
     /// survive a power cut.
     written_end: u64,
     durable_end: u64,
-    /// The log's end at the last startup. The next field is the highest timestamp assigned before
-    /// that startup.
+    /// The log's end at the last startup. `max_time_at_open` is the highest timestamp assigned
+    /// before that startup.
     end_at_open: u64,
     max_time_at_open: u64,
     max_time: u64,
@@ -379,9 +379,9 @@ impl LogModel {
         Ok(())
     }
 
-    /// Checks that each producer has lost only a suffix of its batches. A batch gets its position
-    /// when it is submitted, so a later batch cannot be stored without an earlier one that is still
-    /// unacknowledged.
+    /// Checks that each producer has lost only a suffix of its batches. The order of batches is
+    /// fixed at submission. So if a batch is stored, each earlier batch of its producer must be
+    /// stored too, unless that append was rejected or failed.
     fn check_no_holes(&self, end: u64) -> Result<(), LogViolation> {
         let mut last: HashMap<u32, (u64, u64)> = HashMap::new();
         for key in &self.current_run_keys {

@@ -39,7 +39,7 @@ use stream_model::{StreamModel, StreamViolation};
 
 pub use log::LogVerifier;
 
-/// Marks the report of an acknowledged message that was lost.
+/// The phrase that identifies a violation report about the loss of an acknowledged message.
 pub(crate) const LOST_ACK_MARKER: &str = "which was acknowledged";
 
 /// How a run ended.
@@ -81,15 +81,15 @@ pub struct Violation {
 }
 
 impl History {
-    /// Creates the history of an empty data directory. `replay` is the command that reproduces the
-    /// run.
+    /// Creates the history of an empty data directory. `replay_command` is the command that
+    /// reproduces the run.
     pub fn new(generator: BatchGenerator, replay_command: impl Into<String>) -> History {
         let (replay_command, logs, stream_model) =
             (replay_command.into(), BTreeMap::new(), StreamModel::default());
         History { generator, replay_command, round: 0, logs, stream_model }
     }
 
-    /// Sets the command that later violations name for reproducing the run.
+    /// Sets the command for reproducing the run that later violation reports include.
     pub fn set_replay_command(&mut self, replay: impl Into<String>) {
         self.replay_command = replay.into();
     }

@@ -27,8 +27,8 @@ pub(super) struct StreamModel {
     topics: Topics,
     /// The requests that have not been acknowledged, in order.
     unacknowledged: VecDeque<Request>,
-    /// The level that a batch needed to survive the crashes since the last snapshot, or `None` if
-    /// there was no crash.
+    /// The level that a batch must have reached to be guaranteed to survive the crashes since the
+    /// last snapshot, or `None` if there was no crash.
     surviving_level: Option<Ack>,
 }
 

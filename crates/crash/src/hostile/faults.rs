@@ -67,7 +67,8 @@ const JOURNAL_REPLACEMENT_ERRORS: &[(Op, i32)] = {
     use libc::{EIO, ENOSPC};
     &[(Op::Unlink, EIO), (Op::Create, ENOSPC), (Op::Allocate, ENOSPC), (Op::Write, EIO)]
 };
-/// Longer than a full journal waits for a drain.
+/// How long log writes hang in order to stall a journal. It is longer than a full journal waits for
+/// a drain.
 const JOURNAL_STALL_DURATION: Duration = Duration::from_millis(4_500);
 
 /// Generates faults for a running engine with journals. Half of the periods affect the journals
@@ -94,7 +95,8 @@ pub(super) fn random_running_faults_with_journal(random: &mut Rng) -> FaultPerio
     period
 }
 
-/// Fails every drain, so that a close leaves batches in the journals.
+/// Returns faults that fail every write to a log, and so every drain. A close then leaves batches
+/// in the journals.
 pub(super) fn drain_faults(random: &mut Rng) -> FaultPeriod {
     let answer = Answer::Errno(random.pick(&[libc::ENOSPC, libc::EIO]));
     let rules = vec![Rule::new(Op::Write, Kind::Log, answer)];

@@ -21,7 +21,8 @@ const LEVELS: [Ack; 3] = [Ack::Appended, Ack::Written, Ack::Durable];
 /// The pause after an error or an empty poll.
 const RETRY_DELAY: Duration = Duration::from_millis(2);
 
-/// Longer than any fault period plus the retry of a drain after it.
+/// How long to wait for a drain. It is longer than any fault period plus the retry of a drain after
+/// it.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The live counters and error messages of one partition's producer and consumer.

@@ -26,7 +26,7 @@ const ROUNDS_PER_DIRECTORY: u64 = 8;
 /// The configuration of a kill campaign.
 #[derive(Debug, Clone)]
 pub struct Campaign {
-    /// The program that runs each writer process (a [`Life`]), as `exe life ARGUMENTS`.
+    /// The program that runs each writer process (a [`WriterRun`]), as `exe life ARGUMENTS`.
     pub exe: PathBuf,
     /// The parent of the data directory. Its contents are kept after a violation.
     pub dir: PathBuf,
@@ -87,7 +87,7 @@ pub enum Failure {
     Io(PathBuf, #[source] io::Error),
 }
 
-/// Runs the rounds that share one data directory, seed and history.
+/// The state of the rounds that share one data directory: their seed and history.
 struct DirectoryRounds<'a> {
     campaign: &'a Campaign,
     seed: u64,
@@ -155,7 +155,7 @@ impl Campaign {
         }
     }
 
-    /// Appends `text` to the ledger file at once, because the checker might crash this process.
+    /// Appends `text` to the ledger file immediately, because the checker might crash this process.
     fn append_to_ledger(&self, text: &str) -> Result<(), Failure> {
         let path = self.ledger_path();
         let file = fs::OpenOptions::new().create(true).append(true).open(&path);

@@ -1,7 +1,7 @@
 //! Kills a writer that repeats conditional appends, and checks that each batch is stored once.
 //!
-//! Each process resumes after the last acknowledgement that was read from the one before, so it repeats
-//! the batches that were in flight.
+//! Each writer process resumes after the last acknowledgement that was read from its predecessor,
+//! so it repeats the batches that were in flight.
 
 use std::collections::VecDeque;
 use std::error::Error;

@@ -18,8 +18,8 @@ pub(super) enum KillPoint {
     DuringChange(u64, Duration),
     /// This long after the engine has opened.
     Running(Duration),
-    /// The shutdown starts after the given number of acknowledgements, and the kill follows this
-    /// long after.
+    /// The writer starts to shut down after the given number of acknowledgements, and is killed
+    /// this long after that.
     Closing(u64, Duration),
     /// The writer shuts down after the given number of acknowledgements, and is not killed.
     CleanShutdown(u64),
@@ -37,8 +37,8 @@ pub(super) struct PlannedRun {
     pub(super) setup: Option<Setup>,
 }
 
-/// The plan of one round: consecutive runs of the writer (`lives`) on the same directory, followed
-/// by a check.
+/// The plan of one round: consecutive runs of the writer on the same directory, followed by a
+/// check.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct RoundPlan {
     pub(super) runs: Vec<PlannedRun>,
@@ -99,7 +99,7 @@ fn random_duration_below(random: &mut Rng, end: Duration) -> Duration {
 }
 
 impl KillPoint {
-    /// Picks a random kill point. `opening` is the approximate duration of a startup.
+    /// Picks a random kill point. `startup_duration` is an estimate.
     fn random(random: &mut Rng, startup_duration: Duration) -> KillPoint {
         let acks = random.between(1, 200);
         match random.below(16) {

@@ -24,11 +24,12 @@ use crate::topics::create_topic;
 
 /// The producers idle after submitting about this many bytes, which keeps directories small.
 const PRODUCER_BYTES_PER_RUN: u64 = 6 << 20;
-/// The number of bytes that the operator may append in addition.
+/// The number of bytes that the operator may append in one run, in addition to the producers'
+/// bytes.
 const OPERATOR_BYTES_PER_RUN: u64 = 4 << 20;
 const CHECK_INTERVAL: Duration = Duration::from_millis(1);
 
-/// One life of the process under test.
+/// One run of the process under test.
 #[derive(Debug, Clone, PartialEq, Eq, clap::Args)]
 pub struct WriterRun {
     /// The data directory.

@@ -18,7 +18,7 @@ pub struct Image {
 }
 
 impl Image {
-    /// An empty device of `len` bytes.
+    /// Creates an empty device of `len` bytes.
     ///
     /// # Panics
     /// Unless `len` is a multiple of 4096.

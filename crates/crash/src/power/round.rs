@@ -158,7 +158,8 @@ impl Harness {
         let case = ImageCase { seed, cuts: &cuts, image: &image, ledger: &ledger };
         let (trace, output, check_stats) = match self.check_image(plan, &case) {
             Ok(checked) => checked,
-            // A lost flush can also corrupt a file. The self-test must find a lost acknowledgement.
+            // In the self-test, an ignored flush can also corrupt a file. Skip such a failure: the
+            // self-test must find a lost acknowledgement.
             Err(RoundError::Engine { report })
                 if self.ignored_flushes > 0 && !report.contains(LOST_ACK_MARKER) =>
             {

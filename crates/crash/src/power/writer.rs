@@ -48,7 +48,8 @@ pub fn write(plan: &WorkloadPlan, dir: &Path) -> Result<(), String> {
         }
         Event::Opened.print();
         let killed = run_number + 1 == plan.run_durations.len() && !plan.ends_cleanly;
-        // If this run is to be killed, the harness does so long before the hour is over.
+        // A run that is to be killed must not end by itself, so give it an hour. The harness kills
+        // it long before.
         let end = Instant::now() + if killed { Duration::from_secs(3600) } else { *duration };
         produce(plan, &client, run_number as u32, end)?;
         drop(client);

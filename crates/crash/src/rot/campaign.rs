@@ -241,7 +241,8 @@ impl<'a> Campaign<'a> {
                 None => (all_case_names.clone(), &untouched),
             };
             let verdict = match journal_damage {
-                // The partition's own files are intact.
+                // A journal fault leaves the partition's own files intact, so there is no verdict
+                // to compare.
                 Some(_) => DumpVerdict::Inconclusive,
                 None => dump_verdict(self.working_copy.dir(), partition),
             };

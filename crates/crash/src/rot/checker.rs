@@ -179,8 +179,8 @@ impl<'a> PartitionChecker<'a> {
         is_refused()
     }
 
-    /// Checks that a partition that `corelog-dump` finds clean is served completely, and that the
-    /// engine also reports any damage that the tool finds.
+    /// Checks the engine against `corelog-dump`. If the tool finds the partition clean, the engine
+    /// must serve it completely. If the tool finds damage, the engine must report it too.
     fn check_agrees_with_dump(
         &self,
         open_result: &OpenResult<'_>,
@@ -201,7 +201,7 @@ impl<'a> PartitionChecker<'a> {
             }
         };
         match &self.dump_verdict {
-            // After a silent loss, no file is left in which the tool could notice it.
+            // A silent loss leaves no trace in the files, so `corelog-dump` cannot notice it.
             DumpVerdict::Clean if missing > 0 && !self.allowed_damage.may_lose_silently => {
                 Err(format!("corelog-dump reports it clean, but {missing} batches are not served"))
             }

@@ -15,8 +15,8 @@ use super::expect::ExpectedDamage;
 use super::reference::{ReferenceDir, ReferencePartition};
 
 const SECTOR: u64 = 512;
-/// The number of bytes that a slot's fields occupy. The rest of the slot is zero, but is covered by
-/// the checksum too.
+/// The number of bytes that the fields of a manifest or clock slot occupy. The rest of the slot is
+/// zero, but is covered by the checksum too.
 const SLOT_FIELD_BYTES: u64 = 96;
 /// The engine's own files, which belong to no partition.
 pub(super) const ENGINE_FILES: [&str; 3] = ["catalog.redb", "clock", "LOCK"];

@@ -27,7 +27,7 @@ use super::reference::ReferenceDir;
 const SECTOR: usize = 512;
 const BLOCK: usize = 4096;
 const RING_START: usize = JOURNAL_RING_AT as usize;
-/// The number of bytes at the start of a slot that hold its fields.
+/// The number of bytes at the start of a slot of the journal's head that hold its fields.
 const SLOT_FIELD_BYTES: usize = 72;
 /// The directory that an operator creates to accept a loss.
 pub(super) const ACCEPT_LOSS_DIR: &str = "accept-loss";
@@ -223,7 +223,7 @@ impl JournalFault {
         let (mut record_states, mut broken_group) = (Vec::new(), None);
         let mut hidden_group = None;
         for record in &journal.records {
-            // A record is found by the lengths in the headers before it.
+            // Recovery locates a record by the lengths in the preceding headers of its group.
             if is_changed(&record.group_header) || is_changed(&record.header) {
                 broken_group = Some(&record.group_header);
             }

@@ -28,7 +28,7 @@ const SEED: u64 = 4;
 const BATCH_BYTES: usize = 12 << 10;
 /// The number of final batches that are appended after the durable marks have had time to advance.
 const LATE_BATCHES: u64 = 6;
-/// A wait that lets the durable mark catch up. It lags by at most a second.
+/// How long to wait for the durable mark to catch up. It lags by at most a second.
 const DURABLE_MARK_LAG: Duration = Duration::from_millis(1_200);
 const MAX_IN_FLIGHT: usize = 32;
 /// The batches' timestamps are this far ahead of the system clock, so the next run depends on the
@@ -136,9 +136,9 @@ pub(super) fn generate_batch(id: PartitionId, number: u64) -> Bytes {
         .batch(id, BatchKey::new(0, 0, number as u32))
 }
 
-/// Returns batch `number` of a partition in the reference directory. With journals, some batches
-/// are too large for the journal, which drains their partition. This happens in all partitions
-/// before the late batches, and in one partition per shard after them.
+/// Returns batch `number` of a partition in the reference directory. With journals, a few batches
+/// are too large for the journal, and so force a drain of their partition: one in every partition
+/// just before the `LATE_BATCHES`, and the very last batch of one partition per shard.
 fn reference_batch(id: PartitionId, number: u64, journal: bool) -> Bytes {
     let ends_drained = (id.stream, id.topic) == (0, 0) && id.partition < 2;
     let is_large = number == BATCHES_PER_PARTITION - LATE_BATCHES - 1
@@ -170,7 +170,8 @@ pub fn write_and_wait(
     fs::create_dir_all(dir)?;
     fs::write(dir.join("clock"), clock)?;
     let setup = if journal { JOURNAL_SETUP } else { Setup::plain(1) };
-    // Timed syncs would make the marks, and with them a seed's cases, depend on the machine's speed.
+    // Timed syncs would make the durable marks, and with them a seed's cases, depend on the
+    // machine's speed.
     let engine = setup.apply(super::checker::builder(dir)).sync_interval(None).open()?;
     let client = engine.client();
     for (stream, topic, config) in topics() {

@@ -70,7 +70,8 @@ enum Task {
 }
 
 impl Task {
-    /// Whether the exit code is a verdict on the whole input, so that the task must not end early.
+    /// Whether the exit code is a verdict on the whole input. Such a task continues even if the
+    /// reader of its output closes the pipe.
     fn needs_whole_input(&self) -> bool {
         match self {
             Task::Diff(_) | Task::Bucket(_) | Task::DecodeOne { .. } => true,

@@ -19,7 +19,7 @@ use crate::scan::records::{self, IncompleteBackup};
 use crate::session::Session;
 use crate::source::discover::{self, AcceptedInputs, Discovery, Partition};
 
-/// A resolved command of this module that is ready to run.
+/// A resolved maintenance or self-describing command that is ready to run.
 pub(crate) enum MaintenanceTask {
     Verify { found: Discovery, options: verify::VerifyOptions },
     Index { found: Discovery, options: repair::RepairOptions, rebuild: bool },
@@ -45,7 +45,8 @@ impl MaintenanceTask {
             return MaintenanceTask::Verify { found, options };
         }
         let mut found = topics.discover(&paths, AcceptedInputs::AnySegments);
-        // Behave as if the user had named the selected partition directories.
+        // Skip the checks of whole data directories, as if the user had named only the selected
+        // partition directories.
         found.data_dirs.clear();
         if found.partitions.is_empty() && found.failures.is_empty() && found.missing.is_empty() {
             let why = "no partition directory matches the selection, so nothing was verified";

@@ -49,7 +49,7 @@ const TABLE: &[Row] = &[
     ("bucket", "url", Input),
     ("extract", "output", Output),
     ("stats", "svg", Output),
-    // Global options. `--color never` and `--color auto` are always satisfied.
+    // Global options. `--color` causes a warning only with the value `always`.
     (COMMANDS_WITHOUT_FILES, "no_mmap,direct", NOT_APPLICABLE),
     (
         "ls,show,follow,hex,stats,offsets,diff,extract,verify,journal,repair,index check,\
@@ -149,7 +149,8 @@ const TABLE: &[Row] = &[
             "has no effect on raw batches; add --format ndjson, or use --pipe cat for bare payloads",
         ),
     ),
-    // clap drops `requires` if the required option conflicts with one that is present.
+    // `--framing` can occur without `--pipe`, because clap ignores `requires` if the required
+    // option conflicts with an option that is present.
     (
         "extract",
         "framing",
@@ -215,7 +216,8 @@ impl<'a> Invocation<'a> {
         Invocation { command: words.join(" "), matches }
     }
 
-    /// Fails if an output would harm stored data. Otherwise returns the warnings.
+    /// Fails if writing an output could harm stored data. Otherwise returns warnings about ignored
+    /// options and misplaced output files.
     pub(crate) fn check(&self) -> Result<Vec<String>, Failure> {
         let inputs = self.paths(is_input);
         let mut misplaced = Vec::new();

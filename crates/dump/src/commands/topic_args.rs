@@ -54,7 +54,8 @@ impl TopicArgs {
             }
         }
         let roots: Vec<PathBuf> = paths.iter().flat_map(|path| path.canonicalize()).collect();
-        // A stream or topic may have lost all of its partitions.
+        // Also read the catalog of a data directory above a named path, because the named stream or
+        // topic may have lost all of its partitions.
         let enclosing_data_dirs: Vec<&Path> =
             roots.iter().filter_map(|root| enclosing_data_dir(root)).collect();
         for data_dir in &enclosing_data_dirs {
@@ -225,7 +226,8 @@ enum NameLevel {
     Topic,
 }
 
-/// The topics whose name at `level` is `wanted` or, if there are none, whose id is.
+/// Returns the topics whose stream or topic (according to `level`) has the name `wanted`. If no
+/// name matches, `wanted` is taken as an id.
 fn matching_topics<'a>(all: &[Topic<'a>], level: NameLevel, wanted: &str) -> Vec<Topic<'a>> {
     let name_and_id = |&(key, names): &Topic<'a>| match level {
         NameLevel::Stream => (&names.stream_name, key >> 12),
@@ -239,8 +241,8 @@ fn matching_topics<'a>(all: &[Topic<'a>], level: NameLevel, wanted: &str) -> Vec
     all.iter().copied().filter(is_wanted).collect()
 }
 
-/// The topics that `STREAM/TOPIC` denotes. The printed form quotes unusual names and is unambiguous.
-/// Without the quotes, which a shell removes, any slash may be the separator.
+/// Returns the topics that `STREAM/TOPIC` denotes. The form that `ls` prints quotes unusual names
+/// and is unambiguous. If a shell has removed the quotes, any slash may be the separator.
 fn topics_by_qualified_name<'a>(all: &[Topic<'a>], wanted: &str) -> Vec<Topic<'a>> {
     if let Some(printed) = all.iter().find(|(_, names)| names.to_string() == wanted) {
         return vec![*printed];
@@ -273,8 +275,8 @@ fn partition_dir(Partition { dir, .. }: &Partition) -> &Path {
     dir.parent().filter(|_| dir.ends_with(discover::QUARANTINE)).unwrap_or(dir)
 }
 
-/// Returns the data directory that contains `dir`, if `dir` is at a level from `streams` down to
-/// `partitions`.
+/// Returns the data directory that contains `dir`, if `dir` is its `streams` directory or lies
+/// between that and a `partitions` directory, inclusive.
 fn enclosing_data_dir(dir: &Path) -> Option<&Path> {
     let data_dir = dir.ancestors().take(5).find(|it| it.ends_with("streams"))?.parent()?;
     (dir.is_dir() && data_dir.join(CATALOG_FILE).exists()).then_some(data_dir)

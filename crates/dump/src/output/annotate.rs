@@ -149,8 +149,9 @@ impl FrameRanges {
     }
 }
 
-/// Annotates reserved bytes that are not all zero. If the flag of the newer producer section is
-/// set, its fields are named. The bytes between them become pieces of their own.
+/// Annotates reserved header bytes that are not all zero. Newer producers store a producer section
+/// there. If its flag is set, its fields are named, and the bytes between them become separate
+/// pieces.
 fn annotate_reserved(header: &[u8], on: &mut OnPiece<'_>) {
     let field = batch_header::RESERVED;
     let has_producer_section = read_number(header, &producer_section::FLAG) != 0;
@@ -357,7 +358,6 @@ mod tests {
         assert_eq!(value("message_count"), ["2"]);
     }
 
-    /// Flipping any bit of a batch, or truncating it, must mark at least one piece as invalid.
     #[test]
     fn every_flipped_bit_and_every_truncation_is_marked_as_invalid() {
         let good = example_batch();

@@ -18,9 +18,10 @@ use crate::source::input::is_stdin;
 const DATA_DIR_FILES: [&str; 4] =
     ["catalog.redb", OWNER_FILE, INCOMPLETE_BACKUP_FILE, INCOMPLETE_RESTORE_FILE];
 
-/// Fails if `output` would add a file that an engine uses to a protected directory. Any other file there
-/// gets a warning. If `output` is itself a directory, the new file has a segment's name.
-/// [`super::target::create`] protects the files that exist.
+/// Checks an output path against the protected directories: inputs, partitions and data
+/// directories. Fails if the new file would be in one and have a name that an engine uses. Any
+/// other name there causes a warning. If `output` is itself a directory, the new file gets a
+/// segment's name. [`super::target::create`] protects existing files.
 pub(crate) fn check_output(output: &Path, inputs: &[PathBuf]) -> Result<Option<String>, Failure> {
     let (dir, is_reserved_name) = match fs::metadata(output) {
         _ if is_stdout(output) => return Ok(None),
@@ -80,7 +81,8 @@ fn protected_location(dir: &Path, is_reserved_name: bool, inputs: &[PathBuf]) ->
     if let Some(dir) = enclosing.iter().find(|dir| is_partition(dir)) {
         return described("partition", dir);
     }
-    // Without a catalog, `streams` may be a copy in a directory that has other uses.
+    // Without a catalog, `streams` may be a copy inside a directory that has other uses. Then only
+    // that directory itself and `streams` are protected, not its other subdirectories.
     let is_data_dir = |dir: &&PathBuf| {
         DATA_DIR_FILES.iter().any(|name| dir.join(name).exists())
             || (**dir == real || enclosing.contains(&dir.join("streams"))) && has_streams(dir)
@@ -96,8 +98,8 @@ fn protected_location(dir: &Path, is_reserved_name: bool, inputs: &[PathBuf]) ->
             return described("input directory", input);
         }
     }
-    // A directory with copies of segments may get other files, but none whose name would make it
-    // part of their log.
+    // A directory that holds copies of segments may receive other files, but not a file whose name
+    // would make it part of the same log.
     let is_input_here = |input: &PathBuf| {
         let is_here = |path: PathBuf| has_log_name(&path) && parent(&path) == real;
         input.canonicalize().is_ok_and(is_here)
@@ -140,7 +142,7 @@ fn has_streams(dir: &Path) -> bool {
     has_entry(&dir.join("streams"), |stream| stream.join("topics").is_dir())
 }
 
-/// The path under which `input`, or a file in it, is the same as `file`.
+/// Returns the path of `input`, or of a file below it, that is the same file as `file`.
 fn find_same_file(input: &Path, file: &Metadata) -> Option<PathBuf> {
     if is_same_file(if is_stdin(input) { Path::new("/proc/self/fd/0") } else { input }, file) {
         return Some(input.to_owned());

@@ -138,8 +138,9 @@ pub(crate) fn header<'a>(key: &'a str, value: HeaderValue<'a>) -> impl Serialize
     HeaderEntry::Pair { key: HeaderKey::String(key), value: typed_value(value) }
 }
 
-/// The user headers of a stored message as a list. Nothing is omitted: a key that is not a string is
-/// an object like a value, and a malformed block ends with `{"error": .., "block": hex}`.
+/// Renders the user headers of a stored message as a list. Nothing is omitted: a key that is not a
+/// string is rendered as a typed value, and a malformed block ends with
+/// `{"error": .., "block": hex}`.
 pub(crate) fn stored_headers(headers: UserHeaders<'_>) -> impl Serialize {
     LazySeq(move || {
         headers.untyped().map(move |pair| match pair {

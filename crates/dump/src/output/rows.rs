@@ -1,4 +1,5 @@
-//! Formats batches and messages as lines of text or NDJSON, for `show`, `follow` and `extract`.
+//! Formats batches and messages as lines of text or NDJSON, for `show`, `follow`, `extract` and
+//! `journal`.
 
 use std::borrow::Cow;
 use std::io::{self, Write};
@@ -28,7 +29,7 @@ pub(crate) struct RowFormat<'a> {
     pub(crate) show_partition: bool,
     /// Whether to print JSON objects instead of text.
     pub(crate) ndjson: bool,
-    /// The objects are items of a list, so no newline follows them.
+    /// Whether the JSON objects are items of a list, so that no newline follows them.
     pub(crate) in_list: bool,
     /// How payloads are printed.
     pub(crate) payload: Payload,
@@ -104,7 +105,7 @@ struct MessageRow<'a, M> {
     message: M,
     #[serde(flatten)]
     payload: Option<EncodedPayload<'a>>,
-    /// The stored bytes, if `payload` is text in which some were replaced.
+    /// The exact stored bytes, present if `payload` is text in which invalid UTF-8 was replaced.
     #[serde(skip_serializing_if = "Option::is_none")]
     payload_base64: Option<Base64<'a>>,
 }
@@ -119,7 +120,7 @@ fn base64(bytes: &[u8]) -> Base64<'_> {
 #[must_use]
 pub(crate) enum RowStatus {
     AsRequested,
-    /// The row is JSON, and bytes were replaced in its `payload`.
+    /// The row is JSON, and invalid UTF-8 in its `payload` was replaced.
     Lossy {
         offset: u64,
     },

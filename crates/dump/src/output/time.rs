@@ -8,8 +8,8 @@ use jiff::SignedDuration;
 use jiff::civil::Date;
 use regex::Regex;
 
-/// Prints as `2026-11-29T21:55:44.844316Z`. Years beyond 9999 print with all their digits: a u64
-/// of microseconds reaches the year 586,524, and a damaged header may hold any.
+/// Prints as `2026-11-29T21:55:44.844316Z`. Years beyond 9999 print with all their digits: a u64 of
+/// microseconds reaches the year 586,524, and a damaged header may hold any value.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Utc(pub(crate) u64);
 
@@ -36,15 +36,15 @@ impl fmt::Display for Utc {
     }
 }
 
-/// Year, month and day of a day counted from 1970-01-01. jiff stops at the year 9999, so whole eras
-/// are added separately.
+/// Returns the year, month and day for a number of days since 1970-01-01. jiff stops at the year
+/// 9999, so whole 400-year cycles are added separately.
 fn civil_date(days: u64) -> (u64, u64, u64) {
     let date = EPOCH + SignedDuration::from_hours(24 * (days % DAYS_PER_ERA) as i64);
     (days / DAYS_PER_ERA * 400 + date.year() as u64, date.month() as u64, date.day() as u64)
 }
 
-/// RFC 3339 with optional time, seconds and zone. jiff's timestamp parser needs a zone and
-/// clamps second 60 to 59, so only the date is left to it.
+/// RFC 3339 with optional time, seconds and zone. jiff's timestamp parser needs a zone and clamps
+/// second 60 to 59, so jiff parses only the date.
 static RFC_3339: LazyLock<Regex> = LazyLock::new(|| {
     let pattern = r"(?x) ^(?<date>[0-9]{4}-[0-9]{2}-[0-9]{2})
         (?: (?:[Tt_]|\x20+) (?<h>[01]?[0-9]|2[0-3]) : (?<m>[0-5][0-9])
@@ -131,7 +131,6 @@ mod tests {
         assert_eq!(Utc(u64::MAX).to_string(), "586524-01-19T08:01:49.551615Z");
     }
 
-    /// Every day of 800 years follows from the day before it by the rules of the calendar.
     #[test]
     fn civil_date_matches_the_gregorian_calendar_for_800_years() {
         let leap =

@@ -53,7 +53,7 @@ impl fmt::Display for Micros {
 
 fn format_scaled(mut value: f64, units: &[&str], factor: f64) -> String {
     let mut unit = 0;
-    // 999.95 would print as 1000.0.
+    // Switch to the next unit slightly early, because 999.95 would be rounded up to 1000.
     while value >= factor - 0.05 && unit + 1 < units.len() {
         value /= factor;
         unit += 1;

@@ -27,7 +27,7 @@ const VERSIONS: RangeInclusive<u64> = 2..=5;
 pub(crate) struct Catalog {
     /// The number of journals that the catalog lists.
     pub(crate) journal_count: u16,
-    /// No partition has this incarnation or a later one.
+    /// The next incarnation to be issued. No partition has this one or a later one.
     pub(crate) next_incarnation: Option<u64>,
     /// The catalog's version, if the engine of this release cannot open it.
     pub(crate) unknown_version: Option<u64>,
@@ -41,7 +41,8 @@ impl Catalog {
         self.created_partition_keys.iter().copied().map(partition_directory)
     }
 
-    /// False if the partition with this key gets its directory on first use.
+    /// Whether the partition with this key has had a directory. False if the directory is only
+    /// created on first use.
     pub(super) fn has_created(&self, key: u64) -> bool {
         self.created_partition_keys.binary_search(&key).is_ok()
     }
@@ -60,8 +61,9 @@ pub(crate) fn read(path: &Path, is_live: bool) -> Result<Catalog, String> {
     if is_live { Ok(Catalog::default()) } else { query(bytes, read_catalog_tables) }
 }
 
-/// The bytes of a catalog that may be in use. Two equal copies show that no engine wrote in between,
-/// so the copy is what a crash would leave, and it opens at its last commit.
+/// Reads a consistent copy of a catalog that may be in use, by repeating the read until two copies
+/// are equal. No engine wrote in between, so the copy is what a crash would leave, and it opens at
+/// its last commit.
 pub(super) fn stable_copy(path: &Path) -> Result<Vec<u8>, String> {
     let mut bytes = read_bytes(path)?;
     for _ in 1..READS_MAX {
@@ -72,7 +74,6 @@ pub(super) fn stable_copy(path: &Path) -> Result<Vec<u8>, String> {
     Err("changes too often to be read".to_owned())
 }
 
-/// The bytes of the catalog at `path`.
 fn read_bytes(path: &Path) -> Result<Vec<u8>, String> {
     match read_small_file(path, BYTES_MAX) {
         Ok(Some(bytes)) if bytes.starts_with(b"redb") => Ok(bytes),
@@ -97,7 +98,7 @@ pub(super) fn query<T>(
         let database = builder.create_with_backend(copy)?;
         read(&database.begin_read()?)
     };
-    // Some damage passes the store's own checks and makes it panic later.
+    // Some damage passes redb's own checks and makes it panic later.
     match catch_unwind(AssertUnwindSafe(open_and_read)) {
         Ok(checked) => checked.map_err(|error| format!("is damaged: {error}")),
         Err(_) => Err("is damaged".to_owned()),

@@ -25,8 +25,9 @@ struct GapEdge {
     time: Option<u64>,
 }
 
-/// Tracks one pass over a partition. Create it before opening the segments: the durable mark only
-/// advances, so they then reach at least to the mark that it has read.
+/// Detects missing offsets during one pass over a partition. Create it before opening the segments.
+/// The durable mark only advances, so the segments then reach at least to the mark that was read
+/// here.
 pub(crate) struct Coverage {
     dir: PathBuf,
     incarnation: Option<u64>,
@@ -40,11 +41,11 @@ pub(crate) struct Coverage {
     expected_from: u64,
     /// Offsets that the journal supplies.
     journaled_offsets: Range<u64>,
-    /// Requested offsets before the start of the log, until they are reported.
+    /// The requested offsets before the start of the log. Cleared once they have been reported.
     trimmed_offsets: Range<u64>,
-    /// The position that the pass has reached, or `None` if it is unknown.
+    /// The offset that the pass has reached, or `None` if it is unknown.
     reached: Option<GapEdge>,
-    /// The position that the pass must reach.
+    /// The offset at which the pass must end.
     goal: GapEdge,
     accepted_losses: OnceCell<AcceptedLosses>,
 }
@@ -131,7 +132,7 @@ impl Coverage {
         Ok(())
     }
 
-    /// The lower and the upper end of what the pass still has to read.
+    /// Returns the lower and the upper end of the offsets that the pass still has to read.
     fn unread_bounds(&mut self) -> (&mut GapEdge, &mut GapEdge) {
         let reached = self.reached.get_or_insert(self.goal);
         match self.order {
@@ -276,7 +277,7 @@ fn first_base_offset(partition: &Partition) -> u64 {
     partition.segments.first().and_then(|it| it.named_offset).unwrap_or(0)
 }
 
-/// The first offset of the last segment.
+/// Returns the base offset in the name of the last segment.
 pub(crate) fn last_base_offset(partition: &Partition) -> Option<u64> {
     partition.segments.last()?.named_offset
 }

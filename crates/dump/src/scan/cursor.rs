@@ -21,7 +21,7 @@ use crate::source::discover::{Partition, Segment};
 
 /// The maximum number of entries that all cursors hold together, at about 100 bytes each.
 const ENTRIES_MAX: usize = 1 << 19;
-/// The factor by which each pass is longer than the one before.
+/// The factor by which the number of batches that a pass lists grows with each pass.
 const PASS_GROWTH_FACTOR: usize = 16;
 
 /// A verified batch and where it is stored.
@@ -84,13 +84,14 @@ impl<'a> Cursor<'a> {
         Ok(self.entries.pop_front())
     }
 
-    /// Discards what was listed, and continues with the selected offsets before `end`.
+    /// Discards the buffered entries, and continues with the selected offsets before `end`.
     pub(crate) fn restart_before(&mut self, end: u64) {
         self.entries.clear();
         self.remaining = self.selection.offsets.start..self.selection.offsets.end.min(end);
     }
 
-    /// Lists the next batches by offset or, backwards, by descending timestamp.
+    /// Buffers the next batches of an export: by ascending offset if the order is forwards, and by
+    /// descending timestamp if it is backwards.
     fn fill_from_export(&mut self, session: &mut Session, file: &Segment) -> Result<(), Failure> {
         let Cursor { partition, selection, order, pass_len_max, last_sort_key, .. } = *self;
         let (file, mut sorted) = (Rc::new(file.clone()), BTreeMap::new());

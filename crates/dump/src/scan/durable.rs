@@ -77,8 +77,8 @@ impl DurableState {
         }
     }
 
-    /// Whether an engine stamped every batch of `segment`, so that the timestamps increase. The
-    /// reference server's timestamps may go backwards. False without a manifest.
+    /// Whether an engine assigned the timestamp of every batch in `segment`, so that the timestamps
+    /// increase. Those of the reference server (Iggy) may go backwards. False without a manifest.
     pub(crate) fn has_increasing_timestamps(&self, segment: &Segment) -> bool {
         let adopted_end = self.manifest.as_ref().map(|manifest| manifest.adopted_end);
         adopted_end.is_some_and(|end| segment.named_offset.is_some_and(|first| first >= end))
@@ -90,7 +90,6 @@ impl DurableState {
         Some((segment.named_offset?.cmp(&mark.segment), mark))
     }
 
-    /// The manifest, if there is a readable one.
     pub(crate) fn manifest(&self) -> Option<&Manifest> {
         self.manifest.as_ref()
     }
@@ -106,7 +105,8 @@ impl DurableState {
         self.manifest.as_ref().filter(|m| m.mark.position > 0).map(|m| m.mark.segment)
     }
 
-    /// The first offset that retention has kept; segments that end below it are leftovers.
+    /// Returns the first offset that is retained in local files. Segments that end below it are
+    /// left over from a trim or an eviction.
     pub(crate) fn first_retained(&self) -> Option<u64> {
         self.manifest.as_ref().map(|m| m.first_offset)
     }

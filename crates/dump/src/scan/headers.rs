@@ -1,5 +1,5 @@
-//! Scans a segment's batch headers for `ls`, skipping from one to the next by their lengths.
-//! Checksums are not verified, and the bytes between headers are not read.
+//! Scans a segment's batch headers for `ls` and `diff`, skipping from one to the next by their
+//! lengths. Checksums are not verified, and the bytes between headers are not read.
 
 use corelog_format::{
     BATCH_HEADER_LEN, BatchHeader, Expect, FormatError, FormatErrorKind, Scan, Step,
@@ -47,7 +47,8 @@ pub(crate) fn each_header(
     Ok(HeaderScanEnd { end: at, format_error: None })
 }
 
-/// Fails if the batch at `at` has a newer format. Only its checksums distinguish that from damage.
+/// Fails if the batch at `at` has a newer format. The batch is verified, because only valid
+/// checksums distinguish a newer format from damage.
 fn refuse_newer_format(source: &mut Source, at: u64) -> Result<(), Failure> {
     let Ok(header) = BatchHeader::parse_any(source.window(at, BATCH_HEADER_LEN as u64)?) else {
         return Ok(());

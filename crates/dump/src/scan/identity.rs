@@ -17,12 +17,13 @@ pub(crate) enum Replacement {
     /// The partition was removed from its topic, and another was added.
     Partition,
     Purge,
-    /// One of the other reasons. A rebuilt catalog has lost the creation times that distinguish
-    /// them.
+    /// The topic or partition was replaced or purged, but it is unknown which, because a rebuilt
+    /// catalog has lost the creation times.
     UnknownCause,
 }
 
-/// One partition in a catalog. `docs/format.md` has the positions of the fields.
+/// The incarnation and creation times of one partition in a catalog. `docs/format.md` gives the
+/// positions of these fields in the stored records.
 #[derive(Clone, Copy)]
 struct PartitionIdentity {
     incarnation: u64,
@@ -30,7 +31,7 @@ struct PartitionIdentity {
     topic_created_us: u64,
 }
 
-/// The identities in one catalog.
+/// The identities of all partitions in one catalog.
 pub(super) struct Identities {
     /// The first incarnation that the catalog issued. Copies of a catalog share this value.
     first_incarnation: u64,

@@ -46,7 +46,7 @@ impl IndexState {
         !matches!(self, IndexState::Ok | IndexState::Pending { .. })
     }
 
-    /// The state of the file itself, whether or not that state is normal.
+    /// Returns the state of the file itself: `Pending` becomes `Stale` or `Missing`.
     pub(crate) const fn file_state(self) -> IndexState {
         match self {
             IndexState::Pending { has_file: true } => IndexState::Stale,
@@ -183,7 +183,7 @@ impl<'a> IndexCheck<'a> {
                 // An empty index is stale if the log has batches, but correct for an empty log.
                 None if len < ENTRY_BYTES && (len > 0 || self.batches > 0) => IndexState::Stale,
                 None if !len.is_multiple_of(ENTRY_BYTES) => IndexState::Stale,
-                // Reading the entry may just have failed.
+                // Keep the state, which `peek_entry` has set to `Bad` if the read failed.
                 None => self.state,
             };
         }

@@ -1,9 +1,10 @@
 //! Interprets the files of a partition.
 //!
-//! `walk` verifies the batches of one segment and uses `resync` to continue after damage; `seek` and
-//! `reverse` choose where to start and in which direction; `visit` applies a `select`ion across
-//! segments, while `coverage` reports missing offsets; `cursor` and `newest` read partitions side by
-//! side. The other modules read indexes, the manifest, consumer offsets, journals and the catalog.
+//! `walk` verifies the batches of one segment and uses `resync` to continue after damage; `seek`
+//! and `reverse` choose where to start and in which direction; `visit` applies a selection
+//! (`select`) across segments, while `coverage` reports missing offsets; `cursor` and `newest` read
+//! partitions side by side. The other modules read indexes, the manifest, consumer offsets,
+//! journals and the catalog.
 
 pub(crate) mod catalog;
 pub(crate) mod coverage;

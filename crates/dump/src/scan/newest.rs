@@ -16,11 +16,12 @@ use crate::source::map::AccessPattern;
 use crate::source::{AccessOptions, Source};
 
 const OPEN_FILES_MAX: usize = 128;
-/// An open file keeps a buffer for its largest batch, so all files are closed after this many
-/// bytes.
+/// An open file keeps a buffer as large as its largest batch. To bound memory, all files are closed
+/// after this many bytes have been read.
 const READ_BYTES_MAX: u64 = 32 << 20;
 
-/// Like [`each_batch`]. Within a partition, offsets descend even if its timestamps do not.
+/// Like [`each_batch`], but merges the partitions by timestamp, newest first. Within a partition,
+/// offsets descend even if its timestamps do not.
 pub(crate) fn newest_first(
     session: &mut Session,
     partitions: &[Partition],

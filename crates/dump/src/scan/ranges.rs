@@ -18,7 +18,6 @@ fn parse_u64(text: &str, what: &str) -> Result<u64, String> {
         .ok_or_else(|| format!("{text:?} is not {what}; use a 64-bit number such as 256 or 0x100"))
 }
 
-/// Parses a single offset.
 pub(crate) fn offset(text: &str) -> Result<u64, String> {
     parse_u64(text, "an offset")
 }

@@ -32,7 +32,8 @@ pub(crate) enum SlotState {
     Damaged(String),
 }
 
-/// A record that is stored in two slots: the state of its file, and its current value.
+/// A record that is stored in two slots, A and B, so that a torn write leaves one intact. Holds the
+/// state of its file and its current value.
 #[derive(Debug)]
 pub(crate) enum StoredRecord<T> {
     /// There is no such file.
@@ -84,9 +85,9 @@ impl<T> StoredRecord<T> {
         }
     }
 
-    /// Reads the file at `path`. `half` maps the file's length to the start of slot B, and `pick`
-    /// decodes the record from both slots. Each slot is also checked alone, as if the other had
-    /// never been written.
+    /// Reads the file at `path`. `slot_b_start` maps the file's length to the start of slot B, and
+    /// `pick` decodes the record from both slots. Each slot is also checked alone, as if the other
+    /// had never been written.
     fn read(
         path: &Path,
         len_max: u64,
@@ -204,8 +205,8 @@ pub(crate) fn read_reference_offsets(dir: &Path) -> ReferenceOffsets {
     found
 }
 
-/// Whether a partition's directory has neither a manifest nor a segment, and the loss has not been
-/// accepted.
+/// Whether the partition in `dir` is lost: the directory is missing or has neither a manifest nor a
+/// segment, and no marker shows that the loss was accepted.
 pub(crate) fn is_lost(dir: &Path) -> bool {
     match dir.read_dir() {
         Ok(entries) => !entries.flatten().map(|entry| entry.file_name()).any(|name| {
@@ -225,7 +226,7 @@ pub(crate) struct DataDirFiles {
     pub(crate) catalog_bytes: Option<u64>,
     /// The reason why the catalog could not be read.
     pub(crate) catalog_damage: Option<String>,
-    /// Empty if the catalog could not be read.
+    /// The contents of the catalog, or an empty catalog if it could not be read.
     pub(crate) catalog: Catalog,
     /// Set if the directory is a backup that was not completed.
     pub(crate) incomplete: Option<IncompleteBackup>,

@@ -14,7 +14,8 @@ const FRAME_HEADER_BYTES: u64 = FRAME_HEADER_LEN as u64;
 /// The result of a search for the next batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ResyncResult {
-    /// A batch that verifies and may follow the anchor begins at this position.
+    /// A batch that verifies and may follow the last intact batch (the anchor) begins at this
+    /// position.
     FoundAt(u64),
     /// There is no such batch before the end of the file.
     None,
@@ -27,8 +28,8 @@ pub(crate) enum ResyncResult {
 pub(crate) struct ResyncBudget {
     /// The budget for candidates that turn out not to be valid batches.
     false_candidates: SearchBudget,
-    /// The budget for searching past a valid batch that may be embedded in a payload. Once it is
-    /// used up, the first such batch is accepted.
+    /// The budget for searching past a valid batch that may be embedded in a payload. Once the
+    /// budget is used up, the first such batch is accepted.
     ambiguous_candidates: SearchBudget,
 }
 
@@ -56,10 +57,10 @@ impl ResyncBudget {
 ///    with a valid batch header.
 /// 4. Every later byte. A candidate before the ends from steps 2 and 3 is part of the damaged
 ///    batch, unless consecutive batches lead from it past those ends, which means that bytes are
-///    missing. A candidate in the payload of an intact frame is skipped. A candidate where a lost
-///    batch's headers were cannot be in a payload, and is accepted. Any other is accepted if its
-///    offset matches the number of skipped bytes, or if consecutive batches lead from it to the end
-///    of the file. Otherwise it is used only if no better one follows.
+///    missing. A candidate in the payload of an intact frame is skipped. A candidate that is too
+///    close to a batch boundary to be in a payload is accepted. Any other is accepted if its offset
+///    matches the number of skipped bytes, or if consecutive batches lead from it to the end of the
+///    file. Otherwise it is used only if no better one follows.
 pub(crate) fn find_next_batch(
     source: &mut Source,
     mut from: u64,
@@ -174,13 +175,14 @@ struct Candidate {
 
 /// Whether a batch found after damage belongs to the log or is embedded in a payload.
 enum CandidateKind {
-    /// It belongs to the log: its offset matches the skipped bytes, consecutive batches lead from
-    /// it to the end of the file or out of the damaged batch, or no payload can begin at its
+    /// The batch belongs to the log: its offset matches the skipped bytes, consecutive batches lead
+    /// from it to the end of the file or out of the damaged batch, or no payload can begin at its
     /// position.
     LogBatch,
-    /// It is inside a payload, as is everything up to `end`.
+    /// The batch is inside a payload, as is everything up to `end`.
     Embedded { end: u64 },
-    /// It may be either. The consecutive batches that start with it end at `end`.
+    /// The batch may belong to the log or be inside a payload. The consecutive batches that start
+    /// with it end at `end`.
     Ambiguous { end: u64 },
 }
 
@@ -247,7 +249,7 @@ impl Candidate {
 }
 
 /// Returns the end of the consecutive batches that start with `header` at `at`. Stops at the first
-/// batch that ends at or after `enough`.
+/// batch that ends at or after `stop_at`.
 fn consecutive_batches_end(
     source: &mut Source,
     at: u64,
@@ -287,8 +289,8 @@ fn batch_at(source: &mut Source, at: u64, expect: Expect) -> Result<Option<Batch
 
 /// Returns the end of the frames of the batch at `from`, or `from` if there are none. A frame
 /// counts if it is intact, or if its header is consistent with the batch's `header`.
-/// `skip_sound_frames` stops at a damaged frame, which here would let the search accept batches
-/// from that frame's payload.
+/// `skip_sound_frames` is not used because it stops at a damaged frame, which would let the search
+/// accept batches from that frame's payload.
 fn end_of_frames(
     source: &mut Source,
     from: u64,

@@ -17,7 +17,8 @@ use crate::source::Source;
 /// batches than fit in a tebibyte.
 const BOUNDARIES_MAX: usize = 1 << 16;
 
-/// The initial and maximum length of a range between two index entries.
+/// The minimum and maximum number of bytes that one pass covers when an index is used. The range
+/// doubles with each pass.
 const RANGE_BYTES_MIN: u64 = 1 << 20;
 const RANGE_BYTES_MAX: u64 = 64 << 20;
 

@@ -44,8 +44,8 @@ impl Index {
         (entries > 0).then_some(Index { source, entries })
     }
 
-    /// Returns the last indexed boundary in `log` with nothing selected before it. `times_rise`
-    /// means that the batches are also ordered by timestamp.
+    /// Returns the last indexed batch boundary in `log` that has no selected message before it.
+    /// `times_rise` means that the batches are also ordered by timestamp.
     pub(crate) fn seek_to_selection(
         &mut self,
         log: &mut Source,

@@ -28,9 +28,11 @@ pub(crate) struct Selection {
     pub(crate) grep: Option<Regex>,
     /// A pattern that the payload must not match.
     pub(crate) not_grep: Option<Regex>,
-    /// Only this many of the newest selected messages are wanted. The commands with `--tail` apply it.
+    /// If set, only this many of the newest selected messages are wanted (`--tail`). The commands
+    /// apply this limit themselves; [`Selection::matches`] ignores it.
     pub(crate) tail_count: Option<u64>,
-    /// For some partition directories, the offset of the first batch that a visit leaves out.
+    /// Additional upper bounds on `offsets`, by partition directory. Batches from that offset on
+    /// are not visited.
     pub(crate) partition_end_offsets: Arc<BTreeMap<PathBuf, u64>>,
 }
 
@@ -59,7 +61,8 @@ impl Selection {
         }
     }
 
-    /// The selection for the partition in `dir`.
+    /// Returns the selection for the partition in `dir`, with its entry in `partition_end_offsets`
+    /// applied.
     pub(crate) fn for_partition(&self, dir: &Path) -> Selection {
         let end =
             self.partition_end_offsets.get(dir).map_or(u64::MAX, |end| *end).min(self.offsets.end);

@@ -1,4 +1,4 @@
-//! What a partition's directory records about its segments in a bucket.
+//! Reads a partition's local records of the segments that tiering has uploaded to a bucket.
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -23,9 +23,11 @@ pub(crate) struct TieringState {
 
 #[derive(Debug)]
 enum PublishedSegments {
-    /// The segments of the log's current history that were intact when they were uploaded.
+    /// The uploaded segments that were intact at upload and whose offsets have not been reassigned
+    /// since by a restore or an accepted loss.
     Known(Vec<RemoteSegment>),
-    /// The partition is tiered and has no usable list. Any offset below this may be in the bucket.
+    /// The partition is tiered but has no usable copy of its bucket manifest. Any offset below this
+    /// one may be in the bucket.
     UnknownBelow(u64),
 }
 

@@ -19,7 +19,7 @@ enum TimeBound {
     Midnight(i64),
 }
 
-/// A time range.
+/// A time range from the command line. Its bounds may be relative to the current time.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct TimeRange {
     start: TimeBound,
@@ -62,7 +62,6 @@ fn reversed_range_message(Range { start, end }: &Range<u64>) -> Option<String> {
     (start > end).then(|| format!("the range start {} is after its end {}", Utc(*start), Utc(*end)))
 }
 
-/// Parses a time range.
 pub(crate) fn parse(text: &str) -> Result<TimeRange, String> {
     let text = text.trim();
     let mut warnings = Vec::new();

@@ -45,12 +45,13 @@ impl Topics {
         })
     }
 
-    /// Each topic, with the key `stream << 12 | topic`.
+    /// Returns the names of each topic, with its key `stream << 12 | topic`.
     pub(crate) fn all(&self) -> impl Iterator<Item = (u32, &TopicNames)> {
         self.names.iter().map(|(key, names)| (*key, names.as_ref()))
     }
 
-    /// The key and names of each partition that need not have a directory yet.
+    /// Returns the catalog key and names of each partition whose directory is only created on first
+    /// use, and so may not exist yet.
     pub(crate) fn lazily_created_partitions(
         &self,
     ) -> impl Iterator<Item = (u64, Option<Arc<TopicNames>>)> {

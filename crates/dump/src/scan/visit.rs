@@ -24,9 +24,7 @@ use crate::source::export;
 /// The order in which batches are visited.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Order {
-    /// From the first to the last.
     Forwards,
-    /// From the last to the first.
     Backwards,
 }
 
@@ -37,7 +35,8 @@ pub(crate) struct BatchLocation<'a> {
     pub(crate) path: &'a Path,
     /// The file position of the batch's first byte.
     pub(crate) position: u64,
-    /// The incarnation of the batch's partition, if the batch is in a journal.
+    /// If the batch is in a journal, the incarnation of its partition. `None` for a batch in a
+    /// segment.
     pub(crate) journal: Option<u64>,
     /// The names of the batch's stream and topic, if known.
     pub(crate) names: Option<&'a TopicNames>,
@@ -54,8 +53,9 @@ pub(crate) type OnBatch<'f> =
     dyn FnMut(&mut Session, BatchLocation<'_>, Batch<'_>) -> Result<Flow, Failure> + 'f;
 
 /// Calls `on` with every batch that verifies and may contain selected messages. Damage, missing
-/// offsets and unreadable files are reported. `order` applies within a partition. Memory does not
-/// grow with the segments. A partition in a data directory includes its backlog.
+/// offsets and unreadable files are reported. `order` applies within a partition. Memory use does
+/// not depend on the size of the segments. For a partition in a data directory, the batches that
+/// are only in the journal are visited too.
 pub(crate) fn each_batch(
     session: &mut Session,
     partitions: &[Partition],
@@ -69,7 +69,8 @@ pub(crate) fn each_batch(
         let on: &mut OnBatch<'_> =
             &mut |session, at, batch| on(session, BatchLocation { names, ..at }, batch);
         let backlog = Backlog::read_and_report_damage(session, partition, &selection.offsets)?;
-        // The segment that the backlog continues may have been created since the listing.
+        // A running engine may have created a newer segment since the directory was listed, so list
+        // it again.
         let relisted = backlog.is_live.then(|| discover::relist(&partition.dir)).flatten();
         let (now, expected) = (relisted.as_ref().unwrap_or(partition), listed_offsets(partition));
         if visit_partition(session, now, backlog, expected, selection, order, on)? == Flow::Stop {
@@ -155,11 +156,11 @@ struct SegmentVisit<'a> {
 /// How far a segment has been visited, so that the visit can resume if the file is truncated
 /// meanwhile.
 struct VisitProgress {
-    /// Forwards: the boundary after the last visited batch.
+    /// In a forward visit, the boundary after the last visited batch.
     resume_at: Option<BatchBoundary>,
-    /// Backwards: only batches before this offset remain to be visited.
+    /// In a backward visit, only batches before this offset remain to be visited.
     end_offset: u64,
-    /// Forwards: the position of the last reported damage.
+    /// In a forward visit, the position of the last reported damage.
     last_damage_at: Option<u64>,
 }
 

@@ -19,11 +19,11 @@ pub(crate) struct SegmentFacts {
     pub(crate) first_offset: Option<u64>,
     /// Everything below this file position was synced. `u64::MAX` means the whole file.
     pub(crate) durable_to: u64,
-    /// From this file position on, an engine stamped the batches, so base timestamps must rise.
-    /// Before it, a timestamp that does not rise is only a finding, because the reference server's
-    /// clock may go back.
+    /// From this file position on, a Corelog engine assigned the base timestamps, so they must
+    /// increase. Before it, a timestamp that goes back is reported as a finding and not as damage,
+    /// because the reference server's clock may go back.
     pub(crate) time_rises_from: u64,
-    /// The file is an export, so a batch implies nothing about the next one.
+    /// Whether the file is an export from `extract`, whose batches need not be consecutive.
     pub(crate) is_export: bool,
 }
 
@@ -212,8 +212,8 @@ struct WalkState {
 impl WalkState {
     fn starting_at(start: BatchBoundary) -> WalkState {
         let anchor = match (start.partition_id, start.next_offset) {
-            // Only a preceding batch anchors the search after damage. Values from the file's path
-            // do not.
+            // The search after damage is constrained by a partition id and offset only if they come
+            // from a preceding batch, and not if they come from the file's path.
             (Some(partition_id), Some(next_offset)) if start.last_timestamp.is_some() => {
                 Some(Anchor { partition_id, next_offset })
             }
@@ -264,8 +264,8 @@ impl WalkState {
         (self.expect_id, self.expect_offset) = (None, None);
     }
 
-    /// Prepares to restart the scan after the last batch, which replaces the expectations from the
-    /// walk's start.
+    /// Before the scan is restarted, makes it expect the successor of the last batch instead of the
+    /// batch that was expected at the walk's start.
     fn expect_successor_of_last_batch(&mut self) {
         if let Some(Anchor { partition_id, next_offset }) = self.anchor {
             (self.expect_id, self.expect_offset) = (Some(partition_id), Some(next_offset));
@@ -323,7 +323,7 @@ impl WalkState {
 /// The reason why a scan of consecutive batches ended.
 enum ScanOutcome {
     Stopped,
-    /// It reached the end of the file or trailing zeros. `end` is the end of the last batch.
+    /// The scan reached the end of the file or trailing zeros. `end` is the end of the last batch.
     ReachedEnd {
         end: u64,
     },

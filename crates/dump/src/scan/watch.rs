@@ -22,10 +22,10 @@ use crate::session::Session;
 use crate::source::discover::{self, Partition, Segment};
 use crate::source::live::{FlockStatus, flock_status_at};
 
-/// A partition just before it is read.
+/// The manifest and segment list of a partition, taken just before it is read.
 pub(crate) struct PartitionSnapshot {
-    /// Read before the segments were listed, so they reach at least to its durable mark. `None` for
-    /// files that were named individually.
+    /// The manifest, read before the segments were listed, so that the listed segments reach at
+    /// least to its durable mark. `None` for files that were named individually.
     pub(crate) manifest: Option<TieredManifest>,
     pub(crate) partition: Partition,
 }
@@ -50,7 +50,8 @@ pub(crate) enum WatchedRead<T> {
 /// The modification time of a catalog file before it was read, and the catalog if it was readable.
 type CachedCatalog = (SystemTime, Option<Rc<Identities>>);
 
-/// Remembers which log each directory held when the command began.
+/// Detects partitions that are created, purged or deleted while a command runs, by remembering the
+/// incarnation that each directory had at the start.
 pub(crate) struct PartitionWatcher<'a> {
     incarnations: HashMap<&'a Path, Option<u64>>,
     catalogs: HashMap<PathBuf, CachedCatalog>,
@@ -63,8 +64,9 @@ impl<'a> PartitionWatcher<'a> {
         PartitionWatcher { incarnations, catalogs: HashMap::new() }
     }
 
-    /// Calls `read` with the present state of the `listed` partitions. It gets a session of its own,
-    /// whose damage and errors do not count if one of the partitions is replaced.
+    /// Calls `read` with fresh snapshots of the `listed` partitions. `read` gets a separate
+    /// session, whose damage and errors are discarded if one of the partitions is replaced
+    /// meanwhile.
     pub(crate) fn read<T, const N: usize>(
         &mut self,
         session: &mut Session,
@@ -86,7 +88,8 @@ impl<'a> PartitionWatcher<'a> {
         let mut attempt = Session::new(session.access, session.style);
         attempt.journals = session.journals.clone();
         let result = read(&mut attempt, snapshots.each_ref().map(Option::as_ref));
-        // A directory that cannot be moved is emptied in place, and its manifest is deleted last.
+        // Damage may be due to a deletion in progress: if an engine cannot move a directory away,
+        // it empties the directory in place and deletes the manifest last.
         let is_suspect = result.is_err() || !attempt.is_clean();
         let mut is_replaced =
             |it| is_suspect && self.is_being_created_or_deleted(it) || self.has_changed(it);
@@ -109,7 +112,8 @@ impl<'a> PartitionWatcher<'a> {
         result.map(WatchedRead::Read)
     }
 
-    /// True if an engine has created, purged or deleted `partition` since the command began, or is doing so.
+    /// Whether an engine has created, purged or deleted `partition` since the command began, or is
+    /// doing so now.
     pub(crate) fn is_replaced(&mut self, partition: &Partition) -> bool {
         let Some(first_seen) = self.incarnations.get(partition.dir.as_path()) else { return false };
         // A directory that was absent from the start has not changed.
@@ -117,7 +121,8 @@ impl<'a> PartitionWatcher<'a> {
         existed && self.has_changed(partition) || self.is_being_created_or_deleted(partition)
     }
 
-    /// Why two partitions with the same ids hold different logs, if their catalogs record that they do.
+    /// Returns the reason why two partitions with the same ids hold different logs, if their
+    /// catalogs record one.
     pub(crate) fn replacement(&mut self, a: &Partition, b: &Partition) -> Option<Replacement> {
         let incarnations = [self.initial_incarnation(a)?, self.initial_incarnation(b)?];
         if incarnations[0] == incarnations[1] {
@@ -144,7 +149,8 @@ impl<'a> PartitionWatcher<'a> {
         self.is_being_created(partition) || self.is_being_deleted(partition)
     }
 
-    /// An engine creates the first segment before the manifest. Without an engine, that state is damage.
+    /// Whether an engine is creating the partition: it has one blank segment and no manifest yet.
+    /// Without a running engine, that state is damage.
     fn is_being_created(&self, partition: &Partition) -> bool {
         let is_blank = |segment: &Segment| {
             let bytes = File::open(&segment.path).map(|it| BufReader::new(it.take(4096)).bytes());
@@ -164,7 +170,8 @@ impl<'a> PartitionWatcher<'a> {
         )
     }
 
-    /// The present catalog of the partition's data directory.
+    /// Returns the current catalog of the partition's data directory. It is cached until the file
+    /// changes.
     fn catalog(&mut self, partition: &Partition) -> Option<Rc<Identities>> {
         let path = data_dir(&partition.dir)?.join("catalog.redb");
         let modified = path.metadata().and_then(|it| it.modified()).ok()?;

@@ -35,7 +35,7 @@ pub(crate) struct Segment {
     pub(crate) links: SymlinkPolicy,
     /// A temporary copy of the content, if the file is a pipe or compressed.
     pub(crate) spool: Option<Spool>,
-    /// Whether the file is an index, not a log. Only with [`AcceptedInputs::Indexes`].
+    /// Whether the file is an index, not a log. Only with [`AcceptedInputs::SegmentsAndIndexes`].
     pub(crate) is_index: bool,
     /// Whether the file is an export whose batches are not consecutive, so they may come in any
     /// order.
@@ -110,7 +110,7 @@ pub(crate) struct Discovery {
     pub(crate) failures: Vec<Failure>,
 }
 
-/// The levels of a data directory: each directory holds one named child or numbered children.
+/// The nested directories of a data directory, as in `streams/{id}/topics/{id}/partitions/{id}`.
 const DIRECTORY_LEVELS: [&str; 3] = ["streams", "topics", "partitions"];
 
 /// The directory for damaged files, in a partition and in `journal/`.
@@ -141,18 +141,18 @@ pub(crate) const INCOMPLETE_RESTORE_FILE: &str = "RESTORE-INCOMPLETE";
 const KNOWN_IN_DATA_DIR: [&str; 5] =
     ["LOCK", "catalog.redb", OWNER_FILE, INCOMPLETE_BACKUP_FILE, INCOMPLETE_RESTORE_FILE];
 
-/// Which named files a command can work on.
+/// The kinds of file on the command line that a command accepts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum AcceptedInputs {
-    /// Segments in plain files, for commands that modify or watch them.
+    /// Only segments in plain files, for commands that modify or watch them.
     PlainSegments,
-    /// Also pipes and compressed segments.
+    /// Segments in plain files, pipes or compressed files.
     AnySegments,
-    /// Also indexes.
+    /// Index files, as well as segments in plain files, pipes or compressed files.
     SegmentsAndIndexes,
 }
 
-/// Finds the segments under `paths`, for reading.
+/// Finds the segments under `paths`, for a command that only reads them.
 pub(crate) fn discover(paths: &[PathBuf]) -> Discovery {
     discover_accepting(paths, AcceptedInputs::AnySegments)
 }
@@ -292,7 +292,8 @@ impl Discovery {
         Ok(())
     }
 
-    /// Takes the marked exports out of the partition that was found last: they are not part of a log.
+    /// Moves the exports out of the most recently added partition and adds them as separate files,
+    /// because they are not part of its log.
     fn separate_exports(&mut self, dir: &Path) {
         let Some(mut partition) = self.partitions.pop() else { return };
         let exports: Vec<_> =
@@ -374,7 +375,8 @@ impl Discovery {
                 Some(level) => self.add_numbered_children(&child.join(level)),
                 None => Ok(()),
             };
-            // A running engine may have deleted it. If the catalog still requires it, it is reported as missing.
+            // Ignore "not found": a running engine may have deleted the child. If the catalog still
+            // requires it, it is reported as missing later.
             self.failures.extend(result.err().filter(|failure| !failure.is_not_found()));
         }
         Ok(())
@@ -434,7 +436,7 @@ impl Partition {
     }
 }
 
-/// Whether a partition or a data directory stores a file under this name.
+/// Whether an engine or broker uses this name for a file or directory of its own.
 pub(crate) fn has_reserved_name(path: &Path) -> bool {
     const BROKER_FILES: [&str; 3] = [USERS_FILE, ROOT_PASSWORD_FILE, "clock"];
     let name = path.file_name().and_then(OsStr::to_str).unwrap_or_default();

@@ -26,7 +26,8 @@ const SPARSE_BATCH_BYTES: u64 = 128 << 10;
 pub(crate) const NOTICE: &str =
     "read as an export, because its batches are not consecutive; gaps are not checked";
 
-/// The marker that an export at `path` needs, if its name begins with that of a segment.
+/// Returns the path of the marker file for an export at `path`, or `None` if it needs no marker
+/// because it is not named like a segment.
 pub(crate) fn marker_of(path: &Path) -> Option<PathBuf> {
     let name = kind::original_name(path)?;
     let (_, kind) = parse_file_name(name)?;
@@ -37,8 +38,8 @@ pub(super) fn is_marker(path: &Path) -> bool {
     marker_of(&path.with_extension("log")).is_some_and(|marker| marker == path)
 }
 
-/// Whether `file` is an export whose batches are not consecutive. A file that cannot be read is not,
-/// and the command reports the error.
+/// Whether `file` is an export whose batches are not consecutive. Returns false for an unreadable
+/// file, whose error the command reports later.
 pub(super) fn is_export(file: &Segment) -> bool {
     let may_be_export = |path: &Path| match marker_of(path) {
         Some(marker) => marker.exists() && is_standalone(path),
@@ -67,8 +68,8 @@ fn is_standalone(path: &Path) -> bool {
     !manifest.exists() && !path.with_extension("index").exists() && partition_id(dir).is_none()
 }
 
-/// Whether a file without trailing zeros has intact batches of two partitions, or an intact batch that
-/// does not continue the intact one directly before it.
+/// Whether the file has no trailing zeros and its intact batches are discontinuous: they belong to
+/// different partitions, or two adjacent ones have non-consecutive offsets.
 fn has_discontinuity(file: &Segment) -> Result<bool, Failure> {
     // Looking up the file's lock is slow, and makes no difference here.
     let mut source = file.open(AccessOptions { ignore_locks: true, ..AccessOptions::default() })?;

@@ -25,10 +25,9 @@ const WRITER_TIMEOUT: Timespec = Timespec { tv_sec: 3, tv_nsec: 0 };
 
 const CHUNK_BYTES: u64 = 256 << 10;
 
-/// A named file and what it contains.
+/// A file from the command line, with its identified kind of content.
 #[derive(Debug)]
 pub(crate) struct Input {
-    /// The kind of content.
     pub(crate) kind: ContentKind,
     /// A temporary copy of the content, if it cannot be read directly from the path.
     pub(crate) spool: Option<Spool>,
@@ -60,7 +59,6 @@ impl Spool {
         )
     }
 
-    /// Whether there is no content.
     pub(crate) fn is_empty(&self) -> bool {
         self.0.metadata().is_ok_and(|metadata| metadata.len() == 0)
     }
@@ -143,7 +141,8 @@ fn open_pipe(path: &Path) -> Result<Input, Failure> {
     Ok(input)
 }
 
-/// Copies `file`, decompressed if it is gzip. Stops early if it is not a segment, index or journal.
+/// Copies `file` to a temporary file, and decompresses it if it is gzip. Stops early if the content
+/// is not a segment, index or journal.
 fn spool(path: &Path, mut file: File) -> Result<Input, Failure> {
     let mut head = Vec::new();
     let read = (&mut file).take(BATCH_HEADER_LEN as u64).read_to_end(&mut head);

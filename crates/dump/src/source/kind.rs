@@ -40,17 +40,16 @@ const FOREIGN_SIGNATURES: [(usize, &[u8], &str); 7] = [
 pub(crate) enum ContentKind {
     /// Batches, possibly damaged, or nothing but zeros.
     Segment,
-    /// Index entries.
     Index,
     /// A journal, possibly damaged.
     Journal,
-    /// A gzip stream.
     Gzip,
     /// Anything else, with a description for the user.
     Other(&'static str),
 }
 
-/// Whether a file that begins with `head` is gzip. A partition id can look like the signature.
+/// Whether a file that begins with `head` is gzip. A batch header starts with a partition id that
+/// may look like the gzip signature, so a valid header takes precedence.
 pub(super) fn is_gzip(head: &[u8]) -> bool {
     head.starts_with(b"\x1f\x8b\x08") && BatchHeader::parse(head).is_err()
 }
@@ -61,7 +60,8 @@ pub(crate) fn has_index_name(path: &Path) -> bool {
         || kind_from_name(path) == Some(FileKind::Index)
 }
 
-/// Returns the kind of partition file that the start of this file's name denotes.
+/// Returns whether the file's name, without the suffixes of a copy, is that of a log or of an
+/// index.
 fn kind_from_name(path: &Path) -> Option<FileKind> {
     parse_file_name(original_name(path)?).map(|(_, kind)| kind)
 }
@@ -158,8 +158,8 @@ fn has_header_or_is_blank(source: &mut Source) -> Result<bool, Failure> {
         is_blank &= first_nonzero(window).is_none();
         if window.contains(&0) {
             while let Some(found) = next_header(window) {
-                // Small numbers followed by padding are common in other formats, so require a large
-                // checksum value.
+                // Other formats often contain small numbers followed by padding, which parse as a
+                // header. So also require a checksum with high bits set.
                 let header = BatchHeader::parse(&window[found..]);
                 if header.is_ok_and(|header| header.batch_checksum >> 48 != 0) {
                     return Ok(true);

@@ -1,8 +1,9 @@
-//! File access: `discover` finds segment files, and [`Source`] reads one through windows.
-//! `input`, `kind` and `export` open and identify the files that are named on the command line.
+//! File access: `discover` finds segment files, and [`Source`] reads a file as borrowed byte slices
+//! ("windows"). `input`, `kind` and `export` open and identify the files that are named on the
+//! command line.
 //!
-//! A file is memory-mapped where that is safe (`map`, guarded by `sigbus`) and read otherwise. O_DIRECT
-//! is used on request and for files that an engine holds (`live`).
+//! A file is memory-mapped where that is safe (`map`, guarded by `sigbus`) and read otherwise.
+//! O_DIRECT is used on request and for files that an engine holds (`live`).
 
 pub(crate) mod discover;
 pub(crate) mod export;
@@ -39,7 +40,7 @@ use whole::WholeFileReader;
 /// read of this size costs far less than checksumming its data.
 const STEP_BYTES: u64 = 1 << 20;
 
-/// The read size for [`Pattern::Sparse`] access.
+/// The read size for [`AccessPattern::Sparse`] access.
 const SPARSE_STEP_BYTES: u64 = 4096;
 
 /// The number of attempts to read a file that shrinks during the read.
@@ -49,7 +50,7 @@ const ATTEMPTS_IF_TRUNCATED: u32 = 3;
 const REREADS_MAX: u32 = 100;
 const REREAD_INTERVAL: Duration = Duration::from_millis(10);
 
-/// How files are opened.
+/// The options for opening and reading files.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct AccessOptions {
     /// Whether to map files that are not locked. Otherwise all files are read with `pread`.
@@ -72,8 +73,8 @@ pub(crate) enum SymlinkPolicy {
     Refuse,
 }
 
-/// An open file that is read through windows. Nothing is read beyond its length at open or at the
-/// last `refresh`.
+/// An open file that is read as borrowed byte slices ("windows"). Nothing is read beyond its length
+/// at open or at the last `refresh`.
 #[derive(Debug)]
 pub(crate) struct Source {
     path: PathBuf,
@@ -365,7 +366,7 @@ fn enable_direct_io(file: &File, path: &Path, is_required: bool) -> Result<(), F
     }
 }
 
-/// Returns the error for a file that has become shorter than `was`.
+/// Returns the error for a file that has become shorter than `old_len`.
 fn shrank_error(file: &File, path: &Path, old_len: u64) -> Failure {
     let new_len = file.metadata().map_or(0, |metadata| metadata.len());
     Failure::Shrank { path: path.to_path_buf(), old_len, new_len }

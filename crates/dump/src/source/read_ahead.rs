@@ -158,8 +158,8 @@ impl Shared {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Waits for the chunk at `start` and returns it. The buffer of the previous chunk, `before`,
-    /// is recycled.
+    /// Waits for the chunk at `start` and returns it. The buffer of the `previous` chunk is
+    /// recycled.
     fn take_chunk(&self, previous: Option<Chunk>, start: u64) -> io::Result<Option<Chunk>> {
         let mut state = self.lock();
         state.free.extend(previous.map(|chunk| chunk.buffer));

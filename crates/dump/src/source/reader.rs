@@ -27,7 +27,6 @@ pub(super) struct FileRef<'a> {
 }
 
 impl BlockReader {
-    /// Creates a reader with an empty buffer.
     pub(super) fn new() -> BlockReader {
         BlockReader { buffer: AlignedBuf::new(BLOCK), start: 0, filled: 0, bytes_read: 0 }
     }

@@ -35,9 +35,9 @@ static PAGE_BYTES: AtomicUsize = AtomicUsize::new(4096);
 ///
 /// # Safety contract
 ///
-/// The range must be a private, read-only mapping with the same owner as the guard, and the guard
-/// must be dropped before the range is unmapped. The handler therefore only replaces pages of a
-/// live mapping. It replaces everything from the missing page to the end of the range in one system
+/// The range must be a read-only mapping with the same owner as the guard, and the guard must be
+/// dropped before the range is unmapped. The handler therefore only replaces pages of a live
+/// mapping. It replaces everything from the missing page to the end of the range in one system
 /// call. It takes no lock, allocates nothing and reads only atomics.
 #[derive(Debug)]
 pub(crate) struct SigbusGuard {

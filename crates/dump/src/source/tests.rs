@@ -22,8 +22,8 @@ fn mapped_and_buffered_windows_return_the_same_bytes() {
         let mut source = Source::open(&file.0, SymlinkPolicy::Refuse, access).expect("opened");
         source.set_pattern(pattern);
         assert_eq!(source.len(), bytes.len() as u64);
-        // A small step forwards, across the read-ahead limit, longer than the read-ahead,
-        // backwards, and at the end.
+        // The cases are: a small step forwards, a window across the read-ahead limit, one longer
+        // than the read-ahead, a step backwards, and windows at the end of the file.
         for (at, len) in [
             (0, 256),
             (100, 256),

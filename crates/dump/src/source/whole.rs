@@ -45,7 +45,6 @@ pub(super) struct WholeFileReader {
 }
 
 impl WholeFileReader {
-    /// Creates a reader with an empty buffer for a file of `len` bytes.
     pub(super) fn new(len: u64) -> WholeFileReader {
         let read_ahead = (len >= READ_AHEAD_FILE_BYTES_MIN).then_some(None);
         let (buffer, unreadable_blocks) = (Vec::new(), BTreeSet::new());

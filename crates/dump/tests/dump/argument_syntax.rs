@@ -1,4 +1,5 @@
-//! Times, numbers, ids and hex as people type them, and JSON that is safe to print.
+//! Tests the accepted notations for times, numbers, ids and hex, and that JSON output is safe to
+//! print.
 
 use corelog_format::{BatchBuilder, Message};
 use serde_json::Value;

@@ -1,4 +1,4 @@
-//! `bucket`, on the bucket of the format 4 fixture.
+//! Tests the `bucket` command on the bucket in the format 4 test fixture.
 
 use std::fs;
 use std::path::{Path, PathBuf};

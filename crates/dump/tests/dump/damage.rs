@@ -407,8 +407,8 @@ fn batches_shifted_by_inserted_or_missing_bytes_are_still_read() {
         ("rubbish between", put(third.start, &[0xA5; 700]), 5, third.start),
         ("a second copy", put(third.start, &segment.bytes[second.clone()]), 5, third.start),
         ("a damaged second copy", put(third.start, &damaged_copy), 5, third.start),
-        // The damaged batch's stated length overlaps the next batch, which extends beyond that
-        // length.
+        // Here the damaged batch's stated length reaches into the next batch, which must still be
+        // found.
         ("the end of one is missing", without(second.end - 40..second.end), 4, second.start),
         ("the middle is missing", without(second.end - 400..second.end - 300), 4, second.start),
         ("the end of one, and the header behind", without(second.end - 40..third.start + 9), 3, {
@@ -469,8 +469,8 @@ fn without_a_manifest_a_timestamp_regression_is_reported_but_is_not_damage() {
 }
 
 /// The file has a fake header every 256 bytes. Each describes a long batch that fails only at its
-/// checksum, which would make the search quadratic. The search must give up and report the
-/// unchecked part.
+/// checksum, which would make the search quadratic. The search after damage must give up and report
+/// the unchecked part.
 #[test]
 fn a_crafted_file_exhausts_the_search_budget() {
     const HEADERS: usize = 16_384;

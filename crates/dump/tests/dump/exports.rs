@@ -1,4 +1,5 @@
-//! Commands accept every raw export, without checking real segments any less strictly.
+//! Tests that commands accept every raw export from `extract`, and still check real segments
+//! strictly.
 
 use std::fs;
 use std::path::{Path, PathBuf};

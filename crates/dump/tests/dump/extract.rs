@@ -1,4 +1,4 @@
-//! `extract`: the output is a valid segment, the same lines as `show`, or the output of a piped
+//! Tests the outputs of `extract`: a valid segment, the same rows as `show`, or payloads piped to a
 //! command.
 
 use std::fs;

@@ -57,7 +57,7 @@ fn each_segment_in_a_directory_gets_its_own_verdict() {
     let batches: Vec<u64> =
         files.iter().map(|file| file["batches"].as_u64().expect("a number")).collect();
     assert_eq!(batches, [3, 2, 3, 3, 3, 0]);
-    // ls compares no checksums: it lists all six.
+    // `ls` verifies no checksums, so it succeeds and lists all six segments.
     let ran = dump([OsStr::new("ls"), scratch.path().join("p").as_os_str()]).expect_exit(0);
     assert_eq!(ran.out.lines().count(), 8, "{ran:?}");
 }

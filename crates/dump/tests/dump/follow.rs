@@ -55,7 +55,7 @@ impl Follower {
     }
 
     /// Waits until the process has opened its log with O_DIRECT and then polled it at least twice.
-    /// One poll blocks at most three times.
+    /// Polls are counted by voluntary context switches, of which one poll causes at most three.
     fn wait_for_two_polls(&self) {
         until(
             "a direct read",
@@ -117,7 +117,7 @@ impl ActiveSegment {
         ActiveSegment { file, path, written: 0 }
     }
 
-    /// Writes everything of `segment` up to byte `to` that was not written yet.
+    /// Writes the bytes of `segment` from the end of the previous write up to position `to`.
     fn write(&mut self, segment: &Segment, to: usize) {
         self.file
             .write_all_at(&segment.bytes[self.written..to], self.written as u64)
@@ -303,7 +303,8 @@ fn following_a_topic_includes_newly_added_partitions() {
 fn follow_tolerates_a_segment_deleted_between_listing_and_opening() {
     let scratch = Scratch::new();
     let [first, _] = [0, 2].map(|base| Segment::new(0, base, &[2]).write(&scratch, "."));
-    // The notices about these files fill the pipe, which blocks the program after its listing.
+    // The notices about these ignored files fill the stderr pipe, which blocks the program after it
+    // has listed the directory.
     for number in 0..600 {
         scratch.file(&format!("{number:x<250}"), b"");
     }

@@ -1,4 +1,5 @@
-//! Healthy data directories raise no alarm in any command, and damage to them still does.
+//! Tests that no command reports a problem for a healthy data directory, and that real damage is
+//! still reported.
 
 use std::fs;
 use std::path::Path;
@@ -35,7 +36,8 @@ const READ_COMMANDS: &[&str] = &[
     "extract --pipe cat",
     "follow --from start --limit 0",
 ];
-/// `repair` refuses a directory whose journal has records, and both refuse one that is in use.
+/// The commands that plan repairs. Both refuse a directory that is in use, and `repair` also
+/// refuses one whose journal has records.
 const REPAIR_COMMANDS: &[&str] = &["index rebuild", "repair"];
 
 fn run(scratch: &Scratch, words: &str) -> RunOutput {
@@ -44,7 +46,8 @@ fn run(scratch: &Scratch, words: &str) -> RunOutput {
     RunOutput { code: output.status.code(), out, err }
 }
 
-/// Runs the commands on `dir`, and checks their exit codes, wording and width.
+/// Runs the commands on `dir`, and asserts that each succeeds, prints none of the `ALARM_WORDS`,
+/// and prints no table wider than 120 columns.
 fn assert_no_alarm(state: &str, scratch: &Scratch, commands: &[&str], dir: &str) {
     let mut faults = Vec::new();
     for command in commands {
@@ -67,7 +70,7 @@ fn assert_no_alarm(state: &str, scratch: &Scratch, commands: &[&str], dir: &str)
 fn open(scratch: &Scratch, has_journal: bool) -> Engine {
     let dir = scratch.path().join(DATA_DIR);
     fs::create_dir_all(&dir).unwrap();
-    // The state "unsynced" has to last while the commands run.
+    // Disable periodic syncs, so that unsynced data stays unsynced while the commands run.
     let builder = Engine::builder(dir).shards(1).sync_interval(None).journal_bytes(256 << 10);
     builder.journal_above(0).journal(has_journal).open().unwrap()
 }

@@ -1,5 +1,5 @@
-//! The program's own documentation: completions, manual pages, and help with an example for each
-//! command.
+//! Tests the program's built-in documentation: shell completions, manual pages, and help with an
+//! example for each command.
 
 use crate::support::{binary, dump};
 

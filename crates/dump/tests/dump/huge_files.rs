@@ -20,8 +20,9 @@ const COMMANDS: [&[&str]; 9] = [
     &["verify"],
 ];
 
-/// Runs the program after the shell commands in `setup`, and asserts that it skipped the hole: reading
-/// a tebibyte takes that many bytes through `read`, or over 500,000 faults of even the largest pages.
+/// Runs the program after the shell commands in `setup`, and asserts that it did not read the hole.
+/// Reading a tebibyte would show up in the bytes read or, with mmap, as over 500,000 page faults
+/// even with huge pages.
 fn run_skipping_holes(setup: &str, args: &[&str], path: &Path) -> RunOutput {
     // The shell's counters include those of the children that it has waited for.
     let script = format!(

@@ -19,7 +19,7 @@ const PARTITION: &str = "streams/0/topics/0/partitions/0";
 const RING_START: usize = 8192;
 const RING_BYTES: u64 = 256 << 10;
 
-/// A journal file with one record per group of 4 KiB.
+/// A hand-built journal file. Each group (one write) has one record and occupies 4 KiB.
 struct Journal {
     head: JournalHead,
     bytes: Vec<u8>,
@@ -62,9 +62,9 @@ impl Journal {
     }
 }
 
-/// A partition of five batches with two messages each. The durable mark covers the first and the
-/// segment also has the second. The journal has all but the first, then one batch of a deleted
-/// partition.
+/// A partition of five batches with two messages each. The segment holds the first two batches, and
+/// the durable mark covers only the first. The journal holds the last four, followed by one batch
+/// of a deleted partition.
 struct Fixture {
     scratch: Scratch,
     log: Segment,

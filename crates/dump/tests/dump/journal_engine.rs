@@ -22,7 +22,8 @@ fn open(scratch: &Scratch) -> Engine {
     builder.journal(true).journal_bytes(RING_BYTES).journal_above(0).open().unwrap()
 }
 
-/// Opens an engine with two partitions. The second has no directory until it is used.
+/// Opens a journaled engine and creates a topic with two partitions. The second partition has no
+/// directory until it is used.
 fn open_with_topic(scratch: &Scratch) -> Engine {
     with_topic(open(scratch))
 }
@@ -166,8 +167,8 @@ fn follow_prints_each_message_once_while_a_journal_starts_wraps_and_is_replaced(
         engine.close_blocking().unwrap();
         engine = open(&scratch);
         let client = engine.client();
-        // The ring holds 48 writes, so the longest run overtakes the reader. Large batches bypass the
-        // journal and roll the segment.
+        // The ring holds 48 writes, so the series of 110 overtakes the reader. Large batches bypass
+        // the journal and roll the segment.
         for sizes in [&[5][..], &[5; 30], &[5; 30], &[5; 110], &[5], &[5, 600_000, 600_000, 5]] {
             follower.while_stopped(|| {
                 sizes.iter().for_each(|it| append_to_partition(&client, 0, *it, Ack::Written))

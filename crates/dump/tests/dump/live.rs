@@ -53,8 +53,8 @@ fn rereading_a_locked_tail_expects_the_next_offset() {
     }
 }
 
-/// The page cache may hold stale pages of a file that an engine writes with O_DIRECT. So every
-/// command reads a locked file with O_DIRECT, and maps an unlocked file.
+/// The page cache may hold stale pages of a file that an engine writes with O_DIRECT. So commands
+/// use O_DIRECT for a locked file, but not for an unlocked one.
 #[test]
 fn a_locked_file_is_read_with_o_direct() {
     let scratch = Scratch::new();

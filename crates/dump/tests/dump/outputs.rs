@@ -1,4 +1,5 @@
-//! No output changes an input, a partition or a data directory, and none loses payload bytes.
+//! Tests that no output overwrites an input or a file of a data directory, and that JSON output
+//! loses no payload bytes.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -60,7 +61,8 @@ fn outputs_with_reserved_names_are_refused_in_input_and_data_directories() {
         assert_refused(&run_in(other.path(), words));
     }
     assert!(contents(other.path()) == before);
-    // These only pass through a protected directory, or add a harmless file beside a copy.
+    // These output paths only pass through a protected directory, or add a harmless file beside a
+    // copied segment, so they are allowed.
     for words in ["extract -o moved/../x moved", "extract -o copy/x copy/00000000000000000000.log"]
     {
         let output = run_in(other.path(), words);
@@ -69,7 +71,7 @@ fn outputs_with_reserved_names_are_refused_in_input_and_data_directories() {
             "{words}: {output:?}"
         );
     }
-    // No engine uses these names, and earlier releases wrote them.
+    // No engine uses these names and earlier releases allowed them, so they only cause a warning.
     for words in ["stats --svg data/x.svg data", "extract -o copy/y copy"] {
         let output = run_in(other.path(), words);
         assert!(output.status.success() && output.stderr.starts_with(b"corelog-dump: warning"));

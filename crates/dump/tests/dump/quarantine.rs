@@ -1,4 +1,4 @@
-//! A partition's quarantine directory as an input.
+//! Tests commands that are given a partition's quarantine directory as their input.
 
 use std::os::unix::fs::symlink;
 

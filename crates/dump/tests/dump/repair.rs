@@ -67,8 +67,8 @@ fn a_repair_that_renames_a_log_also_quarantines_its_index() {
     assert_eq!(fs::read(kept("index")).expect("kept"), segment.index_bytes());
 }
 
-/// A copy that is alone in its directory counts as a whole log, so it is truncated, salvaged and
-/// indexed.
+/// A copied segment that is alone in its directory counts as a whole log, so it is truncated,
+/// salvaged and indexed.
 #[test]
 fn a_segment_alone_in_its_directory_is_repaired() {
     let scratch = Scratch::new();

@@ -1,4 +1,5 @@
-//! Tests the selections of `show` against filtering the full output, and with incorrect indexes.
+//! Checks the filters of `show` by comparing with the filtered full output, including when the
+//! index is incorrect.
 
 use std::ffi::OsStr;
 use std::fs;
@@ -283,8 +284,8 @@ fn an_incorrect_index_does_not_change_query_results() {
     let scratch = Scratch::new();
     let name = segment_file_name(0);
     let log = scratch.file(&format!("partitions/5/{name}"), &segment.bytes);
-    // This manifest shows that an engine wrote every batch, so the index is also used for time
-    // lookups.
+    // This manifest shows that an engine wrote every batch, so timestamps increase and the index is
+    // also used for time lookups.
     scratch.file("partitions/5/manifest", &segment.manifest_at(0));
     let queries = build_queries(&segment);
     fs::write(log.with_extension("index"), b"").expect("written");

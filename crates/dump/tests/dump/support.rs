@@ -54,7 +54,8 @@ impl RunOutput {
         self.out.lines().map(parse).collect()
     }
 
-    /// Standard output without the line breaks that depend on the length of a path.
+    /// Returns standard output with wrapped lines rejoined, because wrapping depends on the length
+    /// of a path.
     pub(crate) fn unwrapped_output(&self) -> String {
         self.out.replace(":\n          ", ": ")
     }

@@ -16,8 +16,8 @@ fn manifest(dir: &Path) -> TieredManifest {
     TieredManifest::pick(&slots[..SLOT_LEN], &slots[SLOT_LEN..]).unwrap().unwrap().0
 }
 
-/// Unpacks a partition that is evicted up to `local_start`, and copies the published segment `base`
-/// to its directory.
+/// Unpacks a partition whose offsets below `local_start` are evicted, and copies the segment that
+/// starts at offset `base` from the bucket to its directory.
 fn evicted_partition(local_start: u64, base: u64) -> (Scratch, PathBuf) {
     let (scratch, bucket) = unpack_tiered_fixture();
     let dir = scratch.path().join("closed/streams/0/topics/0/partitions/0");

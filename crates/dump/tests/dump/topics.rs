@@ -1,4 +1,4 @@
-//! Commands on several partitions of a data directory.
+//! Tests commands that work on several partitions of a data directory at once.
 
 use std::path::Path;
 

@@ -1,4 +1,4 @@
-//! Repairs by root in a directory of another user.
+//! Tests that a repair run by root keeps the owner and mode of another user's files.
 
 use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};

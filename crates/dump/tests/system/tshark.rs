@@ -139,7 +139,8 @@ fn sends_and_polls_of_a_real_client_are_dissected() {
         capture.send(connection, false, &exchange.reply);
     }
     let rows = tshark(&capture, "exchanges", &FIELDS);
-    // Packets that end a frame: each request and each reply, in order.
+    // Keep the packets that complete a protocol frame: one for each request and each reply, in
+    // order.
     let frames: Vec<_> = rows.iter().filter(|row| !row["iggy.operation"].is_empty()).collect();
     assert_eq!(frames.len(), 2 * exchanges.len());
     let mut with_batches = 0;

@@ -39,15 +39,16 @@ impl Client {
         self.backup_expecting(path.as_ref(), false, None, Expected::default())
     }
 
-    /// As [`Client::backup`], but downloads and verifies the evicted segments, so that the backup needs
-    /// no bucket. It only reads `tier`, and the engine need not have been opened with it. With `None`
-    /// it fails if anything was evicted. Of a damaged object it keeps the sound batches, provided that
-    /// the loss of the others was accepted.
+    /// Like [`Client::backup`], but downloads and verifies the evicted segments, so that the backup
+    /// needs no bucket. `tier` is only read, and the engine need not have been opened with it. If
+    /// `tier` is `None`, the backup fails if anything was evicted. If an object is damaged, its
+    /// intact batches are kept, provided that the loss of the others was accepted.
     pub fn backup_self_contained(&self, path: impl AsRef<Path>, tier: Option<&Tier>) -> Backup {
         self.backup_expecting(path.as_ref(), true, tier, Expected::default())
     }
 
-    /// For a replication layer: either kind of backup, which is also compared with `expected`.
+    /// For a replication layer: starts an ordinary or a self-contained backup, and also checks the
+    /// backup against `expected`.
     #[doc(hidden)]
     pub fn backup_expecting(
         &self,

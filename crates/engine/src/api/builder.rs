@@ -81,8 +81,8 @@ pub struct EngineBuilder {
 pub struct OpenSummary {
     /// The number of partitions that are served.
     pub partitions: usize,
-    /// How many of them are not opened yet: see [`EngineBuilder::open_lazily`] and
-    /// [`EngineBuilder::journal`]. Their recovery results are logged as events.
+    /// The number of served partitions that are not opened yet: see [`EngineBuilder::open_lazily`]
+    /// and [`EngineBuilder::journal`]. Their recovery results are logged as events.
     pub deferred: usize,
     /// The partitions that were not closed cleanly, were missing and had to be created, or failed
     /// to open, sorted by id. Damage in one partition does not affect the others.
@@ -92,9 +92,9 @@ pub struct OpenSummary {
     pub unlisted: Vec<PathBuf>,
     /// The limits in force, after scaling to the machine.
     pub limits: Limits,
-    /// True if the file system does not support O_DIRECT and the engine uses the page cache, as
-    /// [`DirectIo::Preferred`] allows, or if it buffers the writes. Memory use and speed then depend
-    /// on the kernel.
+    /// True if I/O goes through the page cache: either the file system lacks O_DIRECT and
+    /// [`DirectIo::Preferred`] allows that, or the file system buffers direct writes. Memory use
+    /// and speed then depend on the kernel.
     pub without_direct_io: bool,
     /// The runtime of the shards.
     pub runtime: Runtime,
@@ -186,12 +186,14 @@ impl EngineBuilder {
         self
     }
 
-    /// Whether threads poll briefly for an event that they expect, instead of sleeping. Default true.
+    /// Enables hybrid polling: threads poll briefly for an event that they expect, instead of
+    /// sleeping. Default true.
     ///
-    /// While a thread blocks on a shard's only append, flush, poll or offset store, the shard polls for up
-    /// to 400 us. The thread polls too if responses take less than 30 us on average, as those from memory
-    /// do. Both stop when responses are slower or other threads need the CPUs, and an idle engine never
-    /// polls. On the ring runtime, a shard also polls for a lone I/O operation, by the same rules.
+    /// While a thread blocks on a shard's only append, flush, poll or offset store, the shard polls
+    /// for up to 400 us. The thread polls too if responses take less than 30 us on average, as
+    /// those from memory do. Both stop when responses are slower or other threads need the CPUs,
+    /// and an idle engine never polls. On the ring runtime, a shard also polls for a lone I/O
+    /// operation, by the same rules.
     ///
     /// It has no effect where [`spin`](Self::spin) has none.
     pub fn anticipate(mut self, anticipate: bool) -> Self {
@@ -276,7 +278,8 @@ impl EngineBuilder {
 
     /// Makes [`EngineBuilder::open`] return before the partitions are opened. Each is opened, and
     /// recovered if necessary, on first use or by a background sweep; its requests wait for that.
-    /// [`Engine::opened`] then lists no findings, and events report them instead. Default false.
+    /// [`Engine::opened`] then lists no recovery results; they are logged as events instead.
+    /// Default false.
     pub fn open_lazily(mut self, lazily: bool) -> Self {
         self.open_rules.open_lazily = lazily;
         self

@@ -50,8 +50,8 @@ impl Client {
         Client { shard_client, groups: Groups::new(Arc::clone(&control)), control }
     }
 
-    /// Returns the tiering status while the directory [is new](TierStatus::is_new). Otherwise
-    /// `None`, at the cost of one atomic load.
+    /// Returns the tiering status while the data directory [is new](TierStatus::is_new). Otherwise
+    /// returns `None`, which costs only one atomic load.
     pub fn tier_status_if_new(&self) -> Option<TierStatus> {
         self.control.tiering.as_ref().filter(|worker| worker.is_new()).map(|worker| worker.status())
     }
@@ -102,30 +102,33 @@ impl Client {
         self.shard_client.append_messages(partition, messages, ack)
     }
 
-    /// Like [`Client::append`], but stores the batch only if it gets the offset of `position`, in that
-    /// [incarnation](Catalog::incarnation) of the partition. Await the result, or block with
+    /// Like [`Client::append`], but stores the batch only if it gets the offset of `position`, in
+    /// that [incarnation](Catalog::incarnation) of the partition. Await the result, or block with
     /// [`wait`](Call::wait).
     ///
-    /// Appends are decided in the order in which they reach the shard, so of two writers that race for an
-    /// offset exactly one wins. A partition's only writer may have several in flight, each expecting the end
-    /// of the one before.
+    /// Appends are decided in the order in which they reach the shard, so if two writers race for
+    /// an offset, exactly one wins. A partition's only writer may have several appends in flight,
+    /// each positioned at the end of the previous one.
     ///
-    /// **Writers that race must not pipeline.** If the winner's batch has as many messages as the loser's
-    /// first, the loser's second batch matches and is stored without the first. Await each result instead.
+    /// **Writers that race must not pipeline.** If the winner's batch has as many messages as the
+    /// loser's first, the loser's second batch matches and is stored without the first. Await each
+    /// result instead.
     ///
     /// # Storing each batch once
-    /// A partition's only writer gives each batch its position before the first attempt, and repeats the
-    /// same batch at the same position after any error or crash. `Conflict` with an `end` at or after
-    /// the batch's end then means that an earlier attempt is stored. It is reported only when the log
-    /// has reached `ack`, so it is as good as an acknowledgement. A lower `end` means that earlier
-    /// batches are missing: repeat from there. Save progress only after `Ack::Durable`.
+    /// A partition's only writer gives each batch its position before the first attempt, and
+    /// repeats the same batch at the same position after any error or crash. `Conflict` with an
+    /// `end` at or after the batch's end then means that an earlier attempt is stored. It is
+    /// reported only when the log has reached `ack`, so it is as good as an acknowledgement. A
+    /// lower `end` means that earlier batches are missing: repeat from there. Save progress only
+    /// after `Ack::Durable`.
     ///
-    /// Crashes and power loss keep this true, but lost data does not: recovery from disk damage can skip
-    /// offsets, and a restore can issue them again. After either, read the log to find the position.
+    /// This holds across crashes and power loss, but not if data is lost: recovery from disk damage
+    /// can skip offsets, and a restore can issue them again. After either, read the log to find the
+    /// position.
     ///
     /// # Errors
-    /// `Conflict` with the actual end, `Replaced` if the topic was purged or recreated, and the errors
-    /// of `append`.
+    /// `Conflict` with the actual end, `Replaced` if the topic was purged or recreated, and the
+    /// errors of `append`.
     pub fn append_if(
         &self,
         partition: PartitionId,
@@ -192,9 +195,9 @@ impl Client {
         self.shard_client.poll_blocking(partition, poll.into())
     }
 
-    /// Stores the `offset` of the last message that `who` has processed. It may be lower than the
-    /// previous one. Later calls from this thread see it. It is durable on completion, or within a
-    /// second with `Ack::Appended`.
+    /// Stores the `offset` of the last message that `who` has processed. The offset may be lower
+    /// than the stored one, and later calls from this thread see it. It is durable on completion,
+    /// or within a second with `Ack::Appended`.
     ///
     /// # Errors
     /// `OutOfRange` if it is above the last message, `GroupIsGone` for a deleted group, `TooMany`
@@ -279,8 +282,8 @@ impl Client {
         self.groups.store(member, partition, None, request)
     }
 
-    /// Deletes up to `count` of the oldest sealed segments. It stops at one that a consumer with a
-    /// stored offset has not finished, and never deletes the active segment.
+    /// Deletes up to `count` of the oldest sealed segments. It stops at the first segment that a
+    /// consumer with a stored offset has not finished, and never deletes the active segment.
     ///
     /// # Errors
     /// [`ControlError::Trim`] if the segments could not be deleted.
@@ -294,7 +297,7 @@ impl Client {
 
     /// Deletes the sealed segments whose messages are all below `offset`, whether or not consumers
     /// have read them. [`Trimmed::start`] is the new first offset: `offset`, or the beginning of
-    /// the segment that holds it. A replica keeps what is not visible yet.
+    /// the segment that holds it. A replica keeps the messages that are not visible yet.
     ///
     /// # Errors
     /// [`ControlError::Trim`] if the segments could not be deleted.
@@ -335,8 +338,8 @@ impl Client {
     ///
     /// It first waits for all of the partition's I/O, without a timeout, because a late write could
     /// damage the recovered log. Polls are served until then; during the recovery, requests wait.
-    /// Every batch that was acknowledged as written or durable is kept, and one that failed with
-    /// `Poisoned` may be.
+    /// Every batch that was acknowledged as written or durable is kept. A batch whose append failed
+    /// with `Poisoned` may or may not be kept.
     ///
     /// ```
     /// # use corelog::{Ack, Client, PartitionId};

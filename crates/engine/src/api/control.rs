@@ -131,8 +131,8 @@ impl EngineControl {
         let (done, response) = oneshot::channel();
         let (reconciler, backing_up) = (Arc::clone(&self.reconciler), Arc::clone(&self.backing_up));
         let job = move |writer: &CatalogWriter| {
-            // A newly opened partition would not know that the running backup needs its files to be
-            // kept.
+            // If the partition were opened during a backup, it would not know that it must keep its
+            // files for that backup.
             let _ = done.send(match backing_up.load(Ordering::Acquire) {
                 true => Err(Unavailable::Busy.into()),
                 false => open_failed_partition(writer, &reconciler, id),

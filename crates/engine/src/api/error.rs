@@ -36,9 +36,10 @@ pub enum CloseError {
     Incomplete {
         /// The partitions that did not close cleanly, each with its error.
         partitions: Vec<(PartitionId, corelog_storage::CloseError)>,
-        /// The shards that stopped because of a bug, each with a description.
+        /// The shards that stopped because of a bug or failed to close their journal, each with its
+        /// index and the cause.
         shards: Vec<(usize, String)>,
-        /// Always `None`: closing does not write a clock record.
+        /// Always `None`, because closing does not write the clock record.
         clock: Option<IoError>,
     },
     /// The closing thread failed to start or panicked. The engine may stay open until the process

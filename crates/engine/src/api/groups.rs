@@ -21,9 +21,9 @@ use crate::groups::{
 /// partition to poll: a member iterates over those that [`Groups::sync`] returns.
 ///
 /// - A new member takes partitions from members that have more than their share. A partition with
-///   polled but uncommitted messages stays with its owner, who can no longer poll it, until their
-///   offset is stored or `Limits::group_patience` expires. A join therefore delivers a message to
-///   two members only after that timeout.
+///   polled but uncommitted messages stays with its owner, which can no longer poll it, until the
+///   offset of those messages is stored or `Limits::group_patience` expires. A join therefore
+///   delivers a message to two members only after that timeout.
 /// - When a member leaves, or partitions are added or removed, all partitions are reassigned. If a
 ///   partition changes owner, its uncommitted messages are delivered again.
 /// - Memberships end when the engine closes. Groups and their offsets persist.

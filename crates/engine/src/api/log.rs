@@ -59,15 +59,16 @@ impl Log {
     /// Verifies one stamped batch and stores it byte for byte.
     ///
     /// # Errors
-    /// As [`Client::append`]. A batch must carry this partition's number, begin at the end of the log
-    /// and be later than the last batch; otherwise it is refused with `WrongPartition`, `WrongOffset`
-    /// or `WrongTimestamp`. So segments adopted from a server whose clock went back cannot be mirrored.
+    /// As [`Client::append`]. A batch must carry this partition's number, begin at the end of the
+    /// log and be later than the last batch; otherwise it is refused with `WrongPartition`,
+    /// `WrongOffset` or `WrongTimestamp`. Segments that were adopted from a server whose clock went
+    /// backwards therefore cannot be mirrored.
     pub fn append_stamped(&self, batch: impl Into<Bytes>, ack: Ack) -> AppendCall {
         self.client.append_stamped(self.id, batch.into(), ack)
     }
 
-    /// The start, visible end, end and last timestamp. Appends that have not been assigned an
-    /// offset yet do not count; [`Client::flush`] waits for them.
+    /// Returns the log's start, visible end, end and last timestamp. Appends that have not been
+    /// assigned an offset yet are not included; [`Client::flush`] waits for them.
     pub fn bounds(&self) -> Call<LogBounds, ControlError> {
         self.set_visible(0)
     }
@@ -132,12 +133,14 @@ impl Log {
         self.client.cut(self.id, Cut::Reset(offset))
     }
 
-    /// States that a replica should hold `offsets`, whose ends are batch boundaries. A log that begins
-    /// above `offsets.start` then begins there, and one that ends below `offsets.end` continues there,
-    /// durably. Nothing is deleted. Pass `u64::MAX` as the start, or 0 as the end, to leave that side alone.
+    /// Durably extends a replica's log to cover `offsets`, whose ends must be batch boundaries. If
+    /// the log begins above `offsets.start`, its start moves down to that offset. If it ends below
+    /// `offsets.end`, its end moves up to that offset. Nothing is deleted. Pass `u64::MAX` as the
+    /// start, or 0 as the end, to leave that side alone.
     ///
-    /// The added offsets are a hole, which is filled from the [repair source](Log::set_repair_source).
-    /// Until then polls are served from that source, or fail with `Corrupt` and an offset to resume at.
+    /// The added offsets are a hole, which is filled from the [repair
+    /// source](Log::set_repair_source). Until then polls are served from that source, or fail with
+    /// `Corrupt` and an offset to resume at.
     ///
     /// # Errors
     /// As [`Log::truncate_to`].

@@ -38,8 +38,9 @@ impl Default for ScrubOptions {
     }
 }
 
-/// Verifies all local segments and checks the bucket's objects, and has any damage repaired. An interrupted
-/// pass resumes when the next scrubber starts. Stop or drop it before closing the engine.
+/// Verifies all local segments, checks the bucket's objects, and triggers the repair of any damage.
+/// An interrupted pass resumes when the next scrubber starts. Stop or drop the scrubber before
+/// closing the engine.
 #[must_use = "dropping the scrubber stops it"]
 pub struct Scrubber {
     requests: mpsc::Sender<oneshot::Sender<ScrubReport>>,
@@ -158,7 +159,7 @@ impl Drop for ScrubWorker {
 }
 
 impl ScrubWorker {
-    /// Returns `None` once the engine is closed.
+    /// Runs a pass whenever one is due or requested. Returns `None` once the engine is closed.
     async fn run(&mut self) -> Option<()> {
         loop {
             let age = Duration::from_micros(now_us().abs_diff(self.progress.began_us));

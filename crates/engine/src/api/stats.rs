@@ -7,7 +7,7 @@ use crate::lifecycle::scrub_record::ScrubStatus;
 use crate::lifecycle::tier::worker::TierStatus;
 use crate::observe::{IoStats, Latencies};
 
-/// Counters of an engine.
+/// The statistics of an engine.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct EngineStats {
@@ -24,9 +24,9 @@ pub struct EngineStats {
     pub direct_io: bool,
     /// The runtime of the shards.
     pub runtime: Runtime,
-    /// Always 0: the engine does not write a clock record.
+    /// Always 0: failures to write the clock record are not counted.
     pub clock_failures: u64,
-    /// Always `None`.
+    /// Always `None`: failures to write the clock record are not reported.
     pub clock_failure: Option<String>,
     /// The number of panics in tasks on shards, including the embedder's. A panic in a partition's
     /// task takes that partition out of service.

@@ -135,8 +135,9 @@ impl Tail {
     fn send_request(&mut self) {
         let (shard, id) = (&self.client.shard_client, self.partition);
         self.state = match self.query.from {
-            // A poll could resolve `Last` after later appends, and so miss them. Reading the bounds
-            // keeps call order. Setting a visible end of 0 changes nothing and returns the bounds.
+            // A poll could resolve `Last` only after later appends, and so miss them, whereas the
+            // bounds are read in call order. Setting a visible end of 0 changes nothing and returns
+            // the bounds.
             Start::Last(before_end) => {
                 TailState::ReadingBounds { call: shard.set_visible(id, 0), before_end }
             }
@@ -166,11 +167,13 @@ impl Tail {
     }
 
     fn handle_records(&mut self, records: Records, sent: Instant) {
-        // A timestamp in the future has no offset yet.
+        // Continue at the next offset, except after an empty poll by timestamp: a timestamp in the
+        // future has no offset yet.
         if !(records.is_empty() && matches!(self.query.from, Start::Timestamp(_))) {
             self.query.from = Start::Offset(records.next_offset());
         }
-        // A partition that is closing ends long polls immediately.
+        // A partition that is closing ends long polls immediately, so back off to avoid a busy
+        // loop.
         if records.is_empty() && sent.elapsed() < LONG_POLL_TIMEOUT / 2 {
             return self.back_off();
         }

@@ -22,7 +22,8 @@ type AdoptedTopics = BTreeMap<(u32, u32), u32>;
 
 impl CatalogModel {
     /// Plans the rows to write after partitions were opened. They record that every incarnation
-    /// below `uncreated` has its directory, and add the `groups` that the catalog has never issued.
+    /// below `first_uncreated` (or every issued one, if it is `None`) has its directory. They also
+    /// add those of `groups` whose ids the catalog has never issued.
     pub(crate) fn plan_after_open(
         &self,
         first_uncreated: Option<u64>,

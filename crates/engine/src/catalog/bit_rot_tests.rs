@@ -10,7 +10,8 @@ use super::*;
 use crate::groups::GroupLimits;
 use crate::topic::{TopicConfig, TopicOptions};
 
-/// About this many non-zero bytes of each page are corrupted. Each attempt has to open the catalog.
+/// The approximate number of non-zero bytes to corrupt in each page. It is small because each
+/// attempt has to open the catalog.
 const FLIPS_PER_PAGE: usize = 4;
 const PAGE_BYTES: usize = 4096;
 

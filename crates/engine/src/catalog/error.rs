@@ -60,7 +60,7 @@ pub enum CatalogError {
          on a single node run `corelog-broker rebuild-catalog` with the same `--data`"
     )]
     Damaged {
-        /// The file, if known.
+        /// The path of the catalog file, or only its name if the path is not known.
         path: PathBuf,
         /// A description of the damage.
         why: String,

@@ -30,7 +30,8 @@ pub struct TopicInfo {
     pub name: Arc<str>,
     /// When it was created, microseconds since the Unix epoch.
     pub created_us: u64,
-    /// When each of its partitions was created, by number.
+    /// The creation time of each partition, indexed by partition number, in microseconds since the
+    /// Unix epoch.
     pub partitions: Vec<u64>,
     /// Its effective options, and which of them were set explicitly.
     pub options: Arc<TopicOptions>,
@@ -44,7 +45,7 @@ pub struct GroupInfo {
     pub stream: u32,
     /// Its topic's id.
     pub topic: u32,
-    /// Its id, never used again in its topic.
+    /// Its id, which is never reused within its topic.
     pub id: u32,
     /// Its name.
     pub name: Arc<str>,

@@ -204,7 +204,8 @@ impl CatalogWriter {
     }
 
     /// Drops the tombstones of completed deletions, which would otherwise delete a directory that
-    /// is restored from a backup. The catalog logs a failure.
+    /// is restored from a backup. An error is ignored here, because the store has already logged
+    /// it.
     pub(crate) fn drop_directory_tombstones(&self, removed: Vec<EndedIncarnation>) {
         if !removed.is_empty() {
             let _ =
@@ -289,8 +290,8 @@ impl CatalogHandle {
         self.jobs.submit(job)
     }
 
-    /// Returns a number that distinguishes this catalog from every other catalog in the process
-    /// whose groups still exist.
+    /// Returns a number that identifies this catalog in the per-thread cache of partition slots. It
+    /// can be reused only after this catalog and its groups have been dropped.
     pub(crate) fn identity(&self) -> usize {
         Arc::as_ptr(&self.model).addr()
     }

@@ -331,7 +331,6 @@ impl CatalogModel {
         self.entries().into_iter().map(|entry| (entry.incarnation, entry.id)).collect()
     }
 
-    /// True if this catalog has issued the incarnation.
     pub(crate) fn has_issued(&self, incarnation: u64) -> bool {
         (self.first_incarnation..self.issued_below).contains(&incarnation)
     }
@@ -341,7 +340,8 @@ impl CatalogModel {
         incarnation >= self.issued_below
     }
 
-    /// True until a version 2 catalog, which does not record creations, has been upgraded.
+    /// Whether this is a version 2 catalog that has not been upgraded yet. That version does not
+    /// record which directories were created.
     pub(crate) fn lacks_creation_records(&self) -> bool {
         self.directories_created_below == 0
     }
@@ -354,7 +354,6 @@ impl CatalogModel {
         self.streams.get(stream).is_some()
     }
 
-    /// Whether the partition exists.
     pub(crate) fn has_partition(&self, id: PartitionId) -> bool {
         let topic = self.streams.get(id.stream).and_then(|stream| stream.topics.get(id.topic));
         topic.is_some_and(|topic| (id.partition as usize) < topic.partitions.len())

@@ -45,8 +45,8 @@ impl CatalogModel {
         CatalogModel::load(rows, Arc::default()).map_err(CatalogError::damaged)
     }
 
-    /// A catalog with placeholder names for the incarnations in `found`, which is sorted by id. Its topics
-    /// are durable and have no retention.
+    /// Builds a catalog with placeholder names for the incarnations in `found`, which is sorted by
+    /// id. Its topics have `enforce_fsync` and no retention.
     pub(crate) fn placeholder(
         found: &[(PartitionId, u64)],
         groups: &BTreeSet<GroupId>,
@@ -71,7 +71,8 @@ impl CatalogModel {
         self.claim
     }
 
-    /// Replaces the catalog file `path`, atomically and durably, after `published` has reached the bucket.
+    /// Atomically and durably replaces the catalog file `path` with this model and the ownership
+    /// claim of `published`, which must already be in the bucket.
     pub(crate) fn write(&self, path: &Path, published: &RemoteCatalog) -> Result<(), CatalogError> {
         let (&RemoteCatalog { owner, sequence, generation, .. }, mut rows) =
             (published, self.rows());

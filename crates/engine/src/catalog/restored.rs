@@ -16,7 +16,7 @@ use crate::data_dir::DirContents;
 pub(crate) struct SurvivingState<'a> {
     /// The partition directories that are not empty, sorted by id.
     pub(crate) directories: &'a [(PartitionId, DirContents)],
-    /// Earlier exports and planned rows.
+    /// Earlier exports and planned changes, as encoded rows.
     pub(crate) history: &'a [&'a [u8]],
     pub(crate) journal_count: u32,
     pub(crate) saved_bucket_catalog: Option<SavedCatalog>,

@@ -31,7 +31,7 @@ use crate::observe::Events;
 const VERSION: u64 = 5;
 /// The version of a catalog that has journals or pending directories, but is not replicated.
 const VERSION_JOURNALED: u64 = 4;
-/// The version of a catalog without journals or partitions that have no directory yet.
+/// The version of a catalog that has no journals and no pending directories, and is not replicated.
 const VERSION_PLAIN: u64 = 3;
 /// The oldest readable version. It has no tombstones, and its first change upgrades it.
 const VERSION_MIN: u64 = 2;
@@ -258,8 +258,8 @@ impl CatalogStore {
         Ok(rows)
     }
 
-    /// Writes `rows` in one atomic, durable transaction. `all` returns every row of the catalog
-    /// before this change.
+    /// Writes `rows` in one atomic, durable transaction. `all_rows` returns every row of the
+    /// catalog before this change.
     ///
     /// After an error the file may contain the whole change until it is rewritten. The rewrite is
     /// attempted immediately, and again with each later change.
@@ -422,7 +422,8 @@ fn damaged(path: &Path, why: &str) -> CatalogError {
 }
 
 impl Drop for CatalogStore {
-    /// Closing may truncate the file, which frees the space allocated after its end.
+    /// Renews the disk space reserve, because closing the database may truncate the file and so
+    /// free the space preallocated after its end.
     fn drop(&mut self) {
         if self.database.take().is_some() {
             headroom::reserve(&self.path);

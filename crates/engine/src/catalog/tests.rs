@@ -234,7 +234,6 @@ fn a_catalog_with_an_unsupported_version_fails_to_open() {
     version(3).unwrap();
 }
 
-/// A rejected change leaves the in-memory model unchanged.
 #[test]
 fn a_rejected_change_leaves_the_model_unchanged() {
     let dir = tempfile::tempdir().unwrap();

@@ -1,4 +1,5 @@
-//! What the catalog records about its bucket, and how it compares with the bucket's catalog.
+//! The catalog's records about its bucket, and its comparison with the catalog stored in the
+//! bucket.
 
 use std::collections::HashSet;
 use std::path::Path;
@@ -51,8 +52,8 @@ impl TierCatalogView {
         }
     }
 
-    /// True if `stored` has changes that this catalog has never seen. `expects_claim` is false if the
-    /// current catalog may have no claim, as after a restore or an upgrade.
+    /// Whether `stored` has changes that this catalog has never seen. `expects_claim` is false if
+    /// an up-to-date catalog may lack a claim, as after a restore or an upgrade.
     pub(crate) fn is_behind(&self, stored: &RemoteCatalog, expects_claim: bool) -> bool {
         let (ours, theirs) = (&self.catalog.rows, &stored.rows);
         let is_descendant = match self.claim {
@@ -74,7 +75,8 @@ impl TierCatalogView {
         listed.filter(|incarnation| !known.contains(incarnation)).collect()
     }
 
-    /// True if a rebuild should start from `saved` instead.
+    /// Whether `saved` is more recent than this catalog, so that a rebuild should start from
+    /// `saved`.
     pub(crate) fn is_superseded_by(&self, saved: &RemoteCatalog) -> bool {
         let is_later = self.claim.is_some_and(|claim| claim.sequence >= saved.sequence);
         !self.is_replicated
@@ -153,7 +155,7 @@ impl CatalogWriter {
             ages.push((ended, Duration::from_micros(age_us.unwrap_or(0))));
         }
         if !rows.is_empty() {
-            // The catalog logs a failure, which only prolongs the periods.
+            // A failure only prolongs the grace periods, and the store has already logged it.
             let _ = self.commit_uncounted(rows);
         }
         ages

@@ -1,5 +1,6 @@
-//! Reads `{data}/clock`, in which format 1 stored an upper bound for all timestamps that it had
-//! issued. If the file exists, timestamps start at that bound until the wall clock has passed it.
+//! Reads `{data}/clock`, in which version 1 of the data format stored an upper bound for all
+//! timestamps that it had issued. If the file exists, timestamps start at that bound until the wall
+//! clock has passed it.
 
 use std::fs::File;
 use std::io;
@@ -29,8 +30,8 @@ pub enum ClockError {
     },
 }
 
-/// The most that one startup advances the record by. It is enough for 3.6 billion batches per
-/// partition.
+/// The maximum amount by which one startup advances the record: one hour. It is enough for 3.6
+/// billion batches per partition.
 const STEP_MAX_US: u64 = 3_600_000_000;
 
 /// Returns the lowest timestamp that the record at `path` allows, or 0 if there is no record.

@@ -92,7 +92,7 @@ impl DataDir {
         self.root.join("trash")
     }
 
-    /// Reads the manifest of a partition's directory, or lists it if there is none.
+    /// Classifies a partition's directory by its manifest, or by its files if it has no manifest.
     pub(crate) fn contents(&self, id: PartitionId) -> Result<DirContents, IoError> {
         let dir = self.partition_dir(id);
         let slots = read_file_prefix(&dir.join(MANIFEST_FILE), 2 * SLOT_LEN)?;

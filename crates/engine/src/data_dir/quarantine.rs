@@ -94,8 +94,9 @@ impl Quarantine {
     }
 
     /// Returns consecutive batches, starting with the earliest available batch that ends after
-    /// `offset`. They come from a run that contains the batch whose end offset and timestamp are
-    /// `proof`. The caller must verify them. Unreadable files are passed to `report` and skipped.
+    /// `offset`. `proof` is the end offset and timestamp of a batch that the caller knows to be
+    /// valid, and the returned batches come from a run that contains that batch. The caller must
+    /// verify them. Unreadable files are passed to `report` and skipped.
     pub fn read(
         &mut self,
         id: PartitionId,
@@ -231,7 +232,8 @@ impl QuarantineReader {
 
     /// Returns the position at which to resume after the damaged batch at `at`. It uses the batch's
     /// header and intact frames before it resorts to a search, because a payload may itself contain
-    /// batches. `Walk` does the same, but needs the first and last offset.
+    /// batches. `Walk` in `corelog_format::tier` does the same, but needs to know the file's first
+    /// and last offset.
     fn skip_damage(&self, at: u64, header: Option<BatchHeader>) -> io::Result<u64> {
         if let Some(header) = header
             && let Some(next) = self.header(at + header.batch_length)?

@@ -33,8 +33,8 @@ pub struct Volumes {
 }
 
 impl Volumes {
-    /// Tracks the file systems that hold the partitions of the `data` directories, and those that
-    /// hold the `others` directories.
+    /// Tracks the file systems that hold the partitions of `data_dirs`, and those that hold
+    /// `other_dirs`.
     pub fn new(data_dirs: Vec<PathBuf>, other_dirs: Vec<PathBuf>) -> Volumes {
         Volumes { data_dirs, other_dirs, dirs_by_device: BTreeMap::new(), last_scan: None }
     }

@@ -12,7 +12,8 @@ use crate::error::{self, AppendError, ChangeError, storage};
 /// A result whose error defaults to [`Error`].
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
-/// The error of any operation. Those in [`error`], and `std::io::Error`, convert into it with `?`.
+/// The error of any operation. The errors in [`error`], and `std::io::Error`, convert into it with
+/// `?`.
 ///
 /// It dereferences to the original error, so `downcast_ref` gives the details:
 ///
@@ -33,25 +34,25 @@ macro_rules! is {
 }
 
 impl Error {
-    /// True if the same call is safe to repeat and may succeed later. The cause is overload, another
-    /// operation in progress, a lack of space or descriptors, or a failed read or object store request.
-    /// It may last, so back off and limit the attempts.
+    /// True if the same call is safe to repeat and may succeed later. The cause is overload,
+    /// another operation in progress, a lack of space or descriptors, or a failed read or object
+    /// store request. The cause may persist, so back off and limit the attempts.
     ///
-    /// False if the caller has to act first: correct the request, reopen the partition or the engine,
-    /// or follow the remedy of the partition's [`Condition`](crate::stats::Condition).
-    /// It is always false if [`Error::may_be_stored`] is true.
+    /// False if the caller has to act first: correct the request, reopen the partition or the
+    /// engine, or follow the remedy of the partition's [`Condition`](crate::stats::Condition). It
+    /// is always false if [`Error::may_be_stored`] is true.
     pub fn is_retryable(&self) -> bool {
         let took_effect = self.may_be_stored() || is!(self, ChangeError::Partition { .. });
         let first: &(dyn StdError + 'static) = &*self.0;
         !took_effect && iter::successors(Some(first), |error| (*error).source()).any(is_transient)
     }
 
-    /// True if an append has failed, but its batch may be in the log anyway. Repeating it can then store
-    /// it twice, unless it uses [`Client::append_if`](crate::Client::append_if).
+    /// True if an append has failed, but its batch may be in the log anyway. Repeating it can then
+    /// store it twice, unless it uses [`Client::append_if`](crate::Client::append_if).
     ///
-    /// False if the failed call has certainly stored no batch. That says nothing about earlier calls, such
-    /// as the appends before a failed flush. It errs towards true: for every `Closed` and `OnShard` of an
-    /// append, and for an unfinished task on a shard.
+    /// False if the failed call has certainly stored no batch. That says nothing about earlier
+    /// calls, such as the appends before a failed flush. When in doubt it returns true, as it does
+    /// for every `Closed` and `OnShard` error of an append, and for an unfinished task on a shard.
     pub fn may_be_stored(&self) -> bool {
         use storage::AppendError::Poisoned;
         is!(
@@ -121,7 +122,8 @@ impl fmt::Display for Error {
     }
 }
 
-/// Shows the message, because this is what `main` prints. `{:#?}` shows the structure.
+/// Shows the error message, because a `main` that returns an error prints it with `Debug`. `{:#?}`
+/// shows the structure.
 impl fmt::Debug for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if f.alternate() { fmt::Debug::fmt(&self.0, f) } else { fmt::Display::fmt(&self.0, f) }

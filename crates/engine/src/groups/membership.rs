@@ -124,7 +124,8 @@ pub(crate) struct Roster {
     id: GroupId,
     registry: Arc<MembershipRegistry>,
     group: Mutex<Group>,
-    /// The partitions whose state is checked out of `group`.
+    /// The slots of the partitions whose state was moved out of `group`, so that their polls and
+    /// stores do not take the group's lock.
     slots: Mutex<HashMap<u32, Arc<PartitionSlot>>>,
 }
 

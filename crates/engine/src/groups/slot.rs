@@ -24,7 +24,8 @@ thread_local! {
     static CACHE: RefCell<HashMap<SlotCacheKey, Weak<PartitionSlot>>> = RefCell::default();
 }
 
-/// The checked-out state of one partition in one group. Its methods mirror those of [`Roster`].
+/// The state of one partition in one group, while it is checked out of the group for the fast path.
+/// Its methods mirror those of [`Roster`].
 #[repr(align(128))]
 pub(crate) struct PartitionSlot {
     roster: Weak<Roster>,

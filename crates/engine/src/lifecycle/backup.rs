@@ -251,7 +251,8 @@ fn resolve_symlinks(path: &Path) -> PathBuf {
     path.ancestors().find_map(resolve).unwrap_or_else(|| path.to_owned())
 }
 
-/// Copies the catalog between two changes, when every partition in it has been opened.
+/// Copies the catalog on the catalog's thread. No change is then half applied, and every partition
+/// in the copy has been opened.
 pub(super) fn copy_catalog(jobs: &CatalogJobQueue) -> Result<CatalogCopy, BackupError> {
     read_model(jobs, CatalogCopy::from_model)
 }
@@ -270,7 +271,8 @@ fn read_model<T: Send + 'static>(
     }
 }
 
-/// True if neither the catalog nor any file shows that the partition's creation was completed.
+/// Whether the partition was never used: neither the catalog, the journals nor its files show that
+/// its creation was completed.
 fn is_unused(
     reconciler: &Reconciler,
     jobs: &CatalogJobQueue,

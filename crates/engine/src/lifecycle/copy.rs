@@ -21,7 +21,7 @@ pub(super) const INDEX_BYTES_MAX: u64 = 96 << 20;
 
 /// Copies files and counts their bytes.
 pub(super) struct Copier<'a> {
-    /// Large enough to hold a block-aligned chunk.
+    /// The read buffer. It has one spare block, so that a chunk can be aligned for direct I/O.
     buffer: Vec<u8>,
     is_cancelled: &'a dyn Fn() -> bool,
     pub(super) linked_bytes: u64,

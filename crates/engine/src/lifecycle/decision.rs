@@ -47,7 +47,7 @@ impl DecisionMarker {
         (!text.is_empty()).then(|| text.trim_end().to_owned())
     }
 
-    /// Whether the operator's decision applies to the problem that the line `evidence` describes.
+    /// Whether the operator's decision applies to the problem described by the line `evidence`.
     pub(crate) fn covers(&self, evidence: &str) -> bool {
         self.is_unconditional()
             || self.evidence().is_some_and(|named| named.lines().any(|line| line == evidence))

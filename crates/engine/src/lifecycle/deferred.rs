@@ -35,7 +35,7 @@ struct DeferredState {
     /// The two sweep queues: first the partitions with batches in an old journal, then the other
     /// partitions with data.
     sweep_queues: [VecDeque<PartitionId>; 2],
-    /// When the first partition was opened whose result the catalog has not recorded yet.
+    /// The time of the oldest partition open whose result the catalog has not recorded yet.
     unrecorded_since: Option<Instant>,
     wakeup_receiver: Option<Receiver<()>>,
     thread: Option<JoinHandle<()>>,

@@ -41,8 +41,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The delay before another attempt to remove or create the journal files.
 const RETRY_DELAY: Duration = Duration::from_secs(10);
 
-/// Automatic journals take at most the free space divided by this, and are not shrunk below
-/// `AUTOMATIC_BYTES_MIN`.
+/// Automatic journals together take at most the free space divided by this. They are not created if
+/// that would shrink each one below `AUTOMATIC_BYTES_MIN`.
 const FREE_SPACE_DIVISOR: u64 = 16;
 const AUTOMATIC_BYTES_MIN: u64 = 16 << 20;
 

@@ -72,7 +72,8 @@ struct OpenerState {
     newly_created: Vec<u64>,
     /// Groups that have stored offsets and are newer than the catalog.
     unlisted_groups: BTreeSet<GroupId>,
-    /// When the object store last timed out. The next partitions do not wait for it again.
+    /// When the object store last timed out. For `STORE_TIMEOUT` afterwards, partitions are opened
+    /// without querying the store.
     store_timed_out: Option<Instant>,
 }
 
@@ -184,7 +185,7 @@ impl PartitionOpener {
     /// Whether the partition's directory holds no log and the operator has not accepted that loss.
     fn has_unaccepted_loss(&self, entry: &PartitionEntry) -> bool {
         let dir = self.dir.partition_dir(entry.id);
-        // Checked first, so that a normal start reads no manifest twice.
+        // Check the manifest's size first, so that a normal startup reads no manifest twice.
         !fs::metadata(dir.join(MANIFEST_FILE)).is_ok_and(|manifest| manifest.len() > 0)
             && matches!(self.dir.contents(entry.id), Ok(DirContents::Empty))
             && !self.is_loss_accepted(&DecisionMarker::for_loss(&dir), entry.incarnation)
@@ -251,7 +252,8 @@ impl PartitionOpener {
             let is_unknown =
                 model.lacks_creation_records() && !model.is_directory_pending(entry.incarnation);
             if report.created && (was_created || is_unknown) {
-                // A replica that will refill a directory leaves a marker without evidence.
+                // An unconditional marker on a replica means that the directory was recreated on
+                // purpose, to be refilled from other replicas.
                 match self.rules.state_machine && marker.is_unconditional() {
                     true => self.events.partition_refilling(&dir),
                     false => self.events.partition_lost(&dir),
@@ -339,7 +341,7 @@ impl PartitionOpener {
     }
 }
 
-/// Repeats a notification while the shard's mailbox is full.
+/// Repeats `send` while the shard's mailbox is full. Other errors are ignored.
 pub(crate) fn retry_while_busy(send: impl Fn() -> Result<(), Unavailable>) {
     while let Err(Unavailable::Busy) = send() {
         thread::sleep(BUSY_RETRY_DELAY);
@@ -360,7 +362,6 @@ pub(super) fn is_io_error(result: &Result<OpenReport, ControlError>) -> bool {
     matches!(open_error(result), Some(OpenError::Io(_)))
 }
 
-/// Whether the open failed for lack of disk space.
 pub(super) fn is_out_of_space(result: &Result<OpenReport, ControlError>) -> bool {
     matches!(open_error(result), Some(OpenError::Io(error)) if error.is_full())
 }

@@ -60,7 +60,6 @@ pub(crate) struct ProgressTracker {
 }
 
 impl ProgressTracker {
-    /// Sets the total number of partitions to open.
     pub(crate) fn set_total(&self, partitions: usize) {
         self.partitions.store(partitions, Ordering::Relaxed);
     }

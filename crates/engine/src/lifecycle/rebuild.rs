@@ -200,7 +200,8 @@ fn scan_partitions(dir: &DataDir) -> Result<DirectoryScan, IoError> {
     for id in ids {
         let path = dir.partition_dir(id);
         found.push(match dir.contents(id)? {
-            // An Iggy partition without messages still counts for routing by key.
+            // A directory that has files but no messages is an empty Iggy partition. Adopt it,
+            // because the partition count affects routing by key.
             DirContents::Empty if !list(&path)?.is_empty() => {
                 (id, DirContents::SegmentsWithoutManifest)
             }

@@ -255,7 +255,7 @@ impl Reconciler {
     }
 
     /// Records in the catalog the directories and groups that were found while opening partitions.
-    /// The catalog logs a failure, and the next startup finds them again.
+    /// A failure is ignored: the catalog logs it, and the next startup finds them again.
     pub(crate) fn record_open_results(&self, writer: &CatalogWriter) {
         let (uncreated, groups) = self.opener.take_catalog_updates();
         let plan = writer
@@ -332,7 +332,6 @@ impl Reconciler {
         failed.map_or(Ok(()), Err)
     }
 
-    /// Opens `entries`, and returns the result of each.
     pub(crate) fn open_all(
         &self,
         model: &CatalogModel,
@@ -353,8 +352,8 @@ impl Reconciler {
         )
     }
 
-    /// Returns the error for a partition whose report is `unsynced`. Without an error code, the
-    /// cause is a full disk.
+    /// Returns the error for a partition that opened, but whose recovered data could not be made
+    /// durable. If `report` has no error code, the cause is a full disk.
     pub(crate) fn not_durable_error(&self, id: PartitionId, report: &OpenReport) -> ControlError {
         let source = std::io::Error::from_raw_os_error(report.replay_errno.unwrap_or(libc::ENOSPC));
         open_failure(id, IoError::new(IoOp::Write, self.dir.partition_dir(id), source))

@@ -47,7 +47,8 @@ impl OfflineReplica {
         Ok(OfflineReplica { catalog: open_catalog(&dir)?, dir, directories, _lock: lock })
     }
 
-    /// The catalog's [applied index](crate::streams::Catalog::applied); `None` also if it is lost or damaged.
+    /// Returns the catalog's [applied index](crate::streams::Catalog::applied), or `None` if it has
+    /// none or the catalog is lost or damaged.
     pub fn applied(&self) -> Option<u64> {
         self.catalog.as_ref()?.model().applied_index
     }

@@ -171,7 +171,8 @@ impl Trash {
         for ended in discarded {
             remove_tree(&self.path(*ended), &self.stop);
         }
-        // File systems reuse freed blocks only after a commit.
+        // A file system reuses freed blocks only after it has committed their release, so force a
+        // commit.
         let _ = fs::File::open(self.dir.root()).map(rustix::fs::syncfs);
     }
 

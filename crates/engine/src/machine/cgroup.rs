@@ -55,8 +55,8 @@ pub struct Cgroup {
     pub io: Option<Vec<String>>,
 }
 
-/// The value from which cgroup v1 means "no memory limit": `i64::MAX` rounded down to a page of up
-/// to 64 KiB.
+/// In cgroup v1, a memory limit at or above this value means "unlimited". It is `i64::MAX` rounded
+/// down to a page of up to 64 KiB.
 const V1_MEMORY_MAX: u64 = i64::MAX as u64 - 65_535;
 
 impl Cgroup {

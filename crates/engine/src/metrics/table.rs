@@ -10,7 +10,6 @@ use crate::lifecycle::scrub_record::ScrubStatus;
 use crate::lifecycle::tier::worker::TierStatus;
 use crate::observe::{IoStats, Timed};
 
-/// The type of a metric.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum MetricKind {
     /// A value that only increases.

@@ -21,12 +21,13 @@ const HANG_THRESHOLD_FACTOR: u32 = 10;
 pub struct IoStats {
     /// The number of file and directory operations in flight.
     pub under_way: usize,
-    /// The number of operations in flight that have been running for ten times the `slow_io`
-    /// threshold.
+    /// The number of operations in flight that have been reported as hanging, after running for ten
+    /// times the `slow_io` threshold.
     pub hanging: usize,
-    /// Completed operations that were slow, since the shard started.
+    /// The number of completed operations that reached the `slow_io` threshold, since the shard
+    /// started.
     pub slow: u64,
-    /// Failed operations, excluding "file not found".
+    /// The number of failed operations, excluding "file not found".
     pub errors: u64,
 }
 
@@ -40,7 +41,8 @@ pub(crate) struct Meter {
     error_count: Cell<u64>,
 }
 
-/// A slab of the operations in flight. Free indexes are reused.
+/// A slab of the file operations in flight. An operation's id is its index, and is reused after the
+/// operation ends.
 #[derive(Default)]
 struct OperationSlab {
     slots: Vec<Option<InFlightOperation>>,
@@ -68,7 +70,7 @@ impl Meter {
         }
     }
 
-    /// The meter that observes `disk`.
+    /// Returns the meter that observes `disk`.
     pub(crate) fn from_disk(disk: &RealDisk) -> Rc<Meter> {
         let observer: Rc<dyn Any> = disk.observer().clone();
         observer.downcast().expect("the engine gives every shard a meter")
@@ -86,8 +88,9 @@ impl Meter {
         self.latencies.borrow_mut().record(kind, ns);
     }
 
-    /// Returns the next unreported hanging operation from the given index on, with its duration so
-    /// far, and marks it as reported.
+    /// Finds the next operation from `next_index` on that has run for at least `threshold` and is
+    /// not reported yet. Marks it as hanging, advances `next_index`, and returns its kind, path,
+    /// position and duration so far.
     fn next_unreported_hang(
         &self,
         next_index: &mut usize,
@@ -112,7 +115,6 @@ impl Meter {
         None
     }
 
-    /// Returns a snapshot of the latencies and the file operation statistics.
     pub(crate) fn snapshot(&self) -> (Latencies, IoStats) {
         let in_flight = self.in_flight.borrow();
         let stats = IoStats {

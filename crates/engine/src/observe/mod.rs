@@ -28,7 +28,7 @@ pub(crate) use panics::PanicStats;
 pub(crate) use shard_observer::ShardObserver;
 
 /// Whether the partition was found as a clean shutdown leaves it. A partition that had to be
-/// created counts as lost, because partitions are created with their topic.
+/// created is not clean: partitions are created with their topic, so its files must have been lost.
 pub(crate) fn is_clean(report: &OpenReport) -> bool {
     !report.adopted
         && !report.created

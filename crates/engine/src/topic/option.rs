@@ -1,5 +1,5 @@
-//! The list of topic options, with their keys, value types and defaults (encodings.md, "Options
-//! block"). Streams and users have no options.
+//! The list of topic options, with their keys, value types and defaults. Streams and users have no
+//! options.
 
 use corelog_format::{Compression, HeaderKind, HeaderValue};
 use corelog_storage::SEGMENT_BYTES_MAX;

@@ -1,5 +1,4 @@
-//! A topic's options: the effective values, and which of them were set explicitly (encodings.md,
-//! "Options block").
+//! A topic's options: the effective values, and which of them were set explicitly.
 //!
 //! Creating a topic fills absent options with their defaults, and stores all values. An update
 //! changes only the options that it names. The effective values are a [`TopicConfig`]. The explicit
@@ -16,7 +15,7 @@ use super::option::{NO_LIMIT, OptionKeys, PERSISTED, TopicOption};
 use super::value::OptionValue;
 use super::{PREALLOCATED_BYTES_MAX, TopicConfig};
 
-/// The options of a topic, resolved.
+/// The options of a topic, with defaults filled in for those that were not set.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TopicOptions {
     config: TopicConfig,
@@ -145,7 +144,8 @@ impl TopicOptions {
         self.blocks(OptionKeys::EnforceFsync).1
     }
 
-    /// The explicit and the derived options block, with durability expressed in `keys`.
+    /// Returns two encoded options blocks: the explicitly set values, and the defaults of all other
+    /// keys. Durability is reported under `keys`.
     pub fn blocks(&self, keys: OptionKeys) -> (Vec<u8>, Vec<u8>) {
         let (mut explicit, mut derived) = (BTreeMap::new(), BTreeMap::new());
         for option in keys.options() {
@@ -300,7 +300,6 @@ impl TopicConfig {
         }
     }
 
-    /// Checks the constraints that involve more than one option.
     pub(crate) fn check_cross_option_constraints(&self) -> Result<(), OptionError> {
         let segment_size = self.segment_bytes;
         if let Some(max_topic_size) = self.max_topic_size

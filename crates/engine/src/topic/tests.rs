@@ -1,4 +1,4 @@
-//! Tests of options blocks, including comparisons with the reference server's recorded responses.
+//! Tests of options blocks, including comparisons with recorded responses of the Iggy server.
 
 use corelog_format::{HeaderValue, OptionsBlock, OptionsBuilder};
 
@@ -19,8 +19,8 @@ fn hex(text: &str) -> Vec<u8> {
         .collect()
 }
 
-/// The explicit and the derived block of the reference server's responses to `CreateTopic`
-/// (vectors, iggy-0.11, connections 0 and 2), and to the `UpdateTopic` of connection 12.
+/// The expected blocks come from recorded responses of Iggy 0.11 to two `CreateTopic` requests
+/// (connections 0 and 2 of the `iggy-0.11` test vectors) and one `UpdateTopic` (connection 12).
 #[test]
 fn encoded_blocks_match_the_iggy_servers_responses() {
     const COMPRESSION: &str =
@@ -188,7 +188,7 @@ fn all_options_are_described_and_only_topics_have_any() {
 }
 
 /// Tests each numeric option at and beyond its bounds. The error for a rejected value must name the
-/// key and the value (CFG-1).
+/// key and the value (CFG-1 in `crates/storage/tests/known-failures.md`).
 #[test]
 fn numeric_options_are_accepted_only_within_their_bounds() {
     let values = [0, 1, 511, 4_095, 4_097, 1 << 20, (1 << 20) + 512, 1 << 30, (1 << 30) + 512];

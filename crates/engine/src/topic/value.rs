@@ -234,7 +234,7 @@ mod tests {
             (O::MaxTopicSize, Uint64(0), Some(ServerDefault)),
             (O::MaxTopicSize, Text("unlimited"), Some(Number(u64::MAX))),
             (O::MaxTopicSize, Text("server_default"), Some(ServerDefault)),
-            // As in the reference server, these two spellings mean the default, not "unlimited".
+            // As in the Iggy server, these two spellings mean the default, not "unlimited".
             (O::MaxTopicSize, Text("none"), Some(ServerDefault)),
             (O::MaxTopicSize, Text("Unlimited"), Some(ServerDefault)),
             (O::MaxTopicSize, Text("1 GB"), Some(Number(1_000_000_000))),

@@ -1,6 +1,5 @@
 //! Process measurements, for tests that have a process to themselves.
 
-/// Returns the resident memory of this process in bytes.
 pub(crate) fn resident_bytes() -> u64 {
     let status = std::fs::read_to_string("/proc/self/status").expect("Linux tells it");
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).expect("a line of it");

@@ -58,7 +58,8 @@ fn a_cross_shard_reply_wakes_a_busy_shard_within_one_loop_iteration() {
     catalog.create_stream("s").wait().expect("it is new");
     let config = TopicConfig { partitions: 2, ..TopicConfig::default() };
     catalog.create_topic(0, "t", config).wait().expect("it is new");
-    // An iteration may end first by chance, and always does while the other shard gets no CPU time.
+    // A single attempt may miss by chance, and always does while the other shard gets no CPU time.
+    // So make many attempts.
     let count_fast_replies = |shard: ShardContext| async move {
         let ids = (0..2).map(|partition| PartitionId::new(0, 0, partition));
         let other =

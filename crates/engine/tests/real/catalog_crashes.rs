@@ -116,7 +116,7 @@ fn incarnations_on_disk(data: &Path) -> BTreeMap<PathBuf, u64> {
     found
 }
 
-/// What one step of a change does to the directories.
+/// The effect of one step of a catalog change on the partition directories.
 enum DirectoryStep {
     MoveToTrash(PathBuf, u64),
     Create(PathBuf),

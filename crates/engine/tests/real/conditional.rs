@@ -1,4 +1,4 @@
-//! Appends that are stored only at a given position.
+//! Conditional appends, which are stored only if the log ends at the expected position.
 
 use std::thread;
 

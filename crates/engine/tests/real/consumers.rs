@@ -152,7 +152,6 @@ fn a_long_poll_is_woken_by_an_append_and_does_not_delay_closing() {
     assert_eq!(waiting.join().expect("it was answered").expect("it is served"), 0);
 }
 
-/// The update takes effect without a restart, and unread messages are kept.
 #[test]
 fn an_updated_expiry_takes_effect_but_keeps_unread_messages() {
     let dir = fresh_dir("consumers_retention");

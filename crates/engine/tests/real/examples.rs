@@ -1,4 +1,5 @@
-//! Runs the code of each example, except for its `main`, and checks the result.
+//! Runs the code of four examples, except for their `main`, and checks the results.
+//! `replication.rs` runs the mirror example.
 
 use std::fs;
 use std::os::unix::fs::FileExt;

@@ -18,8 +18,8 @@ fn resident_mib() -> usize {
     line.split_whitespace().next().unwrap().parse::<usize>().unwrap() >> 10
 }
 
-/// Returns the bytes registered with all io_uring rings of the process, or 0 if locked memory is
-/// too low.
+/// Returns the bytes registered with all io_uring rings of the process, or 0 if the locked-memory
+/// limit prevents registration.
 fn registered_bytes() -> usize {
     // Some kernels omit the buffers of a ring that is busy.
     (0..20).map(|_| sample_registered_bytes()).max().unwrap()
@@ -38,7 +38,8 @@ fn assert_pool_starts_small_and_grows(dir: &Path, shards: usize) {
         let before = resident_mib();
         let limits = Limits { file_threads: 1, ..Limits::default() };
         let builder = Engine::builder(dir.join(runtime.to_string())).runtime(runtime);
-        // With larger base pages, a single huge page exceeds the bound.
+        // Use huge pages only on x86-64. Where base pages are larger, a single huge page exceeds
+        // the bound that is asserted below.
         let builder =
             builder.shards(shards).limits(limits).huge_pages(cfg!(target_arch = "x86_64"));
         let engine = builder.clone().open().unwrap();

@@ -1,4 +1,4 @@
-//! Group commit with the task order of a real executor.
+//! Checks that group commit works with the task scheduling of a real executor.
 
 use corelog::{Ack, ShardContext, TopicConfig};
 use futures_lite::future::block_on;

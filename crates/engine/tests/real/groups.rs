@@ -100,7 +100,7 @@ fn consume_once(client: &Client, me: Member, progress: &SharedProgress) -> Vec<(
         };
         let Some(last) = offsets.last() else { continue };
         got.extend(offsets.iter().map(|offset| (partition, *offset)));
-        // Other members join between a poll and the storing of its offset.
+        // Let the next member join between this poll and the storing of its offset.
         let is_due = |(at, _): &mut (i64, Member)| progress.remaining.load(Ordering::SeqCst) <= *at;
         if let Some((_, member)) = progress.joining.lock().expect("no panic").pop_if(is_due) {
             client.groups().join(member).expect("there is room");
@@ -147,7 +147,7 @@ fn each_message_goes_to_exactly_one_member() {
                 .map(|me| scope.spawn(move || consume(client, me, progress)))
                 .collect();
             for round in 0..100 {
-                // The last messages wait until every member has its share.
+                // Append the last messages only when every member has its share of the partitions.
                 if round == 99 {
                     let joined = || client.groups().details(GROUP).expect("it is there").members;
                     until("equal shares", joined, |joined| {
@@ -308,7 +308,7 @@ fn a_long_poll_is_refused_after_its_partition_is_reassigned() {
     let long = next_poll_for_group().max_wait(Duration::from_secs(3_600));
     let waits = client.poll_as(MEMBER_A, 1, long);
     let stores = client.poll_as(MEMBER_A, 1, long.auto_commit(GROUP.consumer()));
-    // B's partition 0 becomes A's, and A's 1 becomes C's.
+    // When B leaves, partition 0 moves from B to A, and partition 1 from A to C.
     let c = Member { client: ClientId(0xC), ..MEMBER_A };
     assert_eq!(joined(c), []);
     groups.leave(MEMBER_B).expect("it is a member");

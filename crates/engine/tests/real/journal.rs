@@ -106,8 +106,8 @@ fn disabling_the_journal_after_a_crash_replays_it_and_restores_catalog_version_3
 fn replay_survives_changes_of_the_shard_count_and_journal_size() {
     let (mut dir, mut ledger) = crashed_dir("journal_shards");
     let mut pending = 12;
-    // The batches of the second run would not fit into the journal of the third, yet three of them
-    // are less than the burst of 64 KiB that would bypass the journal.
+    // The batches of the second run would not fit into the journal of the third. They are still
+    // journaled, because three of them stay below the 64 KiB burst that bypasses the journal.
     for (shards, bytes, len) in [(3, 1 << 20, 100), (1, 4 << 20, 21_500), (2, 256 << 10, 100)] {
         let (engine, client) = open(journaled_builder(&dir, shards).journal_bytes(bytes + 100));
         assert_eq!((replayed_batches(&engine), journal_files(&dir).len()), (pending, shards));
@@ -234,7 +234,8 @@ fn a_journal_accepted_as_lost_is_replayed_only_where_no_offset_was_reused() {
             ledger.append(&client, &[id], batches, 100);
         }
         engine.close_blocking().unwrap();
-        // A restored backup has no record of the fork.
+        // Optionally remove the `.fork` files, which record where offsets were reused. A restored
+        // backup has none.
         for path in
             first_partitions(4).into_iter().filter(|_| !has_forks).map(|id| partition_dir(&dir, id))
         {
@@ -266,7 +267,8 @@ fn a_journal_accepted_as_lost_does_not_extend_a_sealed_or_trimmed_segment() {
         let (engine, client) = open(journaled_builder(&dir, 2).accept_journal_loss(true));
         Ledger::default().append(&client, &[P], 1, 100);
         engine.close_blocking().unwrap();
-        // A seal by age leaves an empty active segment, and retention may then delete the sealed one.
+        // Simulate sealing by age, which leaves an empty active segment. Retention may then delete
+        // the sealed segment.
         let path = partition_dir(&dir, P).join("manifest");
         let slots = fs::read(&path).unwrap();
         let (mut manifest, _) =

@@ -17,12 +17,10 @@ use crate::support::{
     small_segments, until_idle,
 };
 
-/// Returns the number of open descriptors of this process.
 fn open_descriptors() -> usize {
     fs::read_dir("/proc/self/fd").expect("proc is mounted").count()
 }
 
-/// Returns the resident memory of this process in KiB.
 fn resident_kib() -> u64 {
     let status = fs::read_to_string("/proc/self/status").expect("proc is mounted");
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).expect("it is told");
@@ -98,8 +96,8 @@ fn start_and_drop_calls(client: &Client, from: u64) {
     }
 }
 
-/// No request, task, buffer or lease remains, the counters return to their earlier values, and the
-/// process does not grow.
+/// No request, task, buffer or lease remains, the in-flight counts return to zero, and the process
+/// does not grow.
 #[test]
 fn thousands_of_dropped_futures_leak_nothing() {
     let name = "leaks::thousands_of_dropped_futures_leak_nothing";

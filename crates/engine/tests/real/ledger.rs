@@ -24,14 +24,14 @@ pub(crate) fn open(builder: EngineBuilder) -> (Engine, Client) {
     (engine, client)
 }
 
-/// Opens the engine, and creates its next topic.
+/// Opens the engine, and creates a topic with the given number of partitions.
 pub(crate) fn open_with_partitions(builder: EngineBuilder, partitions: u32) -> (Engine, Client) {
     let (engine, client) = open(builder);
     create_topic(&client, TopicConfig { partitions, ..TopicConfig::default() });
     (engine, client)
 }
 
-/// A partition of the first topic.
+/// Returns the id of the given partition of the first topic.
 pub(crate) fn nth_partition(partition: u32) -> PartitionId {
     PartitionId { partition, ..P }
 }
@@ -88,7 +88,7 @@ pub(crate) fn crash_image(client: &Client, dir: &Path, name: &str) -> PathBuf {
     image
 }
 
-/// The version of a closed directory's catalog.
+/// Returns the format version of the catalog in a closed directory.
 pub(crate) fn catalog_version(dir: &Path) -> u64 {
     let copy = dir.with_extension("redb");
     fs::copy(dir.join("catalog.redb"), &copy).unwrap();

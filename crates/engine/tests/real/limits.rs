@@ -185,7 +185,6 @@ fn too_few_descriptors_for_the_shards_is_reported_with_the_limit() {
     }
 }
 
-/// Returns the peak resident memory of this process in bytes.
 fn peak_resident_bytes() -> u64 {
     let status = fs::read_to_string("/proc/self/status").expect("proc is mounted");
     let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).expect("it is told");

@@ -10,7 +10,8 @@ use crate::support::{
     partition_dir, poll_all, reopen_clean, small_segments,
 };
 
-/// 60 batches of 1 to 5 messages, 3 KB to 150 KB each: three segments of 1 MiB.
+/// Appends 60 batches of 1 to 5 messages and 3 KB to 150 KB each, which fill at least three
+/// segments of 1 MiB.
 fn append_mixed_batches(client: &Client) -> Vec<SentBatch> {
     (0..60)
         .map(|tag| {

@@ -11,7 +11,8 @@ use corelog::{
 
 use crate::support::{P, batch, fresh_dir, open_with_topic, partition_dir, reopen_clean};
 
-/// Message `n` has id `100 + n`, origin timestamp `5000 - n`, payload `[n; len]` and header `n`.
+/// Builds a batch in which message `n` has id `100 + n`, origin timestamp `5000 - n`, payload
+/// `[n; len]` and header `n`.
 fn numbered_batch(numbers: std::ops::Range<u8>, len: usize) -> Vec<u8> {
     let mut batch = BatchBuilder::new();
     for n in numbers {
@@ -83,7 +84,8 @@ fn record_payloads_point_into_the_polled_buffers_without_a_copy() {
     }
 }
 
-/// The reference server stores whatever `offset_delta` a producer sent; here, 7 in every frame.
+/// Sets `offset_delta` to 7 in every frame. The reference server stores such batches, because it
+/// keeps the deltas that a producer sent.
 fn with_wrong_offset_deltas(mut bytes: Vec<u8>) -> Vec<u8> {
     let batch = UnverifiedBatch::new(&bytes).unwrap().verify().unwrap();
     let lengths: Vec<_> = batch.frames().map(|frame| frame.bytes().len()).collect();

@@ -230,7 +230,8 @@ fn a_rebuilt_topic_inherits_nothing_from_the_previous_owner_of_its_id() {
 
 #[test]
 fn a_deletion_in_a_directory_copy_keeps_the_symlinked_data_of_the_original() {
-    // The link is the partition, `partitions`, the topic, `topics` or the stream.
+    // The symbolic link replaces, in turn, the directory of the partition, `partitions`, the topic,
+    // `topics` and the stream.
     for level in 0..5 {
         let dir = fresh_dir(&format!("stopped_original_{level}")).join("data");
         let (other, elsewhere) = (dir.with_file_name("copy"), dir.with_file_name("elsewhere"));

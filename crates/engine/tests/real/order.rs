@@ -12,7 +12,6 @@ use crate::support::{
     small_limits, small_segments,
 };
 
-/// With many appends in flight at once, offsets follow the order of the calls.
 #[test]
 fn pipelined_appends_keep_their_order() {
     let dir = fresh_dir("pipelined");

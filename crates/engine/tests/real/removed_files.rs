@@ -26,8 +26,8 @@ fn append(client: &Client, id: PartitionId, tag: u64) -> SentBatch {
     SentBatch { bytes, appended }
 }
 
-/// A segment and its index are removed while the engine runs, whether or not it has them open.
-/// Nothing panics, and only the polls that need these files fail.
+/// A segment and its index are removed while the engine runs. Whether or not the engine has them
+/// open, nothing panics.
 #[test]
 fn removing_a_sealed_segment_fails_only_the_polls_that_need_it() {
     let dir = fresh_dir("removed_under_it");
@@ -145,8 +145,8 @@ fn an_unrepairable_partition_is_reported_and_can_be_purged_or_deleted() {
     }
 }
 
-/// Without a manifest, the batches are treated as adopted from another server, whose timestamps may
-/// decrease.
+/// Removing the manifest makes the engine treat the segments as adopted from another server, so it
+/// cannot assume that their timestamps increase.
 #[test]
 fn a_poll_by_timestamp_reports_the_first_of_two_emptied_segments_as_corrupt() {
     let dir = fresh_dir("emptied_segments");
@@ -192,7 +192,8 @@ fn replace_with_copy(path: &Path) {
     let replace = || {
         fs::remove_file(path).and_then(|()| fs::write(path, &bytes)).map(|()| created()).unwrap()
     };
-    // File times advance only with the kernel's tick.
+    // Retry until the creation time differs, because file times advance only with the kernel's
+    // tick.
     until("a later creation time", replace, |time| *time != original);
 }
 

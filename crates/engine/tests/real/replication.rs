@@ -22,7 +22,7 @@ pub(crate) fn stamped_batch(term: u64, offset: u64) -> Vec<u8> {
     bytes
 }
 
-/// A replica with the batches of term 0 up to `end`.
+/// Opens a replica that holds the batches of term 0 up to offset `end`.
 pub(crate) fn open_replica(dir: &Path, end: u64) -> (Engine, Client) {
     let engine = builder(dir, 1).replica(true).open().unwrap();
     let client = engine.client();

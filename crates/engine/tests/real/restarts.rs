@@ -68,8 +68,6 @@ fn clients_of_a_closed_engine_get_a_closed_error() {
     assert!(matches!(client.stats_blocking(), Err(ControlError::Unavailable(_))));
 }
 
-/// Every append that is in flight during the close completes: it is stored, or it fails with
-/// `Closed`.
 #[test]
 fn appends_in_flight_during_a_close_are_stored_or_refused() {
     let dir = fresh_dir("close_under_load");

@@ -1,4 +1,5 @@
-//! A replicated catalog, and a state machine's use of the journal.
+//! Catalog replication, and an engine that serves as the state machine of an external replicated
+//! log.
 
 use std::sync::mpsc;
 

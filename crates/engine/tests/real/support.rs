@@ -196,14 +196,13 @@ pub(crate) fn file_names(dir: &Path, ending: &str) -> Vec<String> {
     names
 }
 
-/// The directory of a partition.
 pub(crate) fn partition_dir(dir: &Path, id: PartitionId) -> PathBuf {
     let PartitionId { stream, topic, partition } = id;
     dir.join(format!("streams/{stream}/topics/{topic}/partitions/{partition}"))
 }
 
-/// Waits until the trash of `dir` has at most `left` entries. The engine must be open, because its
-/// thread empties the trash.
+/// Waits until the trash of `dir` has at most `left` entries. The engine must be open, because it
+/// empties the trash in the background.
 #[track_caller]
 pub(crate) fn until_trash_has(dir: &Path, left: usize) {
     let trash = dir.join("trash");

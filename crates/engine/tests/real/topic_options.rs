@@ -27,7 +27,8 @@ fn open_with_two_topics(
     other: TopicConfig,
 ) -> (Engine, Client, PathBuf) {
     let dir = fresh_dir(&format!("option_{name}"));
-    // A timed sync would write the buffers that are expected to wait.
+    // Disable the periodic sync, because it would write out appends that the tests expect to stay
+    // buffered.
     let engine = builder(&dir, 1).sync_interval(None).open().expect("a fresh directory opens");
     let client = engine.client();
     create_topic(&client, plain);
@@ -55,7 +56,7 @@ fn base_config() -> TopicConfig {
 
 #[test]
 fn every_topic_option_has_its_documented_effect() {
-    // An option that is added here needs a check below.
+    // This pattern stops compiling when an option is added. Add a check for the new option below.
     let TopicConfig {
         partitions: _,
         compression_algorithm: _,

@@ -203,7 +203,8 @@ fn operations_that_free_space_work_on_a_completely_full_disk() {
         until("retention", start, |start| *start > before);
         take_all();
         catalog.remove_partitions(0, 0, 1).wait().unwrap();
-        // After a restart the partitions have no preallocated space, which closing them would release.
+        // Restart first, so that the partitions have no preallocated space that the purge could
+        // free by closing them.
         engine.close_blocking().unwrap();
         let (_engine, client) = reopen_clean(&disk.join("data"), 1);
         let catalog = client.catalog();

@@ -9,7 +9,7 @@ use corelog_testkit::wait::until;
 
 use crate::support::{P, batch, fresh_dir, open_with_topic};
 
-/// Longer than every periodic task of a shard.
+/// An interval that is longer than the period of every periodic task of a shard.
 const IDLE_INTERVAL: Duration = Duration::from_secs(3);
 
 #[test]
@@ -19,7 +19,7 @@ fn an_idle_engine_does_no_io() {
     let (point, disk) = small_disk::on_sectors(&dir, "ext4", &eager, 64, 512);
     let (_engine, client) = open_with_topic(&point.join("data"), 2, TopicConfig::default());
     client.append_blocking(P, batch(1, 1, 100), Ack::Durable).unwrap();
-    // The durable mark is stored in the background after the append.
+    // Retry, because the durable mark is stored in the background after the append.
     let requests = || {
         small_disk::run(Command::new("sync").arg("-f").arg(&point));
         let before = disk.requests();

@@ -49,7 +49,7 @@ fn a_read_only_directory_is_served_and_takes_changes_when_it_is_writable_again()
     let (engine, client) = open_with_topic(&dir, 1, TopicConfig::default());
     client.append_blocking(P, batch(1, 1, 1), Ack::Durable).expect("it fits");
     engine.close_blocking().expect("nothing is wrong");
-    // A backup has no lock file either.
+    // Remove the lock file, because a backup has none either.
     fs::remove_file(dir.join("LOCK")).unwrap();
     fs::create_dir(dir.join("empty")).unwrap();
     let _mounted = ReadOnlyMount::mount(dir.clone());
@@ -81,7 +81,8 @@ fn a_read_only_directory_is_served_and_takes_changes_when_it_is_writable_again()
     assert_eq!(client.poll_blocking(P, Poll::first()).unwrap().messages(), 2);
 }
 
-/// The stored mark is before every batch, and with the journal the second partition has no directory.
+/// The manifest refuses writes during the appends, so the stored durable mark is before every
+/// batch. With the journal on, the second partition has no directory.
 #[test]
 fn data_on_an_aborted_ext4_can_still_be_polled_and_backed_up() {
     for (journal, enforce_fsync) in [(false, false), (false, true), (true, false), (true, true)] {
@@ -178,8 +179,8 @@ fn a_partly_failed_purge_is_reported_and_completed_later() {
     engine.close_blocking().expect("nothing is wrong");
     let (engine, client) = reopen_clean(&data, 1);
     assert_eq!(client.poll_blocking(P, Poll::first()).expect("it is served").messages(), 1);
-    // It also works without a restart, even though the failed purges create incarnations that never
-    // get a directory.
+    // A repeated purge also succeeds without a restart, even though the failed purges create
+    // incarnations that never get a directory.
     refuse_writes(&partition, true);
     for _ in 0..2 {
         assert!(client.catalog().purge_topic(0, 0).wait().is_err());

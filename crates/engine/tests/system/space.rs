@@ -15,7 +15,6 @@ use crate::support::{
 /// The number of batches per partition, which fills more than ten segments.
 const BATCHES: u64 = 180;
 const BATCH_BYTES: usize = 60_000;
-/// The size of ten segments in bytes.
 const TEN_SEGMENTS: u64 = 10 << 20;
 
 struct TestDisk {

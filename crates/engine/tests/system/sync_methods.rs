@@ -18,7 +18,9 @@ const APPENDS: u64 = 400;
 const ONE_FLUSH_EACH: Range<u64> = APPENDS..APPENDS * 5 / 4;
 const AT_LEAST_ONE_FLUSH_EACH: Range<u64> = APPENDS..u64::MAX;
 
-/// Checks the `flushes` that durable appends to `data(case)` cause on `disk`, and that all appends survive `crash`.
+/// For every runtime and sync method, makes durable appends in the directory `data(case)`. Checks
+/// that the number of device flushes on `disk` is within `flushes`, and that all appends survive
+/// `crash`.
 fn check_all_sync_methods(
     disk: &Mounted,
     flushes: Range<u64>,
@@ -103,7 +105,8 @@ fn by_default_the_periodic_sync_makes_a_single_append_durable() {
     );
 }
 
-/// Few kernels can shut a btrfs down, so only the flushes show durability.
+/// Few kernels can force a btrfs shutdown to simulate a power cut, so this test only counts the
+/// flushes.
 #[test]
 fn on_btrfs_every_durable_append_is_flushed() {
     let (point, disk) = small_disk::on_sectors(&fresh_dir("sync_btrfs"), "btrfs", &[], 800, 4096);

@@ -121,8 +121,8 @@ fn check_dsync_rule(calls: &[TracedCall], runtime: Runtime) -> usize {
                 if *has_dsync && blocks.clone().all(|block| synced.contains(&block)) {
                     has_overwritten = true;
                 } else {
-                    // glommio sets the flag on its descriptor, so every write has it. There it just
-                    // must not be relied on.
+                    // glommio sets the flag on its descriptor, so every write has it. For glommio,
+                    // check only that no acknowledgement relies on it.
                     assert!(!has_dsync || runtime == Runtime::Glommio, "new blocks: {recent:?}");
                     unsynced.extend(blocks);
                 }
@@ -172,7 +172,7 @@ fn check_runtime(runtime: Runtime) {
         engine.close_blocking().unwrap();
         let fast = check_dsync_rule(&trace.take(), runtime);
         if matches!(method, Some(SyncMethod::Dsync | SyncMethod::Thread)) {
-            // The journal's pre-zeroed area begins 32 blocks after its first group, so the first
+            // The journal's pre-zeroed area begins 32 blocks after its first write, so the first
             // appends need an fdatasync.
             assert!(fast >= SMALL_APPENDS / 3, "only {fast} appends took the fast path");
         }

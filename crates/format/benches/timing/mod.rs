@@ -6,12 +6,11 @@ use std::time::{Duration, Instant};
 /// affects all of them equally. Rounds are short, so most of them are not interrupted.
 const ROUNDS: usize = 101;
 
-/// A benchmark case.
 pub(crate) struct Case<'a> {
     pub(crate) name: String,
     /// The number of bytes that one call processes.
     pub(crate) bytes: usize,
-    /// Does the work once.
+    /// Performs the measured operation once.
     pub(crate) run: Box<dyn FnMut() + 'a>,
 }
 
@@ -34,8 +33,7 @@ impl Measurement {
     }
 }
 
-/// Measures the cases in interleaved rounds. `low_ns` and `high_ns` in the results are the
-/// quartiles.
+/// Measures the cases in interleaved rounds, each of which lasts about `round` per case.
 pub(crate) fn measure(mut cases: Vec<Case<'_>>, round: Duration) -> Vec<Measurement> {
     let calls: Vec<u32> = cases.iter_mut().map(|case| calls_per_round(case, round)).collect();
     let mut samples = vec![Vec::with_capacity(ROUNDS); cases.len()];

@@ -63,7 +63,7 @@ fn check_segment(log: &[u8]) {
     let base = u64_at(log, 8).min(u64::MAX / 2);
     let offsets = base..base + 1 + u64::from(count % 16);
     let positions = 0..log.len() as u64 + u64::from(missing.saturating_sub(128));
-    // An index of the real headers, of arbitrary bytes, or none.
+    // The index has entries for the real batch headers, entries of arbitrary bytes, or no entries.
     let entry = |at: usize| {
         let BatchHeader { base_offset, base_timestamp, .. } =
             BatchHeader::parse(&log[at..]).ok()?;

@@ -15,12 +15,13 @@ const BLOCK: u64 = 4096;
 struct Ring {
     head: JournalHead,
     bytes: Vec<u8>,
-    /// The position of each record, and its batch.
+    /// The position and the batch of each record that was written.
     written: Vec<(u64, Vec<u8>)>,
 }
 
 impl Ring {
-    /// Writes one group for each pair of `plan`: its number of records and their size.
+    /// Writes one group for each pair of bytes in `plan`. The pair selects the number of records
+    /// and their size.
     fn write(start: u64, plan: &[u8]) -> Ring {
         let (sequence, salt, shards, is_closed) = (1, 0x5a17, 1, false);
         let mut head =
@@ -100,7 +101,8 @@ fuzz_target!(|bytes: &[u8]| {
         let found = &ring.bytes[..len][record.batch.clone()];
         assert!(ring.written.iter().any(|(at, batch)| *at == record.position && batch == found));
     }
-    // A forged group may hide the real ones that it covers.
+    // Every written record must be either found or lost. This does not hold with forged headers,
+    // because a forged group may hide real groups.
     for (at, _) in ring.written.iter().filter(|_| !forges) {
         let is_found = scan.records.iter().any(|record| record.position == *at);
         assert!(is_found != scan.lost.iter().any(|lost| lost.contains(at)), "record at {at}");

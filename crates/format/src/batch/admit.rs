@@ -51,8 +51,8 @@ pub fn admit_with(bytes: &[u8], scratch: Vec<u8>) -> Result<Admitted, FormatErro
     validate::<true>(bytes, scratch)
 }
 
-/// Encodes `messages` as one batch and admits it, hashing each message only once. `scratch` supplies
-/// the memory of [`admit_with`], if any is needed.
+/// Encodes `messages` as one batch and admits it, hashing each message only once. `scratch` returns
+/// a buffer to reuse, as in [`admit_with`]. It is called only if a buffer is needed.
 ///
 /// # Errors
 /// The errors of [`BatchBuilder::build`].
@@ -62,7 +62,8 @@ pub fn build_admitted<'a>(
 ) -> Result<(Vec<u8>, Admitted), BuildError> {
     let bytes = BatchBuilder::build(messages)?;
     let scratch = if Admitted::needs_scratch(&bytes) { scratch() } else { Vec::new() };
-    // The frames' checksums were computed just now, and no other code has had access to the bytes.
+    // The frames need not be hashed again: the builder has just computed their checksums, and no
+    // other code has had access to the bytes.
     match validate::<false>(&bytes, scratch) {
         Ok(admitted) => Ok((bytes, admitted)),
         Err(error) => unreachable!("the builder wrote this batch: {error}"),
@@ -155,7 +156,8 @@ impl Admitted {
         checksum::xxh3(sums)
     }
 
-    /// False if `bytes` claims to be a single message, whose admission allocates nothing.
+    /// Whether admitting `bytes` needs a scratch buffer. It does not if the header declares a
+    /// single message.
     #[doc(hidden)]
     pub fn needs_scratch(bytes: &[u8]) -> bool {
         let count = batch_header::MESSAGE_COUNT;

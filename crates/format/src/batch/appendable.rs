@@ -6,8 +6,9 @@ use crate::layout::frame_header as at;
 use super::{BATCH_HEADER_LEN, Batch, BatchHeader, FRAME_HEADER_LEN};
 
 impl Batch<'_> {
-    /// A copy as a producer would send it: unstamped, with `offset_delta`s that count from 0. Ids,
-    /// origin timestamps, payloads and user headers are kept.
+    /// Returns a copy as a producer would send it, with a zero partition id, base offset and base
+    /// timestamp, and with `offset_delta`s that count from 0. Ids, origin timestamps, payloads and
+    /// user headers are kept.
     ///
     /// A frame with a wrong checksum or malformed user headers is not repaired, so
     /// [`admit`](crate::admit) still refuses it.

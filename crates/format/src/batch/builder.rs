@@ -13,7 +13,8 @@ use super::{
     BATCH_BYTES_MAX, BATCH_HEADER_LEN, BatchHeader, BuildError, FRAME_HEADER_LEN, Frame, Message,
 };
 
-/// The maximum number of bytes to preallocate for frames, based on the size of the first frame.
+/// The maximum number of bytes that `build` preallocates for frames. It caps an estimate that is
+/// based on the first frame.
 const PREALLOCATION_BYTES_MAX: usize = 4 << 20;
 
 /// Encodes messages into a batch, the unit of an append. It can be reused after
@@ -62,14 +63,16 @@ impl BatchBuilder {
     ) -> Result<Vec<u8>, BuildError> {
         let mut messages = messages.into_iter();
         let first = messages.next().ok_or(BuildError::Empty)?;
-        // Messages tend to be alike, so one allocation usually replaces a series of doublings.
+        // Messages tend to have similar sizes, so an estimate from the first message usually avoids
+        // reallocations.
         let frames = first.min_frame_len().saturating_mul(messages.size_hint().0.saturating_add(1));
         let mut builder =
             BatchBuilder::with_capacity(BATCH_HEADER_LEN + frames.min(PREALLOCATION_BYTES_MAX));
         builder.push(first)?;
         messages.try_for_each(|message| builder.push(message))?;
         let mut batch = builder.finish()?;
-        // The engine's limits count a batch's length, so a wrong estimate must not stay allocated.
+        // The engine's memory limits count a batch's length and not its capacity, so release the
+        // excess of an overestimate.
         batch.shrink_to(2 * batch.len());
         Ok(batch)
     }
@@ -109,8 +112,8 @@ impl BatchBuilder {
     fn put_frame(&mut self, message: &Message<'_>) -> Result<(), BuildError> {
         let frame_len = message.min_frame_len();
         if self.message_count == 0 {
-            // This batch is probably as long as the previous one, so one allocation replaces a
-            // series of doublings.
+            // This batch is probably as long as the previous batch, so reserving that length
+            // usually avoids reallocations.
             let expected = std::mem::take(&mut self.previous_len);
             self.bytes.reserve(expected.max(BATCH_HEADER_LEN + frame_len));
             self.bytes.resize(BATCH_HEADER_LEN, 0);
@@ -131,7 +134,7 @@ impl BatchBuilder {
         at::CHECKSUM.put_u64(&mut header, message.origin_timestamp);
         at::ID.put_u128(&mut header, message.id);
         at::OFFSET_DELTA.put_u32(&mut header, self.message_count);
-        // Both lengths fit in a u32, because `check_length` limits the batch to 64 MiB.
+        // Both lengths fit in a u32, because `check_batch_size_limit` limits the batch to 64 MiB.
         at::USER_HEADERS_LENGTH.put_u32(&mut header, headers_length as u32);
         at::PAYLOAD_LENGTH.put_u32(&mut header, message.payload.len() as u32);
         self.bytes[start..start + FRAME_HEADER_LEN].copy_from_slice(&header);

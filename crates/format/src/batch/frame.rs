@@ -3,7 +3,7 @@
 use crate::layout::frame_header as at;
 use crate::{FormatError, FormatErrorKind, UserHeaders, checksum, tlv};
 
-/// How far ahead of the hashed bytes verification prefetches.
+/// The distance in bytes by which prefetching runs ahead of the frame that is being hashed.
 const PREFETCH_BYTES: usize = 4096;
 
 /// The size of a frame header in bytes.
@@ -12,7 +12,7 @@ pub const FRAME_HEADER_LEN: usize = at::LEN;
 /// A frame of a verified batch, borrowed from its bytes.
 #[derive(Clone, Copy)]
 pub struct Frame<'a> {
-    /// The whole frame; the two lengths of its header were checked against it.
+    /// The whole frame. Its length matches the payload and user header lengths in its header.
     bytes: &'a [u8],
     payload_end: usize,
 }
@@ -56,8 +56,8 @@ impl<'a> Frame<'a> {
     /// Compares the stored checksum with the frame's bytes.
     #[inline(always)]
     pub(super) fn check_checksum(&self, base: usize) -> Result<(), FormatError> {
-        // The CPU's prefetcher stops at page boundaries. Do not prefetch for a batch's first frame,
-        // which may be its only one.
+        // The CPU's prefetcher stops at page boundaries, so prefetch explicitly. Skip this for a
+        // batch's first frame, which may be its only frame.
         if base > super::BATCH_HEADER_LEN {
             for line in (0..self.bytes.len().min(PREFETCH_BYTES)).step_by(64) {
                 let ahead = self.bytes.as_ptr().wrapping_add(PREFETCH_BYTES + line);
@@ -123,8 +123,9 @@ impl<'a> Frame<'a> {
         Some(frame)
     }
 
-    /// Returns the index in the batch and the length that the frame header at the start of `bytes`
-    /// declares, or `None` if there is no header. Only the reserved bytes are checked.
+    /// Returns the `offset_delta` and the total frame length that the frame header at the start of
+    /// `bytes` declares. Returns `None` if the header is incomplete or its reserved bytes are not
+    /// zero. Nothing else is checked.
     pub fn stated(bytes: &[u8]) -> Option<(u32, u64)> {
         let header = bytes.first_chunk::<FRAME_HEADER_LEN>()?;
         let lengths = u64::from(at::PAYLOAD_LENGTH.u32(header))
@@ -133,7 +134,7 @@ impl<'a> Frame<'a> {
         is_reserved_zero.then(|| (at::OFFSET_DELTA.u32(header), FRAME_HEADER_LEN as u64 + lengths))
     }
 
-    /// XXH3-64 of the frame from its ninth byte on.
+    /// The stored checksum: XXH3-64 of the rest of the frame.
     #[inline]
     pub fn checksum(&self) -> u64 {
         at::CHECKSUM.u64(self.header())

@@ -44,7 +44,7 @@ impl<'a> Message<'a> {
         self
     }
 
-    /// Sets the user headers to a block that exists already, see [`crate::UserHeadersBuilder`].
+    /// Sets the user headers to an already encoded block: see [`crate::UserHeadersBuilder`].
     #[must_use]
     pub fn user_headers(self, headers: UserHeaders<'a>) -> Self {
         self.user_headers_block(headers.bytes())

@@ -1,4 +1,5 @@
-//! Recognises stored batches with a producer section, which newer servers write.
+//! Recognises stored batches of a newer format, whose header has an idempotent producer section in
+//! its reserved bytes.
 
 use std::ops::Range;
 

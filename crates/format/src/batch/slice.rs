@@ -35,9 +35,10 @@ impl Batch<'_> {
 }
 
 impl Slice {
-    /// As [`Batch::slice`], for a batch with a verified layout that need not be contiguous in memory.
-    /// `frames` counts from the frame at byte `from` of the batch, and `frame_at` returns the frame
-    /// header at a byte. Only the headers from there to the end of the slice are read.
+    /// Like [`Batch::slice`], for a batch whose layout is verified but whose bytes need not be
+    /// contiguous in memory. Index 0 of `frames` is the frame at byte `from` of the batch.
+    /// `frame_at` returns the frame header at a given byte position. Only the frame headers between
+    /// `from` and the end of the slice are read.
     pub fn locate(
         stored: &BatchHeader,
         from: usize,

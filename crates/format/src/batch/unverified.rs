@@ -8,7 +8,8 @@ use super::admit::check_batch_checksum;
 use super::walk::{LocatedFrame, walk};
 use super::{BATCH_HEADER_LEN, Batch, BatchHeader};
 
-/// A batch whose header is well-formed and whose bytes are all there; nothing else is known.
+/// A batch with a well-formed header and all of its bytes. Its frames and checksums have not been
+/// checked.
 #[derive(Debug)]
 pub struct UnverifiedBatch<'a> {
     header: BatchHeader,

@@ -1,8 +1,8 @@
 //! A shard's journal file: a two-slot head, followed by a ring buffer that holds groups of records.
 //!
 //! Positions count the bytes of the ring since the journal's creation, and never repeat. Each
-//! header's checksum covers its position and the head's salt. Neither stale data from before a
-//! wrap-around nor a payload can therefore be mistaken for a header.
+//! header's checksum covers its position and the head's salt. This prevents a payload, or stale
+//! data from before a wrap-around, from being mistaken for a header.
 
 mod scan;
 mod tear;
@@ -107,7 +107,8 @@ impl JournalHead {
         self.with_checksum(position, header)
     }
 
-    /// The header of the record at `position` that holds the stamped `batch`.
+    /// Encodes the header of the record at `position`. `batch` is the header of the record's batch,
+    /// which must already be stamped.
     pub fn record_header(
         &self,
         position: u64,

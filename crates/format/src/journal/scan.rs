@@ -24,7 +24,7 @@ pub struct JournalRecord {
     pub base_timestamp: u64,
     /// Messages in the batch.
     pub message_count: u32,
-    /// Where the batch is in the ring.
+    /// The byte range of the batch in the ring.
     pub batch: Range<usize>,
     /// Whether the batch verifies and matches the record's header.
     pub is_intact: bool,
@@ -37,7 +37,7 @@ pub struct JournalScan {
     /// The records from the head's `start` on, in order. A record that is not intact is damaged if
     /// it is below `synced`, and torn otherwise.
     pub records: Vec<JournalRecord>,
-    /// Positions that were synced and whose records cannot be identified.
+    /// The position ranges that were synced, but whose records cannot be identified.
     pub lost: Vec<Range<u64>>,
     /// Records below this position may have been acknowledged as durable.
     pub synced: u64,
@@ -48,8 +48,8 @@ pub struct JournalScan {
     pub end: u64,
 }
 
-/// Scans `ring`, the bytes of a journal file after its head. `unreadable` lists, in ascending order,
-/// the blocks of the ring that the device did not return. `head` must be
+/// Scans `ring`, the bytes of a journal file after its head. `unreadable` lists, in ascending
+/// order, the byte positions in `ring` of the blocks that could not be read. `head` must be
 /// [plausible](JournalHead::is_plausible).
 pub fn scan_journal(head: &JournalHead, ring: &[u8], unreadable: &[u64]) -> JournalScan {
     let mut scan = JournalScan { synced: head.synced, end: head.start, ..JournalScan::default() };
@@ -61,9 +61,9 @@ pub fn scan_journal(head: &JournalHead, ring: &[u8], unreadable: &[u64]) -> Jour
         let bytes = ring.get(at..).unwrap_or_default();
         let found = head.parse_group(position, bytes);
         let end = position + found.map_or(BLOCK, |(len, _)| len);
-        // An unreadable block does not prove a torn write, so it is treated as synced. Read errors
-        // after the first invalid block are ignored outside of groups, because no data is expected
-        // there.
+        // An unreadable block may have held synced data, so it counts as synced and is reported as
+        // damage. Only the blocks of a group and the first block after it are checked, because no
+        // data is expected elsewhere.
         if found.is_some() || position == scan.end {
             let is_unreadable = |block: &u64| {
                 let at = block % head.size;
@@ -103,8 +103,9 @@ pub fn scan_journal(head: &JournalHead, ring: &[u8], unreadable: &[u64]) -> Jour
 }
 
 impl JournalHead {
-    /// Parses the header of the group at `position`, with which `bytes` begin. Returns the group's length
-    /// and the position that was synced when it was written, or `None` if the header is invalid.
+    /// Parses the group header at the start of `bytes`, which is at journal position `position`.
+    /// Returns the group's length and the position that was synced when it was written, or `None`
+    /// if the header is invalid.
     pub fn parse_group(&self, position: u64, bytes: &[u8]) -> Option<(u64, u64)> {
         let header = self.verified_header::<{ group::LEN }>(position, bytes)?;
         let (len, synced) = (u64::from(group::LENGTH.u32(&header)), group::SYNCED.u64(&header));
@@ -113,9 +114,10 @@ impl JournalHead {
             .then_some((len, synced))
     }
 
-    /// The records of the group of `len` bytes at `position`, with which `bytes` begin, up to the first
-    /// invalid record header. Each comes with its batch if that is intact. [`JournalRecord::batch`] is
-    /// a range of `bytes`.
+    /// Iterates over the records of the group at the start of `bytes`, up to the first invalid
+    /// record header. The group is at journal position `position` and is `len` bytes long. Each
+    /// record is returned with its batch if the batch is intact. [`JournalRecord::batch`] is a
+    /// range of `bytes`.
     pub fn group_records<'a>(
         &self,
         position: u64,
@@ -130,13 +132,14 @@ impl JournalHead {
         })
     }
 
-    /// The header with which `bytes` begin, if its checksum is valid for `position`.
+    /// Returns the header at the start of `bytes`, if its checksum is valid for `position`.
     fn verified_header<const N: usize>(&self, position: u64, bytes: &[u8]) -> Option<[u8; N]> {
         let header = *bytes.first_chunk::<N>()?;
         (self.with_checksum(position, header) == header).then_some(header)
     }
 
-    /// The record at `position`, which is at byte `at` of a group of `group_len` bytes.
+    /// Parses the record at byte `at` of `group`, which is at journal position `position`. Returns
+    /// `None` if its header is invalid.
     fn record_at<'a>(
         &self,
         position: u64,

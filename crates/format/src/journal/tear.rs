@@ -1,15 +1,16 @@
-//! The marker which records that journal replay stopped at a torn write for a partition.
+//! The marker that records where a torn write stopped the replay of a partition's journaled
+//! batches.
 
 use std::fmt::{self, Display};
 
-/// Records that a journal's batches after `offset` followed a torn write and were not replayed. It
-/// is encoded in the file name of their copy in the partition's quarantine, so that later damage to
-/// the journal cannot change the decision.
+/// Records that a partition's journaled batches from `offset` on followed a torn write and were not
+/// replayed. Those batches are copied to the partition's quarantine, and this record is encoded in
+/// the copy's file name, so that later damage to the journal cannot change the decision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct JournalTear {
-    /// Where the log ended after the replay.
+    /// The end offset of the log after the replay.
     pub offset: u64,
-    /// The salt in the journal's head.
+    /// The salt in the journal's head, which identifies the journal.
     pub salt: u64,
 }
 
@@ -28,7 +29,8 @@ impl JournalTear {
     }
 }
 
-/// The part of the file name before its final `.0`.
+/// Formats the part of the quarantine file's name that encodes the tear. The final `.0` is not
+/// included.
 impl Display for JournalTear {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "-torn-{:020}-{}", self.offset, self.salt)

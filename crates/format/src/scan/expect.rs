@@ -6,11 +6,11 @@ use crate::{BatchHeader, FormatError, FormatErrorKind};
 /// The conditions that the next batch must meet. The scan updates them as it advances.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Expect {
-    /// The partition whose file this is; `None` accepts the first batch's value.
+    /// The partition id that the batch must have. `None` accepts the first batch's value.
     pub partition_id: Option<u64>,
     /// `base_offset` of the next batch; `None` accepts the first batch's value.
     pub next_offset: Option<u64>,
-    /// `base_timestamp` that the next batch has to be later than, in microseconds.
+    /// The next batch's `base_timestamp` must be later than this time, in microseconds.
     pub after_timestamp: Option<u64>,
     /// Set for files of the Iggy server. A timestamp that does not increase is then reported in
     /// [`Findings::time_went_back`] instead of being treated as damage.

@@ -1,4 +1,4 @@
-//! The bucket's catalog, and the local record of who owns the bucket.
+//! The bucket's catalog, and the local record of a data directory's ownership of the bucket.
 
 use super::envelope::{
     ObjectError, RecordWriter, bytes, check_range, checked_id, decode_record, list, numbers,
@@ -7,7 +7,7 @@ use crate::{FormatError, FormatErrorKind};
 
 /// The key of the [`RemoteCatalog`].
 pub const CATALOG_KEY: &str = "catalog";
-/// The name of the [`Owner`] in the data directory.
+/// The name of the file in the data directory that stores the [`Owner`].
 pub const OWNER_FILE: &str = "tier-owner";
 
 const CATALOG_MAGIC: [u8; 8] = *b"CLOGTCAT";
@@ -16,7 +16,7 @@ const OWNER_MAGIC: [u8; 8] = *b"CLOGTOWN";
 /// The object that records a bucket's owner and lists its partitions.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct RemoteCatalog {
-    /// The [`Owner::id`] of the data directory that may write.
+    /// The [`Owner::id`] of the data directory that may write to the bucket.
     pub owner: u64,
     /// Incremented by each start of the owner and by each restore.
     pub generation: u64,
@@ -26,7 +26,7 @@ pub struct RemoteCatalog {
     pub partitions: Vec<RemotePartition>,
     /// Incarnations that were deleted or purged, and whose objects may remain.
     pub ended: Vec<u64>,
-    /// The engine's catalog rows.
+    /// The rows of the engine's catalog, in the engine's own encoding.
     pub rows: Vec<u8>,
     /// The names and contents of the embedding application's files in the data directory.
     pub files: Vec<(String, Vec<u8>)>,
@@ -39,9 +39,9 @@ pub struct RemotePartition {
     pub stream: u32,
     /// Its topic's id.
     pub topic: u32,
-    /// Its number.
+    /// The partition's id within its topic.
     pub partition: u32,
-    /// Its incarnation, with which the keys of its objects begin.
+    /// The partition's incarnation, which is the prefix of its object keys.
     pub incarnation: u64,
 }
 

@@ -1,9 +1,9 @@
 //! Markers for offsets that were assigned a second time, and the object keys that preserve the
 //! divergent history.
 
-/// From `offset` on, a log may differ from its other copies, because a restore or an accepted loss
-/// has caused those offsets to be assigned again. It is stored as an empty file in the partition's
-/// directory.
+/// A point at which a log diverges from its other copies: a restore or an accepted loss has caused
+/// the offsets from `offset` on to be assigned again. A fork is stored as an empty file in the
+/// partition's directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Fork {
     /// The first offset that was assigned again.
@@ -32,9 +32,9 @@ impl Fork {
     }
 }
 
-/// The key of a manifest that the bucket's owner set aside in `generation`. The objects that it
-/// lists hold a divergent history of the partition. They are kept until that manifest or the
-/// partition is deleted.
+/// Returns the key under which the bucket's owner preserved a superseded manifest in `generation`.
+/// The objects that it lists hold a divergent history of the partition. They are kept until that
+/// manifest or the partition is deleted.
 pub fn kept_manifest_key(incarnation: u64, generation: u64) -> String {
     format!("{incarnation}/kept-{generation}")
 }

@@ -1,4 +1,4 @@
-//! The record of a partition's objects that await their deletion.
+//! The record of a partition's objects that are waiting to be deleted.
 
 use super::envelope::{ObjectError, RecordWriter, bytes, decode_record, list};
 use crate::{FormatError, FormatErrorKind};
@@ -10,8 +10,8 @@ pub fn garbage_key(incarnation: u64) -> String {
     format!("{incarnation}/garbage")
 }
 
-/// Records when the grace period before the deletion of some objects began. Only the manifest
-/// decides whether they may be deleted.
+/// A list of objects that are waiting to be deleted, and the start of their grace period. Whether
+/// an object may be deleted is decided by the manifest, not by this list.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Garbage {
     /// The start of the grace period, in microseconds since the Unix epoch.

@@ -3,11 +3,11 @@
 use super::RemoteCatalog;
 use super::envelope::{ObjectError, RecordWriter, bytes, decode_record, list, numbers};
 
-/// The name of the [`Origin`] in the data directory.
+/// The name of the file in the data directory that stores the [`Origin`].
 pub const ORIGIN_FILE: &str = "tier-owner.origin";
-/// A data directory with an entry of this name never writes to its bucket.
+/// The name of the marker that prevents a data directory from writing to its bucket.
 pub const READ_ONLY_FILE: &str = "tier-owner.read-only";
-/// The name of the [`SavedCatalog`] in the data directory.
+/// The name of the file in the data directory that stores the [`SavedCatalog`].
 pub const SAVED_CATALOG_FILE: &str = "catalog.tier";
 
 const ORIGIN_MAGIC: [u8; 8] = *b"CLOGTORG";
@@ -19,7 +19,7 @@ const SAVED_MAGIC: [u8; 8] = *b"CLOGTSAV";
 pub struct Origin {
     /// The directory's inode.
     pub inode: u64,
-    /// Its birth time, in nanoseconds since the Unix epoch.
+    /// The directory's creation time, in nanoseconds since the Unix epoch.
     pub born_ns: u64,
     /// XXH3-64 of `/etc/machine-id`.
     pub machine: u64,

@@ -46,7 +46,8 @@ pub struct RemoteManifest {
     pub last_timestamp: u64,
     /// The uploaded segments, in ascending order and without overlap.
     pub segments: Vec<RemoteSegment>,
-    /// Stored consumer offsets, ascending by kind and id. They may be beyond the end.
+    /// The stored consumer offsets, sorted by kind and id. They may be beyond
+    /// [`RemoteManifest::end`].
     pub offsets: Vec<OffsetEntry>,
 }
 
@@ -76,7 +77,8 @@ pub struct RemoteSegment {
 }
 
 impl RemoteSegment {
-    /// The first offset, generation and attempt in a key made by [`RemoteSegment::key`].
+    /// Parses a key made by [`RemoteSegment::key`]. Only `base`, `generation` and `attempt` are set
+    /// in the returned segment.
     pub fn of_key(key: &str) -> Option<(RemoteSegment, FileKind)> {
         let (stem, kind) = match key.split_once('/')?.1.rsplit_once('.')? {
             (stem, "log") => (stem, FileKind::Log),
@@ -97,7 +99,8 @@ impl RemoteSegment {
 }
 
 impl RemoteManifest {
-    /// The offset after the last message in the bucket, or the start if there is none.
+    /// The offset after the last message in the bucket, or `start` if that is higher or there are
+    /// no segments.
     pub fn end(&self) -> u64 {
         self.segments.last().map_or(self.start, |segment| segment.end.max(self.start))
     }
@@ -112,7 +115,8 @@ impl RemoteManifest {
         self.from(offset).first().filter(|segment| segment.base <= offset)
     }
 
-    /// Raises the start, and drops the segments below it.
+    /// Raises the first retained offset to `start`, and removes the segments that are entirely
+    /// below it.
     pub fn trim(&mut self, start: u64) {
         self.start = self.start.max(start);
         self.segments.drain(..self.segments.len() - self.from(start).len());

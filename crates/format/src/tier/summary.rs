@@ -6,7 +6,7 @@ use super::{Found, Lost, Walk};
 use crate::checksum::Xxh3Stream;
 use crate::{BatchHeader, IndexEntry};
 
-/// The index of an uploaded segment has an entry per this many bytes of log.
+/// The index of an uploaded segment has one entry per interval of this many log bytes.
 const INDEX_INTERVAL_BYTES: u64 = 64 << 10;
 const LOST_RANGES_MAX: usize = 4096;
 
@@ -14,7 +14,7 @@ const LOST_RANGES_MAX: usize = 4096;
 pub struct Summary {
     walk: Option<Walk>,
     checksum: Xxh3Stream,
-    /// The bytes that were fed.
+    /// The number of bytes that were passed to `feed`.
     pub bytes: u64,
     /// Index entries for verified batches: one per 64 KiB, and one after each damaged range.
     pub index: Vec<IndexEntry>,
@@ -74,8 +74,8 @@ impl Summary {
         self.sound_end
     }
 
-    /// Whether `stored` matches the computed index. It may lack entries after damage, because it
-    /// may have been written before the damage occurred.
+    /// Whether the `stored` index matches the computed index. `stored` may lack entries that follow
+    /// damage, because it may have been written before the damage occurred.
     pub fn confirms(&self, stored: &[IndexEntry]) -> bool {
         let mut stored = stored.iter().peekable();
         let is_explained = |entry: &IndexEntry| {

@@ -61,14 +61,14 @@ pub struct Walk {
     wasted_bytes: u64,
     /// The byte range that has been passed to `feed`.
     fed_positions: Range<u64>,
-    /// Input that is buffered because the next step needs more bytes, and the number of bytes that
-    /// it needs.
+    /// Input that is buffered because the next step needs `bytes_needed` bytes, which have not all
+    /// arrived.
     carry: Vec<u8>,
     bytes_needed: usize,
 }
 
 impl Walk {
-    /// Creates a walk. `hints` are index entries, ascending by position. They may be wrong.
+    /// Creates a walk. `index_hints` are index entries, ascending by position. They may be wrong.
     pub fn new(
         partition_id: u32,
         offsets: Range<u64>,
@@ -115,7 +115,8 @@ impl Walk {
                 self.fed_positions.end -= self.unexamined_len() as u64;
                 carry.clear();
             } else if self.unexamined_len() <= carry.len() / 2 {
-                // Moving a long carry after every short step would take quadratic time.
+                // Compact the buffer only when half of it is consumed. Compacting after every short
+                // step would take quadratic time.
                 carry.drain(..carry.len() - self.unexamined_len());
             }
         }
@@ -226,8 +227,7 @@ impl Walk {
         if next == Some(self.offsets.end) {
             match self.unconfirmed_run.take() {
                 Some((_, run)) if run.len() >= self.final_run.len() => self.final_run = run,
-                // The last batches occur twice in the bytes. Keep the longer run, which was found
-                // earlier.
+                // Two runs end at the last offset. Keep the longer run, which was found earlier.
                 Some(_) => {}
                 None => self.positions.end = self.positions.start,
             }
@@ -297,8 +297,8 @@ impl Walk {
         Ok((at, self.is_boundary(window, at, end)?.then_some(end)))
     }
 
-    /// Whether a batch header with base offset `offset` is at `at`, or the range ends there with
-    /// that offset.
+    /// Whether byte `at` of `window` is a batch boundary for `offset`: either a header with that
+    /// base offset is there, or the data ends there and `offset` is the end offset.
     fn is_boundary(&self, window: &[u8], at: usize, offset: u64) -> Result<bool, NeedBytes> {
         if at > self.clamp_to_remaining(at) || offset > self.offsets.end {
             return Ok(false);

@@ -7,8 +7,8 @@ use corelog_io::sim::Rng;
 
 use super::fixtures::{self, put_u32, put_u64, recompute_checksums};
 
-/// Returns a segment of `count` batches and their start positions, followed by the segment's
-/// length.
+/// Returns a segment of `count` batches, and the positions of its batch boundaries, including the
+/// end of the last batch.
 pub(crate) fn segment(random: &mut Rng, count: u64, messages_max: u64) -> (Vec<u8>, Vec<usize>) {
     let (mut file, mut starts, mut offset) = (Vec::new(), vec![0], 100);
     for index in 0..count {
@@ -149,7 +149,8 @@ fn garbage_lengths_are_a_torn_tail() {
     }
 }
 
-/// REC-8 for the message count, which must be checked against the batch length before it is used.
+/// REC-8: the last header has a garbage message count, which must be checked against the batch
+/// length before it is used.
 #[test]
 fn garbage_counts_are_a_torn_tail() {
     let (head, starts) = segment(&mut Rng::new(9), 2, 6);
@@ -165,7 +166,8 @@ fn garbage_counts_are_a_torn_tail() {
     }
 }
 
-/// REC-34: the smallest valid batch, and a batch without messages, which is invalid.
+/// REC-34: the smallest valid batch is accepted, and a batch without messages is treated as a torn
+/// tail.
 #[test]
 fn a_batch_without_messages_is_invalid_but_an_empty_message_is_valid() {
     let mut builder = corelog_format::BatchBuilder::new();

@@ -9,7 +9,8 @@ use corelog_io::sim::Rng;
 /// 48-byte header, 17 bytes of payload and 28 bytes of user headers.
 pub(crate) const SECOND_FRAME_START: usize = 349;
 
-/// Two messages, one with typed headers: small enough to try every bit.
+/// Returns a batch of two messages, the first with typed headers. It is small enough for tests that
+/// flip every bit.
 pub(crate) fn small_batch() -> Vec<u8> {
     let headers = [("k", HeaderValue::Uint16(7)), ("s", HeaderValue::String("text"))];
     let mut builder = BatchBuilder::new();
@@ -20,7 +21,8 @@ pub(crate) fn small_batch() -> Vec<u8> {
     builder.finish().expect("two messages")
 }
 
-/// A batch of 1 to `messages_max` messages of every shape: empty payloads, long ones, headers.
+/// Returns a batch of 1 to `messages_max` random messages, with empty, short or long payloads and
+/// up to two user headers.
 pub(crate) fn random_batch(random: &mut Rng, messages_max: u64) -> Vec<u8> {
     let mut builder = BatchBuilder::new();
     for _ in 0..=random.below(messages_max) {

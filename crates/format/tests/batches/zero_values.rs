@@ -18,8 +18,8 @@ fn batch_with_zero_frame_checksum() -> Vec<u8> {
     batch
 }
 
-/// Like `frame_checksum_zero`, but the partition id and base offset are chosen to make the batch
-/// checksum 0 too.
+/// Like `batch_with_zero_frame_checksum`, but the partition id and base offset are chosen to make
+/// the batch checksum 0 too.
 fn batch_with_both_checksums_zero() -> Vec<u8> {
     let mut batch = batch_with_zero_frame_checksum();
     force_zero_hash(&mut batch, 0, XXH3_SECRET_PREFIX, |batch| {

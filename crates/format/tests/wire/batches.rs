@@ -1,5 +1,5 @@
-//! Tests of the batch vectors. In all of them each `offset_delta` is the frame's index, so both
-//! `verify`, the strictest check, and admission must accept every valid row.
+//! Tests of the batch test vectors. In every valid vector, each `offset_delta` is the frame's
+//! index, so admission must accept it, as must `verify`.
 
 use corelog_format::{
     Batch, BatchBuilder, FormatError, FormatErrorKind as Kind, Message, UnverifiedBatch, admit,

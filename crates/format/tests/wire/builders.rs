@@ -157,7 +157,8 @@ fn options_enforce_entry_and_size_limits_and_unique_keys() {
     assert_eq!(again, Err(FormatError::new(14, "key", Kind::DuplicateKey)));
     assert_eq!(builder.block().len(), 1);
 
-    // 200 entries of 500 bytes, 5 + 235 and 5 + 255, are exactly the limit.
+    // 200 entries of 500 bytes (5 + 235 for the key, 5 + 255 for the value) reach the limit
+    // exactly.
     let (mut builder, data) = (OptionsBuilder::new(), [7; 255]);
     for index in 0..OPTIONS_BYTES_MAX / 500 {
         builder.push(&format!("{index:0235}"), HeaderValue::Raw(&data)).expect("within the limit");
@@ -180,7 +181,8 @@ fn options_enforce_entry_and_size_limits_and_unique_keys() {
 fn the_error_points_at_the_first_duplicate_key() {
     let entry = |key: &str| [&[2, 1, 0, 0, 0], key.as_bytes(), &[9, 1, 0, 0, 0, 1]].concat();
     let block = ["z", "b", "a", "z", "a"].map(entry).concat();
-    // The fourth entry begins at 3 * 12; its text five bytes later.
+    // The first duplicate is the fourth entry, at byte 3 * 12. Its key text begins five bytes
+    // later.
     let error = FormatError::new(41, "key", Kind::DuplicateKey);
     assert_eq!(OptionsBlock::decode(&block), Err(error));
 }

@@ -14,7 +14,7 @@ type Decode<T> = fn(&[u8]) -> Result<T, FormatError>;
 /// The test functions for one encoding.
 pub(crate) struct Codec {
     pub(crate) kind: &'static str,
-    /// Decodes the whole input, into the vectors' JSON.
+    /// Decodes the whole input, and converts the value to the JSON format of the test vectors.
     pub(crate) decode: Decode<Value>,
     /// Decodes the input, then encodes the decoded value again.
     pub(crate) reencode: Decode<Vec<u8>>,

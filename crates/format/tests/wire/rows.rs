@@ -1,8 +1,8 @@
-//! The rows of `tests/vectors/wire.jsonl`.
+//! Loads the test vectors from `tests/vectors/wire.jsonl`.
 
 use serde_json::Value;
 
-/// One line of the file.
+/// One test vector, which is one line of `wire.jsonl`.
 pub(crate) struct VectorRow {
     pub(crate) line: usize,
     pub(crate) kind: String,

@@ -79,7 +79,7 @@ pub(super) async fn a_read_during_a_write_sees_old_or_new_bytes<P: Platform>(cas
         for round in 0..20 {
             let bytes = if round % 2 == 0 { even.clone() } else { odd.clone() };
             if writer.write_at(bytes, 0).await.is_err() {
-                return; // The count then never reaches 20, so the case cannot pass.
+                return; // The count then never reaches 20, so the test case hangs instead of passing.
             }
             done.set(done.get() + 1);
         }

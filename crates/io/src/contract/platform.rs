@@ -44,7 +44,7 @@ pub(super) async fn freeze_keeps_exactly_the_requested_length<P: Platform>(case:
             assert_eq!(clone.as_ref().as_ptr().addr(), address, "frozen, not copied");
         }
     }
-    // A frozen buffer can be written more than once, and read while it is written.
+    // The same frozen buffer can be written more than once, and writing does not change it.
     let file = case.create("a").await;
     let bytes = case.filled_bytes(2, 9);
     file.write_at(bytes.clone(), 0).await.expect("write");

@@ -108,7 +108,7 @@ impl Content {
         self.in_flight.iter().find(|w| w.at + w.bytes.len() as u64 > len)
     }
 
-    /// Removes and returns the write in flight with the id `op`.
+    /// Removes and returns the write in flight with the given operation id.
     pub(super) fn take_in_flight(&mut self, op_id: u64) -> Option<InFlightWrite> {
         let at = self.in_flight.iter().position(|w| w.op_id == op_id)?;
         Some(self.in_flight.swap_remove(at))
@@ -322,7 +322,8 @@ impl Content {
         flatten(&self.durable_blocks, self.durable_len)
     }
 
-    /// Replaces the whole contents durably. Tests use this to damage and import files.
+    /// Replaces the whole contents durably. Tests use this to create, replace and truncate files
+    /// directly.
     pub(super) fn replace(&mut self, bytes: &[u8]) {
         self.pending_blocks.clear();
         self.len_changes.clear();

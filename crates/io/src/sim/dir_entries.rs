@@ -80,8 +80,8 @@ impl PendingEntryChanges {
         }
     }
 
-    /// Removes the changes that `kept` selects, and all older changes of the same names, so that a
-    /// name's changes are never reordered. Returns their updates in order.
+    /// Removes the changes that `select` accepts, and all older changes of the same directory
+    /// entries, so that an entry's changes are never reordered. Returns their updates in order.
     pub(super) fn take_selected(
         &mut self,
         mut select: impl FnMut(&[EntryUpdate]) -> bool,

@@ -83,7 +83,6 @@ impl DiskState {
         self.used_bytes += content.allocated_bytes() - before;
     }
 
-    /// Completes a file sync.
     pub(super) fn complete_sync(&mut self, ino: Ino, completion: Completion) -> io::Result<()> {
         let content = self.tree.content_mut(ino);
         match completion.outcome {
@@ -104,7 +103,6 @@ impl DiskState {
         }
     }
 
-    /// Completes a directory sync.
     pub(super) fn complete_sync_dir(&mut self, dir: Ino, completion: Completion) -> io::Result<()> {
         match completion.outcome {
             OpOutcome::Fail(errno) => {

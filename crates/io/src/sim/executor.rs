@@ -50,11 +50,10 @@ pub(super) struct Executor {
 
 /// The reason why a run stopped before its future completed.
 pub(super) enum StopReason {
-    /// A halt was requested.
+    /// A halt fault was triggered.
     Halted,
     /// Nothing can ever run again.
     Deadlock,
-    /// The poll limit was reached.
     PollLimit,
 }
 
@@ -114,7 +113,6 @@ impl Executor {
         key
     }
 
-    /// Cancels a pending event.
     pub(super) fn cancel(&self, key: EventKey) {
         let event = self.state.borrow_mut().events.remove(&key);
         // Dropped after the borrow ends, because its destructor may call back into the executor.

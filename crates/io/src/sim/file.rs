@@ -165,7 +165,8 @@ impl File for SimFile {
         pending.await.map_err(|e| IoError::new(IoOp::Allocate, &self.path, e).at(len))
     }
 
-    /// As on ext4, a call that runs out of space keeps the blocks that it got, and the file grows by them.
+    /// As on ext4, a call that runs out of space keeps the blocks that it has allocated, and the
+    /// file grows accordingly.
     async fn extend(&self, reserved: u64, len: u64) -> Result<(), IoError> {
         let result = self.allocate(len).await;
         if let Some(ino) = self.ino().filter(|_| result.as_ref().is_err_and(IoError::is_full)) {

@@ -18,8 +18,8 @@ use super::{Rng, Sim};
 /// sim.disk().put("/0.log", b"bytes").unwrap();
 /// // At each step of a run: what if the power failed here? The run itself continues.
 /// let image = sim.disk().image_of_power_cut(7);
-/// let next_life = Sim::from_image(8, &image);
-/// assert_eq!(next_life.disk().contents("/0.log").unwrap(), b"bytes");
+/// let restarted = Sim::from_image(8, &image);
+/// assert_eq!(restarted.disk().contents("/0.log").unwrap(), b"bytes");
 /// ```
 #[derive(Clone)]
 pub struct Image {

@@ -33,8 +33,8 @@
 //!
 //! # Durability model
 //!
-//! Storage is tested against this model. Data, file lengths and names each have a visible state and
-//! a durable state.
+//! Storage is tested against this model. Data, file lengths and names (directory entries) each have
+//! a visible state and a durable state.
 //!
 //! | change | durable when | until then a power cut leaves |
 //! | --- | --- | --- |

@@ -8,7 +8,7 @@ pub struct Rng {
 }
 
 impl Rng {
-    /// A generator that is a function of `seed` alone.
+    /// Creates a generator whose sequence depends only on `seed`.
     pub fn new(seed: u64) -> Self {
         Rng { state: seed }
     }
@@ -23,7 +23,8 @@ impl Rng {
         z ^ (z >> 31)
     }
 
-    /// A generator that is a function of all `words`, and differs for each list of them.
+    /// Creates a generator that is seeded from all of `words`. Different lists give different
+    /// sequences.
     pub fn from_words(words: &[u64]) -> Self {
         let start = Rng::new(words.len() as u64);
         words.iter().fold(start, |mut rng, word| Rng::new(rng.next_u64() ^ word))
@@ -48,7 +49,7 @@ impl Rng {
     /// A number in `0..bound`.
     ///
     /// # Panics
-    /// Where `bound` is zero.
+    /// If `bound` is zero.
     pub fn below(&mut self, bound: u64) -> u64 {
         assert!(bound != 0, "no number is below zero");
         // The bias is under bound / 2^64, which is too small for any test to detect.
@@ -58,7 +59,7 @@ impl Rng {
     /// A number in `least..=most`.
     ///
     /// # Panics
-    /// Where `least > most`.
+    /// If `least > most`.
     pub fn between(&mut self, least: u64, most: u64) -> u64 {
         assert!(least <= most, "empty range {least}..={most}");
         match (most - least).checked_add(1) {
@@ -70,7 +71,7 @@ impl Rng {
     /// An index into a list of `len` items.
     ///
     /// # Panics
-    /// Where `len` is zero.
+    /// If `len` is zero.
     pub fn index(&mut self, len: usize) -> usize {
         self.below(len as u64) as usize
     }
@@ -80,7 +81,7 @@ impl Rng {
         self.below(out_of) < of
     }
 
-    /// True in one of `cases` cases.
+    /// Returns true with probability `1 / cases`.
     pub fn once_in(&mut self, cases: u64) -> bool {
         self.chance(1, cases)
     }

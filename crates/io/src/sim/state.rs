@@ -244,9 +244,9 @@ impl DiskState {
         self.used_bytes = self.allocated_bytes_of(&counted);
     }
 
-    /// Aborts all operations in flight, and drops every handle and lock. With `power`, only a
-    /// random part of the unsynced changes survives. Otherwise all applied changes survive. The
-    /// result depends only on the state and `rng`.
+    /// Aborts all operations in flight, and drops every handle and lock. After a power cut, only a
+    /// random part of the unsynced changes survives. After a process kill, all applied changes
+    /// survive. The result depends only on the state and `rng`.
     pub(super) fn crash(
         &mut self,
         is_power_cut: bool,

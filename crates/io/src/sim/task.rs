@@ -63,7 +63,6 @@ impl Wake for TaskWaker {
     }
 }
 
-/// Extracts the message from a panic's payload.
 pub(super) fn panic_message(payload: &(dyn Any + Send)) -> String {
     if let Some(text) = payload.downcast_ref::<&str>() {
         (*text).to_owned()

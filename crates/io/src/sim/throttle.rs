@@ -17,8 +17,8 @@ pub(super) struct Throttle {
     pub(super) flush_rate: Option<u64>,
     pub(super) flushes_block_requests: bool,
     cached_bytes: u64,
-    /// The times at which all submitted requests will have been served and, in the next field,
-    /// flushed.
+    /// The virtual time at which all submitted requests will have been served and, below, the time
+    /// at which all submitted flushes will have finished.
     idle_at_us: u64,
     flushed_at_us: u64,
 }

@@ -27,7 +27,7 @@ pub struct Event {
     /// Whether the operation used an O_DSYNC handle.
     pub dsync: bool,
     /// The sequence number of the submission. Submissions and completions share one sequence, so a
-    /// sync covers a write if `write.ended < Some(sync.begun)`.
+    /// sync covers a completed write if `write.ended < Some(sync.begun)`.
     pub begun: u64,
     /// The sequence number of the completion, or `None` while in flight.
     pub ended: Option<u64>,

@@ -162,7 +162,7 @@ impl PendingVersions {
         Rc::from(block)
     }
 
-    /// Changes every version's data.
+    /// Applies `change` to the data of every pending write.
     pub(super) fn damage(&mut self, change: impl Fn(&Block) -> Block) {
         for version in &mut self.list {
             if let BlockChange::Data(data) = &mut version.change {

@@ -14,11 +14,13 @@ use crate::choice::Runtime;
 /// The wall clock counts as having jumped if it gains or loses more than this relative to the time
 /// since boot.
 const JUMP_THRESHOLD_US: u64 = 1_000_000;
-/// Retention ignores a forward jump until it has lasted this long.
+/// Retention ignores a forward jump of the wall clock until the jump has lasted this long.
 const JUMP_SETTLE_US: u64 = 30_000_000;
-/// Nothing expires this soon after a boot, when time synchronisation may not have set the clock yet.
+/// Retention deletes nothing for this long after a boot, because time synchronisation may not have
+/// set the clock yet.
 const BOOT_GRACE_US: u64 = 60_000_000;
-/// A clock that starts further than this ahead of the previous run is treated as having jumped.
+/// If the wall time at startup is more than this after the previous run's, the gap is treated as a
+/// clock jump.
 const DOWNTIME_MAX_US: u64 = 600_000_000;
 
 /// The clock of a shard.
@@ -128,8 +130,9 @@ impl Clock for RealClock {
     }
 }
 
-/// Nanoseconds since the first call in this process, plus one, because 0 means "not timed". A call
-/// takes about 25 ns, and needs no system call if the kernel uses the processor's clock.
+/// Returns the nanoseconds since the first call in this process, plus one, because 0 means "not
+/// timed". A call takes about 25 ns, and needs no system call if the kernel uses the processor's
+/// clock.
 pub fn ticks() -> u64 {
     static BEGIN: LazyLock<Instant> = LazyLock::new(Instant::now);
     u64::try_from(BEGIN.elapsed().as_nanos()).unwrap_or(u64::MAX).saturating_add(1)

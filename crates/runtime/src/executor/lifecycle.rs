@@ -136,7 +136,8 @@ fn report_start_failure(ready: &mpsc::Sender<StartupResult>, error: StartError) 
 /// affinity.
 fn prepare<E: Executor>(mut setup: ShardSetup) -> Result<PreparedShard<E>, StartError> {
     if setup.options.cpus.is_some() {
-        // Unpinned shards stay on the selected CPUs too. This fails only if all of them are gone.
+        // Restrict unpinned shards to the selected CPUs too. This fails only if none of those CPUs
+        // is available any more.
         let _ = rustix::thread::sched_setaffinity(None, &affinity::cpu_set_of(&setup.allowed_cpus));
     }
     // A seccomp filter may kill the process on any use of io_uring, so epoll must skip this.
@@ -195,9 +196,9 @@ fn run_until_drained<E: Executor>(shard: PreparedShard<E>, main: &ShardMain) -> 
     );
     let run_result = catch_unwind(AssertUnwindSafe(|| {
         executor.run(async {
-            // `main` runs as a separate task, because other threads wake it and `run` holds a join
-            // handle to this block. The inner async block also contains a panic that `main` raises
-            // before it returns its future.
+            // `main` runs as a separate task, because other threads wake it, and that is not
+            // allowed for the future that is passed to `run`. Calling `main` inside the task also
+            // catches a panic that it raises before it returns its future.
             let ended = runtime.spawn_with_result(async move {
                 main(number, platform).await;
                 Ok(())

@@ -53,17 +53,18 @@ pub struct RuntimeOptions {
     pub pinning: Pinning,
     /// Whether a shard polls before it sleeps.
     pub polling: Polling,
-    /// `None` chooses by measurement.
+    /// The method for durable writes. With `None`, each shard measures the methods and chooses the
+    /// fastest.
     pub sync_method: Option<SyncMethod>,
     /// What to do if the file system refuses O_DIRECT.
     pub direct_io: DirectIo,
-    /// Selects the file with which to probe a directory that cannot be written.
+    /// Selects an existing file for the O_DIRECT probe if the data directory cannot be written.
     pub probe_fallback: ProbeFallback,
     /// The size to which a shard's buffer pool may grow, a power of two.
     pub pool_bytes: usize,
     /// Whether to put the pools on huge pages if the host's allocator has not done so.
     pub huge_pages: bool,
-    /// Make the pools resident at startup.
+    /// Whether to make the buffer pools resident at startup.
     pub prefault: bool,
     /// A shard's limits on buffers and leases.
     pub memory: MemoryLimits,
@@ -225,8 +226,8 @@ pub fn usable_cpus(requested: Option<&[usize]>) -> io::Result<Vec<usize>> {
     Ok(allowed)
 }
 
-/// Returns the startup timeout for a shard's first thread when `shards` threads start on `cpus`
-/// CPUs. Threads that share a CPU slow each other down, so all of them become ready late.
+/// Returns the timeout for the first attempt to start a shard, when `shards` threads start on
+/// `cpus` CPUs. Threads that share a CPU slow each other down, so all of them become ready late.
 fn start_timeout(shards: usize, cpus: usize) -> Duration {
     let shards_per_cpu = u32::try_from(shards.div_ceil(cpus.max(1))).unwrap_or(u32::MAX);
     START_TIMEOUT.saturating_mul(shards_per_cpu).min(START_TIMEOUT_MAX)

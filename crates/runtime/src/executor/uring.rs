@@ -9,7 +9,8 @@ use rustix::process::{Resource, getrlimit};
 
 use crate::choice::Runtime;
 
-/// The locked-memory limit that glommio requires at startup, however much it then uses.
+/// The minimum RLIMIT_MEMLOCK that glommio requires at startup, regardless of how much memory it
+/// then locks.
 const MEMLOCK_MIN: u64 = 512 * 1024;
 
 /// The io_uring operations that the default runtime requires, by opcode and kernel name. Opening

@@ -23,7 +23,7 @@ pub enum DirectIo {
     Preferred,
 }
 
-/// The outcome of a probe.
+/// The result of the O_DIRECT probe.
 #[derive(Debug)]
 pub(crate) struct DirectIoProbe {
     /// Whether files can be opened with O_DIRECT.
@@ -102,9 +102,12 @@ fn probe_error(dir: &Path, step: &'static str, source: io::Error) -> DirectIoErr
     DirectIoError::Failed { dir: dir.to_owned(), step, source }
 }
 
-/// Runs the probe, with or without O_DIRECT. The engine must still open on a full disk, so that
-/// data can be deleted. There, and in a read-only directory, opening an existing file shows whether
-/// the flag is accepted. In these cases, and without O_DIRECT, glommio gets an in-memory file.
+/// Runs the probe, with or without O_DIRECT.
+///
+/// The engine must still open on a full disk, so that data can be deleted. If the probe file cannot
+/// be written, there or in a read-only directory, this opens the existing file that `fallback`
+/// names, to see whether the flag is accepted. In that case, and without O_DIRECT, the file that is
+/// returned for glommio is an in-memory file.
 fn try_probe(
     dir: &Path,
     direct: bool,
@@ -121,8 +124,8 @@ fn try_probe(
         Ok(file) => (file, direct),
     };
     let file_system = FileSystem::of(&file);
-    // This check overwrites the probe file. If there is no probe file, it has to suffice that the
-    // flag was accepted.
+    // This check overwrites the probe file. Without a probe file, assume that the page cache is
+    // bypassed if O_DIRECT was accepted.
     let is_buffered = || is_direct_probe && is_direct_write_buffered(&file).unwrap_or(false);
     let bypasses_cache = direct && !(file_system.kind.may_buffer_direct_writes() && is_buffered());
     let file =

@@ -52,8 +52,8 @@ pub(crate) struct ShardIo {
     direct: bool,
     /// Taken out at shutdown, like `handle_factory`, because it holds a descriptor.
     pub(crate) fast_open_dir: RefCell<Option<Arc<FastOpenDir>>>,
-    /// Taken out at shutdown so that it can be closed: the remains of a failed partition may keep
-    /// `self` alive.
+    /// Taken out at shutdown so that it can be closed even if leftover state of a failed partition
+    /// keeps `self` alive.
     pub(crate) handle_factory: RefCell<Option<HandleFactory>>,
     pub(crate) monitor: Rc<IoMonitor>,
     /// The number of reads that had to wait for a buffer.

@@ -67,7 +67,7 @@ pub(crate) struct FileOpGuard {
 }
 
 impl RealFile {
-    /// Wraps `handle`, an open file that is `len` bytes long.
+    /// Wraps `handle`, an open file that is `len_at_open` bytes long.
     pub(super) fn new(
         shard: Rc<ShardIo>,
         volume: Rc<Volume>,
@@ -311,7 +311,8 @@ impl File for RealFile {
 
     async fn is_linked(&self) -> Result<bool, IoError> {
         let is_linked = |fd: BorrowedFd<'_>| Ok(rustix::fs::fstat(fd)?.st_nlink > 1);
-        // On a local file system this does not block, and every partition calls it at startup.
+        // Where the `fast_open` path is available, fstat does not block. Skip the file thread
+        // there, because every partition calls this at startup.
         if self.device() == 0 && self.file.shard.fast_open_dir.borrow().is_some() {
             return is_linked(self.file.handle().as_fd()).map_err(|e| self.error(IoOp::Open, e));
         }

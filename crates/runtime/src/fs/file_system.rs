@@ -28,8 +28,9 @@ impl FileSystemKind {
         self.0 == Some(EXT_MAGIC)
     }
 
-    /// Whether `O_DSYNC` and `RWF_DSYNC` are trusted to make an overwrite of synced blocks durable. btrfs allocates
-    /// new blocks for every write, FUSE sends no sync for an asynchronous one, and an overlay may be on top of anything.
+    /// Whether `O_DSYNC` and `RWF_DSYNC` are trusted to make an overwrite of synced blocks durable.
+    /// btrfs allocates new blocks for every write, FUSE sends no sync for an asynchronous write,
+    /// and overlayfs may be on top of any file system.
     pub(super) fn honours_dsync(self) -> bool {
         matches!(self.0, Some(EXT_MAGIC | XFS_MAGIC))
     }
@@ -41,8 +42,8 @@ impl FileSystemKind {
         self.0.is_some_and(|magic| magic != FUSE_MAGIC)
     }
 
-    /// Whether it may accept `O_DIRECT` and still write through the page cache. btrfs does that to checksummed files
-    /// on some kernels, and ext4 with `data=journal`.
+    /// Whether the file system may accept `O_DIRECT` and still write through the page cache. btrfs
+    /// does so for checksummed files on some kernels, and ext4 does so with `data=journal`.
     pub(super) fn may_buffer_direct_writes(self) -> bool {
         matches!(self.0, Some(EXT_MAGIC | BTRFS_MAGIC))
     }

@@ -78,7 +78,7 @@ enum ThreadRole {
 }
 
 impl FileThreads {
-    /// Starts `count` workers and the monitor.
+    /// Starts `worker_count` workers and the monitor.
     pub(crate) fn start(worker_count: usize) -> io::Result<(FileThreads, FileOps)> {
         let queue = JobQueue {
             jobs: VecDeque::new(),
@@ -140,7 +140,6 @@ impl ThreadPool {
         self.wake_monitor.notify_all();
     }
 
-    /// Starts one more thread.
     fn spawn_thread(self: &Arc<Self>, role: ThreadRole) -> io::Result<()> {
         let number = {
             let mut queue = self.queue();

@@ -160,7 +160,6 @@ pub(crate) fn remove_dir(dir: &Path) -> Result<(), IoError> {
     fs::remove_dir(dir).map_err(|source| IoError::new(IoOp::Remove, dir, source))
 }
 
-/// Removes a file.
 pub(crate) fn remove(path: &Path) -> Result<(), IoError> {
     fs::remove_file(path).map_err(|source| IoError::new(IoOp::Remove, path, source))
 }

@@ -52,7 +52,7 @@ impl Handle {
     }
 
     /// Issues one write of `bytes[done..]` at position `at + done`, and returns the number of bytes
-    /// written. `is_synced` adds `RWF_DSYNC`.
+    /// written. `with_dsync` adds `RWF_DSYNC`.
     pub(crate) async fn write(
         &self,
         bytes: &RealBytes,

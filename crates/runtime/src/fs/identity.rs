@@ -1,4 +1,4 @@
-//! Identifies the file behind a descriptor or a path. Both lookups may block.
+//! Identifies the file that a descriptor or a path refers to. Both lookups may block.
 
 use std::io::{self, ErrorKind};
 use std::os::fd::AsFd;

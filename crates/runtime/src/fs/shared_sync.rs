@@ -1,7 +1,8 @@
 //! The `fdatasync` after a write, shared by the writes to one file.
 //!
-//! The kernel reports a lost write to one sync only, which may be that of another write. A file therefore has one such
-//! sync in flight at a time, and its failure fails every write that was in flight with it.
+//! The kernel reports a lost write to only one sync, which may have been issued for a different
+//! write. A file therefore has only one such sync in flight at a time, and a failed sync fails
+//! every write that overlapped with it in time.
 
 use std::cell::Cell;
 use std::io;
@@ -11,7 +12,7 @@ use super::inflight::InFlightCounter;
 #[derive(Default)]
 pub(super) struct SharedSync {
     in_flight: InFlightCounter,
-    /// Syncs are numbered from 1, in the order in which they begin.
+    /// The number of the last sync that began. Syncs are numbered from 1.
     last_begun: Cell<u64>,
     last_completed: Cell<u64>,
     /// The number of the last sync that failed, and its `errno`.

@@ -4,12 +4,13 @@ use std::path::Path;
 
 use super::file_system::FileSystemKind;
 
-/// How a write that must be durable reaches the device. Which method is fastest depends on the drive and on how busy
-/// the CPUs are. By default each shard measures those that are [safe](Self::safe_at) as it writes; see
-/// `EngineBuilder::sync_method`.
+/// How a write that must be durable reaches the device. Which method is fastest depends on the
+/// drive and on how busy the CPUs are. By default each shard measures the [safe](Self::safe_at)
+/// methods as it writes; see `EngineBuilder::sync_method`.
 ///
-/// `O_DSYNC` is relied on only for a direct overwrite of blocks that were written and then synced, on ext4 and XFS.
-/// Small durable appends are such writes. Every other durable write is followed by `fdatasync`, whatever the method.
+/// `O_DSYNC` is relied on only for a direct overwrite of blocks that were written and then synced,
+/// on ext4 and XFS. Small durable appends are such writes. Every other durable write is followed by
+/// `fdatasync`, whatever the method.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum SyncMethod {
@@ -37,7 +38,7 @@ impl SyncMethod {
         }
     }
 
-    /// Its name in reports.
+    /// The method's name in reports.
     pub const fn name(self) -> &'static str {
         match self {
             SyncMethod::Dsync => "dsync",
@@ -72,8 +73,8 @@ impl LatencyWindow {
 /// Chooses the sync method for one kind of write. From time to time it runs a trial, which measures
 /// each method over one window of writes.
 pub(super) struct SyncMethodChooser {
-    /// The candidates. The first needs the least CPU, so another is chosen only if it is a fifth
-    /// faster.
+    /// The candidates. The first needs the least CPU, so another is chosen only if its latency is
+    /// more than 20 % lower.
     methods: &'static [SyncMethod],
     /// There are no trials while the first method is faster than this.
     fast_enough_us: u64,

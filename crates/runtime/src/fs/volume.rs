@@ -22,8 +22,8 @@ pub(super) struct Volume {
     pub(super) device: u64,
     pub(super) file_ops: FileOps,
     pub(super) writer: Writer,
-    /// A semaphore for writes and syncs, in which each operation takes one block. `None` means no
-    /// limit.
+    /// A semaphore for writes and syncs, built on a byte budget: each permit is `BLOCK` bytes.
+    /// `None` means no limit.
     permits: Option<Budget>,
 }
 
@@ -42,7 +42,8 @@ impl Volume {
 
 pub(crate) struct Volumes {
     pub(super) options: WriteOptions,
-    /// The volume of the data directory. `primary_device` is its `st_dev`.
+    /// The volume of the data directory. Its `device` is 0, and `primary_device` is its real
+    /// `st_dev`.
     pub(super) primary: Rc<Volume>,
     pub(super) primary_device: u64,
     others: RefCell<HashMap<u64, Rc<Volume>>>,

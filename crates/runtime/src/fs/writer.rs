@@ -50,11 +50,12 @@ enum SyncMode {
 #[derive(Clone, Copy)]
 pub(crate) struct WriteOptions {
     runtime: Runtime,
-    /// `None` chooses by measurement.
+    /// The configured method. With `None`, the methods are measured and the fastest is chosen.
     method: Option<SyncMethod>,
-    /// Files have `O_DIRECT`, and their file system [honours the flags](Kind::honours_dsync).
+    /// Whether files have `O_DIRECT` and their file system [honours the dsync
+    /// flags](FileSystemKind::honours_dsync).
     trusts_dsync: bool,
-    /// See [`Kind::allows_blocking_writes`].
+    /// See [`FileSystemKind::allows_blocking_writes`].
     may_use_thread: bool,
     /// The CPUs that write threads may run on.
     cpus: CpuSet,
@@ -74,8 +75,8 @@ impl WriteOptions {
         WriteOptions { runtime, method, trusts_dsync, may_use_thread, cpus }
     }
 
-    /// Returns the options for another file system. A file is opened with `self` before its file
-    /// system is known, so the result never relies on a flag that `self` does not set.
+    /// Returns the options for another file system. A file's open flags are chosen with `self`,
+    /// before its file system is known. The result therefore trusts `O_DSYNC` only if `self` does.
     pub(super) fn for_other_file_system(self, kind: FileSystemKind) -> WriteOptions {
         let trusts_dsync = self.trusts_dsync && kind.honours_dsync();
         WriteOptions { trusts_dsync, may_use_thread: kind.allows_blocking_writes(), ..self }
@@ -85,7 +86,8 @@ impl WriteOptions {
         match (self.method, self.runtime) {
             _ if !open_options.dsync => SyncMode::Never,
             _ if !(self.trusts_dsync && overwrites_synced_blocks) => SyncMode::Fdatasync,
-            // A short file is opened for a single write, so it would gain nothing from the flags.
+            // A `short` (small) file is opened for a single write, so it would gain nothing from
+            // the dsync flags.
             _ if open_options.short => SyncMode::Fdatasync,
             (Some(WriteThenSync), _) => SyncMode::Fdatasync,
             // glommio cannot set a write's flags.

@@ -17,12 +17,13 @@ thread_local! {
 
 /// Keeps the pool's location available to [`allocate`]. Drop it before the executor.
 pub(super) struct PoolGuard {
-    /// Occupies the end of the pool, whose exact length is unknown. glommio would otherwise prefer
-    /// it for small buffers.
+    /// Buffers that occupy the end of the pool, whose exact length is unknown. glommio would
+    /// otherwise prefer that part for small buffers.
     _reserved_tail: Vec<DmaBuffer>,
 }
 
-/// Locates the executor's unused pool of `len` bytes, so that each of its blocks is zeroed only once.
+/// Finds the address of the executor's pool of `len` bytes, so that each of its blocks is zeroed
+/// only once, and requests huge pages if `huge` is set. The pool must not have been used yet.
 pub(super) fn locate_pool(len: usize, huge: bool, prefault: bool) -> (PoolGuard, PoolPages) {
     // Allocate a half, a quarter and so on of the pool. The remainder is larger than the buddy
     // allocator's own tables.
@@ -61,7 +62,7 @@ pub(crate) fn allocate(len: usize) -> DmaBuffer {
             let block = buffer.as_mut_ptr().wrapping_add(at);
             let known = initialised.get_mut(block.addr().wrapping_sub(*start) / BLOCK);
             if !known.is_some_and(|known| std::mem::replace(known, true)) {
-                // SAFETY: this block lies within `buffer`, which owns it.
+                // SAFETY: this block is within `buffer`, which owns it.
                 unsafe { block.write_bytes(0, BLOCK) };
             }
         }

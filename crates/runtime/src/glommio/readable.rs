@@ -19,8 +19,9 @@ pub(crate) fn readable(fd: BorrowedFd<'_>) -> io::Result<impl Future<Output = ()
     let number = fd.try_clone_to_owned()?.into_raw_fd();
     // glommio can only wait on sockets, so wrap the descriptor as one. A new stream submits a
     // readiness poll at once, and reads only after that completes. The read consumes nothing,
-    // whatever `fd` is, because its buffer is empty. SAFETY: `number` is an open duplicate that we
-    // own, and the stream takes over its ownership.
+    // whatever `fd` is, because its buffer is empty.
+    //
+    // SAFETY: `number` is an open duplicate that we own, and the stream takes over its ownership.
     let mut stream = unsafe { TcpStream::from_raw_fd(number) };
     Ok(async move {
         // Reading from a descriptor that is not a socket fails, which signals readiness just as

@@ -28,10 +28,10 @@ pub(crate) trait NativeBuffer: 'static {
     fn truncate(&mut self, len: usize);
 }
 
-/// A shard's unused boxes. A box cannot be empty, so a spare box holds a buffer of one block. A box
-/// that is returned with a larger buffer swaps it for a one-block placeholder, and gives the
-/// placeholder back when it is next filled. Returning a box never allocates from the runtime,
-/// because it may happen outside the executor.
+/// A shard's unused boxes. A box cannot be empty, so a spare box holds a buffer of one block. When
+/// a box is returned with a larger buffer, that buffer is replaced with one from `placeholders`.
+/// The placeholder goes back there when the box is next filled. Returning a box thus never
+/// allocates from the runtime, which matters because it may happen outside the executor.
 pub(crate) struct SpareBoxes<M> {
     boxes: RefCell<Vec<Rc<BufferBox<M>>>>,
     placeholders: RefCell<Vec<M>>,
@@ -46,7 +46,7 @@ struct BufferBox<M> {
 }
 
 struct Checkout<M> {
-    /// The buffer's length before it was trimmed.
+    /// The buffer's length before it was truncated.
     capacity: usize,
     charge: Charge,
     spares: Rc<SpareBoxes<M>>,
@@ -66,9 +66,9 @@ impl<M: NativeBuffer> SpareBoxes<M> {
         Rc::new(SpareBoxes { boxes: RefCell::default(), placeholders: RefCell::default() })
     }
 
-    /// Returns a box with a buffer of `len` bytes, charged to `charge`. If the pool has no block of
-    /// that size, the memory comes from the global allocator. That is slower, but counts against
-    /// the same budget.
+    /// Returns a box with a buffer of `len` bytes, charged to `charge`. If the pool has no free
+    /// range of that size, the memory comes from the global allocator. That is slower, but counts
+    /// against the same budget.
     pub(crate) fn allocate(self: &Rc<Self>, len: usize, charge: Charge) -> SharedBuffer<M> {
         let spare = self.boxes.borrow_mut().pop();
         let boxed = match spare {

@@ -53,7 +53,6 @@ pub(crate) fn footprint(len: usize) -> usize {
 }
 
 impl Budget {
-    /// A budget of `limit` bytes.
     pub(crate) fn new(limit: usize) -> Self {
         let waiters = RefCell::new(VecDeque::new());
         Budget { state: Rc::new(BudgetState { limit, used: Cell::new(0), waiters }) }
@@ -151,7 +150,6 @@ impl BudgetState {
 }
 
 impl Charge {
-    /// Returns the number of reserved bytes.
     pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }

@@ -62,7 +62,6 @@ pub(crate) enum ReadData {
 }
 
 impl BufferCache {
-    /// Creates an empty cache.
     pub(crate) fn new(runtime: Runtime) -> BufferCache {
         match runtime {
             Runtime::Glommio => BufferCache::Glommio(SpareBoxes::new()),

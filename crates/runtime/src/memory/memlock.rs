@@ -22,7 +22,8 @@ fn divide_limit(limit: usize, pool: usize, shards: usize) -> usize {
     if limit <= pool { 0 } else { (limit - limit / 8) / shards.max(1) }
 }
 
-/// CAP_IPC_LOCK lifts the limit, but only in the initial user namespace.
+/// Whether RLIMIT_MEMLOCK does not apply to this process. CAP_IPC_LOCK lifts the limit, but only in
+/// the initial user namespace.
 fn is_exempt_from_limit() -> bool {
     let is_partial = |map: String| !map.split_whitespace().eq(["0", "0", "4294967295"]);
     capabilities(None).is_ok_and(|sets| sets.effective.contains(CapabilitySet::IPC_LOCK))

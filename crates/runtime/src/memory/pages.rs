@@ -75,8 +75,10 @@ pub(crate) unsafe fn request_huge_pages(start: *mut u8, len: usize, wanted: bool
         return PoolPages::Huge;
     }
     // glommio faults in its whole pool, even if it may not lock it, so try to collapse the small
-    // pages. Pinned pages cannot be collapsed. SAFETY: this is the same part of the caller's range
-    // as above, and this advice does not change its contents either.
+    // pages. Pinned pages cannot be collapsed.
+    //
+    // SAFETY: this is the same part of the caller's range as above, and this advice does not change
+    // its contents either.
     unsafe { libc::madvise(first.cast(), len, MADV_COLLAPSE) };
     if is_huge() { PoolPages::Collapsed } else { PoolPages::Small(SmallBecause::NoMemory) }
 }

@@ -33,8 +33,8 @@ use crate::polling::Polling;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Options {
     /// The size of the submission queue, which limits the operations submitted per system call. The
-    /// kernel rounds it up to a power of two. At most eight times as many operations are in flight,
-    /// and further ones wait in a backlog.
+    /// kernel rounds it up to a power of two. The completion queue is eight times as large (at
+    /// least 64 entries) and limits the operations in flight. Further operations wait in a backlog.
     pub(crate) entries: u32,
     /// The size to which the buffer pool may grow.
     pub(crate) pool_bytes: usize,
@@ -45,7 +45,7 @@ pub(crate) struct Options {
     /// Whether the whole pool is resident from the start.
     pub(crate) prefault: bool,
     pub(crate) polling: Polling,
-    /// Use epoll and I/O threads on these CPUs instead of io_uring.
+    /// If set, the executor uses epoll instead of io_uring, and its I/O threads run on these CPUs.
     pub(crate) io_thread_cpus: Option<CpuSet>,
 }
 
@@ -173,7 +173,8 @@ impl Wake for MainWaker {
     }
 
     fn wake_by_ref(self: &Arc<Self>) {
-        // A store would end the release sequence of an earlier waker.
+        // Use `swap`, because a plain store would end the release sequence of an earlier wake-up
+        // from another thread.
         self.is_woken.swap(true, Ordering::Release);
         self.remote.wake();
     }

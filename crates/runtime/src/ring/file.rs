@@ -65,7 +65,7 @@ impl File {
     }
 
     /// Writes `bytes[from..]` at `at`, and returns the number of bytes written. The write may be
-    /// short or interrupted. `is_synced` makes it durable. Dropping the future does not cancel it.
+    /// short or interrupted. `with_dsync` makes it durable. Dropping the future does not cancel it.
     ///
     /// # Panics
     ///

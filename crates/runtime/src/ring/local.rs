@@ -30,8 +30,8 @@ pub(super) struct LocalState {
     pub(super) ops: OpTable,
     pub(super) timers: Rc<Timers>,
     pub(super) pool: Rc<BufferPool>,
-    /// The number of operations in flight when the loop was last idle. `None` if one has completed
-    /// since.
+    /// The number of file operations in flight when the loop was last idle. `None` if a file
+    /// operation has completed since.
     pub(super) in_flight_at_idle: Cell<Option<usize>>,
     pub(super) iterations: Cell<u64>,
     /// The number of task polls so far.

@@ -42,7 +42,7 @@ pub(super) struct BufferPool {
     allocator: RefCell<BuddyAllocator>,
     /// The base-2 logarithm of the chunk size in bytes.
     chunk_shift: u32,
-    /// The chunks that may be registered, by their index in the ring's table.
+    /// The state of each chunk that may be registered, by its index in the ring's buffer table.
     chunks: RefCell<Vec<ChunkState>>,
     pages: PoolPages,
 }
@@ -163,8 +163,8 @@ impl Memory {
             return None;
         }
         let at = pool.allocator.borrow_mut().allocate(order)?;
-        // SAFETY: the allocated range lies within the pool's mapping, so the pointer is in bounds
-        // and not null.
+        // SAFETY: the allocated range is within the pool's mapping, so the pointer is in bounds and
+        // not null.
         let start = unsafe { NonNull::new_unchecked(pool.start.add(at as usize * BLOCK)) };
         Some(Memory { start, len, origin: MemoryOrigin::Pool { pool: Rc::clone(pool), at, order } })
     }

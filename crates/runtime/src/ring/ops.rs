@@ -108,8 +108,8 @@ impl OpTable {
             deferred.0 = Some(waker);
         }
         drop(slots);
-        // Both can run arbitrary code: a waker is not ours, and the resources may hold the last
-        // reference to a file.
+        // Wake or drop only now that the slots are released. Either can run arbitrary code: the
+        // waker may be user code, and the resources may hold the last reference to a file.
         ignore_panic(|| match deferred {
             (Some(waker), _) => waker.wake(),
             (None, resources) => drop(resources),

@@ -18,7 +18,7 @@ pub(crate) struct Request {
 #[derive(Clone, Copy)]
 pub(super) enum Action {
     Read(Transfer),
-    /// The flag adds `RWF_DSYNC`.
+    /// A write, with `RWF_DSYNC` if the flag is true.
     Write(Transfer, bool),
     Fdatasync,
 }

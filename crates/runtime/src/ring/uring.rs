@@ -34,7 +34,7 @@ pub(super) struct Uring {
     in_flight: usize,
     /// How many of `in_flight` are readiness waits or their cancellations.
     readiness_waits: usize,
-    /// The limit on operations in flight, not counting `waits`.
+    /// The limit on operations in flight, not counting `readiness_waits`.
     in_flight_max: usize,
     /// The eventfd through which other threads wake the event loop.
     eventfd: RawFd,
@@ -45,7 +45,7 @@ pub(super) struct Uring {
 }
 
 impl Uring {
-    /// Creates a ring with `entries` submission entries, which polls the eventfd `event`.
+    /// Creates a ring with `entries` submission entries, which polls `eventfd` for wake-ups.
     pub(super) fn new(entries: u32, eventfd: RawFd) -> io::Result<Uring> {
         let ring = build_ring(entries)?;
         if !ring.params().is_feature_ext_arg() || !ring.params().is_feature_nodrop() {

@@ -9,8 +9,8 @@ fn direct_io_satisfies_the_platform_contract() {
     });
 }
 
-/// Runs the suite through the page cache, as `DirectIo::Preferred` falls back to. The test forces
-/// this mode, because the build's file system supports O_DIRECT.
+/// Runs the suite with buffered I/O, which is the fallback of `DirectIo::Preferred`. The test
+/// forces this mode, because the build's file system supports O_DIRECT.
 #[test]
 fn buffered_io_satisfies_the_platform_contract() {
     for_each_runtime(|runtime| {

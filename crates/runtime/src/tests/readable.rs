@@ -30,7 +30,7 @@ fn a_readiness_wait_completes_only_when_the_descriptor_is_readable() {
             write
         });
         wait.await;
-        // Data that is already available also completes a wait, and so does end-of-file.
+        // A wait also completes if data is already available, or at end-of-file.
         platform.spawn().readable(read.as_fd()).unwrap().await;
         drop(writer.join().unwrap());
         assert_eq!(rustix::io::read(&read, &mut [0; 8]).unwrap(), 1);

@@ -20,8 +20,8 @@ use crate::transport::reply::{Call, CallAndReply};
 use crate::transport::request::{PartitionOp, Reader, Request};
 use crate::transport::router::{MailboxRoute, Route, ShardHandle, Shards};
 
-/// For a batch up to this length, the call keeps a reference so that the caller's thread frees it.
-/// Such a batch fits into glibc's per-thread cache.
+/// For a batch of up to this many bytes, the call keeps a reference so that the caller's thread,
+/// not the shard, frees it. Such a batch fits into glibc's per-thread allocation cache.
 const CALLER_FREED_BATCH_BYTES_MAX: usize = 1024;
 
 /// The future of an append.
@@ -53,10 +53,11 @@ pub struct Client {
 }
 
 /// A batch that has not been queued yet: either unverified bytes, or a batch that is already
-/// admitted.
+/// verified (`Admitted`).
 pub(crate) enum UnsentBatch {
     Raw(Bytes),
-    /// Bytes whose header keeps its partition, offset and timestamp.
+    /// Unverified bytes whose header already holds a partition id, offset and timestamp, which the
+    /// append preserves.
     Stamped(Bytes),
     Conditional(Bytes, Position),
     Admitted(AdmittedBatch),
@@ -106,8 +107,8 @@ impl Client {
         Client { shards, budget: Arc::new(budget), epoch: None }
     }
 
-    /// A clone whose calls fail with `UnknownPartition` for every id that is
-    /// [retired](Shards::retire) from now on, even after the id is reused.
+    /// Returns a clone whose calls fail with `UnknownPartition` for every partition that is deleted
+    /// ([retired](Shards::retire)) from now on, even after its id is reused.
     #[must_use]
     pub fn pinned(&self) -> Self {
         Client { epoch: Some(self.epoch(&MailboxRoute)), ..self.clone() }
@@ -149,7 +150,7 @@ impl Client {
         call
     }
 
-    /// Encodes `messages` as an admitted batch for `partition`.
+    /// Encodes `messages` as a batch for `partition`. The batch needs no further verification.
     pub(super) fn build_batch<'a>(
         &self,
         partition: PartitionId,
@@ -170,7 +171,7 @@ impl Client {
         self.append_via(&MailboxRoute, partition, UnsentBatch::Conditional(bytes, position), ack).0
     }
 
-    /// [`Client::append`], waiting on this thread. On a shard's own thread nothing is appended.
+    /// The blocking form of [`Client::append`]. On a shard's own thread nothing is appended.
     pub fn append_blocking(
         &self,
         partition: PartitionId,
@@ -186,7 +187,7 @@ impl Client {
         self.flush_via(&MailboxRoute, partition, ack)
     }
 
-    /// [`Client::flush`], waiting on this thread.
+    /// The blocking form of [`Client::flush`].
     pub fn flush_blocking(&self, partition: PartitionId, ack: Ack) -> Result<(), AppendError> {
         ensure_may_block()?;
         self.flush(partition, ack).wait()
@@ -199,7 +200,7 @@ impl Client {
         self.poll_via(&MailboxRoute, partition, query)
     }
 
-    /// [`Client::poll`], waiting on this thread.
+    /// The blocking form of [`Client::poll`].
     pub fn poll_blocking(
         &self,
         partition: PartitionId,
@@ -214,7 +215,7 @@ impl Client {
         self.watermarks_via(&MailboxRoute, partition)
     }
 
-    /// [`Client::watermarks`], waiting on this thread.
+    /// The blocking form of [`Client::watermarks`].
     pub fn watermarks_blocking(&self, partition: PartitionId) -> Result<Watermarks, PollError> {
         ensure_may_block()?;
         self.watermarks(partition).wait()
@@ -250,7 +251,8 @@ impl Client {
         self.offset_via(&MailboxRoute, partition, who)
     }
 
-    /// Deletes the `count` oldest sealed segments, as far as consumers have read them.
+    /// Deletes up to `count` of the oldest sealed segments, stopping at the first that consumers
+    /// have not read completely.
     pub fn delete_segments(
         &self,
         partition: PartitionId,
@@ -282,7 +284,8 @@ impl Client {
         &self.shards
     }
 
-    /// Queues a batch. If it is valid but cannot be queued, it is returned.
+    /// Queues a batch. If there is no capacity or the shard is closed, the batch is returned along
+    /// with the refused call.
     pub(crate) fn append_via(
         &self,
         route: &impl Route,

@@ -85,7 +85,7 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardContext<P, L> {
         }
     }
 
-    /// As [`Client::pinned`]. Writes to no memory that other threads share.
+    /// As [`Client::pinned`], but cheaper, because it writes to no memory that other threads share.
     #[must_use]
     pub fn pinned(&self) -> Self {
         ShardContext { epoch: Some(self.client.epoch(self)), ..self.clone() }
@@ -206,9 +206,9 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardContext<P, L> {
         self.state.platform().spawn().yield_now()
     }
 
-    /// Immediately serves one round of requests from the mailbox, and returns whether there were
-    /// any. A long-running task calls this so that requests from other threads need not wait until
-    /// it ends.
+    /// Immediately serves the requests in the mailbox, up to the limits of one drain, and returns
+    /// whether there were any. A long-running task calls this so that requests from other threads
+    /// need not wait until it ends.
     pub fn look(&self) -> bool {
         self.state.drain().requests > 0
     }

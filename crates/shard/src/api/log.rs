@@ -17,7 +17,8 @@ use crate::transport::request::{LogChange, PartitionOp, Reader, Request};
 use crate::transport::router::MailboxRoute;
 
 impl Client {
-    /// As [`Client::append`], for a batch that keeps its partition, offset and timestamp.
+    /// As [`Client::append`], but preserves the partition id, offset and timestamp in the batch's
+    /// header.
     pub fn append_stamped(&self, id: PartitionId, bytes: Bytes, ack: Ack) -> AppendCall {
         self.append_via(&MailboxRoute, id, UnsentBatch::Stamped(bytes), ack).0
     }
@@ -52,7 +53,8 @@ impl Client {
         })
     }
 
-    /// See [`corelog_storage::Partition::holders`].
+    /// Returns the consumers that have not read all of the `count` oldest sealed segments. See
+    /// [`corelog_storage::Partition::holders`].
     pub fn holders(&self, id: PartitionId, count: u32) -> Call<Vec<RetentionHold>, ControlError> {
         self.call_partition(id, &self.shards().owner_handle(id).retention_holds, |reply| {
             PartitionOp::ListRetentionHolds { count, reply }
@@ -66,7 +68,8 @@ impl Client {
         })
     }
 
-    /// See [`corelog_storage::Partition::cut`]. Later requests to the partition wait for it.
+    /// Truncates or resets the log: see [`corelog_storage::Partition::cut`]. Later requests to the
+    /// partition wait until it is done.
     pub fn cut(&self, id: PartitionId, change: Cut) -> Call<LogBounds, ControlError> {
         let change = LogChange::TruncateOrReset(change);
         self.call_partition(id, &self.shards().owner_handle(id).log_bounds, |reply| {
@@ -74,7 +77,8 @@ impl Client {
         })
     }
 
-    /// See [`corelog_storage::Partition::plan_holes`].
+    /// Extends a replica's offset range to cover `offsets`. The added offsets count as damaged
+    /// until they are repaired. See [`corelog_storage::Partition::plan_holes`].
     pub fn expect_offsets(
         &self,
         id: PartitionId,

@@ -1,8 +1,8 @@
 //! The entry points for appends, polls and consumer offsets.
 //!
 //! `client` works from any thread, `context` from a shard's own thread, and `producer` keeps one
-//! partition's appends in order under backpressure. `log` adds the calls for replication and backups. This is the top layer: it uses `worker` and
-//! `transport`.
+//! partition's appends in order under backpressure. `log` adds the calls for replication and
+//! backups. This is the top layer: it uses `worker` and `transport`.
 
 pub(crate) mod client;
 pub(crate) mod context;

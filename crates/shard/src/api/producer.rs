@@ -41,8 +41,8 @@ impl Producer {
     /// completes when it has reached `ack`: `producer.send(batch, ack).await?.await?`.
     ///
     /// Waiting sends are served in order, and other appends cannot take the capacity that they
-    /// need. Await or drop the returned calls: once a shard has 2,048 times `appends_in_flight`
-    /// unread ones, sends wait for that.
+    /// need. Await or drop the returned calls: once a shard holds 2,048 times `appends_in_flight`
+    /// unread responses, sends wait until one is read or dropped.
     ///
     /// # Errors
     /// `Refused` for an invalid batch, or `Closed`; nothing was stored then. The returned call has

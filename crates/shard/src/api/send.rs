@@ -55,8 +55,8 @@ impl Client {
         }
     }
 
-    /// As [`Client::send_via`], but waits for the earlier sends in `order`, however late they are
-    /// polled.
+    /// As [`Client::send_via`], but first waits until the earlier sends to `partition` in `order`
+    /// are queued, however late their owners poll them.
     pub(super) async fn send_in_order(
         &self,
         route: &impl Route,
@@ -132,8 +132,8 @@ impl Client {
 }
 
 /// Waits for all resources that an append of `len` bytes needs. Every send acquires them in the
-/// same order, and holds them while it waits for the next. The returned tickets hold its queue
-/// position and its reserved mailbox space.
+/// same order, and holds each while it waits for the next. The returned tickets hold the send's
+/// queue position and its reserved mailbox space.
 async fn reserve(
     client: Arc<ClientBudget>,
     handle: Arc<ShardHandle>,

@@ -115,13 +115,15 @@ impl Permit {
             None => None,
         };
         Permit::take_ignoring_waiters(shard, &mut client, bytes).or_else(|| {
-            // The failed attempt was briefly counted, and may have made a waiter fail too.
+            // The failed attempt was briefly counted against the budget, which may have made the
+            // first waiter's attempt fail too. Wake that waiter so that it retries.
             shard.waiters.wake_first();
             None
         })
     }
 
-    /// Charges the shard without regard to its waiters. On success, the permit takes over `client`.
+    /// Charges the shard, ignoring the capacity that its waiters have reserved. On success, the
+    /// permit takes over the charge in `client`.
     pub(crate) fn take_ignoring_waiters(
         shard: &Arc<Budget>,
         client: &mut Option<Charge>,

@@ -24,8 +24,8 @@ pub(crate) struct ClientBudget {
     bytes_max: usize,
     /// Held while capacity moves between shares.
     transfer_lock: Mutex<()>,
-    /// Makes new requests wait for a transfer. Otherwise, one caller that alternates between
-    /// shards could be counted in each of them.
+    /// Set while capacity moves between shares, so that new requests wait for the transfer to end.
+    /// Otherwise, one caller that alternates between shards could be counted in each of them.
     is_transferring: AtomicBool,
 }
 
@@ -35,12 +35,14 @@ pub(crate) struct ClientBudget {
 struct Share {
     requests: AtomicUsize,
     bytes: AtomicUsize,
-    /// Bytes by which a request in flight exceeds the whole limit.
+    /// The number of bytes by which an oversized request in flight exceeds the client's whole
+    /// limit.
     excess: AtomicUsize,
-    /// The appends to this shard that wait for capacity. Only the first in the queue tries to
-    /// acquire it.
+    /// The sends to this shard that wait for capacity. Only the first in the queue tries to acquire
+    /// it.
     send_queue: Arc<WaitQueue>,
-    /// The sends to any shard that wait for the client's capacity.
+    /// The sends to any shard that wait for the client's capacity. All shares point to the same
+    /// queue.
     waiters: Arc<WaitQueue>,
 }
 
@@ -82,8 +84,8 @@ impl ClientBudget {
     /// A request larger than the limit takes all of it, so it is accepted only when no bytes are in
     /// flight.
     pub(crate) fn take(&self, shard: usize, len: usize) -> Option<Charge> {
-        // Only appends give way to waiting sends. Otherwise a busy producer would starve its
-        // client's polls.
+        // Only appends must leave the capacity that waiting sends have reserved. Otherwise a busy
+        // producer would starve its client's polls.
         let reserved = if len > 0 { self.waiters().reserved() } else { Reserved::default() };
         self.take_unreserved(shard, len, reserved)
     }
@@ -131,8 +133,8 @@ impl ClientBudget {
         })
     }
 
-    /// Takes `amount` from a counter of share `index`, refilled from the others if necessary, unless
-    /// that leaves less than `reserved`.
+    /// Takes `amount` from a counter of share `index`, refilling it from the other shares if
+    /// necessary. Returns false if that would leave less than `reserved`.
     fn withdraw(
         &self,
         index: usize,

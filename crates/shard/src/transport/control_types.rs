@@ -65,10 +65,10 @@ pub struct ShardStats {
     pub open: usize,
     /// Partitions that reject appends after a fault.
     pub poisoned: usize,
-    /// Local segments in which damage was found, and neither repaired nor accepted.
+    /// Local segments with damage that has been neither repaired nor accepted as lost.
     pub damaged_segments: usize,
-    /// The age of the oldest batch that is not durable yet, in microseconds, or 0 if there is none. It is an upper
-    /// bound, and leaves out poisoned partitions.
+    /// An upper bound on the age of the oldest batch that is not durable yet, in microseconds, or 0
+    /// if there is none. Poisoned partitions are left out.
     pub unsynced_age_us: u64,
     /// Open partitions, sorted by id. Empty if only totals were requested.
     pub partitions: Vec<(PartitionId, PartitionStats)>,
@@ -77,9 +77,9 @@ pub struct ShardStats {
     /// The lag of every offset that a consumer group has stored. Empty if only totals were
     /// requested.
     pub groups: Vec<ConsumerLag>,
-    /// Partitions that could not be opened or failed since, by id.
+    /// Partitions that could not be opened or have failed since, sorted by id.
     pub failed: Vec<PartitionFailure>,
-    /// Requests served, from the mailbox and from code on the shard.
+    /// The number of requests served, both from the mailbox and from code that runs on the shard.
     pub requests: u64,
     /// How often the mailbox was drained. `requests / runs` shows how well requests are batched.
     pub runs: u64,

@@ -25,8 +25,8 @@ pub(crate) trait PollMailbox {
     fn poll_mailbox(&self);
 }
 
-/// Polls the mailbox of this thread's shard: serves one round of requests from other threads, and
-/// wakes the local tasks whose responses have arrived.
+/// Polls the mailbox of this thread's shard: serves requests from other threads, up to the limits
+/// of one drain, and wakes the local tasks whose responses have arrived.
 ///
 /// The runtime should call this between any two tasks. Otherwise a busy shard would notice such
 /// work only when the runtime next processes I/O. It takes a few nanoseconds if nothing has
@@ -41,8 +41,8 @@ pub fn glance() {
 }
 
 /// A guard that registers a shard as its thread's current shard. If several shards share a thread
-/// (in a simulation), the first is registered. Tasks of all of them are woken on that thread
-/// anyway.
+/// (in a simulation), only the first is registered. That is enough, because its wake queue wakes
+/// tasks on the same thread.
 pub(crate) struct CurrentShardGuard {
     wake_queue: Arc<RemoteWakeQueue>,
 }

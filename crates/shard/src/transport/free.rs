@@ -18,7 +18,6 @@ pub(crate) struct FreeStack {
 }
 
 impl FreeStack {
-    /// An empty stack.
     pub(crate) fn new() -> Self {
         FreeStack { head: AtomicU64::new(pack(0, NO_SLOT)) }
     }

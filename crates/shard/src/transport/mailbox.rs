@@ -66,7 +66,6 @@ impl<T> Sender<T> {
         self.queue.capacity().unwrap_or(usize::MAX).saturating_sub(self.len())
     }
 
-    /// The number of queued messages.
     pub(crate) fn len(&self) -> usize {
         self.queue.len()
     }
@@ -80,12 +79,10 @@ pub(crate) struct Receiver<T> {
 }
 
 impl<T> Receiver<T> {
-    /// Removes and returns the next message, if any.
     pub(crate) fn pop(&self) -> Option<T> {
         self.queue.try_recv().ok()
     }
 
-    /// Whether no message is queued.
     pub(crate) fn is_empty(&self) -> bool {
         self.queue.is_empty()
     }
@@ -97,9 +94,10 @@ impl<T> Receiver<T> {
 
     /// Completes when a message is queued or `done` returns true. Cancel-safe.
     ///
-    /// Changes of `done` do not wake the receiver by themselves. It may become true only because
-    /// other code on this thread popped a message, or if the code that changes it then notifies the
-    /// sleep state. Only one task at a time may await this, because the mailbox stores one waker.
+    /// The receiver is not woken merely because `done` becomes true. The change must therefore
+    /// either result from a message that other code on this thread popped, or be followed by a
+    /// notification of the sleep state. Only one task at a time may await this, because the mailbox
+    /// stores one waker.
     pub(crate) async fn ready_or(&self, done: impl Fn() -> bool) {
         let Receiver { queue, sleep_state } = self;
         poll_fn(|cx| {

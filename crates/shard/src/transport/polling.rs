@@ -1,4 +1,5 @@
-//! Applies the [polling policy](corelog_io::polling) to a shard and the callers that block on it.
+//! Applies the [busy-polling policy](corelog_io::polling) to a shard and the callers that block on
+//! it.
 
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
@@ -7,14 +8,14 @@ pub use corelog_io::polling::{Expected, Scheduler};
 
 const NO_CPU: usize = usize::MAX;
 
-/// The polling state shared by one shard and its callers. If both run on the same CPU, neither
-/// polls, because that would only delay the other.
+/// The busy-polling state shared by one shard and its blocking callers. If shard and caller run on
+/// the same CPU, neither busy-polls, because that would only delay the other.
 #[repr(align(128))]
 pub(crate) struct BusyPollState {
     pub(crate) scheduler: Scheduler,
     shard_cpu: AtomicUsize,
     /// The CPU of the last caller that blocked on the shard. Reset to [`NO_CPU`] when the shard
-    /// polls without success.
+    /// busy-polls without success.
     caller_cpu: AtomicUsize,
 }
 
@@ -23,7 +24,7 @@ impl BusyPollState {
         BusyPollState { scheduler, shard_cpu: (scheduler.cpu)().into(), caller_cpu: NO_CPU.into() }
     }
 
-    /// Polls on a caller's thread until `is_completed` returns true, or until it is better to
+    /// Busy-polls on a caller's thread until `is_completed` returns true, or until it is better to
     /// sleep.
     pub(crate) fn busy_poll_for_response(&self, is_completed: impl Fn() -> bool) {
         if self.record_cpu(&self.caller_cpu) != self.shard_cpu.load(Relaxed)
@@ -40,12 +41,12 @@ impl BusyPollState {
         caller != NO_CPU && caller != self.record_cpu(&self.shard_cpu)
     }
 
-    /// Clears the recorded caller, after the shard has polled without success.
+    /// Clears the recorded caller, after the shard has busy-polled without success.
     pub(crate) fn forget_caller(&self) {
         self.caller_cpu.store(NO_CPU, Relaxed);
     }
 
-    /// Stores the current CPU in `noted` and returns it. It writes only on a change, so that the
+    /// Stores the current CPU in `last_cpu` and returns it. It writes only on a change, so that the
     /// cache line stays shared.
     fn record_cpu(&self, last_cpu: &AtomicUsize) -> usize {
         let cpu = (self.scheduler.cpu)();
@@ -86,7 +87,8 @@ mod tests {
     const WAIT_AS_SHARD: WaitFn =
         |polling, is_done| _ = polling.scheduler.poll(Expected::Response, is_done);
 
-    /// How many of 10,000 waits, one per millisecond, poll for a response that takes `response_ns`.
+    /// Runs 10,000 waits, one per millisecond, for a response that takes `response_ns`. Returns how
+    /// many of them busy-polled.
     fn count_polled_waits(waiter: WaitFn, response_ns: u64, yield_cpu: fn()) -> usize {
         let polling = with_shard_on_cpu_0(yield_cpu);
         CPU.set(1);

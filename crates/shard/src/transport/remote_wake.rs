@@ -53,7 +53,6 @@ impl RemoteWakeQueue {
         }
     }
 
-    /// Whether no waker is queued.
     pub(crate) fn is_empty(&self) -> bool {
         self.wakers.is_empty()
     }

@@ -7,7 +7,7 @@
 //!
 //! | slot state | the shard responds | the caller drops its call | `fail_all` |
 //! | --- | --- | --- | --- |
-//! | waiting | completed, caller woken | abandoned; shard notified on request | completed with `Closed`, caller woken |
+//! | waiting | completed, caller woken | abandoned; shard notified if `notify_on_cancel` | completed with `Closed`, caller woken |
 //! | abandoned | free | | permit released |
 //! | completed | no change (only after `fail_all`) | free | |
 //!
@@ -34,7 +34,7 @@ use crate::transport::slab::Slab;
 #[repr(align(128))]
 pub(crate) struct ReplyTable<V, E> {
     slab: Slab<Slot<V, E>>,
-    /// Set if a blocking caller may poll before it sleeps.
+    /// Set if a blocking caller may busy-poll before it sleeps.
     pub(crate) busy_poll: OnceLock<Arc<BusyPollState>>,
     budget: Arc<Budget>,
     closed: AtomicBool,
@@ -50,7 +50,7 @@ pub(crate) type CallAndReply<V, E> = (Call<V, E>, Reply<V, E>);
 
 struct Slot<V, E> {
     state: Mutex<SlotState<V, E>>,
-    /// A hint for a caller that polls, so that it does not contend for the lock.
+    /// A hint for a caller that busy-polls, so that it does not contend for the lock.
     is_completed: AtomicBool,
 }
 
@@ -100,7 +100,6 @@ impl<V, E: From<Unavailable>> ReplyTable<V, E> {
         })
     }
 
-    /// The budget that counts in-flight requests and bytes, and refused requests.
     pub(crate) fn budget(&self) -> &Arc<Budget> {
         &self.budget
     }

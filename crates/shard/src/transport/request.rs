@@ -19,9 +19,11 @@ use crate::transport::reply::Reply;
 /// A request to a shard. Batch bytes are passed by reference, so no variant exceeds a few cache
 /// lines.
 pub(crate) enum Request {
-    /// An operation on a partition, with the caller's deletion epoch.
+    /// An operation on a partition, with the deletion epoch in which the caller chose the partition
+    /// id. See `worker/epoch.rs`.
     PartitionOp(PartitionId, u64, PartitionOp),
-    /// The partition was deleted in this epoch.
+    /// Reports that the partition was deleted in the given epoch, so that requests from earlier
+    /// epochs are refused.
     Retire(PartitionId, u64),
     Open(Box<OpenRequest>),
     Close {
@@ -66,7 +68,7 @@ pub(crate) enum JournalRequest {
     Forget(u64),
 }
 
-/// A change for which a partition is closed and opened again.
+/// A change to a partition's log that requires closing the partition and opening it again.
 pub(crate) enum LogChange {
     TruncateOrReset(Cut),
     ExtendOffsetRange(std::ops::Range<u64>),

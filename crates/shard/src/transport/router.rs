@@ -33,7 +33,7 @@ const STATS_IN_FLIGHT: usize = 16;
 #[derive(Clone)]
 pub struct Shards {
     handles: Arc<[Arc<ShardHandle>]>,
-    /// Counts deletions; see `worker/epoch.rs`.
+    /// The deletion epoch: the number of partition deletions so far. See `worker/epoch.rs`.
     epoch: Arc<AtomicU64>,
     pub(crate) devices: corelog_storage::Devices,
 }
@@ -59,7 +59,7 @@ pub(crate) struct ShardHandle {
     /// Reusable memory for the checksums of the batches that are sent to this shard.
     pub(crate) scratch: Scratch,
     pub(crate) appends: Arc<ReplyTable<corelog_storage::Appended, AppendError>>,
-    /// Watches the sends that wait for capacity.
+    /// Takes reserved capacity back from waiting sends that are no longer polled.
     pub(crate) watchdog: Arc<Watchdog>,
     /// Set when the shard should start the watchdog's task.
     pub(crate) is_watchdog_due: Arc<AtomicBool>,
@@ -139,7 +139,8 @@ impl Shards {
         self.open_as(partition, place, config, false)
     }
 
-    /// As [`Shards::open`], or with `is_lost` as [`corelog_storage::Partition::open_lost`].
+    /// As [`Shards::open`]. If `is_lost` is set, the partition's directory is missing or empty, and
+    /// it is opened from the bucket by [`corelog_storage::Partition::open_lost`].
     pub fn open_as(
         &self,
         partition: PartitionId,
@@ -265,8 +266,9 @@ impl Shards {
         handle.call(&handle.usage, None, &MailboxRoute, |reply| Request::Usage { scope, reply })
     }
 
-    /// As [`Self::figures`] for all partitions of the shard, in bounded time. It omits deferred partitions
-    /// that are not empty, and measures segments in the background.
+    /// As [`Self::figures`] for all partitions of the shard, but in bounded time. It omits deferred
+    /// partitions that are not empty, and leaves slow measurements of sealed segments to a
+    /// background task.
     ///
     /// # Panics
     /// When there is no such shard.
@@ -318,7 +320,7 @@ pub(crate) trait Route {
         false
     }
 
-    /// The epoch that requests on this route are pinned to.
+    /// The deletion epoch that requests on this route carry, if the route is pinned to one.
     fn epoch(&self) -> Option<u64> {
         None
     }
@@ -429,17 +431,16 @@ impl ShardHandle {
         sampled_start(self.ticks)
     }
 
-    /// Requests that found the mailbox full.
     pub(crate) fn mailbox_full_count(&self) -> u64 {
         self.mailbox_full_count.load(Ordering::Relaxed)
     }
 
-    /// Requests in the mailbox.
     pub(crate) fn mailbox_len(&self) -> usize {
         self.mailbox.len()
     }
 
-    /// Takes a slot of `replies` and delivers the request that `make` builds around it.
+    /// Allocates a slot in `replies`, builds the request from its reply handle with `make`, and
+    /// delivers it.
     pub(crate) fn call<V, E: From<Unavailable>>(
         &self,
         replies: &Arc<ReplyTable<V, E>>,

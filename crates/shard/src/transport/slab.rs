@@ -18,7 +18,7 @@ const EXCESS_BITS: u32 = 11;
 const CHUNKS_MAX: usize = (1 + CAPACITY_BITS - FIRST_CHUNK_BITS + EXCESS_BITS) as usize;
 
 pub(crate) struct Slab<S> {
-    /// Chunk 0 holds `1 << bits` slots, chunk `k` from 1 on `1 << (bits + k - 1)`.
+    /// Chunk 0 holds `1 << first_chunk_bits` slots. Each later chunk doubles the total.
     chunks: [OnceLock<Box<[Entry<S>]>>; CHUNKS_MAX],
     first_chunk_bits: u32,
     chunks_max: usize,
@@ -68,9 +68,9 @@ impl<S: Default> Slab<S> {
         &self.entry(slot).item
     }
 
-    /// Iterates over all existing slots, whether in use or not. If another thread takes a newer
-    /// slot that this iteration misses, that thread sees everything that the caller stored before
-    /// this call.
+    /// Iterates over all existing slots, whether in use or not. The iteration may miss a slot that
+    /// is created concurrently, but the thread that takes that slot then sees everything that the
+    /// caller stored before this call.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &S> {
         let chunk_count = *self.chunk_count.lock().unwrap_or_else(PoisonError::into_inner);
         self.chunks[..chunk_count]

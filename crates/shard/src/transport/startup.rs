@@ -34,8 +34,8 @@ impl Shards {
         self.call_journal(index, |reply| JournalRequest::Restore(replays, reply))
     }
 
-    /// Makes the journal of shard `index` automatic: it calls `bell` when it needs its file to be
-    /// created.
+    /// Puts the journal of shard `index` into automatic mode, in which it decides by cost which
+    /// batches to take. It calls `bell` when its file is worth creating.
     pub fn automate_journal(&self, index: usize, bell: Bell) -> Call<(), ControlError> {
         self.call_journal(index, |reply| JournalRequest::MakeAutomatic(bell, reply))
     }
@@ -73,7 +73,8 @@ impl Shards {
         handle.call(&handle.control_acks, None, &MailboxRoute, request)
     }
 
-    /// The deferred partitions of shard `index` for which a request waits.
+    /// Returns the deferred partitions of shard `index` that requests are waiting for, and that
+    /// should therefore be opened.
     pub fn wanted(&self, index: usize) -> Call<Vec<PartitionId>, ControlError> {
         let handle = self.handle(index);
         handle.call(

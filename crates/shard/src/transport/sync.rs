@@ -1,5 +1,5 @@
-//! The transport's atomics, locks and queues. The loom test substitutes its own, so that it checks the
-//! real modules, not a copy.
+//! The transport's atomics, locks and queues. The loom test replaces this module with its own, so
+//! that it checks the real transport code, not a copy.
 
 pub(crate) use std::sync::atomic::{
     AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering, fence,

@@ -1,10 +1,12 @@
-//! Callers that wait for capacity, in order of arrival.
+//! A queue of callers that wait for capacity, in order of arrival.
 //!
-//! Only the first waiter tries to get capacity, and new requests must leave what all waiters have
-//! reserved. A waiter joins and then tries, while a releaser changes its counter and then checks
-//! for waiters. Each has a fence in between, so one of them sees the other.
+//! Only the first waiter tries to acquire capacity, and new requests must not use the capacity that
+//! waiters have reserved. A waiter joins the queue and then tries to acquire. A thread that
+//! releases capacity updates the counter and then checks for waiters. Each has a fence between its
+//! two steps, so at least one of them sees the other.
 //!
-//! A ticket that is not polled blocks the queue, so callers' futures wait through the `watchdog`.
+//! A ticket that is not polled blocks the queue, so futures that callers own must wait through the
+//! `watchdog`.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -89,7 +91,8 @@ impl fmt::Debug for WaitQueue {
 }
 
 impl Ticket {
-    /// Waits until this ticket is the first and `attempt` succeeds. A failed attempt must not wake the queue.
+    /// Waits until this ticket is the first and `attempt` succeeds. A failed `attempt` must not
+    /// call `wake_first`, or the task would keep waking itself.
     pub(crate) async fn until<T>(&self, mut attempt: impl FnMut() -> Option<T>) -> T {
         poll_fn(|cx| {
             let waiter = Waiter::new(cx.waker().clone());

@@ -1,8 +1,9 @@
 //! Takes capacity back from futures that their owners have stopped polling.
 //!
-//! A fair queue keeps capacity for its first waiter, so a waiter that is never polled again would block
-//! the rest. Only time distinguishes it from a waiter on a slow executor. The watchdog therefore owns
-//! whatever a waiter holds, and drops it if a wake-up is not followed by a poll within a grace period.
+//! A fair queue keeps capacity for its first waiter, so a waiter that is never polled again would
+//! block the rest. Only a timeout can distinguish it from a waiter on a slow executor. The watchdog
+//! therefore owns whatever a waiter holds, and drops it if a wake-up is not followed by a poll
+//! within a grace period.
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -41,14 +42,16 @@ struct WatchedFuture {
 }
 
 impl Watchdog {
-    /// `start` is called, on any thread, whenever [`Watchdog::run`] must be spawned.
+    /// Creates a watchdog. `start` is called, on any thread, whenever [`Watchdog::run`] must be
+    /// spawned.
     pub fn new(start: impl Fn(Arc<Watchdog>) + Send + Sync + 'static) -> Arc<Self> {
         Arc::new(Watchdog { state: Mutex::default(), spawn_run: Box::new(start) })
     }
 
-    /// Awaits the future that `wait` returns, or gives `None` after a close. If the caller stops polling,
-    /// that future is dropped. The next poll starts another with twice the grace period, so that a slow
-    /// caller is not starved.
+    /// Awaits the future that `wait` returns. Returns `None` if the watchdog is closed.
+    ///
+    /// If the caller stops polling, that future is dropped. The next poll calls `wait` again and
+    /// doubles the grace period, so that a slow caller is not starved.
     pub async fn acquire<F>(self: &Arc<Self>, mut wait: impl FnMut() -> F) -> Option<F::Output>
     where
         F: Future + Send + 'static,
@@ -61,7 +64,8 @@ impl Watchdog {
         output
     }
 
-    /// Awaits `work` and then drops `permit`. It is dropped earlier if the caller stops polling.
+    /// Awaits `work` and then drops `permit`. The permit is dropped earlier if the caller stops
+    /// polling.
     pub async fn hold<T>(
         self: &Arc<Self>,
         permit: impl Send + 'static,
@@ -74,14 +78,15 @@ impl Watchdog {
         }
     }
 
-    /// Calls `poll` until it is ready. Returns `None` if `held` was taken away first.
+    /// Calls `poll` until it is ready. Returns `None` if the watchdog has dropped `held` before
+    /// then.
     async fn watch<H: Send + 'static, T>(
         self: &Arc<Self>,
         held: H,
         grace: u32,
         mut poll: impl FnMut(&mut H, &mut Context<'_>) -> Poll<T>,
     ) -> Option<T> {
-        // Only this future takes the lock.
+        // Only this future takes the lock, so it is never contended.
         let owned = Arc::new(std::sync::Mutex::new(held));
         let held = Arc::downgrade(&owned);
         let registration =
@@ -109,7 +114,8 @@ impl Watchdog {
         Some(Registration(Arc::new(EntryWaker { watchdog: Arc::clone(self), id })))
     }
 
-    /// Checks the futures at intervals, until none is waiting to be polled.
+    /// Checks the watched futures at intervals, until every future that was woken has been polled
+    /// or has expired.
     pub async fn run<F: Future<Output = ()>>(&self, sleep: impl Fn(Duration) -> F) {
         loop {
             sleep(TICK).await;
@@ -119,7 +125,8 @@ impl Watchdog {
         }
     }
 
-    /// Drops what overdue futures hold. Returns whether another tick is needed.
+    /// Drops the resources of futures whose grace period has expired. Returns whether another tick
+    /// is needed.
     fn tick(&self) -> bool {
         let (mut state, mut overdue, mut others) = (self.lock(), Vec::new(), Vec::new());
         for (id, entry) in state.entries.iter_mut().filter(|(_, entry)| entry.waiter.is_none()) {
@@ -142,7 +149,8 @@ impl Watchdog {
         is_running
     }
 
-    /// Wakes every future and drops what it holds. [`Watchdog::acquire`] fails from now on.
+    /// Wakes every watched future and drops the resources that it holds. [`Watchdog::acquire`]
+    /// fails from now on.
     pub fn close(&self) {
         let mut state = self.lock();
         state.is_closed = true;
@@ -177,11 +185,12 @@ impl Wake for EntryWaker {
     }
 }
 
-/// Removes its entry when dropped.
+/// A guard that removes a watched future's entry when it is dropped.
 struct Registration(Arc<EntryWaker>);
 
 impl Registration {
-    /// Records a poll. Returns false if the entry is gone.
+    /// Records that the future was polled, and resets its grace period. Returns false if its entry
+    /// was removed.
     fn renew(&self, waker: &Waker, grace: u32) -> bool {
         let mut waiter = Some(Waiter::new(waker.clone()));
         let mut state = self.0.watchdog.lock();

@@ -1,5 +1,5 @@
 //! The shard's side of [`crate::transport::polling`]: the shard busy-polls instead of sleeping
-//! while a thread blocks on it.
+//! while another thread is blocked waiting for its response.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use crate::transport::records::Lend;
 use crate::worker::shard::{BytesOf, Shard, ShardState};
 
 impl<P: Platform, L: Lend<BytesOf<P>>> Shard<P, L> {
-    /// Lets this shard and a thread that blocks on it poll briefly before they sleep.
+    /// Lets this shard, and a thread that blocks on it, busy-poll briefly before they sleep.
     pub fn poll_before_sleeping(&self, scheduler: Scheduler) {
         let (handle, polling) =
             (&self.state.endpoint.handle, Arc::new(BusyPollState::new(scheduler)));

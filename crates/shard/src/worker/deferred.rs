@@ -80,7 +80,7 @@ impl DeferredPartitions {
         }
     }
 
-    /// The deferred partitions that have been requested but not opened yet.
+    /// The deferred partitions that should be opened because a request waits for them.
     pub(crate) fn requested(&self) -> Vec<PartitionId> {
         let entries = self.entries.borrow();
         let mut requested = self.requested.borrow_mut();

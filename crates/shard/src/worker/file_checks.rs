@@ -15,12 +15,14 @@ use crate::transport::records::Lend;
 use crate::worker::shard::{BytesOf, Shard, ShardState};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Partitions that are checked per interval. If the shard has more, they take turns.
+/// The maximum number of partitions that are checked per interval. Any others are checked in the
+/// following intervals.
 const PARTITIONS_PER_CHECK_MAX: usize = 1024;
 /// The number of path lookups in one request to the disk.
 const LOOKUPS_PER_REQUEST: usize = 64;
 
-/// Each target has at most one check in flight, so a device that hangs delays only its own checks.
+/// The subject of a file check. Each target has at most one check in flight, so a device that hangs
+/// delays only its own checks.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum CheckTarget {
     Journal,

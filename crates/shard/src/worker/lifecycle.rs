@@ -171,7 +171,6 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
         }
     }
 
-    /// Closes one partition.
     pub(crate) fn close(self: &Rc<Self>, id: PartitionId, reply: Reply<(), ControlError>) {
         let was_deferred = self.deferred.close(id);
         let begun = self.partitions.borrow_mut().begin_closing(id);

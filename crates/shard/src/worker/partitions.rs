@@ -126,7 +126,7 @@ impl<P: Platform> Partitions<P> {
         }
     }
 
-    /// Returns the partition if it is open.
+    /// Returns the partition if it is open and neither paused nor draining.
     pub(crate) fn get(&self, id: PartitionId) -> Option<OpenPartition<P>> {
         match self.entries.get(&id) {
             Some(PartitionState::Serving(partition)) => Some(partition.clone()),

@@ -1,4 +1,5 @@
-//! Serves polls on their shard: inline if the messages are in memory, otherwise in a task.
+//! Serves polls on their shard: inline (without spawning a task) if the messages are in memory,
+//! otherwise in a task.
 
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
@@ -24,7 +25,7 @@ const INLINE_BYTES_MAX: usize = 4 << 20;
 /// The minimum number of bytes that a poll counts towards the inline limit.
 const CHARGED_BYTES_MIN: usize = 64 << 10;
 
-/// Decides whether a poll may be served inline, without a task.
+/// The state that decides whether a poll may be served inline, without a task.
 #[derive(Default)]
 pub(crate) struct InlinePolls {
     inline_bytes: Cell<usize>,
@@ -147,8 +148,8 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
                 };
                 what.zip(timer).into_iter().for_each(|(what, timer)| timer.report_latency(what));
             }
-            // Replication reads only to learn what a replica holds, so a hole is not reported here.
-            // Repair reports any hole that it cannot fill.
+            // Replication reads only to learn what a replica holds, so missing offsets (a hole) are
+            // not reported here. Repair reports any hole that it cannot fill.
             Err(error) if error.is_hole() && matches!(reader, Reader::Replicator) => {}
             Err(error @ (Corrupt { .. } | Unreadable { .. })) => {
                 self.reporter.report_event(id, &ShardNotice::Damaged(error));

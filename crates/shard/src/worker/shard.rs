@@ -66,8 +66,7 @@ pub(crate) struct ShardState<P: Platform, L> {
     /// Polls that wait for messages.
     pub(crate) long_polls: Rc<LongPolls>,
     pub(crate) inline_polls: InlinePolls,
-    /// Open requests that wait because `limits.openings` opens are already running. The next field
-    /// counts the running ones.
+    /// Open requests that wait because `limits.openings` opens are already running.
     pub(crate) queued_opens: RefCell<VecDeque<OpenRequest>>,
     pub(crate) running_opens: Cell<usize>,
     /// Set by the first request to close the shard.
@@ -75,7 +74,7 @@ pub(crate) struct ShardState<P: Platform, L> {
     pub(crate) request_count: Cell<u64>,
     pub(crate) drain_count: Cell<u64>,
     pub(crate) retention_rules: RetentionRules,
-    /// Whether a task is measuring sealed segments.
+    /// Whether a background task is measuring the storage usage of sealed segments.
     pub(crate) is_measuring_segments: Cell<bool>,
     pub(crate) reporter: EventReporter,
 }

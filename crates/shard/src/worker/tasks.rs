@@ -1,11 +1,10 @@
-//! Counts a shard's running tasks, so that a close can wait for them.
+//! Counts a shard's running tasks, so that a shutdown can wait for them.
 
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
 use std::rc::Rc;
 use std::task::{Poll, Waker};
 
-/// A counter of running tasks.
 #[derive(Clone, Default)]
 pub(crate) struct TaskCounter {
     inner: Rc<Inner>,
@@ -28,7 +27,6 @@ impl TaskCounter {
         TaskGuard(Rc::clone(&self.inner))
     }
 
-    /// The number of running tasks.
     pub(crate) fn running(&self) -> usize {
         self.inner.running.get()
     }

@@ -17,8 +17,8 @@ use crate::worker::shard::{BytesOf, ShardState};
 /// The number of partitions to process before yielding to other tasks.
 const PARTITIONS_PER_YIELD: usize = 64;
 
-/// A request for known usage sleeps at most this many times while it waits for the measurement that
-/// it started.
+/// The maximum number of intervals for which a `KnownUsage` request waits for the segment
+/// measurement that it started. It then responds with what is known.
 const MEASUREMENT_CHECKS_MAX: usize = 50;
 const MEASUREMENT_CHECK_INTERVAL: Duration = Duration::from_millis(5);
 
@@ -121,7 +121,8 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
         all
     }
 
-    /// Measures the sealed segments of these partitions, one at a time.
+    /// Measures the storage usage of the sealed segments of these partitions, one partition at a
+    /// time.
     async fn measure_segments(self: Rc<Self>, ids: Vec<PartitionId>) {
         for id in ids.into_iter().take_while(|_| !self.is_shutting_down()) {
             let Some(partition) = self.partitions.borrow().get(id) else { continue };

@@ -22,7 +22,7 @@ loom::lazy_static! {
 }
 
 mod buffer {
-    /// A buffer whose last owner reuses the memory.
+    /// A mock of the runtime's buffer. Dropping its last clone marks the memory as reused.
     #[derive(Clone, Default)]
     pub(super) struct RealBytes(pub(super) std::rc::Rc<[u8; 2]>);
 
@@ -51,7 +51,7 @@ mod tasks {
     use std::num::NonZero;
     use std::ptr::NonNull;
 
-    /// A task, by its index.
+    /// A mock of a woken task, identified by its index.
     pub(super) struct ReadyTask(pub(super) usize);
 
     impl ReadyTask {

@@ -1,4 +1,5 @@
-//! Sends that wait for the budgets of a client and a shard. A lost wake-up is a deadlock, which loom reports.
+//! Loom models of sends that wait for the budgets of a client and a shard. A lost wake-up is a
+//! deadlock, which loom reports.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -103,7 +104,8 @@ async fn send(watchdog: &Arc<Watchdog>, shard: &Arc<Budget>) -> bool {
 #[test]
 fn an_unpolled_send_does_not_block_the_next_waiter() {
     check(|| {
-        // Time passes arbitrarily fast, so the polled send can lose its position too.
+        // The watchdog's sleeps end immediately, so even the send that is being polled can lose its
+        // queue position.
         let watchdog = Watchdog::new(|watchdog| {
             spawn(move || block_on(watchdog.run(|_| async {})));
         });

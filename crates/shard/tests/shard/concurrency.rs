@@ -1,4 +1,5 @@
-//! Tests for concurrency bugs that were reported in other storage engines, one test per report.
+//! Tests for concurrency bugs that were reported in other storage engines, one test per report. The
+//! ids, such as CON-5, refer to `crates/storage/tests/known-failures.md`.
 
 use crate::common::*;
 

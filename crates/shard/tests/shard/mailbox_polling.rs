@@ -42,7 +42,7 @@ fn partition_owned_by(shards: &Shards, owner: usize) -> corelog_shard::Partition
     (0..).map(id).find(|id| shards.owner(*id) == owner).unwrap()
 }
 
-/// Starts a call to shard `of`, which is not running, and registers `wakes` as its waker on this
+/// Starts a call to shard `owner`, which is not running, and registers `wakes` as its waker on this
 /// thread.
 fn pending_call(shards: &Shards, owner: usize, wakes: &Arc<WakeCounter>) -> WatermarksCall {
     let client = shards.client(&ClientLimits::default());

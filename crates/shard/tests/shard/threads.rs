@@ -28,7 +28,7 @@ fn start_shard_threads(
     start_shard_threads_with(count, partitions, limits, |_| {})
 }
 
-/// As [`start`], but each shard first calls `spawn_tasks` with its context.
+/// As [`start_shard_threads`], but each shard first calls `spawn_tasks` with its context.
 fn start_shard_threads_with(
     count: usize,
     partitions: u32,
@@ -53,8 +53,8 @@ fn start_shard_threads_with(
                     let spinner = spawn.clone();
                     spawn.spawn(async move {
                         for turn in 0_u64.. {
-                            // Yield the CPU only rarely: on a busy machine, it gives away a whole
-                            // time slice.
+                            // Yield the CPU only rarely, because on a busy machine each yield costs
+                            // a whole time slice.
                             if turn.is_multiple_of(128) {
                                 thread::yield_now();
                             }

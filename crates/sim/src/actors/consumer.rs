@@ -191,7 +191,8 @@ async fn check_stored_offset(
     }
 }
 
-/// Returns the partition's incarnation, and the number of external changes to its stored offsets.
+/// Returns the partition's incarnation, and a counter that changes when the deletion of a consumer
+/// group begins or ends.
 fn offset_versions(world: &World, partition: usize) -> (u64, u64) {
     let oracle = world.partitions[partition].oracle.borrow();
     (oracle.incarnation(), oracle.external_offset_changes())

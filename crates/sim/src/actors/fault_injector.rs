@@ -241,8 +241,8 @@ async fn disturb_clock(world: &World, rng: &mut Rng) {
     if rng.chance(1, 3) {
         world.log_event("the ceiling of the clock is held");
         clock.hold_ceiling(true);
-        // The timestamp upper bound is up to two seconds ahead, so the clock must be stepped to
-        // reach it.
+        // The clock's timestamp upper bound is up to two seconds ahead of the current time. Step
+        // the clock so that it can reach the bound.
         clock.step(rng.between(0, 3_000_000) as i64);
         world.latest_us();
         world.sleep_us(rng.between(1_000, 100_000)).await;

@@ -108,10 +108,10 @@ pub(super) struct ConsumerOffsets {
 }
 
 impl ConsumerOffsets {
-    /// Records that the partition was opened and its log ends at `end`. With `lost`, read errors
-    /// may have left any value. A recovered offset may be a killed process's unsynced write, so it
-    /// is durable only a second after `at_us`. Returns the number of possible offsets that were
-    /// lowered to fit the log.
+    /// Records that the partition was opened and its log ends at `end`. With `had_read_errors`, a
+    /// recovered offset may have any value. A recovered offset may be a killed process's unsynced
+    /// write, so it is durable only a second after `at_us`. Returns the number of possible offsets
+    /// that were lowered to fit the log.
     pub(super) fn record_open(&mut self, end: u64, had_read_errors: bool, at_us: u64) -> u64 {
         let mut lowered = 0;
         for history in self.histories.values_mut() {
@@ -142,7 +142,7 @@ impl ConsumerOffsets {
         lowered
     }
 
-    /// Records a crash. Offsets that were only in memory can no longer become durable with time.
+    /// Records a crash. Offsets that were not yet durable no longer become durable as time passes.
     pub(super) fn record_crash(&mut self) {
         let updates = self.histories.values_mut().flat_map(|history| &mut history.updates);
         updates.for_each(|update| update.at_us = u64::MAX);
@@ -154,8 +154,8 @@ impl ConsumerOffsets {
         history.for_each(|history| history.durable_from = history.current_from);
     }
 
-    /// Returns an upper bound of the lowest stored offset, or `None` if possibly no consumer has an
-    /// offset.
+    /// Returns an upper bound of the lowest stored offset, or `None` unless some consumer certainly
+    /// has an offset.
     pub(super) fn lowest_offset_upper_bound(&self) -> Option<u64> {
         self.histories.values().filter_map(OffsetHistory::highest).min()
     }

@@ -31,10 +31,10 @@ pub(super) struct KnownDamage {
     /// The next recovery may truncate the log from this offset, because it treats damage above the
     /// durable mark as a torn tail.
     truncatable_from: Option<u64>,
-    /// Offsets whose batches a damaged journal cannot deliver.
+    /// The offset ranges whose batches were lost to journal damage.
     lost_from_journal: Vec<Range<u64>>,
-    /// The first lost offset that no recovery has handled yet. The next field says whether the log
-    /// may end there.
+    /// The first offset that was lost to journal damage since the last recovery. The next field
+    /// says whether the log may end there.
     journal_loss: Option<u64>,
     ends_at_journal_loss: bool,
 }
@@ -50,7 +50,8 @@ impl KnownDamage {
         self.truncatable_from.into_iter().chain(loss).fold(guaranteed_end, u64::min)
     }
 
-    /// The segments that begin at or before `offset`, and the offset itself.
+    /// Returns the first offsets of the segments that begin at or before `offset`, followed by
+    /// `offset` itself.
     pub(super) fn segments_up_to(&self, offset: u64) -> Vec<u64> {
         self.segments.range(..=offset).copied().chain([offset]).collect()
     }
@@ -59,7 +60,7 @@ impl KnownDamage {
         self.segments.range(..=offset).next_back().copied().unwrap_or(0)
     }
 
-    /// Damaged bytes of a segment.
+    /// Returns the damaged byte ranges of a segment.
     fn ranges_in(&self, segment: u64) -> impl Iterator<Item = &Range<u64>> {
         self.damaged_ranges.iter().filter(move |(of, _)| *of == segment).map(|(_, range)| range)
     }
@@ -94,8 +95,8 @@ impl Oracle {
         self.damage.ends_at_journal_loss = true;
     }
 
-    /// Allows the batches below `end` that the last crash could lose to be missing, with their
-    /// offsets still assigned.
+    /// Allows the batches below `end` that were not guaranteed to survive the last crash to be
+    /// missing. Their offsets stay assigned.
     pub(crate) fn allow_torn_journal_below(&mut self, end: u64) {
         self.damage
             .lost_from_journal

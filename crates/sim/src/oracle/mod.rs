@@ -85,8 +85,8 @@ pub(crate) struct Oracle {
     kill_safe_end: u64,
     /// Everything below this offset must survive a power cut.
     power_cut_safe_end: u64,
-    /// Flushes have confirmed that calls below these numbers reached `Written` and `Durable`,
-    /// respectively.
+    /// The number of append calls that completed flushes have covered: `[0]` for `Ack::Written`,
+    /// `[1]` for `Ack::Durable`.
     flushed: [usize; 2],
     /// The log's end when it was last opened. Later appends get offsets from here on.
     end_at_open: u64,
@@ -154,7 +154,7 @@ impl Oracle {
         self.calls += 1;
     }
 
-    /// Records and checks the acknowledgement of batch `call`.
+    /// Records and checks the acknowledgement of a batch.
     pub(crate) fn record_ack(
         &mut self,
         batch_number: usize,
@@ -180,7 +180,7 @@ impl Oracle {
         Ok(())
     }
 
-    /// Records that batch `call` was refused. Fails if the batch is known to be in the log.
+    /// Records that a batch was refused. Fails if the batch is known to be in the log.
     pub(crate) fn record_refusal(&mut self, batch_number: usize) -> Result<(), Violation> {
         if self.is_from_old_incarnation(batch_number) {
             return Ok(());
@@ -248,7 +248,7 @@ impl Oracle {
         }
     }
 
-    /// Records that batch `call` is stored at offset `base`, and checks that against the known log.
+    /// Records that a batch is stored at offset `base`, and checks that against the known log.
     fn record_stored_batch(
         &mut self,
         batch_number: usize,

@@ -76,8 +76,8 @@ impl Oracle {
         Ok(())
     }
 
-    /// Records and checks the watermarks after recovery. With `lost`, read errors may have left the
-    /// stored consumer offsets with any value.
+    /// Records and checks the watermarks after recovery. With `had_read_errors`, the recovered
+    /// consumer offsets may have any value.
     pub(crate) fn record_open(
         &mut self,
         marks: Watermarks,

@@ -22,8 +22,9 @@ pub(super) struct RetentionState {
     was_deletion_requested: bool,
     /// The rule that was in force, if any.
     rule: Option<Retention>,
-    /// The highest value that the lowest stored consumer offset may have had since the barrier was
-    /// reset. `None` if possibly no consumer had an offset.
+    /// Retention and deletions must not remove messages after this offset. It is the highest value
+    /// that the lowest stored consumer offset may have had since the last reset. `None` if possibly
+    /// no consumer had an offset.
     consumer_barrier: Option<u64>,
 }
 
@@ -42,13 +43,13 @@ impl Oracle {
         self.retention.rule = Some(rule);
     }
 
-    /// Resets the barrier to the current consumer offsets. Call it only while no operation can move
-    /// the start, when earlier offsets no longer matter.
+    /// Recomputes `consumer_barrier` from the current consumer offsets, discarding earlier ones.
+    /// Call it only while no operation can move the log's start.
     pub(crate) fn reset_consumer_barrier(&mut self) {
         self.retention.consumer_barrier = self.consumers.lowest_offset_upper_bound();
     }
 
-    /// Raises the barrier if the lowest stored offset may have increased.
+    /// Raises `consumer_barrier` if the lowest stored offset may have increased.
     pub(super) fn update_consumer_barrier(&mut self) {
         self.retention.consumer_barrier =
             match (self.retention.consumer_barrier, self.consumers.lowest_offset_upper_bound()) {

@@ -193,7 +193,7 @@ fn the_start_advances_only_as_requests_and_retention_allow() {
     };
     moved(by_age, 2, 16).unwrap();
     moved(by_age, 2, 15).unwrap_err();
-    // By size: no batch has 2,000 bytes.
+    // By size: the three batches together are smaller than the limit, so none may be deleted.
     let by_size = |oracle: &mut Oracle| {
         let sealed_bytes = Some(6_000);
         oracle.set_retention_rule(corelog_storage::Retention { expiry: None, sealed_bytes });
@@ -222,7 +222,8 @@ fn a_deletion_must_keep_messages_that_a_consumer_has_not_read() {
     moved(0, 1).unwrap();
     moved(0, 2).unwrap_err();
     moved(1, 2).unwrap();
-    // A higher offset that was stored before the barrier was reset does not allow the deletion.
+    // The consumer lowered its offset before the deletion, so its earlier, higher offset no longer
+    // counts.
     let mut oracle = oracle_with_acked_appends([Ack::Durable; 3]);
     for stored in [2, 0] {
         let attempt = oracle.record_offset_attempt(consumer_key(1), OffsetValue::At(stored), 1);

@@ -25,9 +25,9 @@ pub(super) enum Reply {
 /// The effect that a failed request may have had on the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ErrorClass {
-    /// The request does not fit the log, which is unchanged.
+    /// The request is invalid for the current log. The log is unchanged.
     Invalid,
-    /// A snapshot exists. The log is unchanged.
+    /// The request was refused because a snapshot exists. The log is unchanged.
     Pinned,
     /// An I/O error left the log unchanged.
     Unchanged,

@@ -1,11 +1,12 @@
 //! The replica scenario: one partition on one shard, with pipelined requests, I/O errors and
-//! crashes. The seed enables the journal, tiering and holes independently.
+//! crashes. The seed enables the journal, tiering and holes (offsets whose batches only the peers
+//! have) independently.
 //!
 //! | file | job |
 //! | --- | --- |
 //! | `requests` | generates random requests |
 //! | `calls` | sends them and classifies the responses |
-//! | `copies` | the repair source and the bucket |
+//! | `remote_copies` | the repair source and the bucket |
 //! | `oracle` | the logs that are consistent with the responses |
 //! | `process` | one process: recovers the log, compares it with the oracle, sends requests |
 //! | `world` | the state that survives a crash: the disk, its hard links, the history |
@@ -28,10 +29,10 @@ use process::Process;
 use requests::Request;
 use world::World;
 
-/// Task polls after which a process counts as stuck.
+/// The number of task polls after which a process counts as stuck.
 const STEPS_MAX: u64 = 2_000_000;
 
-/// The error describes a violated guarantee.
+/// The result of a check. The error describes the violated guarantee.
 type CheckResult<T = ()> = Result<T, String>;
 
 pub(crate) fn run(seed: u64, events: usize) -> Result<Report, Box<Failure>> {

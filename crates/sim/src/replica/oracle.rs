@@ -41,8 +41,8 @@ impl fmt::Debug for ReadResult {
 /// One possible log.
 #[derive(Debug, Clone, Default)]
 pub(super) struct LogModel {
-    /// The batches from `origin` to `end`. Trimmed batches are kept, because a read may overtake a
-    /// trim.
+    /// The batches from `initial_start` to `end`. Trimmed batches are kept, because a read may
+    /// overtake a trim.
     pub(super) batches: Vec<Rc<Batch>>,
     /// The start after the last recovery or reset.
     pub(super) initial_start: u64,
@@ -156,7 +156,7 @@ impl LogModel {
         self.batches.iter().filter(move |batch| overlaps(&batch.offsets))
     }
 
-    /// Whether `seen` matches a part of this log that the reader is allowed to see.
+    /// Whether the read's result matches a part of this log that the reader is allowed to see.
     fn contains(&self, ReadResult { offsets, content }: &ReadResult) -> bool {
         let mut batches = self.overlapping(offsets);
         match content {
@@ -181,7 +181,7 @@ impl LogModel {
         }
     }
 
-    /// True if `request` may return `seen` from this log.
+    /// Whether `request` may return `read` from this log.
     fn may_return(&self, request: &Request, read: &ReadResult) -> bool {
         let (from, limit) = match *request {
             Request::Poll(query) => (query.from, self.visible),
@@ -276,7 +276,7 @@ impl Oracle {
         Ok(())
     }
 
-    /// The oldest pending request succeeded.
+    /// Records that the oldest pending request succeeded.
     pub(super) fn record_success(&mut self, reply: Reply) -> CheckResult {
         let (enforce_fsync, index, request) =
             (self.enforce_fsync, self.past_logs.len(), self.pending[0].clone());
@@ -314,17 +314,17 @@ impl Oracle {
         Ok(())
     }
 
-    /// The oldest pending request was refused as invalid.
+    /// Records that the oldest pending request was refused as invalid.
     pub(super) fn record_invalid(&mut self) -> CheckResult {
         self.step(|log, request| log.after(request).is_none().then_some(log))
     }
 
-    /// The oldest pending request failed and changed nothing.
+    /// Records that the oldest pending request failed and changed nothing.
     pub(super) fn record_unchanged(&mut self) -> CheckResult {
         self.step(|log, _| Some(log))
     }
 
-    /// The oldest pending request may have taken effect.
+    /// Records that the oldest pending request may or may not have taken effect.
     pub(super) fn record_unknown(&mut self) -> CheckResult {
         self.step(LogModel::possible_after)
     }

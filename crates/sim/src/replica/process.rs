@@ -144,8 +144,8 @@ impl<'a> Process<'a> {
         Ok(())
     }
 
-    /// Commits a sealed segment just before a slow journal drain, so that the segment's upload and
-    /// eviction overtake the drain.
+    /// Fills and seals a segment, then makes it visible just before a slow journal drain, so that
+    /// its upload and eviction overtake the drain.
     async fn drain_slowly(&mut self, has_faults: bool) -> CheckResult<bool> {
         let script = Request::fill_segment_script(self.world.oracle.borrow().log(), &mut self.rng);
         if !self.run_pipeline(script, has_faults).await? {
@@ -175,8 +175,8 @@ impl<'a> Process<'a> {
         }
     }
 
-    /// Commits everything and repairs the peers. Every hole must then be filled, and every sealed
-    /// segment published.
+    /// Makes the whole log visible and gives the peers an intact copy. Every hole must then be
+    /// filled, and every sealed segment published.
     async fn check_repair_and_upload(&self) -> CheckResult {
         let world = self.world;
         if world.peers.is_none() && world.tier.is_none() {
@@ -218,7 +218,8 @@ impl<'a> Process<'a> {
         Ok(())
     }
 
-    /// Sends `script`, or else random requests, then checks their responses. False if the log needs recovery.
+    /// Sends `script`, or else random requests, then checks their responses. Returns false if the
+    /// log needs recovery.
     async fn run_pipeline(&mut self, script: Vec<Request>, has_faults: bool) -> CheckResult<bool> {
         let (world, mut calls) = (self.world, Vec::new());
         let mut expected = world.oracle.borrow().log().clone();

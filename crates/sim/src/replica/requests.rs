@@ -24,7 +24,7 @@ const US_PER_OFFSET: u64 = 1_000;
 
 /// A batch whose header already has its offset and timestamp.
 pub(super) struct Batch {
-    /// Unique in a run.
+    /// The batch's identifier, which is unique within a run.
     pub(super) number: u64,
     pub(super) offsets: Range<u64>,
     pub(super) bytes: Bytes,
@@ -43,7 +43,7 @@ impl Batch {
             builder.push(message.origin_timestamp(1)).expect("far below the limits of a batch");
         }
         let mut bytes = builder.finish().expect("at least one message");
-        // A replacement may be older than the batch that it replaces.
+        // A batch that replaces a truncated batch may have a lower timestamp than the original.
         let timestamp = offset * US_PER_OFFSET + rng.between(1, US_PER_OFFSET - 1);
         let header = admit(&bytes).expect("a valid batch").stamp(0, offset, timestamp);
         bytes[..BATCH_HEADER_LEN].copy_from_slice(&header);
@@ -75,7 +75,7 @@ pub(super) enum Request {
 }
 
 impl Request {
-    /// Returns a random `Expect` request, which is valid only for exactly this log.
+    /// Returns a random `ExpectOffsets` request, which is valid only for exactly this log.
     pub(super) fn random_expect(log: &LogModel, rng: &mut Rng) -> Self {
         let mut missing: Vec<Rc<Batch>> = Vec::new();
         for _ in 0..rng.below(6) {
@@ -101,8 +101,8 @@ impl Request {
         [0, 4, 8].map(append).into()
     }
 
-    /// Returns requests that append a small batch to the journal, then a large hidden batch that
-    /// forces a drain.
+    /// Returns requests that append a small batch to the journal, then a large batch beyond the
+    /// visible end, which forces a drain.
     pub(super) fn drain_script(log: &LogModel, rng: &mut Rng) -> Vec<Self> {
         let mut append = |offset, len| {
             Request::Append(Rc::new(Batch::with_shape(offset, (1, len), rng)), Ack::Durable)

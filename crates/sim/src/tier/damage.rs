@@ -69,7 +69,8 @@ fn damage_bytes(bytes: &[u8], rng: &mut Rng) -> Option<Vec<u8>> {
 
 impl World {
     /// Damages random files and objects. The local manifest is damaged only if the last process
-    /// `was_settled`, because without it recovery cannot distinguish a torn tail from damage.
+    /// finished all its work (`was_settled`), because without the manifest recovery cannot
+    /// distinguish a torn tail from damage.
     pub(super) fn inject_damage(&self, rng: &mut Rng, was_settled: bool) {
         let segments = self.published.borrow().segments.clone();
         if self.is_restoring.get() || segments.is_empty() {
@@ -103,7 +104,8 @@ impl World {
 
     fn damage_segment(&self, segment: RemoteSegment, rng: &mut Rng) {
         let name = segment_file_name(segment.base);
-        // A power cut or a lost manifest can undo a repair, so the other copy stays untouched.
+        // Never damage both copies of a segment, even after a repair. A power cut or a lost
+        // manifest can undo the repair.
         let is_damaged = self.damage.borrow().local_segments.contains(&segment.base)
             || self.damage.borrow().log_objects.contains(&segment.base);
         let Some(bytes) = self.read_file(&name).filter(|_| !is_damaged) else { return };

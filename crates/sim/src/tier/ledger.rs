@@ -13,7 +13,8 @@ pub(super) struct NodeLedger {
     pub(super) number: usize,
     /// The node's durable record of its ownership of the bucket.
     pub(super) owner: Cell<Owner>,
-    /// For each node up to this one, the first offset that it wrote.
+    /// The first offset written by each of this node's predecessors and by the node itself, indexed
+    /// by node number.
     pub(super) writer_start_offsets: Vec<u64>,
     /// Every message below this offset was acknowledged as durable.
     pub(super) durable_end: Cell<u64>,
@@ -28,8 +29,9 @@ pub(super) struct NodeLedger {
     /// An earlier version of the bucket's manifest, which injected damage may put back.
     pub(super) older_manifest: RefCell<Option<Vec<u8>>>,
     /// Whether the local manifest was lost and rebuilt. A rebuilt manifest does not record whether
-    /// its start came from a trim or was guessed from the files. Without the copy of the bucket's
-    /// manifest it counts as guessed, which undoes an unpublished trim.
+    /// the log's start came from a trim or was inferred from the files. If the local copy of the
+    /// bucket's manifest is lost too, the start counts as inferred, which undoes an unpublished
+    /// trim.
     pub(super) has_rebuilt_manifest: Cell<bool>,
 }
 

@@ -29,10 +29,10 @@ use crate::{Failure, Probe, Report, Scenario};
 use node::{Node, StartMode};
 use world::World;
 
-/// Task polls after which a process without faults counts as stuck.
+/// The number of task polls after which a process without faults counts as stuck.
 const STEPS_MAX: u64 = 3_000_000;
 
-/// The error describes a violated guarantee.
+/// The result of a check. The error describes the violated guarantee.
 type CheckResult<T = ()> = Result<T, String>;
 
 pub(crate) fn run(seed: u64, events: usize) -> Result<Report, Box<Failure>> {

@@ -25,7 +25,7 @@ use crate::{Probe, journal_tier_setup};
 
 const ID: PartitionId = PartitionId::new(0, 0, 0);
 
-/// How a node is started. Only a service may delete.
+/// How a node is started. Only a `Service` node may delete segments or objects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum StartMode {
     Service,
@@ -33,7 +33,8 @@ pub(super) enum StartMode {
     Backup,
     /// The node was fenced in an earlier process.
     Fenced,
-    /// A copy of the node's directory that only the bucket shows to be outdated.
+    /// The node runs on an outdated copy of its directory, which it can detect only by reading the
+    /// bucket.
     StaleCopy,
 }
 
@@ -141,7 +142,8 @@ impl<'a> Node<'a> {
     }
 
     fn is_start_guessed(&self) -> bool {
-        // The world tracks only the owner's damage, and a restore does not repair the former owner.
+        // `World::damage` describes only the current owner. A restore clears it, although the
+        // former owner's files stay damaged.
         let is_replaced = self.world.owner_ledger().number != self.ledger.number;
         self.has_lost_start && (is_replaced || self.world.damage.borrow().in_manifest_copy)
     }
@@ -209,7 +211,7 @@ impl<'a> Node<'a> {
     /// Whether a poll from `from` may report corruption: after an injected bad read, or while
     /// faults prevent a repair from the bucket.
     fn may_be_corrupt(&self, from: From) -> bool {
-        // A lookup by time needs the repaired file.
+        // A poll by timestamp needs the repaired file, so disk faults can block it too.
         let is_blocked = self.world.has_store_faults.get()
             || (self.has_disk_faults.get() && matches!(from, From::Timestamp(_)));
         self.may_misread.get()

@@ -34,7 +34,7 @@ pub(super) struct World {
     pub(super) backlog: Cell<BacklogState>,
     pub(super) history: Rc<RefCell<History>>,
     pub(super) probes: RefCell<Probes>,
-    /// A restore has begun, so the last node may be fenced.
+    /// A restore has begun, so the current owner may already be fenced.
     pub(super) is_restoring: Cell<bool>,
     pub(super) has_store_faults: Cell<bool>,
     pub(super) damage: Rc<RefCell<InjectedDamage>>,
@@ -56,7 +56,8 @@ fn check_bucket_invariants(
     if now.generation < before.generation {
         return Err(format!("generation {} overwrote {}", now.generation, before.generation));
     }
-    // Local segments that only a lost manifest listed are uploaded again.
+    // The end may move back only after the bucket's manifest was damaged. The local segments that
+    // it listed are then uploaded again.
     if now.start < before.start || (now.end() < before.end() && damage.remote_manifest.is_none()) {
         return Err(format!("the manifest went back from {before:?} to {now:?}"));
     }

@@ -30,7 +30,8 @@ fn first_failure_in(
     *failure
 }
 
-/// `canary` must lose acknowledged batches: at the end of the log, or as a gap that replay finds.
+/// Asserts that `canary` loses acknowledged batches: at the end of the log, or as a gap that replay
+/// finds.
 fn assert_loses_batches(canary: Canary) {
     let failure = first_failure_in(Scenario::Journal, canary, |failure| {
         ["was promised", "JournaledBatches"].iter().any(|sign| failure.violation.contains(sign))

@@ -1,4 +1,5 @@
-//! A sample of the journal scenario: the guarantees hold, and its rare states are reached.
+//! Runs a sample of the journal scenario's seeds. The guarantees must hold, and every rare state
+//! must be reached.
 
 use corelog_sim::{Campaign, CampaignResult, Probes, Scenario};
 

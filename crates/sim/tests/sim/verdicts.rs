@@ -308,10 +308,10 @@ enum SkipReason {
     /// The batch followed a torn write above the durable mark, so recovery truncated it and kept a
     /// copy in quarantine.
     Quarantined,
-    /// The batch is at the wrong position, which no real device causes. A reader serves only
-    /// batches whose offset and position both fit, until a repair relocates the batch. If the
-    /// durable mark or the number of lost bytes before it rules out its offset, the log ends before
-    /// the batch, and only recovery reports the damage.
+    /// The batch is at the wrong position, which no real device causes. Until a repair relocates
+    /// it, readers do not serve it, because they check both offset and position. If its offset
+    /// contradicts the durable mark or the number of lost bytes before it, the log ends before the
+    /// batch, and only recovery reports the damage.
     Moved,
     /// The batch has moved, and `verify` does not count it. `verify` either mistakes the batch for
     /// part of a message's payload and reports it as lost, or classifies the damage before it as a
@@ -508,7 +508,8 @@ async fn run_workload(sim: &Sim, rng: &mut Rng, rolls: bool) {
     }
 }
 
-/// TOOL-1: `verify` reports no findings for logs that the engine has written.
+/// `verify` reports no findings for logs that the engine has written (TOOL-1 in
+/// `known-failures.md`).
 #[test]
 fn verify_reports_undamaged_logs_as_clean() {
     let mut rolled = 0;

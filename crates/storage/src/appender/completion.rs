@@ -28,7 +28,7 @@ impl<D: Disk, A> Appender<D, A> {
         }
         self.watermarks.raise(Ack::Written, self.written.next_offset);
         if self.config.enforce_fsync {
-            // Every write of such a topic is durable when it completes.
+            // With `enforce_fsync`, every write is synchronous, so it is durable when it completes.
             self.set_durable(self.written);
         }
         self.complete_waiters();
@@ -39,8 +39,8 @@ impl<D: Disk, A> Appender<D, A> {
         true
     }
 
-    /// The id of the first write that has not completed. Write ids equal the numbers of the chunks
-    /// in `Memory`.
+    /// The id of the first write that has not completed. Write ids equal the chunk numbers in
+    /// `TailCache`.
     pub(crate) fn first_incomplete_write_id(&self) -> u64 {
         self.writes.first_id()
     }
@@ -71,8 +71,8 @@ impl<D: Disk, A> Appender<D, A> {
         }
     }
 
-    /// Records that the file is allocated up to `to`. `None` means that the allocation caused a
-    /// fault.
+    /// Records that the file is allocated up to `to`. `None` means that the allocation failed and
+    /// has poisoned the partition.
     pub(crate) fn on_allocation_completed(&mut self, to: Option<u64>) {
         self.end_step(|in_flight| &mut in_flight.allocating);
         if let Some(to) = to {
@@ -214,7 +214,7 @@ impl<D: Disk, A> Appender<D, A> {
         Some(self.written)
     }
 
-    /// A failed write is no longer in flight.
+    /// Records that write `id` has failed and is no longer in flight.
     pub(crate) fn on_write_failed(&mut self, id: u64) {
         self.writes.on_failed(id);
     }

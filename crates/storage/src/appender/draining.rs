@@ -136,8 +136,8 @@ impl<D: Disk, A> Appender<D, A> {
         self.journaling.iter_mut().for_each(|journaling| journaling.drain_failure = None);
     }
 
-    /// Records that the stored mark has reached `next_offset`, and that the journal has released
-    /// the batches below it.
+    /// Records that the stored durable mark has reached `next_offset`, and that the journal has
+    /// released the batches below it. `is_replayed` is true if this completes a replay.
     pub(crate) fn on_mark_stored(&mut self, next_offset: u64, is_replayed: bool) {
         let Some(journaling) = &mut self.journaling else { return };
         journaling.is_drain_requested = false;

@@ -15,13 +15,13 @@ const GROUP_ACKS_MIN: usize = 4;
 /// be idle for longer than a second write takes.
 const GROUP_WRITE_BYTES_MAX: u64 = 64 << 10;
 
-/// The number of groups that are acknowledged without a yield, after a yield that collected too few
-/// appends.
+/// After a yield that collected too few appends, the yield is skipped for this many writes that
+/// would otherwise justify one.
 const BACKOFF_WRITES: u32 = 64;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum GroupCommit {
-    /// No yield is due. The given number of groups is still to be acknowledged without one.
+    /// No yield is due. The value is the number of yields that are still to be skipped.
     Inactive(u32),
     /// A yield is due or has begun. It is worthwhile if `missing_appends` more appends arrive.
     Yielding { has_begun: bool, missing_appends: usize },

@@ -24,7 +24,8 @@ use crate::watermarks::Watermarks;
 #[repr(C)]
 pub(super) struct JournalingState<A> {
     pub(super) mode: JournalMode,
-    /// A batch was journaled since the partition was opened, so its consumer offsets are loaded.
+    /// Whether a batch was journaled since the partition was opened. The fast path requires this,
+    /// because it shows that the consumer offsets are loaded.
     pub(super) has_journaled: bool,
     /// Whether a drain of the old backlog was requested, so that the partition can switch back to
     /// the journal.
@@ -129,9 +130,9 @@ impl<D: Disk, A> Appender<D, A> {
             .for_each(|journaling| journaling.mode.leave(JournalMode::FastPath));
     }
 
-    /// Frees the empty queues of a partition that uses the journal. With many partitions,
-    /// allocating recently freed memory is faster than reusing a partition's own, which is no
-    /// longer in the CPU's cache.
+    /// Frees the empty queues of a partition that uses the journal. With many partitions, a new
+    /// allocation is faster than a kept one: recently freed memory is still in the CPU's cache,
+    /// whereas a partition's own queue is not.
     pub(crate) fn free_empty_queues(&mut self) {
         if self.ends_in_journal()
             && self.pending_requests.is_empty()

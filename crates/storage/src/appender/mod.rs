@@ -89,10 +89,11 @@ pub(crate) enum Action<S> {
     /// Send the ready responses, yield to the tasks that they wake, then call
     /// [`Appender::on_yield_ended`].
     YieldForGroupCommit,
-    /// Call [`Appender::on_flush_timer`] after `flush_after`.
+    /// Call [`Appender::on_flush_timer`] after `flush_after`. Unless a request waits for the write
+    /// (`is_awaited`), the scheduler may lengthen the delay.
     FlushTimer { is_awaited: bool },
-    /// Call [`Appender::on_retry_timer`] shortly. An append is blocked by backpressure, or for lack
-    /// of a buffer or a timestamp.
+    /// Call [`Appender::on_retry_timer`] shortly. An append is throttled, lacks a buffer, or needs
+    /// a timestamp above the clock's current upper bound.
     RetryTimer,
     /// Push this batch into the journal, before performing any other action.
     PushToJournal(StampedBatch, FlushUrgency),
@@ -171,8 +172,8 @@ pub(crate) struct Appender<D: Disk, A> {
     tail: Tail<D::Buf>,
     writes: WriteQueue<D::Bytes>,
     waiters: WaitQueues<A>,
-    /// The end marks of batches that are appended but not written yet. A drain may add only the
-    /// last batch of each window.
+    /// The end marks of batches that are appended but not written yet. A drain may record only the
+    /// end of the last batch in each window.
     unwritten_batch_ends: VecDeque<Mark>,
     written: Mark,
     durable: Mark,
@@ -308,7 +309,8 @@ impl<D: Disk, A> Appender<D, A> {
         }
     }
 
-    /// Queues a request after the earlier ones, or refuses it immediately.
+    /// Queues a request after the earlier requests, or refuses it immediately if the partition is
+    /// poisoned or closed.
     pub(crate) fn push(&mut self, request: PendingRequest<A>) {
         self.leave_fast_path();
         match (self.refusal_error(), request) {
@@ -516,7 +518,8 @@ impl<D: Disk, A> Appender<D, A> {
         let Some(to) = self.preallocation.allocation_in_advance(self.tail.end()) else {
             return StepResult::Blocked;
         };
-        // Do not allocate ahead for a drain, because no append waits for a drain's allocation.
+        // Do not allocate ahead while the log ends in the journal. Only drains write to the segment
+        // then, and no append waits for a drain's allocation.
         if self.in_flight.allocating || !self.lifecycle.is_open() || self.ends_in_journal() {
             return StepResult::Blocked;
         }
@@ -578,7 +581,7 @@ impl<D: Disk, A> Appender<D, A> {
         Some(Action::Close)
     }
 
-    /// Moves the tail's new bytes to the write queue and to the memory that readers use.
+    /// Moves the tail's new bytes to the write queue, and to the tail cache for readers.
     fn queue_tail_write(&mut self, tail_cache: &RefCell<TailCache<D::Bytes>>) {
         let was_full = self.tail.is_full();
         let Some(write) = self.tail.take_write() else { return };

@@ -19,7 +19,7 @@ impl<D: Disk, A> Appender<D, A> {
         Some(Action::OpenFile)
     }
 
-    /// Whether the file handle is not needed until the next request arrives.
+    /// Whether the appender can do without its file handle until the next request arrives.
     pub(crate) fn is_idle(&self) -> bool {
         let is_closing = !self.lifecycle.is_open();
         // A partition that waits for journal space counts as idle, because the drain that frees the
@@ -34,8 +34,8 @@ impl<D: Disk, A> Appender<D, A> {
             && self.is_quiescent()
     }
 
-    /// Begins to close the idle file, until [`Appender::on_parked`] is called. Returns false if the
-    /// handle is still needed.
+    /// Records that the idle file is being closed, until [`Appender::on_parked`] is called. Returns
+    /// false if the handle is still needed.
     pub(crate) fn begin_parking(&mut self) -> bool {
         if !self.is_idle() {
             return false;
@@ -44,8 +44,8 @@ impl<D: Disk, A> Appender<D, A> {
         true
     }
 
-    /// Makes buffered bytes be written without waiting for `flush_after`, because other partitions
-    /// wait for a file handle. Returns whether this changed anything.
+    /// Requests that buffered bytes are written without waiting for `flush_after`, because other
+    /// partitions wait for a file handle. Returns whether this changed anything.
     pub(crate) fn expedite_flush(&mut self) -> bool {
         self.tail.is_dirty() && !std::mem::replace(&mut self.is_flush_due, true)
     }

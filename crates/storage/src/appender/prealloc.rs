@@ -10,12 +10,13 @@ use corelog_io::align_up;
 use crate::config::LogConfig;
 
 const STEP_BYTES_MIN: u64 = 64 << 10;
-/// The largest extent that ext4 takes from its buddy lists, which are aligned. A longer extent is
-/// placed wherever it fits, usually right after a block group's bitmaps.
+/// The largest allocation step. It is the largest extent that ext4 takes from its buddy allocator,
+/// which aligns extents. A longer extent is placed wherever it fits, usually right after a block
+/// group's bitmaps.
 const STEP_BYTES_MAX: u64 = 32 << 20;
-/// The largest step that is filled with zeros, as is done for small synced batches (see
-/// `Partition::allocate`). Zero-filling writes every byte twice, so it stays only slightly ahead of
-/// the log.
+/// The largest allocation step while new space is filled with zeros, as is done for small synced
+/// batches (see `Partition::allocate`). Zero-filling writes every byte twice, so it stays only
+/// slightly ahead of the log.
 const ZERO_FILL_STEP_BYTES_MAX: u64 = 4 << 20;
 
 /// Zero-filling saves a metadata update per write. At or above this mean batch length, it costs
@@ -41,7 +42,7 @@ pub(crate) struct Preallocation {
 }
 
 impl Preallocation {
-    /// Creates the state for a file with `allocated_bytes` allocated bytes.
+    /// Creates the state for a file whose first `allocated_bytes` bytes are allocated.
     pub(crate) fn new(allocated_bytes: u64, config: &LogConfig) -> Self {
         let (segment_bytes, allocates_whole_segment) =
             (config.segment_bytes, config.preallocate_segments);

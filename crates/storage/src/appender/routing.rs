@@ -26,8 +26,8 @@ const BURST_US: u64 = 5_000;
 /// microseconds.
 const JOURNAL_BYPASS_US: u64 = 1_000_000;
 /// At or above this mean batch length, a direct segment write costs less than writing the batch
-/// twice and syncing it, unless it has to be durable anyway. The limit doubles for `Written`
-/// appends, whose writes cannot wait for further batches.
+/// twice and syncing the journal. `Durable` appends are exempt, because they need a sync anyway.
+/// The limit doubles for `Written` appends, whose writes cannot wait for further batches.
 const SMALL_BATCH_BYTES: usize = 8 << 10;
 
 /// The recent arrival pattern of a partition's batches.
@@ -122,7 +122,7 @@ impl<D: Disk, A> Appender<D, A> {
         })
     }
 
-    /// Sends the next second's batches to the segment.
+    /// Routes this partition's batches directly to the segment for the next second.
     pub(crate) fn bypass_journal(&mut self, now_us: u64) {
         self.journaling().traffic.bypass_start_us = Some(now_us);
     }
@@ -224,8 +224,8 @@ impl<D: Disk, A> Appender<D, A> {
         let journaling = self.journaling();
         match offer {
             OfferResult::Decline => Route::Segment,
-            // A backlog must have no gap, so the old backlog, which precedes the segment's last
-            // batches, must be drained first.
+            // A backlog must have no gap. The old backlog precedes batches that went directly to
+            // the segment, so it must be drained before a new batch is journaled.
             _ if !ends_in_journal && journaling.backlog.borrow().first().is_some() => {
                 match std::mem::replace(&mut journaling.is_drain_requested, true) {
                     true => Route::Segment,

@@ -31,7 +31,7 @@ pub(super) struct WindowSizing {
 }
 
 impl WindowSizing {
-    /// Creates the state for writes of up to `largest` bytes, which must be a power of two.
+    /// Creates the state for writes of up to `max_write_bytes`, which must be a power of two.
     pub(super) fn new(max_write_bytes: usize, flush_after: Duration) -> WindowSizing {
         let max_burst_bytes =
             if flush_after <= SPECULATION_FLUSH_AFTER_MAX { BURST_BYTES_MAX } else { 0 };
@@ -44,8 +44,8 @@ impl WindowSizing {
         }
     }
 
-    /// Records that a window with `new` new bytes, in a buffer of `held` bytes, was queued for
-    /// writing.
+    /// Records that a window with `new_bytes` of new data, in a buffer of `buffer_len` bytes, was
+    /// queued for writing.
     pub(super) fn record_window(&mut self, new_bytes: u64, buffer_len: usize, was_full: bool) {
         self.current_burst_bytes += new_bytes;
         (self.expected_burst_bytes, self.doubled_window_bytes) = match was_full {
@@ -57,14 +57,15 @@ impl WindowSizing {
         };
     }
 
-    /// The longest write within `limit`, a power of two.
+    /// The maximum length of a write: the configured maximum or `limit`, whichever is lower. Both
+    /// are powers of two.
     pub(super) fn max_write_bytes(&self, limit: usize) -> usize {
         self.max_write_bytes.min(limit)
     }
 
     /// Returns the buffer length for a window at position `start`, and how much of that buffer the
-    /// window may use. The window begins with `carry` bytes of the last partial block, and `known`
-    /// bytes are waiting to be copied.
+    /// window may use. The window begins with `carry` bytes of the last partial block, and
+    /// `waiting_bytes` are waiting to be copied.
     pub(super) fn next_window_size(
         &self,
         start: u64,

@@ -158,7 +158,8 @@ impl<D: Disk, A> Appender<D, A> {
         StepResult::Progressed
     }
 
-    /// Opens a window for `left` bytes and the batches after them. False if no buffer is available.
+    /// Opens a window for the `left` remaining bytes of the current batch, and for the batches
+    /// after it. Returns false if no buffer is available.
     fn open_window(&mut self, context: &StepContext<'_, D>, left: usize) -> bool {
         let (start, carry) = (align_down(self.tail.end()), self.tail.partial_block_len());
         let waiting_bytes = left.max(self.uncopied_bytes()) + self.pending_bytes;
@@ -187,10 +188,10 @@ impl<D: Disk, A> Appender<D, A> {
         }
     }
 
-    /// Evicts this partition's written chunks from memory, including chunks in which the current
-    /// batch begins, and returns whether there were any. It evicts nothing until all appended
-    /// batches are written, because a poll may have served a batch that begins in such a chunk and
-    /// whose end is still in flight.
+    /// Evicts this partition's written chunks from the tail cache, including chunks in which the
+    /// current batch begins, and returns whether there were any. It evicts nothing until all
+    /// appended batches are written, because a poll may have served a batch that begins in such a
+    /// chunk and whose end is still in flight.
     fn evict_written_chunks(&self, context: &StepContext<'_, D>) -> bool {
         if self.written.position < self.appended.position {
             return false;
@@ -243,7 +244,6 @@ impl<D: Disk, A> Appender<D, A> {
         self.acknowledge_or_wait(self.effective_ack(ack), Waiter::Append(responder, appended));
     }
 
-    /// Counts a batch that was appended.
     pub(super) fn count_appended_batch(&self, messages: u32, bytes: u64) {
         self.counters.add(|c| &c.batches, 1);
         self.counters.add(|c| &c.messages, messages.into());

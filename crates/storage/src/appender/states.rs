@@ -9,7 +9,8 @@ pub(super) enum RollState {
     /// The active segment will be sealed once no I/O is in flight.
     Due,
     Sealing,
-    /// The next segment takes batches while the sealed one's index and the mark are stored.
+    /// The next segment accepts batches, while the sealed segment's index and the durable mark are
+    /// being stored.
     Storing,
     /// Like `Storing`, but the next segment is already due to be sealed too.
     StoringAndDue,
@@ -59,7 +60,7 @@ impl RollState {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Lifecycle {
     Open,
-    /// New requests are refused, and earlier ones complete.
+    /// New requests are refused, and earlier requests still complete.
     Closing,
     Closed,
 }

@@ -12,8 +12,9 @@ use crate::error::AppendError;
 use crate::signal::Promise;
 
 impl<D: Disk, A> Appender<D, A> {
-    /// The offsets of the segment that the sync timer is responsible for. A close and the writes of an
-    /// `enforce_fsync` topic sync by themselves, and nothing is synced after a fault.
+    /// The segment's unsynced offsets, for which the periodic sync timer is responsible. The range
+    /// is empty during a close and with `enforce_fsync`, which both sync by themselves, and after a
+    /// fault, when nothing is synced.
     pub(crate) fn unsynced_offsets(&self) -> Range<u64> {
         match self.config.enforce_fsync || self.fault.is_some() || !self.lifecycle.is_open() {
             true => 0..0,

@@ -13,7 +13,8 @@ use corelog_io::{BLOCK, Buf, align_down, align_up};
 /// therefore copied in pieces of this length, while the buffer is prefetched two pieces ahead.
 const COPY_PIECE_BYTES: usize = 1024;
 
-/// The undispatched end of the active segment. Positions are bytes in the segment's file.
+/// The end of the active segment, which is not part of a write yet. Positions are byte positions in
+/// the segment's file.
 pub(crate) struct Tail<B> {
     window: Option<Window<B>>,
     /// The logical end of the segment, where the next byte is appended.
@@ -57,7 +58,7 @@ impl<B: Buf> Tail<B> {
         self.end
     }
 
-    /// First position that no dispatched write covers.
+    /// The first position that is not part of a write yet.
     pub(crate) fn dispatched_end(&self) -> u64 {
         self.dispatched_end
     }
@@ -102,7 +103,7 @@ impl<B: Buf> Tail<B> {
         self.window.as_ref().map_or(0, |window| window.buf.as_ref().len())
     }
 
-    /// Moves the window into `buf`, which is longer, and returns the bytes copied.
+    /// Moves the window into the longer buffer `buf`, and returns the number of bytes copied.
     pub(crate) fn grow(&mut self, mut buf: B) -> usize {
         let window = self.window.as_mut().expect("only an open window grows");
         let used = (self.end - window.start) as usize;

@@ -35,7 +35,7 @@ pub(crate) struct WriteQueue<S> {
 }
 
 impl<S> WriteQueue<S> {
-    /// A queue that lets `limit` writes be in flight.
+    /// Creates a queue that allows up to `in_flight_limit` writes in flight.
     pub(crate) fn new(in_flight_limit: usize) -> Self {
         assert!(in_flight_limit > 0, "at least one write must be allowed in flight");
         WriteQueue { queue: VecDeque::new(), first_id: 0, in_flight: 0, in_flight_limit }
@@ -102,7 +102,7 @@ impl<S> WriteQueue<S> {
         align_up(before.end) <= self.queue[index].start || matches!(before.state, WriteState::Done)
     }
 
-    /// Returns the id, the bytes and the position of a write that is ready.
+    /// Marks write `index` as in flight, and returns its id, its bytes and its file position.
     pub(crate) fn dispatch(&mut self, index: usize) -> (u64, S, u64) {
         let write = &mut self.queue[index];
         let WriteState::Queued(bytes) = std::mem::replace(&mut write.state, WriteState::Dispatched)

@@ -107,8 +107,8 @@ fn every_verdict_in_the_table_follows_from_the_preconditions() {
                 {
                     Verdict::Proceed
                 }
-                // These operations concern the node, which outlives one open instance of a
-                // partition.
+                // These operations concern the whole node, so they wait until the closing partition
+                // is removed or reopened.
                 (Stopping | Closed, Ready | HandOver) => Verdict::Wait(Event::Replaced),
                 (Reconciling | Starting, _) if operation != Ready => {
                     Verdict::Wait(Event::BucketRead)

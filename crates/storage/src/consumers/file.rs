@@ -19,7 +19,8 @@ use crate::resources::{FileOf, Shared};
 pub(crate) const CONSUMERS_FILE: &str = "consumer_offsets";
 /// The name of a new consumer offsets file while it is being written.
 pub(crate) const CONSUMERS_TEMPORARY_FILE: &str = "consumer_offsets.tmp";
-/// An empty file that marks [`CONSUMERS_FILE`] as lacking offsets which the bucket has yet to restore.
+/// An empty marker file. It records that [`CONSUMERS_FILE`] lacks offsets which have yet to be
+/// restored from the bucket.
 pub(crate) const CONSUMERS_PARTIAL_MARKER: &str = "consumer_offsets.partial";
 /// The directory in which the reference server (Iggy) stores offsets, with one subdirectory for
 /// consumers and one for groups.
@@ -28,7 +29,8 @@ pub(crate) const IGGY_OFFSETS_DIR: &str = "offsets";
 /// The maximum length of one read, in bytes.
 const READ_BYTES_MAX: usize = 1 << 20;
 
-/// A table with this many entries ends in its first sector, which a device writes atomically.
+/// The number of entries up to which an offset table fits into one 512-byte sector, which a device
+/// writes atomically.
 const ENTRIES_IN_SECTOR: usize = (512 - offset_table::LEN) / offset_entry::LEN;
 
 /// The state of the offsets file. The file has two slots, and each write of the offset table
@@ -39,9 +41,11 @@ pub(crate) struct OffsetsFile {
     next_slot: Slot,
     /// The length of each slot in bytes, or 0 if the next write must create a new file.
     slot_len: usize,
-    /// The file was found at startup. A killed process may have left it unsynced.
+    /// Whether the file was found at startup and is not synced yet. A killed process may have left
+    /// it unsynced.
     needs_sync: bool,
-    /// The number of entries that slot A had at startup, while slot B is blank. Releases up to 0.1.4 left B sparse.
+    /// If slot B is blank, the number of entries that slot A had at startup. Releases up to 0.1.4
+    /// left slot B unallocated, so writing it may fail on a full disk.
     sole_slot_entries: Option<usize>,
 }
 
@@ -50,7 +54,7 @@ pub(crate) struct OffsetsFile {
 pub(crate) enum LoadedOffsets {
     Absent,
     Stored(Vec<OffsetEntry>),
-    /// Offsets that were read from the reference server's files.
+    /// Offsets that were read from Iggy's offset files.
     Imported(Vec<OffsetEntry>),
     /// The offsets could not be read because of an I/O error.
     Unreadable(IoError),
@@ -65,12 +69,12 @@ pub(crate) struct OffsetFileListing {
     is_retry: bool,
     /// Whether [`CONSUMERS_FILE`] exists.
     pub(crate) has_offsets_file: bool,
-    /// Whether [`CONSUMERS_TEMPORARY`] exists. If so, the name of the offsets file may not be
+    /// Whether [`CONSUMERS_TEMPORARY_FILE`] exists. If so, the name of the offsets file may not be
     /// durable.
     pub(crate) has_temporary_file: bool,
-    /// Whether [`CONSUMERS_PARTIAL`] exists.
+    /// Whether [`CONSUMERS_PARTIAL_MARKER`] exists.
     pub(crate) has_partial_marker: bool,
-    /// Whether [`REFERENCE_DIR`] exists.
+    /// Whether [`IGGY_OFFSETS_DIR`] exists.
     pub(crate) has_iggy_dir: bool,
 }
 
@@ -86,10 +90,10 @@ impl OffsetFileListing {
     };
 }
 
-/// Loads the consumer offsets from `dir`. It opens only the files in `listed`, because most of many
-/// thousands of partitions have none. If file descriptors have run out, it closes idle files and
-/// retries once. The returned flag is true if the file is damaged, in which case consumers start
-/// again from the beginning.
+/// Loads the consumer offsets from `dir`. It opens only the files in `listed`, because there may be
+/// many thousands of partitions and most have no such files. If file descriptors have run out, it
+/// closes idle files and retries once. The returned flag is true if the file is damaged, in which
+/// case consumers start again from the beginning.
 pub(crate) async fn load<P: Platform>(
     shared: &Shared<P>,
     dir: &Path,
@@ -121,7 +125,8 @@ pub(crate) async fn load<P: Platform>(
                 };
                 LoadedOffsets::Stored(stored.entries)
             }
-            // The offsets of another incarnation do not apply.
+            // A table of another incarnation does not apply to this partition, so it counts as
+            // damaged.
             Some(Ok(Some(_)) | Err(SlotError::BothDamaged { .. })) => {
                 is_damaged = true;
                 LoadedOffsets::Absent
@@ -178,9 +183,8 @@ async fn read_file<D: Disk>(
     Ok(bytes)
 }
 
-/// Imports the reference server's offset files. There is one per consumer, named by its id. A
-/// damaged file is skipped, so that consumer starts again from the beginning, as it would on the
-/// reference server.
+/// Imports Iggy's offset files. There is one per consumer, named by its id. A damaged file is
+/// skipped, so that consumer starts again from the beginning, as it would in Iggy.
 async fn import_iggy_offsets<D: Disk>(disk: &D, dir: &Path) -> Result<LoadedOffsets, IoError> {
     let mut entries = Vec::new();
     for (kind, name) in
@@ -220,7 +224,8 @@ impl OffsetsFile {
         }
         let file = opened?;
         if self.sole_slot_entries.is_some() && self.slot_len > 0 {
-            // If the disk is already full, `store` may still be able to use slot A.
+            // Allocate slot B, which older releases left sparse. An error is ignored, because on a
+            // full disk `store` may still be able to use slot A.
             let _ = file.allocate(2 * self.slot_len as u64).await;
         }
         file.sync().await.inspect_err(|_| self.abandon_file())?;
@@ -254,7 +259,7 @@ impl OffsetsFile {
             let kind = (IoClass::Metadata, Transfer::SyncedWrite);
             dir.shared.write_at(kind, file, buf.freeze(slot_len), at).await
         };
-        // A file that was removed is created again.
+        // If the file was removed, fall through and create it again.
         if need <= self.slot_len
             && let Some(file) = found(dir.shared.open(&path, OPEN_FOR_SLOT_WRITE).await)?
         {
@@ -263,7 +268,8 @@ impl OffsetsFile {
                 .is_some_and(|old| old.max(stored.entries.len()) <= ENTRIES_IN_SECTOR);
             match write(&file, self.next_slot).await {
                 Err(error) if error.is_full() && is_atomic => {
-                    // Even a failed write may store this sequence, and a later slot B must exceed it.
+                    // Even a failed write may have stored this sequence number, so a later write of
+                    // slot B must use a higher one.
                     self.sequence = sequence;
                     write(&file, Slot::A).await?;
                     return file.close().await;
@@ -294,8 +300,8 @@ impl OffsetsFile {
             }
             return Err(error);
         }
-        // If the rename or its sync fails, it is unknown which file has the name, and how long its
-        // slots are.
+        // If the rename or its sync fails, it is unknown whether the name refers to the old or the
+        // new file, and so how long the slots are.
         self.abandon_file();
         dir.rename(CONSUMERS_TEMPORARY_FILE, CONSUMERS_FILE).await?;
         dir.leave_marker_on_error(dir.sync().await, CONSUMERS_TEMPORARY_FILE).await?;

@@ -47,14 +47,15 @@ pub(crate) struct ConsumerOffsets {
 #[derive(Default)]
 struct OffsetsState {
     offsets: BTreeMap<ConsumerKey, u64>,
-    /// The task that writes the offsets takes this while it runs, through [`store::OffsetWriter`].
+    /// The state of the offsets file. [`store::OffsetWriter`] moves it out while it writes, and
+    /// puts it back afterwards.
     file: OffsetsFile,
     /// Set while the stored offsets are unknown, because their file could not be read.
     read_failure: Option<OffsetsReadFailure>,
     /// The end of the log when it was opened. Stored offsets at or above it refer to lost messages.
     initial_log_end: u64,
     groups: KnownGroups,
-    /// Whether the marker file [`CONSUMERS_PARTIAL`] exists.
+    /// Whether the marker file [`CONSUMERS_PARTIAL_MARKER`] exists.
     is_marked_partial: bool,
     /// The sequence numbers of the last change and of the last durable change.
     last_change: u64,
@@ -78,7 +79,7 @@ impl ConsumerOffsets {
         listed: OffsetFileListing,
         initial_log_end: u64,
     ) -> (Self, bool) {
-        // The lowest durable offset is unknown so far.
+        // The lowest durable offset is not known yet, so assume 0, which protects every message.
         let mut state = OffsetsState {
             file,
             initial_log_end,
@@ -231,7 +232,8 @@ impl ConsumerOffsets {
         Ok(state.last_change)
     }
 
-    /// Removes the offsets of the groups that are not in `alive`. Returns whether there were any.
+    /// Removes the offsets of the groups that are not in `existing_ids`. Returns whether there were
+    /// any.
     pub(crate) fn retain_groups(&self, existing_ids: &Arc<[u32]>, next_id: u32) -> bool {
         let mut state = self.state.borrow_mut();
         state.groups = KnownGroups { existing_ids: Some(Arc::clone(existing_ids)), next_id };

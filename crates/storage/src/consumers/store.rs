@@ -30,7 +30,8 @@ pub(crate) trait OffsetsOwner: Sized + 'static {
     fn spawn_guarded(self: &Rc<Self>, task: impl Future<Output = ()> + 'static);
     /// Reports whether the stored offsets are unreadable.
     fn set_offsets_unreadable(&self, is_unreadable: bool);
-    /// Reports that offsets which were unreadable have turned out to be damaged.
+    /// Reports that the stored offsets have turned out to be lost, so that they are restored from
+    /// the bucket.
     fn report_offsets_lost(&self);
     /// True while lost offsets have yet to be restored from the bucket.
     fn awaits_offset_restore(&self) -> bool;
@@ -53,7 +54,7 @@ pub(crate) trait StoresOffsets: OffsetsOwner {
     }
 
     /// Requests a write even if no offset has changed, so that the write removes the marker
-    /// [`CONSUMERS_PARTIAL`].
+    /// [`CONSUMERS_PARTIAL_MARKER`].
     fn on_offsets_restored(self: &Rc<Self>) {
         self.consumers().state.borrow_mut().last_change += 1;
         self.store_offsets_soon();
@@ -181,7 +182,8 @@ pub(crate) trait StoresOffsets: OffsetsOwner {
 impl<O: OffsetsOwner> StoresOffsets for O {}
 
 impl ConsumerOffsets {
-    /// Requests an immediate store. The future ends when `change` is durable, or the attempt has failed.
+    /// Requests an immediate write of the offsets. The future completes when `change` is durable,
+    /// or the attempt has failed.
     fn wait_until_durable(
         &self,
         change: u64,

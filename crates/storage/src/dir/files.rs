@@ -1,4 +1,4 @@
-//! Writes whole files atomically, and reads ranges reliably.
+//! Writes whole files atomically, and reads ranges with protection against transient read errors.
 
 use std::ops::Range;
 use std::path::Path;
@@ -81,8 +81,8 @@ pub(crate) async fn write_padded<P: Platform>(
 }
 
 /// Reads `range`, which need not be aligned, and returns fewer bytes at the end of the file.
-/// Callers write the bytes back or treat them as proof of damage, so they are read twice. A third
-/// read decides any bytes that differ.
+/// Callers write the bytes back or treat them as proof of damage, so the range is read twice. Where
+/// the two reads differ, the bytes of a third read are used.
 pub(crate) async fn read_range<F: File>(file: &F, range: Range<u64>) -> Result<Vec<u8>, IoError> {
     let start = align_down(range.start);
     let read = || file.read_at(start, (align_up(range.end) - start) as usize);
@@ -96,8 +96,9 @@ pub(crate) async fn read_range<F: File>(file: &F, range: Range<u64>) -> Result<V
     Ok(bytes)
 }
 
-/// Reads up to `len` bytes from the block at `from`. Unreadable blocks are listed by their position in the result,
-/// and filled with 0xff: zeros would look like a slot that was never written.
+/// Reads up to `len` bytes from the block-aligned position `from`. Also returns the positions of
+/// unreadable blocks, relative to `from`. Such blocks are filled with 0xff, because zeros would
+/// look like a slot that was never written.
 pub(crate) async fn read_lossy<F: File>(
     file: &F,
     from: u64,

@@ -21,7 +21,8 @@ pub const MANIFEST_FILE: &str = "manifest";
 pub(crate) const OPEN_FOR_SLOT_WRITE: Open =
     Open { write: true, dsync: true, create_new: false, lock: false, short: true };
 
-/// The end of an empty segment that begins at `offset`, after a batch with `last_timestamp`.
+/// Returns the mark for the end of an empty segment that begins at `offset` and follows a batch
+/// with `last_timestamp`.
 pub(crate) fn empty_segment_mark(offset: u64, last_timestamp: u64) -> Mark {
     Mark { segment: offset, position: 0, next_offset: offset, last_timestamp }
 }
@@ -41,7 +42,7 @@ pub(crate) struct ManifestBounds {
 }
 
 impl ManifestBounds {
-    /// A log without batches, which continues at `mark`.
+    /// Returns the bounds of a log without batches that continues at `mark`.
     pub(crate) fn empty(mark: Mark) -> ManifestBounds {
         ManifestBounds {
             start: mark.next_offset,
@@ -55,7 +56,7 @@ impl ManifestBounds {
         ManifestBounds { start, local_start: self.local_start.max(start), ..self }
     }
 
-    /// The same log, truncated or extended to `mark`.
+    /// Returns the bounds of the same log, truncated or extended to `mark`.
     pub(crate) fn ending_at(self, mark: Mark) -> ManifestBounds {
         let is_empty = self.local_start == mark.next_offset;
         ManifestBounds {
@@ -92,7 +93,7 @@ pub(crate) struct ManifestState {
     is_settled: bool,
     /// Whether the older slot holds an earlier mark than the newer slot.
     is_older_slot_stale: bool,
-    /// Whether this run has stored the last advance of the mark durably.
+    /// Whether the last advance of the mark was written with `O_DSYNC`, by this run.
     is_advance_durable: bool,
     /// Whether a commit has failed, so that the file may hold the uncommitted bounds.
     needs_rollback: bool,
@@ -160,7 +161,7 @@ impl<P: Platform> PartitionDir<P> {
         }))
     }
 
-    /// Creates an empty manifest. Its name must be synced before a slot is written.
+    /// Creates an empty manifest. The directory must be synced before a slot is written.
     pub(crate) async fn create_manifest(&self) -> Result<(), IoError> {
         let file = self.recreate(MANIFEST_FILE, OPEN_FOR_SLOT_WRITE).await?;
         file.set_len(2 * SLOT_LEN as u64).await?;
@@ -207,7 +208,7 @@ impl<P: Platform> PartitionDir<P> {
     }
 
     /// Advances the stored mark over batches that were synced. The stored mark may lag after an
-    /// error, or after a power cut if `is_flushed` is false.
+    /// error, or after a power cut if `is_durable` is false.
     pub(crate) async fn advance_mark(
         &self,
         manifest: &mut ManifestState,

@@ -1,8 +1,9 @@
-//! The owner of a partition's directory. Nothing else creates, renames, removes or syncs a name in it, or
-//! stores its manifest.
+//! The owner of a partition's directory. No other module creates, renames or removes files in it,
+//! syncs it, or stores its manifest.
 //!
-//! A failed sync of a directory may have dropped any change that was pending, and no later sync covers those.
-//! The first failure is therefore latched: it poisons the partition, and every later change is refused.
+//! A failed sync of a directory may have dropped any pending change, and no later sync covers such
+//! a change. The first failure is therefore latched: it poisons the partition, and every later
+//! change is refused.
 
 mod files;
 pub(crate) mod manifest;
@@ -48,7 +49,7 @@ impl<P: Platform> PartitionDir<P> {
         }
     }
 
-    /// Calls `poison` when a sync fails, before any other task runs.
+    /// Registers `poison`, which is called when a sync fails, before any other task runs.
     pub(crate) fn on_failure(&self, poison: impl Fn(IoError) + 'static) {
         assert!(
             self.failure_callback.set(Box::new(poison)).is_ok(),
@@ -56,7 +57,8 @@ impl<P: Platform> PartitionDir<P> {
         );
     }
 
-    /// Refuses every later change with `error`.
+    /// Records the first failure and calls the failure callback. Every later change is refused with
+    /// that error.
     pub(crate) fn latch_failure(&self, error: &IoError) {
         if !canary::is(Canary::NoLatch) && self.failure.set(Box::new(error.duplicate())).is_ok() {
             self.failure_callback.get().inspect(|poison| poison(error.duplicate()));
@@ -139,8 +141,8 @@ impl<P: Platform> PartitionDir<P> {
         synced
     }
 
-    /// Returns `synced`. If that is an error, it first tries to create the empty file `trace`,
-    /// which makes the next recovery repeat the change.
+    /// Returns `synced`. If that is an error, it first tries to create the empty file
+    /// `marker_name`, which makes the next recovery repeat the change.
     pub(crate) async fn leave_marker_on_error(
         &self,
         synced: Result<(), IoError>,

@@ -16,8 +16,9 @@ impl<P: Platform> PartitionDir<P> {
         self.sync_folder(&self.path(QUARANTINE_DIR)).await
     }
 
-    /// Creates the folder durably. Files are added only after its name was synced, so a folder with
-    /// files is durable. An empty folder is recreated, because its sync may have failed.
+    /// Creates the quarantine folder durably. Files are added only after the folder's directory
+    /// entry was synced, so a folder with files is durable. An empty folder is recreated, because
+    /// that sync may have failed.
     async fn create_quarantine(&self) -> Result<(), IoError> {
         let folder = &self.path(QUARANTINE_DIR);
         match self.disk().list(folder).await {
@@ -40,8 +41,8 @@ impl<P: Platform> PartitionDir<P> {
         self.sync_quarantine().await.map(|()| self.path(&name))
     }
 
-    /// Stores a log tail that was found to be altered. An earlier copy for the same `offset` is
-    /// kept under a numbered name.
+    /// Stores a log tail whose bytes recovery found to be altered. An earlier, different copy for
+    /// the same `offset` is kept under a numbered name.
     pub(crate) async fn quarantine_altered_tail(
         &self,
         offset: u64,
@@ -75,7 +76,8 @@ impl<P: Platform> PartitionDir<P> {
     ) -> Result<PathBuf, IoError> {
         let (copies, mut name) = self.list_quarantined_copies(stem).await?;
         for copy in copies {
-            // An identical copy is overwritten, because the sync of its name may have failed.
+            // An identical copy is overwritten, because the sync of its directory entry may have
+            // failed.
             if is_identical_copy(&DirReader::new(self).open(&copy).await?, file, &range).await? {
                 name = copy;
             }

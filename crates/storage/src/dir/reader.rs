@@ -14,8 +14,8 @@ use crate::error::OpenError;
 use crate::resources::FileOf;
 use crate::segment::index::{self, SparseIndex};
 
-/// A view of a partition's directory that exposes neither the disk nor any method that changes a
-/// name or the manifest.
+/// A view of a partition's directory that exposes neither the disk nor any method that creates,
+/// renames or removes a file, or changes the manifest.
 pub(crate) struct DirReader<'a, P: Platform> {
     dir: &'a PartitionDir<P>,
     pub(crate) location: &'a Place,
@@ -46,8 +46,8 @@ impl<'a, P: Platform> DirReader<'a, P> {
         self.dir.shared.open(&path, Open { lock: true, ..Open::default() }).await
     }
 
-    /// True if `error` says that the file system is read-only, and the manifest cannot be opened for writing either.
-    /// A single refused write does not show that.
+    /// Whether the file system is really read-only: `error` says so, and the manifest cannot be
+    /// opened for writing either. A single refused write is not enough evidence.
     pub(crate) async fn confirms_read_only(&self, error: &IoError) -> bool {
         if !error.is_read_only() {
             return false;

@@ -4,7 +4,7 @@
 //! | step | a crash after it leaves |
 //! | --- | --- |
 //! | `repair.tmp` is written and synced | the original; recovery removes the copy |
-//! | it becomes `{offset}.repaired`, and the index is removed | the same |
+//! | it becomes `{offset}.repaired`, and the index is removed | the original; recovery removes the copy |
 //! | the original moves to quarantine | the copy, which recovery renames |
 //! | the copy gets the original's name | the repaired segment |
 

@@ -6,8 +6,8 @@ use std::collections::VecDeque;
 
 use bytes::{Bytes, BytesMut};
 
-/// The length of a chunk in bytes. It holds many batches of any allowed length, so little space is
-/// wasted at its end.
+/// The length of a chunk in bytes. A chunk holds many batches even of the maximum length, so little
+/// space is wasted at its end.
 const CHUNK_BYTES: usize = 1 << 20;
 
 #[derive(Default)]

@@ -8,18 +8,18 @@ use bytes::Bytes;
 /// One stamped batch.
 #[derive(Debug, Clone)]
 pub(crate) struct BacklogEntry {
-    /// Empty for a recovered record whose batch is damaged.
+    /// The encoded batch. It is empty for a recovered record whose batch is damaged.
     pub(crate) bytes: Bytes,
     pub(crate) base_offset: u64,
     pub(crate) base_timestamp: u64,
     pub(crate) message_count: u32,
     /// The position in the journal's ring of the group that contains the batch.
     pub(crate) position: u64,
-    /// Whether the batch was recovered from after a torn write, which may have held its
-    /// predecessors.
+    /// Whether the batch was recovered from a position after a torn write, so that its predecessors
+    /// may be missing.
     pub(crate) may_be_torn: bool,
-    /// Whether the batch was recovered from a journal with a lost part, which may have held its
-    /// predecessors.
+    /// Whether the batch was recovered from a journal that has lost synced records, so that its
+    /// predecessors may be missing.
     pub(crate) may_follow_loss: bool,
 }
 

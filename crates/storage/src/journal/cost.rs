@@ -11,8 +11,9 @@ use crate::resources::scheduler::DeviceCapacity;
 const PERIOD_US: u64 = 100_000;
 /// With fewer segment writes per period than this, no device is loaded enough to need the journal.
 const WRITES_PER_PERIOD_MIN: f64 = 25.0;
-/// The minimum number of segment writes that one journal write must replace. The second, higher
-/// value applies to awaited writes on a fast device, which runs them in parallel.
+/// The minimum number of segment writes that one journal write must replace.
+/// `PARALLEL_WRITE_RATIO_MIN` applies instead to awaited writes on a fast device, which runs them
+/// in parallel.
 const WRITE_RATIO_MIN: f64 = 1.4;
 const PARALLEL_WRITE_RATIO_MIN: f64 = 4.0;
 /// A device is short of IOPS if it gives a shard fewer than this.
@@ -22,8 +23,8 @@ const LOW_IOPS: f64 = 5_000.0;
 const BANDWIDTH_EFFICIENCY: f64 = 0.35;
 /// Bytes per second that a shard is assumed to get until that is measured.
 const ASSUMED_BANDWIDTH: f64 = 80e6;
-/// The mean length of segment writes below which the journal is cheaper. The first value applies if
-/// there is spare bandwidth, and the second if there are spare IOPS.
+/// The mean length of segment writes below which the journal is cheaper, if the device has spare
+/// bandwidth. Otherwise `TINY_WRITE_BYTES` applies, if the device has spare IOPS.
 const SMALL_WRITE_BYTES: f64 = 16_384.0;
 const TINY_WRITE_BYTES: f64 = 8_192.0;
 /// The hysteresis factor for the thresholds while the journal is in use. Switching the route costs
@@ -32,7 +33,7 @@ const HYSTERESIS: f64 = 1.2;
 /// The number of periods for which the journal stays in use without being cheaper. A period in
 /// which it is more expensive counts as ten.
 const GRACE_PERIODS: u64 = 100;
-/// The number of writes that the journal would have saved before its file is worth creating.
+/// The journal's file is worth creating once the journal would have saved this many writes.
 const SAVED_WRITES_MIN: u64 = 500;
 /// If a partition's batches are further apart than this many microseconds, each would need its own
 /// drain.
@@ -57,7 +58,8 @@ struct PeriodCounts {
     journal_writes: u64,
 }
 
-/// The cost statistics for one class of a shard's batches: either the buffered or the awaited ones.
+/// The cost statistics for one class of a shard's batches: those that may be buffered, or those
+/// whose acknowledgement waits for the write (awaited).
 #[derive(Default)]
 struct BatchClassCosts {
     period: u64,
@@ -70,8 +72,8 @@ struct BatchClassCosts {
 }
 
 impl BatchClassCosts {
-    /// Whether the journal is cheaper or more expensive for this period's batches; `None` if it
-    /// makes no difference.
+    /// Whether the journal is cheaper than segment writes for this period's batches. Returns `None`
+    /// if it makes no difference.
     fn is_journal_cheaper(&self, is_awaited: bool, device: DeviceCapacity) -> Option<bool> {
         let (bytes, writes) = (self.counts.bytes as f64, self.counts.segment_writes as f64);
         let margin = if self.remaining_periods > 0 { HYSTERESIS } else { 1.0 };
@@ -79,7 +81,8 @@ impl BatchClassCosts {
         let bandwidth = device.bytes_per_second.unwrap_or(ASSUMED_BANDWIDTH);
         let rate = bytes * 1e6 / PERIOD_US as f64;
         let is_light = rate < margin * BANDWIDTH_EFFICIENCY * bandwidth.min(ASSUMED_BANDWIDTH);
-        // On a saturated device, buffered writes grow while they wait, for about a period.
+        // On a saturated device, buffered writes wait for about a period and grow meanwhile, so
+        // each partition needs only about one write per period.
         let fewest_writes = if is_awaited { writes } else { self.counts.partitions as f64 };
         let is_cheaper = match low_iops {
             _ if is_light && bytes <= margin * SMALL_WRITE_BYTES * writes => true,
@@ -131,8 +134,9 @@ impl BatchClassCosts {
 pub(super) struct CostModel([BatchClassCosts; 2]);
 
 impl CostModel {
-    /// Records `batch`, and returns whether it is cheaper in the journal. `write_us` is the
-    /// partition's state: the arrival time of the batch that began its last segment write, or 0.
+    /// Records `batch`, and returns whether it is cheaper in the journal. `last_segment_write_us`
+    /// is the partition's state: the arrival time of the batch that began its last segment write,
+    /// or 0.
     pub(super) fn record_batch(
         &mut self,
         batch: BatchArrival,

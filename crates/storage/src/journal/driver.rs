@@ -118,8 +118,8 @@ impl<P: Platform> JournalCore<P> {
         }
     }
 
-    /// Runs `work` in a task, then calls `ended` with whether it succeeded. A failure puts the
-    /// journal into its fault state.
+    /// Runs `work` in a task, then calls `on_completed` with whether it succeeded. A failure puts
+    /// the journal into its fault state.
     fn spawn_io(
         self: &Rc<Self>,
         work: impl AsyncFnOnce(&Self, &JournalFile<P>) -> Result<(), IoError> + 'static,

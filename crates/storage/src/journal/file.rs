@@ -17,13 +17,13 @@ use crate::resources::{FileOf, Shared};
 pub(super) struct JournalFile<P: Platform> {
     shared: Shared<P>,
     pub(super) path: PathBuf,
-    /// The last lookup of `path` did not find this file.
+    /// Whether the last lookup of `path` did not find this file.
     pub(super) is_removed: Cell<bool>,
     /// The handle that holds the lock. It is opened without [`Open::dsync`], which would make
     /// `Written` appends wait for a device flush.
     handle: FileOf<P>,
-    /// The `O_DSYNC` handle. It writes the head, and groups that must be durable when all earlier
-    /// groups already are.
+    /// The `O_DSYNC` handle. It writes the head. It also writes a group that must be durable, if
+    /// all earlier groups are durable already.
     dsync_handle: FileOf<P>,
     sequence: Cell<u64>,
 }

@@ -72,15 +72,16 @@ use crate::signal::Signal;
 pub struct JournalConfig {
     /// The path of the journal file. The file must not exist, but its directory must.
     pub path: PathBuf,
-    /// Bytes of the ring: a multiple of 4 KiB from 256 KiB to 4 GiB. It also bounds the backlogs.
+    /// The size of the ring in bytes: a multiple of 4 KiB from 256 KiB to 4 GiB. It also bounds the
+    /// memory of the backlogs.
     pub bytes: u64,
     /// The engine's shard count. Default 1.
     pub shards: u32,
     /// A random number that is mixed into the checksums, so that producers cannot forge journal
     /// records.
     pub salt: u64,
-    /// The journal is used while more partitions than this receive small batches; with 0, for every batch
-    /// that fits. Default 8.
+    /// The journal is used while more than this many partitions receive small batches. With 0, it
+    /// is used for every batch that fits. Default 8.
     pub direct_partitions: usize,
     /// Whether the journal is also used whenever measurements show that it costs the device less.
     /// Default false.
@@ -88,13 +89,14 @@ pub struct JournalConfig {
 }
 
 impl JournalConfig {
-    /// A journal of `bytes` at `path`.
+    /// Creates the configuration for a journal of `bytes` at `path`, with default options.
     pub fn new(path: PathBuf, bytes: u64, salt: u64) -> Self {
         JournalConfig { path, bytes, shards: 1, salt, direct_partitions: 8, routes_by_cost: false }
     }
 }
 
-/// A change in whether a journal takes batches. While it does not, they go to their segments.
+/// A change in whether a journal accepts batches. While it does not, batches go directly to their
+/// segments.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum JournalNotice<'a> {
@@ -112,7 +114,8 @@ pub enum JournalNotice<'a> {
 pub struct JournalStats {
     /// Whether the journal is started, and has neither failed nor stalled.
     pub is_active: bool,
-    /// Whether the journal is automatic, has not been needed yet and has nothing to replay.
+    /// Whether the journal is automatic (see `Journal::automate`), has not been needed yet and has
+    /// nothing to replay.
     pub is_on_standby: bool,
     /// Bytes of the ring; 0 until it is created.
     pub capacity_bytes: u64,
@@ -220,8 +223,9 @@ impl<P: Platform> Journal<P> {
         Journal { core: Rc::new(core) }
     }
 
-    /// Makes the journal automatic: it routes by cost, and drains a partition on a flush and when its traffic
-    /// stops. `on_need` is called when the file is worth creating, and must not call the journal.
+    /// Makes the journal automatic. It is then used whenever it costs the device less than segment
+    /// writes, and a partition is drained on a flush and when its traffic stops. `on_need` is
+    /// called when the file is worth creating, and must not call back into the journal.
     pub fn automate(&self, on_need: impl FnOnce() + 'static) {
         self.core.state.borrow_mut().is_automatic = true;
         self.core.cost_model.borrow_mut().get_or_insert_default();
@@ -247,7 +251,8 @@ impl<P: Platform> Journal<P> {
         self.core.run_steps();
     }
 
-    /// Creates the file, durably and with all its space. Not to be called after [`Journal::start`].
+    /// Creates the journal file durably, with all its space allocated. This must not be called
+    /// after [`Journal::start`].
     ///
     /// # Errors
     /// The file may be left behind; remove it before the next attempt.
@@ -302,8 +307,8 @@ impl<P: Platform> Journal<P> {
     }
 
     /// Records a small batch in the cost model, and returns whether it is cheaper in the journal
-    /// than in its segment. `write_us` is state that the partition keeps between calls,
-    /// initially 0.
+    /// than in its segment. `last_segment_write_us` is state that the partition keeps between
+    /// calls, initially 0.
     pub(crate) fn is_cheaper(&self, batch: BatchArrival, last_segment_write_us: &mut u64) -> bool {
         let Some(cost_model) = &mut *self.core.cost_model.borrow_mut() else { return false };
         let is_cheaper = cost_model.record_batch(
@@ -319,9 +324,10 @@ impl<P: Platform> Journal<P> {
         is_cheaper
     }
 
-    /// Returns whether the journal accepts a batch now. `benefits` holds whether the batch counts
-    /// towards `direct_partitions`, and the result of [`Journal::is_cheaper`]. `period` is state
-    /// that the partition keeps between calls, initially 0.
+    /// Returns whether the journal accepts a batch now. The first flag of `benefits` is true if the
+    /// batch counts towards `direct_partitions`, and the second is the result of
+    /// [`Journal::is_cheaper`]. `last_active_period` is state that the partition keeps between
+    /// calls, initially 0.
     pub(crate) fn offer(
         &self,
         now_us: u64,
@@ -402,8 +408,8 @@ impl<P: Platform> Journal<P> {
     }
 
     /// Returns the batches that a partition must replay as it opens, from an earlier run or an
-    /// earlier open instance. Also returns the error, if any, because of which it may have lost
-    /// batches.
+    /// earlier open instance. If the partition may have lost batches, this also returns the error
+    /// that explains why.
     pub(crate) fn batches_to_replay(
         &self,
         incarnation: u64,

@@ -1,8 +1,9 @@
-//! Decides whether a durable group waits for the producers that were just acknowledged. No I/O.
+//! Decides whether a group of durable appends waits for more appends from the producers that were
+//! just acknowledged. No I/O.
 //!
 //! Waiting merges two writes into one, but leaves the CPU idle during the write and the device idle
-//! during the wait. If a round of appends takes longer than a write, two groups that alternate are
-//! faster.
+//! during the wait. If one round of appends, one from each producer, takes longer than a write, it
+//! is faster to split the round into two groups, so that appends overlap with writes.
 
 #[derive(Default)]
 pub(super) struct OverlapEstimator {

@@ -37,7 +37,8 @@ pub(super) struct Pins {
     by_position: BTreeSet<(u64, u64)>,
     /// The pins whose partitions have not been requested to drain yet.
     without_drain_request: BTreeSet<(u64, u64)>,
-    /// Pins of partitions that receive no more batches.
+    /// The pins of partitions that have stopped receiving batches, and are therefore due for a
+    /// drain.
     idle_pins: Vec<(u64, u64)>,
     /// For each partition that may have lost batches, the error that explains why.
     possible_losses: HashMap<u64, Arc<IoError>>,
@@ -48,8 +49,8 @@ pub(super) struct Pins {
     bytes: u64,
 }
 
-/// The batches of a backlog, its partition if that is still alive, and the error because of which
-/// batches may be lost.
+/// The batches of a backlog, its partition if that is still alive, and the error that explains a
+/// possible loss of batches.
 type ReplayHandover = (Vec<BacklogEntry>, Option<Rc<dyn JournaledPartition>>, Option<Arc<IoError>>);
 
 impl Pins {
@@ -195,9 +196,9 @@ impl Pins {
         )
     }
 
-    /// How far a partition's batches are written and durable in their journal. `ring` is the
-    /// current run's. Returns `None` if that is unknown, because an earlier run's journal could not
-    /// be synced.
+    /// Returns how far a partition's batches are written and durable in their journal. `ring` is
+    /// the ring of the current run. Returns `None` if that is unknown, because an earlier run's
+    /// journal could not be synced.
     pub(super) fn journaled_offsets(
         &self,
         incarnation: u64,

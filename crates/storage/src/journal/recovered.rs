@@ -37,13 +37,13 @@ impl Replay {
         self.entries.len()
     }
 
-    /// The timestamp of its last batch, in microseconds.
+    /// The timestamp of the last batch, in microseconds.
     pub fn last_timestamp(&self) -> Option<u64> {
         self.entries.last().map(|entry| entry.base_timestamp)
     }
 
-    /// Makes the partition record a fork at its end, from which offsets are assigned again. Use
-    /// this when the loss of later batches was accepted.
+    /// Makes the partition record a fork at its end: a point from which the offsets of lost
+    /// messages are assigned again. Use this when the loss of later batches was accepted.
     #[must_use]
     pub fn forked(self) -> Self {
         Replay { is_forked: true, ..self }
@@ -63,11 +63,13 @@ impl Replay {
 pub struct Recovered {
     /// The batches, by incarnation.
     pub replays: BTreeMap<u64, Replay>,
-    /// The shard count of the engine that wrote it; `None` if the head is missing or damaged.
+    /// The shard count of the engine that wrote the file; `None` if the head is missing or damaged.
     pub shards: Option<u32>,
-    /// The file is missing, or its creation was not completed. That is a loss if it was in use.
+    /// Whether the file is missing, or its creation was not completed. If the journal was in use,
+    /// its batches are lost.
     pub is_absent: bool,
-    /// Synced batches that do not verify. Each is lost unless its segment has it.
+    /// The number of synced batches that fail verification. Each is lost unless it is also in its
+    /// segment.
     pub damaged_batches: u64,
     /// The error that describes the damage, if synced records were lost and their partitions are
     /// unknown.
@@ -144,7 +146,8 @@ async fn read_opened_file<P: Platform>(
             Recovered::loss_error(path, format!("the journal is damaged at byte {at}"));
         recovered.loss_end = last.end;
     }
-    // A failed sync only matters to a partition that cannot be drained either.
+    // A failed sync is not an error here. It matters only to a partition that cannot drain its
+    // batches to its segment either.
     let is_synced = !is_read_only
         && rewrite_unsynced_records(shared, file, path, &head, &scan, &ring).await.is_ok();
     let ring = Bytes::from(ring);

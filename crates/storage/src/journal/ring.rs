@@ -26,8 +26,8 @@ const UNWRITTEN_BYTES_MAX: u64 = 8 << 20;
 /// A sync starts after this many unsynced bytes, even if no request needs one.
 const UNSYNCED_BYTES_MAX: u64 = 16 << 20;
 /// During the first lap of the ring, zeros are written this far ahead of small durable groups, in
-/// pieces of this size. A durable write to blocks that were written before changes no file system
-/// metadata.
+/// pieces of this size. That makes the groups' writes faster, because overwriting blocks needs no
+/// update of file system metadata.
 const ZERO_FILL_BYTES: u64 = 1 << 20;
 /// For groups of at least this many bytes, zero-filling costs more than it saves.
 const ZERO_FILL_GROUP_BYTES_MAX: u64 = 128 << 10;
@@ -103,10 +103,11 @@ pub(super) struct Ring {
     in_flight: VecDeque<(u64, u64, bool)>,
     pub(super) written: u64,
     pub(super) synced: u64,
-    /// Groups that begin below these positions must be written and synced, respectively.
+    /// Groups that begin below `write_target` must be written, and groups below `sync_target` must
+    /// be synced.
     write_target: u64,
     sync_target: u64,
-    /// The shortest flush timer that is running for the open group.
+    /// The duration of the shortest flush timer that is running for the open group.
     flush_timer: Option<Duration>,
     timer_to_start: Option<Duration>,
     /// The end of the zero-filled space, and the range of the zero-fill that is in flight.
@@ -148,8 +149,8 @@ impl Ring {
         }
     }
 
-    /// Whether a record of the maximum length would fit without overwriting records after the
-    /// stored head's start.
+    /// Whether a record of the maximum length would fit without overwriting records at or after the
+    /// start position in the stored head.
     pub(super) fn has_space(&self) -> bool {
         self.end() + JOURNAL_GROUP_ROOM <= self.head.start + self.head.size
     }

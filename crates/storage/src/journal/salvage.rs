@@ -2,7 +2,8 @@
 //! is damaged.
 //!
 //! A record's header can be computed from its batch and incarnation. Its checksum includes the
-//! journal's salt and the position, so neither a payload nor an earlier lap is accepted.
+//! journal's salt and the position, so neither a message's payload nor a record from an earlier lap
+//! of the ring can be mistaken for a record.
 
 use std::ops::Range;
 

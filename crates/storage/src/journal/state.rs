@@ -34,7 +34,8 @@ use crate::canary::{self, Canary};
 const CONCURRENT_DRAINS_MAX: usize = 64;
 /// The interval at which the journal syncs, stores its head and checks for a stall.
 pub(super) const TICK: Duration = Duration::from_secs(1);
-/// The number of ticks without progress after which waiting appends go to their segments.
+/// The number of ticks without progress after which the journal counts as stalled, and waiting
+/// appends go to their segments.
 const STALL_TICKS: u32 = 3;
 /// A batch is drained after this many ticks at the latest.
 const BATCH_AGE_TICKS_MAX: usize = 600;
@@ -43,7 +44,8 @@ const BATCH_AGE_TICKS_MAX: usize = 600;
 const IDLE_TICKS: usize = 10;
 /// The maximum pacing credit, in bytes.
 const PACING_CREDIT_MAX: i64 = 1 << 20;
-/// Partitions count as active for one to two periods of this many microseconds.
+/// The length of an activity period, in microseconds. After a small batch, a partition counts as
+/// active for one to two periods.
 const ACTIVITY_PERIOD_US: u64 = 1_000_000;
 
 /// The journal's decision on a small batch that is offered to it.
@@ -141,8 +143,9 @@ pub(super) struct JournalState {
     pub(super) unwritten_bytes_max: Option<u64>,
     ticks: usize,
     last_accepted_us: u64,
-    /// Whether the last pause in traffic was short. Draining in every short pause would cost more
-    /// writes than the journal saves.
+    /// Whether the last pause in traffic was short. If so, backlogs are not drained as soon as
+    /// traffic stops, because draining in every short pause would cost more writes than the journal
+    /// saves.
     is_bursty: bool,
     ring: Option<Ring>,
     phase: JournalPhase,
@@ -163,7 +166,7 @@ pub(super) struct JournalState {
     /// progress.
     ticks_without_progress: u32,
     is_head_due: bool,
-    /// The ring's end at each of the last ticks.
+    /// The ring's end position at each recent tick, oldest first.
     ends_by_tick: VecDeque<u64>,
     /// Batches below this position are due to be drained, however much space is free.
     drain_below: u64,
@@ -491,7 +494,7 @@ impl JournalState {
         self.in_flight.drains -= 1;
     }
 
-    /// Records an I/O error. Returns whether it is the first of this fault.
+    /// Records an I/O error. Returns true if the journal was not already in its fault state.
     pub(super) fn record_fault(&mut self, error: &IoError) -> bool {
         self.counts.faults += 1;
         let is_first = self.fault.is_none();
@@ -549,7 +552,7 @@ impl JournalState {
         self.is_ring_idle() && !self.in_flight.storing_head && (is_synced || self.fault.is_some())
     }
 
-    /// Stops the journal, and returns its last head.
+    /// Stops the journal, and returns the final head to store, if there is one.
     pub(super) fn stop(&mut self) -> Option<JournalHead> {
         self.phase = JournalPhase::Stopped;
         let head = self.current_head(self.ring.as_ref()?)?;

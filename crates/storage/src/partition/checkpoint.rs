@@ -75,8 +75,8 @@ impl CheckpointState {
         self.stored_mark.get()
     }
 
-    /// The flag that says whether an immediate checkpoint (`now`) or a timed one is scheduled. One
-    /// of each kind is enough.
+    /// Returns the flag that records whether an immediate checkpoint or a timed checkpoint is
+    /// scheduled. One of each kind is enough.
     fn scheduled_flag(&self, is_immediate: bool) -> &Cell<bool> {
         if is_immediate { &self.has_immediate_checkpoint } else { &self.has_timed_checkpoint }
     }
@@ -184,8 +184,9 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         self.view.index.borrow().unsaved_entries() >= UNSAVED_INDEX_ENTRIES_MIN
     }
 
-    /// Stores the index and the mark for the last time, at `end`. After a fault there is no `end`: the durable
-    /// end is stored instead, if the disk allows it, so that recovery truncates nothing below it.
+    /// Stores the index and the mark for the last time, at `end`. After a fault, `end` is `None`.
+    /// The durable end is then stored instead, if the disk allows it, so that recovery truncates
+    /// nothing below it.
     pub(super) async fn checkpoint_close(&self, end: Option<Mark>) -> Result<(), IoError> {
         let Some(guard) = self.files.checkpoints.lock_manifest().await else { return Ok(()) };
         let mark = end.unwrap_or(self.appender.borrow().durable());

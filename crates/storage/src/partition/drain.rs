@@ -48,8 +48,8 @@ pub(super) struct JournalLink<P: Platform> {
 }
 
 impl<P: Platform> JournalLink<P> {
-    /// `replay` holds the journaled batches that follow those in the segments, and the offset at
-    /// which the whole replay ends.
+    /// Creates the link. `replay` holds the journaled batches that follow the batches in the
+    /// segments, and the offset at which the whole replay ends.
     pub(super) fn new(
         journal: Journal<P>,
         incarnation: u64,
@@ -166,9 +166,9 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         }
     }
 
-    /// After a flush, drains the batches of an automatic journal to the segment, for programs that
-    /// read segment files. If that fails, the batches stay in the journal, where they already have
-    /// the requested durability.
+    /// After a flush, drains the batches of an automatic journal to the segment, so that programs
+    /// that read the segment files see them. If that fails, the batches stay in the journal, where
+    /// they already have the requested durability.
     pub(super) async fn drain_after_flush(self: Rc<Self>) {
         // Bypass the journal for a while. Otherwise a producer that flushes often would pay for a
         // drain each time.

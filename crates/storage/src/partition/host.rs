@@ -18,11 +18,13 @@ use crate::tier::permit::DeletionReason;
 
 pub(super) type BoxedTask = Pin<Box<dyn Future<Output = ()>>>;
 
-/// The write side of a partition. Its tasks report no errors: the caller checks their effect.
+/// The operations through which tiering and repair change a partition. The returned tasks report no
+/// errors, so the caller must check their effect.
 pub(super) trait PartitionHost {
     /// Sets whether each of the conditions holds.
     fn set_conditions(self: Rc<Self>, conditions: &[(Condition, bool)]);
-    /// Keeps the partition alive while `task` runs, and poisons it if the task panics.
+    /// Wraps `task`, so that the partition stays alive while the task runs, and is poisoned if the
+    /// task panics.
     fn with_panic_guard(self: Rc<Self>, task: BoxedTask) -> BoxedTask;
     /// Seals the active segment if its first batch is at least `age` old.
     fn seal_if_older(self: Rc<Self>, age: Duration) -> BoxedTask;

@@ -21,7 +21,8 @@ pub struct Figures {
     /// The length of the local segment files, including preallocated space. It excludes evicted segments,
     /// indexes and the journal.
     pub disk_bytes: u64,
-    /// Sealed segments whose length is not known, and is missing from `bytes` and `disk_bytes`.
+    /// The number of sealed segments whose length is not known yet, and is therefore missing from
+    /// `bytes` and `disk_bytes`.
     pub unmeasured_segments: usize,
 }
 

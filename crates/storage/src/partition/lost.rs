@@ -66,7 +66,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         let initial =
             InitialState { condition: Condition::DirectoryLost, ..InitialState::new(opened) };
         let inner = Self::assemble(shared, location, config, initial, consumers);
-        // Consumer offsets are kept in memory only.
+        // Refuse every change to the directory, so that consumer offsets are kept in memory only.
         inner.files.dir.latch_failure(&fault);
         inner.files.checkpoints.close();
         inner.view.remote.iter().for_each(|remote| remote.mark_reconciled(false));

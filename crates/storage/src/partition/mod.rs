@@ -105,14 +105,16 @@ struct Inner<P: Platform, A: Answer> {
     announced_end: Cell<u64>,
     /// Whether a task is scheduled to send the ready responses.
     is_response_task_scheduled: Cell<bool>,
-    /// Whether the last timestamp was ahead of the wall clock, which has then been reported.
+    /// Whether the last timestamp was ahead of the wall clock. The observer is notified only when
+    /// this becomes true.
     is_ahead_of_clock: Cell<bool>,
     /// Whether the partition's condition allows appends and no request is delayed.
     admits_appends: Cell<bool>,
     journal_link: Option<JournalLink<P>>,
     view: Rc<LogView<P>>,
     files: Rc<LogFiles<P>>,
-    /// Requests that wait for the condition to change. The limits on requests in flight bound them.
+    /// Requests that wait for the partition's condition to change. The queue is bounded by the
+    /// limits on requests in flight.
     delayed_requests: RefCell<VecDeque<PendingRequest<A>>>,
     /// The active segment's file. `None` while it is parked (closed to save descriptors), after a
     /// fault during recovery, and after a close.
@@ -131,16 +133,18 @@ struct Inner<P: Platform, A: Answer> {
     close_promise: RefCell<Option<Promise<Result<(), CloseError>>>>,
     /// The number of the first written chunk that is not charged to the cache's budget yet.
     first_uncached_chunk: Cell<u64>,
-    /// Whether appends are refused for lack of disk space, which has then been reported.
+    /// Whether appends are refused for lack of disk space. The observer is notified only when this
+    /// changes.
     is_storage_full: Cell<bool>,
     /// Whether the partition was closed for a truncation or a reset, and a new [`Partition`]
     /// replaces it.
     is_replaced: Cell<bool>,
-    /// Recovery after a restart could not sync the log, so any of it may have been acknowledged as durable.
+    /// Whether recovery after a restart could not sync the log. Any part of the log may then have
+    /// been acknowledged as durable.
     is_durable_end_unknown: Cell<bool>,
     running_trims: TaskTracker,
     tiering: Option<Rc<Tiering<P>>>,
-    /// Created on first use.
+    /// The repairer, which is created on first use.
     repairer: OnceCell<Rc<Repairer<P>>>,
 }
 
@@ -150,7 +154,7 @@ struct InitialState<P: Platform> {
     journal_link: Option<JournalLink<P>>,
     /// Where the log ends once all journaled batches are replayed.
     end: u64,
-    /// New timestamps are above this.
+    /// New timestamps must be above this value.
     timestamp_floor_us: u64,
     /// `Serving`, unless the journal or the directory is lost.
     condition: Condition,
@@ -186,8 +190,8 @@ async fn recover<P: Platform>(
 }
 
 impl<P: Platform, A: Answer> Partition<P, A> {
-    /// Opens the partition at `place`. It is created if it does not exist, and recovered if it was
-    /// not closed cleanly. Damaged data is reported, and never makes this fail.
+    /// Opens the partition at `location`. It is created if it does not exist, and recovered if it
+    /// was not closed cleanly. Damaged data is reported, and never makes this fail.
     pub async fn open(
         shared: Shared<P>,
         location: Place,
@@ -196,8 +200,8 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         Self::open_with(shared, None, location, config, None).await
     }
 
-    /// The common path of every open. `synced` is how far an earlier, poisoned instance of the
-    /// partition had synced the segments.
+    /// Opens the partition, with or without a journal. `synced` is how far an earlier, poisoned
+    /// instance of the partition had synced the segments.
     async fn open_with(
         shared: Shared<P>,
         journal: Option<Journal<P>>,
@@ -392,9 +396,9 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         inner
     }
 
-    /// Appends `batch` after all earlier appends, without blocking. `answer` is called when the
-    /// batch reaches `ack`, if possible before this returns. If the call has started a write,
-    /// `answer` is deferred to the next event-loop iteration, so that the write is submitted first.
+    /// Appends `batch` after all earlier appends, without blocking. `responder` is called when the
+    /// batch reaches `ack`, if possible before this returns. If the call has started a write, the
+    /// response is deferred to the next event-loop iteration, so that the write is submitted first.
     pub fn append(&self, batch: AdmittedBatch, ack: Ack, responder: A) {
         if !batch.allows_incarnation(|| self.inner.view.location.incarnation) {
             let request = PendingRequest::Append { batch, ack, responder };
@@ -475,10 +479,11 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         self.inner.repairer().set_source(source);
     }
 
-    /// The losses that were not accepted before this call, by offset; about a thousand at most.
+    /// Returns the losses that were not accepted before this call, in offset order and about a
+    /// thousand at most. Depending on `query`, it also accepts them.
     ///
     /// # Errors
-    /// The partition's condition refuses the query, or the decision cannot be stored.
+    /// The partition's condition refuses the query, or the acceptance cannot be stored.
     pub async fn losses(&self, query: LossQuery) -> Result<Vec<LostRange>, LogError> {
         self.inner.check_allowed(match query {
             LossQuery::Accept(_) | LossQuery::AcceptEach(_) | LossQuery::Adopt(_) => {

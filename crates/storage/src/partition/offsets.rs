@@ -23,14 +23,13 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         self.consumer_offset(ConsumerKey::group(0)).map(|_| self.consumer_offsets())
     }
 
-    /// Returns the offset stored for the consumer or group `who`, or `None` if there is none.
+    /// Returns the offset stored for a consumer or group, or `None` if there is none.
     pub fn consumer_offset(&self, consumer: ConsumerKey) -> Result<Option<u64>, OffsetError> {
         self.inner.consumers.offset(consumer)
     }
 
-    /// Stores `offset`, the offset of the last message that the consumer `who` has processed. It
-    /// may be lower than the previous one. The offset takes effect as soon as this function
-    /// returns.
+    /// Stores `offset`, the offset of the last message that `consumer` has processed. It may be
+    /// lower than the previous one. The offset takes effect as soon as this function returns.
     ///
     /// With [`Ack::Appended`] the future completes at once, and the offset becomes durable within a
     /// second. With the other levels it completes when the offset is durable. Dropping the future
@@ -50,7 +49,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         self.inner.acknowledge_offset_change(changed, ack)
     }
 
-    /// Deletes the offset stored for `who`, with the same guarantees as
+    /// Deletes the offset stored for `consumer`, with the same guarantees as
     /// [`Partition::store_offset`].
     ///
     /// # Errors
@@ -64,9 +63,9 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         self.inner.acknowledge_offset_change(changed, ack)
     }
 
-    /// Deletes the offsets of the consumer groups that are not in `alive`. Group ids below `next`
-    /// are never reused, so no further offsets are stored for such deleted groups. The change
-    /// becomes durable within a second.
+    /// Deletes the offsets of the consumer groups that are not in `existing_ids`. Group ids below
+    /// `next_id` are never reused, so no further offsets are stored for such deleted groups. The
+    /// change becomes durable within a second.
     pub fn keep_groups(&self, existing_ids: &Arc<[u32]>, next_id: u32) {
         if self.inner.consumers.retain_groups(existing_ids, next_id) {
             self.inner.store_offsets_soon();

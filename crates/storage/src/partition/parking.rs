@@ -1,5 +1,5 @@
 //! Parking: a partition closes the handle of its active segment to stay within the shard's limit on
-//! open files, and reopens it when needed. See `actives`.
+//! open files, and reopens it when needed. See `resources::open_files`.
 
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
@@ -45,8 +45,8 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         if let Err(error) = close_if_last(Some(file)).await {
             self.poison(error);
         }
-        // The tail buffer only holds old batches that a drain copied, and no poll is waiting for
-        // them.
+        // If the log ends in the journal, the tail buffer holds only old batches that a drain
+        // copied. No poll is waiting for them.
         if self.appender.borrow().ends_in_journal() && self.appender.borrow().fault().is_none() {
             self.view.tail_cache.borrow_mut().clear();
         }

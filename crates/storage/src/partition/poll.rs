@@ -1,4 +1,5 @@
-//! A partition's polls: consumer offsets, long polling and gaps around a read of the [`LogView`].
+//! The polls of a partition. They wrap a read of the [`LogView`], and add consumer offsets, long
+//! polling and the handling of gaps.
 //!
 //! [`LogView`]: crate::read::LogView
 
@@ -174,7 +175,8 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         (first.wrapping_add(published.min(first)), self.files.replacement_count.get())
     }
 
-    /// True if a replica's segment ends early, and neither a refill nor an accepted loss explains that.
+    /// Whether `error` says that a replica's segment ends early, although no repair is refilling
+    /// the segment and the loss of offset `wanted` was not accepted.
     fn is_unexpected_hole(self: &Rc<Self>, error: &PollError, wanted: Option<u64>) -> bool {
         let PollError::Corrupt { segment, why, .. } = error else { return false };
         why.kind == SEGMENT_ENDED_EARLY
@@ -184,7 +186,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
     }
 
     /// Serves a failed poll from another copy, or returns the position from which to retry it.
-    /// `files` is the result of `file_versions` from when the poll began.
+    /// `versions` is the result of `file_versions` from when the poll began.
     async fn handle_poll_error(
         self: &Rc<Self>,
         (query, reader): (PollQuery, ReaderKind),
@@ -244,8 +246,8 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         if self.files.gaps.record_skip(resume) {
             self.shared.notify(&Notice::GapSkipped { from: wanted, resume });
         }
-        // The damage may have stopped a lookup by time before its target, so skip the batches that
-        // are too old.
+        // Damage may have stopped a lookup by time before it reached its target, so skip the
+        // batches that are older than the target.
         while let From::Timestamp(time) = query.from
             && let Some(older) =
                 local_batch_header(&self.files, resume).await.filter(|it| it.base_timestamp < time)

@@ -18,10 +18,10 @@ use crate::resources::scheduler::IoClass;
 use crate::segment::index::SparseIndex;
 use crate::segment::scanner::{BatchWalker, expect_at};
 
-/// The size of each read.
 const READ_BYTES: usize = 256 << 10;
 
-/// Begins to rebuild the index of `segment`, unless it is active or that was tried before.
+/// Starts rebuilding the index of `segment`. Does nothing if the segment is active, if its rebuild
+/// was tried before, or if the shard is rebuilding another index.
 pub(super) fn start_rebuild<P: Platform>(log: &Rc<LogFiles<P>>, segment: u64) {
     let Some(after) = log.segments.borrow().after(segment) else { return };
     let Some(token) = log.shared.begin_reindex() else { return };
@@ -50,7 +50,8 @@ async fn build_index<P: Platform>(
     let file = log.instance.open_for_reading(segment, &log.log_path(segment)).await.ok()?;
     let file = Rc::new(log.shared.scheduled_file(IoClass::Repair, file));
     let expect = expect_at(log.location.partition_id, segment);
-    // The batch of an entry is verified when the entry is used.
+    // Checking the layout is enough, because a poll verifies an entry's batch when it uses the
+    // entry.
     let walker = BatchWalker::new(file, 0, u64::MAX, u64::MAX, expect, READ_BYTES);
     let mut walker = walker.layout_only();
     let mut index = SparseIndex::default();

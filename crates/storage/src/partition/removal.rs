@@ -52,8 +52,8 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         self.view.segments.borrow().active()
     }
 
-    /// The path that must exist. A failed recovery may not have created an empty active segment, or
-    /// the directory of an empty log.
+    /// Returns the path that must exist, if any. A failed recovery may not have created an empty
+    /// active segment, or the directory of an empty log.
     fn watched_path(&self) -> Option<PathBuf> {
         let end = self.appender.borrow().written();
         if self.view.status.holds(Condition::DirectoryLost) {

@@ -35,7 +35,8 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             let is_closed = self.inner.view.status.holds(Condition::Closed);
             return Err(if is_closed { ReopenError::Closed } else { ReopenError::NotPoisoned });
         }
-        // `Poisoned` is the expected result. While another close is in flight, the files are still locked.
+        // A close of a poisoned partition normally returns `Poisoned`. If another close is still in
+        // flight instead, the files are still locked.
         if matches!(self.close().await, Err(CloseError::Closed))
             && self.inner.close_promise.borrow().is_some()
         {
@@ -73,8 +74,8 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         if let Some((new, old)) = new.tiering.as_ref().zip(inner.tiering.as_ref()) {
             new.inherit(old);
         }
-        // No flush succeeds on a read-only file system, so a backup includes everything that polls
-        // can read.
+        // No flush succeeds on a read-only file system. The durable end then stays unknown, so that
+        // a backup includes everything that polls can read.
         let serves_unsynced = !new.config.enforce_fsync
             && partition.fault().is_some_and(|it| it.error.is_read_only());
         new.is_durable_end_unknown

@@ -150,7 +150,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             };
             if durable_limit > synced {
                 // A snapshot reads the durable batches above the segment's mark from the backlog,
-                // so they must be in it.
+                // so the unsynced copies must be added to the backlog too.
                 entries.splice(..0, std::mem::take(&mut unsynced_copies));
             }
             let journal_link =
@@ -171,7 +171,8 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             let reached = match drained {
                 _ if run_end != end => None,
                 Ok(()) => Some(JournaledOffsets::all_durable(end)),
-                // A read-only journal of an earlier run cannot be synced, and is served as it was found.
+                // A journal that an earlier run left on a read-only file system cannot be synced,
+                // so its batches are served as they are.
                 Err(_) => journal
                     .sync_partition_batches(location.incarnation)
                     .await
@@ -205,7 +206,8 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             self.inner
                 .update_appender(|appender| appender.on_journal_progress(level, offset.min(end)));
         }
-        // Batches that are only in memory could not be flushed, so the reopening has failed.
+        // Some batches are durable neither in the segment nor in the journal, so the partition must
+        // not accept appends.
         if let Some(error) = failure.filter(|_| self.watermarks().durable() < end) {
             self.inner.poison(error);
         }

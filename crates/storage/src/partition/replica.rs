@@ -43,8 +43,8 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         let previous = self.inner.view.visible_start.get();
         let start = start.max(previous);
         self.inner.view.visible_start.set(start);
-        // Unless consumers are ignored, the start can only pass a consumer offset that is not
-        // replicated yet, which needs no report.
+        // An overtaken consumer is reported only if retention ignores consumers. Otherwise the
+        // start can only pass a consumer offset that is not replicated yet.
         if self.inner.policy.get().ignore_consumers {
             self.report_overtaken(previous.max(self.watermarks().start())..start);
         }
@@ -54,8 +54,8 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         let partition = self.clone();
         self.inner.spawn(async move {
             let inner = &partition.inner;
-            // Only a running backup is waited for here. The retention pass retries and reports
-            // other failures.
+            // Only a trim that a running backup blocks is retried here. After any other failure,
+            // the next retention pass retries and reports it.
             while inner.files.may_maintain()
                 && inner.view.visible_start.get() == start
                 && matches!(partition.trim(start).await, Err(TrimError::BackupRunning))

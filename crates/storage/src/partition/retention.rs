@@ -83,9 +83,9 @@ impl<P: Platform, A: Answer> Partition<P, A> {
 
     /// Deletes the oldest segments that exceed the limits of `rule`, in the same way as
     /// [`Partition::trim`]. One call deletes up to 16 segments, and no segment with a message above
-    /// the lowest offset that a consumer or group has stored. The partition's [`Policy`] adds to
-    /// these rules. Nothing is deleted while the rule, the offsets or the ownership of the bucket
-    /// may be outdated.
+    /// the lowest offset that a consumer or group has stored. The partition's [`Policy`] may add a
+    /// size limit, or ignore the consumers. Nothing is deleted while the rule, the offsets or the
+    /// ownership of the bucket may be outdated.
     ///
     /// # Errors
     /// The errors of [`Partition::trim`].
@@ -147,7 +147,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         Some(PlannedStart { offset, spares_unread })
     }
 
-    /// The sealed segments that polls can reach.
+    /// Returns the sealed segments that end above the visible start.
     async fn visible_sealed_segments(&self) -> Vec<SealedSegment> {
         let mut sealed = self.sealed_segments().await;
         sealed.retain(|segment| segment.end_offset > self.inner.view.visible_start.get());
@@ -171,7 +171,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         let due = count_expired(&sealed, rule.expiry, now_us).max(by_size).max(by_policy);
         match self.slowest_blocking_consumer(&sealed[..due]) {
             // The pass that follows a seal does not know the expiry, so it cannot determine whether
-            // a consumer blocks retention.
+            // a consumer blocks retention. Ignored consumers never block it.
             _ if rule.keeps_all() || policy.ignore_consumers => {}
             Some(hold) if self.inner.retention_block.record(hold, now_us) => {
                 self.inner.shared.notify(&Notice::RetentionBlocked(hold));
@@ -254,10 +254,11 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         }
     }
 
-    /// Drops the `count` oldest sealed segments, or as many as there are and consumers have read.
+    /// Deletes up to `count` of the oldest sealed segments. It stops at the first segment that a
+    /// consumer has not read completely.
     ///
     /// # Errors
-    /// As [`Partition::trim`].
+    /// The errors of [`Partition::trim`].
     pub async fn delete_segments(&self, count: u32) -> Result<Trimmed, TrimError> {
         let _running = self.inner.running_trims.begin();
         self.delete(
@@ -269,7 +270,8 @@ impl<P: Platform, A: Answer> Partition<P, A> {
 
     async fn oldest_segments(&self, count: u32) -> Vec<SealedSegment> {
         let mut sealed = self.visible_sealed_segments().await;
-        // Segments that only the bucket's manifest lists cannot be counted.
+        // Until the bucket's manifest is read, some evicted segments are unknown and cannot be
+        // counted, so stop before them.
         let unknown = self.inner.view.remote.as_ref().map(|remote| remote.unlisted_offsets());
         if let Some(unknown) = unknown.filter(|unknown| !unknown.is_empty()) {
             sealed.retain(|segment| segment.end_offset <= unknown.start);
@@ -278,7 +280,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         sealed
     }
 
-    /// Returns how many of the oldest segments have expired.
+    /// Returns how many of the oldest segments hold only expired batches.
     ///
     /// Timestamps assigned by another server may decrease, so the last batch of such a segment need
     /// not be its newest. All of its batches are therefore checked before it is deleted. That reads
@@ -305,7 +307,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
                 return index;
             }
             let latest = max_foreign_timestamp(&self.inner.view, segment.first_offset).await;
-            // A segment that cannot be read now is kept for now.
+            // A segment that cannot be read is kept until a later pass.
             let Ok(latest) = latest else { return index };
             let last_timestamp = segment.last_timestamp.max(latest);
             if count_expired(&[SealedSegment { last_timestamp, ..*segment }], expiry, now_us) == 0 {
@@ -320,8 +322,8 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     }
 }
 
-/// Returns how many of the oldest segments have expired. Counting stops at the first segment that
-/// has not.
+/// Returns how many of the oldest segments have an expired last batch. Counting stops at the first
+/// segment that does not.
 fn count_expired(sealed: &[SealedSegment], expiry: Option<Duration>, now_us: u64) -> usize {
     let Some(expiry) = expiry else { return 0 };
     let expiry_us = u64::try_from(expiry.as_micros()).unwrap_or(u64::MAX);

@@ -150,15 +150,15 @@ pub(super) async fn close<P: Platform, A: Answer>(
         // A partition without a directory has accepted no appends.
         Some(_) if inner.view.status.holds(Condition::DirectoryLost) => Ok(()),
         Some(fault) => {
-            // Any store of the mark must finish before a reopened partition stores its own. If the
-            // mark cannot be stored it lags, which is always safe.
+            // A write of the durable mark must finish before a reopened partition writes its own. A
+            // failure only leaves the stored mark lagging, which is safe.
             let _ = inner.checkpoint_close(None).await;
             Err(CloseError::Poisoned(fault))
         }
         None => close_cleanly(inner).await.and(offsets.map_err(CloseError::from)),
     };
     if let Some(error) = inner.appender.borrow().drain_failure().and_then(AppendError::io_error) {
-        // The rest of the backlog stays in the journal.
+        // The drain has failed, so the rest of the backlog stays in the journal.
         result = result.and(Err(error.duplicate().into()));
     }
     // Polls read through their own handles, so this is the last reference, and closing it releases

@@ -1,4 +1,5 @@
-//! Verifies both copies of one segment at a limited rate, and has any damage repaired.
+//! Scrubbing: verifies a segment's local file and its object in the bucket at a limited rate, and
+//! triggers the repair of any damage.
 
 use std::cell::{Cell, RefCell};
 use std::ops::Range;
@@ -24,7 +25,7 @@ use crate::tier::remote::DamageState;
 /// close need not wait.
 const PAUSE_MIN: Duration = Duration::from_millis(2);
 const PAUSE_MAX: Duration = Duration::from_millis(100);
-/// A repair that is postponed for longer counts as failed.
+/// A scrub waits this long for a postponed repair, and then counts the damage as not repaired.
 const POSTPONED_REPAIR_TIMEOUT: Duration = Duration::from_secs(30);
 /// The number of bytes that the rate limit charges for one segment's requests, in addition to the
 /// bytes read.
@@ -196,7 +197,8 @@ impl<P: Platform, A: Answer> Scrub<'_, P, A> {
             };
             if has_log && tier.has_valid_index(object).await? {
                 remote.suspect_segments.borrow_mut().remove(&segment.base);
-                // The local file may have been put back from a backup.
+                // The object was uploaded with damage, but an operator may since have restored the
+                // local file from a backup.
                 if segment.is_damaged && is_local() {
                     remote.request_verification(segment.base);
                 }

@@ -94,14 +94,16 @@ impl<P: Platform> LogFiles<P> {
         sealed
     }
 
-    /// A new handle of a segment's log and the file's length, unless the file is missing.
+    /// Opens a segment's log file, and returns it with its length. Returns `None` if the file is
+    /// missing.
     pub(super) async fn open_log(&self, segment: u64) -> Result<Option<FileWithLen<P>>, IoError> {
         let opened = found(self.shared.open(&self.log_path(segment), Open::default()).await)?;
         let Some(file) = opened.map(Rc::new) else { return Ok(None) };
         Ok(Some((Rc::clone(&file), file.len().await?)))
     }
 
-    /// The length and the last timestamp of a sealed file. It has no timestamp if its end is damaged.
+    /// Reads the length and the last timestamp of a sealed file. The timestamp is `None` if the end
+    /// of the file is damaged.
     async fn read_len_and_last_timestamp(
         &self,
         first: u64,

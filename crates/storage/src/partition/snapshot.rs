@@ -28,7 +28,8 @@ pub struct Snapshot {
     log_start: u64,
     /// A replica serves no offsets below this one.
     visible_start: u64,
-    /// Durable batches after the mark, which could not be drained.
+    /// Durable batches after the mark that are only in the journal, because they could not be
+    /// drained.
     journaled: Vec<BacklogEntry>,
     remote: Option<RemoteManifest>,
     sealed: Vec<u64>,
@@ -98,7 +99,7 @@ impl Snapshot {
         self.log_start..self.manifest.first_offset
     }
 
-    /// The offsets that a copy may lack: deleted ones, and accepted losses.
+    /// Returns the offset ranges that a backup need not hold: deleted offsets and accepted losses.
     pub fn given_up(&self) -> impl Iterator<Item = Range<u64>> {
         self.gaps.iter().cloned().chain(std::iter::once(0..self.log_start.max(self.visible_start)))
     }
@@ -110,7 +111,8 @@ impl Snapshot {
     /// Other files are not verified.
     pub fn missing(&self) -> Vec<Range<u64>> {
         let mut missing = self.holes.clone();
-        // A copy that refers to the bucket repairs its files from there.
+        // Offsets with an intact object are not missing, because a restored copy can repair its
+        // files from the bucket.
         let published = self.remote.iter().flat_map(|it| it.from(self.manifest.first_offset));
         let sound = published.filter(|it| !it.is_damaged).map(|it| it.base..it.end);
         self.given_up().chain(sound).for_each(|covered| subtract(&mut missing, &covered));
@@ -145,7 +147,7 @@ impl Snapshot {
         self.holes.push(self.end_including_journaled().next_offset..offsets.end);
     }
 
-    /// Turns this into the snapshot of a copy that also has the evicted segments, and does not
+    /// Makes this snapshot describe a backup that includes the evicted segments, and so does not
     /// refer to the bucket. Timestamps may decrease below the offset `unordered_end`.
     pub fn make_self_contained(&mut self, unordered_end: u64) {
         self.manifest.first_offset = self.log_start;
@@ -222,7 +224,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             let _ = flushed.await;
             let has_backlog = inner.view.query_backlog(|backlog| backlog.first().is_some());
             let drained = if has_backlog { super::drain::drain(&inner).await } else { Ok(()) };
-            // With the mark stored, no recovery rewrites the sealed segments.
+            // Store the mark, so that no later recovery rewrites the sealed segments.
             let mark = inner.checkpoint_now().await.ok_or(AppendError::Closed)?;
             let ends = inner.appender.borrow().watermarks();
             let (mark, end) =
@@ -272,7 +274,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
 }
 
 impl<P: Platform, A: Answer> Inner<P, A> {
-    /// Compares the files of `snapshot`, which pins them, with the offsets that they should hold.
+    /// Returns the offset ranges that the files of `snapshot` should hold but do not.
     async fn find_holes(&self, snapshot: &Snapshot) -> Result<Vec<Range<u64>>, AppendError> {
         let (log, end) = (&self.files, snapshot.end());
         let bases = [&snapshot.sealed[..], &[end.segment]].concat();
@@ -291,7 +293,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
                     Ok(lost) => holes.extend(lost),
                     Err(_) => {
                         self.check_allowed(Operation::Backup)?;
-                        // A file that cannot be read is not proven to hold anything.
+                        // A file that cannot be read counts as missing entirely.
                         holes.push(offsets);
                     }
                 }

@@ -18,8 +18,8 @@ impl<P: Platform, A: Answer> SyncableLog for Inner<P, A> {
         Rc::clone(&self).spawn(async move {
             let (promise, synced) = Promise::new();
             self.drive(|appender| appender.sync_segment(promise));
-            // The mark is stored here so that the timer's limits on I/O and file descriptors apply
-            // to it too.
+            // The mark is stored in this task so that the timer's limits on I/O and file
+            // descriptors cover that write too.
             if let Some(Ok(())) = synced.await {
                 self.checkpoint_without_delay().await;
             }

@@ -55,7 +55,8 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     /// [`TrimError::Remove`] the start has advanced, and the next recovery removes the remaining
     /// files.
     pub fn trim(&self, up_to: u64) -> impl Future<Output = Result<Trimmed, TrimError>> + use<P, A> {
-        // A replica's start is decided by its cluster, whatever the state of its own bucket.
+        // A replica's start is decided by its cluster, so the trim is allowed whatever the state of
+        // the replica's bucket.
         let reason = match self.inner.shared.has_replicas() {
             true => DeletionReason::Recorded,
             false => DeletionReason::Requested { spares_unread: false },

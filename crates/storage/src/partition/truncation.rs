@@ -53,7 +53,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         let last = self.inner.appender.borrow().appended();
         let (start, end) = (self.watermarks().start(), last.next_offset);
         let visible = self.inner.view.visible.get().clamp(start, end);
-        // Evicted batches were visible before the log was opened.
+        // Evicted batches count as visible, although the visible end is not stored across restarts.
         let visible = visible.max(self.inner.files.local_start());
         let skips_ahead = self.inner.shared.has_replicas() && offset > end;
         let plan = match cut {
@@ -100,7 +100,8 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         Ok(Some(CutPlan { plan, _repair_guard }))
     }
 
-    /// Waits until the files hold every batch and no longer change.
+    /// Waits until the segment files hold every batch and no longer change. Returns a guard that
+    /// keeps repairs suspended.
     async fn quiesce(&self) -> Result<Arc<()>, LogError> {
         self.flush(Ack::Written).await?;
         if self.inner.journal_link.is_some() {

@@ -33,10 +33,10 @@ pub(super) struct CursorBatch<S> {
     pub(super) range: Range<usize>,
 }
 
-/// A read position in a segment, at a batch boundary.
+/// An iterator over the batches of a segment. It is always at a batch boundary.
 pub(super) struct Cursor<P: Platform> {
     pub(super) source: SegmentSource<P>,
-    /// Where the walk began, and how many index entries it has rejected.
+    /// Where the scan began, and how many index entries it has rejected.
     pub(super) scan_start: ReadPosition,
     pub(super) rejected_entries: u32,
     /// The position of the next batch, or where the scan stopped. Earlier verifications at this
@@ -44,7 +44,7 @@ pub(super) struct Cursor<P: Platform> {
     pub(super) at: ReadPosition,
     window: Option<Rc<Window<BytesOf<P>>>>,
     work_since_yield: u64,
-    /// The length of the batch that ended the walk because it exceeds `ReadDemand::batch_max`.
+    /// The length of the batch that ended the scan because it exceeds `ReadDemand::batch_max`.
     pub(super) oversized_batch_len: Option<u64>,
     /// Whether the poll already holds batches. If so, it ends at damage instead of waiting for a
     /// buffer to confirm the damage.
@@ -69,7 +69,7 @@ impl<P: Platform> Cursor<P> {
         (self.at, self.window) = (to, None);
     }
 
-    /// True if the walk began at an index entry, and has not passed a batch yet.
+    /// Whether the scan began at an index entry, and has not passed a batch yet.
     pub(super) fn is_at_index_entry(&self) -> bool {
         self.scan_start.is_from_index && self.at.position == self.scan_start.position
     }
@@ -198,8 +198,8 @@ impl<P: Platform> Cursor<P> {
         {
             return Ok(Rc::clone(window));
         }
-        // Release the old window before waiting for the next one, because `Held` would not account
-        // for it.
+        // Release the old window before waiting for the next one, because `HeldBuffers` would not
+        // account for it.
         let is_urgent = self.window.is_some();
         if let Some(left) = self.window.take() {
             self.source.view.instance.touch_window(

@@ -53,13 +53,15 @@ pub(super) fn poll_error<P: Platform>(
     let resume_offset =
         next_intact.map(|start| start.offset).or_else(next_segment).or_else(journaled);
     match fault {
-        // Not `Corrupt`, which would be skipped or repaired.
+        // A newer format is not reported as `Corrupt`, because the batch would then be skipped or
+        // repaired.
         ReadFault::Damage(Damage { why, .. }) if why.is_newer_format() => {
             PollError::Io(newer_format_error(view.log_path(segment), why))
         }
         ReadFault::Damage(Damage { at: position, why, .. }) => {
             let error = PollError::Corrupt { segment, position, resume_offset, why };
-            // The partition counts the holes of a replica, because it knows which ones are expected.
+            // For a replica's hole, the partition updates this counter instead, because only it
+            // knows which holes are expected.
             if !(error.is_hole() && view.shared.has_replicas()) {
                 view.counters.add(|c| &c.corrupt_reads, 1);
             }

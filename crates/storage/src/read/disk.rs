@@ -136,7 +136,8 @@ fn resume_reader<P: Platform>(view: &LogView<P>, hint: Option<ReaderHint>) -> Re
     ReaderHint { tick, recent_bytes: (hint.recent_bytes >> idle).max(1), is_counted: true, ..hint }
 }
 
-/// The next batch. Wrong index entries, and damage that ends at or before offset `wanted`, are skipped.
+/// Returns the next batch. Skips wrong index entries, and damage that ends at or before offset
+/// `wanted`.
 async fn next_batch<P: Platform>(
     cursor: &mut Cursor<P>,
     want: &ReadDemand,

@@ -1,4 +1,5 @@
-//! Polls that bypass the local files: of the bucket's copy, and of batches that another source has sent.
+//! Reads that bypass the local files. They use the bucket's copy, or batches fetched from another
+//! source.
 
 use bytes::Bytes;
 use corelog_format::BatchHeader;
@@ -10,7 +11,7 @@ use crate::error::PollError;
 use crate::resources::BytesOf;
 use crate::tier::remote::RemoteLog;
 
-/// Whole batches of a published segment, from the one that holds `offset`.
+/// Reads whole batches of a published segment, starting with the batch that holds `offset`.
 pub(crate) async fn read_published<P: Platform>(
     view: &LogView<P>,
     remote: &RemoteLog,

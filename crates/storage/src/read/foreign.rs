@@ -20,7 +20,6 @@ use crate::resources::scheduler::IoClass;
 use crate::segment::scanner::{BatchWalker, ReadFault, expect_at};
 use crate::signal::Signal;
 
-/// The size of each read.
 const READ_BYTES: usize = 256 << 10;
 /// The maximum number of samples per segment, at 24 bytes each. Beyond that, their spacing is
 /// doubled.
@@ -36,7 +35,7 @@ pub(crate) struct ForeignTimestamps {
     opened_us: u64,
     /// The time index of each scanned segment, by its first offset.
     indexes: RefCell<BTreeMap<u64, Rc<TimeIndex>>>,
-    /// The latest time of each segment that was walked, by its first offset.
+    /// The upper bound on the timestamps of each scanned segment, by its first offset.
     max_timestamp: RefCell<BTreeMap<u64, u64>>,
     /// Whether a task is scanning a segment. Only one scan runs at a time, and other tasks wait for
     /// it.
@@ -60,7 +59,7 @@ impl ForeignTimestamps {
     }
 
     /// Returns an upper bound on the timestamps of the foreign batches in `segment`, or `None` if
-    /// [`latest_foreign`] has not computed it yet.
+    /// [`max_foreign_timestamp`] has not computed it yet.
     pub(crate) fn max_timestamp(&self, segment: u64) -> Option<u64> {
         self.max_timestamp.borrow().get(&segment).copied()
     }
@@ -91,9 +90,9 @@ pub(super) struct TimeIndex {
     samples: Vec<TimeSample>,
     /// The approximate number of bytes between two samples.
     step: u64,
-    /// Some of the batches cannot be read.
+    /// Whether some of the batches cannot be read.
     has_damage: bool,
-    /// Damage follows the last readable batch.
+    /// Whether damage follows the last readable batch.
     pub(super) ends_in_damage: bool,
     /// Whether the device failed to read some bytes. Another scan may succeed.
     has_read_errors: bool,

@@ -5,9 +5,9 @@ use std::ops::Range;
 
 use crate::policy::OnGap;
 
-/// The gaps of one partition.
+/// The offset ranges of one partition whose loss was accepted, and the last gap that a poll
+/// skipped.
 pub(crate) struct Gaps {
-    /// Ranges whose loss was accepted.
     accepted: RefCell<Vec<Range<u64>>>,
     last_skipped: Cell<Option<u64>>,
 }
@@ -63,7 +63,8 @@ impl Gaps {
     }
 
     /// Returns the offset at which a poll continues after damage, if `rule` allows that. `wanted`
-    /// is `None` for a lookup by time. `resume` is `None` if the damage extends to the log's `end`.
+    /// is the offset that the poll tried to read, or `None` for a lookup by time. `resume` is the
+    /// first offset after the damage, or `None` if the damage extends to the log's `end`.
     pub(crate) fn resume_offset(
         &self,
         rule: OnGap,

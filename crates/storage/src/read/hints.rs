@@ -27,10 +27,10 @@ pub(crate) struct ReaderHint {
     pub(crate) base_offset: u64,
     /// Bytes that the reader has read in sequence.
     pub(crate) sequential_bytes: u64,
-    /// Like `run`, but halved at every tick: roughly the bytes that the reader reads in one to two
-    /// seconds.
+    /// Like `sequential_bytes`, but halved at every tick: roughly the bytes that the reader reads
+    /// in one to two seconds.
     pub(crate) recent_bytes: u64,
-    /// Length of the last batch that it read.
+    /// The length of the last batch that the reader has read.
     pub(crate) batch_bytes: u64,
     /// The shard's read tick at the reader's last poll.
     pub(crate) tick: u64,

@@ -179,7 +179,8 @@ pub(crate) fn poll_memory<P: Platform>(
     selection.into_reply(Served::FromMemory).ok()
 }
 
-/// Serves from the tail or the backlog, whichever holds the next offset. False if nothing was served.
+/// Serves from the tail buffer or the backlog, whichever holds the next offset. Returns whether
+/// anything was served.
 fn serve_memory<P: Platform>(
     view: &LogView<P>,
     into: &mut Selection<BytesOf<P>>,
@@ -222,8 +223,8 @@ pub(crate) async fn poll<P: Platform>(
                 Ok(())
             }
             PollSource::EndOfLog | PollSource::Memory | PollSource::Backlog => break,
-            // Reading the next segment would wait while polls hold too many buffers: see
-            // `Held::is_over_limit`.
+            // While polls hold too many buffers, reading the next segment would have to wait. See
+            // `HeldBuffers::is_over_limit`.
             PollSource::Segment(_) if selection.has_messages() && held.is_over_limit() => break,
             PollSource::Segment(segment) => {
                 served = Served::FromFiles;
@@ -312,7 +313,8 @@ async fn local_offset_at_time<P: Platform>(
     };
     let ours = start.max(view.foreign.end());
     let found = own_offset_at_time(view, time, ours, end).await?;
-    // Damage just before that batch, or at the end of the log, may hide an earlier match.
+    // Damage at the end of the foreign batches may hide an earlier match. That matters only if this
+    // server's first batch matched, or none did.
     let damaged_ends = if found <= ours || found >= end { &damaged_ends[..] } else { &[] };
     fail_if_hole_precedes(
         time::find_in_segments(view, damaged_ends, time)
@@ -347,7 +349,7 @@ async fn own_offset_at_time<P: Platform>(
         if let Some(offset) = time::find_in_own_batches(view, time, start).await? {
             return Ok(offset);
         }
-        // The batch is after the data that was written when the search began. So it is in memory,
+        // The batch is not in the data that was written when the search began. So it is in memory,
         // unless it was written meanwhile.
         let (mut from, mut found) = (written, None);
         if view.query_backlog(|backlog| backlog.contains_offset(written)) {

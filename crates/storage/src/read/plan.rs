@@ -32,7 +32,7 @@ pub(crate) enum PollStart {
     Time(u64),
 }
 
-/// Where a poll of `from` begins in a log that is retained from `start` and readable up to `end`.
+/// Returns where a poll begins in a log that is retained from `start` and readable up to `end`.
 pub(crate) fn resolve_start(from: From, start: u64, end: u64) -> PollStart {
     match from {
         From::Offset(offset) => PollStart::At(offset.max(start)),
@@ -112,7 +112,7 @@ pub(crate) struct WindowLimits {
     /// If set, windows have this length instead of ending at index entries, which are too far
     /// apart.
     stride: Option<u64>,
-    /// The reader's batches are known to fit into `size`.
+    /// Whether the reader's batches are known to fit into `size`.
     batches_fit: bool,
 }
 
@@ -212,7 +212,8 @@ pub(crate) fn window(
     }
 }
 
-/// The longest window at `position`, of at most `size` bytes, that the poll reads to its end.
+/// Returns the longest window at `position`, of at most `size` bytes, that the poll will read to
+/// its end.
 pub(crate) fn fully_consumed_window(
     index: &SparseIndex,
     end: u64,

@@ -35,7 +35,8 @@ const SEQUENTIAL_READER_BYTES: u64 = 32 << 20;
 /// How long to wait after [`CacheMiss::RetryLater`].
 const RETRY_PAUSE: Duration = Duration::from_millis(10);
 
-/// Serves one range from the selection's next offset, which is below the local segment `first`.
+/// Serves batches from one fetched range of an object, starting at the selection's next offset.
+/// That offset is below `first`, the first local segment.
 pub(super) async fn serve<P: Platform>(
     view: &LogView<P>,
     remote: &RemoteLog,
@@ -133,7 +134,8 @@ fn select_batches<P: Platform>(
     Ok(is_past_half)
 }
 
-/// The first batch at or after `time` in the published segments that end by the offset `limit`.
+/// Returns the offset of the first batch at or after `time`, among the published segments that end
+/// at or below the offset `limit`.
 pub(crate) async fn published_offset_at_time<P: Platform>(
     view: &LogView<P>,
     remote: &RemoteLog,

@@ -20,9 +20,9 @@ pub(crate) enum BatchDecision {
     Skip,
     /// Return the whole batch.
     Whole,
-    /// These messages, by index.
+    /// Return only the messages with these indexes.
     Part(Range<u32>),
-    /// Nothing more: a limit or the end was reached.
+    /// Return nothing more, because a limit or the end of the log was reached.
     Stop,
 }
 
@@ -69,7 +69,7 @@ impl<S: SharedBytes> Selection<S> {
         self.bytes_left
     }
 
-    /// First offset that is certainly not served.
+    /// Returns an upper bound on the offsets that this poll serves, exclusive.
     pub(crate) fn until_offset(&self) -> u64 {
         self.end.min(self.next.saturating_add(u64::from(self.messages_left)))
     }
@@ -101,7 +101,8 @@ impl<S: SharedBytes> Selection<S> {
         (self.stopped, self.oversized_batch_len) = (true, Some(len));
     }
 
-    /// The reply, unless a refused batch has kept this poll from serving anything.
+    /// Returns the reply, or `BatchTooLong` if an oversized batch kept the poll from serving
+    /// anything.
     pub(crate) fn into_reply(self, served: Served) -> Result<Polled<S>, PollError> {
         match self.oversized_batch_len.filter(|_| !self.has_messages()) {
             Some(len) => Err(PollError::BatchTooLong(len as usize)),

@@ -1,5 +1,5 @@
-//! Slices batches for polls. A reader that takes a batch in many small polls continues at the frame
-//! where its last one ended, so the batch is walked once.
+//! Slices batches for polls. A reader that reads one batch in many small polls continues at the
+//! frame where its previous poll ended, so the batch is walked only once.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -10,14 +10,16 @@ use corelog_format::{BATCH_HEADER_LEN, BatchHeader, Slice};
 /// The maximum number of slice ends that one partition remembers.
 const ENDS_MAX: usize = 64;
 
-/// Where recent slices ended: an offset, and the position of its frame in its batch.
+/// Slices batches, and remembers where recent slices ended: the next offset, and the position of
+/// that offset's frame in its batch.
 #[derive(Default)]
 pub(crate) struct BatchSlicer {
     ends: RefCell<VecDeque<(u64, usize)>>,
 }
 
 impl BatchSlicer {
-    /// Slices a batch that was admitted or verified. `read` copies its bytes from a position.
+    /// Slices a batch that was validated on append or verified on read. `read` copies the batch's
+    /// bytes from a given position.
     pub(super) fn slice(&self, messages: Range<u32>, read: impl Fn(usize, &mut [u8])) -> Slice {
         let mut header = [0; BATCH_HEADER_LEN];
         read(0, &mut header);

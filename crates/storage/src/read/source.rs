@@ -18,7 +18,8 @@ use crate::segment::index::{self, SparseIndex};
 use crate::segment::scanner::expect_at;
 use crate::segment::set::index_path;
 
-/// Index entries that a reader carries from poll to poll: 16 MiB of log by default.
+/// The number of index entries that a reader keeps between polls. They cover 16 MiB of log by
+/// default.
 const EXCERPT_ENTRIES: usize = 256;
 
 /// A position from which to read a segment: a batch with the first offset `offset` begins at
@@ -41,7 +42,7 @@ impl ReadPosition {
 /// One segment, open for reading.
 pub(super) struct SegmentSource<P: Platform> {
     pub(super) view: Rc<LogView<P>>,
-    /// Its first offset.
+    /// The segment's first offset.
     pub(super) segment: u64,
     /// The end of the readable bytes: the written position in the active segment, or `u64::MAX` in
     /// a sealed segment, which is read to the end of its file.
@@ -60,8 +61,9 @@ impl<P: Platform> SegmentSource<P> {
         Self::resume(view, segment, &ReaderHint::default()).await
     }
 
-    /// The index entries for the reader's next poll, if there are more readers than loaded indexes:
-    /// each poll would load a whole index otherwise.
+    /// Returns the index entries that the reader should keep for its next poll, if the shard has
+    /// too many readers to keep all their indexes loaded. Each poll would otherwise load a whole
+    /// index.
     pub(super) fn index_excerpt(&self, position: u64) -> Option<Rc<SparseIndex>> {
         let (shared, entries) = (&self.view.shared, self.index.entries());
         if entries.is_empty() || shared.sequential_readers() <= shared.limits().loaded_indexes / 2 {
@@ -130,12 +132,12 @@ impl<P: Platform> SegmentSource<P> {
         inspect(&self.index)
     }
 
-    /// The start of the segment.
     pub(super) fn segment_start(&self) -> ReadPosition {
         ReadPosition { position: 0, offset: self.segment, is_from_index: false }
     }
 
-    /// The index entry that `find` selects, or the start of the segment.
+    /// Returns the position of the index entry that `find` selects, or else the start of the
+    /// segment.
     pub(super) fn start_from_index(
         &self,
         find: impl FnOnce(&SparseIndex) -> Option<IndexEntry>,
@@ -303,8 +305,9 @@ impl<P: Platform> SegmentSource<P> {
         }
     }
 
-    /// Verifies the next `bytes` from `at` on, as far as they are read, while the reader consumes its last
-    /// poll. It stops at any fault, which the reader then finds itself.
+    /// Verifies up to `bytes` of already loaded data from `at` in the background, while the reader
+    /// consumes its last reply. It stops at any fault, which the reader's next poll then finds
+    /// itself.
     pub(super) fn verify_ahead(&self, at: ReadPosition, bytes: u64) {
         let (view, segment) = (Rc::clone(&self.view), self.segment);
         let (expect, until) =

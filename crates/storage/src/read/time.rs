@@ -51,7 +51,8 @@ pub(super) async fn find_in_foreign_batches<P: Platform>(
             };
             return clamp_to_start(view, hidden.unwrap_or(found), start).map(ForeignLookup::Found);
         }
-        // Damage continues through a segment that has no readable batch.
+        // If this segment has no readable batch, the damage at the end of earlier segments extends
+        // through it.
         damaged_ends.retain(|_| !times.reaches(0));
         damaged_ends.extend(this.into_iter().filter(|_| times.ends_in_damage));
     }
@@ -104,8 +105,8 @@ pub(super) async fn find_in_own_batches<P: Platform>(
         }
     }
     if low == 0 {
-        // The existing files hold no batch, so missing files before them may have held the
-        // requested one.
+        // No existing segment begins before `time` or has a match, so missing files before the
+        // first segment may have held the requested batch.
         clamp_to_start(view, view.segments.borrow().first(), start)?;
     }
     Ok(None)

@@ -23,7 +23,6 @@ use crate::tier::remote::RemoteLog;
 
 /// Read-only access to the write side of a log.
 pub(crate) trait LogEnd {
-    /// Returns the current bounds of the log.
     fn extent(&self) -> LogExtent;
 
     /// The end of the batches appended to the segments. `durable` is the end of the synced ones.

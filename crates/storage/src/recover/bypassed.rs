@@ -30,8 +30,8 @@ pub(super) fn proves_sync(journaled: &[BacklogEntry], walked: &TailWalk) -> bool
     gap.zip(tail.first()).is_some_and(|(gap, first)| gap.contains(&first.first_offset))
 }
 
-/// The journal's copies of the damaged batches, if a journal gap follows them. Truncating at the
-/// damage would lose the batches in that gap, which the journal does not hold.
+/// The journal's copies of the damaged batches, if batches that bypassed the journal follow them.
+/// Truncating at the damage would lose those later batches, which the journal does not hold.
 pub(super) fn journal_copies(journaled: &[BacklogEntry], walked: &TailWalk) -> Option<Vec<u8>> {
     let stop = walked.end.next_offset;
     let gap = first_synced_gap(journaled, stop)

@@ -106,7 +106,8 @@ pub(crate) async fn open<P: Platform>(
         }
         if round == 0 {
             report.earlier_damage.extend(&survey.records.damaged);
-            // A replica's history is decided by its cluster.
+            // Skip journaled batches whose offsets were issued again. For a replica, the cluster
+            // decides that instead.
             if !context.is_replica
                 && let Some(first) = Box::pin(survey.first_superseded(&reader, &context)).await?
             {

@@ -43,8 +43,8 @@ pub enum OpenDamage {
         /// The offset after the last lost one.
         end: u64,
     },
-    /// Part of the journal is lost, and may have held this partition's last batches. The partition is
-    /// read-only until the operator accepts that.
+    /// Part of the journal is lost, and may have held this partition's last batches. The partition
+    /// is read-only until the operator accepts the loss.
     Journal,
     /// The local copy of the remote manifest cannot be read. It is fetched from the bucket again.
     RemoteManifestCopy,

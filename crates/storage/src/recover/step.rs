@@ -39,7 +39,7 @@ pub(super) enum Step {
         stem: String,
         range: Range<u64>,
     },
-    /// Quarantines journaled batches under this name.
+    /// Quarantines journaled batches in a file with the given name.
     QuarantineBatches(String, Vec<u8>),
 
     CreateDirectory,

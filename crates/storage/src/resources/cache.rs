@@ -25,7 +25,7 @@ pub(super) struct BufferCache<S> {
     chunk_usage: Rc<ChunkUsage>,
     pub(super) windows: WindowCache<S>,
     pub(super) readers: ReaderCount,
-    /// The tick at which a poll was last served from a tail.
+    /// The tick (second) at which a poll was last served from a partition's cached tail.
     pub(super) last_tail_read_tick: u64,
 }
 

@@ -146,7 +146,7 @@ impl<P: Platform> Shared<P> {
     /// Makes the partitions replicas: they accept only batches that already have their offsets and
     /// timestamps, and polls see nothing until
     /// [`Partition::set_visible`](crate::Partition::set_visible) is called. Call it before opening
-    /// any.
+    /// any partition.
     pub fn open_as_replicas(&self) {
         self.inner.has_replicas.set(true);
     }
@@ -238,7 +238,7 @@ impl<P: Platform> Shared<P> {
         }
     }
 
-    /// Charges written chunk `number` of `memory` to the cache's budget. The chunks of one
+    /// Charges written chunk `number` of `tail_cache` to the cache's budget. The chunks of one
     /// partition must be added in order.
     pub(crate) fn cache_chunk(&self, tail_cache: &Rc<TailCacheOf<P>>, number: u64) {
         self.inner.cache.borrow_mut().push_chunk(tail_cache, number);
@@ -335,7 +335,7 @@ impl<P: Platform> Shared<P> {
         tick
     }
 
-    /// Counts a sequential reader's first poll in this tick.
+    /// Counts a sequential reader. Call it on the reader's first poll in each tick (second).
     pub(crate) fn count_reader(&self) {
         self.inner.cache.borrow_mut().readers.add();
     }
@@ -455,7 +455,7 @@ impl<P: Platform> Drop for HeldBuffers<P> {
 }
 
 impl<P: Platform> PartitionInstance<P> {
-    /// Counts the partition as poisoned until this instance ends.
+    /// Counts the partition as poisoned until this instance is released.
     pub(crate) fn count_as_poisoned(&self) {
         if !self.count_as_poisoned.replace(true) {
             self.counters.add(|c| &c.faults, 1);

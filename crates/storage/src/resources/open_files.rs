@@ -128,8 +128,8 @@ impl ActiveFiles {
             drop(mine);
             return false;
         }
-        // Wait for the parking rather than for the permit, which is not passed on while the count
-        // is above the limit.
+        // Wait until the partition is parked, not for its permit. Permits are not passed on while
+        // more than the limit are in use.
         reply.await;
         true
     }
@@ -140,7 +140,7 @@ impl ActiveFiles {
         !self.is_scan_scheduled.replace(true)
     }
 
-    /// Runs the scan that `try_schedule_scan` has announced.
+    /// Runs the scan that was scheduled with `try_schedule_scan`.
     pub(crate) fn run_scan(&self) {
         self.is_scan_scheduled.set(false);
         self.park_surplus();

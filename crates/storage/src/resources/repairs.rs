@@ -34,7 +34,7 @@ impl<P: Platform> Shared<P> {
         Rc::strong_count(&self.inner.repairs.damaged_tokens) - 1
     }
 
-    /// Counts a damaged segment until the result is dropped.
+    /// Counts a damaged segment until the returned token is dropped.
     pub(crate) fn track_damaged_segment(&self) -> Rc<()> {
         Rc::clone(&self.inner.repairs.damaged_tokens)
     }

@@ -101,8 +101,8 @@ impl<S: SharedBytes> TailCache<S> {
         self.first_position = 0;
     }
 
-    /// Remembers an appended batch, unless its first chunk was evicted while the rest of it was
-    /// still being copied.
+    /// Records the location of an appended batch, unless its first chunk was evicted while the rest
+    /// of the batch was still being copied.
     pub(crate) fn push_batch(&mut self, batch: BatchLocation) {
         if batch.position >= self.first_position {
             self.batches.push_back(batch);

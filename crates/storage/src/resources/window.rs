@@ -28,7 +28,7 @@ pub(crate) struct WindowBounds {
 /// | `start` | the start of the buffer, which is the block that contains `from` |
 /// | `from` | where a batch is expected to begin |
 /// | `to` | where the next window begins |
-/// | `limit` | the written end of the file when the read was planned; later bytes are never served |
+/// | `written_end` | the written end of the file when the read was planned; later bytes are never served |
 pub(crate) struct Window<S> {
     pub(crate) bounds: WindowBounds,
     written_end: u64,
@@ -42,7 +42,7 @@ pub(crate) struct Window<S> {
 }
 
 impl<S: SharedBytes> Window<S> {
-    /// A window that is about to be read; bytes at `limit` and above are not served.
+    /// Creates a window that is about to be read. Bytes at or after `written_end` are not served.
     pub(crate) fn new(bounds: WindowBounds, written_end: u64) -> Self {
         let (bytes, error, read_finished) = Default::default();
         Window {

@@ -75,8 +75,9 @@ impl SegmentAudit {
         Ok(audit)
     }
 
-    /// Runs `audit`, and runs it again if it finds a loss, so that one bad read does not condemn a
-    /// good copy. Returns `None` if the second run loses batches that the first one found.
+    /// Runs `audit`, and runs it again if offsets are missing, so that one bad read does not make a
+    /// good copy count as damaged. Returns `None` if the second run misses batches that the first
+    /// run found.
     pub(crate) async fn run_confirmed<E>(
         offsets: Range<u64>,
         audit: impl AsyncFn() -> Result<SegmentAudit, E>,

@@ -58,13 +58,14 @@ pub(crate) fn truncation_error(at: u64, needed: u64, have: u64) -> FormatError {
     FormatError::new(at, "batch_header", FormatErrorKind::Truncated { needed, have })
 }
 
-/// Expects the batch at `offset`. Another server's timestamps may go back, so they are not checked.
+/// Returns the scan's expectation that the next batch begins at `offset`. Timestamps are not
+/// checked, because they may go back in a log adopted from another server.
 pub(crate) fn expect_at(partition_id: u32, offset: u64) -> Expect {
     let (partition_id, next_offset) = (Some(partition_id.into()), Some(offset));
     Expect { partition_id, next_offset, after_timestamp: None, time_may_go_back: true }
 }
 
-/// A walk over a segment's batches.
+/// Reads and verifies a segment's batches in order.
 pub(crate) struct BatchWalker<F: File> {
     file: Rc<F>,
     scan: Scan,

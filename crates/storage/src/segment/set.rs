@@ -12,7 +12,7 @@ pub(crate) struct SealedInfo {
 }
 
 impl SealedInfo {
-    /// Returns the metadata of a segment that ends at `mark`.
+    /// Returns the size and last timestamp of a segment that ends at `mark`.
     pub(crate) fn sealed_at(mark: Mark) -> Self {
         SealedInfo { bytes: mark.position, last_timestamp: mark.last_timestamp }
     }
@@ -21,7 +21,7 @@ impl SealedInfo {
 /// One segment, identified by its first offset.
 pub(crate) struct Segment {
     pub(crate) first_offset: u64,
-    /// The metadata of a sealed segment, once it is known.
+    /// `None` until the segment is sealed and its size and last timestamp are known.
     sealed_info: Option<SealedInfo>,
     /// The length of a sealed segment's file, once known. It is separate because a damaged or
     /// missing file has no `sealed_info`.
@@ -128,7 +128,6 @@ impl Segments {
         self.list[self.index_of(first_offset)?].sealed_info
     }
 
-    /// Stores the metadata of a sealed segment.
     pub(crate) fn set_sealed_info(&mut self, first_offset: u64, sealed_info: SealedInfo) {
         if let Some(index) = self.index_of(first_offset) {
             self.list[index].sealed_info = Some(sealed_info);

@@ -60,7 +60,8 @@ impl FetchedContent {
 }
 
 impl<P: Platform> Tier<P> {
-    /// The entry with the range that holds `offset`. Begins to fetch it if necessary.
+    /// Returns the cache entry whose range contains `offset`, and starts fetching the range if
+    /// necessary.
     pub(crate) fn range_entry(
         self: &Rc<Self>,
         object: SegmentObject,
@@ -184,7 +185,8 @@ impl<P: Platform> Tier<P> {
         });
     }
 
-    /// Fetches a range, and once more if it is damaged. `None` if the object is missing.
+    /// Fetches and verifies a range, and retries once if it is damaged. Returns `None` if the
+    /// object is missing.
     async fn fetch_batches(
         &self,
         object: SegmentObject,
@@ -259,8 +261,8 @@ impl<P: Platform> Tier<P> {
         object: SegmentObject,
     ) -> Result<Option<Vec<IndexEntry>>, StoreError> {
         let (len, stored) = (object.segment.bytes, self.stored_index(object).await?);
-        // Earlier releases could end an index at damage. Rebuild it if the rest of the segment is
-        // too long for one range.
+        // In earlier releases, the index of a damaged segment could end at the damage. Rebuild it
+        // if the rest of the segment is too long for one range.
         let last = stored.as_ref().map(|index| index.last().map_or(0, |entry| entry.position));
         if last.is_some_and(|last| !object.segment.is_damaged || len <= last + BATCH_BYTES_MAX) {
             return Ok(stored);
@@ -296,7 +298,8 @@ impl<P: Platform> Tier<P> {
         // A wrong or absent bucket also reports the object as missing, and that must not make a
         // reader skip messages.
         let manifest = match self.store.get(&manifest_key(incarnation)).await {
-            // In a bucket that is present, a lost manifest is rebuilt like a damaged one.
+            // If the catalog exists, the bucket is reachable, and a missing manifest is treated
+            // like a damaged one.
             Err(error) if error.kind == StoreErrorKind::NotFound => {
                 found(self.store.get_range(CATALOG_KEY, 0..1).await)?.ok_or(error)?;
                 Bytes::new()
@@ -306,7 +309,8 @@ impl<P: Platform> Tier<P> {
         let is_listed =
             |stored: RemoteManifest| stored.holding(segment.base).is_none_or(|s| *s == segment);
         if RemoteManifest::decode(&manifest, incarnation).is_ok_and(is_listed) {
-            // The bucket may have come back only after the log was requested.
+            // Try once more, because the bucket may have become reachable only after the earlier
+            // requests.
             return found(self.store.get_range(&key, range).await);
         }
         let why =
@@ -329,8 +333,8 @@ impl<P: Platform> Tier<P> {
     }
 }
 
-/// Offsets, positions and index entries of a range of about `len` bytes that holds `offset`. It ends
-/// at the offset `cached` at the latest.
+/// Returns the offsets, positions and index entries of a range of about `len` bytes that contains
+/// `offset`. The range ends no later than `cached`, the next offset that is already in the cache.
 fn choose_range(
     index: &[IndexEntry],
     segment: &RemoteSegment,

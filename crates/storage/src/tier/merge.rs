@@ -88,8 +88,8 @@ pub(crate) fn merge(
         let was_replaced = merged
             .binary_search_by_key(&segment.base, |s| s.base)
             .is_ok_and(|at| merged[at] != *segment);
-        // A local file with a damaged end is no conflict here. Repair and eviction compare its
-        // remaining batches later.
+        // A local file with a damaged end does not count as diverged. Repair and eviction compare
+        // its remaining batches later.
         let is_lost_here =
             local.containing(segment.end - 1).is_some_and(|file| file.has_damaged_end);
         if local.forks.iter().any(is_excluded)

@@ -176,7 +176,8 @@ pub(crate) struct Tier<P: Platform> {
     verification_permits: Rc<Semaphore>,
     /// The time at which a partition's recovery last timed out waiting for the store.
     pub(crate) last_recovery_timeout_us: Cell<u64>,
-    /// When a probe last failed, and how long that took.
+    /// When an attempt to read a log's end from the bucket last failed, and how long that attempt
+    /// took.
     pub(crate) last_failed_probe: Cell<(u64, Duration)>,
     upload_attempts: Cell<u64>,
 }

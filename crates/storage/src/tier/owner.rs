@@ -30,7 +30,7 @@ const CONCURRENT_READS: usize = 16;
 /// key.
 type StoredCatalog = (Option<RemoteCatalog>, Option<Version>);
 
-/// Which partitions may write to the bucket. Shared by all shards.
+/// The state that decides which partitions may write to the bucket. It is shared by all shards.
 #[derive(Debug, Default)]
 pub struct Ownership {
     generation: AtomicU64,
@@ -303,7 +303,7 @@ impl Bucket {
         self.owner
     }
 
-    /// Stores the partitions, rows and files of `catalog`, and lets those partitions write. A
+    /// Stores `catalog` in the bucket, and lets the partitions that it lists write there. A
     /// partition that is no longer listed is recorded as ended, unless `is_kept` returns true for
     /// it. `remember` must store the owner record durably.
     ///
@@ -424,8 +424,9 @@ impl Bucket {
         Ok(())
     }
 
-    /// Replaces a manifest with a tombstone, unless a later owner wrote it. The inner result is that of
-    /// the write. The tombstone stays, because some stores accept an If-Match on a missing key.
+    /// Replaces a manifest with a tombstone, unless a later owner wrote it. The inner `Result` is
+    /// the outcome of the write. The tombstone is never deleted, because some stores accept an
+    /// If-Match on a missing key.
     async fn mark_ended(&self, incarnation: u64) -> Result<Result<Version, StoreError>, TierError> {
         let ((writer, version), generation) =
             (self.manifest_generation(incarnation).await?, self.last_held_generation);

@@ -1,4 +1,5 @@
-//! The permission to delete data. Trims, eviction and garbage collection require a [`Permit`].
+//! The permission to delete data. Trims, eviction and garbage collection require a
+//! [`DeletionPermit`].
 //!
 //! A directory that owned its bucket at its last shutdown may trim while the store is unreachable,
 //! so that it can free disk space. Only an owner publishes the new start offset, and that offset is
@@ -91,7 +92,7 @@ pub(crate) struct DeletionContext {
     pub(crate) is_disk_full: bool,
 }
 
-/// The reason why a [`Permit`] was refused.
+/// The reason why a [`DeletionPermit`] was refused.
 pub(crate) enum DeletionDenial {
     /// The partition cannot change its files.
     Unusable(Condition),
@@ -112,8 +113,8 @@ impl DeletionPermit {
         context: &DeletionContext,
     ) -> Result<DeletionPermit, DeletionDenial> {
         use Condition::{BehindBucket, Closed, Diverged, OffsetsUnread, RestoredBackup, Starting};
-        // `Closed` can be ignored. A close waits for a deletion that holds the manifest's `Marker`,
-        // and later deletions cannot acquire it.
+        // `Closed` can be ignored. A close waits for a deletion that holds the manifest lock, and
+        // later deletions cannot acquire the lock.
         let conditions = context.conditions.with(Closed, false);
         let bucket_conditions = [Starting, RestoredBackup, Diverged, BehindBucket];
         let local = bucket_conditions.into_iter().fold(conditions, |all, it| all.with(it, false));

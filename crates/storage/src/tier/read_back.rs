@@ -36,7 +36,8 @@ impl<P: Platform> Tier<P> {
         ))
     }
 
-    /// Repeats a read of a log that was reported as missing. The result is empty if it really is.
+    /// Repeats the read of a log object that was reported as missing. Returns no bytes if the
+    /// object really is missing.
     async fn reread_missing(
         &self,
         object: SegmentObject,
@@ -47,7 +48,7 @@ impl<P: Platform> Tier<P> {
         Ok(found(self.store.get_range(&key, range).await)?.unwrap_or_default())
     }
 
-    /// True if the log, which must not be empty, exists and has its full length.
+    /// Whether the log object exists and has its full length. The segment must not be empty.
     pub(crate) async fn has_full_length(&self, object: SegmentObject) -> Result<bool, TierError> {
         let key = object.segment.key(object.incarnation, FileKind::Log);
         let range = object.segment.bytes - 1..object.segment.bytes;
@@ -157,7 +158,7 @@ impl<P: Platform> Tier<P> {
 }
 
 impl SegmentObject {
-    /// A walk over the whole log.
+    /// Returns a walk that verifies the batches of the whole log object.
     pub(super) fn walk(&self, hints: Vec<IndexEntry>) -> Walk {
         let segment = &self.segment;
         Walk::new(self.partition_id, segment.base..segment.end, 0..segment.bytes, hints)

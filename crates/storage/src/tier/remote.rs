@@ -6,7 +6,7 @@ use std::ops::Range;
 
 use corelog_format::tier::{RemoteManifest, RemoteSegment};
 
-/// The remote part of one log.
+/// The part of a partition's log that is stored in the bucket.
 pub(crate) struct RemoteLog {
     /// The published segments that retention has kept. Its `start` is the log's start offset.
     pub(crate) manifest: RefCell<RemoteManifest>,
@@ -18,8 +18,8 @@ pub(crate) struct RemoteLog {
     pub(crate) evicted_with_file: RefCell<BTreeSet<u64>>,
     /// The published segments whose objects must be verified or repaired, by first offset.
     pub(crate) suspect_segments: RefCell<BTreeMap<u64, DamageState>>,
-    /// A timestamp, and an offset below which all batches are older. A non-blocking poll resumes
-    /// its search through unordered timestamps from there.
+    /// A timestamp that a poll searched for, and an offset below which all batches are older than
+    /// it. A non-blocking poll resumes its search through unordered timestamps from that offset.
     pub(crate) time_search_progress: Cell<(u64, u64)>,
 }
 
@@ -30,7 +30,8 @@ enum ManifestTrust {
     LocalCopy,
     /// A poll is waiting for it to be compared with the bucket.
     Reconciling,
-    /// It was compared, but another owner or another history may change the bucket.
+    /// It was compared with the bucket, but another owner or a diverged copy of the log may have
+    /// changed the bucket since.
     Compared,
     /// It lists everything that the bucket holds.
     Current,
@@ -40,7 +41,7 @@ enum ManifestTrust {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum DamageState {
     Unchecked,
-    /// A poll has found damage in the log.
+    /// A poll has found damage in the log object.
     FoundByPoll,
     /// The log object is damaged, and is about to be replaced from the local file.
     Damaged,
@@ -126,8 +127,8 @@ impl RemoteLog {
         }
     }
 
-    /// The local files of evicted segments that begin in `range_at(offset)`. A file that was
-    /// missing when its upload was due has no object.
+    /// Returns the first offsets of the evicted segments in `range_at(offset)` that have a local
+    /// file. Such a segment has no object if its file was missing when its upload was due.
     pub(crate) fn evicted_files_at(&self, offset: u64) -> Vec<u64> {
         let offsets = self.range_at(offset);
         self.evicted_with_file
@@ -170,11 +171,12 @@ impl RemoteLog {
         })
     }
 
-    /// The log's start if the evicted segments wholly below `up_to` are dropped.
+    /// Returns the log's start offset after dropping the evicted segments that are entirely below
+    /// `up_to`.
     pub(crate) fn first_kept(&self, up_to: u64) -> u64 {
         let manifest = self.manifest.borrow();
         let dropped = self.evicted_segments(up_to).last().map_or(manifest.start, |last| last.end);
-        // The segments before this one may no longer be listed.
+        // The manifest may no longer list the segments before the one that contains `up_to`.
         manifest.holding(up_to).map_or(dropped, |kept| kept.base.max(dropped))
     }
 }

@@ -23,7 +23,7 @@ const OFFSET_MAX: u64 = u64::MAX / 2;
 pub(crate) struct FetchedManifest {
     /// The manifest, which is empty if `is_lost` is set.
     pub(crate) manifest: RemoteManifest,
-    /// `None` if there is no object.
+    /// The manifest object's version, or `None` if the object does not exist.
     pub(crate) version: Option<Version>,
     /// The object is missing or damaged.
     pub(crate) is_lost: bool,
@@ -71,8 +71,8 @@ pub(crate) struct ObjectListing {
     preserved_up_to_generation: Option<u64>,
     /// The offset and generation of each restore.
     restores: Vec<(u64, u64)>,
-    /// The log was evicted below this offset. Objects of any generation count there, because a rebuilt
-    /// manifest may have adopted them.
+    /// The offset below which the log was evicted. Below it, objects of any generation are
+    /// accepted, because a rebuilt manifest may have adopted them.
     pub(crate) evicted_end: u64,
 }
 
@@ -108,7 +108,7 @@ impl ObjectListing {
             .any(|(offset, generation)| upload.base >= *offset && upload.generation < *generation)
     }
 
-    /// True if the log of `segment` exists with the right length.
+    /// Whether the log object of `segment` exists and has the right length.
     pub(crate) fn has_log(&self, segment: &RemoteSegment) -> bool {
         self.objects.get(&segment.key(self.incarnation, FileKind::Log)) == Some(&segment.bytes)
     }
@@ -140,7 +140,8 @@ impl ObjectListing {
         })
     }
 
-    /// The logs from offset `end` on that an owner of `generation` or later has uploaded.
+    /// Returns the log objects from offset `end` on that an owner of `generation` or later has
+    /// uploaded. Below `evicted_end`, any generation is accepted.
     pub(crate) fn log_objects_from(&self, end: u64, generation: u64) -> Vec<RemoteSegment> {
         let logs = self.segment_objects().filter(|(_, log, kind)| {
             *kind == FileKind::Log

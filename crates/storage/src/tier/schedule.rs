@@ -27,7 +27,7 @@ pub(crate) enum TierJob {
     Local,
     /// Reads where the log ends in the bucket, before the first append.
     Probe,
-    /// Like `Probe`, for a partition with a request already waiting.
+    /// Like `Probe`, but for a partition that already has a request waiting for the result.
     UrgentProbe,
 }
 

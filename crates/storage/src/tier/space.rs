@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use super::has_elapsed;
 
-/// Eviction starts when free space is below both this and a sixth of the disk, which is before a
-/// cluster refuses sends at an eighth. When free space is below this or a tenth of the disk, active
-/// segments are sealed if they occupy more than is free.
+/// The threshold for low disk space. Eviction starts when free space is below both this and a sixth
+/// of the disk, so it starts before a cluster refuses appends (at an eighth). When free space is
+/// below this or a tenth of the disk, active segments are sealed if they occupy more than is free.
 const LOW_SPACE_BYTES: u64 = 1 << 30;
 const EVICT_DURATION: Duration = Duration::from_secs(10);
 /// How long a request to seal stays in effect. Every partition is checked within this time.

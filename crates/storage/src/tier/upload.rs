@@ -24,7 +24,7 @@ const READ_BYTES: usize = 1 << 20;
 pub(crate) struct UploadSource<'a, F> {
     pub(crate) file: F,
     pub(crate) path: &'a Path,
-    /// The segment's offsets and length, and the owner's generation.
+    /// The remote segment to create, with its offsets, its length and the owner's generation.
     pub(crate) object: SegmentObject,
     /// The entries of the local index, which let verification skip past damage.
     pub(crate) hints: Vec<IndexEntry>,
@@ -90,12 +90,12 @@ impl<P: Platform> Tier<P> {
         Ok(described)
     }
 
-    /// Waits for a permit to hold about `bytes` of memory for [`Tier::upload_bytes`].
+    /// Waits for a permit to hold about `bytes` of memory for [`Tier::upload_from_memory`].
     pub(crate) async fn acquire_buffer_permit(&self, bytes: usize) -> impl Sized + use<P> {
         self.part_memory.acquire(bytes.min(self.config.part_bytes)).await
     }
 
-    /// As [`Tier::upload`], for a log in memory.
+    /// Like [`Tier::upload`], but for a segment whose bytes are in memory.
     pub(crate) async fn upload_from_memory(
         &self,
         mut object: SegmentObject,

@@ -59,7 +59,8 @@ impl Http {
         Metrics::parse(&self.scrape())
     }
 
-    /// The current [`Metrics::sum`] of `selector`, for a baseline. Assert with [`Http::await_metric`].
+    /// The current [`Metrics::sum`] of `selector`, as a starting value for later comparison.
+    /// Metrics may lag, so assert on them with [`Http::await_metric`].
     #[track_caller]
     pub fn metric(self, selector: &str) -> f64 {
         self.metrics().sum(selector)

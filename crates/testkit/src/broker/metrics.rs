@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, HashSet};
 
-/// Values by series, which is a name with its labels.
+/// The value of each series. A series is a metric name with its labels.
 #[derive(Debug, Clone)]
 pub struct Metrics(pub BTreeMap<String, f64>);
 

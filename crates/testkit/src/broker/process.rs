@@ -45,9 +45,10 @@ impl Capture {
     }
 }
 
-/// A running program. Dropping it kills it, and prints the end of its log if the test has panicked.
+/// A running program. Dropping it kills the program, and prints the end of its log if the test has
+/// panicked.
 ///
-/// Every wait is bounded, and panics with what it last saw.
+/// Every method that waits has a timeout, after which it panics with the last observed state.
 #[derive(Debug)]
 pub struct Process {
     command: String,
@@ -152,7 +153,7 @@ impl Process {
 
 impl Drop for Process {
     fn drop(&mut self) {
-        // Both do nothing after `wait`.
+        // Both calls do nothing if the child has already been reaped.
         let _ = self.child.kill();
         let _ = self.child.wait();
         if std::thread::panicking() {

@@ -102,7 +102,8 @@ impl Disk {
     }
 
     /// Starts a watchdog that exits the process with an error unless the returned guard is dropped
-    /// within `limit`. A test that hangs is thus reported as `what`, and leaves no mount behind.
+    /// within `limit`. The error message starts with `what`. A test that hangs is thus reported,
+    /// and leaves no mount behind.
     pub fn watch(&self, limit: Duration, what: impl Into<String>) -> Watch {
         let (alive, gone) = mpsc::channel();
         let (rules, point, what) = (Arc::clone(&self.rules), self.mount_point.clone(), what.into());
@@ -503,7 +504,7 @@ impl Filesystem for PassthroughFs {
                 Ok(entries) => {
                     let rest = entries.iter().enumerate().skip(offset as usize);
                     for (number, (name, kind)) in rest {
-                        // Any non-zero inode number will do.
+                        // The listing needs no real inode numbers: any non-zero value is accepted.
                         if reply.add(INodeNo(u64::MAX), number as u64 + 1, *kind, name) {
                             break;
                         }

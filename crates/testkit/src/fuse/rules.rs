@@ -193,9 +193,9 @@ pub(super) enum Action {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Delay {
     Immediate,
-    /// For this duration, or until the given epoch ends if that is sooner.
+    /// For this duration, or until the rules of the given epoch are deactivated if that is sooner.
     For(Duration, u64),
-    /// Until the given epoch ends.
+    /// Until the rules of the given epoch are deactivated.
     UntilEpochEnds(u64),
 }
 
@@ -250,8 +250,8 @@ impl Rules {
         self.state().stalled
     }
 
-    /// Returns the delay and action for an operation. The first rule that matches and is due
-    /// decides.
+    /// Returns the delay and action for an operation, from the first rule that matches it and whose
+    /// `when` selects it.
     pub(super) fn evaluate(&self, op: Op, target: &RuleTarget) -> (Delay, Action) {
         let mut state = self.state();
         let epoch = state.epoch;

@@ -1,4 +1,4 @@
-//! Tiering under a state machine, whose hidden batches may be truncated.
+//! Tiering in state-machine mode, where batches that are not yet visible may still be truncated.
 
 use std::ops::Range;
 

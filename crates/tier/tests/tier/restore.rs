@@ -122,7 +122,7 @@ impl ObjectStore for FailingStore {
     }
 }
 
-/// Returns a bucket with two segments of `P`, whose owning engine has stopped.
+/// Returns a fixture whose bucket holds two segments of `P`, and whose engine has stopped.
 fn bucket_of_stopped_node() -> Fixture {
     let fixture = Fixture::new();
     let (engine, client) = fixture.open("old");

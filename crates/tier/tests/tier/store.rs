@@ -1,4 +1,4 @@
-//! The contract of `ObjectStore`, and credentials.
+//! Tests of the `ObjectStore` contract and of credential handling.
 
 mod backup;
 mod certificates_and_roles;

@@ -25,7 +25,7 @@ const PARTITIONS: u32 = 8;
 /// The fraction of the run that passes before memory and descriptor samples are compared.
 const WARM_UP: f64 = 0.2;
 
-/// The allowed growth after the warm-up: of memory in bytes, and of open descriptors.
+/// The allowed growth after the warm-up, in bytes of memory and in open descriptors.
 const MEMORY_GROWTH_MAX: u64 = 16 << 20;
 const FILES_GROWTH_MAX: usize = 16;
 
@@ -179,8 +179,8 @@ struct Sample {
     files: usize,
 }
 
-/// Checks for leaks that the samples cannot show: buffers inside a pool, and a file's only
-/// descriptor.
+/// Checks for leaks that the samples cannot show: buffers that are never returned to their pool,
+/// and descriptors of deleted files.
 async fn await_resources_released(broker: &Node, client: &IggyClient) {
     let buffers = async || buffer_bytes(broker);
     let at_most = |max: f64| move |bytes: &Option<f64>| bytes.is_some_and(|it| it <= max);
@@ -209,7 +209,8 @@ fn open_paths(pid: u32) -> impl Iterator<Item = PathBuf> {
     links.filter_map(|link| fs::read_link(link.ok()?.path()).ok())
 }
 
-/// Counts descriptors, except for the first one of each existing file. Those of deleted files count.
+/// Counts the open descriptors, except for the first descriptor of each existing file. All
+/// descriptors of deleted files are counted.
 fn count_extra_descriptors(pid: u32) -> usize {
     let mut files = HashSet::new();
     open_paths(pid).filter(|path| !(path.is_file() && files.insert(path.clone()))).count()

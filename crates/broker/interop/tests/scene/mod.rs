@@ -73,12 +73,12 @@ impl RequestKind {
 /// The index and id of the node whose peer traffic is blocked.
 type IsolatedNode = Arc<Mutex<Option<(usize, u64)>>>;
 
-/// Relays to the peer port of `node`, and returns the address to dial.
+/// Starts a proxy for the peer port of `node`, and returns the proxy's address.
 fn relay(node: usize, port: String, isolated: IsolatedNode) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let serve = move |mut dialler: TcpStream| -> io::Result<()> {
-        // Eight magic bytes and the dialler's id.
+        // A connection begins with eight magic bytes and the dialling node's id.
         let mut hello = [0; 16];
         dialler.read_exact(&mut hello)?;
         let is_cut = |(number, id): (usize, u64)| number == node || hello[8..] == id.to_le_bytes();
@@ -175,8 +175,8 @@ impl FailoverFixture {
             kind.send_once(&client).await.unwrap();
             fixture.clients.push(client);
         }
-        // After 5 s, the SDK reconnects to the same node first. Its heartbeat is due then too, and
-        // causes a second reconnection: the worst case.
+        // Wait 5 s to get the worst case. The SDK then reconnects to the same node first, and its
+        // heartbeat is due and causes a second reconnection.
         sleep(Duration::from_secs(5)).await;
         fixture
     }

@@ -18,7 +18,7 @@ use rustls::{CertificateError, CipherSuite, Error, RootCertStore, ServerConfig};
 use super::validity::Validity;
 use crate::log::Events;
 
-/// The hashes of the two files; `None` for one that cannot be read.
+/// The hashes of the certificate file and the key file. `None` for a file that cannot be read.
 pub(super) type Fingerprint = [Option<u64>; 2];
 
 /// The maximum size of a PEM file, far more than any chain needs.
@@ -54,7 +54,7 @@ struct LoadedCertificate {
 }
 
 impl Certificate {
-    /// `None` if TLS is not configured.
+    /// Loads the certificate chain and its key. Returns `None` if TLS is not configured.
     pub(crate) fn load(chain: Option<&Path>, key: Option<&Path>) -> Result<Option<Self>, TlsError> {
         let (chain, key) = match (chain, key) {
             (None, None) => return Ok(None),
@@ -68,8 +68,8 @@ impl Certificate {
     /// Reads the files again. After an error the previous certificate stays in use.
     pub(crate) fn reload(&self, events: &Events) -> Result<(), TlsError> {
         let loaded = load(&self.chain, &self.key)?;
-        // Reject an expired chain only while the current one is still valid. Startup would accept
-        // it too.
+        // Reject an expired chain only while the current chain is still valid. Otherwise accept it,
+        // as startup would.
         if !self.validity().is_expired() {
             self.check_expiry(loaded.validity)?;
         }
@@ -209,7 +209,8 @@ fn read(path: &Path) -> Result<Vec<u8>, String> {
     read().map_err(|error| error.to_string())
 }
 
-/// Checks what does not depend on the issuer, as a client would. True for a CA certificate.
+/// Runs the checks of a client that do not depend on the issuer. Returns true if `certificate` is a
+/// CA certificate.
 fn check_leaf(certificate: &CertificateDer<'_>, provider: &CryptoProvider) -> Result<bool, String> {
     let parsed = ParsedCertificate::try_from(certificate)
         .map_err(|_| "expected an X.509 version 3 certificate; issue it with a subjectAltName")?;

@@ -1,4 +1,4 @@
-//! The encryption of one connection. The socket receives into it and sends out of it. No I/O.
+//! The TLS state of one connection. No I/O: the socket supplies and drains its ciphertext.
 
 use std::io::{self, BufRead, IoSlice, Write};
 use std::sync::Arc;
@@ -33,7 +33,8 @@ impl TlsStream {
     /// must be fully consumed.
     pub(in crate::net) fn buffer(&mut self, plaintext: usize) -> &mut Vec<u8> {
         debug_assert_eq!(self.consumed, self.ciphertext.len());
-        // Records add about 0.2 %. An idle connection must not keep a large buffer.
+        // TLS records add about 0.2 % overhead. Resize the buffer each time, so that an idle
+        // connection does not keep a large one.
         let len =
             (plaintext + plaintext / 256).next_multiple_of(RECEIVE_CHUNK_BYTES).min(CHUNK_BYTES);
         if self.ciphertext.capacity() != len {

@@ -8,8 +8,8 @@ use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, Error, RootCertStore};
 
-/// Warnings begin this long before the expiry, or in the last fifth of a shorter lifetime: automatic
-/// renewal usually leaves a third.
+/// Warnings begin this long before the expiry, or in the last fifth of a shorter lifetime.
+/// Automatic renewal usually happens earlier, when a third of the lifetime is left.
 const WARNING_PERIOD_MAX: Duration = Duration::from_secs(14 * 24 * 3600);
 
 /// The expiry of a certificate chain, and how long before it warnings begin.
@@ -39,7 +39,8 @@ impl Validity {
         let algorithms = provider.signature_verification_algorithms.all;
         let mut issuer_end = None;
         for (index, certificate) in chain.iter().enumerate().skip(1) {
-            // Unlike `ParsedCertificate`, this accepts version 1, which old roots have.
+            // Unlike `ParsedCertificate`, a root store accepts X.509 version 1, which old root
+            // certificates use.
             let mut roots = RootCertStore::empty();
             roots.add(certificate.clone()).map_err(|_| malformed(index))?;
             if verify(&leaf, &roots, &[], end, algorithms).is_ok()

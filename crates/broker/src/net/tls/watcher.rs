@@ -47,8 +47,9 @@ impl CertificateWatcher {
 }
 
 impl WatcherState {
-    /// Waits until the files are unchanged for an interval, since they are written one by one. A failure is
-    /// retried, because a certificate may become valid.
+    /// Reloads changed files once they have been stable for one interval, because they are written
+    /// one after the other. A failed reload is retried, because the certificate may become valid
+    /// later.
     fn reload(&mut self, certificate: &Certificate) {
         let changed = certificate.changed_fingerprint();
         if changed != self.last_fingerprint {

@@ -1,5 +1,5 @@
-//! Decodes request bodies. No I/O. Any malformed body is [`Undecodable`], because the protocol has
-//! only one error code for that.
+//! Decodes request bodies. No I/O. Any malformed body causes the same error, [`MalformedBody`],
+//! because the protocol has only one error code for that.
 //!
 //! Every length is checked against the remaining bytes. Trailing bytes are ignored, except in
 //! commands whose options extend to the end of the body.

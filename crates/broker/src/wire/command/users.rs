@@ -43,7 +43,7 @@ pub(crate) struct UpdatePermissions<'a> {
 /// CREATE_PERSONAL_ACCESS_TOKEN.
 pub(crate) struct CreateToken<'a> {
     pub(crate) name: &'a str,
-    /// `None` if it never expires.
+    /// The token's lifetime, or `None` if it never expires.
     pub(crate) lifetime_us: Option<u64>,
 }
 

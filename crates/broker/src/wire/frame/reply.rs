@@ -39,7 +39,7 @@ impl Eviction {
 }
 
 /// Encodes the header of a reply with a body of `body_len` bytes. `operation` is the reply's
-/// operation code, and `op` is the session number.
+/// operation code. The `session` number is written to both the op and the commit field.
 pub(crate) fn encode_reply_header(
     request: &Request,
     operation: u8,

@@ -94,7 +94,7 @@ pub(crate) fn encode_group(out: &mut Vec<u8>, info: &GroupInfo, partitions: u32,
     put_name(out, &info.name);
 }
 
-/// Encodes the members of a group, which follow the output of [`group`].
+/// Encodes the members of a group, which follow the output of [`encode_group`].
 pub(crate) fn encode_group_members(out: &mut Vec<u8>, members: &[MemberInfo]) {
     for member in members {
         put_u32(out, member.id);

@@ -108,13 +108,13 @@ pub(crate) fn put_u64(out: &mut Vec<u8>, number: u64) {
     out.extend_from_slice(&number.to_le_bytes());
 }
 
-/// `[length: 1][text]`: names are 1 to 255 bytes.
+/// Writes a name of 1 to 255 bytes as `[length: 1][text]`.
 fn put_name(out: &mut Vec<u8>, name: &str) {
     out.push(u8::try_from(name.len()).expect("names are at most 255 bytes"));
     out.extend_from_slice(name.as_bytes());
 }
 
-/// `[length: 4][bytes]`.
+/// Writes `[length: 4][bytes]`.
 fn put_length_prefixed(out: &mut Vec<u8>, bytes: &[u8]) {
     put_u32(out, u32::try_from(bytes.len()).expect("what is told is far below 4 GiB"));
     out.extend_from_slice(bytes);

@@ -91,7 +91,7 @@ pub(crate) fn encode_client(out: &mut Vec<u8>, client: &ClientInfo, groups: usiz
     put_u32(out, u32::try_from(groups).unwrap_or(u32::MAX));
 }
 
-/// Encodes the groups of a client, which follow the output of [`client`].
+/// Encodes the groups of a client, which follow the output of [`encode_client`].
 pub(crate) fn encode_client_groups(out: &mut Vec<u8>, groups: &[GroupId]) {
     for group in groups {
         put_u32(out, group.stream);
@@ -131,7 +131,7 @@ pub(crate) struct ServerStats {
     pub(crate) total_disk: u64,
 }
 
-/// The body of GET_STATS.
+/// Encodes the body of the reply to GET_STATS.
 pub(crate) fn encode_stats(stats: &ServerStats) -> Vec<u8> {
     let mut out = Vec::with_capacity(256);
     put_u32(&mut out, stats.pid);

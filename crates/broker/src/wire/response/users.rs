@@ -15,7 +15,8 @@ pub(crate) fn encode_user(out: &mut Vec<u8>, user: &User) {
     put_u32(out, 0);
 }
 
-/// Encodes the permissions, which follow the output of [`user`] in a reply for a single user.
+/// Encodes the permissions, which follow the output of [`encode_user`] in a reply for a single
+/// user.
 pub(crate) fn encode_permissions(out: &mut Vec<u8>, permissions: Option<&Permissions>) {
     let Some(permissions) = permissions else { return put_u32(out, 0) };
     let mut bytes = Vec::new();

@@ -42,7 +42,7 @@ fn a_standalone_broker_rejects_cluster_only_queries() {
     assert_eq!([14, 103, 104, 123].map(|code| client.query(code, &[]).status()), [3; 4]);
 }
 
-/// `tests/fixtures/README.md` of the engine lists the contents.
+/// The engine's `tests/fixtures/README.md` lists the fixture's contents.
 #[test]
 fn format_5_fixtures_open_and_all_cluster_metrics_are_documented() {
     for directory in ["closed", "killed"] {

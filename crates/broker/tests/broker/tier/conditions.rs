@@ -1,6 +1,6 @@
-//! Runs every command in every lasting condition of a partition. A command must either succeed, or
-//! fail at once and succeed after the remedy that it names. The storage crate's
-//! `tier/conditions.rs` tests the transient conditions.
+//! Runs every command in every persistent `Condition` of a partition. A command must either
+//! succeed, or fail at once and succeed after the remedy that its error recommends. The storage
+//! crate's `tier/conditions.rs` tests the transient conditions.
 
 use std::fs;
 use std::os::unix::fs::symlink;

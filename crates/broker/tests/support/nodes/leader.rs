@@ -93,7 +93,8 @@ impl Nodes {
         retry_until_served(|| requests(self.leader()))
     }
 
-    /// Like [`Nodes::on_leader`], on a connection that is kept for the next call.
+    /// Like [`Nodes::on_leader`], but passes a connection to the leader, which is kept for the next
+    /// call.
     #[track_caller]
     pub(crate) fn with_client<T>(
         &self,
@@ -154,7 +155,8 @@ impl Nodes {
         }
     }
 
-    /// Sends a batch for each offset: its [`label`], and `len` more bytes.
+    /// Sends one message for each offset. Its payload is the offset's [`label`] and `len` more
+    /// bytes.
     pub(crate) fn send_all(&self, offsets: Range<u64>, len: usize) {
         offsets.for_each(|offset| self.send(offset, &(label(offset) + &"x".repeat(len))));
     }
@@ -179,7 +181,8 @@ impl Nodes {
         }
     }
 
-    /// Asserts that the leader becomes ready, and has these offsets of [`Nodes::send_all`] and no others.
+    /// Asserts that the leader becomes ready, and serves exactly these offsets, as
+    /// [`Nodes::send_all`] sent them.
     #[track_caller]
     pub(crate) fn assert_serves(&self, offsets: Range<u64>) {
         until("a ready leader", || self.ready(self.leader()), |(status, _)| *status == 200);

@@ -61,7 +61,7 @@ fn a_standalone_broker_becomes_a_cluster_and_all_state_survives_a_failover() {
     nodes.settle();
     nodes.try_log_in_with(lost, &["iggy", "changed"]).unwrap();
     nodes.await_log(lost, "password_ignored");
-    // The stopping leader becomes a follower only if it was notified of the election.
+    // The stopping leader becomes a follower only if it has learnt of its successor's election.
     let log = nodes.stop(nodes.leader());
     let handover = log.split_once("it is stopping");
     assert!(handover.is_some_and(|(_, after)| after.contains("role=follower")), "{log}");
@@ -134,7 +134,8 @@ fn uncommitted_writes_are_not_acknowledged_or_visible_and_are_rolled_back() {
     nodes.send(1, "two");
     nodes.change(161, &store_body(&CONSUMER, 0));
     nodes.settle();
-    // Heartbeats pass, so the leader serves, but the batch blocks its entry and all later ones.
+    // Heartbeats get through, so the leader keeps serving. The dropped batch blocks its entry and
+    // all later entries.
     links.change(|conditions| conditions.drops_batches = true);
     let large = send_body(&to_partition(0), 1, &batch(&[&"X".repeat(100_000)]));
     let (old, waiting) = nodes.on_leader(|leader| {

@@ -92,7 +92,7 @@ fn connect(
     to: usize,
     conditions: &Mutex<Conditions>,
 ) -> io::Result<()> {
-    // The magic and the dialler's id.
+    // A connection begins with eight magic bytes and the dialling node's id.
     let (server, mut hello) = (TcpStream::connect(target)?, [0; 16]);
     client.peek(&mut hello)?;
     let dialler = u64::from_le_bytes(*hello.last_chunk().unwrap());

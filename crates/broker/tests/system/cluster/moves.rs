@@ -42,7 +42,7 @@ fn cluster_add_records_new_addresses_without_a_leader() {
     let mut nodes = form_cluster(&[]);
     nodes.settle();
     let ids = listed_ids(&nodes, 3);
-    // The node that gets the commands cannot win an election.
+    // Node 2, which gets the commands, misses these sends and so cannot win an election.
     nodes.kill(2);
     nodes.send_all(0..3, 10);
     (0..2).for_each(|node| nodes.kill(node));

@@ -91,7 +91,7 @@ fn a_force_init_that_has_failed_does_not_take_effect_later() {
     others.iter().for_each(|node| nodes.kill(*node));
     let has_no_leader = |why: &str| why.contains("no majority") || why.contains("no leader");
     until("the loss of the majority", || nodes.ready(survivor).1, |why| has_no_leader(why));
-    // The next run cannot store its identity.
+    // Make the node unable to store its identity file.
     let obstacle = nodes.data(survivor).join("cluster/node");
     fs::remove_file(&obstacle).unwrap();
     fs::create_dir(&obstacle).unwrap();

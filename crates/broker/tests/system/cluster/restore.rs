@@ -160,8 +160,8 @@ fn a_returning_volume_does_not_bring_back_an_unacknowledged_send() {
     links.change(|it| (it.cut, it.drops_batches) = (Vec::new(), false));
     nodes.send_all(2..3, 100);
     nodes.start(node);
-    // The old volume first ends at the committed end offset, and then before it. The last case has
-    // no fork records, as in an earlier release.
+    // The old volume ends at the committed end offset in the first case, and before it in the
+    // others. The last case has no fork records, as in an earlier release.
     for (later_sends, has_forks) in [(3..3, true), (3..5, true), (5..5, false)] {
         nodes.send_all(later_sends, 100);
         nodes.settle();

@@ -74,7 +74,8 @@ fn a_node_that_was_down_neither_expires_by_old_options_nor_revives_deleted_segme
     for offset in 10..14 {
         nodes.await_checkpoint(nodes.leader(), || nodes.send_all(offset..offset + 1, 10));
     }
-    // The pass that seals the expired segment would also delete, and a stop waits for its end.
+    // The retention pass that seals the expired segment would also delete segments, and a stop
+    // waits for the pass to end.
     until("a pass of retention", || base_offsets(&nodes.data(1)), |bases| bases.contains(&10));
     nodes.stop(1);
     assert_eq!(base_offsets(&nodes.data(1))[0], 0);

@@ -63,7 +63,8 @@ fn a_wiped_node_must_be_replaced_and_a_survivor_can_start_a_new_cluster() {
     assert_eq!(nodes.consume(0).0[0], 0);
     nodes.kill(2);
 
-    // The survivor must still serve after this interval, which is longer than a lease.
+    // The survivor must still serve after this checkpoint interval, which is longer than a leader's
+    // lease.
     nodes.options = vec!["--cluster-checkpoint", "2s"];
     nodes.start(1);
     assert_eq!(nodes.command(1, &["force-init"]).unwrap().lines().count(), 3);

@@ -86,15 +86,15 @@ fn a_majority_whose_disks_another_program_has_filled_commits_a_deletion() {
     nodes.settle();
     for (node, ((disk, _), _)) in (1..).zip(&disks) {
         let (filler, process) = (File::create(disk.join("taken")).unwrap(), nodes.process(node));
-        // Stop the node meanwhile. ext4 retries a failed allocation, and would take the ballast
-        // that a running node frees.
+        // Freeze the node while its disk is filled. ext4 retries a failed allocation, and would
+        // take the reserved space (ballast) that a running node frees.
         process.signal(Signal::STOP);
         waitpid(Some(process.pid()), WaitOptions::UNTRACED).unwrap();
         fallocate(filler, FallocateFlags::empty(), 0, 1 << 30).expect_err("it fills the disk");
         process.signal(Signal::CONT);
         let free = || statvfs(disk).map(|space| space.f_bavail * space.f_frsize).unwrap();
         until("the space of the ballast", free, |bytes| *bytes > 1 << 20);
-        // A node pauses first if its checkpoint has found the disk full.
+        // Wait for this state, because a node whose checkpoint has hit the full disk pauses first.
         nodes.await_unready(node, "nearly full");
     }
     nodes.change(130, &named_id(STREAM));
@@ -154,8 +154,9 @@ fn free_space_is_monitored_on_every_volume_of_a_node() {
     }
 }
 
-/// Node 1 is full, so only nodes 0 and 2 have the messages 1 to 20. Node 0 is killed and has no checkpoint
-/// of them, while the others soon replace their entries with one.
+/// Returns a cluster whose node 1 is full, so that only nodes 0 and 2 have the messages 1 to 20.
+/// Node 0 is killed without a checkpoint of them. The other nodes soon replace their entries with a
+/// checkpoint.
 fn cluster_with_full_follower(disk: &Path, len: usize) -> Nodes {
     let mut nodes = Nodes::new();
     symlink(disk, nodes.data(1)).unwrap();

@@ -1,5 +1,5 @@
-//! Selects cases and runs them concurrently. A case runs once for each remedy that its first
-//! problem offers.
+//! Selects cases and runs them concurrently. A case runs once for each remedy that is recommended
+//! for its first problem.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -18,7 +18,7 @@ use super::trial::Trial;
 use corelog_testkit::campaign_seeds;
 
 const FAILED: &str = "failed";
-/// Pairs that every sample includes.
+/// Pairs of faults that every sample includes, as regression tests.
 const REGRESSIONS: [&str; 6] = [
     "journal+manifest.older+tier-manifest.older",
     "journal+data.older+journal.lost",
@@ -96,7 +96,7 @@ fn select(selection: &str, seed: u64) -> Vec<Case> {
 impl Campaign {
     fn work(&self, root: PathBuf) {
         let node = Node::new(root);
-        // A broker in a copied directory deletes no objects. So every case reuses this directory's
+        // A broker in a copied directory deletes no objects, so every case reuses this directory's
         // inode and origin file.
         let broker = node.start(&[]).unwrap();
         broker.await_ready();

@@ -1,5 +1,5 @@
-//! The acknowledged messages, one per batch. Copies are found by comparing bytes, so the result does
-//! not depend on the product's recovery or checksums.
+//! The record of the acknowledged messages, one per batch. Their intact copies are found by
+//! comparing bytes, so the result does not depend on the product's recovery or checksums.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::BufRead;

@@ -1,5 +1,5 @@
 //! The damage matrix: damages a tiered node's files and objects, follows the remedies that the
-//! programs name, and checks that every message with an intact copy is served.
+//! programs recommend, and checks that every message with an intact copy is served.
 //!
 //! | Variable | Meaning |
 //! | --- | --- |

@@ -178,7 +178,8 @@ pub(crate) fn published_end(node: &Node, log: Log) -> Option<u64> {
     Some(RemoteManifest::decode(&manifest, incarnation).ok()?.end())
 }
 
-/// Runs the broker until each log is published up to its end and, with [`EVICT`], evicted.
+/// Runs the broker until each log is published up to its offset in `ends`. With [`EVICT`], also
+/// waits until the published segments are evicted.
 pub(crate) fn publish(node: &Node, flags: &[&str], ends: &[(Log, u64)]) {
     let broker = node.start(flags).unwrap();
     for &(log, end) in ends {

@@ -17,7 +17,7 @@ use super::specimen::{OFFSET, OLD_OFFSET, SPARE, SUBJECT, Specimen, published_en
 use crate::client::Client;
 
 const GRACE: &str = "--tier-delete-after 100ms";
-/// How long a broker runs before the remedy that it names is applied. This spans many grace
+/// How long a broker runs before the remedy that it recommends is applied. This spans many grace
 /// periods.
 const REMEDY_DELAY: Duration = Duration::from_secs(2);
 const TIMEOUT: Duration = Duration::from_secs(25);
@@ -43,7 +43,7 @@ pub(crate) struct Trial<'a> {
     /// The remedy to follow first instead of the preferred one.
     alternative: Option<Remedy>,
     pub(crate) applied_remedies: Vec<Remedy>,
-    /// The remedies that were named together with the first one followed.
+    /// The other remedies that were recommended together with the first one applied.
     pub(crate) alternatives: Vec<Remedy>,
 }
 
@@ -215,7 +215,8 @@ impl<'a> Trial<'a> {
             |remedy: &Remedy| self.applied_remedies.iter().filter(|it| *it == remedy).count();
         remedies.retain(|remedy| match remedy {
             Remedy::Remount => self.unmounted_path().is_some(),
-            // Once for a journal or a directory, and once for the messages that turn out to be lost with it.
+            // A loss may be accepted once per fault, for a journal or a directory, and once more
+            // for the messages that turn out to be lost with it.
             Remedy::AcceptLoss => uses(remedy) <= self.case.faults.len(),
             Remedy::Restore => uses(remedy) == 0,
             _ => uses(remedy) < self.case.faults.len(),
@@ -240,7 +241,8 @@ impl<'a> Trial<'a> {
         let path = self.unmounted_path();
         let unmounted = path.as_deref().map(|path| (path, self.specimen.files.subtree(path)));
         remedy.apply(&mut self.node, unmounted)?;
-        // Only this object can prove that an older log has not diverged. Without it the operator must choose.
+        // Only the damaged object could prove that the older local log has not diverged. Without
+        // it, the operator must choose which history to keep.
         let must_choose = remedy == Remedy::KeepLocal
             && matches!(self.case.faults[..], [local, object]
                 if local.damage == Damage::Older && object.target == "bucket-evicted-log");
@@ -417,7 +419,8 @@ impl<'a> Trial<'a> {
             });
         }
         eventually("not ready after a restart", || broker.ready());
-        // A restore cannot repair an object whose only sound copy is in the directory that it replaces.
+        // A restore cannot repair an object whose only intact copy is in the directory that it
+        // replaces.
         let uploaded = self.specimen.ledger.messages_in(&self.specimen.files.subtree("bucket"));
         let is_abandoned = self.applied_remedies.contains(&Remedy::Restore)
             && !self.set_aside.is_disjoint(&uploaded);

@@ -1,4 +1,4 @@
-//! Power cuts between the writes of one operation. The entry log and the partitions each
+//! Tests of power cuts between the writes of one operation. The entry log and the partitions each
 //! independently keep their state from before or after the operation.
 
 use openraft::RaftLogReader;

@@ -1,4 +1,4 @@
-//! The disk space that a leader's batches take on a follower.
+//! Tests of the disk space that a leader's batches take on a follower.
 
 use bytes::Bytes;
 use corelog::format::BatchHeader;

@@ -28,7 +28,7 @@ async fn fetch_without_payload(node: &mut TestNode, source: &TestNode, indexes: 
     node.store.blocking_append(entries).await.unwrap();
 }
 
-/// Installs a snapshot that `leader` takes in `term` on `holder`, and returns `holder` after a
+/// Makes `leader` take a snapshot in `term`, installs it on `holder`, and returns `holder` after a
 /// restart.
 async fn after_snapshot(mut holder: TestNode, mut leader: TestNode, term: u64) -> TestNode {
     leader.propose(term, [Command::Dropped]).await;

@@ -151,8 +151,8 @@ async fn quarantined_batches_in_a_snapshot_gap_are_served_only_if_the_snapshot_c
     let mut other = before.open().await;
     image_with_old_durable_mark(&mut other, [1, 2, 4, 5, 6], 0).await;
     let sealed = leader.disk_image().open().await;
-    // The next batch or the checkpoint confirms a quarantined batch, but not across damage or for
-    // another history.
+    // A quarantined batch is confirmed by the next batch or by the checkpoint, unless there is
+    // damage between them or the batch belongs to another history.
     for (history, also_damaged, (offset, lost), is_proven) in [
         (&leader, 6, (1, 2), true),
         (&leader, 5, (4, 6), true),

@@ -1,4 +1,4 @@
-//! Records a replica's script, cuts the power during and after its steps, and has each image checked.
+//! Records a replica's script, cuts the power during and after its steps, and checks each image.
 
 use std::io::{self, BufRead, BufReader, Write};
 use std::os::fd::OwnedFd;

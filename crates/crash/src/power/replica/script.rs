@@ -99,8 +99,8 @@ impl Script {
     }
 }
 
-/// The stamped batch with message `id` at `offset`. All have one length, so that a stale batch after
-/// a replaced one looks like a valid continuation.
+/// Returns the stamped batch with message `id` at `offset`. All batches have the same length, so
+/// that a stale batch after a replaced one looks like a valid continuation.
 pub(super) fn batch(id: u128, offset: u64) -> Vec<u8> {
     let (mut builder, payload) = (BatchBuilder::new(), vec![id as u8; PAYLOAD_BYTES]);
     let message = Message::new(&payload).id(id).origin_timestamp(1);

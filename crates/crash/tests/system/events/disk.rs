@@ -135,7 +135,7 @@ fn slow_and_hung_writes_are_logged() {
     mounted.disk.begin(&[Rule::new(Op::Write, Kind::Log, Answer::Slow(slow * 2))]);
     append(&client, 100, Ack::Written).expect("slowly");
     mounted.disk.end();
-    // On a busy machine, other operations are slow too.
+    // Filter the events, because other operations may be slow too on a busy machine.
     let found = await_event_matching(&mounted.data, "io_slow", |it| {
         it.field_contains("path", "0.log")
             && it.field_is("op", "write")

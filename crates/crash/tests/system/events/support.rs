@@ -36,7 +36,7 @@ pub(crate) fn open_with_topic(builder: EngineBuilder) -> (Engine, Client) {
     (engine, client)
 }
 
-/// A batch of one message of `len` bytes.
+/// Returns a batch with one message of `len` bytes.
 pub(crate) fn batch(len: usize) -> Bytes {
     let mut builder = BatchBuilder::new();
     builder.push(Message::new(&vec![7; len]).id(1)).expect("it fits");
@@ -48,7 +48,7 @@ pub(crate) fn segment_path(data: &Path, segment: u64) -> PathBuf {
     partition_dir(data).join(format!("{segment:020}.log"))
 }
 
-/// The directory of [`P`].
+/// Returns the directory of [`P`].
 pub(crate) fn partition_dir(data: &Path) -> PathBuf {
     data.join("streams/0/topics/0/partitions/0")
 }

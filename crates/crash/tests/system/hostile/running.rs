@@ -34,7 +34,7 @@ use Effect::{Blocked, Poisoned, PollErrors, Refused, Unaffected};
 
 struct Scenario {
     rules: Vec<Rule>,
-    /// The effect on the targeted partitions in the topic without `enforce_fsync`. The next field
+    /// The effect on the targeted partitions in the topic without `enforce_fsync`. `fsync_effect`
     /// is for the topic with it.
     plain_effect: Effect,
     fsync_effect: Effect,
@@ -278,7 +278,7 @@ fn a_write_after_a_hung_one_never_blocks_the_shard() {
     let config = TopicConfig { partitions: 2, ..TopicConfig::default() };
     let stream = client.catalog().create_stream("s").wait().unwrap();
     client.catalog().create_topic(stream.id, "t", config).wait().unwrap();
-    // Whole blocks, so that a write need not wait for the previous one.
+    // Each batch fills whole blocks, so that a write need not wait for the previous one.
     let append = |partition, blocks: usize| {
         let mut batch = BatchBuilder::new();
         batch.push(Message::new(&vec![1; 4096 * blocks - 304])).unwrap();
@@ -289,7 +289,7 @@ fn a_write_after_a_hung_one_never_blocks_the_shard() {
         let first = append(0, 1);
         until("the write is held", || mounted.disk.held(), |held| *held > 0);
         let second = append(0, 300);
-        // This makes the held write slow.
+        // Hold the write long enough for it to count as slow.
         thread::sleep(Duration::from_millis(10));
         let (other, (done, awaited)) = (append(1, 1), mpsc::channel());
         thread::spawn(move || done.send(other.wait().is_ok()));

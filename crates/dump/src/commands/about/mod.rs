@@ -63,12 +63,12 @@ fn with_journal_defs(text: &str, names: &[&str]) -> String {
     format!("{schema:#}\n")
 }
 
-/// Builds the schema of a document that contains one of `lists`. The items of each list follow the
-/// schema of the given line output.
+/// Builds the schema of a JSON document that contains exactly one of `lists`. Each list is given by
+/// its key and by the NDJSON output whose schema its items have.
 fn document_schema(command: &str, lists: &[(&str, Output)]) -> String {
     let forms = lists.iter().map(|&(name, line)| {
         let mut items: Value = serde_json::from_str(&schema_of(line)).expect("schemas are JSON");
-        // With an id of its own, the embedded schema's references still resolve.
+        // The embedded schema needs its own `$id`, so that its internal references still resolve.
         items["$id"] = json!(format!("urn:corelog-dump:{name}"));
         let properties = json!({"schema": {"const": 1}, name: {"type": "array", "items": items}});
         json!({"required": ["schema", name], "properties": properties})

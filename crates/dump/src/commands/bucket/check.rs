@@ -87,8 +87,8 @@ pub(super) async fn check_partition(
     })
 }
 
-/// Moves recorded gaps and set-aside manifests from `objects` to `report`. Returns the object keys
-/// that these manifests list.
+/// Moves the gap markers, and the manifests that `tier take-over` has set aside, from `objects` to
+/// `report`. Returns the keys of the objects that these manifests list.
 async fn take_gaps_and_kept_manifests(
     store: &Store,
     objects: &mut HashMap<String, u64>,

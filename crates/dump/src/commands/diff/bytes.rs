@@ -29,7 +29,7 @@ const SHOWN_BYTES: usize = 16;
 /// The number of identical bytes, and what follows them on each side if the logs differ.
 pub(super) type ByteComparison = (u64, Option<(DifferenceSide, DifferenceSide)>);
 
-/// Returns `None` if retention deletes a segment before it is read.
+/// Compares two logs byte by byte. Returns `None` if retention deletes a segment before it is read.
 pub(super) fn compare(
     session: &Session,
     a: &Partition,
@@ -75,7 +75,8 @@ fn first_difference(
         if differs.is_some() {
             break false;
         }
-        // After damage the end of the log is unknown. Holes on both sides need not be read.
+        // After damage the rest of the file is compared, which may be large and sparse. Skip the
+        // range in which both files have a hole.
         let holes = left.hole_len().min(right.hole_len());
         left.at += holes;
         right.at += holes;

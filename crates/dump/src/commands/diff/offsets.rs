@@ -70,7 +70,7 @@ struct LogCursor<'a> {
     min_end: u64,
     /// The first offset of the log, if it cannot be derived from a manifest or a file name.
     fixed_start: Option<u64>,
-    /// The cached result of [`start_offsets`]. It is cleared whenever `head` advances.
+    /// The cached result of [`start_offsets`]. It is cleared whenever `next_batch` advances.
     bucket_only_offsets: Option<Range<u64>>,
     /// The first offset that was skipped because this side had it only in its bucket.
     first_skipped: u64,
@@ -136,7 +136,8 @@ impl<'a> LogCursor<'a> {
         }
     }
 
-    /// The offsets that are only in the bucket, or were when they should have been compared.
+    /// Returns the offsets that are only in the bucket now, or that were skipped for that reason
+    /// during the comparison.
     fn evicted(&self) -> Range<u64> {
         let now = start_offsets(self.partition);
         now.start.min(self.first_skipped)..now.end
@@ -159,7 +160,8 @@ pub(super) fn compare(
     let mut open =
         |side: usize| pair[side].map(|it| LogCursor::open(session, it, &everything)).transpose();
     let mut sides = [open(0)?, open(1)?];
-    // Offsets below this are accounted for. The two sides may split them into batches differently.
+    // The offsets below `done` have been compared. It may lie inside a batch, because the two sides
+    // may have different batch boundaries.
     let mut done = 0;
     loop {
         let heads = sides.each_ref().map(|side| side.as_ref()?.next_batch.as_ref());

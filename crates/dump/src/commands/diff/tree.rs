@@ -54,7 +54,8 @@ struct Report<'a> {
     pair: Pair<'a>,
 }
 
-/// Pairs the partitions, if both paths are directories at the same level above them.
+/// Pairs the partitions of both sides by their relative paths. Returns `None` unless all partitions
+/// are at the same depth below the two paths.
 pub(super) fn pair_partitions<'a>(sides: [(&Path, &'a [Partition]); 2]) -> Option<Pairs<'a>> {
     let mut pairs = Pairs::new();
     for (side, (root, partitions)) in sides.into_iter().enumerate() {
@@ -82,7 +83,8 @@ pub(super) fn run(
                 first = first_difference(session, watcher, *pair, false)?;
             }
         } else {
-            // A single log is reported in the same form at every directory level.
+            // If there is only one log, also print its first differing byte, as when the partition
+            // directories are named directly.
             if pairs.len() == 1
                 && report.comparison.has_conflict
                 && let Some((bytes, Some((a, b)))) =

@@ -65,10 +65,11 @@ pub(super) fn compare_gaps(session: &mut Session, pair: [Option<&Partition>; 2])
         );
         let accepted = AcceptedLosses::read(&partition.dir);
         let is_explained = |gap: &Range<u64>| {
-            // An open-ended gap stands for the offsets after the durable mark in a segment that was
-            // deleted.
+            // A gap that ends at `u64::MAX` means that the last segment was deleted during the
+            // read. Its end after the durable mark is unknown.
             let is_deleted = gap.end <= start || gap.end == u64::MAX;
-            // The other side no longer has the offsets around this accepted loss.
+            // An accepted loss before the other side's first local offset cannot be checked against
+            // that side, which may have had the same gap.
             let was_shared = gap.end <= other_start && accepted.contains(gap);
             is_deleted || was_shared || gaps[other].is_some_and(|it| it.contains(gap))
         };

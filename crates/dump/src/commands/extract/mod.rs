@@ -172,7 +172,8 @@ impl Output {
         }
     }
 
-    /// Creates the marker that keeps a file with a segment's name from being read as a segment.
+    /// Creates a marker file that identifies the output as an export. Otherwise an output with a
+    /// segment's name would be read as a segment.
     fn mark_as_export(&self) -> Result<(), Failure> {
         let Output::Open(path, _) = self else { return Ok(()) };
         match export::marker_of(path) {

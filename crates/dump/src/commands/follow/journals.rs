@@ -1,8 +1,9 @@
 //! Passes the new records of the journals to the partitions that are followed.
 //!
-//! A record is deferred if its partition is not known yet, or has not printed the batches before it. Only
-//! the position of the first such record is kept, and the journal is read again from there once the
-//! partition is ready. Memory therefore grows with the number of partitions, not with their backlogs.
+//! A record is deferred if its partition is not known yet, or if the partition's earlier batches
+//! have not been printed yet. Only the position of the first such record is kept, and the journal
+//! is read again from there once the partition is ready. Memory therefore grows with the number of
+//! partitions, not with their backlogs.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -53,7 +54,7 @@ impl FollowedJournals {
         self.dirs.extend(data_dir(partition).map(|home| home.join(JOURNAL_DIR)));
     }
 
-    /// Finds where each journal ends now, for [`Journals::skip_to`].
+    /// Finds where each journal ends now, for [`FollowedJournals::skip_to`].
     pub(super) fn end_positions(&mut self, session: &mut Session) -> Result<Vec<u64>, Failure> {
         self.refresh_readers(session)?;
         self.readers.values_mut().map(|it| it.feed.end(session)).collect()
@@ -79,7 +80,7 @@ impl FollowedJournals {
         Ok(())
     }
 
-    /// Prints what has arrived, and returns whether to poll again without waiting.
+    /// Prints the new journal records, and returns whether to poll again without waiting.
     pub(super) fn poll(
         &mut self,
         session: &mut Session,

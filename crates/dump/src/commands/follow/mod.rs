@@ -99,7 +99,8 @@ pub(crate) fn run(
     let _ = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit });
     let (mut tails, mut journals) = (BTreeMap::new(), FollowedJournals::default());
     partitions.iter().for_each(|partition| journals.watch(&partition.dir));
-    // The ends are found first, so that nothing written during the slower steps is skipped.
+    // Find the ends of the journals first, so that nothing is skipped that is written while the
+    // partitions are opened.
     let ends = if from == StartFrom::End { journals.end_positions(session)? } else { Vec::new() };
     add_partitions(session, &mut tails, &mut journals, partitions.clone(), Some(from), &rows)?;
     journals.skip_to(session, &ends, by_incarnation(tails.values_mut()))?;
@@ -138,7 +139,8 @@ pub(crate) fn run(
         let began = Instant::now();
         if is_searching && began >= next_search {
             let found = search().partitions;
-            // One search that waited for a busy disk must not delay the next.
+            // Use the shortest of the last three search times, so that one search that waited for a
+            // busy disk does not delay the next.
             search_times = [search_times[1], search_times[2], began.elapsed()];
             let usual = search_times.into_iter().fold(Duration::MAX, Duration::min);
             next_search = Instant::now() + SEARCH_INTERVAL.max(usual * BACKOFF_FACTOR);
@@ -186,7 +188,7 @@ fn by_incarnation<'a>(
     tails.filter_map(|tail| Some((tail.incarnation()?, tail))).collect()
 }
 
-/// Prints the last messages before the offsets at which `tails` begin.
+/// Prints the messages for `--tail`: the last ones before the offsets at which following begins.
 fn print_last_messages(
     session: &mut Session,
     mut partitions: Vec<Partition>,
@@ -212,7 +214,8 @@ fn print_last_messages(
 fn stop_on_signal() -> Arc<AtomicBool> {
     let stop = Arc::new(AtomicBool::new(false));
     for signal in [SIGINT, SIGTERM] {
-        // Actions run in registration order, so the first sees the flag as the previous signal left it.
+        // Handlers run in registration order. The first one terminates the process only if an
+        // earlier signal has already set the flag.
         flag::register_conditional_default(signal, Arc::clone(&stop))
             .and_then(|_| flag::register(signal, Arc::clone(&stop)))
             .expect("SIGINT and SIGTERM can be handled");

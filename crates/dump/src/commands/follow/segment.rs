@@ -34,7 +34,8 @@ impl SegmentReader {
         from: StartFrom,
         selection: &Selection,
     ) -> Result<SegmentReader, Failure> {
-        // Looking up a file's lock can take milliseconds, and only the search for the end needs it.
+        // Looking up a file's lock can take milliseconds, and only `StartFrom::End` needs to know
+        // whether the file is locked.
         let access =
             AccessOptions { ignore_locks: from != StartFrom::End, ..unmapped_access(session) };
         let mut source = Source::open(&segment.path, segment.links, access)?;
@@ -170,7 +171,7 @@ impl SegmentReader {
     }
 }
 
-/// Returns the access settings for growing files, which are read and never mapped.
+/// Returns the access options for growing files, which are read with `pread` and never mapped.
 pub(super) fn unmapped_access(session: &Session) -> AccessOptions {
     AccessOptions { map: false, progress: false, ..session.access }
 }

@@ -44,7 +44,7 @@ pub(super) struct PartitionTail {
     /// printed.
     journal_offset: u64,
     was_deletion_reported: bool,
-    /// The directory holds a new partition, whose topic has not been looked up yet.
+    /// Whether the directory holds a new partition whose topic has not been looked up yet.
     pub(super) is_replaced: bool,
 }
 
@@ -173,7 +173,7 @@ impl PartitionTail {
         self.progress.coverage.incarnation()
     }
 
-    /// False if a file was named instead of the partition.
+    /// Whether the user named the partition's directory, and not just a file in it.
     pub(super) fn is_whole_partition(&self) -> bool {
         self.progress.partition.is_whole_dir
     }
@@ -214,7 +214,7 @@ impl PartitionTail {
         self.progress.print(session, rows, at, batch)
     }
 
-    /// Prints what has arrived in the segments, and returns whether to poll again without waiting.
+    /// Prints the new batches in the segments, and returns whether to poll again without waiting.
     pub(super) fn poll(
         &mut self,
         session: &mut Session,
@@ -228,11 +228,11 @@ impl PartitionTail {
             Ok(has_more || self.try_advance(session, listed, &rows.selection)?)
         });
         if let Some(reader) = &mut self.reader {
-            // This frees the read buffer.
+            // Refreshing frees the read buffer between polls.
             reader.source.refresh()?;
         }
         match polled {
-            // Sealing truncates a segment to its length, perhaps during the read.
+            // Sealing truncates a segment's preallocated space, perhaps during the read.
             Err(Failure::Shrank { .. }) => Ok(true),
             polled => polled,
         }
@@ -270,7 +270,8 @@ impl PartitionTail {
                 reader.source.set_pattern(AccessPattern::Sequential);
             }
         }
-        // A write that has just begun gets the whole timeout.
+        // Invalid bytes that have just appeared may be a write in flight, so restart
+        // `WRITE_TIMEOUT`.
         if reader.is_at_invalid_bytes() && !was_invalid {
             self.idle_since = None;
         }
@@ -381,7 +382,8 @@ impl PartitionTail {
         Ok(true)
     }
 
-    /// Forgets what was printed, because the offsets now belong to other messages.
+    /// Resets the progress and starts again with `listed`, because the printed offsets now belong
+    /// to other messages.
     fn restart(
         &mut self,
         session: &mut Session,

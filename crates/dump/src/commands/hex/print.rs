@@ -70,8 +70,8 @@ struct HiddenFrames {
 }
 
 impl<'s> Printer<'s> {
-    /// Begins the output for the bytes at position `base` of the file at `path`. `wanted` selects a
-    /// frame of a batch, and is `None` for a record.
+    /// Begins the output for the bytes at position `base` of the file at `path`. `selected_frame`
+    /// selects a frame of a batch, and is `None` for a record.
     pub(crate) fn new(
         session: &'s mut Session,
         path: &Path,

@@ -1,5 +1,5 @@
-//! Tests the search for a batch in a file that is truncated meanwhile: any bytes that it returns
-//! were really in the file.
+//! Tests the search for a batch in a file that is truncated after it was opened. The search must
+//! return only bytes that were really in the file.
 
 use std::fs::File;
 
@@ -53,8 +53,8 @@ fn a_search_in_a_truncated_file_finds_only_the_remaining_bytes() {
             assert!(matches!(found.state, BatchState::Batch { base_offset: 1 }), "{map} {len}");
             assert_eq!((found.at, &found.bytes[..]), (second as u64, &bytes[second..third]));
         }
-        // The file is truncated inside the batch. Reading finds half a batch. A mapping supplies
-        // zeros for the rest, so the search fails.
+        // The file is truncated inside the batch. With `pread`, the search finds half a batch. With
+        // mmap, the rest reads as zeros, so the search fails with `Shrank`.
         let half = find_after_truncation(&bytes, second + 9_000, map, 1);
         match (map, half) {
             (true, Err(Failure::Shrank { old_len, .. })) => assert_eq!(old_len, bytes.len() as u64),

@@ -111,14 +111,14 @@ fn state_name(journal: &Journal) -> &'static str {
     }
 }
 
-/// Returns the number of bytes in the ring from the oldest group that is still needed to the end of
-/// the last group.
+/// Returns the number of bytes in use in the journal's ring, from the oldest record group that is
+/// still needed to the end of the last group.
 fn used_bytes(journal: &Journal) -> u64 {
     let end = journal.ring.end.max(journal.ring.synced);
     journal.valid_head().map_or(0, |head| head.size.min(end - head.start))
 }
 
-/// Reports read errors, which give exit code 2 as they do in a segment.
+/// Reports unreadable bytes as a failure (exit code 2), as for a segment.
 pub(crate) fn report_unreadable(session: &mut Session, journal: &Journal) -> Result<(), Failure> {
     match journal.unreadable_bytes {
         0 => Ok(()),

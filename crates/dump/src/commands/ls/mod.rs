@@ -50,7 +50,7 @@ struct SegmentSummary {
     format_error: Option<FormatError>,
 }
 
-/// The content of one partition.
+/// The segments and the journal backlog of one partition.
 #[derive(Default)]
 struct Listing {
     segments: Vec<SegmentSummary>,
@@ -201,7 +201,8 @@ fn read_partition(session: &mut Session, snapshot: &PartitionSnapshot) -> Result
         }
     }
     coverage.finish(session)?;
-    // Batches that an engine has copied to a segment meanwhile are counted only there.
+    // A running engine may have drained batches from the journal to a segment during the listing.
+    // Count them only in the segment.
     if backlog.is_live {
         let last = segments.iter().rev().find_map(SegmentSummary::last_offset);
         backlog.records.retain(|(_, record)| Some(record.base_offset) > last);

@@ -73,10 +73,12 @@ pub(super) struct Summary {
     topics: Vec<TopicTotals>,
     total: Totals,
     shared: Vec<SharedEntry>,
-    /// The index in `topics` by directory, and by whether the catalog lists the partition.
+    /// Maps a topic's directory, and whether the catalog has names for it, to its index in
+    /// `topics`.
     #[serde(skip)]
     rows: HashMap<(PathBuf, bool), usize>,
-    /// The directories that were added, so that one that is named twice counts once.
+    /// The partition directories that were added, so that a directory that is named twice counts
+    /// only once.
     #[serde(skip)]
     added: HashSet<PathBuf>,
 }

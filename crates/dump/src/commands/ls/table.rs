@@ -67,7 +67,8 @@ impl Table {
         listed: &SegmentSummary,
     ) -> io::Result<()> {
         let file = &listed.segment.path;
-        // A file gets a heading of its own unless its name follows from its row.
+        // A file gets its own heading unless its name can be derived from the base offset in its
+        // row.
         let is_implied = partition.is_whole_dir
             && listed.base_offset().is_some_and(|base| file.ends_with(segment_file_name(base)));
         self.heading(out, partition, if is_implied { &partition.dir } else { file })?;

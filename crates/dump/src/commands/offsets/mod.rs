@@ -34,8 +34,9 @@ struct PartitionOffsets<'a> {
 }
 
 impl PartitionOffsets<'_> {
-    /// A group reads all partitions of its topic, so it lags even where it has stored nothing.
-    /// A consumer chooses its partitions, and has no lag in the others.
+    /// Returns the lag of a consumer or group in this partition. A group reads all partitions of
+    /// its topic, so it has a lag even without a stored offset. A consumer chooses its partitions,
+    /// so it has no lag without one.
     fn lag(&self, key: ConsumerKey) -> Option<u64> {
         let next = match self.stored.get(&key) {
             Some(offset) => offset.saturating_add(1),
@@ -103,7 +104,8 @@ pub(crate) fn run(session: &mut Session, args: &OffsetsArgs) -> Result<(), Failu
 }
 
 impl OffsetsArgs {
-    /// Only the hash of a consumer's name is stored, so its name is known only from `--consumer`.
+    /// Returns the name of a consumer or group, if it is known. Only the hash of a consumer's name
+    /// is stored, so that name can come only from `--consumer`.
     fn consumer_name<'a>(&'a self, partition: &'a Partition, key: ConsumerKey) -> Option<&'a str> {
         let matches_hash = |name: &&str| key == (ConsumerKind::Consumer, xxh32(name.as_bytes()));
         self.consumer

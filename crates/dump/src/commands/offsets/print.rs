@@ -77,8 +77,8 @@ struct TopicLag<'a> {
     partitions: Vec<ConsumerPosition>,
 }
 
-/// Returns the directory of a partition's topic. A short relative path or a link must be resolved
-/// first.
+/// Returns the directory of a partition's topic. If the path as given does not show it, tries the
+/// absolute and then the canonical path.
 fn topic_dir(partition: &Path) -> Option<PathBuf> {
     let topic_above = |dir: &Path| {
         let topic = dir.parent().filter(|it| it.ends_with("partitions"))?.parent()?;

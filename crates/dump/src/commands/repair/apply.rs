@@ -87,8 +87,8 @@ fn replace_segment(
         step("a segment is in its place")?;
     }
     if copies.last().is_none_or(|(name, _)| *name != original) {
-        // Remove the index first. Once the log is gone, a repair would overlook the index, which
-        // would be wrong for a later segment of the same name.
+        // Remove the index first. Once the log is gone, a second repair would overlook the index,
+        // and a later segment of the same name would inherit it.
         let index = index_file_name(replaced.named_offset);
         quarantined.extend(dir.save_in_quarantine(&index)?);
         dir.remove(&index)?;
@@ -151,7 +151,8 @@ fn write_manifest(dir: &PartitionDir, manifest: &Manifest) -> Result<(), Failure
     let (a, b) = bytes.split_at(bytes.len().min(SLOT_LEN));
     let (manifest, slot) = match TieredManifest::pick(a, &b[..b.len().min(SLOT_LEN)]) {
         Ok(Some((stored, slot))) => (TieredManifest { local: *manifest, ..stored }, slot.other()),
-        // Guessing the log start would drop the evicted segments, so fail instead.
+        // The stored manifest holds the log start of a tiered partition. Guessing that value could
+        // drop evicted segments, so fail instead.
         _ => {
             return Err(Failure::unusable_path(
                 &path,

@@ -1,5 +1,5 @@
-//! Ensures that no other process uses a partition. The engine's locks are only checked for a plan,
-//! and are taken for a change.
+//! Ensures that no other process uses a partition. A dry run only checks the engine's locks, while
+//! `--apply` takes them.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -18,7 +18,8 @@ pub(crate) struct Locks {
 }
 
 impl Drop for Locks {
-    /// Closing is not enough, because a forked child shares the locks until it runs another program.
+    /// Unlocks the files explicitly. Closing is not enough, because a forked child shares the locks
+    /// until it calls `exec`.
     fn drop(&mut self) {
         for file in self.files.iter().rev() {
             let _ = rustix::fs::flock(file, FlockOperation::Unlock);
@@ -43,8 +44,8 @@ fn lock_paths(partition: &Partition) -> Vec<PathBuf> {
     data_dir_lock.into_iter().chain(logs).collect()
 }
 
-/// Returns a file that another process has locked, if there is one. Takes no lock, because that
-/// could make an engine fail to start at the same moment.
+/// Returns a file that another process has locked, if there is one. Takes no lock, because an
+/// engine that starts at the same moment would then fail.
 pub(crate) fn find_locked_file(partition: &Partition) -> Option<PathBuf> {
     lock_paths(partition)
         .into_iter()

@@ -133,7 +133,7 @@ fn repair_unless_journaled(
     }
 }
 
-/// Plans the repair and, if requested, applies it. For a change, the locks are taken before any
+/// Plans the repair and, with `apply`, carries it out. In that case the locks are taken before any
 /// file is read.
 fn repair_partition(
     partition: &Partition,
@@ -366,7 +366,7 @@ impl ResultPrinter {
 }
 
 /// `index check` and `index rebuild`: reports the state of each index. A rebuild replaces faulty
-/// indexes, and also writes pending ones.
+/// indexes, and also writes pending indexes, which the engine has not finished yet.
 pub(crate) fn check_indexes(
     session: &mut Session,
     partitions: &[Partition],

@@ -3,8 +3,8 @@
 //! The correct repair of a file depends on the other segments: which file keeps offsets that two of
 //! them hold, where the durable mark must be, and which offsets are lost between them. A copy in a
 //! directory of its own is repaired as a log of one file. A file with other segments or a manifest
-//! in its directory is refused, because truncating it in isolation could lose offsets that they
-//! show to have existed.
+//! in its directory is refused, because truncating it in isolation could lose offsets that the
+//! other files prove to have existed.
 
 use std::borrow::Cow;
 use std::path::{Path, PathBuf};

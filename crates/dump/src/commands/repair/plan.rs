@@ -87,11 +87,12 @@ pub(crate) struct Plan {
     pub(crate) manifest: Option<Manifest>,
     /// The offsets that no batch holds after the repair, although the log continues beyond them.
     pub(crate) lost: Vec<OffsetRange>,
-    /// Lost offsets that are not yet recorded as a gap that consumers may skip.
+    /// The lost offset ranges that still need a `.gap` file, which lets consumers skip them.
     pub(crate) gaps: Vec<Range<u64>>,
     /// Descriptions of the problems that the repair leaves unresolved.
     pub(crate) unresolved: Vec<String>,
-    /// Nothing is changed, because the bucket can repair damage without loss.
+    /// Whether the repair is left to the broker, which can restore the damaged data from the
+    /// bucket. Such a plan changes nothing.
     pub(crate) is_deferred: bool,
 }
 
@@ -130,8 +131,8 @@ struct PlannedSegment {
     last_timestamp: u64,
 }
 
-/// Scans every file of the partition and computes the plan. `access` states whether this process
-/// holds the locks.
+/// Scans every file of the partition and computes the plan. If this process holds the locks,
+/// `access` must have `ignore_locks` set.
 pub(crate) fn plan(
     partition: &Partition,
     durable: &DurableState,
@@ -205,18 +206,20 @@ pub(crate) fn plan(
     if let Some(manifest) = durable.manifest() {
         plan.update_mark(manifest, &after, mark_matches_data, time_regression_end);
     }
-    // Files that an interrupted trim or eviction has left do not make the offsets after them lost.
+    // Offsets before the first retained one are not lost, even if an interrupted trim or eviction
+    // has left older files behind.
     plan.lost.retain_mut(|lost| {
         lost.from = lost.from.max(durable.first_retained().unwrap_or(0));
         lost.to.is_none_or(|to| lost.from < to)
     });
-    // A file that was left as it is may still hold what seems lost.
+    // Record gaps only if nothing is unresolved, because a file that was left unchanged may still
+    // hold the offsets that seem lost.
     if plan.unresolved.is_empty() {
         let lost = plan.lost.iter().filter_map(|lost| Some(lost.from..lost.to?));
         plan.gaps = lost.filter(|gap| !partition.dir.join(gap_file_name(gap)).exists()).collect();
     }
-    // A pending index alone is no reason for a repair. But a repair may seal its segment, so write
-    // the index then.
+    // A pending index (one that the engine has not finished yet) does not need a repair by itself.
+    // But a repair may seal its segment, so any repair also writes these indexes.
     if !plan.is_empty() {
         plan.reindex.extend(pending);
     }
@@ -337,9 +340,9 @@ fn scan_segment(
 }
 
 impl Plan {
-    /// Removes from the plan each file with a run that needs the name of another damaged file. The
-    /// other file would be overwritten before it is read, and a crash between the two steps would
-    /// lose one of them.
+    /// Removes a file from the plan if one of its runs would get the name of another damaged file.
+    /// That other file would be overwritten before it is read, and a crash between the two steps
+    /// would lose one of them.
     fn skip_name_conflicts(&mut self) {
         let names: Vec<u64> =
             self.replacements.iter().map(|replacement| replacement.named_offset).collect();

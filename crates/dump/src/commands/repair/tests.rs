@@ -71,7 +71,7 @@ impl Drop for TempPartition {
     }
 }
 
-/// A stamped batch of two messages.
+/// Builds a stored batch of two messages.
 fn batch(base_offset: u64) -> Vec<u8> {
     let payload = [base_offset as u8 | 1; 90];
     testing::batch(base_offset, &[&payload, &payload])

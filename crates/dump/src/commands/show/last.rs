@@ -24,8 +24,8 @@ use crate::source::input::{temporary_copy_error, temporary_dir};
 /// The stack stays in memory up to this size.
 const MEMORY_BYTES: usize = 8 << 20;
 
-/// The fields that follow each batch on the stack: its length, origin index, file position and
-/// first wanted offset.
+/// The fields that follow each batch on the stack: its length, its index in `origins`, its file
+/// position and its first selected offset.
 type StackTrailer = [[u8; 8]; 4];
 
 /// A callback that receives each batch and the first offset in it that is wanted.

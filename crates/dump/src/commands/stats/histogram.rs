@@ -43,7 +43,6 @@ fn bucket_start(bucket: usize) -> u64 {
 }
 
 impl Histogram {
-    /// Counts a value.
     pub(crate) fn add(&mut self, value: u64) {
         self.counts[bucket(value)] += 1;
         self.count += 1;

@@ -26,7 +26,7 @@ struct Panel {
     y_label: fn(u64) -> String,
 }
 
-/// Writes the file.
+/// Writes the SVG document to `file`.
 pub(super) fn write(stats: &Stats, file: impl Write) -> io::Result<()> {
     let mut out = BufWriter::new(file);
     let panels: Vec<_> = stats.histograms().into_iter().filter(|h| h.3.count > 0).collect();
@@ -146,7 +146,7 @@ impl Panel {
     }
 }
 
-/// Returns the smallest of 1, 2, 5, 10, 20 and so on that reaches `most` in at most five steps.
+/// Returns the smallest of 1, 2, 5, 10, 20 and so on that reaches `max` in at most five steps.
 fn tick_step(max: u64) -> u64 {
     let mut steps = (0..19).flat_map(|power| [1, 2, 5].map(|digit| digit * 10_u64.pow(power)));
     steps.find(|step| max.div_ceil(*step) <= 5).unwrap_or(max)

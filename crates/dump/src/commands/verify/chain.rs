@@ -82,8 +82,9 @@ fn discontinuity_fault(report: &Report, start_offset: Option<u64>) -> Fault {
     Fault { position, offset, field, expected, found, detail, resumes_at }
 }
 
-/// Adds a fault if the durable mark is at the start of a segment and the last batches end before
-/// it, although they are not corrupt. `number` is the index of the report with the last batches.
+/// Adds a fault if the durable mark is at the start of a segment but the preceding batches end
+/// before that offset, unless their file is already reported as corrupt. `last_with_data` is the
+/// index of the last report that has batches.
 fn check_log_reaches_mark(
     reports: &mut [Report],
     last_with_data: usize,
@@ -126,7 +127,7 @@ pub(super) fn has_new_segment_at(reports: &[Report], dir: &Path, offset: u64) ->
         && is_file(&dir.join(segment_file_name(offset)))
 }
 
-/// Checks the disk instead of the listing, because the file may have been created since.
+/// Whether `path` is a regular file now. It may have been created after the directory was listed.
 fn is_file(path: &Path) -> bool {
     std::fs::symlink_metadata(path).is_ok_and(|metadata| metadata.is_file())
 }
@@ -163,9 +164,9 @@ mod tests {
 
     use super::*;
 
-    /// Returns the base offsets of the segments that are reported as damaged. Each segment has ten
-    /// messages, and the log is durable up to `marked`. The segments in `read` were verified, while
-    /// the start of the log moved from 0 to `start`.
+    /// Returns the base offsets of the segments that are reported as damaged. `read` lists the
+    /// verified segments, which have ten messages each, and `marked` is the durable mark's segment
+    /// and position. The start of the log moves from 0 to `start` during the verification.
     fn damaged_segments(read: &[u64], marked: (u64, u64), start: u64) -> Vec<u64> {
         let dir = tempfile::tempdir().unwrap();
         let store = |first_offset| {

@@ -198,12 +198,13 @@ pub(crate) fn run(
     Ok(())
 }
 
-/// The reports on a partition's files, and the one on the partition.
+/// Returns the reports on a partition's files, and the report on the partition as a whole.
 pub(crate) fn partition_reports(
     session: &mut Session,
     partition: &Partition,
 ) -> Result<(Vec<Report>, PartitionReport), Failure> {
-    // The caller needs a report on every partition, so none is skipped as replaced.
+    // The caller needs a report on every partition. A watcher without partitions never skips one as
+    // replaced.
     let found = reports_unless_replaced(session, &mut PartitionWatcher::new([]), partition)?;
     found.ok_or_else(|| Failure::unusable_path(&partition.dir, "not checked"))
 }

@@ -37,18 +37,18 @@ pub(crate) struct PartitionReport {
     offset_table: StoredRecord<OffsetTable>,
     reference_offsets: ReferenceOffsets,
     ignored: Vec<String>,
-    /// Offsets that no readable batch holds, although later offsets exist or were durable.
+    /// Offset ranges that no readable batch holds, although later offsets exist or were durable.
     pub(crate) holes: Vec<OffsetRange>,
-    /// The holes that were accepted as lost.
+    /// The entries of `holes` that a `.gap` file records as lost.
     pub(super) accepted_losses: Vec<OffsetRange>,
     /// Offsets that two files hold.
     overlaps: Vec<OffsetRange>,
     findings: Vec<(&'static str, String)>,
-    /// The batches that only a journal has, and that journal.
+    /// The path of the journal, and the extent of the batches that are only in that journal.
     pub(super) backlog: Option<(PathBuf, RecordSummary)>,
     /// Offsets that were synced to a journal and are lost.
     lost_in_journal: Vec<OffsetRange>,
-    /// Retained offsets that were evicted.
+    /// The offsets that are still retained, but were evicted and are only in the bucket.
     pub(super) bucket_only: Range<u64>,
 }
 
@@ -143,8 +143,9 @@ impl PartitionReport {
             );
             note("consumer_offsets_of_another_life", vec![why]);
         }
-        // The next start clamps an offset that is beyond the end of the log. A running engine also
-        // serves messages from memory, so its consumers may be ahead of the files.
+        // Report a consumer offset beyond the end of the log, which the next startup clamps. Skip
+        // this for a running engine: it also serves messages from memory, so its consumers may be
+        // ahead of the files.
         let mark = self.manifest.value().map(|manifest| manifest.mark.next_offset);
         let end = reports.iter().filter_map(Report::next_offset).max().max(mark);
         let journaled = self.backlog.as_ref().map(|(_, extent)| extent.last_offset + 1);
@@ -160,8 +161,9 @@ impl PartitionReport {
         }
     }
 
-    /// Finds holes and overlaps between the files. `durable` was read before them. A running engine
-    /// may since have deleted old segments and created new ones, and neither leaves a hole.
+    /// Finds missing and duplicated offsets between the files. `durable` was read before the files.
+    /// A running engine may since have deleted old segments and created new ones; neither counts as
+    /// a hole.
     fn find_holes_and_overlaps(&mut self, reports: &[Report], durable: &DurableState) {
         // The log starts at the manifest's first offset.
         let mut next = self.manifest.value().map(|manifest| manifest.first_offset);

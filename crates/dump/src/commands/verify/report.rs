@@ -92,7 +92,7 @@ impl Report {
     }
 }
 
-/// A list that stores its first `KEPT_MAX` items and only counts the rest.
+/// A list that stores its first `STORED_ITEMS_MAX` items and only counts the rest.
 #[derive(Debug)]
 pub(crate) struct CappedList<T> {
     items: Vec<T>,
@@ -111,7 +111,6 @@ impl<T> CappedList<T> {
         &self.items
     }
 
-    /// Returns the stored items for modification.
     pub(crate) fn items_mut(&mut self) -> &mut [T] {
         &mut self.items
     }
@@ -177,7 +176,7 @@ pub(crate) enum FaultValue {
     Number(u64),
     /// A checksum, serialised as a decimal string as in all other output.
     Checksum(DisplayString<u64>),
-    /// A description in words.
+    /// A description, such as "a known code".
     Words(String),
 }
 
@@ -331,8 +330,8 @@ impl Display for Report {
         if self.findings.omitted > 0 {
             writeln!(f, "          and {} more findings", self.findings.omitted)?;
         }
-        // Omit the obvious: the summary line shows a missing index, and the user chose to verify a
-        // file outside its partition.
+        // Omit the skipped checks that are obvious. The summary line already shows a missing index,
+        // and the other two occur only if the user verifies a file outside its partition.
         let obvious = ["index", "partition_id", "first_offset"];
         let unchecked = self.not_checked.iter().filter(|one| !obvious.contains(&one.kind));
         for SkippedCheck { range, detail, .. } in unchecked {

@@ -144,8 +144,8 @@ impl Report {
         }
     }
 
-    /// Records that the log resumes at `location` (file position and offset), if the last fault is
-    /// still open-ended.
+    /// Records that valid batches resume at `location` (file position and offset), if this is the
+    /// first valid batch after the last fault.
     fn record_resumption(&mut self, location: (u64, u64)) {
         let mut lost = None;
         if let Some(fault) = self.faults.items_mut().last_mut().filter(|f| f.resumes_at.is_none()) {

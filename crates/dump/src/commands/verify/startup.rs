@@ -20,7 +20,7 @@ use crate::scan::walk::Verdict;
 use crate::session::Session;
 use crate::source::discover::INCOMPLETE_RESTORE_FILE;
 
-/// The entry log of a cluster node, which is a data directory itself.
+/// The path of a cluster node's entry log, which is itself a data directory.
 const ENTRY_LOG: &str = "cluster/log";
 const INCOMPLETE_TAKE_OVER_FILE: &str = "TAKE-OVER-INCOMPLETE";
 const START_NODE_REMEDY: &str = "start this node in its cluster, which repairs it";
@@ -132,7 +132,8 @@ pub(super) fn check_startup_files(
             Ok(Err(why @ EnvelopeError::Newer { .. })) => fault(file, &why.to_string()),
             Ok(Err(why)) => fault(file, &format!("{why}; {remedy}")),
             Err(error) if crate::failure::is_missing(&error) => {}
-            // Credentials are private to the broker's user.
+            // Only the broker's user may read the credential files, so a denied read is not a
+            // fault.
             Err(error) if error.kind() == ErrorKind::PermissionDenied => {
                 session.report(format_args!("{}: not checked: {error}", EscapedPath(&path)))?;
             }

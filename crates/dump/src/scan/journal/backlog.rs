@@ -29,12 +29,13 @@ pub(crate) enum RecordState {
     JournalOnly,
     /// The batch was synced, is damaged, and is in no segment.
     Lost,
-    /// The batch is torn, follows a torn batch of its partition, or belongs to a former history of
-    /// the log.
+    /// The batch is torn, follows a torn batch of its partition, or has offsets that were
+    /// reassigned after a restore or an accepted loss.
     NotReplayed,
-    /// No manifest has its incarnation: the partition was deleted or purged, or its manifest is lost.
+    /// No manifest has the record's incarnation: the partition was deleted or purged, or its
+    /// manifest is lost.
     NoPartition,
-    /// The journal is not in a data directory's journal directory.
+    /// The state cannot be determined, because the journal file is not part of a data directory.
     Unknown,
 }
 
@@ -59,14 +60,17 @@ pub(crate) struct Replay {
     next_offset: u64,
     /// Offsets that remain assigned but are readable in neither the journal nor a segment.
     lost: Vec<Range<u64>>,
-    /// The tears at which earlier replays ended the log.
+    /// The torn journal writes at which earlier replays stopped, as recorded in the quarantine's
+    /// file names.
     tears: Vec<JournalTear>,
-    /// Records that end above this offset belong to a former history.
+    /// Records that end above this offset are obsolete, because the log has reassigned their
+    /// offsets.
     superseded_from: Option<u64>,
 }
 
 impl Replay {
-    /// Finds where the segments in `dir` end, unless the mark covers all `records`.
+    /// Starts a replay for the partition in `dir`. The segments are scanned for their end only if
+    /// some of the `records` are above the durable mark.
     pub(crate) fn begin(
         session: &mut Session,
         dir: &Path,
@@ -135,12 +139,14 @@ impl Replay {
     }
 }
 
-/// The offset after the batch of `record`. The scan has checked that it fits.
+/// Returns the offset after the batch of `record`. The journal scan has checked that it does not
+/// overflow.
 pub(crate) fn end_offset(record: &JournalRecord) -> u64 {
     record.base_offset + u64::from(record.message_count)
 }
 
-/// Moves `end` over the batches that continue the log above the durable mark.
+/// Advances the offset `end` past the consecutive batches that the segments hold above the durable
+/// mark.
 fn walk_from_mark(
     dir: &Path,
     durable: &DurableState,
@@ -165,7 +171,7 @@ fn walk_from_mark(
             }
             let walked = walk_from(source, facts, start, &mut |event| {
                 let WalkEvent::Batch { batch, .. } = event else { return Ok(Flow::Continue) };
-                // The walk resumes after damage; recovery does not.
+                // Stop at a gap: the walk resumes after damage, but recovery does not.
                 if batch.header().base_offset != *end {
                     return Ok(Flow::Stop);
                 }
@@ -191,7 +197,7 @@ pub(crate) struct RecordSummary {
 }
 
 impl RecordSummary {
-    /// Sums up `records`. Returns `None` if there are none.
+    /// Summarises `records`. Returns `None` if there are none.
     pub(crate) fn of<'a>(
         records: impl Iterator<Item = &'a JournalRecord>,
     ) -> Option<RecordSummary> {
@@ -229,7 +235,7 @@ pub(crate) struct Backlog {
     pub(crate) records: Vec<(Rc<Journal>, JournalRecord)>,
     /// Offsets that were synced to the journal but are readable neither there nor in a segment.
     pub(crate) lost: Vec<Range<u64>>,
-    /// An engine is using the journals.
+    /// Whether an engine is using the journals.
     pub(crate) is_live: bool,
 }
 

@@ -1,7 +1,9 @@
-//! Reads a journal group by group while an engine writes it. Only one read window is in memory.
+//! Reads a journal while an engine writes it, one group (the records of one write) at a time. Only
+//! one read window is in memory.
 //!
-//! An engine overwrites a group only after its batches are in their segments and the head's `start` has
-//! passed it. A reader that was overtaken therefore continues at `start`, and finds the rest in the segments.
+//! An engine overwrites a group only after its batches are in their segments and the head's `start`
+//! has passed it. A reader that was overtaken therefore continues at `start`, and finds the rest in
+//! the segments.
 
 use corelog_format::layout::journal_group as group;
 use corelog_format::{Batch, JOURNAL_RING_AT, JournalHead};
@@ -41,8 +43,8 @@ pub(crate) struct JournalFeed {
     position: u64,
     /// The position of the oldest group that the engine still keeps.
     start: u64,
-    /// An invalid group below this position is damage. At or above it, it marks the current end of
-    /// the journal.
+    /// The position up to which the journal was synced. An invalid group below it is damage. An
+    /// invalid group at or above it marks the current end of the journal.
     synced: u64,
     has_lost_head: bool,
     was_loss_reported: bool,
@@ -68,7 +70,8 @@ impl JournalFeed {
         })
     }
 
-    /// False once a restarted engine has replayed and removed the file.
+    /// Whether the open file is still at its path. It is not once a restarted engine has replayed
+    /// and removed it.
     pub(crate) fn is_current(&self) -> bool {
         self.source.is_at(&self.file.path)
     }
@@ -88,7 +91,8 @@ impl JournalFeed {
         self.position = self.position.min(position);
     }
 
-    /// Finds the present end by reading only the newest groups. The feed's position does not change.
+    /// Returns the journal's current end position, reading only the newest groups. The feed's
+    /// position does not change.
     pub(crate) fn end(&mut self, session: &mut Session) -> Result<u64, Failure> {
         let Some(head) = self.head(session)? else { return Ok(0) };
         let position = std::mem::replace(&mut self.position, head.synced);
@@ -96,8 +100,8 @@ impl JournalFeed {
         Ok(std::mem::replace(&mut self.position, position))
     }
 
-    /// Calls `on` with the records of the groups that begin below `limit`. Returns whether more may be
-    /// readable at once.
+    /// Calls `on` with the records of the groups that begin below `limit`. Returns whether more
+    /// groups may be readable without waiting.
     pub(crate) fn read_to(
         &mut self,
         session: &mut Session,
@@ -163,7 +167,7 @@ impl JournalFeed {
     }
 }
 
-/// A group whose header is intact.
+/// The records of one journal write, whose group header is intact.
 struct Group<'a> {
     /// The records that verify.
     records: Vec<Record<'a>>,

@@ -2,7 +2,8 @@
 //! demand.
 //!
 //! A running engine overwrites the ring below the head's `start` and extends it above `synced`. So
-//! only the data between the `start` after the read and the `synced` before it can count as damage.
+//! invalid data counts as damage only between `start`, as seen after the read, and `synced`, as
+//! seen before the read.
 
 use std::cell::RefCell;
 use std::ops::Range;
@@ -22,16 +23,17 @@ use crate::source::discover::Segment;
 use crate::source::map::AccessPattern;
 use crate::source::{AccessOptions, Source, SymlinkPolicy};
 
-/// A journal file and what it holds.
+/// A journal file and the result of scanning it.
 #[derive(Debug)]
 pub(crate) struct Journal {
     pub(crate) file: Segment,
-    /// Length of the file.
+    /// The length of the file.
     pub(crate) bytes: u64,
     /// Whether an engine holds the file's lock, or the file changed during the read.
     pub(crate) is_live: bool,
     pub(crate) head: HeadState,
-    /// One slot of a valid head is damaged, which loses nothing.
+    /// Whether one of the head's two slots is damaged. This loses nothing, because the other is
+    /// valid.
     pub(crate) has_damaged_slot: bool,
     pub(crate) ring: Ring,
     /// The number of bytes that the device failed to read.
@@ -45,7 +47,7 @@ pub(crate) enum HeadState {
     Valid(JournalHead),
     /// The file holds only zeros: its creation was not completed.
     Blank,
-    /// No record can be identified, for this reason.
+    /// The head is unusable for this reason, so no record can be identified.
     Lost(String),
 }
 
@@ -132,12 +134,14 @@ impl Journal {
         }
     }
 
-    /// True if synced records cannot be identified, so any of its partitions may have lost batches.
+    /// Whether some synced records cannot be identified, so that any of the journal's partitions
+    /// may have lost batches.
     pub(crate) fn has_loss(&self) -> bool {
         matches!(self.head, HeadState::Lost(_)) || !self.ring.lost.is_empty()
     }
 
-    /// True if `record` may be part of an interrupted write. After a loss the engine assumes it is not.
+    /// Whether `record` may be part of an interrupted write. If synced data was lost, the engine
+    /// treats no record as torn.
     pub(crate) fn may_be_torn(&self, record: &JournalRecord) -> bool {
         record.position >= self.ring.torn_from && self.ring.lost.is_empty()
     }
@@ -200,8 +204,8 @@ impl Ring {
             scan_journal(head, bytes, unreadable);
         let mut ring = Ring { records, lost, synced, torn_from, end };
         if is_live {
-            // A group that was read late may record the sync of blocks that were read earlier,
-            // before they were written.
+            // The read races with the engine. A group that was read late may claim that earlier
+            // blocks are synced, although those blocks were read before the engine wrote them.
             ring.truncate_at_first_damage(head.synced);
         }
         ring.records.sort_unstable_by_key(|record| (record.incarnation, record.position));

@@ -22,7 +22,8 @@ pub(crate) struct BacklogMerge<'a> {
     remaining: VecDeque<(Rc<Journal>, JournalRecord)>,
     selection: &'a Selection,
     order: Order,
-    /// The offsets of the latest run of records that an engine overwrote before they were read.
+    /// The offsets of the latest consecutive records that an engine drained to the segments and
+    /// overwrote before they could be read.
     drained: Option<Range<u64>>,
 }
 
@@ -87,7 +88,8 @@ impl<'a> BacklogMerge<'a> {
         self.visit_drained(session, on)
     }
 
-    /// Reads the overwritten batches from the segments, to which the engine has copied them first.
+    /// Visits the batches whose journal records were overwritten. They are read from the segments,
+    /// where the engine stored them before it reused the space.
     fn visit_drained(
         &mut self,
         session: &mut Session,

@@ -1,4 +1,4 @@
-//! The journals of one directory. Each directory is read once per run.
+//! Finds and reads the journals of one directory. Each directory is read only once per command.
 
 use std::cell::Cell;
 use std::ffi::OsStr;
@@ -124,8 +124,8 @@ impl Journals {
         })
     }
 
-    /// Returns the journal that a partition replays. Any other journal with its records was
-    /// restored from an earlier run.
+    /// Returns the journal from which a partition is replayed: the one with its newest record. Any
+    /// other journal with records of that partition was restored from an earlier run.
     pub(crate) fn newest_of(&self, incarnation: u64) -> Option<&Rc<Journal>> {
         self.all
             .iter()

@@ -12,7 +12,8 @@ use crate::scan::durable::{self, DurableState};
 use crate::scan::walk::{BatchBoundary, Flow, WalkEvent, walk_from};
 use crate::source::{AccessOptions, discover};
 
-/// The offset above which the `records` of the partition in `dir` belong to a former history.
+/// Returns the offset above which the `records` of the partition in `dir` are obsolete, because a
+/// restore or an accepted loss has caused their offsets to be reassigned.
 pub(super) fn superseded_from(
     dir: &Path,
     durable: &DurableState,
@@ -28,7 +29,8 @@ pub(super) fn superseded_from(
     let names = Vec::from_iter(entries.filter_map(|(it, _)| it.file_name().into_string().ok()));
     let mut forks = Vec::from_iter(names.iter().filter_map(|it| Some(Fork::parse(it)?.offset)));
     forks.sort_unstable();
-    // A segment that was started after a loss has only an upper bound in its mark.
+    // If the segment was started after a loss, the timestamp in the durable mark is only an upper
+    // bound.
     let may_follow_loss = forks.last() >= Some(&mark.next_offset)
         || names.iter().any(|it| matches!(SegmentNote::parse(it), Some((_, SegmentNote::Damaged))));
     for fork in forks.into_iter().filter(|fork| *fork < end_offset(last)) {

@@ -36,7 +36,8 @@ impl EngineBuilder {
 
     /// Allocates the [journal](Self::journal) only when journalling small batches first becomes
     /// cheaper for the device than writing them to their segments, and uses it only while that
-    /// holds. No effect with `journal(true)` or on a [replica](Self::replica). Default false.
+    /// remains true. No effect with `journal(true)` or on a [replica](Self::replica). Default
+    /// false.
     ///
     /// So that other programs can read the files, directories are created immediately, and a
     /// partition's batches are copied to its segment on a flush and when its traffic stops. The
@@ -55,10 +56,11 @@ impl EngineBuilder {
         self
     }
 
-    /// A shard uses its journal while more than this many of its partitions receive small batches:
-    /// durable ones below 64 KiB, and others that average below 8 KiB, or 16 KiB at `Written`. With
-    /// 0 it takes every batch that fits. By default this is 8, and the journal also takes batches
-    /// whenever that is cheaper for the device.
+    /// A shard uses its journal while more than this number of its partitions receive small
+    /// batches. Durable batches are small below 64 KiB. Others are small if they average below 8
+    /// KiB, or below 16 KiB at `Written`. With 0, the journal takes every batch that fits. By
+    /// default the threshold is 8, and the journal also takes batches whenever that is cheaper for
+    /// the device.
     pub fn journal_above(mut self, partitions: usize) -> Self {
         self.journal_above = Some(partitions);
         self

@@ -1,5 +1,5 @@
-//! The planned move of a node: runs an engine without clients, and blocks until all its data is in
-//! its bucket.
+//! Hand-over, the planned move of a node: runs an engine without clients, and blocks until all its
+//! data is in its bucket.
 
 mod monitored_store;
 mod objects;
@@ -30,17 +30,19 @@ use crate::lifecycle::tier::settings::Tier;
 /// The pause between checks while the hand-over makes no progress.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Opens the engine of `builder` with `tier`, seals and uploads every segment, publishes the consumer
-/// offsets, the catalog and the embedder's files, and closes it. A [`restore`](crate::tier::restore)
-/// then loses nothing, unless the directory has been used in between.
+/// Opens the engine of `builder` with `tier`, seals and uploads every segment, publishes the
+/// consumer offsets, the catalog and the embedder's files, and closes the engine. A
+/// [`restore`](crate::tier::restore) then loses nothing, unless the directory has been used in
+/// between.
 ///
-/// It succeeds only after reading all that back from the bucket. It downloads every segment, and replaces
-/// a damaged one from the disk. Only accepted losses may be missing. Nothing is evicted unless space is low.
-/// It applies no retention and deletes no objects. `on_progress` is called about five times a second.
+/// It succeeds only after reading all that back from the bucket. It downloads every segment, and
+/// replaces a damaged one from the disk. Only accepted losses may be missing. Nothing is evicted
+/// unless space is low. It applies no retention and deletes no objects. `on_progress` is called
+/// about five times a second.
 ///
 /// # Errors
-/// See [`HandOverError`]. It gives up when no transfer has made progress for `timeout`, or after 20 s if
-/// the store has never responded.
+/// See [`HandOverError`]. It gives up when no transfer has made progress for `timeout`, or after 20
+/// s if the store has never responded.
 pub fn hand_over(
     builder: EngineBuilder,
     tier: &Tier,

@@ -7,8 +7,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use bytes::Bytes;
 use corelog_io::store::{ObjectStore, Request, StoreError, StoreErrorKind, Upload, Version};
 
-/// Reads count as progress up to this many times a segment's length. Verifying and repairing a
-/// segment needs less.
+/// Reads of a segment count as progress only up to this multiple of its length, so that endless
+/// retries still time out. Verifying and repairing a segment needs fewer reads.
 const READS_PER_SEGMENT_MAX: u64 = 16;
 
 #[derive(Debug, Default)]

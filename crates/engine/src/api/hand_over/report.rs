@@ -47,7 +47,7 @@ pub enum HandOverError {
          or run `corelog-broker tier take-over` first"
     )]
     NotOwner,
-    /// A partition cannot be read, or differs from the bucket's.
+    /// A partition cannot be read, or its log differs from the copy in the bucket.
     #[error("cannot hand over {partition}: {why}")]
     Partition {
         /// The partition.
@@ -55,7 +55,7 @@ pub enum HandOverError {
         /// The cause.
         why: String,
     },
-    /// Nothing has reached the bucket within the timeout.
+    /// The hand-over made no progress within the timeout.
     #[error(
         "the hand-over made no progress for {}: {why}. Remove the cause and run it again",
         humantime::format_duration(*timeout)
@@ -85,7 +85,7 @@ pub enum HandOverError {
     Lost {
         /// The partition.
         partition: PartitionId,
-        /// The first lost messages.
+        /// The first range of lost offsets.
         offsets: Range<u64>,
         /// The store's location and the object's key.
         object: String,

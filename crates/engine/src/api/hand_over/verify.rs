@@ -34,7 +34,8 @@ fn require(holds: bool, describe_missing: impl FnOnce() -> String) -> Result<(),
     if holds { Ok(()) } else { Err(VerifyError::Pending(describe_missing())) }
 }
 
-/// Checks the owner, the catalog's rows and the embedder's files.
+/// Checks that this directory owns the bucket, and that the bucket has the current catalog rows and
+/// the embedder's files.
 pub(super) async fn check_catalog(client: &Client, tier: &Tier) -> Result<(), VerifyError> {
     let (dir, outdated) =
         (client.control.reconciler.dir(), || "the bucket's catalog is not current".to_owned());

@@ -98,8 +98,8 @@ impl LossSurvey<'_> {
         Ok(Effective::Now)
     }
 
-    /// Accepts several lost ranges of one partition, which verifies and records them in a single
-    /// scan.
+    /// Accepts several lost ranges of one partition. The partition verifies and records all of them
+    /// in a single scan.
     fn accept_messages(&self, id: PartitionId, decisions: &[Decision]) -> Vec<AcceptResult> {
         self.try_accept_messages(id, decisions).unwrap_or_else(|error| {
             let rest = match error {

@@ -6,8 +6,9 @@ use std::str::FromStr;
 
 use corelog_shard::PartitionId;
 
-/// Names a loss. As text, it is `journal`, `STREAM/TOPIC/PARTITION`, `STREAM/TOPIC/PARTITION:FIRST-LAST` or
-/// `STREAM/TOPIC/PARTITION:FIRST-end`, with ids.
+/// The id of a loss. Its text form is `journal`, `STREAM/TOPIC/PARTITION`,
+/// `STREAM/TOPIC/PARTITION:FIRST-LAST` or `STREAM/TOPIC/PARTITION:FIRST-end`, where the stream,
+/// topic and partition are numeric ids.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum LossId {

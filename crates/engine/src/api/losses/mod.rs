@@ -56,7 +56,7 @@ pub struct Loss {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum LossState {
-    /// The data is damaged or missing here.
+    /// The local data is damaged or missing.
     Lost,
     /// The data could not be checked, and may be sound.
     Unverified,
@@ -139,9 +139,9 @@ pub enum AcceptError {
     Interrupted,
 }
 
-/// Lists the losses that were not accepted, up to about 1,000 per partition and 10,000 in all.
-/// It verifies the segments that are known to be damaged,
-/// or with `reads_all` every segment including the evicted ones, and tries all other copies. Blocks.
+/// Lists the losses that were not accepted, up to about 1,000 per partition and 10,000 in all. It
+/// verifies the segments that are known to be damaged, and tries all other copies. If `reads_all`
+/// is true, it verifies every segment, including the evicted ones. This call blocks.
 ///
 /// # Errors
 /// The engine is closed, or this is a shard's thread.

@@ -140,7 +140,8 @@ fn a_topic_size_limit_is_divided_among_its_partitions() {
     assert_eq!(size_shares(&fewer), [8 << 30]);
 }
 
-/// Otherwise, creating a topic's partitions in steps would take quadratic time.
+/// Notifying every partition would make it take quadratic time to add a topic's partitions in
+/// steps.
 #[test]
 fn without_a_size_limit_only_new_partitions_are_notified_of_a_resize() {
     let mut model = model_with_a_topic();
@@ -261,7 +262,6 @@ fn a_topic_update_changes_only_the_options_in_the_patch() {
     );
 }
 
-/// Each of these rows is inconsistent with the model.
 #[test]
 fn inconsistent_rows_are_rejected() {
     let stream = |name: &str| StreamRecord { created_us: 1, name: name.into() };

@@ -115,8 +115,9 @@ const CHANGES: [(&str, Change); 14] = [
     ("create one in its place", |m| m.create_stream("c", 1).map(|(_, plan)| plan)),
 ];
 
-/// Runs all changes, and crashes during change number `crash_in` after `taken` steps (0: before its
-/// rows are durable, 1: just after that). Returns false if that change has fewer steps.
+/// Runs all changes, and crashes during change number `crash_in` after `taken` steps. The commit
+/// counts as the first step, so 0 crashes before the rows are durable. Returns false if that change
+/// has fewer steps.
 fn run_with_crash(crash_in: usize, taken: usize) -> bool {
     let mut machine = SimulatedMachine::new();
     let mut crashed = false;

@@ -81,8 +81,8 @@ pub(crate) enum FencingReason {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct OwnershipEpoch(u64);
 
-/// The state of a partition that is not being reassigned. It is all that the owner's polls and
-/// stores need.
+/// The state of a partition that is not being reassigned. The owner's polls and offset stores need
+/// nothing else from the group.
 pub(super) struct StablePartition {
     pub(super) owner: ClientId,
     pub(super) epoch: OwnershipEpoch,
@@ -282,7 +282,8 @@ impl Group {
         self.owned_partition(client, partition).map(|entry| OwnershipEpoch(entry.epoch))
     }
 
-    /// Records the offset that a store left in place. `stored` is `None` if the outcome is unknown.
+    /// Ends a store. `stored` is the partition's offset afterwards: `Some(None)` if it was deleted,
+    /// or `None` if the outcome is unknown.
     pub(crate) fn end_store(
         &mut self,
         partition: u32,
@@ -300,9 +301,9 @@ impl Group {
         }
     }
 
-    /// Returns a copy of the partition's state, unless it is being reassigned. [`Group::check_in`]
-    /// must return the copy before any change of members or partitions, and before any call for
-    /// this partition.
+    /// Returns a copy of the partition's state, unless it is being reassigned. The caller must pass
+    /// the copy to [`Group::check_in`] before any change of members or partitions, and before any
+    /// other call for this partition.
     pub(super) fn check_out(&self, partition: u32) -> Option<StablePartition> {
         let entry = self
             .partition_states

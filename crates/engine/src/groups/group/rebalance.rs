@@ -1,5 +1,5 @@
-//! Assigns partitions to members, with the reference server's two strategies (iggy-behaviour.md,
-//! section 11).
+//! Assigns partitions to members, with the same two strategies as the Iggy server: a cooperative
+//! rebalance after a join, and a full reassignment otherwise.
 
 use super::{Group, NO_OWNER, PendingHandover};
 

@@ -64,7 +64,7 @@ fn check_steps(name: &str, partitions: u32, rows: &[Row<'_>]) {
     }
 }
 
-/// The worked example of iggy-behaviour.md, section 11.
+/// The example in the documentation of `rebalance_cooperatively`, followed by a leave.
 #[test]
 fn a_join_moves_only_excess_partitions_and_a_leave_reassigns_all() {
     let rows: &[Row<'_>] = &[

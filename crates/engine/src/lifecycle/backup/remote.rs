@@ -33,7 +33,8 @@ const SYNC_BYTES: u64 = 16 << 20;
 /// How often to check whether the engine was closed, while waiting for the object store.
 const CLOSE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Returns the number of messages, and their known bytes, that `snapshot` has only in the bucket.
+/// Returns the number of messages of `snapshot` that are only in the bucket, and their size in
+/// bytes as far as it is known.
 pub(super) fn count_omitted(snapshot: &Snapshot) -> (u64, u64) {
     let unlisted = unlisted_offsets(snapshot);
     let missing = published_segments(snapshot, snapshot.remote())
@@ -162,7 +163,8 @@ impl PartitionDownload<'_> {
             let beyond = |lost: &[Range<u64>], other: &[Range<u64>]| {
                 first_uncovered(lost, other.iter().cloned().chain(snapshot.given_up()))
             };
-            // If both copies are damaged, one of them must hold every message that the other holds.
+            // If both copies are damaged, use the copy that holds every message of the other. Fail
+            // if neither does.
             let mut lost_here = Vec::new();
             if is_replaced
                 && !object.lost_offsets.is_empty()

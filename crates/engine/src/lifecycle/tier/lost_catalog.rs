@@ -45,8 +45,9 @@ pub(super) struct InferredLayout {
     pub(super) groups: BTreeSet<GroupId>,
 }
 
-/// Groups `incarnations` into topics. Batches carry their partition's number, and partitions that were
-/// created or purged together have consecutive incarnations. `streams` are the free ids, ascending.
+/// Groups `incarnations` into topics. Batches carry their partition's number, and partitions that
+/// were created or purged together have consecutive incarnations. `streams` holds the free stream
+/// ids, in ascending order.
 pub(super) fn infer_layout(
     tier: &Tier,
     incarnations: &[u64],

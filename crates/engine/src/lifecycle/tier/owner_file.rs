@@ -15,12 +15,12 @@ use rustix::rand::{GetRandomFlags, getrandom};
 use crate::data_dir::{DataDir, durable, read_file_prefix, sync_dir};
 use crate::lifecycle::copy::to_io_error;
 
-/// A pseudo-file that an unconfirmed copy of a directory lists in the bucket's catalog. A restore
-/// never creates it.
+/// The name of a pseudo-file in the bucket's catalog. It marks a catalog that was written by a
+/// copied directory that the operator has not confirmed. A restore never creates this file.
 pub(super) const UNCONFIRMED_FILE: &str = "tier-owner.unconfirmed";
 
-/// A copy of the owner record. Older releases, which store no claim in the catalog, do not update
-/// this copy either.
+/// A copy of the owner record. Older releases update neither this copy nor the claim in the
+/// catalog, so the copy reveals when such a release has advanced the record.
 const OWNER_COPY_FILE: &str = "tier-owner.last";
 
 /// Reads the owner record. Returns `None` if it is missing or damaged.
@@ -69,8 +69,8 @@ pub(super) fn claim(dir: &DataDir, owner: &Owner) -> Result<(), IoError> {
     confirm(dir)
 }
 
-/// Prevents the directory from writing to any bucket. Releases that do not know the marker file are
-/// fenced instead.
+/// Prevents the directory from writing to any bucket. It also gets an owner record that matches no
+/// bucket, which fences releases that do not know the marker file.
 pub(super) fn make_read_only(dir: &DataDir) -> Result<(), IoError> {
     store(dir, &Owner { id: new_id(dir)?, sequence: 0, is_claimed: true })?;
     write_record(dir, READ_ONLY_FILE, b"This directory only reads its bucket.\n")

@@ -322,7 +322,8 @@ fn create_partition(
         segments: manifest.segments.len(),
         bytes: manifest.segments.iter().map(|segment| segment.bytes).sum(),
         damaged_segments: manifest.segments.iter().filter(|segment| segment.is_damaged).count(),
-        // An owner's first manifest normally lists no segments, so one that does was rebuilt.
+        // A manifest with sequence 1 normally lists no segments. If it lists any, it was rebuilt
+        // from the objects.
         is_manifest_rebuilt: manifest.sequence == 1 && !manifest.segments.is_empty(),
     };
     let path = dir.partition_dir(entry.id);
@@ -346,7 +347,6 @@ pub(super) fn partition_files(
     files
 }
 
-/// Creates a file without syncing it.
 fn create_unsynced_file(path: &Path, bytes: &[u8], mode: u32) -> Result<(), IoError> {
     let file = File::options().write(true).create_new(true).mode(mode).open(path);
     file.and_then(|mut file| file.write_all(bytes)).map_err(to_io_error(IoOp::Write, path))

@@ -10,7 +10,7 @@ use crate::catalog::CatalogHandle;
 use crate::data_dir::DataDir;
 
 /// Sets `restrictions` from the directory's records. Call it before any partition opens, whether or
-/// not a store is configured.
+/// not a store is configured. `has_tier` is true if tiering is configured or paused.
 pub(crate) fn load(
     dir: &DataDir,
     catalog: &CatalogHandle,

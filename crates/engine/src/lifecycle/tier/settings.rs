@@ -38,7 +38,7 @@ pub struct Tier {
     pub(crate) files: Vec<String>,
     /// The validation functions for those `files` that have one.
     pub(crate) file_checks: BTreeMap<String, FileCheck>,
-    /// Seals every segment that has a batch, whatever its age.
+    /// Whether every segment that has a batch is sealed, whatever its age.
     pub(crate) seals_immediately: bool,
     config: TierConfig,
     cache_bytes: Option<usize>,

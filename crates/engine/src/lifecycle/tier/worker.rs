@@ -93,7 +93,7 @@ struct WorkerState {
     jobs: CatalogJobQueue,
     catalog_change_count: Arc<AtomicU64>,
     events: Events,
-    /// The number of catalog changes that have been published, plus one. 0 forces an update.
+    /// The value of `catalog_change_count` at the last publication, plus one. 0 forces an update.
     published_change_count: AtomicU64,
     /// See [`TierStatus::is_new`]. It is atomic because the broker reads it for every send.
     is_new: AtomicBool,
@@ -203,7 +203,6 @@ impl WorkerState {
         self.published_change_count.store(0, Ordering::Release);
     }
 
-    /// True if the data directory has an entry `name`.
     fn has_root_entry(&self, name: &str) -> bool {
         self.dir.root().join(name).exists()
     }

@@ -89,7 +89,6 @@ impl Events {
         Events { inner: Arc::new(Inner { engine, slow_io, rate_limits: Mutex::default() }) }
     }
 
-    /// Creates an emitter for tests.
     #[cfg(test)]
     pub(crate) fn for_test() -> Events {
         Events::new(Path::new("test"), Duration::from_secs(3600))

@@ -1,5 +1,4 @@
-//! Tests of hung jobs, the jobs queued after them, and the extra threads that are started for
-//! those.
+//! Tests of hung jobs, and of the extra threads that run the jobs queued after them.
 
 use std::sync::mpsc;
 
@@ -118,7 +117,7 @@ fn many_short_jobs_start_no_extra_threads() {
         .iter()
         .map(|receiver| receiver.recv_timeout(LIMIT).expect("all are done"))
         .collect();
-    // Another thread may take a job only if the machine has stalled the worker for that long.
+    // Another thread may take a job only if the machine has stalled the worker for `STALL_TIMEOUT`.
     if let Some(other) = starts.iter().position(|(by_the_worker, _)| !by_the_worker) {
         let moved = other.checked_sub(2).map_or(began, |earlier| starts[earlier].1);
         assert!(starts[other].1 - moved >= STALL_TIMEOUT, "another thread took job {other}");

@@ -23,7 +23,7 @@ fn executor() -> Executor {
     Executor::new(Options::default()).expect("the tests need io_uring")
 }
 
-/// Creates an executor with a minimal ring and a pool of `pool` bytes.
+/// Creates an executor with a minimal ring and a pool of `pool_bytes` bytes.
 fn tiny_executor(pool_bytes: usize) -> Executor {
     let options = Options { entries: 2, pool_bytes, ..Options::default() };
     Executor::new(options).expect("the tests need io_uring")

@@ -11,7 +11,7 @@ use super::{executor, park_until_woken, poll_once, run, spawn_joinable, yield_un
 use crate::Polling;
 use crate::ring::{Executor, Options, local, sleep, spawn, yield_now};
 
-/// `runtime::tests::timers` checks the order of longer sleeps, on every runtime.
+/// `crate::tests::timers` checks the order of longer sleeps, on every runtime.
 #[test]
 fn a_zero_length_sleep_completes_at_once() {
     run(async { assert!(poll_once(&mut Box::pin(sleep(Duration::ZERO))).await) });

@@ -47,8 +47,8 @@ impl Signal {
 
 /// Spawns a thread with its own executor that plays ping-pong for `rounds` rounds: it waits for
 /// `theirs`, then raises `mine`. Every `pause` rounds it spins for a random time before replying.
-/// `mode` selects whether it runs in a task or in the main future, and whether a background task
-/// writes continuously, which makes the loop poll for completions.
+/// The first flag of `mode` runs the exchange in a task instead of the main future. The second adds
+/// a background task that writes continuously, which makes the loop poll for completions.
 fn spawn_ping_pong_thread(
     rounds: u64,
     pause: u64,

@@ -117,8 +117,8 @@ impl Messages {
         let header = BatchHeader::parse(self.contiguous(BATCH_HEADER_LEN)?)?;
         self.take(BATCH_HEADER_LEN);
         // Assign offsets by counting messages, as polls do. The stored values are unreliable: a
-        // sliced batch keeps its original `base_offset`, and the `offset_delta`s of an adopted
-        // batch may be arbitrary.
+        // sliced batch keeps its original `base_offset`, and the `offset_delta`s of a batch adopted
+        // from another server may be arbitrary.
         self.next_offset = self.next_offset.max(header.base_offset);
         self.batch = CurrentBatch {
             messages_left: header.message_count,

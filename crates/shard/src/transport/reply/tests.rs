@@ -9,7 +9,6 @@ use crate::error::PollError;
 
 type Table = ReplyTable<u32, PollError>;
 
-/// Counts wakes.
 #[derive(Default)]
 struct WakeCounter(AtomicUsize);
 

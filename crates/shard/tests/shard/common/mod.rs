@@ -57,12 +57,11 @@ pub(crate) fn config() -> LogConfig {
     LogConfig { segment_bytes: 1 << 20, ..LogConfig::default() }
 }
 
-/// A shard that copies what it serves.
+/// Creates a simulated shard that copies poll results instead of lending its buffers.
 pub(crate) fn shard(seat: Seat, sim: &Sim) -> Shard<SimPlatform, CopyOut> {
     Shard::new(seat, sim.platform().clone(), CopyOut, SharedLimits::default())
 }
 
-/// Starts `count` shards.
 pub(crate) fn start_shards(sim: &Sim, count: usize, limits: &ShardLimits) -> Shards {
     let (shards, seats) = Shards::new(count, limits);
     for seat in seats {

@@ -60,7 +60,8 @@ impl<P: Platform, A: Answer> Inner<P, A> {
 
     /// Sends the acknowledgements that the journal's progress has made ready.
     pub(in crate::partition) fn send_journaled_acks(self: &Rc<Self>) {
-        // A request in the queue, such as a close, may have waited for the journal.
+        // Run the full driver, because a queued request, such as a close, may have been waiting for
+        // the journal.
         if !self.appender.borrow().is_on_fast_path() || self.is_response_task_scheduled.get() {
             self.run_driver();
             return self.appender.borrow_mut().free_empty_queues();

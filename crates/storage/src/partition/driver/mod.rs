@@ -30,8 +30,8 @@ use crate::read::LogEnd;
 use crate::resources::scheduler::{IoClass, IoRequest, ScheduledWriter, Transfer, WriterState};
 use crate::resources::{BytesOf, FileOf};
 
-/// How long to wait before retrying when no buffer is free, or the clock's upper bound on
-/// timestamps is reached.
+/// How long to wait before retrying when no buffer is free, or when timestamps have reached the
+/// upper bound that the clock allows.
 const RETRY_AFTER: Duration = Duration::from_millis(1);
 /// Timestamps that are ahead of the wall clock by more than this are reported.
 const CLOCK_LEAD_WARNING_US: u64 = 10_000_000;
@@ -136,8 +136,8 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         }
     }
 
-    /// Runs the driver in a new task. No work or callback may run during a panic, because that
-    /// panic may be shutting down the thread's whole executor.
+    /// Runs the driver in a new task. Panic guards use this because no work or callback may run
+    /// while unwinding: the panic may be shutting down the thread's whole executor.
     pub(super) fn spawn_driver(self: &Rc<Self>) {
         let inner = Rc::clone(self);
         self.spawn(async move {
@@ -366,8 +366,8 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         let fault = match file.extend(from, to).await {
             Ok(()) => self.write_zeros(&file, from, to).await.err(),
             Err(error) if error.is_full() => {
-                // ext4 keeps what it could allocate, which is all the free space. If this fails too,
-                // the next seal or close gives it back.
+                // ext4 keeps a partial allocation, which is all the free space, so release it. If
+                // that fails too, the next seal or close releases it.
                 let _ = file.set_len(reserved).await;
                 let reported = error.duplicate();
                 if self.appender.borrow_mut().on_disk_full(to, error) {
@@ -396,7 +396,8 @@ impl<P: Platform, A: Answer> Inner<P, A> {
             let len = (to - at)
                 .min(ZERO_FILL_CHUNK_BYTES.min(self.shared.max_request_bytes()) as u64)
                 as usize;
-            // Without a buffer the blocks stay unwritten, which is slower but still correct.
+            // Without a buffer the blocks are not zero-filled, which makes later writes slower but
+            // is still correct.
             let Some(mut buf) = self.shared.alloc(len) else { break };
             buf.as_mut().fill(0);
             self.shared

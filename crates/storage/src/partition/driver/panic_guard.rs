@@ -34,8 +34,8 @@ impl<P: Platform, A: Answer> Drop for PoisonOnPanic<P, A> {
         if !std::thread::panicking() {
             return;
         }
-        // The appender may have been borrowed when the panic happened. The next call then hits the
-        // same bug.
+        // If the appender is still borrowed, the partition cannot be poisoned here. The next call
+        // into the appender then hits the same bug.
         let Ok(mut appender) = self.inner.appender.0.try_borrow_mut() else { return };
         (self.on_panic)(&mut appender);
         drop(appender);

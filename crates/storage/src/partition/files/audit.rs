@@ -28,7 +28,8 @@ impl<P: Platform> LogFiles<P> {
         }
     }
 
-    /// The offsets of `segment`, and its written bytes if it is active; otherwise `u64::MAX`.
+    /// Returns the offset range of `segment` and the number of bytes to read: the written length if
+    /// the segment is active, or `u64::MAX` if it is sealed.
     pub(crate) fn extent_of(&self, segment: u64) -> (Range<u64>, u64) {
         let written = self.end.extent().written;
         match self.segments.borrow().after(segment) {
@@ -56,7 +57,7 @@ impl<P: Platform> LogFiles<P> {
         audit.newer_format.map_or(Ok(audit), |why| Err(newer_format_error(path, why)))
     }
 
-    /// As [`LogFiles::audit`], but a loss counts only if a second read has it too.
+    /// Like [`LogFiles::audit`], but damage counts only if a second read confirms it.
     pub(crate) async fn audit_twice(
         &self,
         class: IoClass,

@@ -41,7 +41,8 @@ impl<P: Platform> LogFiles<P> {
             .collect()
     }
 
-    /// True if a sealed file was measured, reaches the next segment, and has not shrunk since.
+    /// Whether the sealed file of `segment` is known to reach the next segment, and has not shrunk
+    /// since that was checked.
     pub(crate) async fn is_full_length(&self, segment: u64) -> bool {
         let Some(info) = self.segments.borrow().sealed_info(segment) else { return false };
         matches!(self.open_log(segment).await, Ok(Some((_, len))) if len >= info.bytes)

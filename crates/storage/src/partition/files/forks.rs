@@ -1,4 +1,5 @@
-//! Stores forks: the offsets from which a log may differ from its other copies.
+//! Stores forks. A fork is an offset from which offsets were assigned a second time, so that the
+//! log may differ from its other copies.
 
 use corelog_format::tier::Fork;
 use corelog_io::{IoError, Platform};
@@ -20,8 +21,8 @@ impl<P: Platform> LogFiles<P> {
         Ok(())
     }
 
-    /// Removes the forks that contradict one of this log's own published segments. That happens
-    /// when an operator has put the correct files back.
+    /// Removes each fork that contradicts one of this log's own published segments. Such a fork is
+    /// obsolete, because an operator has put the correct files back.
     pub(crate) async fn forget_disproved_forks(&self) {
         let Some(remote) = &self.remote else { return };
         for fork in self.forks() {

@@ -1,4 +1,4 @@
-//! The stored part of an open log, which the partition shares with tiering and repair.
+//! The files of an open log, which the partition shares with tiering and repair.
 
 mod audit;
 mod coverage;
@@ -33,9 +33,10 @@ pub(super) struct LogFiles<P: Platform> {
     pub(super) awaits_offsets: Cell<bool>,
     /// Has strong references while a snapshot needs the files, which prevents their deletion.
     pub(super) snapshot_pin: RefCell<std::sync::Weak<()>>,
-    /// The number of files and objects that were replaced. A read starts again if it changes.
+    /// How many files and objects have been replaced. A read restarts if this changes while it
+    /// runs.
     pub(super) replacement_count: Cell<u64>,
-    /// The segments whose index was rebuilt, or could not be.
+    /// The segments for which an index rebuild was attempted.
     pub(super) reindexed: RefCell<BTreeSet<u64>>,
 }
 
@@ -132,7 +133,7 @@ impl<P: Platform> LogFiles<P> {
         dropped
     }
 
-    /// Requests the permission to delete for `reason`.
+    /// Returns a permit to delete data for `reason`, or why deletion is not allowed now.
     pub(super) fn deletion_permit(
         &self,
         reason: DeletionReason,

@@ -47,8 +47,8 @@ impl<P: Platform> UploadRound<'_, P> {
         for (key, gap) in
             listing.gaps().filter(|(_, gap)| gap.end > manifest.start && !is_inherited)
         {
-            // The first reconciliation adopted all of the bucket's gap records, so a gap that is
-            // unknown locally was withdrawn.
+            // The first reconciliation adopted all of the bucket's records of accepted losses, so a
+            // record that is unknown locally has been withdrawn since.
             if !log.gaps.covers(&gap) {
                 tier.store.delete(key).await?;
             }
@@ -80,14 +80,15 @@ impl<P: Platform> UploadRound<'_, P> {
         }
         let is_complete =
             self.schedule_deletion(garbage, listing.has_key(&garbage_key(incarnation))).await?;
-        // A trim during the listing is published, and swept, by the next round.
+        // If the log was trimmed during the listing, the next round publishes that trim and sweeps
+        // again.
         self.state.is_swept = is_complete && remote.manifest.borrow().start == manifest.start;
         self.state.gaps = Some(gaps);
         Ok(())
     }
 
-    /// Continues the grace period if it covers some of `keys`, or else starts one for all of them.
-    /// Returns whether it covers all of `keys`.
+    /// Starts the grace period before `keys` are deleted, unless a running one already covers some
+    /// of them. Returns whether the period covers all of `keys`.
     async fn schedule_deletion(
         &mut self,
         keys: Vec<String>,
@@ -111,8 +112,8 @@ impl<P: Platform> UploadRound<'_, P> {
                 tier.store.delete(&key).await?;
             }
         } else if stored.as_ref() != Some(garbage) {
-            // If this write fails, the grace period still runs in memory, because a full store
-            // needs the deletions.
+            // If this write fails, the grace period still runs in memory, because a full store must
+            // still be able to delete garbage.
             tier.store.put(&key, garbage.encode().into()).await?;
         }
         Ok(garbage.keys.len() == count)
@@ -129,7 +130,8 @@ impl<P: Platform> UploadRound<'_, P> {
     async fn delete_expired(&mut self, _: &DeletionPermit) -> Result<(), TierError> {
         let (tier, garbage) = (self.tier, &self.state.garbage);
         let grace = tier.config.delete_after;
-        // Without `stored`, a write has failed, and the manifest must be read again first.
+        // If `stored_manifest` is `None`, a manifest write has failed, and the manifest must be
+        // read again first.
         if garbage.keys.is_empty()
             || self.state.stored_manifest.is_none()
             || !has_elapsed(grace, garbage.since_us, tier.now_us())

@@ -99,8 +99,8 @@ impl<P: Platform> Tiering<P> {
         self.tier.config.seal_after.filter(|limit| Duration::from_micros(age_us) >= *limit)
     }
 
-    /// Returns the new first local offset if the segments that are due for eviction, and end by
-    /// `limit`, are evicted.
+    /// Returns the offset below which local segments are due for eviction, which is at most
+    /// `limit`. Returns `None` if nothing may be evicted now.
     pub(super) fn evictable_end(&self, limit: u64) -> Option<u64> {
         self.generation().filter(|_| !self.log.is_pinned())?;
         self.log.deletion_permit(DeletionReason::Eviction).ok()?;
@@ -128,8 +128,8 @@ impl<P: Platform> LogFiles<P> {
         for (base, end) in spans() {
             let is_missing = missing == Some(base);
             let remote = manifest.from(base).first().filter(|remote| {
-                // An object for the same file may end early, before a gap. A file that has grown is
-                // uploaded again before eviction.
+                // An object uploaded from this file may end before the next file begins, if a gap
+                // follows it. A file that has grown is uploaded again before eviction.
                 let is_same_file = remote.base == base;
                 let is_covered = if self.shared.has_replicas() {
                     // A replica's file boundaries need not match the object boundaries.

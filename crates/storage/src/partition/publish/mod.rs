@@ -1,5 +1,6 @@
-//! A partition's tiering. `state` decides, and this driver runs the jobs on the shard's schedule:
-//! the probe at startup, writes to the bucket (`round`), and sealing and eviction (`local`).
+//! Tiering of one partition. The `state` module decides which jobs may run, and this module runs
+//! them on the shard's schedule: the probe of the bucket at startup, writes to the bucket
+//! (`round`), and sealing and eviction (`local`).
 
 mod garbage;
 mod local;
@@ -136,7 +137,8 @@ impl<P: Platform> Tiering<P> {
         self.tier.ownership.role(self.log.location.incarnation)
     }
 
-    /// The generation with which the partition may write to the bucket.
+    /// Returns the generation with which the partition may write to the bucket, or `None` if it may
+    /// not write.
     fn generation(&self) -> Option<u64> {
         self.tier.ownership.generation(self.log.location.incarnation)
     }

@@ -134,8 +134,8 @@ impl<P: Platform> UploadRound<'_, P> {
         }
         let merged = merge(stored, &remote.manifest.borrow(), &local);
         if log.shared.has_replicas() && (merged.is_ok() || self.is_same_history(stored).await?) {
-            // A replica's published batches are committed, regardless of what has happened to its
-            // files since.
+            // A replica publishes only committed batches, so they stay valid whatever has happened
+            // to its files since.
             return Ok(union(stored, &remote.manifest.borrow()));
         }
         let offset = match merged {
@@ -149,8 +149,9 @@ impl<P: Platform> UploadRound<'_, P> {
         Err(TierError::Diverged { offset })
     }
 
-    /// Compares the last published batch with a replica whose files differ from the published segments,
-    /// as they do after it has lost them and caught up.
+    /// Whether this replica has the same history as the bucket, judging by the last published
+    /// batch. A replica's files differ from the published segments after it has lost them and
+    /// caught up.
     async fn is_same_history(&self, stored: &RemoteManifest) -> Result<bool, TierError> {
         let log = self.log;
         let is_excluded = |s: &RemoteSegment| {
@@ -173,7 +174,7 @@ impl<P: Platform> UploadRound<'_, P> {
         let Some(theirs) = audit.runs.last().map(|run| run.last_header) else { return Ok(true) };
         if theirs.base_offset < log.segments.borrow().first() {
             // No local file will ever hold that batch, and reads from the bucket are waiting for
-            // this comparison.
+            // this comparison, so assume the same history.
             return Ok(true);
         }
         let is_visible = stored.end() <= log.visible_end();

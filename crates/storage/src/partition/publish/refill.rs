@@ -23,12 +23,12 @@ use crate::segment::audit::offsets_of;
 use crate::tier::{TierError, has_elapsed};
 
 const READ_BYTES: usize = 1 << 20;
-/// An object is built in memory, and ends once it has this length.
+/// An object is built in memory, so no batch is fetched for it once it has this many bytes.
 const OBJECT_BYTES: usize = 8 << 20;
 const PAUSE_MIN: Duration = Duration::from_millis(500);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
-/// After a fruitless attempt, the pause is at least this multiple of the attempt's duration, up to
-/// `DUTY_PAUSE_MAX`.
+/// After an attempt that rewrites nothing, the pause is at least this multiple of the attempt's
+/// duration, up to `DUTY_CYCLE_PAUSE_MAX`.
 const DUTY_CYCLE_PAUSE_FACTOR: u32 = 20;
 const DUTY_CYCLE_PAUSE_MAX: Duration = Duration::from_secs(600);
 
@@ -56,7 +56,8 @@ impl Backoff {
 }
 
 impl<P: Platform> UploadRound<'_, P> {
-    /// Rewrites the ranges that are due, unless that would add nothing.
+    /// Rewrites the offset ranges that are due for a refill, except those where no batch can be
+    /// recovered.
     pub(super) async fn refill(&mut self) -> Result<(), TierError> {
         let due = self.state.refill_backoff.due_ranges(self.tiering);
         if due.is_empty() {
@@ -79,7 +80,8 @@ impl<P: Platform> UploadRound<'_, P> {
         Ok(())
     }
 
-    /// Whether rewriting the object for `offsets` would recover any batches.
+    /// Whether `offsets` should be uploaded again. That is so if they have no object, if another
+    /// copy has a batch that their object lacks, or if the object turns out to lack nothing.
     pub(super) async fn is_worth_rewriting(&self, offsets: &Range<u64>) -> Result<bool, TierError> {
         let Some(listed) = self.log.published_segment(offsets.start) else { return Ok(true) };
         let audit = self.tier.audit(self.log.object(listed), &self.log.no_rate_limit()).await?;
@@ -169,7 +171,8 @@ impl<P: Platform> UploadRound<'_, P> {
         Ok(())
     }
 
-    /// The batches at `offset` from the disk or the bucket, or the next offset that either may have.
+    /// Reads the batches at `offset` from the disk or the bucket. If neither has them, the inner
+    /// `Err` is the next offset that either may have.
     async fn local_or_bucket_batches(
         &self,
         offset: u64,
@@ -190,7 +193,7 @@ impl<P: Platform> UploadRound<'_, P> {
         Ok(self.verify_read_result(read, offset)?.map_err(|next| next.min(resume)))
     }
 
-    /// Like `own_batches`, but reads only from the disk.
+    /// Like `local_or_bucket_batches`, but reads only from the disk.
     pub(super) async fn local_batches(
         &self,
         offset: u64,

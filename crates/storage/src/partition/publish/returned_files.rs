@@ -53,8 +53,8 @@ impl<P: Platform> UploadRound<'_, P> {
     async fn process_returned_file(&mut self, base: u64) -> Result<(), TierError> {
         let (log, remote) = (self.log, self.remote);
         let audited = async {
-            // Resuming the scan after damage needs the exact end offset, but a replica's file may
-            // span several objects.
+            // A scan can resume after damage only if it knows the file's exact end offset. But a
+            // replica's file may span several objects, so the widest possible range is tried first.
             let wide = self.log.audit_sealed(base..remote.local_start.get()).await?;
             let is_longer = |end| wide.runs.last().is_some_and(|run| run.offsets.end >= end);
             match self.log.published_segment(base).filter(|segment| !is_longer(segment.end)) {
@@ -179,14 +179,15 @@ impl<P: Platform> UploadRound<'_, P> {
         let (log, Range { start: base, end }) = (self.log, offsets);
         let before = listed.and_then(|(_, object)| object.runs.last());
         let last_timestamp = self.max_timestamp_below(end).await?;
-        // Timestamps do not show that a replica's batches were committed.
+        // A replica never publishes such a file, because timestamps do not prove that its batches
+        // were committed.
         if log.shared.has_replicas()
             || listed.is_some_and(|(segment, _)| !segment.is_damaged)
             || !self.continues_log(base, file, before, last_timestamp)
         {
             return Ok(false);
         }
-        // An object that cannot be read now may hold what the file lacks.
+        // Keep an object that cannot be read now, because it may hold batches that the file lacks.
         if let Some((segment, _)) = listed.filter(|_| file.lost_offsets(base..end).next().is_some())
             && !self.tier.is_log_intact(log.object(segment), &log.no_rate_limit()).await?
         {
@@ -226,8 +227,8 @@ impl<P: Platform> UploadRound<'_, P> {
     }
 
     /// Whether the `file` at `base`, of which the bucket has no batch, continues the log in offsets
-    /// and timestamps. It must follow the run `before`, or else the last intact object, and end by
-    /// `latest_us`. Timestamps prove nothing where offsets were issued twice.
+    /// and timestamps. It must follow the intact batches `before`, or else the last intact object,
+    /// and end by `latest_us`. Timestamps prove nothing where offsets were issued twice.
     fn continues_log(
         &self,
         base: u64,

@@ -40,13 +40,15 @@ pub(super) const MAX_BYTES_PER_ROUND: u64 = 256 << 20;
 /// The state that a partition keeps between upload rounds.
 #[derive(Default)]
 pub(super) struct PublisherState {
-    /// `None` until the manifest was read, and after a write with an unknown result.
+    /// The last known state of the bucket's manifest. `None` until the manifest has been read, and
+    /// after a write with an unknown result.
     pub(super) stored_manifest: Option<StoredManifest>,
     /// The segments that were uploaded, and are not yet known to be in the bucket's manifest.
     pub(super) pending_segments: Vec<RemoteSegment>,
     /// Whether no object has become garbage since the last listing of the bucket.
     pub(super) is_swept: bool,
-    /// Whether the last listing had unlisted objects that the next upload may turn into garbage.
+    /// Whether the last listing found objects that the manifest does not list, and that the next
+    /// upload may turn into garbage.
     pub(super) has_unlisted_objects: bool,
     /// The accepted losses that the last garbage sweep stored in the bucket, or `None` until a
     /// sweep succeeds.
@@ -88,7 +90,8 @@ impl<P: Platform> Tiering<P> {
                 || state.manifest_check_requests.is_pending()
                 || matches!(state.bucket_end, BucketEnd::Ahead | BucketEnd::ProbeFailed);
         };
-        // The segment before the last one that begins within the visible log is sealed and visible.
+        // In reverse order, the first entry is the segment that holds the visible end. The second
+        // is the newest segment that is sealed and wholly visible.
         let mut visible =
             segments.first_offsets().rev().skip_while(|base| *base > log.visible.get());
         visible.nth(1).is_some_and(|last| last >= known.end())
@@ -172,7 +175,7 @@ impl<P: Platform> UploadRound<'_, P> {
             self.publish().await?;
         }
         let returned = Box::pin(self.process_returned_files()).await;
-        // A full disk must not wait for an upload.
+        // Eviction is prepared before the uploads, so that a full disk does not wait for them.
         let eviction_check = self.verify_for_eviction(u64::MAX).await;
         let fresh = self.next_upload_offset();
         let uploaded = self.upload().await;
@@ -229,7 +232,7 @@ impl<P: Platform> UploadRound<'_, P> {
     }
 
     /// Uploads the next sealed segments. The uploads before the first failure are added to
-    /// `pending`.
+    /// `pending_segments`.
     async fn upload(&mut self) -> Result<(), TierError> {
         let (log, generation) = (self.log, self.writable_generation()?);
         let next = self.next_upload_offset();
@@ -310,7 +313,7 @@ impl<P: Platform> UploadRound<'_, P> {
         self.publish_replacing(0..0, Vec::new()).await
     }
 
-    /// As [`Round::publish`], with `objects` in place of the segments that hold `offsets`.
+    /// Like [`UploadRound::publish`], but `objects` replace the segments that hold `offsets`.
     pub(super) async fn publish_replacing(
         &mut self,
         offsets: Range<u64>,

@@ -16,16 +16,17 @@ const RETRY_MAX: Duration = Duration::from_secs(10);
 pub(in crate::partition) struct PartitionTieringState {
     /// When the partition was opened, on the monotonic clock.
     opened_us: u64,
-    /// A request has had to wait for the probe.
+    /// Whether a request has had to wait for the probe of the bucket.
     pub(super) is_probe_awaited: bool,
-    /// One of the two probe jobs is reading the manifest.
+    /// Whether a probe job, urgent or not, is reading the bucket's manifest.
     pub(super) is_probing: bool,
     pub(super) bucket_end: BucketEnd,
     pub(super) is_diverged: bool,
     /// The offset below which the bucket's manifest has listed the segments during this run. Only
     /// those segments may be evicted.
     pub(super) confirmed_end: u64,
-    /// The objects below this were just verified. The next local job evicts their files, or resets this.
+    /// The objects below this offset were just verified. The next local job evicts their files, or
+    /// resets this to 0.
     pub(super) verified_end: u64,
     /// Requests to store the local copy of the bucket's manifest.
     pub(super) manifest_copy_requests: RequestCounter,
@@ -47,7 +48,8 @@ pub(super) enum BucketEnd {
     /// The bucket's manifest is lost, so the first round must list the objects.
     ManifestLost,
     Ahead,
-    /// The store has failed. Unless the directory is stale, appends continue until the ends can be compared.
+    /// The store failed during the probe. Unless the data directory is known to be outdated,
+    /// appends continue until the ends can be compared.
     ProbeFailed,
     #[default]
     NotAhead,
@@ -131,8 +133,8 @@ impl PartitionTieringState {
         }
     }
 
-    /// Returns the conditions that depend on the bucket. `is_known` is true once the bucket's owner
-    /// has compared the manifest with the local log.
+    /// Returns the conditions that depend on the bucket. `is_manifest_current` is true once this
+    /// node, as the bucket's owner, has compared the manifest with the local log.
     pub(super) fn conditions(
         &self,
         role: BucketRole,
@@ -142,7 +144,8 @@ impl PartitionTieringState {
     ) -> [(Condition, bool); 4] {
         let (job, is_early) =
             (self.job(TierJob::Remote), !self.until_deadline(monotonic_us).is_zero());
-        // A slow or failing local disk only delays the comparison.
+        // Whether the comparison with the bucket is still expected to happen. A slow or failing
+        // local disk only delays it.
         let is_expected = if job.failures == 0 {
             job.is_queued || is_early || self.bucket_end == BucketEnd::NotProbed
         } else {

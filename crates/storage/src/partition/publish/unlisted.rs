@@ -1,4 +1,5 @@
-//! Adopts objects that no manifest lists, if they hold what the disk or the listed objects lack.
+//! Adds objects that no manifest lists to the bucket's manifest, if they hold batches that the disk
+//! or the listed objects lack.
 
 use std::collections::BTreeSet;
 
@@ -12,15 +13,15 @@ use crate::tier::merge::{LocalLog, LocalSegment, merge, union};
 use crate::tier::salvage::{ObjectListing, upload_id};
 
 impl<P: Platform> UploadRound<'_, P> {
-    /// Adds the unlisted objects that are needed to the manifest `stored`.
+    /// Extends the manifest `stored` with the unlisted objects that are needed.
     pub(super) async fn adopt_unlisted_objects(
         &self,
         stored: &mut RemoteManifest,
         is_lost: bool,
     ) -> Result<(), TierError> {
         let UploadRound { log, tier, remote, .. } = *self;
-        // If the manifest write after a fallback to an earlier upload has failed, the bucket still
-        // lists the missing later upload.
+        // This node may have fallen back to an earlier upload of a segment and then failed to write
+        // the manifest. The bucket then still lists the later, missing upload.
         let is_later = |theirs: &RemoteSegment| {
             log.published_segment(theirs.base)
                 .is_some_and(|ours| upload_id(&ours) < upload_id(theirs))
@@ -100,7 +101,8 @@ impl<P: Platform> UploadRound<'_, P> {
             if !(all.end()..end).contains(&file.base) {
                 continue;
             }
-            // An upload would be mistaken for proof that the segments before it belong to this log.
+            // Upload nothing without ownership or after a divergence. An upload would be mistaken
+            // for proof that the segments before it belong to this log.
             if self.generation.is_none()
                 || merge(all, &self.remote.manifest.borrow(), &local).is_err()
             {

@@ -29,7 +29,7 @@ const RECHECK_EVERY: Duration = Duration::from_secs(10);
 pub(super) struct LostObjectChecks {
     checked_us: u64,
     /// The objects that count as lost because they exist but are corrupt, by first offset. Only a
-    /// scrub or a listing of losses downloads them again.
+    /// scrub or a search for losses downloads them again.
     corrupt: BTreeSet<u64>,
 }
 
@@ -91,7 +91,7 @@ impl<P: Platform> UploadRound<'_, P> {
         result.and(self.recheck_lost().await)
     }
 
-    /// Ends the alert for lost objects that are intact again.
+    /// Checks the lost objects again, and clears the damage state of any that are intact again.
     async fn recheck_lost(&mut self) -> Result<(), TierError> {
         let (log, tier, suspects) = (self.log, self.tier, &self.remote.suspect_segments);
         let rechecks = &mut self.state.lost_object_checks;
@@ -121,7 +121,7 @@ impl<P: Platform> UploadRound<'_, P> {
     /// True if a local file may hold batches of `segment`.
     fn has_local_files(&self, segment: &RemoteSegment) -> bool {
         let local = self.log.segments.borrow();
-        // A file without `Facts` ends early, so it may not reach this segment.
+        // A file without `SealedInfo` ends early, so it may not reach this segment.
         local.containing(segment.end - 1).is_some_and(|file| {
             file >= segment.base
                 || local.sealed_info(file).is_some()

@@ -15,7 +15,7 @@ use crate::repair_source::SourceError;
 use crate::segment::audit::SegmentAudit;
 use crate::signal::run_with_deadline;
 
-/// A poll that has met damage waits this long for the other replicas' decisions.
+/// How long to wait for the other replicas to say whether they have accepted a loss.
 const PEER_QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl<P: Platform> Repairer<P> {
@@ -91,12 +91,13 @@ impl<P: Platform> Repairer<P> {
         Ok(())
     }
 
-    /// True if all that the audited copy lacks of `offsets` was accepted as lost.
+    /// Whether every part of `offsets` that is missing from `audit` was accepted as lost.
     pub(super) fn is_accepted(&self, audit: &SegmentAudit, offsets: Range<u64>) -> bool {
         audit.lost_offsets(offsets).all(|lost| self.log.gaps.covers(&lost))
     }
 
-    /// Remembers and returns whether the audited object is damaged, but only at accepted offsets.
+    /// Records and returns whether the audited object is damaged only at offsets whose loss was
+    /// accepted. An intact object does not count.
     pub(crate) fn update_object_acceptance(
         &self,
         segment: &RemoteSegment,

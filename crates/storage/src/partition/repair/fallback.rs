@@ -55,13 +55,14 @@ impl<P: Platform> Repairer<P> {
                 .await;
             let mut gap = GapFetcher::new(self, offsets.clone());
             if poll.1 == ReaderKind::Replicator {
-                // Two copies that are each other's source would pass the read back and forth.
+                // A replicator falls back only to the bucket. Otherwise two replicas that are each
+                // other's source would pass the read back and forth.
                 gap.restrict_sources(true);
             }
             match (gap.fetch(offset).await, error) {
                 (Ok(batches), _) => Some(read::poll_fetched(log, &batches, poll, (offset, end))),
-                // Unlike a missing file, an unavailable source may be temporary, so that is the
-                // error to return.
+                // Return the source's error instead of the file's, because an unavailable source
+                // may recover, unlike a missing file.
                 (Err(SourceError::Unavailable(why)), PollError::Io(file)) if !is_accepted => {
                     Some(Err(IoError::other(IoOp::Fetch, &file.path, why).into()))
                 }
@@ -118,7 +119,8 @@ impl<P: Platform> Repairer<P> {
             Some((at, self.remote_published_up_to(at)?, self.log.published_segment(at - 1)?))
         });
         let Some((resume, remote, damaged)) = listed else { return Ok(None) };
-        // If the batch after the damage is late enough, the lookup does not depend on later objects.
+        // If the batch after the damage is at or after `time`, the lookup need not search later
+        // objects.
         let is_next = resume >= self.log.visible_end()
             || local_batch_header(&self.log, resume)
                 .await
@@ -141,7 +143,8 @@ impl<P: Platform> Repairer<P> {
         failure.filter(|_| !is_repaired).map_or(Ok(None), Err)
     }
 
-    /// Lowers the offset at which `error` resumes to the next one after `wanted` that a source can serve.
+    /// Lowers the `resume_offset` of `error` to the first offset after `wanted` that another copy
+    /// can serve.
     pub(crate) async fn lower_resume_offset(
         self: &Rc<Self>,
         wanted: u64,

@@ -30,7 +30,6 @@ use crate::tier::{Tier, TierError};
 
 /// A search stops after the segment in which it reaches this many losses.
 const LOSSES_MAX: usize = 1000;
-/// How long to wait for the bucket's manifest.
 const MANIFEST_TIMEOUT: Duration = Duration::from_secs(5);
 const MANIFEST_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -61,13 +60,14 @@ pub enum LossQuery {
 pub struct LostRange {
     /// Their offsets. The end is `u64::MAX` if the partition's directory is missing.
     pub offsets: Range<u64>,
-    /// What happened to them.
+    /// A description of what happened to the messages.
     pub cause: String,
     /// The other copies that were tried, each with its result.
     pub tried: Vec<String>,
-    /// A copy could not be read, so the messages may still exist.
+    /// Whether a copy could not be read, so that the messages may still exist.
     pub is_uncertain: bool,
-    /// If their file is missing or evicted, the lowest offset at which it can begin.
+    /// If the file of these messages is missing or evicted, the lowest offset at which that file
+    /// can begin.
     pub absent_from: Option<u64>,
     /// Whether a local file of their evicted segment has reappeared, and is waiting to be uploaded.
     pub is_returned: bool,
@@ -119,7 +119,8 @@ impl<P: Platform> Repairer<P> {
         }
         let gaps = Vec::from_iter(losses.iter().flat_map(|it| clip(&wanted, it.offsets.clone())));
         if accepts && !gaps.is_empty() {
-            // Recovery must not truncate the log at the damage, and issue the accepted offsets again.
+            // Seal and checkpoint first. Otherwise recovery could truncate the log at the damage,
+            // and assign the accepted offsets again.
             if gaps.iter().any(|gap| gap.end > self.log.segments.borrow().active()) {
                 self.log.host().seal_if_older(Duration::ZERO).await;
             }
@@ -155,7 +156,8 @@ impl<P: Platform> Repairer<P> {
                 result = Box::pin(self.find_local_losses(segment, search)).await;
             } else {
                 result = Box::pin(self.find_evicted_losses(at, search)).await;
-                // After a failure of the store, its other objects are not waited for.
+                // After a failure of the store, skip the remaining evicted segments instead of
+                // waiting for each.
                 next = if result.is_ok() {
                     self.evicted_range_at(at).0.end
                 } else {
@@ -257,7 +259,8 @@ impl<P: Platform> Repairer<P> {
         Ok(())
     }
 
-    /// The published segment that holds the evicted offset `at`, or else the hole between two.
+    /// Returns the evicted offsets from `at` to the end of its published segment, and that segment.
+    /// If `at` is in a hole between segments, returns the rest of the hole and `None`.
     fn evicted_range_at(&self, at: u64) -> (Range<u64>, Option<RemoteSegment>) {
         let next =
             self.log.remote.as_ref().and_then(|it| it.manifest.borrow().from(at).first().copied());
@@ -306,7 +309,7 @@ impl<P: Platform> Repairer<P> {
         }
         self.mark_returned(at, &mut search.losses[earlier..]).await?;
         self.withdraw_gaps(&audit).await?;
-        // An `Unchecked` suspicion is kept, because it may concern the index, which an upload round
+        // The state `Unchecked` is kept, because it may concern the index, which an upload round
         // repairs.
         let is_reported =
             remote.suspect_segments.borrow().get(&segment.base) > Some(&DamageState::Unchecked);

@@ -39,15 +39,16 @@ impl<P: Platform> Repairer<P> {
         missing + evicted.sum::<u64>()
     }
 
-    /// Whether retrying is pointless: the loss of `lost` was accepted, or every replica responded
-    /// and `refusal` is their result.
+    /// Whether retrying is pointless: either the loss of `lost` was accepted, or `refusal` is
+    /// definite and every replica is reachable.
     pub(crate) async fn is_refusal_final(&self, lost: &Range<u64>, refusal: &SourceError) -> bool {
         let is_read = !matches!(refusal, SourceError::Unavailable(_));
         self.log.gaps.covers(lost)
             || (is_read && self.loss_accepted_by_peers(lost.start).await.is_ok())
     }
 
-    /// Notes that no replica can improve the damaged object with `offsets`.
+    /// Counts an attempt in which no replica could supply a batch that the damaged object at
+    /// `offsets` lacks.
     pub(crate) fn count_object_refusal(&self, offsets: &Range<u64>) {
         let refusals = &mut self.state.borrow_mut().object_refusals;
         refusals.retain(|(_, end), _| *end > self.log.end.extent().start);

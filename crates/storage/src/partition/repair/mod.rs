@@ -1,9 +1,10 @@
 //! Replaces damaged or missing batches from another copy: the bucket, or a source that the
 //! embedding application provides.
 //!
-//! A poll, recovery, an upload or a scrub reports a segment. One task per partition then repairs
-//! the reported segments, one per shard at a time, and retries with backoff. Polls do not wait for
-//! that: they read from the source meanwhile. `state` decides, and this file is its driver.
+//! A poll, recovery, an upload or a scrub reports a damaged segment. One task per partition then
+//! repairs the reported segments, and retries with backoff. A shard runs one repair at a time.
+//! Polls do not wait for the repair, but read from the other copy meanwhile. The `state` module
+//! makes the decisions, and this module does the I/O.
 
 mod accepted;
 mod fallback;
@@ -99,7 +100,8 @@ impl<P: Platform> Repairer<P> {
         self.log.shared.has_replicas() && self.peer_source().is_some()
     }
 
-    /// False if the coordinator has no disk space for `bytes` more.
+    /// Reserves `bytes` of disk space with the coordinator, if there is one. Returns false if the
+    /// space is not available.
     fn reserve_space(&self, bytes: u64) -> bool {
         self.log.shared.coordinator().is_none_or(|it| it.reserve_for_repair(bytes))
     }
@@ -109,14 +111,15 @@ impl<P: Platform> Repairer<P> {
         self.has_peers() && self.state.borrow().expects_repair(segment)
     }
 
-    /// Continues after a condition that refused maintenance has ended.
+    /// Resumes repairs after the end of a condition that blocked maintenance.
     pub(super) fn resume(self: &Rc<Self>) {
         self.start_replica_repairs();
         self.record_damage_soon();
         self.start();
     }
 
-    /// Starts the repairs that a replica's source and visible end now allow.
+    /// Resumes a repair that was waiting for the visible end, and starts a replica's scan for holes
+    /// once it has peers.
     pub(super) fn start_replica_repairs(self: &Rc<Self>) {
         if self
             .state
@@ -207,7 +210,7 @@ impl<P: Platform> Repairer<P> {
         self.record_damage_soon();
     }
 
-    /// Keeps repairs from changing files until the result is dropped.
+    /// Keeps repairs from changing files until the returned guard is dropped.
     pub(super) async fn suspend(&self) -> Arc<()> {
         let guard = Arc::clone(&self.suspend_token);
         // Wait for a repair that is installing its file, which holds the manifest lock.
@@ -222,8 +225,8 @@ impl<P: Platform> Repairer<P> {
         self.state.borrow_mut().reported.clear();
     }
 
-    /// Waits for an attempt to repair `segment`, and up to `grace` while that is postponed. True if
-    /// the segment is no longer reported.
+    /// Waits for an attempt to repair `segment`. If the attempt is postponed, waits up to `grace`
+    /// for another. Returns whether the segment is no longer reported as damaged.
     pub(super) async fn await_attempt(&self, segment: u64, grace: Duration) -> bool {
         let attempted = async |is_final| {
             while self.state.borrow().awaits_attempt(segment, is_final) {
@@ -287,7 +290,7 @@ impl<P: Platform> Repairer<P> {
                 .first_uncovered(offsets.end - self.count_retained(offsets.clone())..offsets.end)
         {
             match Box::pin(self.adopt_gap_from_peers(open.start)).await {
-                // The next attempt looks for further damage.
+                // The loss is now accepted, so the next attempt looks for further damage.
                 Ok(true) => result = Err(RepairError::Postponed),
                 Ok(false) => {}
                 Err(untried) => *why = untried,

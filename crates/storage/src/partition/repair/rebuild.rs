@@ -26,8 +26,8 @@ use crate::segment::index::SparseIndex;
 use crate::segment::set::SealedInfo;
 
 impl<P: Platform> Repairer<P> {
-    /// Repairs the file of `segment`, and the missing ones after it. `reading` receives the time that it took
-    /// to verify the file.
+    /// Repairs the file of `segment`, and recreates any missing files that follow it. `reading`
+    /// receives the time that it took to verify the file.
     pub(super) async fn repair(
         self: &Rc<Self>,
         segment: u64,
@@ -229,15 +229,15 @@ impl<P: Platform> ReplacementWriter<'_, P> {
             }
             next = run.offsets.end;
         }
-        // A replica's damaged segment may represent a hole of any length, so it does not limit the
-        // file's size.
+        // In a replica's bucket, a damaged object may stand for a hole of any length, so its end
+        // cannot limit the file's size.
         let is_bounded = log
             .published_segment(next)
             .is_some_and(|same| !(same.is_damaged && self.repairer.has_peers()));
         let bytes_max =
             if is_bounded { u64::MAX } else { log.config.segment_bytes.max(audit.bytes) };
         let end = match self.fetch(next..offsets.end, bytes_max).await {
-            // The rest stays a hole.
+            // Keep the batches that were fetched. The remaining offsets stay a hole.
             Err(
                 RepairError::Source { .. } | RepairError::Io(IoError { op: IoOp::Allocate, .. }),
             ) if self.repairer.has_peers()
@@ -260,7 +260,8 @@ impl<P: Platform> ReplacementWriter<'_, P> {
         Ok(self.summary)
     }
 
-    /// Appends the batches of `offsets` from a source, until the file has `bytes_max`. Returns their end.
+    /// Appends the batches of `offsets` from another copy, until the file has `bytes_max` bytes.
+    /// Returns the offset after the last appended batch.
     async fn fetch(&mut self, offsets: Range<u64>, bytes_max: u64) -> Result<u64, RepairError> {
         let mut next = offsets.start;
         let mut gap = GapFetcher::new(self.repairer, offsets.clone());

@@ -19,7 +19,8 @@ use crate::resources::scheduler::IoClass;
 use crate::tier::remote::{DamageState, RemoteLog};
 
 impl<P: Platform> Repairer<P> {
-    /// Reports what recovery has `found`, and the damage that `earlier` runs have recorded.
+    /// Reports the damage that recovery has `found`, and the damage that `earlier` runs have
+    /// recorded.
     pub(crate) fn report_startup_damage(
         self: &Rc<Self>,
         found: &[OpenDamage],
@@ -59,7 +60,8 @@ impl<P: Platform> Repairer<P> {
         self.record_damage().await;
     }
 
-    /// Reads a local segment, and reports or forgets its damage. True if it has any that was not accepted.
+    /// Verifies a local segment, and updates its damage report. Returns whether it has damage that
+    /// was not accepted as a loss.
     pub(crate) async fn verify(
         self: &Rc<Self>,
         segment: u64,
@@ -147,7 +149,8 @@ impl<P: Platform> Repairer<P> {
         }
     }
 
-    /// Brings the records up to date. After a failure, the next scrub or repair tries again.
+    /// Creates and removes `.damaged` files to match the known damage. After a failure, the next
+    /// scrub or repair tries again.
     pub(crate) async fn record_damage(&self) {
         let manifest_lock = self.log.checkpoints.lock_manifest().await;
         self.state.borrow_mut().is_record_update_scheduled = false;

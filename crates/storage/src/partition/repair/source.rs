@@ -23,7 +23,7 @@ const FETCH_BYTES: usize = 1 << 20;
 const SEARCH_SAMPLES: u64 = 16;
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(5);
 
-/// At least one verified batch, without gaps.
+/// One or more verified, consecutive batches.
 pub(crate) type Batches = Vec<(BatchHeader, Bytes)>;
 type SourceFailure = (&'static str, SourceError);
 
@@ -127,7 +127,7 @@ impl<'a, P: Platform> GapFetcher<'a, P> {
         GapFetcher { log: &repairer.log, offsets, neighbours: None, sources }
     }
 
-    /// Uses only the bucket, or only the other sources.
+    /// Keeps only the bucket if `to_bucket` is set, and otherwise only the other sources.
     pub(super) fn restrict_sources(&mut self, to_bucket: bool) {
         self.sources.retain(|(source, _)| matches!(source, CopySource::Bucket) == to_bucket);
     }
@@ -160,8 +160,9 @@ impl<'a, P: Platform> GapFetcher<'a, P> {
         })
     }
 
-    /// The first offset after `lost` at which a source has a batch, or else the end of the gap. Sources do
-    /// not say where a loss ends, so this samples and bisects: it can miss a short run between two losses.
+    /// Returns the first offset after `lost` at which a source has a batch, or else the end of the
+    /// gap. Sources do not report where a loss ends, so this samples and bisects. It can miss a few
+    /// intact batches between two losses.
     pub(crate) async fn next_available_after(&mut self, mut lost: u64) -> u64 {
         let (end, mut step) = (self.offsets.end, 1);
         let (mut found, step_max) = (end, end.saturating_sub(lost).div_ceil(SEARCH_SAMPLES));

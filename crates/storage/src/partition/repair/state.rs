@@ -47,7 +47,7 @@ pub(super) struct DamageReport {
     is_attempted: bool,
     /// Whether the last attempt was postponed, for example by a backup or an eviction.
     is_postponed: bool,
-    /// Failed attempts at visible offsets.
+    /// The number of failed attempts, excluding those that failed at offsets above the visible end.
     failures: u32,
     /// Consecutive attempts in which every source responded, and none had the batches.
     refusals: u32,
@@ -63,7 +63,7 @@ impl DamageReport {
 }
 
 impl RepairState {
-    /// Records that the repair of `segment` has found `missing` messages to be missing.
+    /// Records that the audit before the repair of `segment` found `missing` messages lost.
     pub(super) fn record_audit(&mut self, segment: u64, missing: u64) {
         if let Some(report) = self.reported.get_mut(&segment).filter(|it| it.is_obtainable()) {
             (report.missing, self.copy_progress) = (Some(missing), Some((segment, missing)));
@@ -78,14 +78,16 @@ impl RepairState {
         }
     }
 
-    /// How many of the `messages` of `segment` wait for a repair, apart from the running one.
+    /// Returns how many of the `messages` of `segment` are waiting for a repair. Returns 0 if the
+    /// segment is being repaired now.
     pub(super) fn queued_missing_messages(&self, segment: u64, messages: u64) -> u64 {
         let is_running = self.copy_progress.is_some_and(|it| it.0 == segment);
         let waiting = self.reported.get(&segment).filter(|it| it.is_obtainable() && !is_running);
         waiting.map_or(0, |it| it.missing.unwrap_or(messages).min(messages))
     }
 
-    /// True if the next attempt may show that no replica has a segment's batches.
+    /// Whether all sources have refused some segment, but not yet often enough for it to count as
+    /// unobtainable.
     pub(super) fn has_unconfirmed_refusal(&self) -> bool {
         self.reported.values().any(|it| it.is_obtainable() && it.refusals > 0)
     }
@@ -112,7 +114,8 @@ impl RepairState {
         self.reported.iter().filter(|(_, it)| it.count_guard.is_some()).map(|(segment, _)| *segment)
     }
 
-    /// The segment to repair in a pass that has reached `from`. New reports go first.
+    /// Returns the next segment to repair in a pass that has reached the offset `from`. Segments
+    /// that were never attempted come first.
     pub(super) fn next_segment(&self, from: u64) -> Option<u64> {
         let new = self.reported.iter().find(|(_, it)| !it.is_attempted);
         new.map(|(segment, _)| *segment).or_else(|| self.unresolved().find(|it| *it >= from))

@@ -84,14 +84,14 @@ fn read_windows_end_at_batch_boundaries_where_possible() {
     // (written end, position, minimum length, first unwanted offset, expected end, ends at a batch
     // boundary)
     let cases = [
-        // The window ends at the last index entry that fits, including its block. Adjacent windows
-        // share that block.
+        // The window ends at the last index entry that fits, rounded up to a block. Adjacent
+        // windows share that block.
         (UNBOUNDED, 0, 0, UNBOUNDED, 70_000, true),
         (UNBOUNDED, 70_000, 0, UNBOUNDED, 140_000, true),
-        // No entry fits, but the distance to the next entry is within the limit for a long window.
+        // No entry fits in `size`, but the next entry is within `extended_size`.
         (UNBOUNDED, 140_000, 0, UNBOUNDED, 1_200_000, true),
-        // The next entry is beyond that limit too, so a full window is read, with slack for a batch
-        // that begins inside a block.
+        // The next entry is beyond `extended_size` too, so a full window is read, with slack for a
+        // batch that begins inside a block.
         (UNBOUNDED, 1_200_000, 0, UNBOUNDED, 1_196_032 + 136 * KIB, false),
         // Once the reader knows the batch's length, the window covers the whole batch.
         (UNBOUNDED, 1_200_000, 3_000_000, UNBOUNDED, 4_200_000, true),

@@ -31,8 +31,8 @@ pub(crate) enum ClosedLogChange {
         kept: Option<Mark>,
         end: u64,
     },
-    /// Extends the log, which currently ends at the given mark, so that it spans at least the given
-    /// offsets.
+    /// Extends the log so that it spans at least the given offsets. The mark is the log's current
+    /// end.
     Extend(Mark, Range<u64>),
     /// The log becomes empty, and continues at this offset.
     Reset(u64),
@@ -73,8 +73,8 @@ impl ClosedLogChange {
                 if start < bounds.start {
                     let leftovers = survey.temporary_files.iter().chain(&survey.trimmed_files);
                     steps.extend(leftovers.cloned().map(Step::Remove));
-                    // With tiering, the added offsets count as evicted, and are restored in the
-                    // bucket.
+                    // With tiering, the added offsets count as evicted, because their data is
+                    // restored in the bucket and not on disk.
                     if !is_tiered && bounds.start == bounds.local_start {
                         // Retention works by deleting segment files, so the missing range needs an
                         // empty one.
@@ -128,7 +128,7 @@ impl ClosedLogChange {
     }
 }
 
-/// Returns the steps that truncate the segments `logs` at the mark in `bounds`.
+/// Returns the steps that truncate `segments` at the mark in `bounds`.
 fn truncation_steps(survey: &DirSurvey, segments: &[u64], bounds: ManifestBounds) -> Vec<Step> {
     let (end, mut steps) = (bounds.mark, vec![Step::Touch(TRUNCATE_INTENT.to_owned())]);
     steps.extend((!canary::is(Canary::HighMark)).then_some(Step::CommitManifest(bounds)));

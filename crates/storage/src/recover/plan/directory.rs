@@ -89,7 +89,7 @@ pub(in crate::recover) fn prepare(
         }
         return steps;
     }
-    // Only directories written by the reference server legitimately have segments but no manifest.
+    // Only a directory written by the reference server (Iggy) may have segments but no manifest.
     let should_have_manifest = survey.is_manifest_damaged
         || survey.has_remote_manifest_copy
         || (context.is_tiered && !records.offset_files.has_iggy_dir);

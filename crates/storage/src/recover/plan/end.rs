@@ -18,8 +18,8 @@ use crate::recover::table::{
 use crate::recover::{OpenDamage, OpenReport, bypassed};
 use crate::segment::set::log_path;
 
-/// One day. A batch found after damage is assumed to be part of a message payload if its timestamp
-/// is more than this ahead of both the clock and the preceding log.
+/// One day. If the timestamp of a batch found after damage exceeds both the clock and the log's
+/// last timestamp by more than this, the batch is assumed to be embedded in a message payload.
 const CLOCK_STEP_MAX_US: u64 = 86_400_000_000;
 
 /// Plans the creation of a log. The manifest stays empty until the directory entries of both files
@@ -274,8 +274,8 @@ impl TailPlanner<'_> {
             });
         }
         match survey.bounds {
-            // Commit even if the new file cannot be created. Polls report this end, so no lower
-            // offset may be issued later.
+            // Commit even if the new segment file cannot be created. Polls report this end offset,
+            // so no lower offset may be issued later.
             Some(_) if self.has_space || (blank.is_empty() && conflicting_file.is_none()) => {
                 self.steps.extend([Step::SyncDirectory, Step::CommitAfterDamage(outcome.bounds)])
             }

@@ -54,14 +54,14 @@ pub(super) struct RecoveryProgress {
 }
 
 impl RecoveryContext<'_> {
-    /// The maximum number of rounds: one, plus one per kind of [`RecoveryProgress`], per restored
-    /// batch and per downgrade of [`DiskSpace`].
+    /// The maximum number of rounds. After the first, there can be one to complete a truncation,
+    /// one to align with the bucket, one per downgrade of [`DiskSpace`] and one per restored batch.
     pub(super) fn rounds_max(&self) -> usize {
         6 + self.journaled.len()
     }
 
-    /// Records that a step has failed for lack of space. Returns false if no plan can work with
-    /// less.
+    /// Records that a step has failed for lack of space. Returns false if recovery cannot continue
+    /// with fewer writes.
     pub(super) fn downgrade_space(&mut self) -> bool {
         let downgraded =
             if self.space == DiskSpace::Available { DiskSpace::Full } else { DiskSpace::NoWrites };

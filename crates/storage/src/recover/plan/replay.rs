@@ -103,7 +103,8 @@ pub(crate) struct ReplayPlan {
     pub(crate) unsynced_copies: Vec<BacklogEntry>,
     /// Valid batches that are not replayed and may exist nowhere else.
     pub(crate) unreplayed: Vec<BacklogEntry>,
-    /// The tear to record, if some of the `unreplayed` batches may follow a torn write.
+    /// The location of the torn journal write, to be recorded if some `unreplayed` batches may
+    /// follow it.
     pub(crate) tear: Option<JournalTear>,
     /// Offsets that are lost.
     pub(crate) lost: Vec<Range<u64>>,
@@ -180,8 +181,9 @@ impl ReplayPlan {
     }
 }
 
-/// Reapplies a recorded tear at `offset` that later damage has hidden. That damage may have
-/// destroyed batches below `offset`, so an empty entry is inserted to keep their offsets reserved.
+/// Marks the entries after `offset` as possibly torn, because an earlier replay recorded a torn
+/// write there that later damage has hidden. That damage may have destroyed batches below `offset`,
+/// so an empty entry is inserted to keep their offsets reserved.
 fn apply_recorded_tear(entries: &mut Vec<BacklogEntry>, offset: u64) {
     let Some(first) = entries.iter().position(|it| it.end_offset() > offset && !it.may_be_torn)
     else {

@@ -37,8 +37,8 @@ pub(super) async fn find_alteration<F: File>(
     let (position, is_aligned) =
         (walked.end.position, walked.file_len.is_multiple_of(SECTOR as u64));
     let stored = walked.file_len.saturating_sub(position);
-    // The stub is the byte left by a two-step truncation. An interrupted rewrite may have added
-    // zeros after it.
+    // A two-step truncation leaves a one-byte stub after its first step. An interrupted rewrite may
+    // have added zeros after the stub.
     let is_stub = walked.rest_of_file.used_end <= position + STUB_BYTES && !config.enforce_fsync;
     if let Some(file) = file.filter(|_| walked.stop != WalkStopReason::End && !is_stub) {
         let mut bytes = Vec::new();

@@ -38,8 +38,8 @@ pub(crate) struct DirRecords {
     /// Offsets whose loss an operator has accepted.
     pub(crate) accepted_gaps: Vec<Range<u64>>,
     pub(crate) forks: Vec<Fork>,
-    /// The offsets at which earlier journal replays ended the log. Read only if there are batches
-    /// to replay.
+    /// The torn journal writes at which earlier replays stopped. Read only if there are batches to
+    /// replay.
     pub(crate) tears: Vec<JournalTear>,
     /// The number of batches at the end of the journal whose offsets the log has since issued
     /// again.
@@ -64,14 +64,15 @@ pub(super) struct DirSurvey {
     pub(super) segments: Vec<u64>,
     /// Segments with a complete repaired copy, and for each whether the original is still in place.
     pub(super) repaired: Vec<(u64, bool)>,
-    /// The names of incomplete temporary files. `trimmed` lists leftover files of trimmed offsets.
+    /// The names of incomplete temporary files. `trimmed_files` lists the leftover files of trimmed
+    /// segments.
     pub(super) temporary_files: Vec<String>,
     pub(super) trimmed_files: Vec<String>,
     pub(super) ignored: Vec<OsString>,
     pub(super) records: DirRecords,
     /// Whether the local copy of the bucket's manifest exists, even if it is damaged.
     pub(super) has_remote_manifest_copy: bool,
-    /// The bucket's manifest, fetched only if [`Survey::needs_end_from_bucket`]. `Some(None)` if
+    /// The bucket's manifest, fetched only if [`DirSurvey::needs_end_from_bucket`]. `Some(None)` if
     /// the bucket holds nothing.
     pub(super) bucket_manifest: Option<Option<RemoteManifest>>,
     /// The last segment, if it is empty and the mark's segment is before the end of the published
@@ -197,8 +198,8 @@ impl DirSurvey {
         if segment == start || bounds.mark.segment <= segment {
             return Ok(segment);
         }
-        // Either this file contains the start offset, or it is a leftover and the first retained
-        // file is lost.
+        // Either this segment contains the start offset, or a trim left it behind and the first
+        // retained segment is lost. Its batches show which.
         let file = dir.open(&self.file_name(segment)).await?;
         let extent = (segment..u64::MAX, file.len().await?);
         let audit = SegmentAudit::of_file(

@@ -5,8 +5,8 @@
 //! overestimate it when unsure. A valid batch of this partition counts if the skipped bytes could
 //! hold the skipped offsets, at 48 bytes each, or if it is too close to a known batch boundary to
 //! be inside a payload. This rule stops a batch embedded in a payload from moving the log's end
-//! far, and bounds what unreadable bytes may hold. Other valid batches are *strays*: they reserve
-//! no offsets, but a truncation quarantines a copy of them.
+//! far, and bounds what unreadable bytes may hold. Other valid batches are *implausible*: they
+//! reserve no offsets, but a truncation quarantines a copy of them.
 
 use std::rc::Rc;
 
@@ -57,8 +57,8 @@ pub(crate) struct BatchSearchResult {
     /// The end of the valid batches, or `None` if there are none. If bytes were unreadable or the
     /// search budget ran out, the highest offset that the unsearched bytes could reach.
     pub(crate) end_bound: Option<EndBound>,
-    /// Whether a valid batch has an offset too high to follow from the damaged position. Also set
-    /// if the budget for finding such batches ran out.
+    /// Whether a valid batch was found whose offset is too high for the bytes skipped since the
+    /// damage. Also set if the budget for finding such batches ran out.
     pub(crate) has_implausible_batches: bool,
     /// The position after the last non-zero or unreadable byte, or 0 if there is none.
     pub(crate) used_end: u64,
@@ -138,8 +138,8 @@ pub(super) struct BatchSearch<F: File> {
     /// The end of the last batch that cannot be inside a payload, and the highest offset known
     /// there.
     last_certain_end: Mark,
-    /// Limits on the bytes spent on verifying false candidates. Strays use the second, so that they
-    /// cannot exhaust the first.
+    /// Limits on the bytes spent on candidates that fail verification. Candidates with an
+    /// implausible offset use the second budget, so that they cannot exhaust the first.
     budgets: [SearchBudget; 2],
     result: BatchSearchResult,
 }

@@ -18,8 +18,8 @@ use crate::resources::scheduler::close_if_last;
 use crate::segment::scanner::walk_to;
 
 impl DirSurvey {
-    /// Returns the index of the first journaled batch that belongs to a former history. Reads
-    /// segments only if the log has a recorded fork.
+    /// Returns the index of the first journaled batch whose offsets the log has since issued again.
+    /// Reads segments only if the log has a recorded fork.
     pub(in crate::recover) async fn first_superseded<P: Platform>(
         &self,
         dir: &DirReader<'_, P>,
@@ -73,7 +73,7 @@ impl DirSurvey {
 
     /// Whether the journal's `last` batch reaches the durable mark but is older than the batch at
     /// the mark. This check works without a fork record, which a restored backup lacks. It is
-    /// skipped if a tear is recorded, because that also explains such a batch.
+    /// skipped if a torn journal write is recorded, because that also explains such a batch.
     fn contradicts_mark(&self, last: &BacklogEntry) -> bool {
         self.records.tears.is_empty()
             && self.mark().is_some_and(|mark| {

@@ -176,8 +176,8 @@ impl TailWalk {
             (Some(sealed), _) if sealed.end == last && !sealed.is_damaged => {
                 empty_segment_mark(last, sealed.last_timestamp)
             }
-            // The reference server leaves an empty segment after a full one, so the last timestamp
-            // is in the previous segment.
+            // The reference server (Iggy) leaves an empty segment after a full one, so the last
+            // timestamp is in the previous segment.
             (_, [.., previous, _]) => empty_segment_mark(*previous, 0),
             _ => empty_segment_mark(last, 0),
         });
@@ -244,9 +244,9 @@ impl TailWalk {
         tail
     }
 
-    /// Whether valid batches end the log and the damaged segment was closed or sealed, which means
-    /// that the mark is outdated. A segment counts as closed if it has a successor, or has neither
-    /// padding nor preallocated space.
+    /// Whether the log ends in valid batches and the damaged segment was closed or sealed, which
+    /// means that the mark is outdated. A segment counts as closed if it has a successor, or has
+    /// neither padding nor preallocated space.
     fn was_segment_closed(&self, survey: &DirSurvey) -> bool {
         let (tail, stop) = (self.valid_tail(), self.end);
         let Some(first) = tail.first() else { return false };
@@ -294,8 +294,8 @@ impl TailWalk {
         self.index = dir.index(segment, config.index_step).await;
         let mark = survey.mark().filter(|mark| mark.segment == segment);
         let durable_to = mark.map_or(0, |mark| mark.position);
-        // If the manifest is damaged, the last segment's sync may have failed. Another server's
-        // segments are taken as they are.
+        // If the manifest is damaged, the last segment's sync may have failed. Segments adopted
+        // from another server are assumed to be synced.
         let may_be_unsynced = survey.bounds.is_some()
             || (survey.is_manifest_damaged && survey.segments.last() == Some(&segment));
         let trusted = if may_be_unsynced && !canary::is(Canary::TrustedIndex) {

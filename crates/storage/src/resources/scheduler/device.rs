@@ -13,7 +13,8 @@ use std::task::Waker;
 use super::estimate::{DeviceEstimate, Estimator, Sample};
 use super::flushes::FlushPacer;
 
-/// The period of the check for hung requests is the highest recent latency, within these bounds.
+/// The minimum and maximum period of the check for hung requests. Within these bounds, the period
+/// is the highest recent latency.
 pub(super) const HANG_CHECK_BOUNDS_US: [u64; 2] = [50_000, 1_000_000];
 /// A shard counts as active for this long after it has used the device.
 const ACTIVE_FOR_US: u64 = 200_000;
@@ -28,13 +29,13 @@ impl Devices {
     }
 }
 
-/// A shard that panics must not stop the others.
+/// Locks `mutex` even if it is poisoned, because a shard that panics must not stop the others.
 pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// A shard's application to start its next request. The bid with the earliest virtual finish time
-/// is granted first.
+/// A shard's claim on the device's budget for its next request. The bid with the earliest virtual
+/// finish time is granted first.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) struct Bid {
     pub(super) virtual_finish: u64,
@@ -78,7 +79,7 @@ pub(super) struct Device {
     /// The oldest generation among the requests that completed in this period.
     oldest_completed_generation: Option<u64>,
     slowest_us: u64,
-    /// Nothing completed in the previous period.
+    /// Whether no request completed in the previous period, so that a probe request is let through.
     is_probing: bool,
     period_us: u64,
     period_ends_us: u64,
@@ -175,7 +176,7 @@ impl Device {
         collected
     }
 
-    /// Grants the bid's cost, plus as much of a lease for further requests as the budget allows.
+    /// Grants the bid's cost, plus up to `lease_size` for further requests if the budget allows.
     fn grant(&mut self, bid: Bid, shard: usize, woken: &mut Vec<Waker>) {
         let free = self.estimator.estimate.budget.saturating_sub(self.in_flight + self.granted);
         let cost = free.clamp(bid.cost, bid.cost + self.lease_size());

@@ -12,14 +12,14 @@ pub(super) const BUDGET_INITIAL: usize = 4 << 20;
 const BUDGET_MAX: usize = 32 << 20;
 /// The base horizon (target latency) is twice the latency of the idle device, within these bounds.
 const HORIZON_BOUNDS_US: [u64; 2] = [5_000, 50_000];
-/// The second and the third active shard each extend the horizon by this much, because budget that
-/// passes between threads is unused while they wait for a CPU.
+/// The second and the third active shard each extend the horizon (target latency) by this much,
+/// because budget that is granted to a shard is unused while its thread waits for a CPU.
 const SHARD_HANDOVER_US: u64 = 5_000;
 /// A round of measurement has at least this much busy time and this many requests.
 const ROUND_US: u64 = 20_000;
 const ROUND_REQUESTS: u64 = 4;
-/// The budget is the highest of this many rounds, because a shard that is waiting for a CPU looks
-/// like a slow device.
+/// The budget is the highest estimate of this many measurement rounds, because a shard that is
+/// waiting for a CPU makes the device look slow.
 const ROUNDS_KEPT: usize = 4;
 /// Measured device limits are discarded if the device has not been saturated for this long.
 const LIMITS_EXPIRY_US: u64 = 600_000_000;
@@ -40,8 +40,8 @@ pub(crate) struct DeviceCapacity {
 pub(super) struct DeviceEstimate {
     /// The cost that all shards together may have in flight.
     pub(super) budget: usize,
-    /// The budget for the base horizon. It measures the device's speed independently of the number
-    /// of shards.
+    /// The budget that a single shard's target latency would give. It measures the device's speed
+    /// independently of the number of shards.
     pub(super) base_budget: usize,
     /// The number of shards that used the device recently, but at least one.
     pub(super) active_shards: usize,
@@ -82,14 +82,15 @@ impl DeviceEstimate {
         let idle_us = self.idle_latency_us[usize::from(is_synced)].or(self.idle_latency_us[0]);
         let base_us = (2 * idle_us.unwrap_or(0)).clamp(HORIZON_BOUNDS_US[0], HORIZON_BOUNDS_US[1]);
         let horizon_us = match self.active_shards {
-            // With many shards, small buffered writes saturate a device at a low data rate. A short
-            // device queue costs them nothing, because they grow while they wait.
+            // With many shards, small buffered writes saturate a device at a low data rate. A lower
+            // target latency does not reduce their throughput, because they grow while they wait in
+            // the scheduler.
             3.. if request.gains_by_waiting() => {
                 (2 * idle_us.unwrap_or(0)).clamp(base_us / 2, base_us)
             }
             _ if request.gains_by_waiting() => base_us,
-            // On a slow device, the one request that may exceed the budget already lasts for a
-            // handover between two shards.
+            // Two shards on a slow device need no extra time. One request may always exceed the
+            // budget, and it keeps the device busy until the other shard runs.
             2 if self.base_budget < BUDGET_INITIAL => base_us,
             active => base_us + (active.min(3) as u64 - 1) * SHARD_HANDOVER_US,
         };
@@ -123,7 +124,7 @@ pub(super) struct Sample {
     requests: u64,
     bytes: u64,
     latency_us: u64,
-    /// The horizon sums for the budget and for the base budget.
+    /// The sums of the target latencies from which the budget and the base budget are computed.
     horizons: [HorizonSum; 2],
     /// The lowest latencies of small requests that ran alone. They are candidates for
     /// [`DeviceEstimate::idle_latency_us`].
@@ -189,8 +190,8 @@ impl Estimator {
         estimate.active_shards = active.max(1);
         self.rounds.rotate_right(1);
         self.rounds[0].0 = round;
-        // If the device's queue was kept shorter than the base horizon, low latency proves nothing
-        // about the base budget.
+        // If the scheduler held requests back to meet a latency below the base horizon, low latency
+        // proves nothing about the base budget.
         let is_short = round.had_queue && round.horizons[0].us < round.horizons[1].us;
         for (at, budget) in
             [&mut estimate.budget, &mut estimate.base_budget].into_iter().enumerate()

@@ -6,14 +6,15 @@
 //! flush in [`TARGET_FLUSH_US`]. A short burst of writes causes no sync.
 
 const TARGET_FLUSH_US: u64 = 40_000;
-/// The number of bytes written between two flushes: the initial value, and below it the bounds.
+/// The number of bytes written between two flushes starts at this value, and stays within
+/// `THRESHOLD_BOUNDS`.
 const THRESHOLD_INITIAL: u64 = 32 << 20;
 const THRESHOLD_BOUNDS: [u64; 2] = [8 << 20, 1 << 30];
 /// A write load counts as sustained once it has lasted this long or a flush was slow. ext4 would
 /// flush after 5 s.
 const BURST_US: u64 = 4_000_000;
-/// A write load counts as ended if writing the minimum threshold takes longer than this. A hung
-/// sync also delays the next sync by at most this long.
+/// A write load counts as ended if writing `THRESHOLD_BOUNDS[0]` bytes takes longer than this. A
+/// hung sync also delays the next sync by at most this long.
 const LOAD_TIMEOUT_US: u64 = 2_000_000;
 
 #[derive(Default)]
@@ -55,7 +56,7 @@ impl FlushPacer {
 
     pub(super) fn end_sync(&mut self, bytes: u64, took_us: u64, now_us: u64) {
         self.flushing_until_us = 0;
-        // The time of a small flush says nothing about the rate.
+        // The duration of a small flush does not show the device's flush rate.
         if bytes < THRESHOLD_BOUNDS[0] {
             return;
         }

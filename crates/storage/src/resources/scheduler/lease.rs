@@ -13,7 +13,7 @@ use super::estimate::{DeviceCapacity, DeviceEstimate};
 use super::flushes::FlushPacer;
 use super::request::{IoRequest, Transfer};
 
-/// A lease and its copy of the estimate expire after this long.
+/// A shard's budget lease and its copy of the device's estimate expire after this long.
 const LEASE_US: u64 = 5_000;
 
 /// A request in flight.
@@ -62,8 +62,8 @@ pub(super) struct BudgetLease {
     /// The bid that is pending at the device. `waker` is woken when it is granted.
     bid: Option<Bid>,
     waker: Option<Waker>,
-    /// The load of the current generation and of the previous one. Older requests are hung, and do
-    /// not count.
+    /// The load in flight for the current generation of requests and for the previous one. Older
+    /// requests are considered hung, and do not count.
     loads: [InFlightLoad; 2],
     generation: u64,
     completed: Completions,

@@ -52,7 +52,8 @@ use self::writer::{BufferedTotals, WriterPermission};
 use super::Shared;
 use crate::signal::Promise;
 
-/// Sequential requests are not made smaller than this, or a device with few IOPS would lose bandwidth.
+/// The minimum size of a sequential request. With smaller requests, a device with a low IOPS limit
+/// would lose bandwidth.
 const REQUEST_BYTES_MIN: usize = 512 << 10;
 
 /// One shard's scheduler for one device.
@@ -168,7 +169,7 @@ impl<P: Platform> Shared<P> {
         self.scheduler.queue.borrow().lease.estimate.base_budget
     }
 
-    /// This shard's share of the base budget.
+    /// This shard's share of `base_budget`, which is divided equally among the active shards.
     fn budget_share(&self) -> usize {
         self.base_budget() / self.scheduler.queue.borrow().lease.estimate.active_shards
     }
@@ -280,9 +281,9 @@ impl<P: Platform> Shared<P> {
         }
     }
 
-    /// The background task that runs while requests are queued. It collects the device's grants and
-    /// checks for hung requests. That also covers throttled appends, because appends are throttled
-    /// only while writes are queued.
+    /// The background task that runs while requests are queued. It starts requests when the device
+    /// grants them budget, and checks for hung requests. It also resumes throttled appends, which
+    /// exist only while writes are queued.
     async fn run_scheduler_task(self) {
         let scheduler = &self.scheduler;
         while scheduler.is_task_running.get() {

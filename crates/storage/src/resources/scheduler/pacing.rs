@@ -62,8 +62,8 @@ impl<P: Platform> Shared<P> {
         wait.max(flush_after)
     }
 
-    /// Counts a write that has reached the device's cache. Returns true if the caller should sync
-    /// its file.
+    /// Counts a write that has reached the device's cache. Returns true if enough data is unflushed
+    /// that the caller should sync its file.
     pub(crate) fn count_unsynced(&self, bytes: usize) -> bool {
         let unreported = &self.scheduler.pacing.unreported_bytes;
         unreported.update(|sum| sum + bytes);

@@ -11,7 +11,8 @@ use super::request::{IoRequest, LANES, Transfer};
 
 /// The maximum number of bytes of reads in flight. Each such read holds a buffer.
 const READ_BYTES_MAX: usize = 8 << 20;
-/// After a write that a producer waited for, the producer's next write is expected for this long.
+/// After a write that a producer waited for, reads stay limited for this long, because the
+/// producer's next write is likely to follow.
 const NEXT_AWAITED_WRITE_US: u64 = 1_000;
 
 struct Lane<W> {

@@ -29,7 +29,7 @@ const PREVIOUS_SYNC_TIMEOUT: Duration = Duration::from_millis(250);
 /// The maximum number of timed syncs in flight. Each may hold a file descriptor for its manifest.
 const IN_FLIGHT_MAX: usize = 4;
 
-/// A time, and the shard's counts at that time.
+/// A time, and the shard's write and byte counters at that time.
 #[derive(Clone, Copy, Default)]
 struct CounterSnapshot {
     time_us: u64,
@@ -44,8 +44,8 @@ pub(super) struct SyncTimer {
 }
 
 impl<P: Platform> Shared<P> {
-    /// Makes every batch durable about `interval` after it was appended. There is no such timer unless this is
-    /// called, before any partition is opened.
+    /// Makes every batch durable about `interval` after it was appended. By default there are no
+    /// timed syncs. Call it before opening any partition.
     pub fn set_sync_interval(&self, interval: Option<Duration>) {
         self.inner.sync_interval.set(interval);
     }

@@ -19,8 +19,8 @@ use crate::resources::Shared;
 /// The amount of data that may be buffered, in multiples of the device's budget: about 50 ms of its
 /// time.
 const BUFFERED_BUDGETS: usize = 10;
-/// With many partitions, more must be buffered to fill each write. The limits are about a second of
-/// the device's time, and `BUFFERED_BYTES_MAX`.
+/// With many partitions, more data must be buffered to fill each write. Buffering is limited to
+/// this many budgets (about a second of the device's time), and to `BUFFERED_BYTES_MAX`.
 const BUFFERED_BUDGETS_MAX: usize = 200;
 const BUFFERED_BYTES_MAX: usize = 16 << 20;
 
@@ -205,7 +205,8 @@ impl<P: Platform> Shared<P> {
         is_free
     }
 
-    /// Bytes that one sequential writer may have acknowledged and not written.
+    /// The maximum number of bytes that one sequential writer may have acknowledged but not yet
+    /// written.
     pub(crate) fn max_buffered_bytes(&self) -> usize {
         (BUFFERED_BUDGETS * self.budget_share()).max(REQUEST_BYTES_MIN)
     }

@@ -9,8 +9,8 @@ use super::{POSITION_MAX, SparseIndex};
 /// the index of a 1 GiB segment at a step of 64 KiB.
 const READ_BYTES: usize = 4 * (INDEX_ENTRY_LEN * BLOCK);
 /// The maximum number of entries kept in memory per index. A file with more is thinned out evenly.
-/// That can happen because the reference server may write one entry per batch, and a step may be as
-/// small as a block.
+/// That can happen because the reference server (Iggy) may write one entry per batch, and a step
+/// may be as small as a block.
 const ENTRIES_MAX: usize = 1 << 16;
 /// The maximum size of an index file: one entry per batch in a 1 GiB segment of the smallest
 /// batches.

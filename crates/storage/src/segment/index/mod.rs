@@ -28,7 +28,8 @@ pub(crate) struct SparseIndex {
 }
 
 impl SparseIndex {
-    /// Up to `count` entries, from the one at or before `position`.
+    /// Returns a copy of up to `count` entries, starting with the last entry at or before
+    /// `position`.
     pub(crate) fn excerpt(&self, position: u64, count: usize) -> SparseIndex {
         let first =
             self.entries.partition_point(|entry| entry.position <= position).saturating_sub(1);
@@ -40,8 +41,8 @@ impl SparseIndex {
         &self.entries
     }
 
-    /// Adds `entry` if its batch is in a later step than the last entry. If the last entry has the
-    /// same position but different values, `entry` replaces it.
+    /// Adds `entry` if its position is in a later `step`-sized range of the file than the last
+    /// entry's. If the last entry has the same position but different values, `entry` replaces it.
     pub(crate) fn record_batch(&mut self, entry: IndexEntry, step: u64) {
         if self.entries.last().is_some_and(|last| last.position == entry.position && *last != entry)
         {

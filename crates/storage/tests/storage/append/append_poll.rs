@@ -298,7 +298,8 @@ fn reopening_and_closing_leaves_segments_and_indexes_unchanged() {
     run(11, |platform| async move {
         let log = open(&platform, small_segments()).await;
         let mut rng = Rng::new(11);
-        // Several batches fit in one index step, and the last batches follow the last index entry.
+        // Several batches fit between two index entries, and the last batches come after the last
+        // entry.
         for _ in 0..700 {
             append(&log, &random_batch(&mut rng, 4_000), Ack::Appended);
         }

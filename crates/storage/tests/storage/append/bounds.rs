@@ -148,7 +148,8 @@ fn readers_at_the_tail_are_served_mostly_from_memory() {
         let stats = log.stats();
         assert!(stats.segments > 2 && stats.bytes > 20 << 20);
         let read = stats.disk_read_bytes;
-        // A reader that lags when a segment is sealed reads the rest of that segment from its file.
+        // Some disk reads are expected: a reader that lags when a segment is sealed reads the rest
+        // of that segment from its file.
         assert!(read * 10 < stats.bytes, "{read} bytes read of {} written", stats.bytes);
     });
 }

@@ -20,7 +20,8 @@ fn the_index_is_stored_by_one_task_at_a_time() {
             let slow = Fault::delay(Duration::from_millis(300)).of(IoOp::Write).on(".index");
             sim.disk().inject(slow);
             sim.clock().sleep(Duration::from_millis(1_010)).await;
-            // The timer's index write is now in flight.
+            // The timer that stores the durable mark has fired, and its index write is now in
+            // flight.
             append_wait(&log, &batch(2, &[400_000]), Ack::Durable).await;
             if how == "seal" {
                 append_wait(&log, &batch(3, &[400_000]), Ack::Durable).await;
@@ -128,8 +129,8 @@ fn tasks_do_not_pile_up_while_a_manifest_write_hangs() {
         let log = open(sim.platform(), small_segments()).await;
         append_wait(&log, &batch(0, &[1 << 20]), Ack::Durable).await;
         sim.disk().inject(Fault::stall().of(IoOp::Write).on("manifest").for_ever());
-        // The durable mark lags by a whole segment, so every sync requests that it be stored at
-        // once.
+        // The stored durable mark lags by a whole segment, so every sync requests an immediate
+        // manifest write.
         for tag in 1..200 {
             append(&log, &batch(tag, &[10]), Ack::Durable);
             sim.clock().sleep(Duration::from_millis(10)).await;

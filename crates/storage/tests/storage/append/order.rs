@@ -77,8 +77,8 @@ fn a_durable_acknowledgement_waits_until_all_earlier_bytes_are_synced() {
                 let trace = sim.disk().trace();
                 let acknowledged = waiting.iter().take_while(|(_, reply)| reply.ok().is_some());
                 for (len, reply) in acknowledged {
-                    // Track the batch's file position. The first batch of a segment is at
-                    // position 0.
+                    // Track the batch's position in its file. A batch that starts a new segment is
+                    // at position 0.
                     if sim.disk().exists(log_file(reply.ok().unwrap().base_offset)) {
                         (at, segment_at) = (0, reply.ok().unwrap().base_offset);
                     }

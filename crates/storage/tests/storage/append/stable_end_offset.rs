@@ -34,8 +34,8 @@ fn the_end_offset_does_not_move_back_when_unreadable_bytes_become_readable() {
     }
 }
 
-/// The end offset also holds if there is no space to create the new segment, because polls have
-/// already returned that offset.
+/// The end offset does not move back even if recovery has no space to create the new segment,
+/// because polls may already have returned that offset.
 #[test]
 fn the_end_offset_does_not_move_back_when_segment_creation_lacks_space() {
     let killed = |seed| {

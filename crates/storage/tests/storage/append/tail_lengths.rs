@@ -97,7 +97,7 @@ fn durable_bytes_survive_a_torn_rewrite_of_their_block() {
                 kept[usize::from(all > model.end())] += 1;
                 model.add_unacknowledged(&log).await;
                 model.check_all(&log, &mut Rng::new(seed)).await;
-                // This run rewrites the tail block too.
+                // This append rewrites the tail block again, now after recovery.
                 let bytes = batch(7, &[30]);
                 let appended = append_wait(&log, &bytes, Ack::Durable).await;
                 assert_eq!(appended.base_offset, all);

@@ -75,7 +75,7 @@ fn a_frame_whose_checksum_is_zero_is_stored_and_recovered() {
 const MESSAGES_PER_BATCH: usize = 6;
 
 /// Builds a batch at `offset` whose two timestamps are chosen to make the batch checksum 0. Returns
-/// it as stored, as sent, and its append result.
+/// the stored bytes, the bytes that the producer sent, and the append result.
 fn stored_batch_with_zero_checksum(offset: u64, tag: u64) -> (Bytes, Bytes, Appended) {
     let sent = batch(tag, &[0; MESSAGES_PER_BATCH]);
     let mut stored = sent.to_vec();
@@ -95,8 +95,8 @@ fn stored_batch_with_zero_checksum(offset: u64, tag: u64) -> (Bytes, Bytes, Appe
 
 #[test]
 fn a_batch_whose_checksum_is_zero_is_found_by_every_lookup() {
-    // The checksum dictates the timestamp, so try some thousands of batches until the timestamp is
-    // in the past.
+    // Forcing the checksum to 0 yields an arbitrary timestamp, so try batches (some thousands)
+    // until the timestamp is in the past.
     let mut made = (0..).map(|tag| stored_batch_with_zero_checksum(0, tag));
     let (stored, sent, appended) = made.find(|made| made.2.base_timestamp < 1 << 50).unwrap();
     let sim = Sim::new(2);

@@ -121,7 +121,7 @@ pub fn query(from: From, max_messages: u32, max_bytes: usize) -> PollQuery {
     PollQuery::new(from, max_messages, max_bytes)
 }
 
-/// Polls the log and joins the returned pieces into one buffer.
+/// Polls the log and concatenates the returned byte slices into one buffer.
 pub async fn poll(
     log: &Log,
     from: From,
@@ -202,16 +202,16 @@ impl Model {
     }
 }
 
-/// Returns a producer's batch as a server stores it: stamped with these three fields, and with an
-/// updated checksum.
+/// Returns a producer's batch as a server stores it: with the given partition id, base offset and
+/// base timestamp in its header, and an updated checksum.
 pub fn as_stored(bytes: &[u8], partition_id: u32, base_offset: u64, base_timestamp: u64) -> Bytes {
     let mut admitted = corelog_format::admit(bytes).unwrap();
     let header = admitted.stamp(u64::from(partition_id), base_offset, base_timestamp);
     [&header[..], &bytes[header.len()..]].concat().into()
 }
 
-/// Asserts that a served batch equals the producer's, except for the three stamped fields and the
-/// checksum.
+/// Asserts that a served batch equals the one that the producer sent, except for the fields that
+/// the server sets: partition id, base offset, base timestamp and checksum.
 pub fn assert_same_batch(served: &Batch<'_>, bytes: &Bytes, appended: Appended) {
     let header = served.header();
     assert_eq!(header.partition_id, u64::from(PARTITION));
@@ -304,8 +304,8 @@ pub fn batch_positions(model: &Model) -> Vec<u64> {
     starts
 }
 
-/// Opens the log and checks that exactly the first `expect` batches remain. Then appends one more,
-/// reopens the log and checks it again.
+/// Opens the log and checks that exactly the first `expect` batches of `model` remain. Then appends
+/// one more batch, reopens the log and checks it again.
 pub fn assert_recovers_prefix(sim: &Sim, model: &Model, expect: usize, what: &str) {
     sim.run(async {
         let platform = sim.platform();

@@ -97,8 +97,8 @@ impl CaseBuilder {
         }
     }
 
-    /// Creates a segment at offset 9 that does not continue the log. Returns its only batch and
-    /// that batch's append result.
+    /// Creates a segment at offset 9, which leaves a gap after the end of the log. Returns the
+    /// segment's only batch and that batch's append result.
     fn add_stray_segment(&self) -> (Bytes, Appended) {
         let bytes = batch(77, &[150]);
         let time = self.model.batches[0].1.base_timestamp;
@@ -107,8 +107,9 @@ impl CaseBuilder {
         (bytes, Appended { base_offset: 9, base_timestamp: time, message_count: 1 })
     }
 
-    /// Builds the case from the current disk state. It expects the first `served` batches to be
-    /// served, and no damage or quarantine.
+    /// Builds the case from the current disk state. The case expects the first `served` batches to
+    /// be served, the next append at offset `next`, segments that start at the offsets in `logs`,
+    /// and no damage or quarantine.
     fn build(self, row: &'static str, served: usize, next: u64, logs: &[u64]) -> RecoveryCase {
         let served = Model { batches: self.model.batches[..served].to_vec() };
         // All batches are durable. A power cut with a fixed seed decides which other unsynced
@@ -377,8 +378,8 @@ impl RecoveryCase {
             let now = sim.disk().contents(log_file(*log)).unwrap();
             assert!(now.starts_with(bytes), "{what}: segment {log} is left as it is");
             let is_last = self.segments.last() == Some(log);
-            // Recovery restores a segment's length after rewriting it. If it is interrupted in
-            // between, a few extra zeros remain.
+            // Recovery restores a segment's length after rewriting it. If recovery is interrupted
+            // between the two steps, a few extra zeros remain.
             let is_rewritten = !fresh && self.damage.contains(&"Manifest");
             let longer = &now[bytes.len()..];
             let zeros = longer.len() <= 4 * 4096 && longer.iter().all(|byte| *byte == 0);
@@ -422,7 +423,8 @@ impl RecoveryCase {
         let files = sim.disk().files().into_iter().filter(|path| path.starts_with(&dir));
         let (altered, names): (Vec<PathBuf>, _) =
             files.partition(|path| file_name(path).ends_with(".altered"));
-        // After damage on a full disk, the mark can name a segment that was never created.
+        // Check only cases without damage. After damage on a full disk, the durable mark can point
+        // to a segment that was never created, which also counts as an altered tail.
         if self.damage.is_empty() {
             // Every case that quarantines batches has a later segment. No crash leaves such a
             // segment, so the tail counts as altered.

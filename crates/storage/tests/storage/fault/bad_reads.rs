@@ -1,4 +1,5 @@
-//! A single read that returns wrong bytes from an intact file does no harm, whichever read it is.
+//! One read returns wrong bytes although the file is intact. No data is lost, whichever read is
+//! affected.
 
 use corelog_io::sim::{Fault, Rng, Sim};
 use corelog_storage::{Ack, From, OnGap, Policy};
@@ -7,8 +8,8 @@ use crate::common::*;
 
 const PAYLOADS: [usize; 3] = [3_500; 3];
 
-/// Opens the log that `prepare` creates, with a bit flipped in each read in turn. Then appends a
-/// batch and checks all contents.
+/// Opens the log that `prepare` creates, once for each read that recovery makes, with a bit flipped
+/// in that read. Then appends a batch and checks all contents.
 fn assert_survives_each_bad_read(prepare: impl Fn(&Sim) -> Model) {
     let is_hit = |nth: u64, seed| {
         let sim = Sim::new(seed);

@@ -1,5 +1,5 @@
-//! I/O errors are returned to the caller, remembered and confined to their partition. They lose no
-//! acknowledged data.
+//! An I/O error is returned to the caller, remembered by its partition, and affects no other
+//! partition. No acknowledged data is lost.
 
 use std::time::Duration;
 
@@ -228,8 +228,8 @@ fn a_read_error_is_an_error_and_not_an_empty_poll() {
             let appended = append_wait(&log, &bytes, Ack::Written).await;
             model.push(bytes, appended);
         }
-        // The fault is permanent because the poll retries a failed read: the bad sector might have
-        // been after its batch.
+        // The fault must be permanent. A poll retries a failed read with a shorter range, because
+        // the bad sector might be after the requested batch.
         let fault = sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Read).on(".log").for_ever());
         let error = poll(&log, From::First, 1, 1).await.unwrap_err();
         assert!(error.to_string().contains("read"), "{error}");

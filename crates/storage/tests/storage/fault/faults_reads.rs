@@ -25,8 +25,8 @@ async fn uncached_multi_segment_log(sim: &Sim) -> (Log, Model) {
     (log, model)
 }
 
-/// Runs every kind of poll with its operations failing from the n-th on. The poll returns either
-/// the right bytes or the error.
+/// Runs every kind of poll with all reads, or all opens, failing from the n-th on. The poll returns
+/// either the right bytes or the error.
 #[test]
 fn a_poll_returns_correct_data_or_the_error_when_any_operation_fails() {
     let sim = Sim::new(1);
@@ -80,7 +80,6 @@ fn a_poll_returns_correct_data_or_the_error_when_any_operation_fails() {
     });
 }
 
-/// When all reads fail, the log still accepts appends and serves the batches that are in memory.
 #[test]
 fn an_unreadable_disk_still_accepts_appends_and_serves_from_memory() {
     let sim = Sim::new(2);
@@ -98,7 +97,7 @@ fn an_unreadable_disk_still_accepts_appends_and_serves_from_memory() {
     });
 }
 
-/// Corruption and an I/O error are reported as different errors, whether or not the index is
+/// A flipped bit gives `Corrupt` and a failed read gives `Unreadable`, whether or not the index is
 /// readable.
 #[test]
 fn corruption_and_io_errors_are_reported_as_different_errors() {

@@ -12,8 +12,8 @@ async fn open_named_partition(shared: &Shared<SimPlatform>, name: &str, config: 
     Log::open(shared.clone(), place, config).await.unwrap().0
 }
 
-/// Each kind of operation in turn hangs in one partition. Another partition can still append, poll,
-/// roll, trim and close, even when the stuck one takes all the buffers that it can get.
+/// Each kind of disk operation in turn hangs in one partition. Another partition can still append,
+/// poll, roll, trim and close, even when the stuck partition takes all the buffers that it can get.
 #[test]
 fn hung_io_blocks_only_its_own_partition() {
     for op in [IoOp::Write, IoOp::Sync, IoOp::Allocate, IoOp::SetLen, IoOp::Open, IoOp::Read] {
@@ -21,7 +21,8 @@ fn hung_io_blocks_only_its_own_partition() {
         sim.run(async {
             sim.disk().buffers().set_limit(24 << 20);
             let shared = Shared::new(sim.platform().clone(), SharedLimits::default());
-            // The stuck partition rolls only if the hanging operation is part of a roll.
+            // Use small segments only for operations that occur in a segment roll, so that the
+            // stuck partition reaches them.
             let rolls = matches!(op, IoOp::SetLen | IoOp::Open);
             let config = if rolls { small_segments() } else { LogConfig::default() };
             let stuck = open_named_partition(&shared, "stuck", config).await;

@@ -100,8 +100,8 @@ fn appends_to_several_partitions_are_refused_until_space_returns() {
     }
 }
 
-/// `ENOSPC` and `EDQUOT` from an allocation only refuse the append. Any other error poisons the
-/// partition.
+/// If `fallocate` fails with `ENOSPC` or `EDQUOT`, only the append is refused. Any other error
+/// poisons the partition.
 #[test]
 fn an_allocation_error_poisons_the_partition_unless_the_disk_is_full() {
     for (code, is_full) in [
@@ -156,7 +156,6 @@ fn enospc_when_writing_to_reserved_space_poisons_the_partition() {
     }
 }
 
-/// No error path removes or truncates durable data.
 #[test]
 fn no_error_removes_or_truncates_durable_data() {
     let ops = [IoOp::Write, IoOp::Sync, IoOp::Allocate, IoOp::SetLen, IoOp::Open, IoOp::SyncDir];

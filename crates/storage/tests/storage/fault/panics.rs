@@ -141,7 +141,6 @@ fn a_panic_in_any_io_step_does_not_block_the_close() {
     assert_panic_is_contained("the next segment's file", IoOp::Open, 1, roll);
 }
 
-/// If the close itself panics, it returns an error and releases the files.
 #[test]
 fn a_panic_during_a_close_returns_an_error_and_releases_the_files() {
     for op in [IoOp::SetLen, IoOp::Sync, IoOp::Close] {

@@ -35,7 +35,8 @@ fn timestamps_keep_increasing_after_damage_and_a_backward_clock_step() {
         for tag in 0..3 {
             append_wait(&log, &batch(tag, &[10]), Ack::Durable).await;
         }
-        // Timestamps run ahead of a clock that goes back, up to the clock's durable upper bound.
+        // When the clock is set back, timestamps keep increasing and so run ahead of it. They never
+        // exceed the clock's durably stored upper bound.
         let last = append_wait(&log, &batch(4, &[10]), Ack::Durable).await.base_timestamp;
         log.close().await.unwrap();
         sim.clock().step(-1_000_000);

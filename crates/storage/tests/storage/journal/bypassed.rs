@@ -10,8 +10,8 @@ use crate::common::Model;
 const SMALL_PAYLOAD: usize = 3_000;
 const LARGE_PAYLOAD: usize = 70_000;
 
-/// Appends durable batches, then restarts with the durable mark below them and a bit flipped in
-/// each batch listed in `damaged`.
+/// Appends one durable batch per entry of `sizes`, then restarts with the durable mark below them
+/// all and a bit flipped in each batch whose index is in `damaged`.
 fn restart_with_damage<'a>(sim: &'a Sim, sizes: &[usize], damaged: &[usize]) -> TestShard<'a> {
     TestShard::try_open(sim, ShardSetup::new(1), kill_and_damage(sim, sizes, damaged)).unwrap()
 }
@@ -108,8 +108,8 @@ fn two_damaged_batches_cause_truncation_and_a_journal_replay() {
     }
 }
 
-/// Injects `fault` at each operation of the startup in turn, crashes with `end`, and checks that
-/// the next startup loses nothing.
+/// Injects `fault` at each disk operation of the startup in turn, ends the run with `crash`, and
+/// checks that the next startup loses nothing.
 fn assert_restore_survives(fault: impl Fn() -> Fault, crash: impl Fn(&Sim, u64)) {
     for nth in 1.. {
         let sim = Sim::new(nth);

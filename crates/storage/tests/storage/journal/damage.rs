@@ -9,8 +9,8 @@ use corelog_storage::{Ack, AppendError, From, OpenDamage, PollError};
 use super::shard::{JOURNAL_FILE, RING_BYTES, ShardSetup, TestShard};
 use crate::common::*;
 
-/// Kills the process, which keeps unsynced groups, flips a bit in the journal at `byte`, and
-/// restarts.
+/// Kills the process, flips a bit in the journal at `byte`, and restarts. Unlike a power cut, a
+/// kill keeps the journal's unsynced groups.
 fn restart_with_bit_flip<'a>(sim: &Sim, shard: TestShard<'a>, byte: u64) -> TestShard<'a> {
     shard.restart(|| {
         sim.disk().process_kill(1);
@@ -63,7 +63,8 @@ fn a_torn_record_truncates_its_partition_and_later_batches_are_quarantined() {
     assert!(shard.recovered.loss.is_none() && shard.recovered.damaged_batches == 0);
     assert_torn(&sim, &mut shard, 0);
     assert_eq!(shard.replayed_batches(), [3, 5]);
-    // The old journal is read again: its offset 4 must not follow the new offset 3.
+    // The next restart reads the old journal again. Its record for offset 4 must not be replayed
+    // after the new batch at offset 3.
     shard.append_rounds(1, 0..2, 100);
     shard.assert_survives();
 }
@@ -83,7 +84,8 @@ fn later_damage_to_the_journal_does_not_bring_quarantined_batches_back() {
         assert_eq!(shard.reports[0].damage, []);
         assert_eq!(shard.reports[0].quarantined, kept);
         shard.check_all();
-        // The recorded tear does not apply to the next journal, where the same damage leaves a gap.
+        // The torn write that recovery recorded applies only to the old journal. In the next
+        // journal, the same damage leaves a gap.
         shard.replace_journal();
         shard.append_rounds(4, 0..2, 100);
         let byte = shard.payload_position(0, 4);
@@ -98,7 +100,8 @@ fn offsets_lost_before_a_recorded_torn_write_are_not_reused() {
     shard.append_rounds(3, 0..2, 100);
     (0..2).for_each(|_| shard.append_round(0..2, &[100], Ack::Written));
     let (torn, synced) = (shard.payload_position(0, 3), shard.header_position(0, 2));
-    // The first start records the tear, and cannot write the segment.
+    // The first restart records the torn write, but cannot write the replayed batches to the
+    // segment.
     let segment = format!("/p0/{:020}.log", 0);
     let fault =
         sim.disk().inject(Fault::fail(errno::ENOSPC).of(IoOp::Write).on(&segment).for_ever());
@@ -180,7 +183,7 @@ fn journal_corruption_without_a_copy_is_reported_and_offsets_are_not_reused() {
         let sim = Sim::new(lost);
         let mut shard = ShardSetup::new(2).start(&sim);
         shard.append_rounds(3, 0..2, 100);
-        // This group records that the others were synced.
+        // The header of this later journal group records that the earlier groups were synced.
         shard.append_rounds(1, 1..2, 100);
         let byte = shard.payload_position(0, lost);
         let mut shard = restart_with_bit_flip(&sim, shard, byte);

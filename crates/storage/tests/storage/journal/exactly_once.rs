@@ -37,7 +37,7 @@ fn run_retrying_writer(seed: u64, direct_partitions: usize) -> [u64; 3] {
         let fault = rng.chance(1, 8).then(|| sim.disk().inject(fault));
         let mut replies = Vec::new();
         for number in stored..BATCHES.min(stored + 1 + rng.below(4)) {
-            // An attempt whose result is lost.
+            // Simulate an earlier attempt whose reply the writer never received.
             if rng.chance(1, 2) {
                 append_conditionally(&shard, seed, number, Ack::Appended);
             }

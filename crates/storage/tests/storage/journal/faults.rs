@@ -1,4 +1,5 @@
-//! Writes, syncs and drains that fail or hang while the journal runs.
+//! Journal writes, journal syncs and drains (writes of journaled batches to their segments) that
+//! fail or hang.
 
 use std::pin::pin;
 use std::task::{Context, Waker};
@@ -60,7 +61,8 @@ fn assert_poisons_unsynced_partitions(seed: u64, fault: Fault, ack: Ack) {
 
 #[test]
 fn a_failed_journal_write_poisons_partitions_with_unsynced_records_until_reopened() {
-    // No sync is requested, which could reach partition 1's record before the write fails.
+    // Use `Ack::Written`, because a sync could make partition 1's record durable before the write
+    // fails.
     (0..4).for_each(|seed| {
         assert_poisons_unsynced_partitions(seed, group_write_fault(), Ack::Written)
     });
@@ -175,7 +177,8 @@ fn a_power_cut_after_a_failed_journal_sync_loses_nothing_durable() {
         let mut shard = ShardSetup::new(2).start(&sim);
         shard.append_rounds(2, 0..2, 100);
         sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Sync).on(JOURNAL_FILE));
-        // A record that need not be durable makes the group use a separate sync call.
+        // An append that need not be durable makes the journal group use a separate sync call
+        // instead of a synchronous write.
         drop(shard.send(0..1, &[100], Ack::Written));
         assert!(is_poisoned(&shard.try_append_round(0..1, 100)));
         shard.append_rounds(2, 1..2, 100);

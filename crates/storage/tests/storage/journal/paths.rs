@@ -28,7 +28,8 @@ fn appends_to_many_partitions_share_one_journal_write_and_sync() {
         let mut setup = ShardSetup::new(64);
         setup.config.enforce_fsync = enforce_fsync;
         let mut shard = setup.start(&sim);
-        // Warm up: the first durable group also makes the journal write zeros ahead of it.
+        // Warm up: the first durable group also makes the journal zero-fill the space after that
+        // group.
         shard.append_round(0..64, &[100], ack);
         sim.disk().clear_trace();
         shard.append_round(0..64, &[100], ack);
@@ -151,7 +152,7 @@ fn the_journal_is_bypassed_while_few_partitions_are_active() {
 
 #[test]
 fn a_partition_switches_between_the_journal_and_its_segment_without_loss() {
-    // Cut the power after one, two, three and four switches.
+    // Cut the power after one, two, three and four switches between the journal and the segment.
     for switches in 1..=4 {
         let sim = Sim::new(switches);
         let mut shard = ShardSetup::new(1).start(&sim);
@@ -159,7 +160,8 @@ fn a_partition_switches_between_the_journal_and_its_segment_without_loss() {
         for switch in 0..switches {
             let before = shard.stats().batches;
             if switch % 2 == 0 {
-                // One large batch, or small ones in a burst.
+                // Either one large batch or a burst of small batches makes the partition bypass the
+                // journal.
                 let (count, len) = if switch == 0 { (1, 70_000) } else { (8, 10_000) };
                 let burst = (0..count).flat_map(|_| shard.send(0..1, &[len], Ack::Written));
                 let burst = burst.collect();

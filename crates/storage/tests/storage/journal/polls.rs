@@ -10,7 +10,7 @@ use corelog_storage::{Ack, From, PollQuery};
 use super::shard::{ShardSetup, TestShard};
 use crate::common::*;
 
-/// The payload sizes of a small batch.
+/// The payload sizes of the three messages in a small batch.
 const SMALL_PAYLOADS: [usize; 3] = [50, 0, 700];
 
 /// Polls exactly `messages` messages from `offset` on, and returns their bytes.

@@ -64,7 +64,8 @@ pub(super) struct TestShard<'a> {
     /// The acknowledged batches of each partition.
     pub(super) models: Vec<Model>,
     pub(super) reports: Vec<OpenReport>,
-    /// The result of reading the previous run's journal, with the replays taken out.
+    /// The result of reading the previous run's journal. Its `replays` for these partitions have
+    /// been removed and applied.
     pub(super) recovered: Recovered,
     notices: Rc<RefCell<Vec<&'static str>>>,
     rng: Rng,
@@ -146,7 +147,7 @@ impl<'a> TestShard<'a> {
         self.journal.start();
     }
 
-    /// Calls `end` to end the current run, then reopens everything and keeps the old journal.
+    /// Calls `crash` to end the current run, then reopens everything and keeps the old journal.
     pub(super) fn restart(self, crash: impl FnOnce()) -> Self {
         crash();
         let TestShard { sim, setup, models, shared, journal, logs, .. } = self;
@@ -173,7 +174,7 @@ impl<'a> TestShard<'a> {
         shard
     }
 
-    /// Closes the partitions and the journal. True if every partition closed cleanly.
+    /// Closes the partitions and the journal. Returns whether every partition closed cleanly.
     pub(super) fn close(&self) -> bool {
         let failed = self.logs.iter().filter(|log| self.sim.run(log.close()).is_err()).count();
         self.sim.run(self.journal.close()).unwrap();

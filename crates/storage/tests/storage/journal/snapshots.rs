@@ -15,7 +15,8 @@ fn a_snapshot_includes_durable_batches_that_a_poisoned_partition_could_not_drain
         let mut shard = ShardSetup::new(1).start(&sim);
         shard.append_rounds(3, 0..1, 100);
         let drain = sim.disk().inject(Fault::fail(errno::EIO).of(op).on(".log").for_ever());
-        // The drain of the first snapshot poisons the partition, and the second finds it poisoned.
+        // The first snapshot triggers a drain, which fails and poisons the partition. The second
+        // snapshot finds the partition already poisoned.
         for _ in 0..2 {
             let snapshot = sim.run(async { shard.logs[0].snapshot().await }).unwrap();
             assert!(sim.disk().hits(drain) > 0 && shard.logs[0].fault().is_some(), "{op:?}");

@@ -48,7 +48,7 @@ fn stored_offsets_persist_and_are_separate_for_consumers_and_groups() {
     });
 }
 
-/// A name maps to the same key as in the reference server, Apache Iggy.
+/// A consumer name maps to the same key as in the reference server, Apache Iggy.
 #[test]
 fn a_consumer_name_is_hashed_to_its_key() {
     let name = Identifier::String(Name::new("my-consumer").unwrap());
@@ -113,8 +113,8 @@ fn the_offset_table_grows_up_to_the_consumer_limit() {
     assert_eq!(file.len(), 2 * 16_384);
 }
 
-/// A group's id is never reused. A late store for a deleted group would therefore block retention
-/// for ever.
+/// A consumer group's id is never reused. An offset stored late for a deleted group would therefore
+/// never advance, and would block retention for ever.
 #[test]
 fn no_offset_is_stored_for_a_deleted_group() {
     let sim = Sim::new(11);
@@ -132,7 +132,7 @@ fn no_offset_is_stored_for_a_deleted_group() {
         for key in [group(1), group(3), consumer(2)] {
             log.store_offset(key, 2, Ack::Durable).await.unwrap();
         }
-        // A poll of the deleted group that was already in flight.
+        // Simulate a committing poll of a deleted group that was already in flight at the deletion.
         let late = PollQuery::new(From::Offset(0), 9, 1 << 20);
         let late = PollQuery { commit: Some(group(0)), ..late };
         assert_eq!(log.poll(late).await.unwrap().messages, 3);

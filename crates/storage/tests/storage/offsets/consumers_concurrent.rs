@@ -46,8 +46,8 @@ fn an_offset_stored_while_a_deletion_is_queued_protects_its_segments() {
     });
 }
 
-/// Other files share the directory, and after a failed sync it is unknown which of their entries
-/// are durable.
+/// Other files share the partition's directory, and after a failed directory sync it is unknown
+/// which of their entries are durable.
 #[test]
 fn a_failed_directory_sync_during_an_offset_store_poisons_the_partition() {
     let sim = Sim::new(14);
@@ -202,8 +202,8 @@ fn the_first_message_after_reopening_is_served_before_it_is_written() {
     }
 }
 
-/// Otherwise, a segment roll that completed in between would wrongly treat its new directory entry
-/// as durable.
+/// The partition must be poisoned at once. Otherwise, a segment roll that completed during the
+/// cleanup would wrongly treat its new directory entry as durable.
 #[test]
 fn a_failed_directory_sync_poisons_the_partition_before_the_offset_store_cleans_up() {
     let sim = Sim::new(14);

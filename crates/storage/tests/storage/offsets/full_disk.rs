@@ -56,7 +56,7 @@ fn offsets_advance_on_a_full_disk_even_after_the_file_failed_to_grow() {
     sim.run(async {
         let log = log_with_messages(&sim, 10).await;
         log.flush(Ack::Durable).await.unwrap();
-        // 253 entries fill a slot.
+        // 253 entries fill a slot of the offsets file, so one more consumer makes the file grow.
         (1..253).for_each(|id| drop(log.store_offset(consumer(id), 1, Ack::Appended)));
         log.store_offset(consumer(0), 1, Ack::Durable).await.unwrap();
         fill_disk(&sim);

@@ -1,6 +1,6 @@
-//! Consumer offsets that cannot be read at startup. They are not treated as absent, appends are
-//! refused because they might count as consumed, and no segment is deleted. The partition recovers
-//! by itself once the file can be read.
+//! Consumer offsets that cannot be read at startup. They are not treated as absent, and no segment
+//! is deleted. Appends are refused, because an offset beyond the log's end would make new messages
+//! count as consumed. The partition recovers by itself once the file can be read.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -17,7 +17,8 @@ use corelog_storage::{
 };
 
 const OFFSETS_FILE: &str = "consumer_offsets";
-/// The time within which the offsets are read again and the result is applied.
+/// A wait that is long enough for the partition to retry reading its offsets file and apply the
+/// result.
 const RETRY_WAIT: Duration = Duration::from_millis(1_100);
 
 fn fail_offsets_file_opens(sim: &Sim) -> FaultId {

@@ -9,9 +9,9 @@ use corelog_io::{Clock, IoOp};
 use corelog_storage::{Ack, OpenReport};
 
 const OFFSETS_FILE: &str = "consumer_offsets";
-/// The time within which the offsets found at startup become durable.
+/// A wait that is long enough for the offsets found at startup to become durable.
 const SYNC_WAIT: Duration = Duration::from_millis(1_100);
-/// The offset that was stored durably before the store that the kill interrupts.
+/// The last offset that is stored durably before the process is killed during the next store.
 const DURABLE_OFFSET: u64 = 3;
 const UNSYNCED_OFFSET: u64 = 39;
 /// A number of consumers that is large enough to make the offsets file grow.
@@ -62,8 +62,8 @@ fn sims_killed_during_store() -> Vec<Sim> {
     killed
 }
 
-/// Opens a copy of the disk as it would be after a power cut with seed `cut`. Returns consumer 1's
-/// offset and the open report.
+/// Opens a copy of the disk as it would be after a power cut with seed `cut_seed`. Returns consumer
+/// 1's offset and the open report.
 fn open_after_power_cut(sim: &Sim, cut_seed: u64) -> (Option<u64>, OpenReport) {
     let other = Sim::from_image(cut_seed, &sim.disk().image_of_power_cut(cut_seed));
     other.run(async {

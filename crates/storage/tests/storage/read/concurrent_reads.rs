@@ -94,7 +94,7 @@ fn a_poll_in_progress_holds_no_file_lock_after_a_close() {
 
 #[test]
 fn a_poll_that_outlives_its_partition_leaves_no_stale_file_handle() {
-    // Simulates a purge: the directory is moved away and a new partition with the same id is
+    // Simulate a purge: the directory is moved away and a new partition with the same id is
     // created, while a poll of the old partition is still opening a segment.
     let sim = Sim::new(5);
     sim.run(async {
@@ -131,8 +131,9 @@ fn a_poll_that_outlives_its_partition_leaves_no_stale_file_handle() {
 
 #[test]
 fn the_readable_end_never_moves_back_while_buffers_are_scarce() {
-    // The start of a batch is written while its end is in flight. The next batch must not take the
-    // buffer of that start, or data that one poll has served would be missing for the next.
+    // The start of a batch is written while its end is still in flight. The next batch must not
+    // reuse the buffer that holds the start, or data that one poll has served would be unavailable
+    // to the next poll.
     for seed in 0..40 {
         let sim = Sim::new(seed);
         sim.run(async {

@@ -11,7 +11,7 @@ use corelog_storage::{Ack, From, LogConfig, PollError, SharedLimits};
 
 type DamageFn = fn(&Sim, PathBuf);
 
-/// The ways to damage an index file, each with a name. The entries are independent of each other.
+/// The ways to damage an index file, each with a name.
 const INDEX_DAMAGE: &[(&str, DamageFn)] = &[
     ("missing", |sim, index| sim.disk().delete(index).unwrap()),
     ("empty", |sim, index| sim.disk().truncate(index, 0).unwrap()),

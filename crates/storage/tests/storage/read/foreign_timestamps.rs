@@ -198,8 +198,9 @@ async fn reopen_without_cache(sim: &Sim, log: Log) -> Log {
 #[test]
 fn damage_among_unordered_timestamps_hides_no_other_batch() {
     let times: Vec<u64> = (0..60).map(|i| 100 * i + [0, 250, 30][i as usize % 3]).collect();
-    // The damaged batch is, in turn: the first of the log, one with a new highest timestamp, one
-    // without, the last of a segment, and the first of the next.
+    // The damaged batch is, in turn: the first of the log, a batch with a new highest timestamp, a
+    // batch with a lower timestamp than an earlier one, the last of a segment, and the first of the
+    // next segment.
     for (damaged, hides) in [(0, true), (7, true), (20, false), (28, true), (29, false)] {
         let sim = Sim::new(6);
         let offsets = write_segments(&sim, &times, 2_000, 29);

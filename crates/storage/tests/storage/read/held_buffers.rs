@@ -1,5 +1,5 @@
-//! The buffers that a poll holds while it waits. Buffers are finite, so polls that hold unaccounted
-//! buffers could deadlock.
+//! The buffers that a poll holds while it waits for I/O. Buffers are finite, so polls could
+//! deadlock if they held buffers that no budget counts.
 
 use std::cell::Cell;
 use std::future::{Future, poll_fn};
@@ -13,7 +13,8 @@ use corelog_io::sim::{Fault, Sim, errno};
 use corelog_io::{Clock, IoOp, Platform, Spawn};
 use corelog_storage::{Ack, From, LogConfig, PollError, SharedLimits};
 
-/// Returns limits with no cache, no read-ahead and small read windows.
+/// Returns limits with no cache, no read-ahead and small read windows (the file ranges that are
+/// read at once).
 fn no_cache_limits() -> SharedLimits {
     SharedLimits {
         cache_bytes: 0,
@@ -31,7 +32,8 @@ async fn peak_held_read_bytes<T>(sim: &Sim, work: impl Future<Output = T>) -> (T
     let platform = sim.platform().clone();
     sim.platform().spawn().spawn(async move {
         while !ended.get() {
-            // Every operation takes 1,000 us, so these samples fall while all tasks are waiting.
+            // Every disk operation takes 1,000 us, so these samples are taken while all tasks are
+            // waiting.
             platform.clock().sleep(Duration::from_micros(333)).await;
             seen.set(seen.get().max(platform.disk().read_bytes_held()));
         }
@@ -136,8 +138,8 @@ fn an_idle_partition_holds_no_buffers_beyond_the_cache_budget() {
     }
 }
 
-/// Two polls need the same read window. When the shared read fails, the poll that did not start it
-/// runs first.
+/// Two polls need the same range of a file and share one read. When that read fails, the poll that
+/// did not start it runs first.
 #[test]
 fn polls_that_share_a_failed_read_retry_it_or_return_its_error() {
     for (times, fails) in [(1, false), (u64::MAX, true)] {

@@ -1,5 +1,5 @@
 //! Read-ahead and reads that are shared between polls, tested on a disk that counts, delays and
-//! fails reads.
+//! fails reads. A *window* is a range of a segment file that is read and cached as a unit.
 
 use std::future::{Future, poll_fn};
 use std::pin::pin;
@@ -64,7 +64,8 @@ async fn read_and_compare(
     Ok(())
 }
 
-/// Returns the bytes read from segment files since the counter was `before`.
+/// Returns the number of bytes read from segment files since `disk_read_bytes` had the value
+/// `before`.
 fn bytes_read_since(log: &Log, before: u64) -> u64 {
     log.stats().disk_read_bytes - before
 }
@@ -84,7 +85,7 @@ fn read_ahead_halves_the_time_of_a_sequential_scan() {
     let (serial, serial_bytes) = time_and_bytes(0);
     let (ahead, ahead_bytes) = time_and_bytes(1 << 20);
     assert!(ahead * 2 < serial, "{ahead} us with reads ahead, {serial} us without");
-    // Windows overlap by a block, and nothing is read twice.
+    // Consecutive read windows overlap by one block. Apart from that, nothing is read twice.
     let file = BATCHES * (PAYLOAD_LEN as u64 + 304);
     for bytes in [serial_bytes, ahead_bytes] {
         assert!((file..file + file / 15).contains(&bytes), "{bytes} bytes of {file}");
@@ -427,7 +428,8 @@ fn a_failed_large_read_is_retried_for_only_the_requested_batch() {
     let model = write_6_mb_log(&sim);
     sim.run(async {
         let (log, _) = open_with_shared(&sim, read_ahead_limits(0)).await;
-        // The read of the whole window fails, but the retry for the batch alone succeeds.
+        // The first read covers a whole 128 KiB window and fails. The retry covers only the batch
+        // and succeeds.
         let fault = sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Read).on(".log"));
         let got = poll(&log, From::Offset(100), 1, 1).await.unwrap();
         assert_same_batch(&got.batches()[0], &model.batches[100].0, model.batches[100].1);
@@ -449,7 +451,7 @@ fn a_cached_window_is_not_used_for_data_written_after_it_was_read() {
         let limits = SharedLimits { cache_bytes: 512 << 10, ..read_ahead_limits(128 << 10) };
         let (log, _) = open_with_shared(&sim, limits).await;
         let mut model = Model::default();
-        // In each round, the last window is read and cached while its last block is only partly
+        // In each round, the end of the file is read and cached while its last block is only partly
         // filled.
         for round in 0..10 {
             for tag in 0..20 {

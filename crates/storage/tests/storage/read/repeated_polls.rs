@@ -19,8 +19,8 @@ fn repeated_polls_return_the_same_bytes_in_any_order() {
             let limits = SharedLimits { cache_bytes, ..SharedLimits::default() };
             let opened = open_with_limits(sim.platform(), small_segments(), limits).await;
             let (log, _) = opened.unwrap();
-            // The pairs cover one segment and two, forward and backward jumps, and sequential and
-            // random access.
+            // The pairs of offsets are in the same segment or in different ones, ascending or
+            // descending, and adjacent or far apart.
             for (a, b) in [(5, 6), (6, 5), (5, 200), (200, 5), (0, 299), (299, 0), (110, 112)] {
                 let mut first: Option<[PollResult; 2]> = None;
                 for _ in 0..3 {
@@ -95,7 +95,7 @@ fn a_reader_gets_every_offset_exactly_once_after_reopening() {
     }
 }
 
-/// Polls the end of the log in every way, at least a thousand times, while segments roll
+/// Polls at and just before the end of the log, at least a thousand times, while segments roll
 /// continuously.
 #[test]
 fn polls_find_the_end_of_the_log_during_segment_rolls() {

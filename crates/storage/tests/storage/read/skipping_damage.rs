@@ -36,8 +36,8 @@ async fn read_skipping_damage(log: &Log) -> (Vec<u64>, usize) {
 fn reading_resumes_right_after_a_single_damaged_batch() {
     const COUNT: u64 = 60;
     for victim in [0, 1, 17, 58, 59] {
-        // The bytes are in the header fields that a scan relies on, a reserved field, the frame's
-        // header and its payload.
+        // These positions within a batch hit the header fields that a scan relies on, a reserved
+        // field, the frame's header and its payload.
         for byte in [0, 8, 9, 16, 40, 100, 256, 280, 310] {
             let sim = Sim::new(victim);
             let config = LogConfig::default();

@@ -155,7 +155,7 @@ fn a_torn_tail_does_not_mix_with_the_batches_that_replace_it() {
 
 #[test]
 fn an_outdated_durable_mark_loses_no_intact_batch_of_a_closed_segment() {
-    // The flipped bit is in the offset, the length or the payload.
+    // The flipped bit is in the first batch's base offset, its length or its payload.
     for (enforce_fsync, byte, has_rolled) in
         [(true, 8, false), (false, 32, false), (false, 400, false), (false, 400, true)]
     {

@@ -22,7 +22,7 @@ fn initial_image() -> (Image, Model) {
     (sim.disk().image_of_power_cut(1), model)
 }
 
-/// Runs the workload. Sets `start` to the start offset that the trim has acknowledged.
+/// Runs the workload. Once the trim is acknowledged, sets `start` to the log's new start offset.
 async fn run_workload(sim: &Sim, preallocate: bool, model: &RefCell<Model>, start: &Cell<u64>) {
     let limits = SharedLimits { cache_bytes: 0, ..SharedLimits::default() };
     let opened = open_with_limits(sim.platform(), config(preallocate), limits).await;

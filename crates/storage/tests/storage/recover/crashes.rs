@@ -64,8 +64,8 @@ async fn run_random_workload(
 }
 
 impl Oracle {
-    /// Checks a freshly opened log: it holds every batch that must survive, and otherwise only
-    /// batches that were appended.
+    /// Checks a freshly opened log: it must hold every batch that has to survive, and no batch that
+    /// was never appended.
     async fn check(&mut self, log: &Log, sent: &[(Bytes, Ack, Reply)], seed: u64) {
         let marks = log.watermarks();
         assert!(

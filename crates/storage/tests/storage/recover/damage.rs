@@ -499,8 +499,8 @@ fn a_whole_batch_with_an_implausible_offset_is_quarantined() {
     });
 }
 
-/// A valid batch whose predecessor is missing no longer belongs to the log, but it is not
-/// discarded. If recovery truncates it, it is quarantined. If it stays in the file, its offsets are
+/// A valid batch whose predecessor is missing does not continue the log, but its bytes are never
+/// destroyed. If recovery truncates it, it is quarantined. If it stays in the file, its offsets are
 /// not reused.
 #[test]
 fn a_batch_after_a_missing_one_is_quarantined_or_keeps_its_offsets() {
@@ -532,9 +532,9 @@ fn a_batch_after_a_missing_one_is_quarantined_or_keeps_its_offsets() {
     }
 }
 
-/// A valid batch that starts at the point where the log breaks off, or too close to it to be inside
-/// a payload, is a real batch. Its offsets and those of its successors are not reused, however many
-/// batches before it are missing.
+/// A valid batch that starts at the damage, or too soon after it to be part of a payload, cannot
+/// have been forged by a producer. Its offsets and those of later batches are not reused, however
+/// many batches before it are missing.
 #[test]
 fn offsets_of_whole_batches_are_not_reused_after_a_large_gap() {
     let len = 256 + 48 + 500;

@@ -13,8 +13,8 @@ use corelog_io::{Clock, IoOp};
 use corelog_storage::{Ack, From, LogConfig, MANIFEST_FILE, OpenDamage, PollError, SharedLimits};
 use corelog_testkit::campaign_seeds;
 
-/// Small index steps and segments. With the cache disabled by `open_without_cache`, every lookup
-/// uses the files.
+/// Returns a configuration with small index steps and segments. `open_without_cache` disables the
+/// cache, so every lookup reads the files.
 fn config() -> LogConfig {
     LogConfig { index_step: 4096, ..small_segments() }
 }
@@ -292,7 +292,7 @@ fn zeros_in_an_index_do_not_change_a_segments_last_timestamp() {
 fn a_damaged_timestamp_in_an_index_does_not_postpone_expiry() {
     let sim = Sim::new(7);
     let model = sim.run(fill_and_close(sim.platform(), config(), &[7_000; 400]));
-    // The second highest byte of the last entry's timestamp.
+    // The position of the second highest byte of the last entry's timestamp.
     let byte = sim.disk().contents(index_file(0)).unwrap().len() as u64 - 10;
     sim.disk().flip_bit(index_file(0), byte, 6).unwrap();
     let first = sim.run(async { open(sim.platform(), config()).await.sealed_segments().await[0] });

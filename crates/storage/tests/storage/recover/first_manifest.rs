@@ -1,5 +1,5 @@
-//! A partition's creation or adoption is killed before its manifest or its directory entries are
-//! durable.
+//! The process is killed while it creates or adopts a partition, before the manifest or the
+//! directory entries are durable.
 
 use std::time::Duration;
 
@@ -37,8 +37,8 @@ fn a_manifest_that_is_only_in_the_page_cache_is_written_again() {
     assert_eq!(lost, 0, "of 20 logs so many lost their manifest");
 }
 
-/// Another server's log has an unsynced directory entry. Its adoption is killed at each step in
-/// turn. Later, the power fails after a durable append.
+/// A log written by another server has an unsynced directory entry. The process is killed at each
+/// step of adopting that log. Later, the power fails after a durable append.
 #[test]
 fn log_and_manifest_survive_a_power_cut_after_a_killed_adoption() {
     let (mut nth, mut was_halted) = (0, true);
@@ -80,9 +80,9 @@ fn log_and_manifest_survive_a_power_cut_after_a_killed_adoption() {
     assert!(nth > 10, "{nth} operations");
 }
 
-/// A restored segment has an unsynced directory entry. It either follows the segment that holds the
-/// mark, or replaces that segment while the mark is at its start. The mark moves into it, and the
-/// segment must then survive a power cut.
+/// A segment file was restored, but its directory entry was not synced. The file either follows the
+/// segment that holds the durable mark, or replaces that segment while the mark is at its start.
+/// Once the mark has moved into the restored segment, that segment must survive a power cut.
 #[test]
 fn a_restored_segment_survives_a_power_cut_once_the_mark_is_in_it() {
     for (first, seed) in (0..2).flat_map(|first| (0..12).map(move |seed| (first, seed))) {

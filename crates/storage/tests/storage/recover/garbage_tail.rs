@@ -1,6 +1,6 @@
-//! Garbage at the end of the newest segment: arbitrary lengths with a valid checksum, flipped bits
-//! and overwritten ranges. Recovery must terminate and succeed, and polls must serve only appended
-//! data.
+//! Garbage at the end of the newest segment: batch headers with a wrong length (even with a valid
+//! checksum), flipped bits and overwritten ranges. Recovery must terminate and succeed, and polls
+//! must serve only appended data.
 
 use crate::common::*;
 use bytes::Bytes;

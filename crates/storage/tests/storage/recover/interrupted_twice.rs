@@ -40,7 +40,8 @@ const INTERRUPTIONS: [Interruption; 4] = [
 #[derive(Debug, PartialEq)]
 struct RecoveredState {
     offset_range: (u64, u64),
-    /// For each offset, a hash of its message if it is served.
+    /// The hash of each checked message (the offsets below 12, and the last), or `None` if it is
+    /// not served.
     served_hashes: Vec<Option<u64>>,
     damaged_segments: usize,
     fork_marker_count: usize,
@@ -150,8 +151,9 @@ impl RecoveryPlanCase {
         Ok(steps.map(|(nth, _)| nth).collect())
     }
 
-    /// Starts without a fault, appends, cuts the power, and returns the state after another
-    /// recovery. Two seeds in three also damage a manifest slot.
+    /// Runs a startup without faults, appends a batch, cuts the power, and returns the state after
+    /// another recovery. Unless `seed` is a multiple of three, a manifest slot is also damaged
+    /// before that recovery.
     fn recovered_state(&self, sim: &Sim, seed: u64) -> Option<RecoveredState> {
         let (log, disk, reply) = (sim.run(self.startup(sim))?, sim.disk(), Reply::default());
         let next = as_stored(
@@ -208,7 +210,8 @@ impl RecoveryPlanCase {
     }
 }
 
-/// Tests each pair of steps with `pairs` (1, 4 or 16) of the 16 pairs of faults.
+/// Interrupts two consecutive startups at every combination of their steps. Each combination is
+/// tested with `pairs` (1, 4 or 16) of the 16 possible pairs of `Interruption`s.
 fn check_all_step_pairs(kind: &str, pairs: usize) -> Result<(), String> {
     let case = RecoveryPlanCase::new(kind);
     let expected = case

@@ -1,4 +1,5 @@
-//! A batch with a valid producer section is not damage: nothing truncates, repairs, skips or renumbers it.
+//! A batch with a valid producer section is in a newer format, and is not damage. It is never
+//! truncated, repaired or skipped, and its offsets are not reused.
 
 use corelog_format::checksum::xxh3;
 use corelog_io::sim::Sim;

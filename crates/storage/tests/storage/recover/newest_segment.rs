@@ -124,8 +124,8 @@ fn the_newest_segment_may_be_empty_or_hold_only_zeros() {
                     sim.run(async {
                         let opened = try_open(sim.platform(), small_segments()).await;
                         let (log, report) = opened.unwrap();
-                        // Without a mark, a later file's name may be reported as evidence of
-                        // missing batches.
+                        // Without a manifest, recovery may infer from the name of the later file
+                        // that batches are missing, and report damage.
                         let gap = previous_run == PreviousRun::ManifestLost
                             && round == 0
                             && sizes.len() == 4;

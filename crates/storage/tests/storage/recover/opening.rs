@@ -250,7 +250,8 @@ fn removal_of_a_stray_segment_is_durable_even_if_the_mark_is_unchanged() {
             assert!(!left.contains(&log_file(9)), "seed {seed}: {left:?}");
             let quarantined =
                 left.iter().filter(|path| path.starts_with(default_place().dir.join("quarantine")));
-            // The quarantine holds the file and the record of an altered tail.
+            // The quarantine holds two files: the stray segment, and the `.altered` record that
+            // reports a change which no crash explains.
             assert_eq!(quarantined.count(), 2 * usize::from(!stray.is_empty()), "seed {seed}");
         }
         drop(log);

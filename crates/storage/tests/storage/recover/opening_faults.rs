@@ -7,8 +7,8 @@ use corelog_io::IoOp;
 use corelog_io::sim::{Fault, Rng, Sim, errno};
 use corelog_storage::{Ack, From, LogConfig, OpenDamage, PollError};
 
-/// Returns a killed log with offsets 0..4 in one file above the mark, its model, and the positions
-/// of its batch boundaries.
+/// Writes offsets 0..4 to one segment and kills the process, so that all are above the durable
+/// mark. Returns the simulator, the model, and the positions of the batch boundaries.
 fn fill_log_and_kill_process() -> (Sim, Model, [u64; 5]) {
     let sim = Sim::new(1);
     let model = fill_and_kill(&sim, LogConfig::default(), &[5_000, 5_000, 9_000, 300]);

@@ -38,8 +38,8 @@ fn write_file(sim: &Sim, name: &str, bytes: &[u8]) {
     sim.disk().put(default_place().dir.join(name), bytes).unwrap();
 }
 
-/// Writes a manifest whose two slots have the first offsets `starts`. The mark is at `next_offset`
-/// in `segment`.
+/// Writes a manifest. `starts` has the log's start offset for each of the two slots. The durable
+/// mark is at `next_offset` in `segment`.
 pub(super) fn write_manifest(sim: &Sim, starts: [u64; 2], segment: u64, next_offset: u64) {
     let mark = Mark {
         segment,

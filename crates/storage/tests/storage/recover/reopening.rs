@@ -251,7 +251,7 @@ fn acknowledged_batches_survive_a_fault_a_restart_and_a_power_cut() {
     }
 }
 
-/// The damage is durable.
+/// Flips a bit in both manifest slots. The damage survives a power cut.
 fn corrupt_both_manifest_slots(sim: &Sim) {
     let path = default_place().dir.join(MANIFEST_FILE);
     for slot in [0, SLOT_LEN as u64] {

@@ -8,7 +8,8 @@ use corelog_storage::{Ack, From, LogConfig, MANIFEST_FILE, OpenDamage};
 
 use crate::common::*;
 
-/// A log whose batches above the mark are unreadable until the faults are lifted.
+/// Returns a simulator with a log whose batches above the mark are unreadable until the faults are
+/// lifted.
 fn log_with_unreadable_tail(seed: u64) -> Sim {
     let sim = Sim::new(seed);
     sim.run(async {
@@ -67,7 +68,8 @@ fn appends_after_skipped_damage_survive_failed_manifest_writes() {
     }
 }
 
-/// A failed write can still be readable, and then the next open starts after the damage.
+/// The data of a failed manifest write may still be readable. The next open would then start after
+/// the damage and not find it, so this open must report it.
 #[test]
 fn skipped_damage_is_reported_even_if_the_manifest_write_fails() {
     for code in [errno::EIO, errno::ENOSPC] {

@@ -13,8 +13,8 @@ use corelog_storage::{
 
 use super::*;
 
-/// A repair source that serves the batches of term 0, except at offsets for which the function
-/// returns an error.
+/// A repair source that serves the batches of term 0, except at offsets for which the wrapped
+/// closure returns an error.
 pub(crate) struct FakePeer<F>(pub(crate) F);
 
 impl<F: Fn(u64) -> Option<SourceError> + Send + Sync + 'static> RepairSource for FakePeer<F> {

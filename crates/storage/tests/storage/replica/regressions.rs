@@ -7,8 +7,8 @@ use corelog_io::{Clock, IoOp};
 
 use super::*;
 
-/// The truncation is killed before its sync. The recovery that repeats it is killed too, and leaves an empty
-/// segment that looks like a completed roll.
+/// The process is killed before the truncation's sync, and again during the recovery that repeats
+/// the truncation. This leaves an empty segment that resembles a completed roll.
 #[test]
 fn a_truncation_that_is_interrupted_twice_becomes_durable() {
     let mut unsynced = 0;

@@ -20,7 +20,8 @@ use crate::common::{
 struct ModelPeer(Vec<(u64, Bytes)>);
 
 impl ModelPeer {
-    /// Copies the batches of `model`, adding `shift_us` to the timestamps from offset `fork` on.
+    /// Copies the batches of `model`. Adds `shift_us` to the timestamps from offset `fork` on, to
+    /// simulate a diverged log.
     fn from_model(model: &Model, fork: u64, shift_us: u64) -> ModelPeer {
         let ends = model.batches.iter().skip(1).map(|(_, at)| at.base_offset).chain([model.end()]);
         let stored = model.batches.iter().map(|(bytes, at)| {

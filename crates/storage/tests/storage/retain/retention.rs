@@ -95,7 +95,7 @@ fn the_active_segment_is_deleted_only_after_it_is_sealed() {
     });
 }
 
-/// The limit bounds how long one partition delays the shard's cleaner for the other partitions.
+/// This cap limits how long one partition can keep the shard's cleaner from the other partitions.
 #[test]
 fn a_retention_pass_deletes_at_most_sixteen_segments() {
     let by_size = Retention { sealed_bytes: Some(3 << 20), ..Retention::default() };

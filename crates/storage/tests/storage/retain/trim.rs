@@ -128,7 +128,6 @@ fn the_new_start_offset_is_durable_before_any_file_is_deleted() {
     });
 }
 
-/// The process dies, or the power fails, at every step of a trim.
 #[test]
 fn a_crash_at_any_step_of_a_trim_leaves_the_old_or_the_new_start() {
     let mut outcomes = [0; 2];
@@ -373,7 +372,6 @@ fn polls_during_a_trim_serve_their_offset_or_the_new_start() {
     }
 }
 
-/// No index file may outlive its segment.
 #[test]
 fn trims_concurrent_with_rolls_leave_no_orphaned_files() {
     for seed in 0..20 {
@@ -397,8 +395,8 @@ fn trims_concurrent_with_rolls_leave_no_orphaned_files() {
     }
 }
 
-/// Retention depends on these values. They must be right after a restart, and damaged files must
-/// never make a segment appear older than its batches.
+/// Retention depends on the reported size and timestamp. Both must be right after a restart, and
+/// damaged files must never make a segment appear older than its batches.
 #[test]
 fn sealed_segments_report_their_size_and_last_timestamp() {
     let sim = Sim::new(8);

@@ -113,7 +113,8 @@ impl TestShard {
         })
     }
 
-    /// Runs for `millis`, and returns the device's writes and the bytes appended, per second.
+    /// Runs the simulation for `millis`. Returns the device writes per second and the bytes
+    /// appended per second.
     fn run_for_ms(&self, millis: u64) -> (u64, u64) {
         let counts = || (self.sim.disk().count(IoOp::Write), self.shared.counts().bytes);
         let before = counts();

@@ -35,7 +35,8 @@ impl Server {
         }
     }
 
-    /// Runs for `millis`. Returns the median latency of a small durable append, and each shard's bytes written.
+    /// Runs the simulation for `millis`. Returns the median latency of a small durable append in
+    /// milliseconds, and the bytes that each shard has written.
     fn measure_latency_and_bytes_written(&self, millis: u64) -> (u128, Vec<u64>) {
         let written = || self.shards.iter().map(|shard| shard.shared.counts().bytes_written);
         let before: Vec<_> = written().collect();
@@ -106,7 +107,7 @@ fn small_appends_across_many_partitions_keep_their_rate_and_low_latency() {
         assert!(writes <= 1_000, "{shards} shards: {writes} writes per second");
         sent();
         let (median, _) = server.measure_latency_and_bytes_written(1_000);
-        // The write and the sync each wait for the device once.
+        // A durable append waits for the device twice: once for its write and once for its sync.
         let sent = sent();
         assert!(median <= 2 * 8 && sent >= 3_900, "{shards} shards: {median} ms, {sent} sends");
     }

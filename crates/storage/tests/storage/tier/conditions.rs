@@ -178,7 +178,8 @@ impl TestWorld {
                 ))));
                 let _ = poll(log, From::Offset(DAMAGED_OFFSET), 1, 1).await;
                 self.sim.clock().sleep(Duration::from_millis(400)).await;
-                // A repair has no caller, so only the condition names the remedy.
+                // A background repair has no caller to return an error to, so the partition's
+                // condition is used as the error message.
                 stringify_error(
                     (log.stats().repaired_segments == 1).then_some(()).ok_or(log.condition()),
                 )
@@ -215,7 +216,8 @@ async fn check_verdict(
     world.clear_store_faults();
     world.sim.disk().lift_all();
     let verdict = match (operation, condition.verdict(Operation::ConfirmLoss)) {
-        // A repair starts, but tries the bucket before the other copy.
+        // A repair may start, but it tries the bucket before the repair source, so it has to wait
+        // whenever `ConfirmLoss` does.
         (Operation::Maintain, wait @ Verdict::Wait(_)) => wait.max(condition.verdict(operation)),
         _ => condition.verdict(operation),
     };

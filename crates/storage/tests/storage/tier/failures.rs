@@ -132,8 +132,8 @@ fn a_conflict_over_a_manifest_that_does_not_exist_is_retried() {
 
 #[test]
 fn a_store_that_ignores_write_preconditions_receives_no_uploads() {
-    // The probe's third write (a create) and its fourth (an update) have preconditions that must
-    // fail.
+    // Claiming the bucket first probes whether the store honours preconditions. The probe's third
+    // write (a create) and its fourth (an update) must be rejected.
     for ignored in [3, 4] {
         let (world, mut writes) = (TestWorld::new(), 0);
         world.store.set_rule(move |op, _| {

@@ -107,7 +107,8 @@ impl TestWorld {
         self.sim.clock().sleep(Duration::from_secs(seconds)).await;
     }
 
-    /// Appends a segment of `batches` batches with two messages of `len` bytes, and waits for its upload.
+    /// Appends `batches` batches, each with two messages of `len` bytes. Then waits long enough for
+    /// the segment to be sealed and uploaded.
     async fn append_segment(&self, node: &Node, model: &mut Model, batches: usize, len: usize) {
         for _ in 0..batches {
             let bytes = batch(model.end(), &[len, len]);

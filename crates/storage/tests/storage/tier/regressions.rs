@@ -55,7 +55,7 @@ fn world_with_replaced_object() -> (TestWorld, Model, RemoteManifest) {
 fn a_poll_of_a_replaced_object_waits_until_a_lost_manifest_is_rebuilt() {
     let (world, model, _) = world_with_replaced_object();
     world.remove_object(&manifest_key(3));
-    // Without a claim, nothing reads the bucket before the poll does.
+    // The bucket is not claimed, so the poll is the first operation to read it.
     world.sim.run(async { world.open().await.assert_serves(&model).await });
 }
 
@@ -70,7 +70,8 @@ fn a_replaced_object_that_two_outdated_manifests_list_is_not_reported_as_lost() 
     });
 }
 
-/// The manifest predates the rebuild that adopted these objects.
+/// The outdated bucket manifest predates the manifest rebuild that added the objects of the earlier
+/// generation.
 #[test]
 fn an_outdated_manifest_does_not_lose_evicted_objects_of_an_earlier_generation() {
     let (world, model) = world_with_evicted_segments();
@@ -87,7 +88,8 @@ fn an_outdated_manifest_does_not_lose_evicted_objects_of_an_earlier_generation()
     assert_eq!(world.bucket_manifest().segments[1..], unlisted);
 }
 
-/// The manifest predates a rebuild that kept the earlier upload and deleted the later one.
+/// The outdated bucket manifest predates a manifest rebuild that kept the earlier upload of a
+/// segment and deleted the later one.
 #[test]
 fn an_earlier_upload_replaces_a_missing_one_that_an_outdated_manifest_lists() {
     for (is_copy_outdated, mut write_fails) in [(false, false), (true, false), (false, true)] {
@@ -141,8 +143,8 @@ fn a_half_deleted_upload_is_not_published_again_from_an_outdated_manifest() {
     }
 }
 
-/// Such a trim deletes no local files, so no leftover file shows the next startup that it was
-/// interrupted.
+/// A trim of evicted segments deletes no local files, so the next startup finds no leftover file
+/// that reveals the interruption.
 #[test]
 fn an_interrupted_trim_of_evicted_segments_is_durable_once_it_is_visible() {
     let mut visible = 0;
@@ -182,7 +184,7 @@ fn a_repair_succeeds_despite_store_errors_before_the_manifest_is_read() {
 
 /// The lost segment is the last one adopted without a manifest, so it may hold any timestamp. It is
 /// also the last segment in the bucket. The local batch after it is older than the requested
-/// timestamp too.
+/// timestamp, and must not be served.
 #[test]
 fn a_lookup_by_time_past_a_lost_segment_serves_nothing_older() {
     let mut world = TestWorld::without_eviction();

@@ -112,7 +112,8 @@ async fn restart_with_slow_store(
     join_all((1..=200).map(|incarnation| open(&second, incarnation))).await
 }
 
-/// Appends to each log, and returns after `wait` how many appends were stored and how many were refused.
+/// Appends to each log and sleeps for just over `wait`. Returns the numbers of stored and of
+/// refused appends.
 async fn append_and_count_replies(
     world: &TestWorld,
     logs: &[Log],

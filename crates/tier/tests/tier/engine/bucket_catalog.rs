@@ -95,7 +95,8 @@ fn a_lost_damaged_or_older_owner_record_is_restored() {
     }
 }
 
-/// This also happens in a cluster, whose members have the same partitions under different prefixes.
+/// This situation also arises in a cluster, whose members have the same partitions under different
+/// prefixes.
 #[test]
 fn the_owner_of_another_prefix_with_the_same_partitions_is_fenced() {
     let (fixture, other) = (Fixture::with_evicted_segments(), Fixture::new());

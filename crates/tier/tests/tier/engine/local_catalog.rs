@@ -66,7 +66,7 @@ fn a_discard_marker_does_not_cover_a_later_loss_of_the_catalog() {
     let fixture = Fixture::with_evicted_segments();
     let marker = fixture.path("data/tier-discard");
     lose_catalog_and_streams(&fixture);
-    // The catalog is missing at first, and then newer than the marker.
+    // In the first round the catalog is missing. In the second it is newer than the marker.
     for _ in 0..2 {
         fs::File::create(&marker).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
         assert_outdated(&fixture);

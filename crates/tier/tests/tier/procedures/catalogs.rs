@@ -258,7 +258,8 @@ fn a_replicated_directory_takes_over_only_if_it_has_nothing_to_adopt() {
     assert!(matches!(take_over_error(&fixture, "member"), TakeOverError::OutdatedMember));
 }
 
-/// A take-over ignores the deletions of a catalog that is marked as unconfirmed.
+/// The order matters, because a take-over ignores the deletions of a catalog that is still marked
+/// as unconfirmed.
 #[test]
 fn a_copy_publishes_its_confirmation_before_it_deletes_objects() {
     let fixture = Fixture::with_evicted_segments();

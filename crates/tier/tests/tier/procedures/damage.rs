@@ -1,5 +1,5 @@
-//! No procedure discards an intact copy of a batch, and only accepted losses may be missing from
-//! its result.
+//! No backup, restore, hand-over or take-over discards an intact copy of a batch. Only accepted
+//! losses may be missing from the result.
 
 use std::fs;
 use std::ops::Range;

@@ -36,7 +36,7 @@ fn assert_trim_is_refused(client: &Client) {
 
 #[test]
 fn a_take_over_undoes_the_expiry_that_an_outdated_copy_applied() {
-    // The bucket ends before, at and after the end of the copy.
+    // The log in the bucket ends before, at and after the end of the copy's log.
     for end in [4, 6, 10] {
         let fixture = original_and_backup();
         copy_path(&fixture, "old", "copy");

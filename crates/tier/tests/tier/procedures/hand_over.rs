@@ -27,8 +27,7 @@ fn assert_hand_over_succeeds(partitions: u32, delay: Duration) {
     let used = || (0..partitions - 1).map(|number| PartitionId::new(0, 0, number));
     let (engine, client) = open_with_client(builder("running").open_lazily(false));
     create_orders(&client, partitions, 1 << 20);
-    // The catalog changes in the background after a partition's first use, so it is copied before
-    // that.
+    // Copy the catalog now, because it changes in the background after a partition's first use.
     copy_path(&fixture, "running/catalog.redb", "catalog.redb");
     for id in used() {
         let batch = BatchBuilder::build([Message::new(id.to_string().as_bytes())]).unwrap();
@@ -85,7 +84,7 @@ fn a_hand_over_fails_with_the_cause_while_the_bucket_is_incomplete() {
     };
     stalls(gated_tier(&fixture, |_, _| Ok(TIMEOUT)), "catalog");
     stalls(denying(".log"), "AccessDenied");
-    // Repeated attempts are not progress, so the real timeout also ends it.
+    // Repeated attempts do not count as progress, so the hand-over also ends by its own timeout.
     let result =
         hand_over(fixture.builder("old"), &denying(".log"), Duration::from_secs(1), |_| {});
     assert!(matches!(result, Err(HandOverError::Stalled { .. })), "{result:?}");

@@ -23,7 +23,7 @@ use crate::support::{
 
 const PARTITION_DIR: &str = "streams/0/topics/0/partitions/0";
 
-/// Returns a backup that lags behind its original, which has uploaded up to offset 14.
+/// Returns a fixture whose backup lags behind the original, which has uploaded up to offset 14.
 fn lagging_backup() -> Fixture {
     let fixture = original_and_backup();
     run_offline(&fixture, "old", |client| {
@@ -114,7 +114,8 @@ fn diverged_logs_are_refused_and_resolved_by_a_restore_or_keep_local() {
     let after = bucket_checksums(&fixture);
     assert!(after.contains_key(kept) && before.keys().all(|key| after.contains_key(key)));
 
-    // The other branch of the log has no local segment, but it can still take the bucket back.
+    // The restored directory now holds the other branch of the log. It has no local segment, but it
+    // can still take the bucket back.
     assert_eq!(divergence_offsets(take_over_error(&fixture, "new")), (6, 14, 10));
     take_over_keeping_local(&fixture, "new");
     upload_all(&fixture, "new");

@@ -1,4 +1,5 @@
-//! Take-overs, hand-overs, read-only restores (drills) and restores without a catalog.
+//! Operator procedures on a bucket: take-overs, hand-overs, read-only restores (drills) and
+//! restores without a catalog.
 
 mod catalogs;
 mod damage;
@@ -44,8 +45,8 @@ fn run_offline(fixture: &Fixture, name: &str, work: impl FnOnce(&Client)) {
     engine.close_blocking().unwrap();
 }
 
-/// Removes the record that marks `name` as a backup while `work` runs, so that it accepts appends
-/// as under an earlier release.
+/// Hides the owner record, which marks `name` as a backup, while `work` runs. The backup then
+/// accepts appends, as it would under an earlier release.
 fn without_owner_record<T>(fixture: &Fixture, name: &str, work: impl FnOnce() -> T) -> T {
     let (record, hidden) = (fixture.path(name).join("tier-owner"), fixture.path("hidden"));
     std::fs::rename(&record, &hidden).unwrap();

@@ -1,4 +1,5 @@
-//! Procedures survive failures of the store, and grace periods survive restarts.
+//! Backups, restores, take-overs and hand-overs survive failures of the store. Grace periods for
+//! deletions survive restarts.
 
 use std::collections::HashMap;
 use std::fs;

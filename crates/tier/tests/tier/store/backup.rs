@@ -134,7 +134,7 @@ fn files_and_objects_with_different_boundaries_yield_each_batch_once() {
             .join(corelog::format::segment_file_name(base))
     };
     let sealed = |dir| [0, 2, 4].map(|base| fs::read(file(dir, base)).unwrap_or_default()).concat();
-    // One file holds the second half of the first object, and all of the second.
+    // Make one local file hold the second half of the first object and all of the second object.
     let log = sealed("data");
     fs::write(file("data", 2), &log[log.len() / 4..]).unwrap();
     [0, 4].into_iter().for_each(|base| fs::remove_file(file("data", base)).unwrap());

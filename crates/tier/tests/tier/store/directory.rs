@@ -109,7 +109,8 @@ fn only_abandoned_temporary_files_of_corelog_are_removed() {
         "2/0-1-1.index#1",
     ];
     let recent = "1/9-1-1.index#1";
-    // Objects, an operator's files, and the uploads of this owner and of its successor.
+    // These must stay: finished objects, an operator's files, and the uploads of this owner and of
+    // its successor.
     let kept = [
         "catalog",
         "lock#0",

@@ -1,4 +1,5 @@
-//! The command line, and the planted bugs that it can select.
+//! The command line, and the canaries that it can select. A canary is a deliberately planted bug
+//! that the campaign must catch.
 
 use std::time::SystemTime;
 
@@ -20,7 +21,7 @@ Usage: faults [OPTIONS] [FAULTS [SEED]], with CORELOG_BROKER as scripts/cluster-
   --canary=BUG  succeed only if this planted bug is caught: early-ack, local-retention,
                 trusted-damage or no-repair";
 
-/// Each planted bug, the faults that expose it, and the prefix of the violation that it causes.
+/// Each canary's name, the faults that expose it, and the prefix of the violation that it causes.
 const CANARIES: [(&str, &str, &str); 4] = [
     ("early-ack", "IsolateAndKillLeader", LOST_BATCH),
     ("local-retention", "MissLongerExpiry", LOST_BATCH),
@@ -77,8 +78,8 @@ impl Args {
         is_valid.then(|| Args { broker: program("CORELOG_BROKER"), ..args })
     }
 
-    /// Whether `violations` end the campaign: any violation does, or with a canary only the
-    /// expected one.
+    /// Whether `violations` end the campaign. Without a canary any violation does. With a canary,
+    /// only the expected violation does.
     pub fn should_stop_for(&self, violations: &[String]) -> bool {
         violations.iter().any(|what| what.starts_with(self.expected_violation))
     }

@@ -55,7 +55,8 @@ async fn catalog(client: &IggyClient) -> Result<Vec<String>, IggyError> {
         let stream = id(&name);
         for listed in client.get_topics(&stream).await? {
             let Topic { id: number, name, created_at, messages_count, options, .. } = listed;
-            // A node's first segment may begin below the committed start.
+            // With retention the message count may differ between nodes, because a node's first
+            // segment may begin before the committed start offset.
             let count = (name != PARTITIONS[HELD_BACK_PARTITION].0).then_some(messages_count);
             lines.push(format!("topic {number} {name} {created_at:?} {count:?} {options:?}"));
             let topic = id(&name);

@@ -1,4 +1,5 @@
-//! Backups of running nodes, which may be refilling or be interrupted by later faults.
+//! Backups of running nodes. A node may be refilling its partitions from its peers, and a later
+//! fault may interrupt the backup.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -15,8 +16,9 @@ use crate::session::{
 };
 use crate::{disk, logs, matrix, volumes};
 
-/// Backs up a node while it refills an empty `streams/`, and again when it is ready. The first backup
-/// may fail. One that succeeds must hold everything that was acknowledged before the restart.
+/// Backs up a node while it refills an empty `streams/`, and again when it is ready. The first
+/// backup may fail. A backup that succeeds must hold everything that was acknowledged before the
+/// restart.
 pub fn back_up_while_refilling(
     harness: &mut Harness,
     node: usize,

@@ -33,8 +33,9 @@ impl CachedImage {
         })))
     }
 
-    /// From now on nothing becomes durable. Half of the power cuts lose the whole cache, the others
-    /// a random half of it. Requests still succeed, so that the file system can be unmounted.
+    /// Simulates a power cut, after which nothing becomes durable. Half of the power cuts lose the
+    /// whole cache, and the others lose a random half of it. Requests still succeed, so that the
+    /// file system can be unmounted.
     pub fn cut_power(&self, random: &mut Rng) {
         let mut medium = self.0.lock().unwrap();
         medium.is_powered = false;

@@ -135,7 +135,8 @@ pub async fn run(mut session: Session) -> CatalogModel {
     model
 }
 
-/// Creates a topic with a group and fills it; some are purged and filled again.
+/// Creates a topic with a consumer group and sends batches to it. Half of the topics are then
+/// purged and filled again.
 async fn add_topic(
     session: &mut Session,
     model: &mut CatalogModel,
@@ -173,7 +174,8 @@ async fn fill(session: &mut Session, topic: &Identifier) -> Result<Vec<Batch>, I
     Ok(batches)
 }
 
-/// Makes a change that is valid, so that the only errors allowed are those of a fault.
+/// Sends a valid change request. Records a violation if it fails with "not found" or "already
+/// exists", which no fault can explain.
 async fn change<T>(
     session: &mut Session,
     request: impl AsyncFnOnce(&IggyClient) -> Result<T, IggyError>,

@@ -42,7 +42,8 @@ pub fn apply_next_case(harness: &mut Harness, random: &mut Rng) -> Result<(), St
     Err("no node has a file for the chosen cases; try another seed".to_owned())
 }
 
-/// Returns false if the file was deleted or emptied before it could be damaged.
+/// Damages `path` on `node`, and waits for the node to recover. Returns false if the file was
+/// deleted or emptied before it could be damaged.
 fn apply(
     harness: &mut Harness,
     case: DamageCase,
@@ -111,7 +112,7 @@ pub fn inject_bit_rot(
         harness.operator.send(at, true)?;
     }
     let end = harness.shared.ledger(at).end();
-    // Keeps the damage out of the block that a running node rewrites.
+    // One more batch keeps the damage out of the tail block, which a running node rewrites.
     harness.operator.send(at, true)?;
     if nodes.len() > 1 && random.once_in(2) {
         harness.halt(nodes, ProcessState::Dead)?;
@@ -142,7 +143,8 @@ pub fn inject_bit_rot(
 /// restarts `voter` with only the nodes that never had the batches, so that they could hold an
 /// election.
 pub fn damage_voter(harness: &mut Harness, voter: usize, random: &mut Rng) -> Result<(), String> {
-    // A checkpoint would make the entries unnecessary.
+    // Restart the voter with the long checkpoint interval, because a checkpoint would make the
+    // entries unnecessary.
     harness.halt(&[voter], ProcessState::Dead)?;
     harness.revive(voter, false)?;
     let (leader, mut lagging) = (harness.cluster.await_ready()?, harness.all_nodes());

@@ -34,7 +34,7 @@ pub struct Disk {
 }
 
 impl Disk {
-    /// Creates a file system in `POINT.img` and mounts it on `point`.
+    /// Creates a file system in an image file next to `point`, and mounts it on `point`.
     pub fn new(point: &Path) -> Result<Disk, String> {
         let (image, fuse) = (point.with_extension("img"), point.with_extension("fuse"));
         for directory in [point, &fuse] {

@@ -1,4 +1,5 @@
-//! The kinds of fault, their order in a round, and how each is injected.
+//! The kinds of fault, their order in a round, and how each is injected. `--only` selects a kind by
+//! its variant's name. `Fault::inject` shows what each kind does.
 
 use std::fs::File;
 use std::io::{Read, Seek, SeekFrom};
@@ -205,7 +206,8 @@ impl Fault {
             Fault::FullDisk => {
                 harness.log(&format!("  node {any}: disk full"));
                 harness.disks[any].fill();
-                // After this delay the node has freed its ballast, so fill that space too.
+                // After this delay the node has freed its ballast (space reserved for a full disk),
+                // so fill that space too.
                 sleep(Duration::from_millis(300));
                 harness.disks[any].fill();
                 sleep(random.millis(500..1500));
@@ -235,7 +237,8 @@ impl Fault {
                 harness.shift_clock(node, random.pick(&[-YEAR, -3600, -10, 10, 3600, YEAR]));
                 sleep(random.millis(500..3000));
                 harness.check_service()?;
-                // Reset the clock now: with a second fault, no majority could overrule it.
+                // Reset the clock now. Combined with a second fault, it could leave no majority
+                // with correct clocks.
                 harness.shift_clock(node, 0);
                 harness.cluster.await_ready()?;
             }
@@ -314,7 +317,8 @@ fn kill_during_snapshot(harness: &mut Harness, random: &mut Rng) -> Result<(), S
     harness.signal(&[victim], ProcessState::Dead)
 }
 
-/// Returns a function that waits a while for a node to log `event` after this call.
+/// Returns a function that waits up to 3 s for the node to log `event` after this call, and returns
+/// whether it did.
 fn log_event_waiter(
     harness: &Harness,
     node: usize,

@@ -99,7 +99,8 @@ impl Harness {
         );
         let (library, mut cases) = (clock::build(directory)?, args.cases.clone());
         cases.rotate_left((seed as usize).wrapping_mul(CASES_PER_SEED) % args.cases.len());
-        // Each feature is enabled on at least one node.
+        // Choose the nodes with a journal and those with tiering. Each feature is enabled on at
+        // least one node.
         let [has_journal, has_tier] = [(); 2].map(|()| {
             let mask = random.within(1..1 << count);
             move |node: usize| mask & (1 << node) != 0
@@ -186,7 +187,7 @@ impl Harness {
         Ok(())
     }
 
-    /// Checks that a send and a poll succeed with the current faults in effect.
+    /// Checks that a send and a poll succeed while the current faults are in effect.
     pub fn check_service(&mut self) -> Result<(), String> {
         let begin = Instant::now();
         self.operator.check_service().map_err(|why| format!("a sound majority is down: {why}"))?;
@@ -232,8 +233,7 @@ impl Harness {
     /// An entry index that covers everything acknowledged before this call.
     pub fn committed_index(&self) -> Result<u64, String> {
         let applied = || self.cluster.nodes[self.leader()?].metric("applied_index");
-        // The metric may predate the latest acknowledgement, so wait for its next value, which
-        // covers it.
+        // The metric may predate the latest acknowledgement, so wait until it has increased.
         let first = wait_for("the leader's applied index", RECOVERY_TIMEOUT, applied)?;
         wait_for("a new entry", RECOVERY_TIMEOUT, || applied().filter(|&index| index > first))
     }
@@ -244,7 +244,7 @@ impl Harness {
         wait_for(&format!("entry {index} on node {node}"), limit, applied).map(drop)
     }
 
-    /// Sends SIGKILL, SIGSTOP or SIGTERM, whichever leads to `condition`, to all `nodes` at once.
+    /// Sends SIGKILL, SIGSTOP or SIGTERM, whichever leads to `state`, to all `nodes` at once.
     pub fn signal(&mut self, nodes: &[usize], state: ProcessState) -> Result<(), String> {
         let signal = match state {
             ProcessState::Frozen => Signal::STOP,

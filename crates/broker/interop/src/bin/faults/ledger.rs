@@ -60,7 +60,8 @@ impl Ledger {
         self.start..self.end()
     }
 
-    /// Records that a retention of `kept_for` is about to be requested. `None` means unlimited.
+    /// Records that a retention of `retention_time` is about to be requested. `None` means
+    /// unlimited.
     pub fn begin_retention_change(&mut self, retention_time: Option<Duration>) {
         self.min_retention = self.min_retention.into_iter().chain(retention_time).min();
     }
@@ -169,7 +170,7 @@ impl Ledger {
         self.expired_before.max(now)
     }
 
-    /// Checks offsets that a poll has skipped. Only retention can justify that.
+    /// Checks the offsets that a poll has skipped. They must have been deleted by retention.
     fn check_skipped(&mut self, offsets: Range<u64>) -> Result<(), String> {
         let (expired, unacknowledged) =
             (self.expired_before(), self.unacknowledged_stores.last().copied());

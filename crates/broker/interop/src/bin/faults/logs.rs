@@ -23,7 +23,8 @@ pub struct StoredBatch {
 }
 
 impl StoredBatch {
-    /// The offsets and payloads of a batch whose messages have one length and no user headers.
+    /// The offsets and payloads of a batch whose messages all have the same length and no user
+    /// headers.
     pub fn messages<'a>(&self, log: &'a [u8]) -> impl Iterator<Item = (u64, &'a [u8])> + use<'a> {
         let frames = &log[self.bytes.clone()][BATCH_HEADER..];
         let frames = frames.chunks(frames.len() / self.offsets.clone().count());

@@ -3,7 +3,7 @@
 //!
 //! | Module | Purpose |
 //! | --- | --- |
-//! | `args` | the command line and the planted bugs |
+//! | `args` | the command line, and the canaries (planted bugs) |
 //! | `round` | one cluster, from its start to the final comparison of its nodes |
 //! | `fault` | the kinds of fault and their order |
 //! | `damage`, `matrix`, `remedy` | damage to files, its cases, and the recovery from it |
@@ -99,7 +99,8 @@ fn main() -> ExitCode {
     code
 }
 
-/// Runs a round and returns its violations. The round's directory is kept if they are unexpected.
+/// Runs a round and returns its violations. The round's directory is kept if there are violations,
+/// unless the canary was caught.
 fn run_round(args: &Args, faults: usize, seed: u64, counters: &mut Counters) -> Vec<String> {
     let directory = tempfile::Builder::new().prefix("faults-").tempdir_in(directory_for_data());
     let directory = directory.unwrap().keep().canonicalize().unwrap();

@@ -27,7 +27,6 @@ enum Directory {
     EntryLog,
     Partition,
     Bucket,
-    /// A partition's directory in the bucket.
     BucketPartition,
 }
 
@@ -77,7 +76,7 @@ const SELF_HEALING: &[Target] = &[
     ("bucket-index", BucketPartition, Any("index"), WRITTEN_ONCE),
 ];
 
-/// Targets for which a node may name a remedy instead of repairing the damage.
+/// Targets whose damage a node may leave to an operator, provided that it recommends a remedy.
 const MAY_NEED_OPERATOR: &[Target] = &[
     ("data", Data, WholeDirectory, DIRECTORY),
     ("owner", Data, Named("tier-owner"), MUTABLE),
@@ -115,8 +114,8 @@ pub fn cases() -> Vec<DamageCase> {
 }
 
 impl DamageCase {
-    /// Whether only a poll may detect the damage, because a scrub does not download evicted
-    /// segments.
+    /// Whether the damage may stay undetected until a poll, because a scrub does not download
+    /// evicted segments.
     pub fn is_latent(&self) -> bool {
         self.target.0 == "bucket-log" && self.damage == Flipped
     }

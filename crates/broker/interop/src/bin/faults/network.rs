@@ -100,7 +100,7 @@ fn serve(
     target: usize,
     to: &str,
 ) -> io::Result<()> {
-    // Eight magic bytes and the dialler's id.
+    // A connection begins with eight magic bytes and the dialling node's id.
     let mut hello = [0; 16];
     dialler.read_exact(&mut hello)?;
     let id = u64::from_le_bytes(hello[8..].try_into().unwrap());

@@ -1,4 +1,5 @@
-//! The blocking client with which faults prepare their data and check the service.
+//! The blocking client that faults use to prepare their data and to check that the cluster still
+//! serves.
 
 use std::time::{Duration, Instant};
 
@@ -18,7 +19,7 @@ pub const SHORT_EXPIRY: Duration = Duration::from_secs(5);
 /// Longer than a round, and shorter than the largest clock jump.
 const LONG_EXPIRY: Duration = Duration::from_secs(1000 * 3600);
 
-/// The options of the topic with retention.
+/// The retention settings that faults apply to the `retained` topic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Retention {
     Long,
@@ -32,7 +33,8 @@ pub struct Operator {
 }
 
 impl Operator {
-    /// Sends new batches to an entry of [`PARTITIONS`] until one is acknowledged.
+    /// Sends new batches to the partition at index `at` of [`PARTITIONS`] until one is
+    /// acknowledged.
     pub fn send(&mut self, at: usize, is_large: bool) -> Result<Batch, String> {
         self.retry("a send", async |session| traffic::send(session, at, is_large).await)
     }

@@ -1,4 +1,5 @@
-//! Waits for a damaged node to repair itself, or follows the remedy that it names.
+//! Waits for a damaged node to repair itself, or applies the remedy that its error messages
+//! recommend.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::thread::sleep;
@@ -12,11 +13,11 @@ use crate::harness::{Harness, ProcessState};
 /// The prefix of a violation that reports unrepaired damage although another node has an intact
 /// copy.
 pub const UNREPAIRED: &str = "damage was not repaired";
-/// The symptom of a node whose directory is unconfirmed. Such a node serves, but keeps deleted
-/// objects. Its warning names `tier confirm`.
+/// The symptom of a tiered node whose data directory may be a copy and has not been confirmed. Such
+/// a node serves, but deletes no objects from its bucket. Its warning recommends `tier confirm`.
 const UNCONFIRMED: &str = "the node may be a copy";
 
-/// How long a node runs before the remedy that it names is applied.
+/// How long a node runs before the remedy that it recommends is applied.
 const REMEDY_DELAY: Duration = Duration::from_secs(4);
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -28,7 +29,7 @@ enum Remedy {
     AcceptLoss,
 }
 
-/// The phrases that name remedies, in order of preference.
+/// The phrases in a node's output that recommend a remedy, in order of preference.
 const REMEDY_PHRASES: &[(&str, Remedy)] = &[
     (UNCONFIRMED, Remedy::Run("--tier-confirm")),
     ("replace it in the cluster", Remedy::Replace),
@@ -42,7 +43,7 @@ const REMEDY_PHRASES: &[(&str, Remedy)] = &[
     ("tier confirm", Remedy::Run("--tier-confirm")),
 ];
 
-/// Waits until `node` is ready and passes a scrub. Applies the remedies that it names, unless
+/// Waits until `node` is ready and passes a scrub. Applies the remedies that it recommends, unless
 /// `is_self_healing` is set.
 pub fn recover(harness: &mut Harness, node: usize, is_self_healing: bool) -> Result<(), String> {
     let (mut since, mut applied, mut refusal) = (Instant::now(), Vec::new(), String::new());
@@ -79,7 +80,8 @@ fn check_health(harness: &mut Harness, node: usize) -> Result<(), String> {
         return Err(format!("/ready says {:?}", process.readiness()));
     }
     if harness.buckets[node].is_some() {
-        // A catalog that changes faster than it is uploaded is never current.
+        // Pause the churn, because a catalog that changes faster than it is uploaded is never
+        // current.
         harness.shared.is_churn_paused.store(true, Relaxed);
         let metrics = wait_for("a current catalog", REMEDY_DELAY, || {
             process.get("/metrics").filter(|it| it.contains("\ncorelog_tier_catalog_current 1"))

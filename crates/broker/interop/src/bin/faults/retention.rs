@@ -20,8 +20,8 @@ const RETENTION_PASS_TIME: Duration = Duration::from_secs(3);
 /// A node's retention ignores a forward jump of its clock for this long.
 const CLOCK_SETTLE_TIME: Duration = Duration::from_secs(30);
 
-/// A new node receives expired segments long before the consumer offset that protects them from
-/// deletion.
+/// Replaces `node`, so that the new node receives expired segments long before the consumer offset
+/// that protects them from deletion.
 pub fn join_while_retention_is_held_back(harness: &mut Harness, node: usize) -> Result<(), String> {
     harness.shared.is_slow_consumer_paused.store(true, Ordering::Relaxed);
     harness.set_retention(Retention::Short)?;
@@ -37,7 +37,7 @@ pub fn join_while_retention_is_held_back(harness: &mut Harness, node: usize) -> 
     Ok(())
 }
 
-/// The expiry is raised while `node` is cut off.
+/// Raises the message expiry while `node` is cut off.
 pub fn miss_longer_expiry(harness: &mut Harness, node: usize) -> Result<(), String> {
     harness.set_retention(Retention::Short)?;
     harness.operator.send(EXPIRING_PARTITION, false)?;

@@ -134,7 +134,8 @@ impl Round<'_> {
             fault.inject(harness, random)?;
             self.shared.add_to_counter(&format!("faults: {fault:?}"), 1);
         }
-        // The other episodes are healed immediately, possibly in the middle of an election.
+        // Check the service in only some episodes. The others are healed immediately, possibly in
+        // the middle of an election.
         if random.once_in(2) && harness.has_at_most_one_faulty_node() {
             harness.check_service()?;
         }

@@ -27,12 +27,12 @@ pub const PARTITIONS: [(&str, u32); 7] = [
     ("retained", 1),
 ];
 
-/// The indexes in [`PARTITIONS`] of the partitions with retention. `HELD` has a slow consumer that
-/// holds back deletion, and `EXPIRING` has no consumer.
+/// The indexes in [`PARTITIONS`] of the two partitions with retention, which come last. The first
+/// has a slow consumer that holds back deletion, and the second has no consumer.
 pub const HELD_BACK_PARTITION: usize = 5;
 pub const EXPIRING_PARTITION: usize = 6;
 
-/// The directory of an entry of [`PARTITIONS`], relative to a data directory.
+/// The directory of the partition at index `at` of [`PARTITIONS`], relative to a data directory.
 pub fn partition_directory(at: usize) -> PathBuf {
     let topic = PARTITIONS[..=at].chunk_by(|a, b| a.0 == b.0).count() - 1;
     format!("streams/0/topics/{topic}/partitions/{}", PARTITIONS[at].1).into()
@@ -58,7 +58,8 @@ pub struct RoundState {
     pub is_slow_consumer_paused: AtomicBool,
     /// Whether changes of topics and users are paused.
     pub is_churn_paused: AtomicBool,
-    /// Root's access token. Frequent logins use it, because a password costs a hash.
+    /// Root's access token. Frequent logins use it, because a password login computes an expensive
+    /// hash.
     pub token: OnceLock<String>,
     pace: u32,
 }
@@ -68,7 +69,7 @@ impl RoundState {
         RoundState { pace, ..RoundState::default() }
     }
 
-    /// The ledger of an entry of [`PARTITIONS`].
+    /// The ledger of the partition at this index of [`PARTITIONS`].
     pub fn ledger(&self, partition: usize) -> MutexGuard<'_, Ledger> {
         self.ledgers[partition].lock().unwrap()
     }
@@ -105,8 +106,8 @@ impl RoundState {
 pub enum RetryPolicy {
     /// Relies on the SDK's default timeouts and reconnection.
     SdkDefault,
-    /// Abandons a slow or failed request and connects to any node, so that it soon finds a new
-    /// leader, or an old one that has not noticed yet.
+    /// Abandons a slow or failed request and connects to a random node. The client thus soon finds
+    /// a new leader, or an old leader that does not yet know that it was replaced.
     FailFast,
 }
 

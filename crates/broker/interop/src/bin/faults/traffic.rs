@@ -50,7 +50,7 @@ pub async fn produce(mut session: Session) {
     }
 }
 
-/// Sends a new batch to an entry of [`PARTITIONS`], and records the outcome.
+/// Sends a new batch to the partition at index `at` of [`PARTITIONS`], and records the outcome.
 pub async fn send(session: &mut Session, at: usize, is_large: bool) -> Result<Batch, IggyError> {
     let (shared, batch) = (session.shared.clone(), Batch::new(&mut session.random, is_large));
     let (topic, partition) = PARTITIONS[at];
@@ -71,7 +71,8 @@ pub async fn send(session: &mut Session, at: usize, is_large: bool) -> Result<Ba
     Ok(batch)
 }
 
-/// Polls an entry of [`PARTITIONS`] and checks the reply. Returns its last offset.
+/// Polls the partition at index `at` of [`PARTITIONS`] and checks the reply. Returns the last
+/// offset received.
 pub async fn poll_and_check(
     session: &mut Session,
     at: usize,
@@ -115,8 +116,9 @@ pub async fn store_reader_offset(
     Ok(())
 }
 
-/// Tails the given entries of [`PARTITIONS`], stores the consumer's offsets and reads them back. In
-/// [`HELD`] it advances for only 3 s in every 15, so it pauses for longer than the short expiry.
+/// Tails the partitions at the given indexes of [`PARTITIONS`], stores the consumer's offsets and
+/// reads them back. In [`HELD_BACK_PARTITION`] it advances for only 3 s in every 15, so it pauses
+/// for longer than the short expiry.
 pub async fn tail_partitions(mut session: Session, partitions: Vec<usize>) {
     let (shared, begin) = (session.shared.clone(), Instant::now());
     let (stream, reader) = (id(STREAM), Consumer::new(id(READER)));
@@ -152,8 +154,8 @@ pub async fn tail_partitions(mut session: Session, partitions: Vec<usize>) {
     }
 }
 
-/// Polls an entry of [`PARTITIONS`] with auto-commit and sends nothing else, so that no other
-/// request redirects the SDK to a new leader.
+/// Polls the partition at index `at` of [`PARTITIONS`] with auto-commit and sends nothing else, so
+/// that no other request redirects the SDK to a new leader.
 pub async fn consume_without_group(mut session: Session, at: usize) {
     let (shared, (topic, partition)) = (session.shared.clone(), PARTITIONS[at]);
     let (stream, plain, next) =

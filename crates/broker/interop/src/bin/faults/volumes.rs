@@ -35,7 +35,7 @@ pub fn empty_streams(harness: &mut Harness, random: &mut Rng) -> Result<(), Stri
         let data = harness.cluster.nodes[node].data.clone();
         restart_with_streams(harness, node, None, random)?;
         harness.cluster.await_ready()?;
-        // A tiered node may fill its holes in the bucket.
+        // Skip tiered nodes, whose missing segments may be in the bucket.
         let mut kept = (0..HELD_BACK_PARTITION).filter(|_| harness.buckets[node].is_none());
         if let Some(path) =
             kept.find_map(|at| logs::segment_after_hole(&data.join(partition_directory(at))))
@@ -219,7 +219,7 @@ pub fn full_volume(harness: &mut Harness, node: usize, random: &mut Rng) -> Resu
     result.and(harness.revive(node, true))
 }
 
-/// Leaves a node less than half of its reserve, so that it falls behind.
+/// Leaves less than half of the node's disk reserve free, so that the node falls behind.
 fn exhaust_disk(harness: &mut Harness, node: usize, random: &mut Rng) -> Result<(), String> {
     let reserve = harness.disks[node].space().1 / 8;
     harness.disks[node].leave_free(reserve / random.pick(&[3, 16]));

@@ -29,7 +29,7 @@ const LOADS: [&str; 9] = [
     "8x100/8+",
 ];
 
-/// Batches of 100 messages that the cold poller reads, each once.
+/// The number of batches that the cold poller reads, each once. A batch has 100 messages.
 const COLD_BATCHES: u64 = 500;
 const PROBE_EVERY: Duration = Duration::from_millis(10);
 

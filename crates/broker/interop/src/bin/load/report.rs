@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use crate::shape::Shape;
 use crate::window::Measurement;
 
-/// The results of one workload: for each server, one outcome per round.
+/// The results of one workload: for each server, one measurement per round.
 pub struct Row {
     name: &'static str,
     batch: u32,
@@ -23,7 +23,7 @@ impl Row {
     }
 }
 
-/// Computes a metric from the outcome of a round.
+/// Computes a metric from the measurement of a round.
 type Metric = fn(&Measurement) -> f64;
 
 /// The metrics, with their JSON names.

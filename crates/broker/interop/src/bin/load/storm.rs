@@ -61,7 +61,7 @@ async fn storm(name: &str, broker: &Broker, count: usize) -> bool {
         eprintln!("{name}: {count} clients failed: {why}");
     }
     for client in clients {
-        // Otherwise its heartbeat would try to reconnect during later rounds.
+        // Otherwise the client's heartbeat would try to reconnect during later rounds.
         let _ = client.shutdown().await;
     }
     failures.is_empty()

@@ -58,7 +58,8 @@ impl RetryingStore {
         let is_awaited = || {
             self.policy != RetryPolicy::WritesOnce && !self.has_responded.load(Ordering::Relaxed)
         };
-        // The first request may be a long download over a slow link, so a short one is tried as well.
+        // The first request may be a long download over a slow link, so a one-byte read also probes
+        // the store.
         let probe = async {
             Delay::new(self.first_response_timeout / 2).await;
             if is_awaited() && found(self.store.get_range(CATALOG_KEY, 0..1).await).is_ok() {

@@ -32,7 +32,8 @@ impl ManifestClaim {
         StoredObject { value, version }: StoredObject<RemoteManifest>,
     ) -> Result<ManifestClaim, TierError> {
         let manifest = match value {
-            // The evicted segments were deleted with the partition.
+            // The bucket records the partition as deleted, so its evicted segments are gone. The
+            // log restarts at its first local segment.
             Some(tombstone) if tombstone.is_ended => RemoteManifest {
                 is_ended: false,
                 start: log.map_or(0, |log| log.local_start),

@@ -182,8 +182,8 @@ impl<'a> TakeOverPlan<'a> {
             return self.add_partition(entry, manifest, gaps);
         };
         let is_extended = manifest.end() > log.end;
-        // Recreate the directory, because a repair could not fill the local files across an
-        // accepted gap.
+        // If the bucket's log has an accepted gap beyond the local end, a repair could not extend
+        // the local files across it, so recreate the directory.
         let kept = match gaps.iter().any(|gap| log.end < gap.end && gap.end <= manifest.end()) {
             true => {
                 files::create_partition_dir(self.dir, entry, manifest.clone(), gaps, Some(log))?
@@ -272,7 +272,8 @@ impl<'a> TakeOverPlan<'a> {
             if is_group(theirs) && !entry.topic_state.groups.contains(&theirs.id) {
                 continue;
             }
-            // Higher offsets refer to messages that were never uploaded.
+            // Clamp the offset to the bucket's last message, because later messages were never
+            // uploaded.
             let Some(last) = manifest.end().checked_sub(1) else { break };
             let theirs = OffsetEntry { offset: theirs.offset.min(last), ..*theirs };
             let ours = offsets.entry((theirs.kind.code(), theirs.id)).or_insert(theirs);

@@ -60,8 +60,8 @@ impl TakeOverSurvey {
         let mut ids = local.incarnations();
         let remote = catalog.value.as_ref().map(|catalog| CatalogModel::from_remote(&catalog.rows));
         let mut remote = remote.transpose()?.unwrap_or_default();
-        // If the ids differ, a restore without a catalog has assigned new ones. Ignore the bucket's
-        // catalog in that case.
+        // If the two catalogs give one incarnation different partition ids, a restore without a
+        // catalog has assigned new ids. Ignore the bucket's catalog in that case.
         if remote.incarnations().iter().any(|(one, id)| ids.get(one).is_some_and(|ours| ours != id))
         {
             (remote, catalog.value) = Default::default();
@@ -173,7 +173,8 @@ impl TakeOverSurvey {
                 !is_stale && !self.has_older_catalog()
             }
             _ if self.is_unconfirmed() => true,
-            // This includes a self-contained backup, which has no record of ownership.
+            // Otherwise the bucket is newer. This includes a self-contained backup, which has no
+            // record of ownership.
             _ => false,
         };
         if is_local { MergeSide::Local } else { MergeSide::Bucket }
@@ -200,8 +201,9 @@ impl TakeOverSurvey {
         Ok((merged, diverged))
     }
 
-    /// Chooses the side that wins an id conflict. Returns `None` if both sides have messages and no
-    /// recorded decision has replaced either.
+    /// Chooses the side that wins an id conflict. Returns `None` if the sides have diverged: the
+    /// bucket's partitions have messages, and no deletion, purge or operator's choice decides
+    /// between them.
     fn resolve_conflict(
         &self,
         conflict: &IdConflict,

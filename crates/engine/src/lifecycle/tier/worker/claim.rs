@@ -53,7 +53,8 @@ impl WorkerState {
             && owner_file::is_advanced_by_older_release(&self.dir, owner, claim.sequence)
         {
             let claim = *view.claim.insert(OwnerClaim { sequence: owner.sequence, ..claim });
-            // The catalog logs a failure, and the next publication stores the claim again.
+            // Ignore a failure: the catalog logs it, and the next publication stores the claim
+            // again.
             let _ = self.run_on_catalog_thread(move |writer| writer.set_claim(claim));
         }
     }
@@ -82,7 +83,7 @@ impl WorkerState {
     }
 
     /// Records that this directory was fenced, so that later runs do not reclaim the bucket if its
-    /// catalog is lost. The catalog logs a failure to write.
+    /// catalog is lost. A failure is ignored, because the catalog logs it.
     pub(super) fn record_fenced(&self, owner: Owner) {
         if owner.is_claimed && !owner_file::is_disowned(&owner) {
             let _ = self.run_on_catalog_thread(move |writer| writer.set_fenced(owner.id));

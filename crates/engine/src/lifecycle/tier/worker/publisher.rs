@@ -136,8 +136,8 @@ impl<'a> CatalogPublisher<'a> {
             if std::mem::replace(&mut self.generation, catalog.generation) != catalog.generation {
                 state.events.tier_started(state.tier.store.location());
                 if self.bucket.may_bury() {
-                    // The request continues in the background. If it fails, the next startup
-                    // repeats it.
+                    // Abort the unfinished multipart uploads of earlier generations. The request
+                    // continues in the background. If it fails, the next startup repeats it.
                     drop(state.tier.store.remove_unfinished(catalog.generation));
                 }
             }
