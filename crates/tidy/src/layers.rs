@@ -67,7 +67,7 @@ pub(crate) const LAYERED_CRATES: &[(&str, &[&str])] = &[
             "reports",
             "early_ack",
             "monitor",
-            "moves",
+            "address_changes",
             "restore",
             "admin",
             "serve",

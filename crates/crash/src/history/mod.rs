@@ -5,7 +5,7 @@
 //! | --- | --- |
 //! | a `written` batch survives a kill and a `durable` one a power cut, with all earlier batches | [`LogVerifier::finish`] checks the log's end |
 //! | only a suffix is lost, never a batch from the middle | [`LogVerifier::check_batch`]: offsets are contiguous, and each acknowledged batch is at its offset; [`LogVerifier::finish`]: no producer's batch is missing before a later one |
-//! | batches are unchanged, byte for byte | [`LogVerifier::check_batch`], using [`Content::identify`] |
+//! | batches are unchanged, byte for byte | [`LogVerifier::check_batch`], using `BatchGenerator::identify` |
 //! | each producer's order is kept | [`LogVerifier::check_batch`] |
 //! | timestamps strictly increase, also across restarts | [`LogVerifier::check_batch`], [`History::record`] |
 //! | guaranteed offsets are not reassigned | [`History::record`] |
