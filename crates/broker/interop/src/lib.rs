@@ -108,6 +108,7 @@ impl Broker {
     pub fn kill_and_restart(&mut self) {
         self.process.signal(Signal::KILL);
         until("the broker exits", || self.process.has_exited(), |has_exited| *has_exited);
+        eprint!("{}", self.process.log());
         self.process = self.launcher.start();
         self.endpoint.address = self.process.listen().to_string();
     }
@@ -133,6 +134,15 @@ impl Broker {
         let output = command.output().unwrap();
         let errors = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.success(), "{scenario}: {}\n{errors}", output.status);
+    }
+}
+
+impl Drop for Broker {
+    fn drop(&mut self) {
+        // The load tools must show the broker's warnings. After a panic, `Process` prints the log.
+        if !std::thread::panicking() {
+            eprint!("{}", self.process.log());
+        }
     }
 }
 
