@@ -21,7 +21,7 @@ pub(crate) fn huge_page_bytes() -> usize {
 /// A library cannot choose the global allocator, so the binary has to install it:
 ///
 /// ```
-/// # mod corelog { pub use corelog_runtime as machine; }
+/// # mod corelog { pub mod machine { pub use corelog_runtime::HugePageAlloc; } }
 /// #[global_allocator]
 /// static ALLOCATOR: corelog::machine::HugePageAlloc = corelog::machine::HugePageAlloc;
 /// ```
