@@ -29,12 +29,10 @@ use crate::observer::ObservedOperation;
 
 /// A file on the real disk. See [`File`] for the guarantees of its operations.
 ///
-/// Every read and write is a task that owns the file and the buffer ([`Runtime::run_detached`]).
+/// Every read and write is a task that owns the file and the buffer.
 /// Dropping the future loses the result, but the operation still completes. On glommio the task is
 /// spawned separately from the start, so that only one task polls glommio's future. That future
 /// keeps a clone of the waker for every poll, and panics at 32,767 clones.
-///
-/// [`Runtime::run_detached`]: crate::choice::Runtime::run_detached
 pub struct RealFile {
     file: Rc<OpenFile>,
     id: Option<FileId>,
