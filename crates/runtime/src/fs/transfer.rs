@@ -4,8 +4,8 @@ use std::io;
 
 use corelog_io::BLOCK;
 
-/// The maximum number of calls for one transfer. Each call either makes progress or was
-/// interrupted, so the limit is reached only if something is broken.
+/// The maximum number of calls for one write, and of consecutive interruptions of a read. The
+/// transfer fails when it reaches this limit.
 const CALLS_MAX: usize = 1024;
 
 /// The bytes of a complete read.
@@ -32,7 +32,8 @@ pub(crate) async fn read_all<R: AsRef<[u8]>>(
 ) -> io::Result<CompleteRead<R>> {
     let first = read_with_retries(&once, at, len).await?;
     let mut joined = Vec::new();
-    for _ in 0..CALLS_MAX {
+    // Each pass adds at least one byte, so `len` bounds the loop.
+    loop {
         let done = joined.len().max(first.as_ref().len());
         if done >= len || file_len == Some(at + done as u64) {
             break;
@@ -178,6 +179,14 @@ mod tests {
         for (size, len, limits, calls, want) in cases {
             assert_eq!(read(size, len, limits, None), (calls, want), "{size} {len} {limits:?}");
         }
+    }
+
+    #[test]
+    fn many_short_reads_are_not_mistaken_for_the_end_of_the_file() {
+        let blocks = CALLS_MAX + 2;
+        let (calls, bytes) = read(blocks * B, blocks * B, &vec![B; blocks], None);
+        assert_eq!(calls, blocks);
+        assert!(bytes == CompleteRead::Joined(file_contents(blocks * B)));
     }
 
     #[test]
