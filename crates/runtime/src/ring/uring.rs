@@ -49,7 +49,7 @@ impl Uring {
     pub(super) fn new(entries: u32, eventfd: RawFd) -> io::Result<Uring> {
         let ring = build_ring(entries)?;
         if !ring.params().is_feature_ext_arg() || !ring.params().is_feature_nodrop() {
-            let text = "the kernel's io_uring is too old for the ring runtime: Linux 5.11 or newer \
+            let text = "the kernel's io_uring is too old for the ring runtime: Linux 5.13 or newer \
                         is needed";
             return Err(io::Error::new(io::ErrorKind::Unsupported, text));
         }
