@@ -110,15 +110,31 @@ impl Trace {
         self.events.clear();
     }
 
+    /// The counters are zero for operations that a disk never performs, such as [`IoOp::Fetch`].
+    fn counters(&self, op: IoOp) -> OpCounters {
+        self.counts.get(op as usize).copied().unwrap_or_default()
+    }
+
     pub(super) fn submitted_count(&self, op: IoOp) -> u64 {
-        self.counts[op as usize].submitted
+        self.counters(op).submitted
     }
 
     pub(super) fn failed_count(&self, op: IoOp) -> u64 {
-        self.counts[op as usize].failed
+        self.counters(op).failed
     }
 
     pub(super) fn bytes(&self, op: IoOp) -> u64 {
-        self.counts[op as usize].bytes
+        self.counters(op).bytes
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_disk_counts_zero_object_store_fetches() {
+        let (trace, op) = (Trace::default(), IoOp::Fetch);
+        assert_eq!((trace.submitted_count(op), trace.failed_count(op), trace.bytes(op)), (0, 0, 0));
     }
 }
