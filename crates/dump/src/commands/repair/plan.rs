@@ -131,6 +131,20 @@ struct PlannedSegment {
     last_timestamp: u64,
 }
 
+impl PlannedSegment {
+    /// Describes a file that the repair leaves unchanged. It has several runs if it is damaged but
+    /// cannot be repaired.
+    fn unchanged(named_offset: u64, runs: &[BatchRun]) -> PlannedSegment {
+        let start = runs.first().map_or(named_offset, |run| run.offsets.start);
+        let end = runs.last().map_or(named_offset, |run| run.offsets.end);
+        PlannedSegment {
+            offsets: start..end,
+            len: runs.last().map_or(0, |run| run.range.end),
+            last_timestamp: runs.iter().map(|run| run.last_timestamp).max().unwrap_or(0),
+        }
+    }
+}
+
 /// Scans every file of the partition and computes the plan. If this process holds the locks,
 /// `access` must have `ignore_locks` set.
 pub(crate) fn plan(
@@ -172,11 +186,7 @@ pub(crate) fn plan(
                 if scan.index.is_faulty() { &mut plan.reindex } else { &mut pending }
                     .push(named_offset);
             }
-            let run = scan.runs.first().map(|run| (run.offsets.start, run.last_timestamp));
-            let end = scan.runs.last().map_or(named_offset, |run| run.offsets.end);
-            let len = scan.runs.last().map_or(0, |run| run.range.end);
-            let (start, last_timestamp) = run.unwrap_or((named_offset, 0));
-            after.push(PlannedSegment { offsets: start..end, len, last_timestamp });
+            after.push(PlannedSegment::unchanged(named_offset, &scan.runs));
             continue;
         }
         taken.extend(scan.runs.iter().map(|run| run.offsets.clone()));
@@ -480,4 +490,19 @@ impl Plan {
 
 fn overlaps(taken: &[Range<u64>], offsets: &Range<u64>) -> bool {
     taken.iter().any(|taken| taken.start < offsets.end && offsets.start < taken.end)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_damaged_file_that_is_left_unchanged_reports_its_latest_timestamp() {
+        let runs = [
+            BatchRun { range: 0..400, offsets: 0..2, batches: 1, last_timestamp: 10 },
+            BatchRun { range: 800..1200, offsets: 4..6, batches: 1, last_timestamp: 30 },
+        ];
+        let segment = PlannedSegment::unchanged(0, &runs);
+        assert_eq!((segment.offsets, segment.len, segment.last_timestamp), (0..6, 1200, 30));
+    }
 }
